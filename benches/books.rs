@@ -19,7 +19,7 @@ const PAGE_WORDS: usize = PAGE_BYTES / size_of::<u64>();
 const PAGES: u64 = BLOCKS / (8 * PAGE_BYTES as u64);
 
 /// Begins and completes a write in an inactive extent, including the log record that activates it.
-fn begin_cold(log: &mut ActivityLog, extent: ExtentIndex, admitted: &mut Vec<u64>) {
+fn write_to_inactive_extent(log: &mut ActivityLog, extent: ExtentIndex, admitted: &mut Vec<u64>) {
     if log.begin(0, extent, extent) == Begin::Queued {
         black_box(log.next_record().expect("a request waits"));
         log.record_written(admitted);
@@ -32,7 +32,7 @@ fn begin_cold(log: &mut ActivityLog, extent: ExtentIndex, admitted: &mut Vec<u64
 fn activity_log(criterion: &mut Criterion) {
     let mut log = ActivityLog::new(SLOTS, 0);
     let mut admitted = Vec::new();
-    (0..u32::from(SLOTS)).for_each(|extent| begin_cold(&mut log, ExtentIndex(extent), &mut admitted));
+    (0..u32::from(SLOTS)).for_each(|extent| write_to_inactive_extent(&mut log, ExtentIndex(extent), &mut admitted));
     let mut next = 0;
     criterion.bench_function("activity log: write in a hot extent", |bencher| {
         bencher.iter(|| {
@@ -46,13 +46,13 @@ fn activity_log(criterion: &mut Criterion) {
     criterion.bench_function("activity log: write in a cold extent", |bencher| {
         bencher.iter(|| {
             next = (next + 1) % (1 << 22);
-            begin_cold(&mut log, ExtentIndex(next), &mut admitted);
+            write_to_inactive_extent(&mut log, ExtentIndex(next), &mut admitted);
         });
     });
 }
 
 /// Returns a bitmap with every 1000th block set.
-fn scattered() -> Bitmap {
+fn sparse_bitmap() -> Bitmap {
     let mut bitmap = Bitmap::new(BLOCKS, 1);
     (0..BLOCKS).step_by(1000).for_each(|block| {
         bitmap.set_range(0, BlockIndex(block), BlockIndex(block + 1));
@@ -73,7 +73,7 @@ fn bitmap(criterion: &mut Criterion) {
     criterion.bench_function("bitmap of 1 TiB: search in vain", |bencher| {
         bencher.iter(|| black_box(&empty).next_set(0, BlockIndex(1)));
     });
-    let bitmap = scattered();
+    let bitmap = sparse_bitmap();
     criterion.bench_function("bitmap of 1 TiB: walk 268436 set bits", |bencher| {
         bencher.iter(|| {
             let mut at = BlockIndex(0);
@@ -92,17 +92,17 @@ fn bitmap(criterion: &mut Criterion) {
         });
     });
     criterion.bench_function("bitmap of 1 TiB: merge a page from the peer", |bencher| {
-        bencher.iter_custom(|count| merge(&mut empty, count));
+        bencher.iter_custom(|count| time_merges(&mut empty, count));
     });
     let mut whole = criterion.benchmark_group("bitmap of 1 TiB");
     whole.sample_size(20).bench_function("merge all 8192 pages from the peer", |bencher| {
-        bencher.iter_custom(|count| merge(&mut empty, count * PAGES));
+        bencher.iter_custom(|count| time_merges(&mut empty, count * PAGES));
     });
 }
 
 /// Times `count` page merges, in page order through the whole bitmap. The bitmap is cleared between rounds, outside the
 /// timing, so that every merge sets bits.
-fn merge(bitmap: &mut Bitmap, count: u64) -> Duration {
+fn time_merges(bitmap: &mut Bitmap, count: u64) -> Duration {
     let bytes = vec![0x11; PAGE_BYTES];
     let mut elapsed = Duration::ZERO;
     for round in 0..count.div_ceil(PAGES) {

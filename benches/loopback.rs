@@ -17,9 +17,9 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use criterion::{Criterion, Throughput, criterion_group, criterion_main};
-use shimai::engine::offline::{MetadataPlace, NewMetadata, create_md};
+use shimai::engine::offline::{MetadataLocation, NewMetadata, create_md};
 use shimai::engine::{
-    Answer, BackingPaths, NbdLimits, NbdListen, PeerAddresses, ResourceHandle, ResourceSpec, ResyncOrder,
+    BackingPaths, NbdLimits, NbdListen, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec, ResyncOrder,
 };
 use shimai::io::tcp::StreamOptions;
 use shimai::metadata::layout::{Format, Placement};
@@ -36,30 +36,30 @@ const DEPTH: u64 = 32;
 
 /// A Primary without a connected peer.
 struct Server {
-    folder: tempfile::TempDir,
+    directory: tempfile::TempDir,
     handle: ResourceHandle,
 }
 
 impl Server {
     fn new(direct: bool) -> Self {
         // Use the build directory, which is on a disk. The temporary directory may be a tmpfs.
-        let folder = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the build's folder takes files");
-        let data = folder.path().join("disk");
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the build's folder takes files");
+        let data = dir.path().join("disk");
         std::fs::write(&data, vec![0x5a; DISK_BYTES]).expect("there is room");
-        let place = MetadataPlace { path: data.clone(), placement: Placement::Internal };
+        let place = MetadataLocation { path: data.clone(), placement: Placement::Internal };
         let new = NewMetadata { force: true, ..NewMetadata::plain(Format::V08, 1) };
         create_md(&place, &new).expect("a file is a good disk");
-        let nowhere = SocketAddr::from(([127, 0, 0, 1], 0));
+        let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let spec = ResourceSpec {
             settings: support::settings(0),
             peers: vec![PeerAddresses {
-                mine: nowhere,
-                peer: nowhere,
+                mine: any_port,
+                peer: any_port,
                 stream: StreamOptions::default(),
                 tls_name: None,
             }],
             backing: vec![Some(BackingPaths { data, metadata: None, slot: None })],
-            nbd: vec![NbdListen::Unix(folder.path().join("nbd"))],
+            nbd: vec![NbdListen::Unix(dir.path().join("nbd"))],
             nbd_tls: None,
             nbd_passed: Vec::new(),
             nbd_limits: NbdLimits::DEFAULT,
@@ -71,17 +71,17 @@ impl Server {
             direct,
             resync_order: ResyncOrder::default(),
             handler_calls: broadcast::Sender::new(1),
-            lock_patience: Duration::from_secs(10),
+            lock_timeout: Duration::from_secs(10),
             undo: None,
             manager: None,
         };
-        let server = Self { folder, handle: ResourceHandle::spawn(spec).expect("a resource can run") };
-        server.ask(|answer| drop(server.handle.attach(0, answer)));
-        server.ask(|answer| drop(server.handle.command(Command::Primary { force: true }, answer)));
+        let server = Self { directory: dir, handle: ResourceHandle::spawn(spec).expect("a resource can run") };
+        server.request(|reply| drop(server.handle.attach(0, reply)));
+        server.request(|reply| drop(server.handle.command(Command::Primary { force: true }, reply)));
         server
     }
 
-    fn ask(&self, begin: impl FnOnce(Answer)) {
+    fn request(&self, begin: impl FnOnce(ReplyCallback)) {
         let (sender, receiver) = mpsc::channel();
         begin(Box::new(move |result| drop(sender.send(result))));
         receiver.recv_timeout(Duration::from_secs(60)).expect("an answer").expect("a good one");
@@ -89,7 +89,7 @@ impl Server {
 }
 
 /// An NBD client that keeps `DEPTH` requests in flight.
-struct Load {
+struct LoadClient {
     socket: UnixStream,
     client: Client,
     events: Vec<ClientEvent>,
@@ -99,9 +99,9 @@ struct Load {
     next: u64,
 }
 
-impl Load {
-    fn open(folder: &Path) -> Self {
-        let mut socket = UnixStream::connect(folder.join("nbd")).expect("the resource listens");
+impl LoadClient {
+    fn open(dir: &Path) -> Self {
+        let mut socket = UnixStream::connect(dir.join("nbd")).expect("the resource listens");
         let (client, hello) = Client::connect_bytes("data");
         socket.write_all(&hello).expect("the resource listens");
         let (events, buffer, payload) = (Vec::new(), vec![0; 1 << 18], vec![7; 4096]);
@@ -150,7 +150,7 @@ fn loopback(criterion: &mut Criterion) {
     group.sample_size(10).throughput(Throughput::Elements(1000));
     for (mode, direct) in [("direct", true), ("page cache", false)] {
         let server = Server::new(direct);
-        let mut load = Load::open(server.folder.path());
+        let mut load = LoadClient::open(server.directory.path());
         for (kind, is_write) in [("writes", true), ("reads", false)] {
             group.bench_function(format!("1000 {kind}, {mode}"), |bencher| bencher.iter(|| load.run(1000, is_write)));
         }

@@ -42,11 +42,11 @@ const PASSES: u64 = 1000;
 struct Node {
     resource: Resource,
     disk: BytesMut,
-    sent: [u64; 3],
+    bytes_sent: [u64; 3],
 }
 
 /// One or two in-memory nodes. Socket n of one node is connected to socket n of the other.
-struct World {
+struct Simulation {
     nodes: Vec<Node>,
     events: VecDeque<(usize, Event)>,
     actions: Vec<Action>,
@@ -59,10 +59,10 @@ struct World {
     position: u64,
 }
 
-impl World {
+impl Simulation {
     /// Creates `nodes` nodes with the first as Primary, and waits until all disks are UpToDate.
     fn new(nodes: u8) -> Self {
-        let mut world = Self {
+        let mut simulation = Self {
             nodes: (0..nodes).map(Node::new).collect(),
             events: VecDeque::new(),
             actions: Vec::new(),
@@ -82,15 +82,15 @@ impl World {
             remembered: None,
         };
         // Start the second node first: it must be listening when the first one connects.
-        for node in (0..world.nodes.len()).rev() {
-            world.command(node, Command::Attach { volume: 0, facts });
-            world.command(node, Command::Connect { discard_my_data: false, without_undo: false });
+        for node in (0..simulation.nodes.len()).rev() {
+            simulation.command(node, Command::Attach { volume: 0, facts });
+            simulation.command(node, Command::Connect { discard_my_data: false, without_undo: false });
         }
-        world.command(0, Command::Primary { force: true });
-        while world.nodes.iter().any(|node| node.resource.volume_facts(0).disk != DiskState::UpToDate) {
-            world.wait();
+        simulation.command(0, Command::Primary { force: true });
+        while simulation.nodes.iter().any(|node| node.resource.volume_facts(0).disk != DiskState::UpToDate) {
+            simulation.wait();
         }
-        world
+        simulation
     }
 
     fn command(&mut self, node: usize, command: Command) {
@@ -106,7 +106,7 @@ impl World {
 
     /// Runs one pass of writes to completion.
     fn write(&mut self) {
-        self.pass(|world, start| RequestKind::Write { start, payload: world.payload.clone(), fua: false });
+        self.pass(|simulation, start| RequestKind::Write { start, payload: simulation.payload.clone(), fua: false });
     }
 
     /// One pass of reads.
@@ -140,13 +140,13 @@ impl World {
     fn perform(&mut self, node: usize, action: Action) {
         match action {
             Action::Disk { ticket, operation, .. } => {
-                let result = Ok(self.nodes[node].operate(operation));
+                let result = Ok(self.nodes[node].run_disk_operation(operation));
                 self.events.push_back((node, Event::Disk { ticket, result }));
             }
             Action::Remember { ticket, .. } => {
                 self.events.push_back((node, Event::Disk { ticket, result: Ok(Bytes::new()) }));
             }
-            Action::Dial { peer } => self.dial(node, peer),
+            Action::Dial { peer } => self.connect(node, peer),
             Action::Send { socket, head, payload } => self.send(node, socket, head, payload),
             Action::Reply { result, .. } => {
                 result.expect("a good disk");
@@ -157,7 +157,7 @@ impl World {
     }
 
     /// Handles a connection attempt. Only the first node's first two attempts succeed; the second node only listens.
-    fn dial(&mut self, node: usize, peer: usize) {
+    fn connect(&mut self, node: usize, peer: usize) {
         if node == 0 && self.nodes.len() == 2 && self.next_socket < 3 {
             let socket = SocketId(self.next_socket);
             self.next_socket += 1;
@@ -169,7 +169,7 @@ impl World {
     }
 
     fn send(&mut self, node: usize, socket: SocketId, head: Bytes, payload: Option<Bytes>) {
-        let sent = &mut self.nodes[node].sent[socket.0 as usize];
+        let sent = &mut self.nodes[node].bytes_sent[socket.0 as usize];
         *sent += (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
         self.events.push_back((node, Event::Sent { socket, total: *sent }));
         for bytes in [Some(head), payload].into_iter().flatten() {
@@ -188,10 +188,10 @@ impl Node {
         for number in 0..layout.striping.ring_blocks() {
             put(layout.activity_log_block_offset(number), &initialised_block());
         }
-        Self { resource: Resource::new(support::settings(number)), disk, sent: [0; 3] }
+        Self { resource: Resource::new(support::settings(number)), disk, bytes_sent: [0; 3] }
     }
 
-    fn operate(&mut self, operation: DiskOperation) -> Bytes {
+    fn run_disk_operation(&mut self, operation: DiskOperation) -> Bytes {
         match operation {
             DiskOperation::Read { offset, bytes, .. } => {
                 return Bytes::copy_from_slice(&self.disk[offset as usize..][..bytes as usize]);
@@ -208,23 +208,26 @@ impl Node {
 
 fn requests(criterion: &mut Criterion) {
     let mut group = criterion.benchmark_group("machine");
-    type Pass = fn(&mut World);
-    let cases: [(&str, u8, Pass); 3] =
-        [("write, alone", 1, World::write), ("read, alone", 1, World::read), ("write, replicated", 2, World::write)];
+    type Pass = fn(&mut Simulation);
+    let cases: [(&str, u8, Pass); 3] = [
+        ("write, alone", 1, Simulation::write),
+        ("read, alone", 1, Simulation::read),
+        ("write, replicated", 2, Simulation::write),
+    ];
     for (name, nodes, pass) in cases {
-        let mut world = World::new(nodes);
-        (0..PASSES).for_each(|_| pass(&mut world));
+        let mut simulation = Simulation::new(nodes);
+        (0..PASSES).for_each(|_| pass(&mut simulation));
         let region = Region::new(ALLOCATOR);
-        let before = world.handled;
-        (0..PASSES).for_each(|_| pass(&mut world));
+        let before = simulation.handled;
+        (0..PASSES).for_each(|_| pass(&mut simulation));
         let change = region.change();
-        let events = (world.handled - before) / PASSES;
+        let events = (simulation.handled - before) / PASSES;
         let count = (change.allocations + change.reallocations) as f64 / (PASSES * DEPTH) as f64;
         let per_request = events as f64 / DEPTH as f64;
         println!("{name}: {count:.2} allocations a request, {per_request:.2} events a request on all nodes");
         // Throughput is counted in events handled by the state machines.
         group.throughput(Throughput::Elements(events));
-        group.bench_function(name, |bencher| bencher.iter(|| pass(&mut world)));
+        group.bench_function(name, |bencher| bencher.iter(|| pass(&mut simulation)));
     }
     group.finish();
 }

@@ -10,14 +10,15 @@ use std::time::{Duration, Instant};
 
 use criterion::{BenchmarkId, Criterion, criterion_group, criterion_main};
 use shimai::cluster::configuration::{
-    Colocation, Configuration, Location, Meta, Node, Operation, Order, OrderedAction, Primitive, Service, ServiceKind,
+    Colocation, Configuration, Location, Meta, Node, Operation, OrderConstraint, OrderedAction, Primitive, Service,
+    ServiceKind,
 };
 use shimai::cluster::history::Report;
 use shimai::cluster::plan::{Plan, Task};
 use shimai::cluster::schedule;
 use shimai::cluster::score::Score;
 use shimai::cluster::state::{ClusterState, Entry, Incarnation, LeaderId};
-use shimai::cluster::status::{Moment, Record};
+use shimai::cluster::status::{OperationRecord, Timestamp};
 
 /// The cluster sizes to measure, as (nodes, services).
 const SIZES: &[(usize, usize)] = &[(2, 10), (3, 50), (4, 125), (8, 250), (16, 500), (16, 1000)];
@@ -25,13 +26,13 @@ const SIZES: &[(usize, usize)] = &[(2, 10), (3, 50), (4, 125), (8, 250), (16, 50
 const LIMIT: Duration = Duration::from_millis(50);
 const LIMIT_SIZE: f64 = 16.0 * 500.0;
 /// The lower bound of the time limit, for small clusters.
-const LIMIT_LEAST: Duration = Duration::from_millis(1);
+const LIMIT_MIN: Duration = Duration::from_millis(1);
 /// Scheduler runs per table entry. The median is reported.
-const TRIES: usize = 5;
+const SAMPLES: usize = 5;
 /// The most scheduler runs that starting all services may take.
-const ROUNDS_MAX: usize = 10;
+const RUNS_MAX: usize = 10;
 
-const NOW: Moment = Moment(1_700_000_000);
+const NOW: Timestamp = Timestamp(1_700_000_000);
 
 fn primitive(id: String, agent: &str) -> Service {
     let monitor = Operation {
@@ -72,7 +73,7 @@ fn configuration(nodes: usize, services: usize) -> Configuration {
         if number % 2 == 1 {
             let (first, then) = (format!("pair{}", number - 1), format!("pair{number}"));
             all.colocations.push(Colocation::new(format!("with{number}"), &then, &first, Score::ALWAYS));
-            all.orders.push(Order {
+            all.orders.push(OrderConstraint {
                 id: format!("after{number}"),
                 first,
                 first_action: OrderedAction::Start,
@@ -87,7 +88,7 @@ fn configuration(nodes: usize, services: usize) -> Configuration {
 }
 
 /// Returns a state in which all nodes have joined and no service has been probed.
-fn empty(configuration: &Configuration) -> ClusterState {
+fn unprobed_state(configuration: &Configuration) -> ClusterState {
     let mut state = ClusterState::default();
     state.status.has_quorum = true;
     for node in &configuration.nodes {
@@ -101,7 +102,7 @@ fn report(state: &mut ClusterState, report: Report) {
 }
 
 /// Reports the expected result for every probe, monitor, start and stop in `plan`.
-fn carry_out(state: &mut ClusterState, plan: &Plan) {
+fn execute_plan(state: &mut ClusterState, plan: &Plan) {
     for (call, action) in (1..).zip(&plan.actions) {
         let (operation, interval, code) = match action.task {
             Task::Probe => ("monitor", Duration::ZERO, 7),
@@ -110,7 +111,7 @@ fn carry_out(state: &mut ClusterState, plan: &Plan) {
             Task::Stop => ("stop", Duration::ZERO, 0),
             _ => continue,
         };
-        let record = Record {
+        let record = OperationRecord {
             call,
             operation: operation.into(),
             interval,
@@ -123,21 +124,24 @@ fn carry_out(state: &mut ClusterState, plan: &Plan) {
         };
         let (node, service) = (action.node.clone(), action.service.clone());
         let incarnation = Incarnation::default();
-        let (ticket, reason, took) = (None, String::new(), Duration::ZERO);
-        report(state, Report::Operation { node, service, incarnation, joins: None, ticket, record, reason, took });
+        let (ticket, reason, elapsed) = (None, String::new(), Duration::ZERO);
+        report(
+            state,
+            Report::Operation { node, service, incarnation, joins: None, ticket, record, reason, took: elapsed },
+        );
     }
 }
 
 /// Returns a state in which all services were started and then the first node was lost.
-fn bereaved(configuration: &Configuration) -> ClusterState {
-    let mut state = empty(configuration);
-    for _ in 0..ROUNDS_MAX {
+fn after_node_loss(configuration: &Configuration) -> ClusterState {
+    let mut state = unprobed_state(configuration);
+    for _ in 0..RUNS_MAX {
         let plan = schedule(configuration, &state.status, NOW);
         if plan.actions.is_empty() {
             report(&mut state, Report::Lost { node: configuration.nodes[0].name.clone(), at: None });
             return state;
         }
-        carry_out(&mut state, &plan);
+        execute_plan(&mut state, &plan);
     }
     panic!("it does not settle:\n{}", schedule(configuration, &state.status, NOW));
 }
@@ -145,26 +149,27 @@ fn bereaved(configuration: &Configuration) -> ClusterState {
 fn median(configuration: &Configuration, state: &ClusterState) -> (Duration, usize) {
     let mut times = Vec::new();
     let mut actions = 0;
-    for _ in 0..TRIES {
+    for _ in 0..SAMPLES {
         let begin = Instant::now();
         actions = schedule(configuration, &state.status, NOW).actions.len();
         times.push(begin.elapsed());
     }
     times.sort_unstable();
-    (times[TRIES / 2], actions)
+    (times[SAMPLES / 2], actions)
 }
 
-fn decisions(criterion: &mut Criterion) {
+fn scheduling(criterion: &mut Criterion) {
     println!("nodes  services  nothing known        a node lost          limit");
     let mut group = criterion.benchmark_group("schedule");
     for (nodes, services) in SIZES {
         let configuration = configuration(*nodes, *services);
-        let states = [("nothing known", empty(&configuration)), ("a node lost", bereaved(&configuration))];
+        let states =
+            [("nothing known", unprobed_state(&configuration)), ("a node lost", after_node_loss(&configuration))];
         let [(first, first_actions), (lost, lost_actions)] =
             states.each_ref().map(|(_, state)| median(&configuration, state));
         #[expect(clippy::cast_precision_loss, reason = "both are small")]
         let size = (nodes * services) as f64;
-        let limit = LIMIT.mul_f64(size / LIMIT_SIZE).max(LIMIT_LEAST);
+        let limit = LIMIT.mul_f64(size / LIMIT_SIZE).max(LIMIT_MIN);
         println!(
             "{nodes:5}  {services:8}  {first:>9.2?} {first_actions:5} to do {lost:>9.2?} {lost_actions:5} to do  {limit:>7.2?}"
         );
@@ -179,6 +184,6 @@ fn decisions(criterion: &mut Criterion) {
 criterion_group! {
     name = benches;
     config = Criterion::default().sample_size(10).measurement_time(Duration::from_secs(1));
-    targets = decisions
+    targets = scheduling
 }
 criterion_main!(benches);

@@ -53,7 +53,7 @@ fuzz_target!(|input: &[u8]| {
     let image = after_power_loss(before, &journal, end, fates);
     let host = Host::new(settings(0, 1), vec![image]);
     let facts = host.resource.volume_facts(0);
-    assert_eq!(facts.disk, DiskState::UpToDate, "{:?}", host.answers);
+    assert_eq!(facts.disk, DiskState::UpToDate, "{:?}", host.command_results);
     let (bitmap, generations) = facts.bitmap.zip(facts.generations).expect("there is a disk");
     for (block, legal) in promises {
         let found = host.disks[0].get(block * BLOCK_BYTES, BLOCK_BYTES);

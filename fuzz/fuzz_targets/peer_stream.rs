@@ -41,7 +41,7 @@ fuzz_target!(|input: &[u8]| {
             6 => drop(host.command(command(argument))),
             _ => {}
         }
-        host.said.clear();
+        host.sent.clear();
     }
 });
 

@@ -1,7 +1,7 @@
 //! Runs the simulator with faults chosen by the input, and checks all invariants. `tests/sim/script.rs` defines the
 //! input format and can print a timeline.
 #![no_main]
-#![allow(dead_code, unused_imports, reason = "tests, stories and managed worlds use the rest of the simulator")]
+#![allow(dead_code, unused_imports, reason = "tests, scenarios and cluster simulations use the rest of the simulator")]
 
 #[path = "../../tests/sim"]
 mod sim {
@@ -39,6 +39,6 @@ use sim::*;
 
 fuzz_target!(|input: &[u8]| {
     if let Some(failure) = script::play(input, false).and_then(|outcome| outcome.failure) {
-        panic!("{}: {}", failure.law, failure.what);
+        panic!("{}: {}", failure.invariant, failure.what);
     }
 });

@@ -78,7 +78,7 @@ pub struct Counters {
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Waiting {
+struct WaitingRequest {
     token: u64,
     first: ExtentIndex,
     last: ExtentIndex,
@@ -86,9 +86,9 @@ struct Waiting {
 
 /// A waiting request that needs slots while all are pinned, and how many hot requests passed it since.
 #[derive(Clone, Copy, Debug)]
-struct Starving {
+struct StarvedRequest {
     token: u64,
-    passed: u32,
+    bypassed: u32,
 }
 
 /// The activity log of one volume.
@@ -103,12 +103,12 @@ pub struct ActivityLog {
     pins: Vec<u32>,
     /// Requests in flight per extent that has no slot, begun while recording was off. Records must list these extents
     /// when it resumes.
-    strays: BTreeMap<ExtentIndex, u32>,
+    unslotted_pins: BTreeMap<ExtentIndex, u32>,
     /// Committed slots whose extent is not pinned.
     idle: IdleSlots,
     /// Empty slots; the last one is used next.
     free: Vec<u16>,
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<WaitingRequest>,
     /// The record being written.
     plan: Option<Plan>,
     /// The number of the next record.
@@ -116,7 +116,7 @@ pub struct ActivityLog {
     /// The first slot of the next record's context.
     context_start: u16,
     /// The waiting request that last found no slot to evict.
-    starving: Option<Starving>,
+    starving: Option<StarvedRequest>,
     counters: Counters,
 }
 
@@ -131,7 +131,7 @@ impl ActivityLog {
             slots: vec![None; slots.into()],
             slot_of: SlotIndex::new(slots),
             pins: vec![0; slots.into()],
-            strays: BTreeMap::new(),
+            unslotted_pins: BTreeMap::new(),
             idle: IdleSlots::new(slots),
             free: (0..slots).rev().collect(),
             waiting: VecDeque::new(),
@@ -147,14 +147,14 @@ impl ActivityLog {
     /// hot, otherwise queues `token`.
     pub fn begin(&mut self, token: u64, first: ExtentIndex, last: ExtentIndex) -> Begin {
         assert!(first <= last && (last.0 - first.0) < UPDATES_MAX as u32, "one record can name a request's extents");
-        if self.may_pass() && self.is_admissible(first, last) {
+        if self.may_bypass() && self.is_admissible(first, last) {
             self.counters.hits += 1;
-            self.count_pass();
+            self.count_bypass();
             self.pin(first, last);
             return Begin::Hot;
         }
         self.counters.misses += 1;
-        self.waiting.push_back(Waiting { token, first, last });
+        self.waiting.push_back(WaitingRequest { token, first, last });
         Begin::Queued
     }
 
@@ -167,7 +167,7 @@ impl ActivityLog {
             match slot {
                 _ if *pins > 0 => {}
                 Some(slot) => self.idle.push(slot),
-                None => drop(self.strays.remove(&extent)),
+                None => drop(self.unslotted_pins.remove(&extent)),
             }
         }
     }
@@ -195,14 +195,14 @@ impl ActivityLog {
     pub fn admit_waiting(&mut self, admitted: &mut Vec<u64>) {
         for waiting in std::mem::take(&mut self.waiting) {
             let is_starving = self.starving.is_some_and(|starving| starving.token == waiting.token);
-            if !(is_starving || self.may_pass()) || !self.is_admissible(waiting.first, waiting.last) {
+            if !(is_starving || self.may_bypass()) || !self.is_admissible(waiting.first, waiting.last) {
                 self.waiting.push_back(waiting);
                 continue;
             }
             if is_starving {
                 self.starving = None;
             }
-            self.count_pass();
+            self.count_bypass();
             self.pin(waiting.first, waiting.last);
             admitted.push(waiting.token);
         }
@@ -228,7 +228,7 @@ impl ActivityLog {
     /// How many extents have a write in flight.
     #[must_use]
     pub fn pinned_count(&self) -> usize {
-        self.slot_of.len() - self.idle.len() + self.strays.len()
+        self.slot_of.len() - self.idle.len() + self.unslotted_pins.len()
     }
 
     /// The statistics so far.
@@ -241,7 +241,7 @@ impl ActivityLog {
     /// treat the whole volume as out of sync until this is true.
     #[must_use]
     pub fn is_complete(&self) -> bool {
-        self.strays.is_empty()
+        self.unslotted_pins.is_empty()
     }
 
     fn is_admissible(&self, first: ExtentIndex, last: ExtentIndex) -> bool {
@@ -249,13 +249,13 @@ impl ActivityLog {
     }
 
     /// Whether a hot request may begin although some other waits for slots.
-    fn may_pass(&self) -> bool {
-        self.starving.is_none_or(|starving| starving.passed < BYPASS_MAX)
+    fn may_bypass(&self) -> bool {
+        self.starving.is_none_or(|starving| starving.bypassed < BYPASS_MAX)
     }
 
-    fn count_pass(&mut self) {
+    fn count_bypass(&mut self) {
         if let Some(starving) = &mut self.starving {
-            starving.passed += 1;
+            starving.bypassed += 1;
         }
     }
 
@@ -273,7 +273,7 @@ impl ActivityLog {
     fn pins_of(&mut self, extent: ExtentIndex, slot: Option<u16>) -> &mut u32 {
         match slot {
             Some(slot) => &mut self.pins[usize::from(slot)],
-            None => self.strays.entry(extent).or_default(),
+            None => self.unslotted_pins.entry(extent).or_default(),
         }
     }
 
@@ -291,8 +291,11 @@ impl ActivityLog {
             found += 1;
         }
         assert_eq!(found, self.slot_of.len(), "the index points at each extent's slot");
-        assert!(self.strays.keys().all(|extent| !self.slot_of.contains(*extent)), "pinned: in a slot, or a stray");
-        assert!(self.strays.values().all(|&pins| pins > 0), "a stray is pinned");
+        assert!(
+            self.unslotted_pins.keys().all(|extent| !self.slot_of.contains(*extent)),
+            "pinned: in a slot, or a stray"
+        );
+        assert!(self.unslotted_pins.values().all(|&pins| pins > 0), "a stray is pinned");
         let changing = self.plan.as_ref().map_or(0, |plan| plan.updates.len());
         assert_eq!(self.slot_of.len() + self.free.len() + changing, self.slots.len(), "each slot is in one place");
         assert_eq!(self.idle.len(), self.idle.iter().count(), "the idle list is whole");

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeSet;
 
-use super::{ActivityLog, Mode, Starving, extents};
+use super::{ActivityLog, Mode, StarvedRequest, extents};
 use crate::model::units::ExtentIndex;
 
 /// The maximum number of slot changes in one record.
@@ -36,12 +36,12 @@ impl ActivityLog {
         if self.is_content() || self.plan.is_some() {
             return None;
         }
-        let (wanted, kept) = self.pick();
+        let (wanted, kept) = self.choose_extents();
         if wanted.is_empty() {
             return None;
         }
         let context = self.context();
-        let (updates, evicted) = self.assign(wanted, &kept);
+        let (updates, evicted) = self.assign_slots(wanted, &kept);
         let plan = Plan {
             number: self.number,
             updates,
@@ -57,7 +57,7 @@ impl ActivityLog {
     /// Whether no request or pinned extent needs a record.
     #[must_use]
     pub fn is_content(&self) -> bool {
-        self.waiting.is_empty() && self.strays.is_empty() && self.starving.is_none()
+        self.waiting.is_empty() && self.unslotted_pins.is_empty() && self.starving.is_none()
     }
 
     /// Whether a record is being written.
@@ -75,7 +75,7 @@ impl ActivityLog {
         for &(slot, extent) in &plan.updates {
             self.slots[usize::from(slot)] = Some(extent);
             self.slot_of.insert(extent, slot);
-            match self.strays.remove(&extent) {
+            match self.unslotted_pins.remove(&extent) {
                 Some(pins) => self.pins[usize::from(slot)] = pins,
                 None => self.idle.push(slot),
             }
@@ -101,10 +101,10 @@ impl ActivityLog {
 
     /// Chooses the extents to add in the next record, in order. Also returns all extents of the requests that it
     /// serves, which must not be evicted.
-    fn pick(&mut self) -> (Vec<ExtentIndex>, BTreeSet<ExtentIndex>) {
+    fn choose_extents(&mut self) -> (Vec<ExtentIndex>, BTreeSet<ExtentIndex>) {
         let (mut wanted, mut kept) = (Vec::new(), BTreeSet::new());
         if self.mode == Mode::Recording {
-            wanted.extend(self.strays.keys().copied().take(UPDATES_MAX.min(self.free.len() + self.idle.len())));
+            wanted.extend(self.unslotted_pins.keys().copied().take(UPDATES_MAX.min(self.free.len() + self.idle.len())));
             kept.extend(&wanted);
         }
         let mut evictable = self.idle.len();
@@ -119,7 +119,7 @@ impl ActivityLog {
                 break;
             }
             if needed > self.free.len() + evictable - staying {
-                let fresh = Starving { token: waiting.token, passed: 0 };
+                let fresh = StarvedRequest { token: waiting.token, bypassed: 0 };
                 self.starving = starving.filter(|starving| starving.token == waiting.token).or(Some(fresh));
                 break;
             }
@@ -135,15 +135,15 @@ impl ActivityLog {
     }
 
     /// Gives each wanted extent a slot: empty ones first, then the least recently used ones whose extent may go.
-    fn assign(
+    fn assign_slots(
         &mut self,
         wanted: Vec<ExtentIndex>,
         kept: &BTreeSet<ExtentIndex>,
     ) -> (Vec<(u16, ExtentIndex)>, Vec<ExtentIndex>) {
         let from_free = wanted.len().min(self.free.len());
         let mut chosen: Vec<u16> = (0..from_free).map(|_| self.free.pop().expect("counted before")).collect();
-        let may_go = |slot: &u16| self.slots[usize::from(*slot)].is_some_and(|extent| !kept.contains(&extent));
-        let reused: Vec<u16> = self.idle.iter().filter(may_go).take(wanted.len() - from_free).collect();
+        let may_evict = |slot: &u16| self.slots[usize::from(*slot)].is_some_and(|extent| !kept.contains(&extent));
+        let reused: Vec<u16> = self.idle.iter().filter(may_evict).take(wanted.len() - from_free).collect();
         let mut evicted = Vec::with_capacity(reused.len());
         for &slot in &reused {
             let extent = self.slots[usize::from(slot)].expect("an idle slot holds an extent");

@@ -55,7 +55,7 @@ fn overlap(one: Range, other: Range) -> bool {
 }
 
 /// The log under test, with a simple model of its requests and its ring.
-struct World {
+struct Simulation {
     log: ActivityLog,
     ring: Ring,
     random: Random,
@@ -66,7 +66,7 @@ struct World {
     tokens: u64,
 }
 
-impl World {
+impl Simulation {
     fn new(seed: u64, slots: u16, blocks: usize, device_extents: u32) -> Self {
         let first_number = u32::MAX - 5;
         Self {
@@ -197,39 +197,39 @@ impl World {
 #[test]
 fn recovery_finds_every_extent_in_flight_under_random_operations() {
     for seed in 0..10 {
-        let mut world = World::new(seed, SLOTS_MIN, [2, 8][seed as usize % 2], 300);
-        (0..400).for_each(|_| world.step());
-        world.drain();
+        let mut simulation = Simulation::new(seed, SLOTS_MIN, [2, 8][seed as usize % 2], 300);
+        (0..400).for_each(|_| simulation.step());
+        simulation.drain();
     }
 }
 
 /// The first slots are filled and never change again; nothing but the contexts of later records keeps them known.
 #[test]
 fn a_context_of_several_windows_covers_a_ring_that_wrapped() {
-    let mut world = World::new(1, 2000, 4, 6000);
-    let begin = |world: &mut World, index: u32| {
+    let mut simulation = Simulation::new(1, 2000, 4, 6000);
+    let begin = |simulation: &mut Simulation, index: u32| {
         let range = (ExtentIndex(index * 17), ExtentIndex(index * 17 + 16));
-        world.tokens += 1;
-        assert_eq!(world.log.begin(world.tokens, range.0, range.1), Begin::Queued);
-        world.waiting.push_back((world.tokens, range));
+        simulation.tokens += 1;
+        assert_eq!(simulation.log.begin(simulation.tokens, range.0, range.1), Begin::Queued);
+        simulation.waiting.push_back((simulation.tokens, range));
     };
     for index in 0..117 {
-        begin(&mut world, index);
-        while !world.waiting.is_empty() {
-            world.plan();
-            world.check();
-            world.end_record();
+        begin(&mut simulation, index);
+        while !simulation.waiting.is_empty() {
+            simulation.plan();
+            simulation.check();
+            simulation.end_record();
         }
     }
     for index in 117..140 {
-        let range = world.running.pop().expect("many run");
-        world.log.complete(range.0, range.1);
-        begin(&mut world, index);
-        while !world.waiting.is_empty() {
-            world.plan();
-            world.check();
-            world.end_record();
+        let range = simulation.running.pop().expect("many run");
+        simulation.log.complete(range.0, range.1);
+        begin(&mut simulation, index);
+        while !simulation.waiting.is_empty() {
+            simulation.plan();
+            simulation.check();
+            simulation.end_record();
         }
     }
-    world.drain();
+    simulation.drain();
 }

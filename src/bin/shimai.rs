@@ -9,27 +9,28 @@ use shimai::cli::{self, arguments::Arguments};
 use shimai::daemon;
 
 fn main() -> ExitCode {
-    let mut words = std::env::args_os();
-    let program = words.next();
+    let mut command_line = std::env::args_os();
+    let program = command_line.next();
     // When running as the daemon, this program starts services through a link to itself.
     if program.as_ref().is_some_and(|program| Path::new(program).ends_with(daemon::IN_CGROUP)) {
-        return daemon::run_in_cgroup(words);
+        return daemon::run_in_cgroup(command_line);
     }
     if program.as_ref().is_some_and(|program| program == daemon::GROW_DEVICES) {
-        return daemon::run_grow_devices(words);
+        return daemon::run_grow_devices(command_line);
     }
-    if let Some(exit) = program.as_deref().and_then(|program| cli::run_as_tool(program, &mut words)) {
+    if let Some(exit) = program.as_deref().and_then(|program| cli::run_as_tool(program, &mut command_line)) {
         return exit;
     }
-    let first = words.next().unwrap_or_default();
+    let first = command_line.next().unwrap_or_default();
     if first == "manuals"
-        && let Some(folder) = words.next()
+        && let Some(dir) = command_line.next()
     {
-        return cli::write_manuals(folder.as_ref(), daemon::Invocation::command());
+        return cli::write_manuals(dir.as_ref(), daemon::Invocation::command());
     }
     if first == "daemon" {
-        return cli::parsed(program.into_iter().chain(words)).map_or_else(|exit| exit, daemon::run_invocation);
+        return cli::parse_arguments(program.into_iter().chain(command_line))
+            .map_or_else(|exit| exit, daemon::run_invocation);
     }
-    cli::language::follow_environment();
-    cli::parsed(std::env::args_os()).map_or_else(|exit| exit, |arguments: Arguments| cli::run(&arguments))
+    cli::language::set_from_environment();
+    cli::parse_arguments(std::env::args_os()).map_or_else(|exit| exit, |arguments: Arguments| cli::run(&arguments))
 }

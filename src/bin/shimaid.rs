@@ -7,16 +7,16 @@ use std::process::ExitCode;
 use shimai::{cli, daemon};
 
 fn main() -> ExitCode {
-    let mut words = std::env::args_os();
-    let program = words.next().unwrap_or_default();
+    let mut arguments = std::env::args_os();
+    let program = arguments.next().unwrap_or_default();
     if Path::new(&program).ends_with(daemon::IN_CGROUP) {
-        return daemon::run_in_cgroup(words);
+        return daemon::run_in_cgroup(arguments);
     }
     if program == daemon::GROW_DEVICES {
-        return daemon::run_grow_devices(words);
+        return daemon::run_grow_devices(arguments);
     }
-    if let Some(exit) = cli::run_as_tool(&program, words) {
+    if let Some(exit) = cli::run_as_tool(&program, arguments) {
         return exit;
     }
-    cli::parsed(std::env::args_os()).map_or_else(|exit| exit, daemon::run_invocation)
+    cli::parse_arguments(std::env::args_os()).map_or_else(|exit| exit, daemon::run_invocation)
 }

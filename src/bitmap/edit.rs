@@ -51,7 +51,7 @@ impl Bitmap {
     pub fn merge(&mut self, into: usize, other: &Self, from: usize) -> u64 {
         let words = self.words().min(other.words());
         let mut newly_set = 0;
-        for chunk in (0..words.div_ceil(CHUNK_WORDS)).filter(|chunk| other.tallies[from].chunk(*chunk) > 0) {
+        for chunk in (0..words.div_ceil(CHUNK_WORDS)).filter(|chunk| other.counts[from].chunk(*chunk) > 0) {
             newly_set +=
                 chunk_words(chunk, words).map(|index| self.or_word(into, index, other.words[from][index])).sum::<u64>();
         }
@@ -90,11 +90,11 @@ impl Bitmap {
             return None;
         }
         let (chunk, size) = (index / CHUNK_WORDS, bits.end - bits.start);
-        match (set, self.tallies[slot].chunk(chunk)) {
+        match (set, self.counts[slot].chunk(chunk)) {
             (true, count) if count == size => return Some((words.end, 0)),
             (false, 0) => return Some((words.end, 0)),
-            (true, 0) => self.tallies[slot].add(chunk, size),
-            (false, count) if count == size => self.tallies[slot].subtract(chunk, size),
+            (true, 0) => self.counts[slot].add(chunk, size),
+            (false, count) if count == size => self.counts[slot].subtract(chunk, size),
             _ => return None,
         }
         self.words[slot][words.clone()].fill(if set { u64::MAX } else { 0 });
@@ -109,7 +109,7 @@ impl Bitmap {
         let word = &mut self.words[slot][index];
         let changed = mask & valid & !*word;
         *word |= changed;
-        self.tallies[slot].add(index / CHUNK_WORDS, changed.count_ones().into());
+        self.counts[slot].add(index / CHUNK_WORDS, changed.count_ones().into());
         self.mark_word(slot, index, changed)
     }
 
@@ -117,7 +117,7 @@ impl Bitmap {
         let word = &mut self.words[slot][index];
         let changed = mask & *word;
         *word &= !changed;
-        self.tallies[slot].subtract(index / CHUNK_WORDS, changed.count_ones().into());
+        self.counts[slot].subtract(index / CHUNK_WORDS, changed.count_ones().into());
         self.mark_word(slot, index, changed)
     }
 

@@ -4,7 +4,7 @@
 //! page *dirty*. A clean page is the same on disk as in memory, provided that every page from [`Bitmap::take_dirty`]
 //! was written, or passed to [`Bitmap::mark_dirty`] on failure.
 //!
-//! A count of set bits (`Tally`) per chunk of 32768 bits provides totals, and lets searches skip 128 MiB of data at a
+//! A count of set bits (`BitCounts`) per chunk of 32768 bits provides totals, and lets searches skip 128 MiB of data at a
 //! time. A 15 TiB volume needs 480 MiB per slot, plus 240 KiB of counts and 15 KiB of dirty marks.
 //!
 //! Invariants: no bit past the last block is set; counts match the bits; a changed bit's page is dirty.
@@ -24,7 +24,7 @@ use std::ops::Range;
 
 use self::dirty::DirtyPages;
 pub use self::page::PAGE_BYTES;
-use self::tally::Tally;
+use self::tally::BitCounts;
 use crate::model::units::BlockIndex;
 
 const WORD_BITS: u64 = u64::BITS as u64;
@@ -35,7 +35,7 @@ pub struct Bitmap {
     blocks: u64,
     /// Per slot, the bits; kept apart from the tallies because the page codec reads and writes bare words.
     words: Vec<Vec<u64>>,
-    tallies: Vec<Tally>,
+    counts: Vec<BitCounts>,
     dirty: DirtyPages,
 }
 
@@ -48,7 +48,7 @@ impl Bitmap {
         Self {
             blocks,
             words: (0..slots).map(|_| vec![0; words]).collect(),
-            tallies: (0..slots).map(|_| Tally::new(words)).collect(),
+            counts: (0..slots).map(|_| BitCounts::new(words)).collect(),
             dirty: DirtyPages::new(page::count(blocks, slots)),
         }
     }
@@ -82,10 +82,10 @@ impl Bitmap {
         }
         self.blocks = blocks;
         let (words, pages) = (self.words(), page::count(blocks, self.slots()));
-        for (bits, tally) in self.words.iter_mut().zip(&mut self.tallies) {
+        for (bits, counts) in self.words.iter_mut().zip(&mut self.counts) {
             bits.resize(words, 0);
             bits.shrink_to_fit();
-            tally.resize(words);
+            counts.resize(words);
         }
         self.dirty.resize(pages);
         if blocks > old_blocks {
@@ -107,7 +107,7 @@ impl Bitmap {
     /// The number of set bits in the slot, in constant time.
     #[must_use]
     pub fn count(&self, slot: usize) -> u64 {
-        self.tallies[slot].total()
+        self.counts[slot].total()
     }
 
     /// Word `index` of the slot: blocks `64 * index ..`, lowest bit first; 0 past the end.
@@ -187,20 +187,20 @@ impl Bitmap {
         let bytes: &[u8; PAGE_BYTES] = bytes.try_into().expect("a page buffer has 4096 bytes");
         page::decode_page(page, bytes, &mut self.words);
         let words = page::words_in(page, self.slots(), self.words());
-        for (bits, tally) in self.words.iter_mut().zip(&mut self.tallies) {
+        for (bits, counts) in self.words.iter_mut().zip(&mut self.counts) {
             mask_tail(bits, self.blocks);
-            tally.recount(bits, words.clone());
+            counts.recount(bits, words.clone());
         }
     }
 
     /// Asserts the invariants; slow.
     pub fn check(&self) {
-        for (bits, tally) in self.words.iter().zip(&self.tallies) {
+        for (bits, counts) in self.words.iter().zip(&self.counts) {
             assert_eq!(bits.len(), words_for(self.blocks), "words fit the number of blocks");
             if let Some(last) = bits.last() {
                 assert_eq!(last & !tail_mask(self.blocks), 0, "no bit past the end is set");
             }
-            tally.check(bits);
+            counts.check(bits);
         }
         self.dirty.check(self.page_count());
     }

@@ -1,11 +1,11 @@
 //! Looking for bits: next set, next clear, how many in a range. Uniform chunks are stepped over by their tally.
 
-use super::tally::{CHUNK_WORDS, ones};
+use super::tally::{CHUNK_WORDS, count_ones};
 use super::{Bitmap, WORD_BITS, tail_mask};
 use crate::model::units::BlockIndex;
 
 /// The limit for counting further ranges, so that a large bitmap is not scanned to its end for a display figure.
-const RANGES_COUNTED: u64 = 10_000;
+const RANGES_COUNTED_MAX: u64 = 10_000;
 
 impl Bitmap {
     /// The first set bit of the slot at or after `from`.
@@ -48,18 +48,18 @@ impl Bitmap {
             from = self.next_clear(slot, first).unwrap_or(BlockIndex(self.blocks));
             ranges.push((first, from));
         }
-        let left = self.count_ranges(slot, ranges.len() as u64 + RANGES_COUNTED) - ranges.len() as u64;
-        (ranges, left.min(RANGES_COUNTED))
+        let left = self.count_ranges(slot, ranges.len() as u64 + RANGES_COUNTED_MAX) - ranges.len() as u64;
+        (ranges, left.min(RANGES_COUNTED_MAX))
     }
 
-    /// Counts the runs of set bits. May stop once it has reached `enough`.
-    fn count_ranges(&self, slot: usize, enough: u64) -> u64 {
+    /// Counts the runs of set bits. May stop once it has reached `limit`.
+    fn count_ranges(&self, slot: usize, limit: u64) -> u64 {
         let (mut ranges, mut last_bit) = (0, 0);
         for (chunk, words) in self.words[slot].chunks(CHUNK_WORDS).enumerate() {
-            if ranges >= enough {
+            if ranges >= limit {
                 break;
             }
-            if self.tallies[slot].chunk(chunk) == 0 {
+            if self.counts[slot].chunk(chunk) == 0 {
                 last_bit = 0;
                 continue;
             }
@@ -76,30 +76,30 @@ impl Bitmap {
         let bits = &self.words[slot];
         let (first_chunk, end_chunk) = (first.div_ceil(CHUNK_WORDS), end / CHUNK_WORDS);
         if first_chunk >= end_chunk {
-            return ones(&bits[first..end]);
+            return count_ones(&bits[first..end]);
         }
         let (head, tail) = (&bits[first..first_chunk * CHUNK_WORDS], &bits[end_chunk * CHUNK_WORDS..end]);
-        ones(head) + self.tallies[slot].chunks(first_chunk..end_chunk) + ones(tail)
+        count_ones(head) + self.counts[slot].chunks(first_chunk..end_chunk) + count_ones(tail)
     }
 
-    /// Finds the first bit at or after `from` that differs from the word pattern `dull`. Skips chunks whose count is
-    /// `dull_count`.
-    fn next(&self, slot: usize, from: BlockIndex, dull: u64, dull_count: u64) -> Option<BlockIndex> {
+    /// Finds the first bit at or after `from` that differs from the word pattern `skip_word`. Skips chunks whose count is
+    /// `skip_count`.
+    fn next(&self, slot: usize, from: BlockIndex, skip_word: u64, skip_count: u64) -> Option<BlockIndex> {
         if from.0 >= self.blocks {
             return None;
         }
-        let (bits, tally) = (&self.words[slot], &self.tallies[slot]);
+        let (bits, tally) = (&self.words[slot], &self.counts[slot]);
         let mut index = (from.0 / WORD_BITS) as usize;
-        let mut wanted = (bits[index] ^ dull) & u64::MAX << (from.0 % WORD_BITS);
+        let mut wanted = (bits[index] ^ skip_word) & u64::MAX << (from.0 % WORD_BITS);
         while wanted == 0 {
             index += 1;
             while index.is_multiple_of(CHUNK_WORDS) && index < bits.len() {
-                if tally.chunk(index / CHUNK_WORDS) != dull_count {
+                if tally.chunk(index / CHUNK_WORDS) != skip_count {
                     break;
                 }
                 index += CHUNK_WORDS;
             }
-            wanted = bits.get(index)? ^ dull;
+            wanted = bits.get(index)? ^ skip_word;
         }
         let found = index as u64 * WORD_BITS + u64::from(wanted.trailing_zeros());
         (found < self.blocks).then_some(BlockIndex(found))

@@ -6,12 +6,12 @@ use std::ops::Range;
 pub(super) const CHUNK_WORDS: usize = 512;
 
 #[derive(Clone, Debug)]
-pub(super) struct Tally {
+pub(super) struct BitCounts {
     total: u64,
     chunks: Vec<u16>,
 }
 
-impl Tally {
+impl BitCounts {
     /// The tally of `words` clear words.
     pub(super) fn new(words: usize) -> Self {
         Self { total: 0, chunks: vec![0; words.div_ceil(CHUNK_WORDS)] }
@@ -51,16 +51,16 @@ impl Tally {
             return;
         }
         for chunk in words.start / CHUNK_WORDS..=(words.end - 1) / CHUNK_WORDS {
-            let counted = ones(&bits[chunk_words(chunk, bits.len())]);
+            let counted = count_ones(&bits[chunk_words(chunk, bits.len())]);
             self.total = self.total - self.chunk(chunk) + counted;
             self.chunks[chunk] = counted as u16;
         }
     }
 
     pub(super) fn check(&self, bits: &[u64]) {
-        assert_eq!(self.total, ones(bits), "the total equals the bits");
+        assert_eq!(self.total, count_ones(bits), "the total equals the bits");
         for (chunk, words) in bits.chunks(CHUNK_WORDS).enumerate() {
-            assert_eq!(self.chunk(chunk), ones(words), "chunk {chunk} equals its bits");
+            assert_eq!(self.chunk(chunk), count_ones(words), "chunk {chunk} equals its bits");
         }
         assert_eq!(self.chunks.len(), bits.len().div_ceil(CHUNK_WORDS), "a tally for each chunk");
     }
@@ -72,6 +72,6 @@ pub(super) fn chunk_words(chunk: usize, words: usize) -> Range<usize> {
 }
 
 /// How many bits are set.
-pub(super) fn ones(words: &[u64]) -> u64 {
+pub(super) fn count_ones(words: &[u64]) -> u64 {
     words.iter().map(|word| u64::from(word.count_ones())).sum()
 }

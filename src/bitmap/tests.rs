@@ -31,7 +31,7 @@ impl Oracle {
         changed
     }
 
-    fn agrees(&self, bitmap: &Bitmap) {
+    fn assert_matches(&self, bitmap: &Bitmap) {
         bitmap.check();
         for (slot, bits) in self.bits.iter().enumerate() {
             assert_eq!(bitmap.count(slot), bits.iter().filter(|&&bit| bit).count() as u64);
@@ -41,7 +41,7 @@ impl Oracle {
         assert_eq!(bitmap.dirty_count(), self.dirty.len());
     }
 
-    fn searches_agree(&self, bitmap: &Bitmap, slot: usize, from: usize, end: usize) {
+    fn assert_searches_match(&self, bitmap: &Bitmap, slot: usize, from: usize, end: usize) {
         let bits = &self.bits[slot];
         let find = |value| (from..bits.len()).find(|&block| bits[block] == value).map(|block| BlockIndex(block as u64));
         let (first, last) = (BlockIndex(from as u64), BlockIndex(end as u64));
@@ -128,7 +128,7 @@ fn perform(bitmap: &mut Bitmap, oracle: &mut Oracle, operation: Operation) {
             assert!(taken.iter().all(|page| oracle.dirty.remove(page)), "only dirty pages are taken, once");
         }
         Operation::Search { slot, from, length } => {
-            oracle.searches_agree(bitmap, slot, from as usize, (from + length) as usize);
+            oracle.assert_searches_match(bitmap, slot, from as usize, (from + length) as usize);
         }
         Operation::RoundTrip => {
             let copy = reloaded(bitmap);
@@ -137,7 +137,7 @@ fn perform(bitmap: &mut Bitmap, oracle: &mut Oracle, operation: Operation) {
             copy.check();
         }
     }
-    oracle.agrees(bitmap);
+    oracle.assert_matches(bitmap);
 }
 
 fn reloaded(bitmap: &Bitmap) -> Bitmap {

@@ -6,11 +6,11 @@ use std::os::fd::AsFd;
 use std::path::{Path, PathBuf};
 
 use super::arguments::{Arguments, Command, Events, Status};
-use super::client::{ClientError, ask, daemon_info};
+use super::client::{ClientError, daemon_info, send_request};
 use super::configuration::path_for_daemon;
 use super::differences;
 use super::language::translated;
-use super::poll::polled;
+use super::poll::poll_responses;
 use super::progress::{Progress, ProgressLine};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{RenderOptions, ResourceStatus, json_with, proc_drbd, shell, text};
@@ -25,15 +25,15 @@ const WIDTH_DEFAULT: usize = 80;
 
 /// Sends the command's request, prints the reply and returns the exit code. Returns `None` without printing if the
 /// resource is not up and the command also works offline (`outdate`).
-pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result<Option<u8>> {
+pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow::Result<Option<u8>> {
     let is_offline_too = request.verb == Verb::Outdate && request.resource.is_some();
     if reads_configuration(request.verb) {
         let path = arguments.common.config.as_deref();
         request.options.config = path.map(path_for_daemon).transpose()?;
     }
-    let only_looks = request.verb.only_looks();
+    let is_read_only = request.verb.only_looks();
     let is_prose = is_prose(&request);
-    let waits = request.verb.waits() && !request.options.now || differences::waits(&request);
+    let waits = request.verb.waits() && !request.options.now || differences::is_long_running(&request);
     let has_own_timeout = request.options.words.iter().any(|word| crate::cluster::words::is_wait_option(word));
     let deadline = arguments.common.deadline(waits || has_own_timeout);
     let trial = std::time::Duration::from_secs(request.options.trial_seconds.unwrap_or(0).into());
@@ -41,29 +41,32 @@ pub fn administer(arguments: &Arguments, mut request: Request) -> anyhow::Result
     let everything = if request.verb == Verb::Cluster { "shimai" } else { "all" };
     let subject = request.resource.clone().unwrap_or_else(|| everything.into());
     let socket = arguments.common.socket();
-    let mut answer = ask(&socket, request.clone(), deadline)?;
+    let mut reply = send_request(&socket, request.clone(), deadline)?;
     let mut is_down = false;
-    let answered: Box<dyn Iterator<Item = Result<Response, ClientError>>> = match &arguments.command {
-        Command::Events(Events { poll: true, .. }) => Box::new(polled(socket, request, answer)),
-        _ => Box::new(std::iter::from_fn(|| answer.next_response().transpose())),
+    let replies: Box<dyn Iterator<Item = Result<Response, ClientError>>> = match &arguments.command {
+        Command::Events(Events { poll: true, .. }) => Box::new(poll_responses(socket, request, reply)),
+        _ => Box::new(std::iter::from_fn(|| reply.next_response().transpose())),
     };
-    let responses = answered.take_while(|response| {
+    let responses = replies.take_while(|response| {
         is_down = is_offline_too && matches!(response, Ok(Response::Failed { code: Some(NOT_UP), .. }));
         !is_down
     });
-    let mut page = Page {
+    let mut printer = ReplyPrinter {
         subject,
-        only_looks,
+        is_read_only,
         is_prose,
-        rendering: Rendering::of(&arguments.command, width(io::stdout()), io::stdout().is_terminal()),
+        format: StatusFormat::of(&arguments.command, width(io::stdout()), io::stdout().is_terminal()),
         socket: arguments.common.socket(),
         out: io::stdout().lock(),
         err: io::stderr().lock(),
         progress: ProgressLine::on_stderr(width(io::stderr())),
     };
-    let printed = page.print(responses);
-    if is_down { Ok(None) } else { printed.map(Some) }
+    let outcome = printer.print(responses);
+    if is_down { Ok(None) } else { outcome.map(Some) }
 }
+
+#[doc(hidden)]
+pub use self::run_admin_command as administer;
 
 /// True if the daemon reads the configuration file to execute `verb`.
 fn reads_configuration(verb: Verb) -> bool {
@@ -85,14 +88,14 @@ fn is_prose(request: &Request) -> bool {
 
 /// The output format of a status.
 #[derive(Clone, Copy, Debug, PartialEq)]
-pub(super) enum Rendering {
+pub(super) enum StatusFormat {
     Text(RenderOptions),
     Json,
     Shell,
     ProcDrbd,
 }
 
-impl Rendering {
+impl StatusFormat {
     pub(super) fn of(command: &Command, width: usize, is_terminal: bool) -> Self {
         match command {
             Command::Proc => Self::ProcDrbd,
@@ -126,20 +129,20 @@ impl Rendering {
 }
 
 /// Prints the daemon's reply to standard output, standard error and the progress line.
-struct Page<O, E, P> {
+struct ReplyPrinter<O, E, P> {
     /// The command's target, used as the prefix of error messages.
     subject: String,
     /// True if the command only prints information, so it stops when standard output is closed.
-    only_looks: bool,
+    is_read_only: bool,
     is_prose: bool,
-    rendering: Rendering,
+    format: StatusFormat,
     socket: PathBuf,
     out: O,
     err: E,
     progress: ProgressLine<P>,
 }
 
-impl<O: Write, E: Write, P: Write> Page<O, E, P> {
+impl<O: Write, E: Write, P: Write> ReplyPrinter<O, E, P> {
     /// Prints responses up to the final one, and returns the exit code.
     fn print(&mut self, responses: impl Iterator<Item = Result<Response, ClientError>>) -> anyhow::Result<u8> {
         for response in responses {
@@ -153,25 +156,27 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
         anyhow::bail!("shimaid's reply is incomplete")
     }
 
-    /// Prints one response, and returns the exit code if it is the final one. Unless `only_looks` is set, write errors
+    /// Prints one response, and returns the exit code if it is the final one. Unless `is_read_only` is set, write errors
     /// are ignored, so that the exit code reports the outcome even on a closed pipe.
     fn print_one(&mut self, response: Response) -> io::Result<Option<u8>> {
         let (text, exit) = match response {
-            Response::Progress { sentence, percent, rate_bytes_per_s, seconds_left } => {
-                let sentence = translated(&sentence);
-                let _ = self.progress.show(&Progress { sentence: &sentence, percent, rate_bytes_per_s, seconds_left });
+            Response::Progress { sentence: message, percent, rate_bytes_per_s, seconds_left } => {
+                let message = translated(&message);
+                let _ = self.progress.show(&Progress { message: &message, percent, rate_bytes_per_s, seconds_left });
                 return Ok(None);
             }
-            Response::Status(resources) => (self.rendering.render(&resources, &self.socket), None),
+            Response::Status(resources) => (self.format.render(&resources, &self.socket), None),
             Response::Text(lines) if self.is_prose => (translated(&lines) + "\n", None),
             Response::Text(lines) => (printable(&lines) + "\n", None),
-            Response::Done { sentence } => (sentence.map_or_else(String::new, |it| translated(&it) + "\n"), Some(0)),
+            Response::Done { sentence: message } => {
+                (message.map_or_else(String::new, |it| translated(&it) + "\n"), Some(0))
+            }
             failure @ (Response::Refused { .. } | Response::Failed { .. }) => {
-                return Ok(Some(complain(&mut self.err, &self.subject, failure)));
+                return Ok(Some(print_failure(&mut self.err, &self.subject, failure)));
             }
         };
         let written = self.out.write_all(text.as_bytes()).and_then(|()| self.out.flush());
-        if self.only_looks {
+        if self.is_read_only {
             written?;
         }
         Ok(exit)
@@ -180,9 +185,9 @@ impl<O: Write, E: Write, P: Write> Page<O, E, P> {
 
 /// Prints a failure and the suggested next command, and returns the exit code. The code is never 0, even if the daemon
 /// sent 0.
-pub(super) fn complain(err: &mut impl Write, subject: &str, failure: Response) -> u8 {
-    if let Some(complaint) = failure.complaint() {
-        let _ = writeln!(err, "{}: {}", printable(subject), translated(&complaint));
+pub(super) fn print_failure(err: &mut impl Write, subject: &str, failure: Response) -> u8 {
+    if let Some(error_message) = failure.complaint() {
+        let _ = writeln!(err, "{}: {}", printable(subject), translated(&error_message));
     }
     let (Response::Refused { exit, next, .. } | Response::Failed { exit, next, .. }) = failure else { return 1 };
     if let Some(next) = next {
@@ -208,20 +213,20 @@ mod tests {
     use crate::control::StateRefusal;
 
     /// Prints `responses`, and returns the exit code, standard output and standard error.
-    fn printed(responses: Vec<Response>) -> (Option<u8>, String, String) {
-        let mut page = Page {
+    fn print_to_strings(responses: Vec<Response>) -> (Option<u8>, String, String) {
+        let mut printer = ReplyPrinter {
             subject: "data".into(),
-            only_looks: true,
+            is_read_only: true,
             is_prose: true,
-            rendering: Rendering::Text(RenderOptions::default()),
+            format: StatusFormat::Text(RenderOptions::default()),
             socket: PathBuf::new(),
             out: Vec::new(),
             err: Vec::new(),
             progress: ProgressLine::new(Vec::new(), false, 80),
         };
-        let exit = page.print(responses.into_iter().map(Ok)).ok();
+        let exit = printer.print(responses.into_iter().map(Ok)).ok();
         let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("we write text");
-        (exit, text(page.out), text(page.err))
+        (exit, text(printer.out), text(printer.err))
     }
 
     #[test]
@@ -236,14 +241,14 @@ mod tests {
 
     #[test]
     fn text_reply_goes_to_stdout_and_done_exits_with_zero() {
-        let answer = printed(vec![Response::Text("Primary/Secondary".into()), Response::done()]);
-        assert_eq!(answer, (Some(0), "Primary/Secondary\n".into(), String::new()));
+        let reply = print_to_strings(vec![Response::Text("Primary/Secondary".into()), Response::done()]);
+        assert_eq!(reply, (Some(0), "Primary/Secondary\n".into(), String::new()));
     }
 
     #[test]
     fn refusal_prints_drbd_message_and_next_command() {
         let refusal = Response::refused(StateRefusal::NoUpToDateDisk, Some("connect data".into()));
-        let (exit, out, err) = printed(vec![refusal]);
+        let (exit, out, err) = print_to_strings(vec![refusal]);
         assert_eq!((exit, out.as_str()), (Some(17), ""));
         assert_eq!(err, "data: State change failed: (-2) Need access to UpToDate data\nnext: shimai connect data\n");
     }
@@ -251,15 +256,15 @@ mod tests {
     #[test]
     fn a_failure_never_exits_with_zero() {
         let failed = |exit| vec![Response::Failed { code: None, exit, sentence: "no".into(), next: None }];
-        assert_eq!(printed(failed(0)).0, Some(1));
-        assert_eq!(printed(failed(256)).0, Some(1));
-        assert_eq!(printed(failed(20)).0, Some(20));
+        assert_eq!(print_to_strings(failed(0)).0, Some(1));
+        assert_eq!(print_to_strings(failed(256)).0, Some(1));
+        assert_eq!(print_to_strings(failed(20)).0, Some(20));
     }
 
     /// A pipe whose reader has gone.
-    struct Closed;
+    struct ClosedPipe;
 
-    impl Write for Closed {
+    impl Write for ClosedPipe {
         fn write(&mut self, _: &[u8]) -> io::Result<usize> {
             Err(io::ErrorKind::BrokenPipe.into())
         }
@@ -278,17 +283,17 @@ mod tests {
             seconds_left: None,
         };
         let exit = |verb: Verb, last: Response| {
-            let mut page = Page {
+            let mut printer = ReplyPrinter {
                 subject: "data".into(),
-                only_looks: verb.only_looks(),
+                is_read_only: verb.only_looks(),
                 is_prose: true,
-                rendering: Rendering::Text(RenderOptions::default()),
+                format: StatusFormat::Text(RenderOptions::default()),
                 socket: PathBuf::new(),
-                out: Closed,
-                err: Closed,
-                progress: ProgressLine::new(Closed, true, 80),
+                out: ClosedPipe,
+                err: ClosedPipe,
+                progress: ProgressLine::new(ClosedPipe, true, 80),
             };
-            page.print([waiting(), Response::Text("Primary".into()), last].into_iter().map(Ok)).ok()
+            printer.print([waiting(), Response::Text("Primary".into()), last].into_iter().map(Ok)).ok()
         };
         let refused = || Response::refused(StateRefusal::NoUpToDateDisk, Some("connect data".into()));
         assert_eq!(exit(Verb::Primary, refused()), Some(17));
@@ -298,6 +303,6 @@ mod tests {
 
     #[test]
     fn reply_without_final_response_is_an_error() {
-        assert_eq!(printed(vec![Response::Text("Primary".into())]).0, None);
+        assert_eq!(print_to_strings(vec![Response::Text("Primary".into())]).0, None);
     }
 }

@@ -8,18 +8,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use super::added_options::{self, AddedOptions};
-use super::backup::Backups;
-use super::changes::{self, Changes};
+use super::backup::BackupCommand;
+use super::changes::{self, OptionChanges};
 use super::configuration::StandardInput;
 use super::demo::Demo;
-use super::device::Devices;
-use super::drill::{DRILL, Drill};
-use super::groups::{Group, Words};
+use super::device::DeviceCommand;
+use super::drill::{DRILL_HELP, Drill};
+use super::groups::{Group, GroupArguments};
 use super::import::Import;
 use super::map::Map;
-use super::simulate::{SIMULATE, Simulate};
+use super::simulate::{SIMULATE_HELP, Simulate};
 pub use super::target::Target;
-use super::watching::Watching;
+use super::watching::MonitoringCommand;
 use crate::control::{Options, Request, Verb};
 
 /// Administers replicated volumes and the cluster that serves them.
@@ -81,10 +81,13 @@ impl Common {
 
 /// The target of a command.
 #[derive(Args, Clone, Debug)]
-pub struct On {
+pub struct TargetArguments {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
 }
+
+#[doc(hidden)]
+pub use self::TargetArguments as On;
 
 /// The target of a command that can be forced.
 #[derive(Args, Clone, Debug)]
@@ -102,12 +105,12 @@ pub enum Command {
     /// Create the metadata on a backing disk
     CreateMd(CreateMd),
     /// Start a resource: attach its disks and connect to the peer
-    Up(On),
+    Up(TargetArguments),
     /// Stop a resource: disconnect from the peer and detach its disks
-    Down(On),
+    Down(TargetArguments),
     /// Attach the backing disk
     #[command(arg = added_options::force_attach())]
-    Attach(On),
+    Attach(TargetArguments),
     /// Detach the backing disk; a Primary continues on the peer's disk
     Detach(Forced),
     /// Connect to the peer
@@ -117,24 +120,24 @@ pub enum Command {
     /// Promote this node to Primary, so that clients can use the volumes
     Primary(Primary),
     /// Demote this node to Secondary
-    Secondary(On),
+    Secondary(TargetArguments),
     /// Discard this node's data and resync everything from the peer
-    Invalidate(On),
+    Invalidate(TargetArguments),
     /// Discard the peer's data and resync everything from this node
     InvalidateRemote(InvalidateRemote),
     /// Inspect or resolve a split brain, or recover discarded data
     #[command(subcommand)]
     SplitBrain(SplitBrain),
     /// Mark this node's data as Outdated
-    Outdate(On),
+    Outdate(TargetArguments),
     /// Pause the resync
-    PauseSync(On),
+    PauseSync(TargetArguments),
     /// Resume a paused resync
-    ResumeSync(On),
+    ResumeSync(TargetArguments),
     /// Suspend application I/O
-    SuspendIo(On),
+    SuspendIo(TargetArguments),
     /// Resume suspended application I/O
-    ResumeIo(On),
+    ResumeIo(TargetArguments),
     /// Start a new data generation
     NewCurrentUuid(NewCurrentUuid),
     /// Compare all blocks with the peer and mark those that differ
@@ -148,11 +151,11 @@ pub enum Command {
     /// Wait until the peer is connected and both disks are UpToDate
     WaitSync(Wait),
     /// Print both roles, as Local/Peer
-    Role(On),
+    Role(TargetArguments),
     /// Print the connection state
-    Cstate(On),
+    Cstate(TargetArguments),
     /// Print both disk states, as Local/Peer
-    Dstate(On),
+    Dstate(TargetArguments),
     /// Show the state of the cluster, resources, disks and peers
     #[command(arg = added_options::full_status())]
     Status(Status),
@@ -162,11 +165,11 @@ pub enum Command {
     #[command(name = "events2", visible_alias = "events")]
     Events(Events),
     /// Explain the state of a resource or service, and what to do next
-    Why(MaybeOn),
+    Why(OptionalTarget),
     /// Print the parsed configuration
-    Dump(MaybeOn),
+    Dump(OptionalTarget),
     /// Print the parsed configuration as XML, like drbdadm
-    DumpXml(MaybeOn),
+    DumpXml(OptionalTarget),
     /// Check the configuration for mistakes and risky settings
     Lint(Lint),
     /// Print a sample configuration with every option and its default
@@ -174,17 +177,17 @@ pub enum Command {
     /// Apply configuration changes to running resources
     Adjust(Adjust),
     /// Override disk options until the next adjust; without options, remove the overrides
-    DiskOptions(Changes<changes::Disk>),
+    DiskOptions(OptionChanges<changes::Disk>),
     /// Override connection options until the next adjust
-    NetOptions(Changes<changes::Net>),
+    NetOptions(OptionChanges<changes::Net>),
     /// Override resource options until the next adjust
-    ResourceOptions(Changes<changes::Resource>),
+    ResourceOptions(OptionChanges<changes::Resource>),
     /// Override resync options until the next adjust
-    PeerDeviceOptions(Changes<changes::PeerDevice>),
+    PeerDeviceOptions(OptionChanges<changes::PeerDevice>),
     /// Print the generation identifiers with an explanation
-    ShowGi(On),
+    ShowGi(TargetArguments),
     /// Print the generation identifiers on one line
-    GetGi(On),
+    GetGi(TargetArguments),
     /// Change the generation identifiers of a detached disk
     SetGi(SetGi),
     /// Print the metadata as text
@@ -194,20 +197,20 @@ pub enum Command {
     /// Erase the metadata
     WipeMd(Forced),
     /// Apply the activity log to the bitmap, as after a crash
-    ApplyAl(On),
+    ApplyAl(TargetArguments),
     /// Move the metadata to the new end of a disk that grew while detached
     CheckResize(CheckResize),
     /// Backups
     #[command(flatten)]
-    Backups(Backups),
+    Backups(BackupCommand),
     /// Block devices
     #[command(flatten)]
-    Devices(Devices),
+    Devices(DeviceCommand),
     /// On a client, create a block device that stays connected through failovers
     Map(Map),
     /// Monitoring
     #[command(flatten)]
-    Watching(Watching),
+    Watching(MonitoringCommand),
     /// Convert a DRBD, Pacemaker, Corosync, rgmanager or keepalived configuration, and report its risks
     Import(Import),
     /// Stop all resources, then stop the daemon
@@ -218,18 +221,18 @@ pub enum Command {
     #[command(hide = true)]
     DemoPage,
     /// Inject failures and check that clients are still served
-    #[command(long_about = DRILL)]
+    #[command(long_about = DRILL_HELP)]
     Drill(Drill),
     /// Measure the throughput and latency of a volume
     Bench(Bench),
     /// Predict the effect of a failure, or compute a plan for a Pacemaker CIB
-    #[command(long_about = SIMULATE)]
+    #[command(long_about = SIMULATE_HELP)]
     Simulate(Simulate),
     /// What the cluster manager does
     #[command(flatten)]
     Manager(Group),
     /// Show the help for a command
-    Help(Words),
+    Help(GroupArguments),
 }
 
 /// Options of `create-md`.
@@ -315,7 +318,7 @@ pub enum SplitBrain {
     /// Export this node's data from before the resolution, read-only
     Undo(SplitBrainUndo),
     /// Delete the saved data
-    Forget(On),
+    Forget(TargetArguments),
 }
 
 /// Options of `split-brain show`.
@@ -361,7 +364,7 @@ impl SplitBrain {
             Self::Show(SplitBrainShow { target, .. })
             | Self::Resolve(SplitBrainResolve { target, .. })
             | Self::Undo(SplitBrainUndo { target, .. })
-            | Self::Forget(On { target }) => target,
+            | Self::Forget(TargetArguments { target }) => target,
         }
     }
 
@@ -370,7 +373,7 @@ impl SplitBrain {
             Self::Show(SplitBrainShow { target, .. })
             | Self::Resolve(SplitBrainResolve { target, .. })
             | Self::Undo(SplitBrainUndo { target, .. })
-            | Self::Forget(On { target }) => target,
+            | Self::Forget(TargetArguments { target }) => target,
         }
     }
 
@@ -510,11 +513,14 @@ pub struct Events {
 
 /// The target of a command that can do without.
 #[derive(Args, Clone, Debug)]
-pub struct MaybeOn {
+pub struct OptionalTarget {
     /// RESOURCE or all
     #[arg(default_value = "all")]
     pub target: Target,
 }
+
+#[doc(hidden)]
+pub use self::OptionalTarget as MaybeOn;
 
 /// Options of `lint`.
 #[derive(Args, Clone, Debug)]
@@ -621,10 +627,10 @@ impl Command {
     /// Builds the request for the daemon. Returns `None` if the command is not a single daemon request.
     #[must_use]
     pub fn request(&self) -> Option<Request> {
-        if let Self::Backups(Backups::Checkpoint(command)) = self {
+        if let Self::Backups(BackupCommand::Checkpoint(command)) = self {
             return Some(command.request());
         }
-        if let Self::Watching(Watching::Differences(command)) = self {
+        if let Self::Watching(MonitoringCommand::Differences(command)) = self {
             return Some(command.request());
         }
         let (verb, target) = self.simple_request()?;
@@ -679,10 +685,10 @@ impl Command {
             Self::CreateMd(CreateMd { target, .. })
             | Self::Connect(Connect { target, .. })
             | Self::Primary(Primary { target, .. })
-            | Self::DiskOptions(Changes { target, .. })
-            | Self::NetOptions(Changes { target, .. })
-            | Self::ResourceOptions(Changes { target, .. })
-            | Self::PeerDeviceOptions(Changes { target, .. })
+            | Self::DiskOptions(OptionChanges { target, .. })
+            | Self::NetOptions(OptionChanges { target, .. })
+            | Self::ResourceOptions(OptionChanges { target, .. })
+            | Self::PeerDeviceOptions(OptionChanges { target, .. })
             | Self::InvalidateRemote(InvalidateRemote { target, .. })
             | Self::NewCurrentUuid(NewCurrentUuid { target, .. })
             | Self::Verify(Verify { target, .. })
@@ -699,7 +705,7 @@ impl Command {
             | Self::SetGi(SetGi { target, .. }) => target,
             Self::Detach(forced) | Self::Disconnect(forced) | Self::WipeMd(forced) => &mut forced.target,
             Self::SplitBrain(command) => command.target_mut(),
-            Self::Watching(Watching::Differences(command)) => command.target_mut(),
+            Self::Watching(MonitoringCommand::Differences(command)) => command.target_mut(),
             Self::Why(on) | Self::Dump(on) | Self::DumpXml(on) => &mut on.target,
             Self::Up(on)
             | Self::Down(on)
@@ -803,7 +809,7 @@ impl Command {
     }
 }
 
-fn set<K>(options: &mut Options, changes: &Changes<K>) {
+fn set<K>(options: &mut Options, changes: &OptionChanges<K>) {
     (options.set, options.defaults) = (changes.set.clone(), changes.defaults);
 }
 

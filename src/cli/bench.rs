@@ -13,27 +13,27 @@ use anyhow::{Context, bail};
 
 use super::arguments::{Bench, Common, Target};
 use super::histogram::Histogram;
-use super::nbd::{Address, Connection, Place};
+use super::nbd::{Connection, ExportAddress, ServerAddress};
 use crate::io::descriptor_limit;
 use crate::io::random::random_u64;
 use crate::nbd::client::ClientEvent;
 
 /// How long to wait for replies before checking the clock.
-const PATIENCE: Duration = Duration::from_millis(100);
+const POLL_TIMEOUT: Duration = Duration::from_millis(100);
 /// The timeout for outstanding replies after the measurement ends.
-const LAST_ANSWERS: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// The alignment of request offsets.
 const ALIGNMENT: u64 = 4096;
 
 /// The type of a request.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-enum Kind {
+enum RequestType {
     Read,
     Write,
     Flush,
 }
 
-impl Kind {
+impl RequestType {
     const ALL: [Self; 3] = [Self::Read, Self::Write, Self::Flush];
 
     const fn name(self) -> &'static str {
@@ -47,7 +47,7 @@ impl Kind {
 
 /// The measurements for one type of request.
 #[derive(Clone, Debug, Default)]
-struct Tally {
+struct RequestStats {
     latencies: Histogram,
     bytes: u64,
     errors: u64,
@@ -55,15 +55,15 @@ struct Tally {
 
 /// The measurements, by request type.
 #[derive(Clone, Debug, Default)]
-struct Tallies(BTreeMap<Kind, Tally>);
+struct StatsByType(BTreeMap<RequestType, RequestStats>);
 
-impl Tallies {
+impl StatsByType {
     fn merge(&mut self, other: &Self) {
-        for (kind, tally) in &other.0 {
+        for (kind, stats) in &other.0 {
             let own = self.0.entry(*kind).or_default();
-            own.latencies.merge(&tally.latencies);
-            own.bytes += tally.bytes;
-            own.errors += tally.errors;
+            own.latencies.merge(&stats.latencies);
+            own.bytes += stats.bytes;
+            own.errors += stats.errors;
         }
     }
 }
@@ -102,11 +102,12 @@ pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
         std::thread::spawn(move || worker(connection, &options, number, seed.wrapping_add(number << 32)))
     };
     let workers: Vec<_> = (0..).zip(connections).map(begin).collect();
-    let (mut all, mut ended) = (Tallies::default(), started);
+    let (mut all, mut ended) = (StatsByType::default(), started);
     for worker in workers {
-        let (tallies, last_answer) = worker.join().map_err(|_| anyhow::anyhow!("a connection's thread panicked"))??;
-        all.merge(&tallies);
-        ended = ended.max(last_answer);
+        let (stats_by_type, last_reply) =
+            worker.join().map_err(|_| anyhow::anyhow!("a connection's thread panicked"))??;
+        all.merge(&stats_by_type);
+        ended = ended.max(last_reply);
     }
     let seconds = (ended - started).as_secs_f64();
     if options.json {
@@ -114,18 +115,18 @@ pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
     } else {
         print_text(&all, seconds)
     }
-    Ok(u8::from(all.0.values().any(|tally| tally.errors > 0)))
+    Ok(u8::from(all.0.values().any(|stats| stats.errors > 0)))
 }
 
 /// Resolves `volume`, an NBD URI or a resource on this node, to an NBD address.
-fn address(common: &Common, volume: &str) -> anyhow::Result<Address> {
+fn address(common: &Common, volume: &str) -> anyhow::Result<ExportAddress> {
     if volume.contains("://") {
         return volume.parse();
     }
     let target: Target = volume.parse().map_err(|error: String| anyhow::anyhow!(error))?;
     let name = target.resource.context("name one resource")?;
-    let place = Place::Unix(common.run_dir.join(format!("{name}.nbd")));
-    Ok(Address { place, export: volume.to_owned() })
+    let endpoint = ServerAddress::Unix(common.run_dir.join(format!("{name}.nbd")));
+    Ok(ExportAddress { server: endpoint, export: volume.to_owned() })
 }
 
 fn check(options: &Bench) -> anyhow::Result<()> {
@@ -138,7 +139,7 @@ fn check(options: &Bench) -> anyhow::Result<()> {
 }
 
 /// Opens all `count` connections before any of them is used.
-fn connections(address: &Address, count: u32) -> anyhow::Result<Vec<Connection>> {
+fn connections(address: &ExportAddress, count: u32) -> anyhow::Result<Vec<Connection>> {
     // If the limit stays too low, opening a connection reports the error.
     let _ = descriptor_limit::raise();
     let hint = |number| if number > 1 { " (shimaid's limit is set by --nbd-max-clients)" } else { "" };
@@ -149,13 +150,13 @@ fn connections(address: &Address, count: u32) -> anyhow::Result<Vec<Connection>>
 
 /// A request in flight.
 struct InFlight {
-    kind: Kind,
+    kind: RequestType,
     bytes: u32,
     since: Instant,
 }
 
 /// The load generator of one connection.
-struct Worker<'a> {
+struct LoadWorker<'a> {
     options: &'a Bench,
     connection: Connection,
     random: Random,
@@ -166,11 +167,11 @@ struct Worker<'a> {
     writes_since_flush: u32,
     in_flight: BTreeMap<u64, InFlight>,
     next_cookie: u64,
-    tallies: Tallies,
+    stats_by_type: StatsByType,
 }
 
 /// Runs the load on one connection. Returns its measurements and the time of its last reply.
-fn worker(connection: Connection, options: &Bench, number: u64, seed: u64) -> anyhow::Result<(Tallies, Instant)> {
+fn worker(connection: Connection, options: &Bench, number: u64, seed: u64) -> anyhow::Result<(StatsByType, Instant)> {
     let range_bytes = options.range_bytes.unwrap_or(u64::MAX).min(connection.bytes);
     let largest = options.block_bytes.iter().copied().max().unwrap_or(4096);
     if range_bytes < u64::from(largest) {
@@ -178,7 +179,7 @@ fn worker(connection: Connection, options: &Bench, number: u64, seed: u64) -> an
     }
     let mut random = Random::new(seed);
     let payload = (0..largest.div_ceil(8)).flat_map(|_| random.next().to_ne_bytes()).collect();
-    let mut worker = Worker {
+    let mut worker = LoadWorker {
         options,
         connection,
         random,
@@ -189,15 +190,15 @@ fn worker(connection: Connection, options: &Bench, number: u64, seed: u64) -> an
         writes_since_flush: 0,
         in_flight: BTreeMap::new(),
         next_cookie: 0,
-        tallies: Tallies::default(),
+        stats_by_type: StatsByType::default(),
     };
     worker.run(Instant::now() + Duration::from_secs(options.seconds))?;
-    let last_answer = Instant::now();
+    let last_reply = Instant::now();
     worker.connection.close();
-    Ok((worker.tallies, last_answer))
+    Ok((worker.stats_by_type, last_reply))
 }
 
-impl Worker<'_> {
+impl LoadWorker<'_> {
     fn run(&mut self, end: Instant) -> anyhow::Result<()> {
         loop {
             let now = Instant::now();
@@ -207,12 +208,12 @@ impl Worker<'_> {
             if self.in_flight.is_empty() {
                 return Ok(());
             }
-            if now > end + LAST_ANSWERS {
-                bail!("{} requests got no reply within {} s", self.in_flight.len(), LAST_ANSWERS.as_secs());
+            if now > end + DRAIN_TIMEOUT {
+                bail!("{} requests got no reply within {} s", self.in_flight.len(), DRAIN_TIMEOUT.as_secs());
             }
-            for event in self.connection.exchange(PATIENCE)? {
+            for event in self.connection.exchange(POLL_TIMEOUT)? {
                 if let ClientEvent::Reply { cookie, result } = event {
-                    self.count(cookie, result.is_ok());
+                    self.record_reply(cookie, result.is_ok());
                 }
             }
         }
@@ -221,21 +222,21 @@ impl Worker<'_> {
     fn submit(&mut self, now: Instant) {
         let cookie = self.next_cookie;
         self.next_cookie += 1;
-        let (kind, bytes) = self.choose();
-        let offset = self.place(bytes);
+        let (kind, bytes) = self.choose_request();
+        let offset = self.next_offset(bytes);
         let fua = self.random.below(100) < u64::from(self.options.fua_percent);
         let (client, out) = self.connection.requests();
         match kind {
-            Kind::Read => client.read(cookie, offset, bytes, out),
-            Kind::Write => {
+            RequestType::Read => client.read(cookie, offset, bytes, out),
+            RequestType::Write => {
                 client.write(cookie, offset, self.payload.get(..bytes as usize).unwrap_or_default(), fua, out);
             }
-            Kind::Flush => client.flush(cookie, out),
+            RequestType::Flush => client.flush(cookie, out),
         }
         self.in_flight.insert(cookie, InFlight { kind, bytes, since: now });
     }
 
-    fn choose(&mut self) -> (Kind, u32) {
+    fn choose_request(&mut self) -> (RequestType, u32) {
         let sizes = &self.options.block_bytes;
         let size = sizes.get(self.random.below(sizes.len() as u64) as usize).copied().unwrap_or(4096);
         let reads_percent = match self.options.load.as_str() {
@@ -244,17 +245,17 @@ impl Worker<'_> {
             _ => self.options.read_percent,
         };
         if self.random.below(100) < u64::from(reads_percent) {
-            return (Kind::Read, size);
+            return (RequestType::Read, size);
         }
         if self.options.flush_every > 0 && self.writes_since_flush >= self.options.flush_every {
             self.writes_since_flush = 0;
-            return (Kind::Flush, 0);
+            return (RequestType::Flush, 0);
         }
         self.writes_since_flush += 1;
-        (Kind::Write, size)
+        (RequestType::Write, size)
     }
 
-    fn place(&mut self, bytes: u32) -> u64 {
+    fn next_offset(&mut self, bytes: u32) -> u64 {
         let bytes = u64::from(bytes);
         let last = (self.range_bytes - bytes) / ALIGNMENT;
         if self.options.load.starts_with("rand") {
@@ -268,19 +269,19 @@ impl Worker<'_> {
         position
     }
 
-    fn count(&mut self, cookie: u64, is_good: bool) {
+    fn record_reply(&mut self, cookie: u64, succeeded: bool) {
         let Some(InFlight { kind, bytes, since }) = self.in_flight.remove(&cookie) else { return };
-        let tally = self.tallies.0.entry(kind).or_default();
-        if is_good {
-            tally.latencies.add(since.elapsed());
-            tally.bytes += u64::from(bytes);
+        let stats = self.stats_by_type.0.entry(kind).or_default();
+        if succeeded {
+            stats.latencies.add(since.elapsed());
+            stats.bytes += u64::from(bytes);
         } else {
-            tally.errors += 1;
+            stats.errors += 1;
         }
     }
 }
 
-fn print_text(tallies: &Tallies, seconds: f64) {
+fn print_text(stats_by_type: &StatsByType, seconds: f64) {
     tell!(
         "{:<6} {:>10} {:>10} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7}",
         "",
@@ -293,35 +294,35 @@ fn print_text(tallies: &Tallies, seconds: f64) {
         "max",
         "errors"
     );
-    for kind in Kind::ALL {
-        let Some(tally) = tallies.0.get(&kind) else { continue };
-        let latencies = &tally.latencies;
-        let percentile = |percent| shown(latencies.percentile(percent));
+    for kind in RequestType::ALL {
+        let Some(stats) = stats_by_type.0.get(&kind) else { continue };
+        let latencies = &stats.latencies;
+        let percentile = |percent| format_latency(latencies.percentile(percent));
         tell!(
             "{:<6} {:>10.0} {:>10.1} {:>9} {:>9} {:>9} {:>9} {:>9} {:>7}",
             kind.name(),
             latencies.total() as f64 / seconds,
-            tally.bytes as f64 / seconds / f64::from(1 << 20),
+            stats.bytes as f64 / seconds / f64::from(1 << 20),
             percentile(50.0),
             percentile(90.0),
             percentile(99.0),
             percentile(99.9),
-            shown(latencies.max()),
-            tally.errors
+            format_latency(latencies.max()),
+            stats.errors
         );
     }
 }
 
-fn print_json(tallies: &Tallies, seconds: f64) {
+fn print_json(stats_by_type: &StatsByType, seconds: f64) {
     let mut kinds = serde_json::Map::new();
-    for (kind, tally) in &tallies.0 {
-        let latencies = &tally.latencies;
+    for (kind, stats) in &stats_by_type.0 {
+        let latencies = &stats.latencies;
         let micros = |percent| latencies.percentile(percent).as_secs_f64() * 1e6;
         let row = serde_json::json!({
             "requests": latencies.total(),
             "requests_per_s": latencies.total() as f64 / seconds,
-            "bytes_per_s": tally.bytes as f64 / seconds,
-            "errors": tally.errors,
+            "bytes_per_s": stats.bytes as f64 / seconds,
+            "errors": stats.errors,
             "latency_us": {
                 "p50": micros(50.0), "p90": micros(90.0), "p99": micros(99.0), "p99.9": micros(99.9),
                 "max": latencies.max().as_secs_f64() * 1e6,
@@ -333,7 +334,7 @@ fn print_json(tallies: &Tallies, seconds: f64) {
 }
 
 /// Formats a latency with its unit, such as `87 µs` or `1.5 ms`.
-fn shown(latency: Duration) -> String {
+fn format_latency(latency: Duration) -> String {
     let micros = latency.as_secs_f64() * 1e6;
     match micros {
         micros if micros < 1000.0 => format!("{micros:.0} µs"),
@@ -348,9 +349,9 @@ mod tests {
 
     #[test]
     fn latencies_are_shown_with_their_unit() {
-        assert_eq!(shown(Duration::from_micros(87)), "87 µs");
-        assert_eq!(shown(Duration::from_micros(1_540)), "1.5 ms");
-        assert_eq!(shown(Duration::from_millis(2_500)), "2.50 s");
+        assert_eq!(format_latency(Duration::from_micros(87)), "87 µs");
+        assert_eq!(format_latency(Duration::from_micros(1_540)), "1.5 ms");
+        assert_eq!(format_latency(Duration::from_millis(2_500)), "2.50 s");
     }
 
     #[test]

@@ -7,12 +7,12 @@ use std::marker::PhantomData;
 use clap::{Arg, ArgAction, ArgMatches, Args, Command, Error, FromArgMatches};
 
 use super::arguments::Target;
-use crate::config::check_typed;
+use crate::config::check_override;
 use crate::config::options::{Kind, OptionSpec, Section, Settable};
 
 /// The option overrides given to command `K`.
 #[derive(Clone, Debug)]
-pub struct Changes<K> {
+pub struct OptionChanges<K> {
     /// The resource or volume to change.
     pub target: Target,
     /// The new values, by the option's name in a `.res` file.
@@ -23,19 +23,19 @@ pub struct Changes<K> {
 }
 
 /// A command that sets options.
-pub trait Sets {
+pub trait OptionCommand {
     /// The group of options that the command can set.
     const OPTIONS: Settable;
 }
 
-/// Defines a marker type that implements `Sets` for each command.
+/// Defines a marker type that implements `OptionCommand` for each command.
 macro_rules! commands {
     ($($name:ident $command:literal)+) => {$(
         #[doc = concat!("`", $command, "`")]
         #[derive(Clone, Copy, Debug)]
         pub struct $name;
 
-        impl Sets for $name {
+        impl OptionCommand for $name {
             const OPTIONS: Settable = Settable::$name;
         }
     )+};
@@ -43,7 +43,7 @@ macro_rules! commands {
 
 commands! { Disk "disk-options" Net "net-options" Resource "resource-options" PeerDevice "peer-device-options" }
 
-impl<K: Sets> Args for Changes<K> {
+impl<K: OptionCommand> Args for OptionChanges<K> {
     fn augment_args(command: Command) -> Command {
         let target = Arg::new("target").required(true).value_parser(|text: &str| text.parse::<Target>());
         let defaults = Arg::new("set-defaults").long("set-defaults").action(ArgAction::SetTrue);
@@ -60,7 +60,7 @@ impl<K: Sets> Args for Changes<K> {
 
 /// Returns the option's name on the command line. The net option `timeout` is renamed, because `--timeout` is the time
 /// limit of every command.
-const fn typed_as(spec: &OptionSpec) -> &'static str {
+const fn flag_name(spec: &OptionSpec) -> &'static str {
     match (spec.section, spec.name.as_bytes()) {
         (Section::Net, b"timeout") => NET_TIMEOUT,
         _ => spec.name,
@@ -71,9 +71,9 @@ const fn typed_as(spec: &OptionSpec) -> &'static str {
 pub(super) const NET_TIMEOUT: &str = "net-timeout";
 
 fn argument(of: Settable, spec: &'static OptionSpec) -> Arg {
-    let checked = move |text: &str| check_typed(of, spec.name, text).map(|()| text.to_owned());
+    let checked = move |text: &str| check_override(of, spec.name, text).map(|()| text.to_owned());
     let effect = if spec.effect { "" } else { " Has no effect in shimai." };
-    let argument = Arg::new(typed_as(spec)).long(typed_as(spec)).aliases(spec.aliases).value_parser(checked);
+    let argument = Arg::new(flag_name(spec)).long(flag_name(spec)).aliases(spec.aliases).value_parser(checked);
     let argument = argument.help(format!("{}{effect} [{}]", spec.help.trim_end(), spec.allowed()));
     match spec.kind {
         Kind::Boolean => {
@@ -83,12 +83,12 @@ fn argument(of: Settable, spec: &'static OptionSpec) -> Arg {
     }
 }
 
-impl<K: Sets> FromArgMatches for Changes<K> {
+impl<K: OptionCommand> FromArgMatches for OptionChanges<K> {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, Error> {
         let target = matches.get_one("target").cloned();
         let target = target.ok_or_else(|| Error::new(clap::error::ErrorKind::MissingRequiredArgument))?;
         let value =
-            |spec: &OptionSpec| Some((spec.name.to_owned(), matches.get_one::<String>(typed_as(spec))?.clone()));
+            |spec: &OptionSpec| Some((spec.name.to_owned(), matches.get_one::<String>(flag_name(spec))?.clone()));
         let set = K::OPTIONS.specs().filter_map(value).collect();
         Ok(Self { target, set, defaults: matches.get_flag("set-defaults"), of: PhantomData })
     }

@@ -12,10 +12,10 @@ use crate::control::{DecodeError, LINE_BYTES_MAX, Request, Response, Verb, decod
 use crate::io::clock;
 
 /// Extra time that the client waits beyond the daemon's timeout, so that the daemon's more precise error arrives first.
-const MARGIN: Duration = Duration::from_secs(3);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(3);
 
 /// How long a starting or stopping daemon may hold its lock without listening on its socket.
-const CHANGE_OF_STATE: Duration = Duration::from_secs(2);
+const LOCK_WITHOUT_SOCKET_TIMEOUT: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The reason why a request to the daemon got no complete reply.
@@ -65,41 +65,51 @@ pub enum ClientError {
 
 /// The stream of responses to a request that has been sent.
 #[derive(Debug)]
-pub struct Answer {
+pub struct ResponseStream {
     reader: BufReader<UnixStream>,
     /// The deadline, and the requested timeout for the error message.
     deadline: Option<(Instant, Duration)>,
     waited_for: String,
-    is_over: bool,
+    is_finished: bool,
     /// The bytes of the next line received so far.
     line: Vec<u8>,
 }
 
+#[doc(hidden)]
+pub use self::ResponseStream as Answer;
+
 /// Sends `request` to the daemon, and returns a reader for the responses.
-pub fn ask(socket: &Path, mut request: Request, timeout: Option<Duration>) -> Result<Answer, ClientError> {
+pub fn send_request(
+    socket: &Path,
+    mut request: Request,
+    timeout: Option<Duration>,
+) -> Result<ResponseStream, ClientError> {
     let unreachable = |source| ClientError::Unreachable { path: socket.into(), source };
     let mut stream = connect(socket)?;
     if let Some(timeout) = timeout {
         request.options.timeout_ms = Some(u64::try_from(timeout.as_millis()).unwrap_or(u64::MAX));
     }
-    stream.set_write_timeout(timeout.map(|timeout| timeout + MARGIN)).map_err(unreachable)?;
+    stream.set_write_timeout(timeout.map(|timeout| timeout + TIMEOUT_MARGIN)).map_err(unreachable)?;
     stream.write_all(&encode(&request)).map_err(unreachable)?;
-    Ok(Answer {
+    Ok(ResponseStream {
         reader: BufReader::new(stream),
-        deadline: timeout.map(|timeout| (Instant::now() + timeout + MARGIN, timeout)),
-        waited_for: described(&request),
-        is_over: false,
+        deadline: timeout.map(|timeout| (Instant::now() + timeout + TIMEOUT_MARGIN, timeout)),
+        waited_for: describe_request(&request),
+        is_finished: false,
         line: Vec::new(),
     })
 }
 
+#[doc(hidden)]
+pub use self::send_request as ask;
+
 /// Sends `request` and collects all responses. A refusal or failure becomes an error with the daemon's message.
-pub(super) fn answered(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
-    let mut answer = ask(socket, request, Some(timeout))?;
+pub(super) fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
+    let mut replies = send_request(socket, request, Some(timeout))?;
     let mut lines = Vec::new();
-    while let Some(line) = answer.next_response()? {
+    while let Some(line) = replies.next_response()? {
         match line.complaint() {
-            Some(complaint) => anyhow::bail!(complaint),
+            Some(error_message) => anyhow::bail!(error_message),
             None => lines.push(line),
         }
     }
@@ -110,27 +120,27 @@ pub(super) fn answered(socket: &Path, request: Request, timeout: Duration) -> an
 pub(super) fn daemon_info(socket: &Path) -> DaemonInfo {
     let mut request = Request::new(Verb::Version, None);
     request.options.json = true;
-    match answered(socket, request, CHANGE_OF_STATE).as_deref() {
+    match collect_responses(socket, request, LOCK_WITHOUT_SOCKET_TIMEOUT).as_deref() {
         Ok([Response::Text(json), ..]) => serde_json::from_str(json).unwrap_or_default(),
         _ => DaemonInfo::default(),
     }
 }
 
-/// Builds a request that passes the command `words` to the cluster manager.
-pub(super) fn to_manager<'a>(words: impl IntoIterator<Item = &'a str>) -> Request {
+/// Builds a request that passes the command `arguments` to the cluster manager.
+pub(super) fn manager_request<'a>(arguments: impl IntoIterator<Item = &'a str>) -> Request {
     let mut request = Request::new(Verb::Cluster, None);
-    request.options.words = words.into_iter().map(str::to_owned).collect();
+    request.options.words = arguments.into_iter().map(str::to_owned).collect();
     request
 }
 
 /// Sends a command to the cluster manager. Returns its text output, or the refusal or failure response.
-pub(super) fn manager_says<'a>(
+pub(super) fn run_manager_command<'a>(
     socket: &Path,
-    words: impl IntoIterator<Item = &'a str>,
+    arguments: impl IntoIterator<Item = &'a str>,
     timeout: Option<Duration>,
 ) -> Result<Result<String, Response>, ClientError> {
-    let (mut answer, mut text) = (ask(socket, to_manager(words), timeout)?, String::new());
-    while let Some(response) = answer.next_response()? {
+    let (mut replies, mut text) = (send_request(socket, manager_request(arguments), timeout)?, String::new());
+    while let Some(response) = replies.next_response()? {
         match response {
             Response::Text(lines) => text.extend([&lines, "\n"]),
             failure @ (Response::Refused { .. } | Response::Failed { .. }) => return Ok(Err(failure)),
@@ -143,18 +153,18 @@ pub(super) fn manager_says<'a>(
 /// Connects to the admin socket. Retries briefly, because a starting or stopping daemon holds its lock without a
 /// socket.
 fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
-    let deadline = Instant::now() + CHANGE_OF_STATE;
+    let deadline = Instant::now() + LOCK_WITHOUT_SOCKET_TIMEOUT;
     loop {
         let source = match UnixStream::connect(socket) {
             Ok(stream) => return Ok(stream),
             Err(source) => source,
         };
         let path = socket.into();
-        if !is_served(socket) {
+        if !is_daemon_running(socket) {
             return Err(ClientError::Unreachable { path, source });
         }
-        let may_pass = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
-        if !may_pass || Instant::now() > deadline {
+        let is_transient = matches!(source.kind(), io::ErrorKind::NotFound | io::ErrorKind::ConnectionRefused);
+        if !is_transient || Instant::now() > deadline {
             return Err(ClientError::OutOfReach { path, source });
         }
         clock::pause(RETRY_INTERVAL);
@@ -163,7 +173,7 @@ fn connect(socket: &Path) -> Result<UnixStream, ClientError> {
 
 /// True if a daemon holds the lock file next to the socket. This reads `/proc/locks` instead of trying the lock, which
 /// could make a starting daemon fail to get it.
-fn is_served(socket: &Path) -> bool {
+fn is_daemon_running(socket: &Path) -> bool {
     let path = socket.with_file_name("shimaid.lock");
     let Ok(lock) = std::fs::metadata(&path) else { return false };
     let process = std::fs::read_to_string(&path).unwrap_or_default();
@@ -174,26 +184,26 @@ fn is_served(socket: &Path) -> bool {
 /// True if a `/proc/locks` line such as `3: FLOCK  ADVISORY  WRITE 4711 00:1a:1234 0 EOF` refers to `file`. Some file
 /// systems show a different device number there than `stat` does, so a matching inode and process ID also count.
 fn is_lock_of(line: &str, file: &std::fs::Metadata, process: &str) -> bool {
-    let words: Vec<&str> = line.split_whitespace().collect();
+    let arguments: Vec<&str> = line.split_whitespace().collect();
     let (major, minor) = (nix::sys::stat::major(file.dev()), nix::sys::stat::minor(file.dev()));
     let inode = file.ino();
-    words.contains(&format!("{major:02x}:{minor:02x}:{inode}").as_str())
-        || words.contains(&process) && words.iter().any(|word| word.ends_with(&format!(":{inode}")))
+    arguments.contains(&format!("{major:02x}:{minor:02x}:{inode}").as_str())
+        || arguments.contains(&process) && arguments.iter().any(|argument| argument.ends_with(&format!(":{inode}")))
 }
 
-impl Answer {
+impl ResponseStream {
     /// Returns the next response, or `None` after the final one.
     pub fn next_response(&mut self) -> Result<Option<Response>, ClientError> {
-        if self.is_over {
+        if self.is_finished {
             return Ok(None);
         }
         self.read_line()?;
         let response = decode_response(&self.line)?;
         self.line.clear();
-        if let Response::Progress { sentence, .. } = &response {
-            self.waited_for.clone_from(sentence);
+        if let Response::Progress { sentence: message, .. } = &response {
+            self.waited_for.clone_from(message);
         }
-        self.is_over = response.ends_answer();
+        self.is_finished = response.ends_answer();
         Ok(Some(response))
     }
 
@@ -202,12 +212,12 @@ impl Answer {
         loop {
             self.arm_deadline()?;
             let arrived = match self.reader.fill_buf() {
-                Ok([]) => return Err(self.broken(None)),
+                Ok([]) => return Err(self.connection_error(None)),
                 Ok(arrived) => arrived,
                 // `arm_deadline` checks the deadline on the next iteration.
                 Err(error) if matches!(error.kind(), io::ErrorKind::WouldBlock | io::ErrorKind::TimedOut) => continue,
                 Err(error) if error.kind() == io::ErrorKind::Interrupted => continue,
-                Err(error) => return Err(self.broken(Some(error))),
+                Err(error) => return Err(self.connection_error(Some(error))),
             };
             let end = arrived.iter().position(|&byte| byte == b'\n');
             let taken = end.map_or(arrived.len(), |end| end + 1);
@@ -229,16 +239,16 @@ impl Answer {
         if left.is_zero() {
             return Err(ClientError::Deadline { after, waited_for: self.waited_for.clone() });
         }
-        self.reader.get_ref().set_read_timeout(Some(left)).map_err(|source| self.broken(Some(source)))
+        self.reader.get_ref().set_read_timeout(Some(left)).map_err(|source| self.connection_error(Some(source)))
     }
 
-    fn broken(&self, source: Option<io::Error>) -> ClientError {
+    fn connection_error(&self, source: Option<io::Error>) -> ClientError {
         ClientError::Broken { waited_for: self.waited_for.clone(), source }
     }
 }
 
 /// Formats the request as a command line, for error messages.
-fn described(request: &Request) -> String {
+fn describe_request(request: &Request) -> String {
     let target = request.resource.as_deref().unwrap_or("all");
     match request.volume {
         Some(volume) => format!("{} {target}/{volume}", request.verb),
@@ -255,9 +265,9 @@ mod tests {
 
     /// Starts a mock daemon that reads one request and sends `lines`. The connection stays open until the thread's
     /// result is dropped.
-    fn daemon(lines: Vec<Vec<u8>>) -> (tempfile::TempDir, PathBuf, JoinHandle<(Request, UnixStream)>) {
-        let folder = tempfile::tempdir().expect("there is room for a socket");
-        let path = folder.path().join("control.sock");
+    fn mock_daemon(lines: Vec<Vec<u8>>) -> (tempfile::TempDir, PathBuf, JoinHandle<(Request, UnixStream)>) {
+        let dir = tempfile::tempdir().expect("there is room for a socket");
+        let path = dir.path().join("control.sock");
         let listener = UnixListener::bind(&path).expect("the folder is ours");
         let handle = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().expect("the test connects");
@@ -268,59 +278,59 @@ mod tests {
             }
             (decode_request(&line).expect("the test sends a request"), stream)
         });
-        (folder, path, handle)
+        (dir, path, handle)
     }
 
-    fn progress(sentence: &str) -> Response {
-        Response::Progress { sentence: sentence.into(), percent: None, rate_bytes_per_s: None, seconds_left: None }
+    fn progress(message: &str) -> Response {
+        Response::Progress { sentence: message.into(), percent: None, rate_bytes_per_s: None, seconds_left: None }
     }
 
     #[test]
     fn reply_is_read_up_to_the_final_response() {
         let lines = vec![encode(&progress("attaching")), encode(&Response::done())];
-        let (_folder, path, handle) = daemon(lines);
+        let (_dir, path, handle) = mock_daemon(lines);
         let request = Request::new(Verb::Up, Some("data"));
-        let mut answer = ask(&path, request, Some(Duration::from_secs(10))).expect("the daemon listens");
-        assert_eq!(answer.next_response().expect("a line"), Some(progress("attaching")));
-        assert_eq!(answer.next_response().expect("a line"), Some(Response::done()));
-        assert_eq!(answer.next_response().expect("the end"), None);
+        let mut replies = send_request(&path, request, Some(Duration::from_secs(10))).expect("the daemon listens");
+        assert_eq!(replies.next_response().expect("a line"), Some(progress("attaching")));
+        assert_eq!(replies.next_response().expect("a line"), Some(Response::done()));
+        assert_eq!(replies.next_response().expect("the end"), None);
         let (seen, _stream) = handle.join().expect("the daemon lives");
         assert_eq!(seen.options.timeout_ms, Some(10_000), "the daemon gives up first, as late as was asked for");
     }
 
     #[test]
     fn timeout_error_names_the_last_progress_message() {
-        let (_folder, path, handle) = daemon(vec![encode(&progress("waiting for bravo"))]);
+        let (_dir, path, handle) = mock_daemon(vec![encode(&progress("waiting for bravo"))]);
         let request = Request::new(Verb::Connect, Some("data"));
-        let mut answer = ask(&path, request, Some(Duration::from_millis(50))).expect("the daemon listens");
-        answer.next_response().expect("a line");
-        let error = answer.next_response().expect_err("nothing more comes");
+        let mut replies = send_request(&path, request, Some(Duration::from_millis(50))).expect("the daemon listens");
+        replies.next_response().expect("a line");
+        let error = replies.next_response().expect_err("nothing more comes");
         assert_eq!(error.to_string(), "no reply within 0 s while waiting for: waiting for bravo");
         drop(handle.join());
     }
 
     #[test]
     fn broken_connection_and_absent_daemon_give_different_errors() {
-        let (folder, path, handle) = daemon(Vec::new());
-        let mut answer = ask(&path, Request::new(Verb::Down, None), None).expect("the daemon listens");
+        let (dir, path, handle) = mock_daemon(Vec::new());
+        let mut replies = send_request(&path, Request::new(Verb::Down, None), None).expect("the daemon listens");
         drop(handle.join());
-        let gone = answer.next_response().expect_err("the daemon is gone");
+        let gone = replies.next_response().expect_err("the daemon is gone");
         assert_eq!(gone.to_string(), "the connection to shimaid broke while waiting for: down all");
-        let absent = ask(&folder.path().join("none.sock"), Request::new(Verb::Down, None), None);
+        let absent = send_request(&dir.path().join("none.sock"), Request::new(Verb::Down, None), None);
         assert!(matches!(absent, Err(ClientError::Unreachable { .. })));
     }
 
     #[test]
     fn client_waits_for_a_daemon_that_holds_its_lock_without_a_socket() {
-        let (folder, path, handle) = daemon(vec![encode(&Response::done())]);
-        let lock = std::fs::File::create(folder.path().join("shimaid.lock")).expect("the folder is ours");
+        let (dir, path, handle) = mock_daemon(vec![encode(&Response::done())]);
+        let lock = std::fs::File::create(dir.path().join("shimaid.lock")).expect("the folder is ours");
         lock.lock().expect("nobody else has it");
         writeln!(&lock, "{}", std::process::id()).expect("there is room");
         let elsewhere = path.with_extension("away");
         std::fs::rename(&path, &elsewhere).expect("it is there");
         let asking = std::thread::spawn({
             let path = path.clone();
-            move || ask(&path, Request::new(Verb::Up, None), None).map(|_| ())
+            move || send_request(&path, Request::new(Verb::Up, None), None).map(|_| ())
         });
         clock::pause(Duration::from_millis(100));
         std::fs::rename(&elsewhere, &path).expect("it was there");

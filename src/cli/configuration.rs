@@ -7,9 +7,9 @@ use std::path::Path;
 use anyhow::Context;
 
 use super::arguments::{Common, Target};
-use super::client::{ClientError, manager_says};
+use super::client::{ClientError, run_manager_command};
 use crate::config::{
-    Config, ConfigError, Files, ResolveError, Resource, Served, Unreadable, default_file, lint_foreign,
+    Config, ConfigError, Files, ResolveError, Resource, SupportedLimits, Unreadable, default_file, lint_foreign,
 };
 use crate::engine::PEERS_MAX;
 use crate::io::{files, interfaces};
@@ -40,11 +40,11 @@ pub(super) fn is_standard_input(common: &Common) -> bool {
     common.config.as_deref().is_some_and(|path| path.as_os_str() == STANDARD_INPUT)
 }
 
-struct OnDisk<'a> {
+struct DiskFiles<'a> {
     standard_input: &'a StandardInput,
 }
 
-impl Files for OnDisk<'_> {
+impl Files for DiskFiles<'_> {
     fn read(&self, path: &str) -> Result<Vec<u8>, Unreadable> {
         match path {
             STANDARD_INPUT => self.standard_input.text(files::read_standard_input),
@@ -75,7 +75,7 @@ fn read(common: &Common) -> Result<Config, Vec<ConfigError>> {
         Some(path) => path.to_string_lossy().into_owned(),
         None => default_file(|path| Path::new(path).exists()).to_owned(),
     };
-    let config = Config::load(&path, &OnDisk { standard_input: &common.standard_input })?;
+    let config = Config::load(&path, &DiskFiles { standard_input: &common.standard_input })?;
     // With `--node`, the command may act for another node, so this machine's addresses do not apply.
     let addresses = if common.node.is_none() { interfaces::addresses().unwrap_or_default() } else { Vec::new() };
     Ok(config.at(addresses))
@@ -100,7 +100,7 @@ pub(super) fn node(common: &Common) -> anyhow::Result<String> {
 }
 
 /// The resources that a command's target selects.
-pub(super) struct Meant {
+pub(super) struct SelectedResources {
     pub(super) resources: Vec<Resource>,
     /// The exit code caused by selected resources that could not be resolved, or 0 if there are none.
     pub(super) exit: u8,
@@ -108,37 +108,37 @@ pub(super) struct Meant {
 
 /// Resolves the resources that `target` selects, for this node. Errors go to standard error. With `all`, an invalid
 /// resource does not prevent the others from being returned.
-pub(super) fn resources(common: &Common, target: &Target) -> anyhow::Result<Result<Meant, u8>> {
+pub(super) fn resources(common: &Common, target: &Target) -> anyhow::Result<Result<SelectedResources, u8>> {
     let node = node(common)?;
-    Ok(load(common).and_then(|config| meant(&config, &node, target)))
+    Ok(load(common).and_then(|config| select_resources(&config, &node, target)))
 }
 
-fn meant(config: &Config, node: &str, target: &Target) -> Result<Meant, u8> {
+fn select_resources(config: &Config, node: &str, target: &Target) -> Result<SelectedResources, u8> {
     if let Some(name) = &target.resource {
         return match config.resolve(name, node) {
-            Ok(resource) => Ok(Meant { resources: vec![resource], exit: 0 }),
+            Ok(resource) => Ok(SelectedResources { resources: vec![resource], exit: 0 }),
             Err(error) => {
                 remark!("{error}");
-                Err(exit_of(&error))
+                Err(exit_code_for(&error))
             }
         };
     }
-    let mut meant = Meant { resources: Vec::new(), exit: 0 };
+    let mut selected = SelectedResources { resources: Vec::new(), exit: 0 };
     for resource in config.resources() {
         match config.resolve(&resource.name, node) {
-            Ok(resource) => meant.resources.push(resource),
+            Ok(resource) => selected.resources.push(resource),
             Err(ResolveError::NotForThisNode { .. }) => {}
             Err(error @ ResolveError::Stacked { .. }) => remark!("{error}; skipped"),
             Err(error) => {
                 remark!("{error}");
-                meant.exit = meant.exit.max(exit_of(&error));
+                selected.exit = selected.exit.max(exit_code_for(&error));
             }
         }
     }
-    Ok(meant)
+    Ok(selected)
 }
 
-fn exit_of(error: &ResolveError) -> u8 {
+fn exit_code_for(error: &ResolveError) -> u8 {
     match error {
         ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. } => EXIT_USAGE,
         _ => EXIT_CONFIGURATION,
@@ -146,7 +146,7 @@ fn exit_of(error: &ResolveError) -> u8 {
 }
 
 /// Refuses a volume as the target of a command that applies only to whole resources.
-fn whole(target: &Target, verb: &str) -> Result<(), u8> {
+fn refuse_volume_target(target: &Target, verb: &str) -> Result<(), u8> {
     let (Some(name), Some(volume)) = (&target.resource, target.volume) else { return Ok(()) };
     remark!("{verb} applies to whole resources; name {name} without /{volume}");
     Err(EXIT_USAGE)
@@ -154,7 +154,7 @@ fn whole(target: &Target, verb: &str) -> Result<(), u8> {
 
 /// Runs `dump`: prints the whole configuration, or one resource.
 pub(super) fn dump(common: &Common, target: &Target) -> anyhow::Result<u8> {
-    if let Err(exit) = whole(target, "dump") {
+    if let Err(exit) = refuse_volume_target(target, "dump") {
         return Ok(exit);
     }
     let node = node(common)?;
@@ -173,7 +173,7 @@ pub(super) fn dump(common: &Common, target: &Target) -> anyhow::Result<u8> {
         remark!("there is no resource {name} in {}", config.main_file());
         return Ok(EXIT_USAGE);
     }
-    out.write_all(section(&text, name).as_bytes())?;
+    out.write_all(resource_section(&text, name).as_bytes())?;
     Ok(0)
 }
 
@@ -199,21 +199,21 @@ pub(super) fn dump_xml(common: &Common, target: &Target) -> anyhow::Result<u8> {
 }
 
 /// Extracts one resource from a dump: from its `# resource` comment up to the next one.
-fn section(text: &str, name: &str) -> String {
-    const OPENING: &str = "# resource ";
+fn resource_section(text: &str, name: &str) -> String {
+    const RESOURCE_COMMENT: &str = "# resource ";
     let mut lines = text.lines().skip_while(|line| {
-        let rest = line.strip_prefix(OPENING);
+        let rest = line.strip_prefix(RESOURCE_COMMENT);
         !rest.is_some_and(|rest| rest.starts_with(&format!("{name} ")) || rest.starts_with(&format!("\"{name}\" ")))
     });
     let first = lines.next().into_iter();
-    let rest = lines.take_while(|line| !line.starts_with(OPENING));
+    let rest = lines.take_while(|line| !line.starts_with(RESOURCE_COMMENT));
     let lines: Vec<&str> = first.chain(rest).collect();
     lines.join("\n").trim_end().to_owned() + "\n"
 }
 
 /// Runs `lint`: prints the findings to standard output, and fails if the configuration has errors.
 pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
-    if let Err(exit) = whole(target, "lint") {
+    if let Err(exit) = refuse_volume_target(target, "lint") {
         return Ok(exit);
     }
     if target.resource.is_none() {
@@ -230,7 +230,7 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
         remark!("there is no resource {name} in {}", config.main_file());
         return Ok(EXIT_USAGE);
     }
-    for lint in config.lint(target.resource.as_deref(), &served()) {
+    for lint in config.lint(target.resource.as_deref(), &supported_limits()) {
         tell!("{lint}");
     }
     // The findings printed above already include this node's resolution errors.
@@ -246,8 +246,8 @@ pub(super) fn lint(common: &Common, target: &Target) -> anyhow::Result<u8> {
 }
 
 /// Returns the peer limit and the hash algorithms that this version supports.
-pub(super) fn served() -> Served {
-    Served {
+pub(super) fn supported_limits() -> SupportedLimits {
+    SupportedLimits {
         peers_max: PEERS_MAX,
         macs: Hash::ALL.into_iter().filter(|hash| hash.is_cryptographic()).map(Hash::name).collect(),
         digests: Hash::ALL.into_iter().map(Hash::name).collect(),
@@ -266,7 +266,7 @@ pub(super) fn lint_files(common: &Common, paths: &[String]) -> anyhow::Result<u8
 
 /// Prints the findings for the cluster configuration, if the local daemon is running and is a cluster member.
 fn lint_cluster(common: &Common) {
-    match manager_says(&common.socket(), ["config", "lint"], common.deadline(false)) {
+    match run_manager_command(&common.socket(), ["config", "lint"], common.deadline(false)) {
         Ok(Ok(hazards)) => hazards.lines().for_each(|line| tell!("{line}")),
         Ok(Err(_)) | Err(ClientError::Unreachable { .. }) => {}
         Err(error) => remark!("the cluster configuration was not checked: {error}"),
@@ -310,7 +310,7 @@ mod tests {
     #[test]
     fn dump_of_one_resource_is_its_section_of_the_full_dump() {
         let text = "# t\n\n# resource a on n: not ignored\n# defined at t:1\nresource a {\n}\n\n# resource ab on n: x\nresource ab {\n}\n";
-        assert_eq!(section(text, "a"), "# resource a on n: not ignored\n# defined at t:1\nresource a {\n}\n");
-        assert_eq!(section(text, "ab"), "# resource ab on n: x\nresource ab {\n}\n");
+        assert_eq!(resource_section(text, "a"), "# resource a on n: not ignored\n# defined at t:1\nresource a {\n}\n");
+        assert_eq!(resource_section(text, "ab"), "# resource ab on n: x\nresource ab {\n}\n");
     }
 }

@@ -10,9 +10,9 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use super::administer::complain;
+use super::administer::print_failure;
 use super::arguments::{Common, Target};
-use super::client::ask;
+use super::client::send_request;
 use super::language::translated;
 use crate::control::split_brain::{SplitBrainReport, SplitBrainVolume, size};
 use crate::control::status::{PeerStatus, ResourceStatus, VolumeStatus};
@@ -26,50 +26,54 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 const EXIT_REFUSED: u8 = 1;
 
 /// Gets confirmation for `invalidate-remote`. Without it, prints the reason and returns the exit code.
-pub(super) fn to_invalidate_remote(common: &Common, target: &Target) -> anyhow::Result<Result<(), u8>> {
-    let losses = discarded(common, target)?;
-    Ok(losses.and_then(|losses| agreed(&losses, "Discard them?", "invalidate-remote --yes")))
+pub(super) fn confirm_invalidate_remote(common: &Common, target: &Target) -> anyhow::Result<Result<(), u8>> {
+    let losses = invalidate_losses(common, target)?;
+    Ok(losses.and_then(|losses| require_confirmation(&losses, "Discard them?", "invalidate-remote --yes")))
 }
 
 /// Gets confirmation for `primary --force`. Without it, prints the reason and returns the exit code.
-pub(super) fn to_force(common: &Common, target: &Target) -> anyhow::Result<Result<(), u8>> {
-    let losses = overruled(common, target)?;
-    Ok(losses.and_then(|losses| agreed(&losses, "Continue with this node's data?", "primary --force --yes")))
+pub(super) fn confirm_force_primary(common: &Common, target: &Target) -> anyhow::Result<Result<(), u8>> {
+    let losses = force_losses(common, target)?;
+    Ok(losses
+        .and_then(|losses| require_confirmation(&losses, "Continue with this node's data?", "primary --force --yes")))
 }
 
 /// Describes the data that `invalidate-remote` would discard.
-fn discarded(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<String>, u8>> {
-    let told = Told::about(common, target, Verb::SplitBrainShow)?;
-    let known = losses(&told.reports()?, target);
-    Ok(told.unknown(target).map(|unknown| known.into_iter().chain(unknown).collect()))
+fn invalidate_losses(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<String>, u8>> {
+    let reply = QueryReply::query(common, target, Verb::SplitBrainShow)?;
+    let known = losses(&reply.reports()?, target);
+    Ok(reply.incomplete_warning(target).map(|unknown| known.into_iter().chain(unknown).collect()))
 }
 
 /// Describes the data that `primary --force` would discard.
-fn overruled(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<String>, u8>> {
-    let told = Told::about(common, target, Verb::SplitBrainShow)?;
-    let reports = told.reports()?;
-    let unknown = match told.unknown(target) {
+fn force_losses(common: &Common, target: &Target) -> anyhow::Result<Result<Vec<String>, u8>> {
+    let reply = QueryReply::query(common, target, Verb::SplitBrainShow)?;
+    let reports = reply.reports()?;
+    let unknown = match reply.incomplete_warning(target) {
         Ok(unknown) => unknown,
         Err(exit) => return Ok(Err(exit)),
     };
-    let told = Told::about(common, target, Verb::Status)?;
+    let reply = QueryReply::query(common, target, Verb::Status)?;
     let now = time_of_day();
     let of_resource = |status: &ResourceStatus| {
         let report = reports.iter().find(|report| report.name == status.name);
-        report.map_or_else(|| vec![format!("{}: {UNKNOWN}", status.name)], |report| given_up(status, report, now))
+        report.map_or_else(
+            || vec![format!("{}: {UNKNOWN_LOSS}", status.name)],
+            |report| force_warnings(status, report, now),
+        )
     };
-    let known: Vec<String> = told.statuses().flat_map(of_resource).collect();
-    Ok(told.unknown(target).map(|more| known.into_iter().chain(unknown.or(more)).collect()))
+    let known: Vec<String> = reply.statuses().flat_map(of_resource).collect();
+    Ok(reply.incomplete_warning(target).map(|more| known.into_iter().chain(unknown.or(more)).collect()))
 }
 
 /// Prints `losses` and asks the user to confirm, unless there are none. Returns the exit code on refusal.
-pub(super) fn agreed(losses: &[String], question: &str, command: &str) -> Result<(), u8> {
+pub(super) fn require_confirmation(losses: &[String], question: &str, command: &str) -> Result<(), u8> {
     // A prompt that fails counts as a refusal.
-    let agrees = losses.is_empty() || confirmed(losses, question, command).unwrap_or(false);
-    if agrees { Ok(()) } else { Err(EXIT_REFUSED) }
+    let is_confirmed = losses.is_empty() || prompt(losses, question, command).unwrap_or(false);
+    if is_confirmed { Ok(()) } else { Err(EXIT_REFUSED) }
 }
 
-fn confirmed(losses: &[String], question: &str, command: &str) -> io::Result<bool> {
+fn prompt(losses: &[String], question: &str, command: &str) -> io::Result<bool> {
     let mut err = io::stderr().lock();
     for loss in losses {
         writeln!(err, "{}", translated(loss))?;
@@ -80,32 +84,32 @@ fn confirmed(losses: &[String], question: &str, command: &str) -> io::Result<boo
     }
     write!(err, "{} [yes/no] ", translated(question))?;
     err.flush()?;
-    let mut answer = String::new();
-    io::stdin().read_line(&mut answer)?;
-    let agrees = answer.trim() == "yes";
-    if !agrees {
+    let mut input = String::new();
+    io::stdin().read_line(&mut input)?;
+    let is_confirmed = input.trim() == "yes";
+    if !is_confirmed {
         remark!("nothing was done");
     }
-    Ok(agrees)
+    Ok(is_confirmed)
 }
 
 /// The warning for a resource whose possible data loss is unknown.
-const UNKNOWN: &str = "cannot determine which writes this will discard";
+const UNKNOWN_LOSS: &str = "cannot determine which writes this will discard";
 
 /// The daemon's responses to a query about the target resources.
-struct Told {
+struct QueryReply {
     lines: Vec<Response>,
     /// The failure that ended the reply early, if any.
     failure: Option<Response>,
 }
 
-impl Told {
-    fn about(common: &Common, target: &Target, verb: Verb) -> anyhow::Result<Self> {
+impl QueryReply {
+    fn query(common: &Common, target: &Target, verb: Verb) -> anyhow::Result<Self> {
         let mut request = Request::new(verb, target.resource.as_deref());
         request.options.json = verb == Verb::SplitBrainShow;
-        let mut answer = ask(&common.socket(), request, common.deadline(false))?;
+        let mut input = send_request(&common.socket(), request, common.deadline(false))?;
         let mut lines = Vec::new();
-        while let Some(response) = answer.next_response()? {
+        while let Some(response) = input.next_response()? {
             lines.push(response);
         }
         let failure = lines.pop_if(|last| !matches!(last, Response::Done { .. }));
@@ -130,9 +134,9 @@ impl Told {
 
     /// Returns a warning if the reply ended early. If the target is a single resource, prints the failure and returns
     /// the exit code instead.
-    fn unknown(self, target: &Target) -> Result<Option<String>, u8> {
+    fn incomplete_warning(self, target: &Target) -> Result<Option<String>, u8> {
         match (self.failure, &target.resource) {
-            (Some(failure), Some(name)) => Err(complain(&mut io::stderr(), name, failure)),
+            (Some(failure), Some(name)) => Err(print_failure(&mut io::stderr(), name, failure)),
             (failure, _) => Ok(failure.and_then(|failure| {
                 Some(failure.complaint()? + "\ncannot determine which writes this will discard there")
             })),
@@ -141,17 +145,22 @@ impl Told {
 }
 
 /// Returns a warning for each volume whose data is not current and would be forced to UpToDate.
-fn given_up(status: &ResourceStatus, report: &SplitBrainReport, now: Duration) -> Vec<String> {
+fn force_warnings(status: &ResourceStatus, report: &SplitBrainReport, now: Duration) -> Vec<String> {
     if status.role == Role::Primary {
         // The node is already Primary, so the command changes nothing.
         return Vec::new();
     }
     let about = |volume: &VolumeStatus| report.volumes.iter().find(|about| about.number == volume.number);
     let volumes = status.volumes.iter().filter_map(|volume| Some((volume, about(volume)?)));
-    volumes.filter_map(|(volume, about)| forced(status, volume, about, now)).collect()
+    volumes.filter_map(|(volume, about)| force_warning(status, volume, about, now)).collect()
 }
 
-fn forced(status: &ResourceStatus, volume: &VolumeStatus, about: &SplitBrainVolume, now: Duration) -> Option<String> {
+fn force_warning(
+    status: &ResourceStatus,
+    volume: &VolumeStatus,
+    about: &SplitBrainVolume,
+    now: Duration,
+) -> Option<String> {
     let (node, number) = (&status.node_name, volume.number);
     let peer = status.peers.first()?;
     let theirs = peer.volume(number)?;
@@ -185,8 +194,8 @@ fn forced(status: &ResourceStatus, volume: &VolumeStatus, about: &SplitBrainVolu
     let known = about.theirs.as_ref().filter(|theirs| theirs.bytes > 0);
     let amount = match known {
         Some(theirs) => {
-            let begun = theirs.since.map_or(String::new(), |since| format!(" since {}", date(since)));
-            format!("{}{begun} are known", size(theirs.bytes))
+            let started = theirs.since.map_or(String::new(), |since| format!(" since {}", date(since)));
+            format!("{}{started} are known", size(theirs.bytes))
         }
         None => format!("only {name} knows the amount"),
     };
@@ -211,10 +220,10 @@ fn since(peer: &PeerStatus, now: Duration) -> String {
 
 /// Returns a warning for each target volume on which the peer has writes that this node lacks.
 fn losses(reports: &[SplitBrainReport], target: &Target) -> Vec<String> {
-    let is_meant = |number: u16| target.volume.is_none_or(|only| only == number);
+    let is_selected = |number: u16| target.volume.is_none_or(|only| only == number);
     let volumes = reports.iter().flat_map(|report| report.volumes.iter().map(move |volume| (report, volume)));
     volumes
-        .filter(|(_, volume)| is_meant(volume.number))
+        .filter(|(_, volume)| is_selected(volume.number))
         .filter_map(|(report, volume)| {
             let theirs = volume.theirs.as_ref().filter(|theirs| theirs.bytes > 0)?;
             let peer = report.peer_name.as_deref().unwrap_or("the peer");
@@ -269,16 +278,16 @@ mod tests {
         assert_eq!(found("data"), ["data/0: this will discard 5 MiB written on bravo without alpha"]);
         let since = Divergence { since: Some(951_782_407), ..theirs(1) };
         let dated = SplitBrainVolume { ours: Some(since), ..volume(0, Some(theirs(4096))) };
-        let told =
+        let reply =
             losses(&[SplitBrainReport { volumes: vec![dated], ..report.clone() }], &"data".parse().expect("a target"));
         assert!(
-            told[0].contains("alpha has run alone since 2000-02-29") && told[0].contains("show on bravo"),
-            "{told:?}"
+            reply[0].contains("alpha has run alone since 2000-02-29") && reply[0].contains("show on bravo"),
+            "{reply:?}"
         );
-        let told = Divergence { since: Some(951_782_407), ..theirs(4096) };
-        let told = SplitBrainReport { volumes: vec![volume(0, Some(told))], ..report.clone() };
+        let reply = Divergence { since: Some(951_782_407), ..theirs(4096) };
+        let reply = SplitBrainReport { volumes: vec![volume(0, Some(reply))], ..report.clone() };
         assert_eq!(
-            losses(&[told], &"data".parse().expect("a target")),
+            losses(&[reply], &"data".parse().expect("a target")),
             ["data/0: this will discard 4 KiB written on bravo without alpha since 2000-02-29 00:00:07 UTC"]
         );
         assert_eq!((found("data/1").len(), found("data/2").len()), (0, 0));
@@ -326,25 +335,26 @@ mod tests {
             ("Inconsistent", "SyncTarget", "UpToDate", USED),
             ("Diskless", "WFConnection", "DUnknown", USED),
         ] {
-            let found = given_up(&status(disk, connection, peer_disk, None), &report(generation, 0), Duration::ZERO);
+            let found =
+                force_warnings(&status(disk, connection, peer_disk, None), &report(generation, 0), Duration::ZERO);
             assert_eq!(found, Vec::<String>::new(), "{disk} {connection} {peer_disk}");
         }
     }
 
-    /// Runs `overruled` against a mock daemon that sends `answers`, one for each request.
-    fn overruled_by(target: &str, answers: Vec<Vec<Response>>) -> Result<Vec<String>, u8> {
-        let folder = tempfile::tempdir().unwrap();
-        let words = ["shimai", "--run-dir", folder.path().to_str().unwrap(), "primary", "--force", target];
-        let common = Arguments::parse_from(words).common;
+    /// Runs `force_losses` against a mock daemon that sends `replies`, one for each request.
+    fn force_losses_from(target: &str, replies: Vec<Vec<Response>>) -> Result<Vec<String>, u8> {
+        let dir = tempfile::tempdir().unwrap();
+        let arguments = ["shimai", "--run-dir", dir.path().to_str().unwrap(), "primary", "--force", target];
+        let common = Arguments::parse_from(arguments).common;
         let listener = UnixListener::bind(common.socket()).unwrap();
         std::thread::spawn(move || {
-            for answer in answers {
+            for input in replies {
                 let (mut stream, _) = listener.accept().unwrap();
                 BufReader::new(&stream).read_until(b'\n', &mut Vec::new()).unwrap();
-                answer.iter().for_each(|line| stream.write_all(&encode(line)).unwrap());
+                input.iter().for_each(|line| stream.write_all(&encode(line)).unwrap());
             }
         });
-        overruled(&common, &target.parse().unwrap()).unwrap()
+        force_losses(&common, &target.parse().unwrap()).unwrap()
     }
 
     #[test]
@@ -353,20 +363,20 @@ mod tests {
         let reports = |found: &[SplitBrainReport]| Response::Text(serde_json::to_string(found).unwrap());
         let statuses = || Response::Status(vec![status("UpToDate", "WFConnection", "DUnknown", None)]);
         let whole = [reports(&[report(USED, 0)]), statuses()].map(|line| vec![line, Response::done()]);
-        assert_eq!(overruled_by("all", whole.into()), Ok(vec![]));
+        assert_eq!(force_losses_from("all", whole.into()), Ok(vec![]));
         let nothing = vec![vec![failed()], vec![failed()]];
-        let unknown = format!("logs: gave up\n{UNKNOWN} there");
-        assert_eq!(overruled_by("all", nothing.clone()), Ok(vec![unknown]));
-        assert_eq!(overruled_by("logs", nothing), Err(20), "the command would end like this, too");
+        let unknown = format!("logs: gave up\n{UNKNOWN_LOSS} there");
+        assert_eq!(force_losses_from("all", nothing.clone()), Ok(vec![unknown]));
+        assert_eq!(force_losses_from("logs", nothing), Err(20), "the command would end like this, too");
         let without_report = vec![vec![reports(&[]), Response::done()], vec![statuses(), Response::done()]];
-        assert_eq!(overruled_by("data", without_report), Ok(vec![format!("data: {UNKNOWN}")]));
+        assert_eq!(force_losses_from("data", without_report), Ok(vec![format!("data: {UNKNOWN_LOSS}")]));
     }
 
     #[test]
     fn forced_promotion_warning_describes_the_discarded_data() {
         let case = |disk, connection, peer_disk, away, generation, theirs, expected: &str| {
             let status = status(disk, connection, peer_disk, away);
-            let found = given_up(&status, &report(generation, theirs), Duration::from_secs(951_782_417));
+            let found = force_warnings(&status, &report(generation, theirs), Duration::from_secs(951_782_417));
             assert_eq!(found, [format!("data/0: {expected}")]);
         };
         case(

@@ -4,15 +4,15 @@ use std::path::{Path, PathBuf};
 
 use clap::Subcommand;
 
-use super::arguments::{Common, On, Target};
+use super::arguments::{Common, Target, TargetArguments};
 use super::configuration::resources;
-use crate::cluster::agent::Answer;
+use crate::cluster::agent::AgentResult;
 use crate::cluster::status::code;
 use crate::manager::Device;
 
 /// Block devices of volumes.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Devices {
+pub enum DeviceCommand {
     /// Create block devices for a Primary's volumes, with the names from the configuration
     #[command(name = "attach-device")]
     Attach {
@@ -24,41 +24,43 @@ pub enum Devices {
     },
     /// Remove the block devices; this needs neither the daemon nor the configuration
     #[command(name = "detach-device")]
-    Detach(On),
+    Detach(TargetArguments),
     /// Read from the block devices; exit with 7 if there are none, or 1 if one fails
     #[command(name = "check-device")]
-    Check(On),
+    Check(TargetArguments),
 }
 
-pub(super) fn perform(common: &Common, command: &Devices) -> anyhow::Result<u8> {
+pub(super) fn perform(common: &Common, command: &DeviceCommand) -> anyhow::Result<u8> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     let done = runtime.block_on(operate(common, &std::path::absolute(&common.run_dir)?, command));
     // Do not wait for blocking tasks: a check of a hung device never returns.
     runtime.shutdown_background();
-    let Err(Answer { code, reason, .. }) = done else { return Ok(code::OK) };
+    let Err(AgentResult { code, reason, .. }) = done else { return Ok(code::OK) };
     remark!("{}", if reason.is_empty() { "there is no device" } else { &reason });
     Ok(code.unwrap_or(code::FAILED))
 }
 
-async fn operate(common: &Common, run_dir: &Path, command: &Devices) -> Result<(), Answer> {
-    let (Devices::Attach { target, .. } | Devices::Detach(On { target }) | Devices::Check(On { target })) = command;
+async fn operate(common: &Common, run_dir: &Path, command: &DeviceCommand) -> Result<(), AgentResult> {
+    let (DeviceCommand::Attach { target, .. }
+    | DeviceCommand::Detach(TargetArguments { target })
+    | DeviceCommand::Check(TargetArguments { target })) = command;
     let resource =
-        target.resource.as_deref().ok_or_else(|| Answer::because(code::NOT_CONFIGURED, "name one resource"))?;
+        target.resource.as_deref().ok_or_else(|| AgentResult::because(code::NOT_CONFIGURED, "name one resource"))?;
     let of = |volume| Device::new(run_dir, resource, volume, common.deadline(false).unwrap_or_default());
     let present = target.volume.map_or_else(|| Device::volumes(run_dir, resource), |volume| vec![volume]);
     match command {
-        Devices::Attach { device, .. } => {
-            for (volume, name) in names(common, target, device.as_deref())? {
+        DeviceCommand::Attach { device, .. } => {
+            for (volume, name) in device_paths(common, target, device.as_deref())? {
                 of(volume)?.attach(&name).await?;
             }
         }
-        Devices::Detach(_) => {
+        DeviceCommand::Detach(_) => {
             for volume in present {
                 of(volume)?.detach().await?;
             }
         }
-        Devices::Check(_) if present.is_empty() => return Err(Answer::of(code::NOT_RUNNING)),
-        Devices::Check(_) => {
+        DeviceCommand::Check(_) if present.is_empty() => return Err(AgentResult::of(code::NOT_RUNNING)),
+        DeviceCommand::Check(_) => {
             for volume in present {
                 of(volume)?.check().await?;
             }
@@ -67,17 +69,21 @@ async fn operate(common: &Common, run_dir: &Path, command: &Devices) -> Result<(
     Ok(())
 }
 
-fn names(common: &Common, target: &Target, given: Option<&Path>) -> Result<Vec<(u16, PathBuf)>, Answer> {
-    let meant = resources(common, target).ok().and_then(Result::ok).map(|meant| meant.resources).unwrap_or_default();
+fn device_paths(common: &Common, target: &Target, given: Option<&Path>) -> Result<Vec<(u16, PathBuf)>, AgentResult> {
+    let selected =
+        resources(common, target).ok().and_then(Result::ok).map(|selected| selected.resources).unwrap_or_default();
     let volumes =
-        meant.iter().flat_map(|it| &it.volumes).filter(|it| target.volume.is_none_or(|only| only == it.number.0));
+        selected.iter().flat_map(|it| &it.volumes).filter(|it| target.volume.is_none_or(|only| only == it.number.0));
     let named = volumes.map(|it| {
         (it.number.0, Path::new("/dev").join(it.device_name.clone().unwrap_or_else(|| format!("drbd{}", it.minor))))
     });
     match (&named.collect::<Vec<_>>()[..], given) {
-        ([], _) => Err(Answer::because(code::NOT_INSTALLED, format!("this node's configuration has no {target}"))),
+        ([], _) => Err(AgentResult::because(code::NOT_INSTALLED, format!("this node's configuration has no {target}"))),
         (all, None) => Ok(all.to_vec()),
         ([(volume, _)], Some(name)) if name.is_absolute() => Ok(vec![(*volume, name.into())]),
-        _ => Err(Answer::because(code::NOT_CONFIGURED, "--device needs an absolute path and a single RESOURCE/VOLUME")),
+        _ => Err(AgentResult::because(
+            code::NOT_CONFIGURED,
+            "--device needs an absolute path and a single RESOURCE/VOLUME",
+        )),
     }
 }

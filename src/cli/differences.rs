@@ -54,6 +54,6 @@ impl DifferenceCommand {
 }
 
 /// Whether a request takes as long as there is data to compare or copy, and so has no default timeout.
-pub(super) fn waits(request: &Request) -> bool {
+pub(super) fn is_long_running(request: &Request) -> bool {
     request.verb == Verb::Verify && request.options.words.iter().any(|word| word == "wait" || word == "repair")
 }

@@ -7,7 +7,7 @@ use anyhow::Context;
 use clap::Parser;
 
 use super::arguments::{Arguments, Command};
-use super::backup::{self, Backups};
+use super::backup::{self, BackupCommand};
 use super::client::ClientError;
 use super::groups::Group;
 use super::{
@@ -25,17 +25,17 @@ const EXIT_USAGE: u8 = 1;
 ///
 /// # Errors
 /// The exit code, which is zero for help and the version.
-pub fn parsed<A: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<A, ExitCode> {
-    understood(words).map_err(ExitCode::from)
+pub fn parse_arguments<A: Parser>(command_line: impl IntoIterator<Item = OsString>) -> Result<A, ExitCode> {
+    try_parse_arguments(command_line).map_err(ExitCode::from)
 }
 
-/// As [`parsed`], with the exit code as a number.
-pub(super) fn understood<A: Parser>(words: impl IntoIterator<Item = OsString>) -> Result<A, u8> {
-    let words: Vec<OsString> = words.into_iter().collect();
-    A::try_parse_from(&words).map_err(|error| {
+/// As [`parse_arguments`], with the exit code as a number.
+pub(super) fn try_parse_arguments<A: Parser>(command_line: impl IntoIterator<Item = OsString>) -> Result<A, u8> {
+    let command_line: Vec<OsString> = command_line.into_iter().collect();
+    A::try_parse_from(&command_line).map_err(|error| {
         // Translate the help only when it may be printed.
-        let command = overview::with_help(language::spoken(), A::command());
-        let error = command.try_get_matches_from(&words).err().unwrap_or(error);
+        let command = overview::with_help(language::output_language(), A::command());
+        let error = command.try_get_matches_from(&command_line).err().unwrap_or(error);
         // The output may be closed; the exit code still reports the result.
         let _ = error.print();
         usage_exit(&error)
@@ -49,41 +49,41 @@ fn usage_exit(error: &clap::Error) -> u8 {
 /// Runs the parsed command and returns its exit code.
 #[must_use]
 pub fn run(arguments: &Arguments) -> ExitCode {
-    ExitCode::from(carry_out(arguments))
+    ExitCode::from(run_with_exit_code(arguments))
 }
 
 /// As [`run`], with the exit code as a number.
-pub(super) fn carry_out(arguments: &Arguments) -> u8 {
-    match perform(arguments) {
+pub(super) fn run_with_exit_code(arguments: &Arguments) -> u8 {
+    match execute(arguments) {
         Ok(exit) => exit,
         Err(error) if is_broken_pipe(&error) => 0,
         Err(error) => {
-            remark!("shimai: {}", sentence(&error));
+            remark!("shimai: {}", format_error(&error));
             EXIT_EXECUTION
         }
     }
 }
 
 /// Formats an error with its causes, omitting those that the message already contains.
-fn sentence(error: &anyhow::Error) -> String {
-    let mut sentence = String::new();
+fn format_error(error: &anyhow::Error) -> String {
+    let mut message = String::new();
     for cause in error.chain().map(ToString::to_string) {
-        if sentence.is_empty() {
-            sentence = cause;
-        } else if !sentence.contains(&cause) {
-            sentence = format!("{sentence}: {cause}");
+        if message.is_empty() {
+            message = cause;
+        } else if !message.contains(&cause) {
+            message = format!("{message}: {cause}");
         }
     }
-    sentence
+    message
 }
 
-fn perform(arguments: &Arguments) -> anyhow::Result<u8> {
+fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
     arguments.common.io.apply();
     match &arguments.command {
-        Command::Help(typed) => return Ok(help::help(&typed.words)),
+        Command::Help(help_arguments) => return Ok(help::help(&help_arguments.words)),
         Command::Manager(group) => {
-            if let Some(typed) = help::asked(&group.words()) {
-                return Ok(help::explain(&typed));
+            if let Some(help_arguments) = help::requested_command(&group.words()) {
+                return Ok(help::print_manager_help(&help_arguments));
             }
             if let Group::Config(_) = group
                 && let Some(exit) = saved::perform(arguments, &group.words())?
@@ -97,7 +97,7 @@ fn perform(arguments: &Arguments) -> anyhow::Result<u8> {
         _ => {}
     }
     if let Command::RestoreMd(restore) = &arguments.command
-        && let Err(exit) = metadata::refuse_two_texts(&arguments.common, restore)
+        && let Err(exit) = metadata::refuse_double_stdin(&arguments.common, restore)
     {
         return Ok(exit);
     }
@@ -106,22 +106,26 @@ fn perform(arguments: &Arguments) -> anyhow::Result<u8> {
         status.verbose |= arguments.common.added.full;
     }
     if let Some(target) = arguments.command.target_mut() {
-        match named::plain(&arguments.common, target.clone())? {
+        match named::resolve_target(&arguments.common, target.clone())? {
             Ok(named) => *target = named,
             Err(exit) => return Ok(exit),
         }
     }
-    perform_named(&arguments)
+    execute_resolved(&arguments)
 }
 
-fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
+fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
     let common = &arguments.common;
-    let agreed = match &arguments.command {
-        Command::InvalidateRemote(options) if !options.yes => consent::to_invalidate_remote(common, &options.target)?,
-        Command::Primary(options) if options.force && !options.yes => consent::to_force(common, &options.target)?,
+    let confirmation = match &arguments.command {
+        Command::InvalidateRemote(options) if !options.yes => {
+            consent::confirm_invalidate_remote(common, &options.target)?
+        }
+        Command::Primary(options) if options.force && !options.yes => {
+            consent::confirm_force_primary(common, &options.target)?
+        }
         _ => Ok(()),
     };
-    if let Err(exit) = agreed {
+    if let Err(exit) = confirmation {
         return Ok(exit);
     }
     if let Some(mut request) = arguments.command.request() {
@@ -137,8 +141,8 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
             std::io::stdin().read_line(&mut token).context("cannot read the token from standard input")?;
             request.options.words.insert(2, token.trim().to_owned());
         }
-        let answered = administer::administer(arguments, request);
-        let is_alone = match &answered {
+        let result = administer::run_admin_command(arguments, request);
+        let is_alone = match &result {
             Ok(exit) => exit.is_none(),
             Err(error) => is_unreachable(error),
         };
@@ -147,7 +151,7 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
             Command::GetGi(on) if is_alone => metadata::get_gi(common, &on.target),
             Command::Outdate(on) if is_alone => metadata::outdate(common, &on.target),
             Command::Why(on) if is_alone => configuration::why_no_daemon(common, &on.target),
-            _ => answered.map(|exit| exit.unwrap_or(EXIT_EXECUTION)),
+            _ => result.map(|exit| exit.unwrap_or(EXIT_EXECUTION)),
         };
     }
     match &arguments.command {
@@ -163,8 +167,8 @@ fn perform_named(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::WipeMd(forced) => metadata::wipe_md(common, forced),
         Command::CheckResize(check) => metadata::check_resize(common, check),
         Command::ApplyAl(on) => metadata::apply_al(common, &on.target),
-        Command::Backups(Backups::Backup(options)) => backup::backup(common, options),
-        Command::Backups(Backups::Restore(options)) => backup::restore(common, options),
+        Command::Backups(BackupCommand::Backup(options)) => backup::backup(common, options),
+        Command::Backups(BackupCommand::Restore(options)) => backup::restore(common, options),
         Command::Devices(command) => device::perform(common, command),
         Command::Map(options) => map::map(options),
         Command::Watching(command) => watching::perform(common, command),
@@ -208,8 +212,8 @@ mod tests {
         let source = std::io::Error::other("no room");
         let unreachable = ClientError::Unreachable { path: "/x".into(), source };
         let error = Err::<(), _>(unreachable).context("cannot start").unwrap_err();
-        let told =
+        let text =
             "cannot start: shimaid does not answer at /x: no room; is it running, and with the same run directory?";
-        assert_eq!(sentence(&error), told);
+        assert_eq!(format_error(&error), text);
     }
 }

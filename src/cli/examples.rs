@@ -67,7 +67,7 @@ const EXAMPLES: &[(&str, &str)] = &[
 ];
 
 /// Returns the examples of a command, each as its translated purpose and its command line.
-pub(super) fn of(language: Language, command: &str) -> impl Iterator<Item = (String, &'static str)> {
+pub(super) fn for_command(language: Language, command: &str) -> impl Iterator<Item = (String, &'static str)> {
     let own = EXAMPLES.iter().filter(move |(line, _)| line.split(' ').nth(1) == Some(command));
     own.map(move |(line, purpose)| (translate(language, purpose), *line))
 }

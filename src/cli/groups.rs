@@ -9,72 +9,75 @@ use clap::{Args, Subcommand};
 pub enum Group {
     /// Create a cluster, add and remove members, and show its status
     #[command(disable_help_flag = true)]
-    Cluster(Words),
+    Cluster(GroupArguments),
     /// Show the votes, and the effect of losing a member
     #[command(disable_help_flag = true)]
-    Quorum(Words),
+    Quorum(GroupArguments),
     /// Create, change and move cluster resources (services)
     #[command(disable_help_flag = true)]
-    Resource(Words),
+    Resource(GroupArguments),
     /// Manage location, colocation and order constraints
     #[command(disable_help_flag = true)]
-    Constraint(Words),
+    Constraint(GroupArguments),
     /// Show and change cluster properties
     #[command(disable_help_flag = true)]
-    Property(Words),
+    Property(GroupArguments),
     /// Put nodes in standby or maintenance, and set their attributes
     #[command(disable_help_flag = true)]
-    Node(Words),
+    Node(GroupArguments),
     /// Configure fence devices
     #[command(disable_help_flag = true)]
-    Stonith(Words),
+    Stonith(GroupArguments),
     /// Fence a node, confirm that it is off, or test the fence devices
     #[command(disable_help_flag = true)]
-    Fence(Words),
+    Fence(GroupArguments),
     /// Run programs when cluster events occur
     #[command(disable_help_flag = true)]
-    Alert(Words),
+    Alert(GroupArguments),
     /// Show the events of all nodes in order
     #[command(disable_help_flag = true)]
-    Timeline(Words),
+    Timeline(GroupArguments),
     /// Manage failover domains, as in rgmanager
     #[command(disable_help_flag = true)]
-    Domain(Words),
+    Domain(GroupArguments),
     /// Manage services with rgmanager's operations
     #[command(disable_help_flag = true)]
-    Service(Words),
+    Service(GroupArguments),
     /// Show, save, load, compare and roll back the cluster configuration
     #[command(disable_help_flag = true)]
-    Config(Words),
+    Config(GroupArguments),
 }
 
 /// What stands behind the group; `--help` there lists it.
 #[derive(Args, Clone, Debug)]
-pub struct Words {
+pub struct GroupArguments {
     /// The subcommand and its arguments
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub words: Vec<String>,
 }
 
+#[doc(hidden)]
+pub use self::GroupArguments as Words;
+
 impl Group {
     /// Returns the group's name followed by its arguments.
     #[must_use]
     pub fn words(&self) -> Vec<String> {
-        let (name, words) = match self {
-            Self::Cluster(words) => ("cluster", words),
-            Self::Quorum(words) => ("quorum", words),
-            Self::Resource(words) => ("resource", words),
-            Self::Constraint(words) => ("constraint", words),
-            Self::Property(words) => ("property", words),
-            Self::Node(words) => ("node", words),
-            Self::Stonith(words) => ("stonith", words),
-            Self::Fence(words) => ("fence", words),
-            Self::Alert(words) => ("alert", words),
-            Self::Timeline(words) => ("timeline", words),
-            Self::Domain(words) => ("domain", words),
-            Self::Service(words) => ("service", words),
-            Self::Config(words) => ("config", words),
+        let (name, arguments) = match self {
+            Self::Cluster(arguments) => ("cluster", arguments),
+            Self::Quorum(arguments) => ("quorum", arguments),
+            Self::Resource(arguments) => ("resource", arguments),
+            Self::Constraint(arguments) => ("constraint", arguments),
+            Self::Property(arguments) => ("property", arguments),
+            Self::Node(arguments) => ("node", arguments),
+            Self::Stonith(arguments) => ("stonith", arguments),
+            Self::Fence(arguments) => ("fence", arguments),
+            Self::Alert(arguments) => ("alert", arguments),
+            Self::Timeline(arguments) => ("timeline", arguments),
+            Self::Domain(arguments) => ("domain", arguments),
+            Self::Service(arguments) => ("service", arguments),
+            Self::Config(arguments) => ("config", arguments),
         };
-        std::iter::once(name.to_owned()).chain(words.words.iter().cloned()).collect()
+        std::iter::once(name.to_owned()).chain(arguments.words.iter().cloned()).collect()
     }
 }

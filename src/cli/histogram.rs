@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-const STEPS: u64 = 32;
-const BUCKETS: usize = 64 * STEPS as usize;
+const BUCKETS_PER_DOUBLING: u64 = 32;
+const BUCKETS: usize = 64 * BUCKETS_PER_DOUBLING as usize;
 
 /// Counts latency samples in logarithmic buckets.
 #[derive(Clone, Debug)]
@@ -52,7 +52,7 @@ impl Histogram {
         for (bucket, count) in self.counts.iter().enumerate() {
             seen += count;
             if seen >= wanted && seen > 0 {
-                return Duration::from_nanos(end_of(bucket)).min(self.max);
+                return Duration::from_nanos(bucket_max(bucket)).min(self.max);
             }
         }
         self.max
@@ -60,22 +60,22 @@ impl Histogram {
 }
 
 fn bucket(value: u64) -> usize {
-    if value < STEPS {
+    if value < BUCKETS_PER_DOUBLING {
         return value as usize;
     }
     // The highest set bit and the five bits below it select the bucket.
-    let shift = u64::from(value.ilog2()) - u64::from(STEPS.ilog2());
-    ((shift + 1) * STEPS + (value >> shift) - STEPS) as usize
+    let shift = u64::from(value.ilog2()) - u64::from(BUCKETS_PER_DOUBLING.ilog2());
+    ((shift + 1) * BUCKETS_PER_DOUBLING + (value >> shift) - BUCKETS_PER_DOUBLING) as usize
 }
 
 /// The largest value of a bucket.
-fn end_of(bucket: usize) -> u64 {
+fn bucket_max(bucket: usize) -> u64 {
     let bucket = bucket as u64;
-    if bucket < STEPS {
+    if bucket < BUCKETS_PER_DOUBLING {
         return bucket;
     }
-    let shift = bucket / STEPS - 1;
-    ((bucket % STEPS + STEPS + 1) << shift) - 1
+    let shift = bucket / BUCKETS_PER_DOUBLING - 1;
+    ((bucket % BUCKETS_PER_DOUBLING + BUCKETS_PER_DOUBLING + 1) << shift) - 1
 }
 
 #[cfg(test)]
@@ -86,7 +86,7 @@ mod tests {
     fn every_value_lies_in_its_bucket() {
         for value in (0..2000).chain([1 << 20, (1 << 20) - 1, 987_654_321, 1 << 50]) {
             let bucket = bucket(value);
-            assert!(end_of(bucket) >= value && (bucket == 0 || end_of(bucket - 1) < value), "{value}");
+            assert!(bucket_max(bucket) >= value && (bucket == 0 || bucket_max(bucket - 1) < value), "{value}");
         }
     }
 

@@ -12,11 +12,11 @@ use anyhow::{Context, ensure};
 use clap::Args;
 
 use super::arguments::Common;
-use super::configuration::{load, node, served};
+use super::configuration::{load, node, supported_limits};
 use crate::cluster::words::foreign::{Imported, Importer};
 use crate::config::{Config, MemoryFiles, lint_foreign};
 use crate::io::files;
-use crate::manager::agents::Host;
+use crate::manager::agents::AgentHost;
 
 /// Exit code: part of the input cannot be converted.
 const EXIT_CONFIGURATION: u8 = 10;
@@ -41,14 +41,14 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
         (Importer::default(), String::new(), Vec::new(), Vec::new());
     for file in &options.files {
         let text = decode(file, files::read(file).with_context(|| format!("cannot read {file}"))?)?;
-        if !is_drbds(file, &text) {
+        if !is_drbd_configuration(file, &text) {
             others.push((file, text));
             continue;
         }
         let Ok(config) = load(&Common { config: Some(file.into()), ..common.clone() }) else {
             return Ok(EXIT_CONFIGURATION);
         };
-        config.lint(None, &served()).iter().for_each(|lint| remark!("{lint}"));
+        config.lint(None, &supported_limits()).iter().for_each(|lint| remark!("{lint}"));
         name_devices(&config, &mut importer);
         hosts.extend(config.hosts());
         volumes += &config.dump(&node(common)?);
@@ -67,15 +67,15 @@ pub(super) fn import(common: &Common, options: &Import) -> anyhow::Result<u8> {
         remark!("nothing was written; fix these problems, or use --partial to leave them out");
         return Ok(EXIT_CONFIGURATION);
     }
-    let made = [("drbd.conf", volumes), ("cluster.shimai", imported.text)];
-    let made = || made.iter().filter(|(_, text)| !text.is_empty());
-    for path in made().filter_map(|(name, _)| Some(options.output.as_ref()?.join(name))) {
+    let outputs = [("drbd.conf", volumes), ("cluster.shimai", imported.text)];
+    let outputs = || outputs.iter().filter(|(_, text)| !text.is_empty());
+    for path in outputs().filter_map(|(name, _)| Some(options.output.as_ref()?.join(name))) {
         ensure!(!path.exists(), "{} already exists; nothing was written, name another directory", path.display());
     }
-    for (name, text) in made() {
+    for (name, text) in outputs() {
         match &options.output {
-            Some(folder) => {
-                write(folder, name, text).with_context(|| format!("cannot write {name} in {}", folder.display()))?;
+            Some(dir) => {
+                write(dir, name, text).with_context(|| format!("cannot write {name} in {}", dir.display()))?;
             }
             None => emit!("{}", super::administer::escaped_on_terminal(text.trim_end())),
         }
@@ -107,13 +107,13 @@ fn windows_1252(byte: u8) -> char {
 
 /// Converts the files with the metadata of this machine's OCF agents, as pcs does.
 fn finish(importer: Importer) -> std::io::Result<Imported> {
-    let mut host = Host::default();
+    let mut host = AgentHost::default();
     host.ocf_root = std::env::var_os("OCF_ROOT").map_or(host.ocf_root, PathBuf::from);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
     Ok(importer.finish_with_agents(&host.installed(), &mut |agent| runtime.block_on(host.describe(agent)).ok()))
 }
 
-fn is_drbds(file: &str, text: &str) -> bool {
+fn is_drbd_configuration(file: &str, text: &str) -> bool {
     let first = text
         .trim_start_matches('\u{feff}')
         .lines()
@@ -138,7 +138,7 @@ fn name_devices(config: &Config, importer: &mut Importer) {
 }
 
 /// Writes a new file with mode 0600, because it may contain secrets. Never overwrites a file, which could be the input.
-fn write(folder: &Path, name: &str, text: &str) -> std::io::Result<()> {
-    fs::create_dir_all(folder)?;
-    File::options().write(true).create_new(true).mode(0o600).open(folder.join(name))?.write_all(text.as_bytes())
+fn write(dir: &Path, name: &str, text: &str) -> std::io::Result<()> {
+    fs::create_dir_all(dir)?;
+    File::options().write(true).create_new(true).mode(0o600).open(dir.join(name))?.write_all(text.as_bytes())
 }

@@ -8,7 +8,7 @@ use crate::io::backend::{self, Preference};
 #[derive(Args, Clone, Debug)]
 pub(super) struct IoOptions {
     /// How metadata commands and the demo perform I/O; auto, the default, uses io_uring where the kernel allows it
-    #[arg(long, global = true, value_name = "BACKEND", env = backend::VARIABLE)]
+    #[arg(long, global = true, value_name = "BACKEND", env = backend::ENV_VAR)]
     #[arg(value_parser = PossibleValuesParser::new(Preference::NAMES).try_map(|name| name.parse::<Preference>()))]
     io_backend: Option<Preference>,
 }

@@ -10,39 +10,39 @@ use clap_mangen::Man;
 use clap_mangen::roff::{Roff, bold, roman};
 
 use super::arguments::Arguments;
-use super::language::explained_in;
+use super::language::translate_help;
 use super::{examples, overview};
 use crate::cluster::timeline::Language;
 use crate::cluster::words;
 
 /// Writes the man pages and completions of `shimai` and of the daemon. The Japanese pages of `shimai` go into `ja`.
 #[must_use]
-pub fn write_manuals(folder: &Path, daemon: Command) -> ExitCode {
+pub fn write_manuals(dir: &Path, daemon: Command) -> ExitCode {
     // The cluster commands are described in a table of their own.
     let own = Arguments::command().mut_subcommands(|command| match words::explain(&[command.get_name().into()]) {
         Ok(text) if command.is_disable_help_flag_set() => command.long_about(text),
         _ => command,
     });
-    let (mut japanese, ja) = (explained_in(Language::Japanese, own.clone()), folder.join("ja"));
+    let (mut japanese, ja) = (translate_help(Language::Japanese, own.clone()), dir.join("ja"));
     japanese.build();
     let written = [own, daemon].into_iter().try_for_each(|mut program| {
         let name = program.get_name().to_owned();
         for shell in [Shell::Bash, Shell::Zsh, Shell::Fish] {
-            clap_complete::generate_to(shell, &mut program, &name, folder)?;
+            clap_complete::generate_to(shell, &mut program, &name, dir)?;
         }
-        pages(Language::English, &program, folder)
+        write_pages(Language::English, &program, dir)
     });
     written
         .and_then(|()| std::fs::create_dir_all(&ja))
-        .and_then(|()| pages(Language::Japanese, &japanese, &ja))
-        .inspect_err(|error| remark!("{}: {error}", folder.display()))
+        .and_then(|()| write_pages(Language::Japanese, &japanese, &ja))
+        .inspect_err(|error| remark!("{}: {error}", dir.display()))
         .map_or(ExitCode::FAILURE, |()| ExitCode::SUCCESS)
 }
 
 /// Writes the page of a command and those of its subcommands.
-fn pages(language: Language, command: &Command, folder: &Path) -> io::Result<()> {
-    std::fs::write(folder.join(man(command).get_filename()), page(language, command)?)?;
-    command.get_subcommands().filter(|it| !it.is_hide_set()).try_for_each(|it| pages(language, it, folder))
+fn write_pages(language: Language, command: &Command, dir: &Path) -> io::Result<()> {
+    std::fs::write(dir.join(man(command).get_filename()), page(language, command)?)?;
+    command.get_subcommands().filter(|it| !it.is_hide_set()).try_for_each(|it| write_pages(language, it, dir))
 }
 
 fn man(command: &Command) -> Man {
@@ -77,7 +77,7 @@ fn page(language: Language, command: &Command) -> io::Result<Vec<u8>> {
 }
 
 fn write_examples(language: Language, command: &str, text: &mut Vec<u8>) -> io::Result<()> {
-    let examples: Vec<_> = examples::of(language, command).collect();
+    let examples: Vec<_> = examples::for_command(language, command).collect();
     if examples.is_empty() {
         return Ok(());
     }

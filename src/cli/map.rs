@@ -24,15 +24,15 @@ use nix::sys::signal::{SigSet, Signal};
 use nix::sys::socket::{setsockopt, sockopt};
 use sd_notify::NotifyState;
 
-use super::nbd::{Address, Connection, Place};
-use crate::io::nbd_device::{NbdDevice, Opened, become_io_flusher};
+use super::nbd::{Connection, ExportAddress, ServerAddress};
+use crate::io::nbd_device::{NbdConnection, NbdDevice, become_io_flusher};
 use crate::io::tcp::{self, StreamOptions};
 use crate::nbd::terms::Suffix;
 
 /// The boot ID and the device number identify this client, even across restarts of `map`.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 /// The interval between checks of the device and its connection.
-const PAUSE: Duration = Duration::from_millis(500);
+const CHECK_INTERVAL: Duration = Duration::from_millis(500);
 /// The TCP keepalive interval. A failed server stays silent, but the node that took over its address answers a probe
 /// with a reset.
 const KEEPALIVE: Duration = Duration::from_secs(2);
@@ -46,7 +46,7 @@ pub struct Map {
     #[arg(value_name = "nbd://HOST:PORT/EXPORT")]
     uri: String,
     /// The device to create or take over; `nbd-client -d` removes it
-    #[arg(value_name = "/dev/nbdN", value_parser = index)]
+    #[arg(value_name = "/dev/nbdN", value_parser = parse_device_index)]
     device: u32,
     /// How long to retry if the volume is not available at first, as after a power failure
     #[arg(long, value_name = "SECONDS", default_value_t = 0, value_parser = value_parser!(u64).range(0..=SECONDS_MAX))]
@@ -62,7 +62,7 @@ pub struct Map {
     writeback: bool,
 }
 
-fn index(device: &str) -> Result<u32, &'static str> {
+fn parse_device_index(device: &str) -> Result<u32, &'static str> {
     device
         .strip_prefix("/dev/nbd")
         .and_then(|it| it.parse::<u16>().ok())
@@ -79,26 +79,26 @@ pub(super) fn map(options: &Map) -> anyhow::Result<u8> {
         io_timeout: Duration::from_secs(options.io_timeout),
         reconnect_delay: Duration::from_secs(options.reconnect_delay),
     };
-    let _only_one = lock(&device)?;
+    let _lock = lock(&device)?;
     become_io_flusher();
     // The device must outlive the terminal from which it was created.
     SigSet::from(Signal::SIGHUP).thread_block()?;
     let mut first = None;
     if device.bytes().is_none() {
-        let opened = open_first(&address, &device, Duration::from_secs(options.open_timeout))?;
-        device.connect(first.insert(opened)).map_err(|error| refusal(&device, error))?;
+        let opened = open_with_retries(&address, &device, Duration::from_secs(options.open_timeout))?;
+        device.connect(first.insert(opened)).map_err(|error| device_error(&device, error))?;
         ensure!(device.bytes().is_some(), "this needs Linux 5.14; next: nbd-client -d /dev/nbd{}", device.index);
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);
-    keep(&address, &device, first);
+    keep_connected(&address, &device, first);
     Ok(0)
 }
 
-fn address(options: &Map, boot: &str) -> anyhow::Result<Address> {
-    let Address { place, export } = options.uri.parse()?;
-    ensure!(matches!(place, Place::Tcp(..)), "for a volume of this node, use `shimai attach-device`");
+fn address(options: &Map, boot: &str) -> anyhow::Result<ExportAddress> {
+    let ExportAddress { server: endpoint, export } = options.uri.parse()?;
+    ensure!(matches!(endpoint, ServerAddress::Tcp(..)), "for a volume of this node, use `shimai attach-device`");
     let suffix = Suffix { writes_through: !options.writeback, client: Some(format!("{boot}-{}", options.device)) };
-    Ok(Address { place, export: format!("{export}{suffix}") })
+    Ok(ExportAddress { server: endpoint, export: format!("{export}{suffix}") })
 }
 
 fn lock(device: &NbdDevice) -> anyhow::Result<File> {
@@ -112,13 +112,15 @@ fn lock(device: &NbdDevice) -> anyhow::Result<File> {
     Ok(file)
 }
 
-/// Opens the export, retrying until the timeout `patience`. Refusals are retried too, because a node refuses clients
+/// Opens the export, retrying until the timeout `timeout`. Refusals are retried too, because a node refuses clients
 /// until it is promoted.
-fn open_first(address: &Address, device: &NbdDevice, patience: Duration) -> anyhow::Result<Opened> {
-    let (begun, mut said) = (Instant::now(), String::new());
+fn open_with_retries(address: &ExportAddress, device: &NbdDevice, timeout: Duration) -> anyhow::Result<NbdConnection> {
+    let (started, mut last_message) = (Instant::now(), String::new());
     loop {
         match open(address, device, 0) {
-            Err(error) if begun.elapsed() < patience => tell_and_pause(device, &mut said, format!("{error:#}")),
+            Err(error) if started.elapsed() < timeout => {
+                report_and_pause(device, &mut last_message, format!("{error:#}"))
+            }
             result => return result,
         }
     }
@@ -126,27 +128,32 @@ fn open_first(address: &Address, device: &NbdDevice, patience: Duration) -> anyh
 
 /// Keeps the device connected until it is removed. No error ends this loop, or the next failover would cause I/O
 /// errors.
-fn keep(address: &Address, device: &NbdDevice, mut opened: Option<Opened>) {
-    let mut said = String::new();
+fn keep_connected(address: &ExportAddress, device: &NbdDevice, mut opened: Option<NbdConnection>) {
+    let mut last_message = String::new();
     while let Some(bytes) = device.bytes() {
-        let news = match tend(address, device, bytes, &mut opened) {
+        let message = match reconnect_if_needed(address, device, bytes, &mut opened) {
             Ok(()) => format!("connected to {}", device.backend),
             Err(error) => format!("{error:#}"),
         };
-        tell_and_pause(device, &mut said, news);
+        report_and_pause(device, &mut last_message, message);
     }
 }
 
 #[expect(clippy::disallowed_methods, reason = "nothing tells when the server is back, or an offer is wanted")]
-fn tell_and_pause(device: &NbdDevice, said: &mut String, news: String) {
-    if news != *said {
-        remark!("/dev/nbd{}: {news}", device.index);
-        *said = news;
+fn report_and_pause(device: &NbdDevice, last_message: &mut String, message: String) {
+    if message != *last_message {
+        remark!("/dev/nbd{}: {message}", device.index);
+        *last_message = message;
     }
-    std::thread::sleep(PAUSE);
+    std::thread::sleep(CHECK_INTERVAL);
 }
 
-fn tend(address: &Address, device: &NbdDevice, bytes: u64, opened: &mut Option<Opened>) -> anyhow::Result<()> {
+fn reconnect_if_needed(
+    address: &ExportAddress,
+    device: &NbdDevice,
+    bytes: u64,
+    opened: &mut Option<NbdConnection>,
+) -> anyhow::Result<()> {
     // Returning an error here causes a pause, which lets a device that is being removed disappear.
     ensure!(opened.take_if(|it| is_hung_up(it)).is_none(), "the connection to the NBD server broke");
     let opened = match opened {
@@ -155,10 +162,10 @@ fn tend(address: &Address, device: &NbdDevice, bytes: u64, opened: &mut Option<O
     };
     // Check the device again: opening takes time, and the driver does not protect a device that another program has
     // since created without a backend name.
-    device.bytes().map_or(Ok(()), |_| device.offer(opened)).map_err(|error| refusal(device, error))
+    device.bytes().map_or(Ok(()), |_| device.offer(opened)).map_err(|error| device_error(device, error))
 }
 
-fn open(address: &Address, device: &NbdDevice, bytes_min: u64) -> anyhow::Result<Opened> {
+fn open(address: &ExportAddress, device: &NbdDevice, bytes_min: u64) -> anyhow::Result<NbdConnection> {
     let opened = Connection::open_for_kernel(address)?;
     ensure!(opened.bytes >= bytes_min, "the export has {} bytes, but the device has {bytes_min}", opened.bytes);
     let options =
@@ -170,12 +177,12 @@ fn open(address: &Address, device: &NbdDevice, bytes_min: u64) -> anyhow::Result
 }
 
 /// True if either end has shut the connection down. Does not read, because incoming data belongs to the kernel.
-fn is_hung_up(opened: &Opened) -> bool {
+fn is_hung_up(opened: &NbdConnection) -> bool {
     let ends = PollFlags::from_bits_retain(libc::POLLRDHUP);
     poll(&mut [PollFd::new(opened.socket.as_fd(), ends)], PollTimeout::ZERO) == Ok(1)
 }
 
-fn refusal(device: &NbdDevice, error: io::Error) -> anyhow::Error {
+fn device_error(device: &NbdDevice, error: io::Error) -> anyhow::Error {
     match error.kind() {
         ErrorKind::NotFound => anyhow!("this kernel has no NBD driver; next: modprobe nbd"),
         ErrorKind::ResourceBusy => {

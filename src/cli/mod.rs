@@ -68,6 +68,8 @@ mod timeline;
 mod tools;
 mod watching;
 
-pub use dispatch::{parsed, run};
+#[doc(hidden)]
+pub use self::parse_arguments as parsed;
+pub use dispatch::{parse_arguments, run};
 pub use manual::write_manuals;
 pub use tools::{Tool, run_as_tool};

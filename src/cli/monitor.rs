@@ -6,45 +6,46 @@
 use std::io::{self, IsTerminal, Write};
 use std::time::Duration;
 
-use super::administer::{Rendering, width};
+use super::administer::{StatusFormat, width};
 use super::arguments::Arguments;
-use super::client::answered;
+use super::client::collect_responses;
 use super::language::translated;
 use crate::control::{Request, Response};
 use crate::io::{clock, date::date};
 
 /// The interval for polling the daemon.
-const LOOK: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The default timeout for a status request, which limits how long a stale status stays on screen.
-const PATIENCE: Duration = Duration::from_secs(5);
+const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The escape sequence that moves the cursor home and clears the screen.
-const CLEAR: &str = "\x1b[H\x1b[J";
+const CLEAR_SCREEN: &str = "\x1b[H\x1b[J";
 
 /// Runs `status --watch`. Returns only if writing to standard output fails.
 pub(super) fn watch(arguments: &Arguments, request: &Request) -> anyhow::Result<u8> {
     let (mut out, mut shown) = (io::stdout(), None);
     loop {
-        let picture = look(arguments, request).unwrap_or_else(|error| translated(&format!("No status: {error}\n")));
-        if shown.as_ref() != Some(&picture) {
-            let begin = if out.is_terminal() { CLEAR } else { "\n" };
+        let status_text =
+            fetch_status(arguments, request).unwrap_or_else(|error| translated(&format!("No status: {error}\n")));
+        if shown.as_ref() != Some(&status_text) {
+            let begin = if out.is_terminal() { CLEAR_SCREEN } else { "\n" };
             let since = translated(&format!("Since {}:", date(clock::time_of_day().as_secs())));
-            write!(out, "{begin}{since}\n{picture}")?;
+            write!(out, "{begin}{since}\n{status_text}")?;
             out.flush()?;
-            shown = Some(picture);
+            shown = Some(status_text);
         }
-        clock::pause(LOOK);
+        clock::pause(POLL_INTERVAL);
     }
 }
 
-fn look(arguments: &Arguments, request: &Request) -> anyhow::Result<String> {
-    let rendering = Rendering::of(&arguments.command, width(io::stdout()), io::stdout().is_terminal());
-    let patience = arguments.common.timeout.map_or(PATIENCE, Duration::from_secs);
+fn fetch_status(arguments: &Arguments, request: &Request) -> anyhow::Result<String> {
+    let rendering = StatusFormat::of(&arguments.command, width(io::stdout()), io::stdout().is_terminal());
+    let timeout = arguments.common.timeout.map_or(STATUS_TIMEOUT, Duration::from_secs);
     let text = |response| match response {
         Response::Status(resources) => rendering.render(&resources, &arguments.common.socket()),
         Response::Text(lines) | Response::Done { sentence: Some(lines) } => translated(&lines) + "\n",
         _ => String::new(),
     };
-    Ok(answered(&arguments.common.socket(), request.clone(), patience)?.into_iter().map(text).collect())
+    Ok(collect_responses(&arguments.common.socket(), request.clone(), timeout)?.into_iter().map(text).collect())
 }

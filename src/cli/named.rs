@@ -11,16 +11,16 @@ const EXIT_USAGE: u8 = 1;
 
 /// Converts a target to `RESOURCE[/VOLUME]`. For an unknown minor number or peer, prints an error and returns the exit
 /// code.
-pub(super) fn plain(common: &Common, target: Target) -> anyhow::Result<Result<Target, u8>> {
+pub(super) fn resolve_target(common: &Common, target: Target) -> anyhow::Result<Result<Target, u8>> {
     if target.resource.as_deref().is_some_and(|name| name.contains(':')) {
         let node = configuration::node(common)?;
-        let of_peer = |config| {
-            of_peer(&config, &node, target).map_err(|sentence| {
-                remark!("{sentence}");
+        let has_peer = |config| {
+            resolve_peer_target(&config, &node, target).map_err(|message| {
+                remark!("{message}");
                 EXIT_USAGE
             })
         };
-        return Ok(configuration::load(common).and_then(of_peer));
+        return Ok(configuration::load(common).and_then(has_peer));
     }
     let Some(minor) = target.resource.as_deref().and_then(minor) else { return Ok(Ok(target)) };
     let node = configuration::node(common)?;
@@ -28,14 +28,14 @@ pub(super) fn plain(common: &Common, target: Target) -> anyhow::Result<Result<Ta
         Ok(config) => config,
         Err(exit) => return Ok(Err(exit)),
     };
-    Ok(found(&config, &node, minor, &target).ok_or_else(|| {
+    Ok(find_by_minor(&config, &node, minor, &target).ok_or_else(|| {
         remark!("no volume of node {node} has the minor number {minor}");
         EXIT_USAGE
     }))
 }
 
 /// Resolves `RESOURCE:PEER` to the resource. A resource with exactly that name takes precedence.
-fn of_peer(config: &Config, node: &str, target: Target) -> Result<Target, String> {
+fn resolve_peer_target(config: &Config, node: &str, target: Target) -> Result<Target, String> {
     let Some((name, peer)) = target.resource.as_deref().and_then(|name| name.rsplit_once(':')) else {
         return Ok(target);
     };
@@ -55,7 +55,7 @@ fn minor(name: &str) -> Option<u32> {
 }
 
 /// Finds the volume with this minor number on `node`. A resource literally named `minor-N` takes precedence.
-fn found(config: &Config, node: &str, minor: u32, target: &Target) -> Option<Target> {
+fn find_by_minor(config: &Config, node: &str, minor: u32, target: &Target) -> Option<Target> {
     if target.resource.as_deref().is_some_and(|name| config.lookup(name).is_some()) {
         return Some(target.clone());
     }
@@ -85,11 +85,11 @@ mod tests {
 
     #[test]
     fn a_minor_number_names_a_volume_of_this_node() {
-        let case = |resource: &str, node: &str, typed: &str, expected: Option<&str>| {
-            let target: Target = typed.parse().unwrap();
-            let minor = minor(typed).unwrap();
+        let case = |resource: &str, node: &str, input: &str, expected: Option<&str>| {
+            let target: Target = input.parse().unwrap();
+            let minor = minor(input).unwrap();
             let expected = expected.map(|text| text.parse().unwrap());
-            assert_eq!(found(&config(resource), node, minor, &target), expected, "{typed}");
+            assert_eq!(find_by_minor(&config(resource), node, minor, &target), expected, "{input}");
         };
         case("data", "alpha", "minor-4", Some("data/2"));
         case("data", "alpha", "minor-5", None);
@@ -99,8 +99,8 @@ mod tests {
     }
     #[test]
     fn resource_colon_peer_target_resolves_to_the_resource() {
-        let case = |resource: &str, typed: &str| {
-            let named = of_peer(&config(resource), "alpha", typed.parse().unwrap());
+        let case = |resource: &str, input: &str| {
+            let named = resolve_peer_target(&config(resource), "alpha", input.parse().unwrap());
             named.map(|target| (target.resource.unwrap_or_default(), target.volume))
         };
         assert_eq!(case("data", "data:bravo"), Ok(("data".into(), None)));

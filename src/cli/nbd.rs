@@ -14,7 +14,7 @@ use nix::poll::{PollFd, PollFlags, PollTimeout, poll};
 use nix::sys::socket::{MsgFlags, recv, send};
 
 use crate::io::buffer::{AlignedBuffer, BufferPool};
-use crate::io::nbd_device::Opened;
+use crate::io::nbd_device::NbdConnection;
 use crate::io::unix;
 use crate::nbd::client::{Client, ClientEvent, Replies};
 use crate::nbd::negotiation::NameError;
@@ -24,32 +24,32 @@ use crate::nbd::wire::STRING_BYTES_MAX;
 /// The size of the general receive buffer.
 const RECEIVE_BYTES: usize = 256 << 10;
 /// A payload of at least this size is received directly into its final buffer.
-const LONG_BYTES: usize = 64 << 10;
+const LARGE_PAYLOAD_BYTES: usize = 64 << 10;
 /// The receive size after a long payload. It is small because the next payload is likely to be long too.
-const BEHIND_LONG_BYTES: usize = 4 << 10;
+const RECEIVE_AFTER_LARGE_BYTES: usize = 4 << 10;
 /// How long opening an export may take.
-const OPEN_PATIENCE: Duration = Duration::from_secs(10);
+const OPEN_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout of the first connection attempt. It doubles with each retry.
-const FIRST_KNOCK: Duration = Duration::from_millis(300);
+const FIRST_CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The default NBD port.
 const PORT: u16 = 10809;
 
 /// The address of an NBD export: its server and its name.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Address {
-    pub(super) place: Place,
+pub(super) struct ExportAddress {
+    pub(super) server: ServerAddress,
     pub(super) export: String,
 }
 
 /// The socket address of an NBD server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Place {
+pub(super) enum ServerAddress {
     Unix(PathBuf),
     /// Host and port.
     Tcp(String, u16),
 }
 
-impl FromStr for Address {
+impl FromStr for ExportAddress {
     type Err = anyhow::Error;
 
     /// Parses `nbd://HOST[:PORT]/EXPORT` or `nbd+unix:///EXPORT?socket=PATH`.
@@ -57,7 +57,7 @@ impl FromStr for Address {
         if let Some(rest) = text.strip_prefix("nbd+unix://") {
             let (export, socket) = rest.split_once("?socket=").context("expected nbd+unix:///EXPORT?socket=PATH")?;
             let export = unescaped(export.strip_prefix('/').unwrap_or(export))?;
-            return Ok(Self { place: Place::Unix(unescaped(socket)?.into()), export });
+            return Ok(Self { server: ServerAddress::Unix(unescaped(socket)?.into()), export });
         }
         let Some(rest) = text.strip_prefix("nbd://") else { bail!("invalid NBD address {text:?}") };
         let (server, export) = rest.split_once('/').unwrap_or((rest, ""));
@@ -68,7 +68,7 @@ impl FromStr for Address {
             _ => (server, PORT),
         };
         let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-        Ok(Self { place: Place::Tcp(host, port), export: unescaped(export)? })
+        Ok(Self { server: ServerAddress::Tcp(host, port), export: unescaped(export)? })
     }
 }
 
@@ -84,10 +84,10 @@ pub(super) struct Connection {
     out: BytesMut,
     buffer: Box<[u8]>,
     /// The number of bytes of `buffer` that the next receive may use.
-    wanted: usize,
+    receive_limit: usize,
     pool: BufferPool,
     /// The buffer of a partly received long payload, and the number of bytes received.
-    long: Option<(AlignedBuffer, usize)>,
+    large_payload: Option<(AlignedBuffer, usize)>,
     events: Vec<ClientEvent>,
     /// Size of the export.
     pub(super) bytes: u64,
@@ -96,34 +96,34 @@ pub(super) struct Connection {
 
 impl Connection {
     /// Opens an export.
-    pub(super) fn open(address: &Address) -> anyhow::Result<Self> {
-        Self::open_within(address, OPEN_PATIENCE)
+    pub(super) fn open(address: &ExportAddress) -> anyhow::Result<Self> {
+        Self::open_with_timeout(address, OPEN_TIMEOUT)
     }
 
     /// Opens an export, with the timeout `patience`.
-    pub(super) fn open_within(address: &Address, patience: Duration) -> anyhow::Result<Self> {
-        Self::negotiate(address, Replies::Structured(None), patience)
+    pub(super) fn open_with_timeout(address: &ExportAddress, timeout: Duration) -> anyhow::Result<Self> {
+        Self::negotiate(address, Replies::Structured(None), timeout)
     }
 
     /// Opens an export, and negotiates the metadata `context` for block status queries.
-    pub(super) fn open_with(address: &Address, context: &str) -> anyhow::Result<Self> {
-        Self::negotiate(address, Replies::Structured(Some(context)), OPEN_PATIENCE)
+    pub(super) fn open_with_context(address: &ExportAddress, context: &str) -> anyhow::Result<Self> {
+        Self::negotiate(address, Replies::Structured(Some(context)), OPEN_TIMEOUT)
     }
 
     /// Opens an export for the kernel's driver.
-    pub(super) fn open_for_kernel(address: &Address) -> anyhow::Result<Opened> {
-        let Self { socket, bytes, flags, .. } = Self::negotiate(address, Replies::Simple, OPEN_PATIENCE)?;
-        Ok(Opened { socket, bytes, flags })
+    pub(super) fn open_for_kernel(address: &ExportAddress) -> anyhow::Result<NbdConnection> {
+        let Self { socket, bytes, flags, .. } = Self::negotiate(address, Replies::Simple, OPEN_TIMEOUT)?;
+        Ok(NbdConnection { socket, bytes, flags })
     }
 
-    fn negotiate(address: &Address, replies: Replies<'_>, patience: Duration) -> anyhow::Result<Self> {
+    fn negotiate(address: &ExportAddress, replies: Replies<'_>, timeout: Duration) -> anyhow::Result<Self> {
         if address.export.len() > STRING_BYTES_MAX {
             bail!(NameError::TooLong(address.export.len()));
         }
-        let deadline = Instant::now() + patience;
-        let socket = match &address.place {
-            Place::Unix(path) => unix::connect(path)?,
-            Place::Tcp(host, port) => connect_tcp(host, *port, patience)?.into(),
+        let deadline = Instant::now() + timeout;
+        let socket = match &address.server {
+            ServerAddress::Unix(path) => unix::connect(path)?,
+            ServerAddress::Tcp(host, port) => connect_tcp(host, *port, timeout)?.into(),
         };
         let (client, greeting) = Client::asking_for(&address.export, replies);
         let buffer = vec![0; RECEIVE_BYTES].into_boxed_slice();
@@ -132,9 +132,9 @@ impl Connection {
             client,
             out: BytesMut::from(&greeting[..]),
             buffer,
-            wanted: RECEIVE_BYTES,
+            receive_limit: RECEIVE_BYTES,
             pool: BufferPool::new(),
-            long: None,
+            large_payload: None,
             events: Vec::new(),
             bytes: 0,
             flags: 0,
@@ -142,7 +142,7 @@ impl Connection {
         loop {
             let left = deadline.saturating_duration_since(Instant::now());
             if left.is_zero() {
-                bail!("the server did not open the export within {} s", patience.as_secs());
+                bail!("the server did not open the export within {} s", timeout.as_secs());
             }
             for event in connection.exchange(left)? {
                 if let ClientEvent::Ready { bytes, flags } = event {
@@ -160,13 +160,13 @@ impl Connection {
 
     /// Sends queued requests and returns the events received. Returns none if the socket stays idle for the timeout
     /// `patience`.
-    pub(super) fn exchange(&mut self, patience: Duration) -> anyhow::Result<Vec<ClientEvent>> {
+    pub(super) fn exchange(&mut self, timeout: Duration) -> anyhow::Result<Vec<ClientEvent>> {
         let mut has_waited = false;
         loop {
             // A server that has closed the connection may have sent error replies first, and those say why.
             let sent = self.send();
-            let is_fed = self.receive()?;
-            if is_fed {
+            let has_input = self.receive()?;
+            if has_input {
                 let result = self.client.handle(&mut self.events);
                 if self.events.is_empty() {
                     result?;
@@ -178,7 +178,7 @@ impl Connection {
             if has_waited {
                 return Ok(Vec::new());
             }
-            has_waited = self.wait(patience)?;
+            has_waited = self.wait(timeout)?;
         }
     }
 
@@ -196,23 +196,28 @@ impl Connection {
 
     /// Receives once without blocking. Returns true if data arrived.
     fn receive(&mut self) -> anyhow::Result<bool> {
-        if self.long.is_none()
-            && let Some((come, whole)) = self.client.take_unfinished(LONG_BYTES)
+        if self.large_payload.is_none()
+            && let Some((received, whole)) = self.client.take_unfinished(LARGE_PAYLOAD_BYTES)
         {
             let mut buffer = self.pool.take(whole);
-            buffer[..come.len()].copy_from_slice(&come);
-            self.long = Some((buffer, come.len()));
+            buffer[..received.len()].copy_from_slice(&received);
+            self.large_payload = Some((buffer, received.len()));
         }
-        let room = self.long.as_mut().map_or(&mut self.buffer[..self.wanted], |(buffer, come)| &mut buffer[*come..]);
+        let room = self
+            .large_payload
+            .as_mut()
+            .map_or(&mut self.buffer[..self.receive_limit], |(buffer, received)| &mut buffer[*received..]);
         let count = match recv(self.socket.as_raw_fd(), room, MsgFlags::MSG_DONTWAIT) {
             Ok(0) => bail!("the NBD server closed the connection"),
             Ok(count) => count,
             Err(Errno::EAGAIN | Errno::EINTR) => return Ok(false),
             Err(error) => return Err(error).context("the connection to the NBD server broke"),
         };
-        self.wanted = if self.long.is_some() { BEHIND_LONG_BYTES } else { RECEIVE_BYTES };
-        match self.long.take() {
-            Some((buffer, come)) if come + count < buffer.len() => self.long = Some((buffer, come + count)),
+        self.receive_limit = if self.large_payload.is_some() { RECEIVE_AFTER_LARGE_BYTES } else { RECEIVE_BYTES };
+        match self.large_payload.take() {
+            Some((buffer, received)) if received + count < buffer.len() => {
+                self.large_payload = Some((buffer, received + count))
+            }
             Some((buffer, _)) => self.client.push(buffer.freeze()),
             None => self.client.push(Bytes::copy_from_slice(&self.buffer[..count])),
         }
@@ -220,10 +225,10 @@ impl Connection {
     }
 
     /// Waits until the socket is ready. Returns true on a timeout.
-    fn wait(&self, patience: Duration) -> anyhow::Result<bool> {
+    fn wait(&self, limit: Duration) -> anyhow::Result<bool> {
         let mut wanted = PollFlags::POLLIN;
         wanted.set(PollFlags::POLLOUT, !self.out.is_empty());
-        let timeout = PollTimeout::try_from(patience.max(Duration::from_millis(1))).unwrap_or(PollTimeout::MAX);
+        let timeout = PollTimeout::try_from(limit.max(Duration::from_millis(1))).unwrap_or(PollTimeout::MAX);
         match poll(&mut [PollFd::new(self.socket.as_fd(), wanted)], timeout) {
             Ok(ready) => Ok(ready == 0),
             Err(Errno::EINTR) => Ok(false),
@@ -240,13 +245,13 @@ impl Connection {
 
 /// Connects over TCP, retrying with short timeouts. The kernel retransmits a lost SYN only after a second, and a moving
 /// virtual IP may be reachable sooner.
-pub(super) fn connect_tcp(host: &str, port: u16, patience: Duration) -> anyhow::Result<TcpStream> {
+pub(super) fn connect_tcp(host: &str, port: u16, timeout: Duration) -> anyhow::Result<TcpStream> {
     let mut addresses = (host, port).to_socket_addrs().with_context(|| format!("{host} has no address"))?;
     let address = addresses.next().with_context(|| format!("{host} has no address"))?;
-    let (begun, mut wait) = (Instant::now(), FIRST_KNOCK);
+    let (started, mut wait) = (Instant::now(), FIRST_CONNECT_TIMEOUT);
     loop {
-        match TcpStream::connect_timeout(&address, wait.min(patience)) {
-            Err(error) if error.kind() == ErrorKind::TimedOut && begun.elapsed() < patience => wait *= 2,
+        match TcpStream::connect_timeout(&address, wait.min(timeout)) {
+            Err(error) if error.kind() == ErrorKind::TimedOut && started.elapsed() < timeout => wait *= 2,
             connected => {
                 let stream = connected.with_context(|| format!("cannot reach {address}"))?;
                 stream.set_nodelay(true)?;
@@ -262,17 +267,19 @@ mod tests {
 
     #[test]
     fn addresses_are_those_that_libnbd_reads() {
-        let tcp =
-            |host: &str, port, export: &str| Address { place: Place::Tcp(host.into(), port), export: export.into() };
-        assert_eq!("nbd://10.0.0.1:99/data".parse::<Address>().unwrap(), tcp("10.0.0.1", 99, "data"));
-        assert_eq!("nbd://alpha/data/1".parse::<Address>().unwrap(), tcp("alpha", PORT, "data/1"));
-        assert_eq!("nbd://[::1]:99".parse::<Address>().unwrap(), tcp("::1", 99, ""));
-        let unix = Address { place: Place::Unix("/run/x.nbd".into()), export: "data".into() };
-        assert_eq!("nbd+unix:///data?socket=/run/x.nbd".parse::<Address>().unwrap(), unix);
-        let odd = Address { place: Place::Unix("/tmp/a b%".into()), export: "ü".into() };
-        assert_eq!("nbd+unix:///%C3%BC?socket=/tmp/a%20b%25".parse::<Address>().unwrap(), odd);
+        let tcp = |host: &str, port, export: &str| ExportAddress {
+            server: ServerAddress::Tcp(host.into(), port),
+            export: export.into(),
+        };
+        assert_eq!("nbd://10.0.0.1:99/data".parse::<ExportAddress>().unwrap(), tcp("10.0.0.1", 99, "data"));
+        assert_eq!("nbd://alpha/data/1".parse::<ExportAddress>().unwrap(), tcp("alpha", PORT, "data/1"));
+        assert_eq!("nbd://[::1]:99".parse::<ExportAddress>().unwrap(), tcp("::1", 99, ""));
+        let unix = ExportAddress { server: ServerAddress::Unix("/run/x.nbd".into()), export: "data".into() };
+        assert_eq!("nbd+unix:///data?socket=/run/x.nbd".parse::<ExportAddress>().unwrap(), unix);
+        let odd = ExportAddress { server: ServerAddress::Unix("/tmp/a b%".into()), export: "ü".into() };
+        assert_eq!("nbd+unix:///%C3%BC?socket=/tmp/a%20b%25".parse::<ExportAddress>().unwrap(), odd);
         for bad in ["http://x", "nbd://x/%2", "nbd://x/%zz", "nbd://x/%FF"] {
-            assert!(bad.parse::<Address>().is_err(), "{bad}");
+            assert!(bad.parse::<ExportAddress>().is_err(), "{bad}");
         }
     }
 }

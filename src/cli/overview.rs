@@ -5,7 +5,7 @@
 use clap::Command;
 
 use super::examples;
-use super::language::{explained_in, translate};
+use super::language::{translate, translate_help};
 use crate::cluster::timeline::Language;
 
 /// Each heading with its commands, the most common first.
@@ -89,13 +89,13 @@ const GROUPS: &[(&str, &[&str])] = &[
 ];
 
 /// The heading for commands that [`GROUPS`] does not name, so that a new command is never missing from the help.
-const OTHERS: &str = "Other commands";
+const OTHER_HEADING: &str = "Other commands";
 
 const FOOTER: &str = "Run `shimai help COMMAND` for the options of a command, and examples.";
 
 /// Returns the program with its help translated and, for `shimai`, grouped and illustrated.
 pub(super) fn with_help(language: Language, program: Command) -> Command {
-    let program = explained_in(language, program);
+    let program = translate_help(language, program);
     if program.get_name() != "shimai" {
         return program;
     }
@@ -108,7 +108,7 @@ pub(super) fn with_help(language: Language, program: Command) -> Command {
     }
     template += &[&heading("Options"), "{options}{after-help}"].concat();
     program.help_template(template).after_help(translate(language, FOOTER)).mut_subcommands(|command| {
-        let examples = examples::of(language, command.get_name());
+        let examples = examples::for_command(language, command.get_name());
         let lines: Vec<String> = examples.map(|(purpose, line)| format!("  # {purpose}\n  {line}\n")).collect();
         if lines.is_empty() { command } else { command.after_help(heading("Examples") + &lines.join("\n")) }
     })
@@ -121,10 +121,11 @@ pub(super) fn groups(language: Language, program: &Command) -> Vec<(String, Comm
     let find = |name: &&str| visible().find(|command| command.get_name() == *name);
     let mut groups: Vec<(&str, Vec<&Command>)> =
         GROUPS.iter().map(|(title, names)| (*title, names.iter().filter_map(find).collect())).collect();
-    groups.push((OTHERS, visible().filter(|command| !is_listed(command)).collect()));
+    groups.push((OTHER_HEADING, visible().filter(|command| !is_listed(command)).collect()));
     groups.retain(|(_, commands)| !commands.is_empty());
     let copy = |commands: Vec<&Command>| {
-        let ordered = commands.into_iter().enumerate().map(|(place, command)| command.clone().display_order(place));
+        let ordered =
+            commands.into_iter().enumerate().map(|(position, command)| command.clone().display_order(position));
         Command::new("shimai").disable_help_subcommand(true).subcommands(ordered)
     };
     groups.into_iter().map(|(title, commands)| (translate(language, title), copy(commands))).collect()
@@ -157,8 +158,9 @@ mod tests {
     #[test]
     fn groups_appear_in_order_with_status_first() {
         let help = help(Language::English, Arguments::command());
-        let places: Vec<usize> = GROUPS.iter().map(|(title, _)| help.find(&format!("\n{title}:\n")).unwrap()).collect();
-        assert!(places.is_sorted(), "{help}");
+        let positions: Vec<usize> =
+            GROUPS.iter().map(|(title, _)| help.find(&format!("\n{title}:\n")).unwrap()).collect();
+        assert!(positions.is_sorted(), "{help}");
         assert!(help.contains("\nGetting started:\n  status "), "{help}");
         assert!(help.contains("\nOptions:\n  -c, --config <FILE>"), "{help}");
     }

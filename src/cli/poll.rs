@@ -5,7 +5,7 @@ use std::io::{self, BufRead};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-use super::client::{Answer, ClientError, ask};
+use super::client::{ClientError, ResponseStream, send_request};
 use crate::control::{Request, Response};
 
 /// The line that ends the initial state dump.
@@ -15,50 +15,50 @@ const END_OF_DUMP: &str = "exists -";
 const LINES_MAX: usize = 64;
 
 /// A message to the printing thread.
-enum Arrived {
+enum PollMessage {
     /// A response from the daemon, or a connection error.
     Line(Result<Response, ClientError>),
     /// Standard input has requested the counters.
-    Wanted,
+    PollRequest,
 }
 
 /// Yields the daemon's responses. On each poll request, also yields a `change` line for every object that differs from
 /// the previous poll. Polls are deferred until the initial dump is complete.
-pub(super) fn polled(
+pub(super) fn poll_responses(
     socket: PathBuf,
     request: Request,
-    answer: Answer,
+    replies: ResponseStream,
 ) -> impl Iterator<Item = Result<Response, ClientError>> {
-    let (sender, arrived) = sync_channel(LINES_MAX);
-    let wanted = sender.clone();
-    std::thread::spawn(move || pass_on(answer, &sender));
-    std::thread::spawn(move || listen(io::stdin().lock(), &wanted));
-    Polled {
-        arrived,
-        look: move || look(&socket, &request),
-        known: BTreeSet::new(),
-        is_told: false,
-        is_wanted: false,
+    let (sender, messages) = sync_channel(LINES_MAX);
+    let input_sender = sender.clone();
+    std::thread::spawn(move || forward_responses(replies, &sender));
+    std::thread::spawn(move || forward_poll_requests(io::stdin().lock(), &input_sender));
+    PollResponses {
+        messages,
+        fetch_state: move || fetch_state(&socket, &request),
+        previous_lines: BTreeSet::new(),
+        has_initial_dump: false,
+        is_poll_requested: false,
         pending: Vec::new(),
     }
 }
 
 /// Forwards the daemon's responses to the printing thread, until either side ends.
-fn pass_on(mut answer: Answer, sender: &SyncSender<Arrived>) {
-    while let Some(line) = answer.next_response().transpose() {
+fn forward_responses(mut replies: ResponseStream, sender: &SyncSender<PollMessage>) {
+    while let Some(line) = replies.next_response().transpose() {
         let is_last = line.is_err();
-        if sender.send(Arrived::Line(line)).is_err() || is_last {
+        if sender.send(PollMessage::Line(line)).is_err() || is_last {
             return;
         }
     }
 }
 
 /// Forwards poll requests to the printing thread, until the end of the input.
-fn listen(input: impl BufRead, sender: &SyncSender<Arrived>) {
+fn forward_poll_requests(input: impl BufRead, sender: &SyncSender<PollMessage>) {
     for line in input.lines() {
         match line {
             Ok(line) if line.trim() == "n" => {
-                if sender.send(Arrived::Wanted).is_err() {
+                if sender.send(PollMessage::PollRequest).is_err() {
                     return;
                 }
             }
@@ -69,12 +69,12 @@ fn listen(input: impl BufRead, sender: &SyncSender<Arrived>) {
 }
 
 /// Fetches the current state from the daemon, with counters.
-fn look(socket: &Path, request: &Request) -> Result<Vec<String>, ClientError> {
+fn fetch_state(socket: &Path, request: &Request) -> Result<Vec<String>, ClientError> {
     let mut request = request.clone();
     (request.options.now, request.options.statistics) = (true, true);
-    let mut answer = ask(socket, request, None)?;
+    let mut replies = send_request(socket, request, None)?;
     let mut lines = Vec::new();
-    while let Some(response) = answer.next_response()? {
+    while let Some(response) = replies.next_response()? {
         if let Response::Text(line) = response {
             lines.push(line);
         }
@@ -82,17 +82,17 @@ fn look(socket: &Path, request: &Request) -> Result<Vec<String>, ClientError> {
     Ok(lines)
 }
 
-struct Polled<F> {
-    arrived: Receiver<Arrived>,
-    look: F,
+struct PollResponses<F> {
+    messages: Receiver<PollMessage>,
+    fetch_state: F,
     /// The lines of the previous poll, without timestamps.
-    known: BTreeSet<String>,
-    is_told: bool,
-    is_wanted: bool,
+    previous_lines: BTreeSet<String>,
+    has_initial_dump: bool,
+    is_poll_requested: bool,
     pending: Vec<Response>,
 }
 
-impl<F: FnMut() -> Result<Vec<String>, ClientError>> Iterator for Polled<F> {
+impl<F: FnMut() -> Result<Vec<String>, ClientError>> Iterator for PollResponses<F> {
     type Item = Result<Response, ClientError>;
 
     fn next(&mut self) -> Option<Self::Item> {
@@ -100,16 +100,16 @@ impl<F: FnMut() -> Result<Vec<String>, ClientError>> Iterator for Polled<F> {
             if let Some(response) = self.pending.pop() {
                 return Some(Ok(response));
             }
-            if self.is_told && std::mem::take(&mut self.is_wanted) {
-                if let Err(error) = self.look() {
+            if self.has_initial_dump && std::mem::take(&mut self.is_poll_requested) {
+                if let Err(error) = self.fetch_state() {
                     return Some(Err(error));
                 }
                 continue;
             }
-            match self.arrived.recv().ok()? {
-                Arrived::Wanted => self.is_wanted = true,
-                Arrived::Line(line) => {
-                    self.is_told |= matches!(&line, Ok(Response::Text(text)) if text.ends_with(END_OF_DUMP));
+            match self.messages.recv().ok()? {
+                PollMessage::PollRequest => self.is_poll_requested = true,
+                PollMessage::Line(line) => {
+                    self.has_initial_dump |= matches!(&line, Ok(Response::Text(text)) if text.ends_with(END_OF_DUMP));
                     return Some(line);
                 }
             }
@@ -117,21 +117,21 @@ impl<F: FnMut() -> Result<Vec<String>, ClientError>> Iterator for Polled<F> {
     }
 }
 
-impl<F: FnMut() -> Result<Vec<String>, ClientError>> Polled<F> {
+impl<F: FnMut() -> Result<Vec<String>, ClientError>> PollResponses<F> {
     /// Polls the daemon, and stores the changed lines in `pending` in reverse order.
-    fn look(&mut self) -> Result<(), ClientError> {
-        let mut known = BTreeSet::new();
-        for line in (self.look)()? {
+    fn fetch_state(&mut self) -> Result<(), ClientError> {
+        let mut previous_lines = BTreeSet::new();
+        for line in (self.fetch_state)()? {
             // The line may start with a timestamp.
             let Some((time, object)) = line.split_once("exists ").filter(|_| !line.ends_with(END_OF_DUMP)) else {
                 continue;
             };
-            if !self.known.contains(object) {
+            if !self.previous_lines.contains(object) {
                 self.pending.push(Response::Text(format!("{time}change {object}")));
             }
-            known.insert(object.to_owned());
+            previous_lines.insert(object.to_owned());
         }
-        self.known = known;
+        self.previous_lines = previous_lines;
         self.pending.reverse();
         Ok(())
     }
@@ -141,36 +141,36 @@ impl<F: FnMut() -> Result<Vec<String>, ClientError>> Polled<F> {
 mod tests {
     use super::*;
 
-    fn text(line: &str) -> Arrived {
-        Arrived::Line(Ok(Response::Text(line.into())))
+    fn text(line: &str) -> PollMessage {
+        PollMessage::Line(Ok(Response::Text(line.into())))
     }
 
     #[test]
     fn poll_prints_only_changed_counters_and_only_after_the_dump() {
-        let (sender, arrived) = sync_channel(LINES_MAX);
-        let asked = ["n\nx\n", "n\n", "n"];
-        listen(asked[0].as_bytes(), &sender);
+        let (sender, messages) = sync_channel(LINES_MAX);
+        let inputs = ["n\nx\n", "n\n", "n"];
+        forward_poll_requests(inputs[0].as_bytes(), &sender);
         for line in ["exists resource name:r", "exists -"] {
             sender.send(text(line)).unwrap();
         }
-        listen(asked[1].as_bytes(), &sender);
+        forward_poll_requests(inputs[1].as_bytes(), &sender);
         sender.send(text("change resource name:r role:Primary")).unwrap();
-        listen(asked[2].as_bytes(), &sender);
+        forward_poll_requests(inputs[2].as_bytes(), &sender);
         drop(sender);
         let mut dumps = vec![
             vec!["exists resource name:r", "exists device name:r read:8", "exists -"],
             vec!["T exists resource name:r", "T exists device name:r read:4", "T exists -"],
             vec!["exists resource name:r", "exists device name:r read:4", "exists -"],
         ];
-        let polled = Polled {
-            arrived,
-            look: || Ok(dumps.pop().unwrap().into_iter().map(str::to_owned).collect()),
-            known: BTreeSet::new(),
-            is_told: false,
-            is_wanted: false,
+        let responses_seen = PollResponses {
+            messages,
+            fetch_state: || Ok(dumps.pop().unwrap().into_iter().map(str::to_owned).collect()),
+            previous_lines: BTreeSet::new(),
+            has_initial_dump: false,
+            is_poll_requested: false,
             pending: Vec::new(),
         };
-        let told: Vec<String> = polled
+        let printed: Vec<String> = responses_seen
             .map(|line| match line.unwrap() {
                 Response::Text(line) => line,
                 other => panic!("{other:?}"),
@@ -185,6 +185,6 @@ mod tests {
             "change resource name:r role:Primary",
             "change device name:r read:8",
         ];
-        assert_eq!(told, expected);
+        assert_eq!(printed, expected);
     }
 }

@@ -3,7 +3,7 @@
 use std::io::{self, IsTerminal, Write};
 
 /// The width of the progress bar in characters.
-const BAR: usize = 20;
+const BAR_WIDTH: usize = 20;
 /// The progress, in percent, between two lines when the output is not a terminal.
 const STEP_PERCENT: f64 = 10.0;
 
@@ -11,7 +11,7 @@ const STEP_PERCENT: f64 = 10.0;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress<'a> {
     /// What is being done or waited for.
-    pub sentence: &'a str,
+    pub message: &'a str,
     /// The completed share, from 0 to 100.
     pub percent: Option<f64>,
     /// The current throughput.
@@ -49,14 +49,14 @@ impl<W: Write> ProgressLine<W> {
     /// Displays `progress`.
     pub fn show(&mut self, progress: &Progress<'_>) -> io::Result<()> {
         if self.is_terminal {
-            let line = fitted(&rendered(progress), self.width.saturating_sub(1));
+            let line = truncate_to_width(&render_line(progress), self.width.saturating_sub(1));
             write!(self.out, "\r\x1b[K{line}")?;
             self.is_open = true;
             return self.out.flush();
         }
-        if self.is_news(progress) {
-            writeln!(self.out, "{}", rendered(progress))?;
-            self.last = Some((progress.sentence.to_owned(), progress.percent.unwrap_or(0.0)));
+        if self.has_changed(progress) {
+            writeln!(self.out, "{}", render_line(progress))?;
+            self.last = Some((progress.message.to_owned(), progress.percent.unwrap_or(0.0)));
         }
         Ok(())
     }
@@ -72,9 +72,9 @@ impl<W: Write> ProgressLine<W> {
     }
 
     /// True if the sentence changed, or the progress grew by `STEP_PERCENT` since the last line.
-    fn is_news(&self, progress: &Progress<'_>) -> bool {
+    fn has_changed(&self, progress: &Progress<'_>) -> bool {
         match &self.last {
-            Some((sentence, percent)) if sentence == progress.sentence => {
+            Some((message, percent)) if message == progress.message => {
                 progress.percent.is_some_and(|now| now >= percent + STEP_PERCENT)
             }
             _ => true,
@@ -83,7 +83,7 @@ impl<W: Write> ProgressLine<W> {
 }
 
 /// Truncates `line` to `columns` terminal columns. A Japanese character takes two.
-pub(super) fn fitted(line: &str, columns: usize) -> String {
+pub(super) fn truncate_to_width(line: &str, columns: usize) -> String {
     let take = |left: &mut usize, character: char| {
         *left = left.checked_sub(unicode_width::UnicodeWidthChar::width(character).unwrap_or(1))?;
         Some(character)
@@ -92,17 +92,17 @@ pub(super) fn fitted(line: &str, columns: usize) -> String {
 }
 
 /// `resync of data [========>...........] 42.5%  118 MiB/s  0:01:12 left`
-fn rendered(progress: &Progress<'_>) -> String {
-    let mut line = progress.sentence.to_owned();
+fn render_line(progress: &Progress<'_>) -> String {
+    let mut line = progress.message.to_owned();
     if let Some(percent) = progress.percent {
         let percent = percent.clamp(0.0, 100.0);
-        let done = (percent / 100.0 * BAR as f64) as usize;
-        let tip = if done < BAR { ">" } else { "" };
-        let rest = ".".repeat((BAR - done).saturating_sub(1));
+        let done = (percent / 100.0 * BAR_WIDTH as f64) as usize;
+        let tip = if done < BAR_WIDTH { ">" } else { "" };
+        let rest = ".".repeat((BAR_WIDTH - done).saturating_sub(1));
         line += &format!(" [{}{tip}{rest}] {percent:.1}%", "=".repeat(done));
     }
     if let Some(rate) = progress.rate_bytes_per_s {
-        line += &format!("  {}", rate_in_words(rate));
+        line += &format!("  {}", format_rate(rate));
     }
     if let Some(left) = progress.seconds_left {
         line += &super::language::translated(&format!("  {}:{:02}:{:02} left", left / 3600, left / 60 % 60, left % 60));
@@ -110,7 +110,7 @@ fn rendered(progress: &Progress<'_>) -> String {
     line
 }
 
-fn rate_in_words(bytes_per_s: u64) -> String {
+fn format_rate(bytes_per_s: u64) -> String {
     match bytes_per_s {
         rate if rate >= 10 << 20 => format!("{} MiB/s", rate >> 20),
         rate if rate >= 1 << 20 => format!("{:.1} MiB/s", rate as f64 / f64::from(1 << 20)),
@@ -123,13 +123,13 @@ mod tests {
     use super::*;
 
     const HALF_WAY: Progress<'static> = Progress {
-        sentence: "resync of data",
+        message: "resync of data",
         percent: Some(42.5),
         rate_bytes_per_s: Some(118 << 20),
         seconds_left: Some(72),
     };
 
-    fn shown(is_terminal: bool, width: usize, all: &[Progress<'_>]) -> String {
+    fn output_of(is_terminal: bool, width: usize, all: &[Progress<'_>]) -> String {
         let mut line = ProgressLine::new(Vec::new(), is_terminal, width);
         for progress in all {
             line.show(progress).expect("a vector takes everything");
@@ -140,24 +140,24 @@ mod tests {
 
     #[test]
     fn progress_line_shows_operation_percent_rate_and_time_left() {
-        assert_eq!(rendered(&HALF_WAY), "resync of data [========>...........] 42.5%  118 MiB/s  0:01:12 left");
+        assert_eq!(render_line(&HALF_WAY), "resync of data [========>...........] 42.5%  118 MiB/s  0:01:12 left");
         let done = Progress { percent: Some(100.0), seconds_left: None, rate_bytes_per_s: Some(5 << 19), ..HALF_WAY };
-        assert_eq!(rendered(&done), "resync of data [====================] 100.0%  2.5 MiB/s");
+        assert_eq!(render_line(&done), "resync of data [====================] 100.0%  2.5 MiB/s");
         let unknown = Progress { percent: None, seconds_left: None, rate_bytes_per_s: None, ..HALF_WAY };
-        assert_eq!(rendered(&unknown), "resync of data");
+        assert_eq!(render_line(&unknown), "resync of data");
     }
 
     #[test]
     fn a_terminal_gets_one_line_that_never_wraps() {
-        let text = shown(true, 20, &[HALF_WAY, HALF_WAY]);
+        let text = output_of(true, 20, &[HALF_WAY, HALF_WAY]);
         assert_eq!(text, "\r\x1b[Kresync of data [===\r\x1b[Kresync of data [===\r\x1b[K");
     }
 
     #[test]
     fn non_terminal_output_gets_only_significant_updates() {
         let at = |percent| Progress { percent: Some(percent), rate_bytes_per_s: None, seconds_left: None, ..HALF_WAY };
-        let other = Progress { sentence: "waiting for bravo", ..at(0.0) };
-        let text = shown(false, 80, &[at(1.0), at(5.0), at(11.5), at(12.0), other]);
+        let other = Progress { message: "waiting for bravo", ..at(0.0) };
+        let text = output_of(false, 80, &[at(1.0), at(5.0), at(11.5), at(12.0), other]);
         assert_eq!(text.lines().count(), 3, "{text}");
     }
 }

@@ -9,7 +9,7 @@ use clap::Args;
 
 use crate::cluster::cib::Cib;
 use crate::cluster::schedule;
-use crate::cluster::status::Moment;
+use crate::cluster::status::Timestamp;
 use crate::io::{clock, files};
 
 /// Exit code: the file uses an unsupported feature.
@@ -33,7 +33,7 @@ pub struct Simulate {
 }
 
 /// The long description in `simulate --help`.
-pub(super) const SIMULATE: &str = "\
+pub(super) const SIMULATE_HELP: &str = "\
 Predict the effect of a failure, or compute a plan for a Pacemaker CIB
 
 With --fail, --cut and --disk-fail, which can be repeated, the command shows which members would keep quorum, which \
@@ -52,9 +52,9 @@ impl Simulate {
     #[must_use]
     pub fn words(&self) -> Vec<String> {
         let kinds = [("--fail", &self.fail), ("--cut", &self.cut), ("--disk-fail", &self.disk_fail)];
-        let said =
+        let described =
             kinds.into_iter().flat_map(|(name, values)| values.iter().map(move |value| format!("{name}={value}")));
-        std::iter::once("simulate".to_owned()).chain(said).collect()
+        std::iter::once("simulate".to_owned()).chain(described).collect()
     }
 }
 
@@ -63,7 +63,7 @@ pub(super) fn simulate(options: &Simulate) -> anyhow::Result<u8> {
     let path = options.cib.as_ref().context("without a file, the daemon runs the simulation")?.to_string_lossy();
     let bytes = if path == "-" { files::read_standard_input() } else { files::read(&path) };
     let bytes = bytes.with_context(|| format!("cannot read {path}"))?;
-    let now = Moment(clock::time_of_day().as_secs());
+    let now = Timestamp(clock::time_of_day().as_secs());
     let cib = match Cib::read(&String::from_utf8_lossy(&bytes), now) {
         Ok(reading) => {
             reading.warnings.iter().for_each(|warning| remark!("{path}: {warning}"));

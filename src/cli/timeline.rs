@@ -8,14 +8,14 @@ use std::time::Duration;
 
 use anyhow::Context;
 
-use super::administer::complain;
+use super::administer::print_failure;
 use super::arguments::Common;
-use super::client::manager_says;
-use super::language::{spoken, wording};
+use super::client::run_manager_command;
+use super::language::{output_language, translate_template};
 use crate::cluster::configuration::Configuration;
-use crate::cluster::status::Moment;
-use crate::cluster::timeline::{Happening, tell, tell_with_causes};
-use crate::cluster::words::{self, Command, Since, Telling, Wish};
+use crate::cluster::status::Timestamp;
+use crate::cluster::timeline::{TimelineEvent, format_events, format_with_causes};
+use crate::cluster::words::{self, AdminOperation, ParsedCommand, Since, TimelineOptions};
 use crate::control::Response;
 use crate::io::{clock, date::date};
 use crate::model::text::single_line;
@@ -24,38 +24,38 @@ use crate::model::text::single_line;
 const EXIT_USAGE: u8 = 1;
 
 /// The interval for polling new events.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// Runs `timeline` and returns the exit code.
-pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> {
-    let Telling { mut after, since, language, is_once, is_json, has_causes } =
-        match words::read(&Configuration::default(), typed) {
-            Ok(Command::Wish(Wish::Timeline(telling))) => telling,
+pub(super) fn timeline(common: &Common, arguments: &[String]) -> anyhow::Result<u8> {
+    let TimelineOptions { mut after, since, language, is_once, is_json, has_causes } =
+        match words::read(&Configuration::default(), arguments) {
+            Ok(ParsedCommand::Wish(AdminOperation::Timeline(style))) => style,
             Ok(_) => anyhow::bail!("invalid timeline arguments"),
             Err(error) => {
                 remark!("shimai: {error}\nnext: shimai timeline --help");
                 return Ok(EXIT_USAGE);
             }
         };
-    let wording = |phrase: &str| wording(language.unwrap_or_else(spoken), phrase);
+    let wording = |phrase: &str| translate_template(language.unwrap_or_else(output_language), phrase);
     let since = match since {
-        None => Moment(0),
+        None => Timestamp(0),
         Some(Since::Date(date)) => date,
-        Some(Since::Ago(ago)) => Moment(clock::time_of_day().saturating_sub(ago).as_secs()),
+        Some(Since::Ago(ago)) => Timestamp(clock::time_of_day().saturating_sub(ago).as_secs()),
     };
     loop {
-        let mut happenings = match news(common, after)? {
-            Ok(happenings) => happenings,
-            Err(failure) => return Ok(complain(&mut std::io::stderr(), "shimai", failure)),
+        let mut events = match fetch_events(common, after)? {
+            Ok(events) => events,
+            Err(failure) => return Ok(print_failure(&mut std::io::stderr(), "shimai", failure)),
         };
-        after = happenings.last().map_or(after, |last| last.number);
-        happenings.retain(|happening| happening.at >= since);
+        after = events.last().map_or(after, |last| last.number);
+        events.retain(|event| event.at >= since);
         let lines: Vec<String> = match is_json {
-            true => happenings.iter().map(Happening::json).collect(),
+            true => events.iter().map(TimelineEvent::json).collect(),
             false => {
-                let told =
-                    if has_causes { tell_with_causes(&happenings, &wording) } else { tell(&happenings, &wording) };
-                told.into_iter().map(|(at, words)| format!("{}  {words}", date(at.0))).collect()
+                let rendered =
+                    if has_causes { format_with_causes(&events, &wording) } else { format_events(&events, &wording) };
+                rendered.into_iter().map(|(at, words)| format!("{}  {words}", date(at.0))).collect()
             }
         };
         let mut out = std::io::stdout().lock();
@@ -63,13 +63,13 @@ pub(super) fn timeline(common: &Common, typed: &[String]) -> anyhow::Result<u8> 
         if is_once {
             return Ok(0);
         }
-        clock::pause(LOOK);
+        clock::pause(POLL_INTERVAL);
     }
 }
 
 /// Fetches the events whose number is greater than `after`, or the daemon's failure response.
-fn news(common: &Common, after: u64) -> anyhow::Result<Result<Vec<Happening>, Response>> {
-    match manager_says(&common.socket(), ["timeline", "--after", &after.to_string()], common.deadline(false))? {
+fn fetch_events(common: &Common, after: u64) -> anyhow::Result<Result<Vec<TimelineEvent>, Response>> {
+    match run_manager_command(&common.socket(), ["timeline", "--after", &after.to_string()], common.deadline(false))? {
         Ok(text) => Ok(Ok(serde_json::from_str(&text).context("shimaid sent an unexpected reply")?)),
         Err(failure) => Ok(Err(failure)),
     }

@@ -10,33 +10,33 @@ use clap::Subcommand;
 use clap::builder::{PossibleValue, PossibleValuesParser, TypedValueParser};
 
 use super::arguments::Common;
-use super::client::answered;
+use super::client::collect_responses;
 use super::differences::DifferenceCommand;
 use super::language::translated;
-use super::progress::fitted;
+use super::progress::truncate_to_width;
 use crate::control::{Request, Response, Verb};
 use crate::io::{clock, files, terminal};
 use crate::model::text::printable;
-use crate::watch::check::{Check, NAMES, Scope, lag_bytes, objection};
+use crate::watch::check::{Check, CheckScope, NAMES, failure_reason, lag_bytes};
 use crate::watch::screen::Screen;
 use crate::watch::{Report, runbook, snmp};
 
 /// The timeout for a report. It is slightly longer than the daemon waits for a resource.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// The polling intervals: `LOOK` for `top` and SNMP, and `TRACK` for keepalived's track file.
-const LOOK: Duration = Duration::from_secs(1);
-const TRACK: Duration = Duration::from_millis(250);
+const REPORT_TIMEOUT: Duration = Duration::from_secs(3);
+/// The polling intervals: `POLL_INTERVAL` for `top` and SNMP, and `TRACK_INTERVAL` for keepalived's track file.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+const TRACK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// For those who watch.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Watching {
+pub enum MonitoringCommand {
     /// What a verify has found
     #[command(flatten)]
     Differences(DifferenceCommand),
     /// Run a health check; exit with 0 if it passes, or print the reason and exit with 1
     Check {
         /// The check to run
-        #[arg(value_parser = checks())]
+        #[arg(value_parser = check_parser())]
         check: Check,
         /// Name of the resource
         #[arg(default_value = "all")]
@@ -60,49 +60,49 @@ pub enum Watching {
     Snmp,
 }
 
-fn checks() -> impl TypedValueParser<Value = Check> {
+fn check_parser() -> impl TypedValueParser<Value = Check> {
     let names = NAMES.iter().map(|(_, name, meaning)| PossibleValue::new(name).help(meaning));
     PossibleValuesParser::new(names).map(|name| Check::named(&name).expect("it is one of the names"))
 }
 
-pub(super) fn perform(common: &Common, command: &Watching) -> anyhow::Result<u8> {
+pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::Result<u8> {
     match command {
-        Watching::Check { check, resource, lag, track_file } => {
-            let scope = Scope { resource: Some(resource.as_str()).filter(|name| *name != "all"), lag_bytes: *lag };
-            let ask =
-                || report(common).map_or_else(|error| Some(error.to_string()), |it| objection(&it, *check, scope));
+        MonitoringCommand::Check { check, resource, lag, track_file } => {
+            let scope = CheckScope { resource: Some(resource.as_str()).filter(|name| *name != "all"), lag_bytes: *lag };
+            let evaluate =
+                || report(common).map_or_else(|error| Some(error.to_string()), |it| failure_reason(&it, *check, scope));
             match track_file {
-                Some(path) => track(path, ask),
-                None => Ok(ask().inspect(|why| tell!("{why}")).is_some().into()),
+                Some(path) => update_track_file(path, evaluate),
+                None => Ok(evaluate().inspect(|why| tell!("{why}")).is_some().into()),
             }
         }
-        Watching::Top { once } => top(common, *once),
-        Watching::Runbook => {
+        MonitoringCommand::Top { once } => top(common, *once),
+        MonitoringCommand::Runbook => {
             Ok(io::stdout().write_all(printable(&runbook::render(&report(common)?)).as_bytes()).map(|()| 0)?)
         }
-        Watching::Snmp => serve_snmpd(common),
-        Watching::Differences(_) => unreachable!("the daemon carries it out"),
+        MonitoringCommand::Snmp => serve_snmpd(common),
+        MonitoringCommand::Differences(_) => unreachable!("the daemon carries it out"),
     }
 }
 
 fn report(common: &Common) -> anyhow::Result<Report> {
-    let patience = common.timeout.map_or(PATIENCE, Duration::from_secs);
-    match answered(&common.socket(), Request::new(Verb::Report, None), patience)?.first() {
+    let timeout = common.timeout.map_or(REPORT_TIMEOUT, Duration::from_secs);
+    match collect_responses(&common.socket(), Request::new(Verb::Report, None), timeout)?.first() {
         Some(Response::Text(text)) => serde_json::from_str(text).context("cannot decode shimaid's report"),
         _ => anyhow::bail!("shimaid sent no report"),
     }
 }
 
-fn track(path: &Path, ask: impl Fn() -> Option<String>) -> anyhow::Result<u8> {
+fn update_track_file(path: &Path, evaluate: impl Fn() -> Option<String>) -> anyhow::Result<u8> {
     loop {
-        let why = ask();
+        let why = evaluate();
         let value: &[u8] = if why.is_some() { b"1\n" } else { b"0\n" };
         // Compare with the file itself, because keepalived may have written it too.
         if !std::fs::read(path).is_ok_and(|found| found == value) {
             files::replace(path, value).with_context(|| format!("cannot write {}", path.display()))?;
             tell!("{}", why.as_deref().unwrap_or("ok"));
         }
-        clock::pause(TRACK);
+        clock::pause(TRACK_INTERVAL);
     }
 }
 
@@ -117,7 +117,7 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
         let lines: Vec<String> = lines.iter().map(|line| translated(line)).collect();
         match terminal::window(&out).filter(|_| !is_once) {
             Some((columns, rows)) => {
-                let rows = lines.iter().flat_map(|line| wrapped(line, columns - 1)).take(rows);
+                let rows = lines.iter().flat_map(|line| wrap_line(line, columns - 1)).take(rows);
                 write!(out, "\x1b[H{}\x1b[J", rows.map(|row| row + "\x1b[K").collect::<Vec<_>>().join("\n"))?;
             }
             None => writeln!(out, "{}", lines.join("\n"))?,
@@ -126,15 +126,15 @@ fn top(common: &Common, is_once: bool) -> anyhow::Result<u8> {
         if is_once {
             return Ok(exit);
         }
-        clock::pause(LOOK);
+        clock::pause(POLL_INTERVAL);
     }
 }
 
 /// Splits a line into rows of at most `columns` cells.
-fn wrapped(mut line: &str, columns: usize) -> Vec<String> {
+fn wrap_line(mut line: &str, columns: usize) -> Vec<String> {
     let mut rows = Vec::new();
     loop {
-        let row = fitted(line, columns);
+        let row = truncate_to_width(line, columns);
         line = if row.is_empty() { "" } else { &line[row.len()..] };
         rows.push(row);
         if line.is_empty() {
@@ -150,9 +150,9 @@ fn serve_snmpd(common: &Common) -> anyhow::Result<u8> {
         match verb.as_str() {
             "PING" => emit!("PONG"),
             "get" | "getnext" => {
-                known.take_if(|(_, at)| at.elapsed() > LOOK);
+                known.take_if(|(_, at)| at.elapsed() > POLL_INTERVAL);
                 let (report, _) = known.get_or_insert_with(|| (report(common).ok(), Instant::now()));
-                emit!("{}", snmp::answer(report.as_ref(), verb == "getnext", &lines.next().unwrap_or_default()));
+                emit!("{}", snmp::reply(report.as_ref(), verb == "getnext", &lines.next().unwrap_or_default()));
             }
             "set" => {
                 lines.nth(1);
@@ -170,8 +170,8 @@ mod tests {
 
     #[test]
     fn long_line_continues_on_the_next_rows() {
-        assert_eq!(wrapped("abcde日本", 4), ["abcd", "e日", "本"]);
-        assert_eq!(wrapped("", 4), [""]);
-        assert_eq!(wrapped("日", 1), [""]);
+        assert_eq!(wrap_line("abcde日本", 4), ["abcd", "e日", "本"]);
+        assert_eq!(wrap_line("", 4), [""]);
+        assert_eq!(wrap_line("日", 1), [""]);
     }
 }

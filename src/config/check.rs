@@ -20,7 +20,7 @@ pub(super) fn document(document: &Document) -> Vec<ConfigError> {
     let mut names: BTreeMap<&str, &Place> = BTreeMap::new();
     for resource in &document.resources {
         match names.insert(&resource.name, &resource.place) {
-            Some(first) => checker.twice(&resource.place, format!("resource {:?}", resource.name), first),
+            Some(first) => checker.report_duplicate(&resource.place, format!("resource {:?}", resource.name), first),
             None => checker.resource(resource),
         }
     }
@@ -72,7 +72,7 @@ impl<'a> Checker<'a> {
         self.errors.push(ConfigError::new(place, kind));
     }
 
-    fn twice(&mut self, place: &Place, what: String, first: &Place) {
+    fn report_duplicate(&mut self, place: &Place, what: String, first: &Place) {
         self.report(place, ConfigErrorKind::Twice { what, first: first.clone() });
     }
 
@@ -87,14 +87,14 @@ impl<'a> Checker<'a> {
             if let HostKind::On(own) = &host.kind {
                 for name in own {
                     if let Some(first) = names.insert(name, &host.place) {
-                        self.twice(&host.place, format!("host {name} of resource {}", resource.name), first);
+                        self.report_duplicate(&host.place, format!("host {name} of resource {}", resource.name), first);
                     }
                 }
             }
             if let Some(Located { value, place }) = &host.node_id
                 && let Some(first) = node_ids.insert(*value, place)
             {
-                self.twice(place, format!("node-id {value} of resource {}", resource.name), first);
+                self.report_duplicate(place, format!("node-id {value} of resource {}", resource.name), first);
             }
             if let HostKind::Stacked(lower) = &host.kind
                 && !self.resources.contains(lower.as_str())
@@ -102,18 +102,18 @@ impl<'a> Checker<'a> {
                 let (owner, name) = (format!("resource {}", resource.name), lower.clone());
                 self.report(&host.place, ConfigErrorKind::Dangling { owner, name, what: "resource to be stacked on" });
             }
-            self.needs(resource, host);
+            self.check_required(resource, host);
             if let Some(Located { value, place }) = &host.address {
                 self.address(value, AddressUse { resource, host, place, is_proxied: host.proxy.is_some() });
             }
             self.volumes(resource, host);
         }
-        self.same_volumes(resource);
+        self.check_same_volumes(resource);
         self.connections(resource);
     }
 
     /// Checks that a host has a node ID if other hosts do, and an address if a connection needs it.
-    fn needs(&mut self, resource: &ResourceConfig, host: &HostConfig) {
+    fn check_required(&mut self, resource: &ResourceConfig, host: &HostConfig) {
         let owner = || format!("host {} of resource {}", host.name(), resource.name);
         let is_numbered = resource.hosts.iter().any(|other| other.node_id.is_some());
         if is_numbered && host.node_id.is_none() {
@@ -167,9 +167,10 @@ impl<'a> Checker<'a> {
         }
         for volume in &volumes {
             let is_stacked = matches!(host.kind, HostKind::Stacked(_));
-            for (what, is_there) in [("device", volume.device.is_some()), ("disk", volume.disk.is_some() || is_stacked)]
+            for (what, is_present) in
+                [("device", volume.device.is_some()), ("disk", volume.disk.is_some() || is_stacked)]
             {
-                if !is_there {
+                if !is_present {
                     let kind = ConfigErrorKind::Missing { owner: owner(volume), what: what.to_owned() };
                     self.report(&volume.place, kind);
                 }
@@ -180,35 +181,35 @@ impl<'a> Checker<'a> {
                 HostKind::Stacked(_) => Vec::new(),
             };
             for name in names {
-                self.volume_uses(&name, volume, &owner(volume));
+                self.record_volume_uses(&name, volume, &owner(volume));
             }
         }
     }
 
     /// Records the minor, device and disks that a volume uses on a host, and reports conflicts.
-    fn volume_uses(&mut self, host: &str, volume: &VolumeConfig, user: &str) {
+    fn record_volume_uses(&mut self, host: &str, volume: &VolumeConfig, user: &str) {
         if let Some(device) = &volume.device {
-            self.uses(host, format!("minor {}", device.minor), user, &device.place);
+            self.record_use(host, format!("minor {}", device.minor), user, &device.place);
             // The name `/dev/drbdMINOR` is already covered by the minor check.
             if let Some(name) = device.name.as_ref().filter(|name| **name != format!("/dev/drbd{}", device.minor)) {
-                self.uses(host, format!("device {name}"), user, &device.place);
+                self.record_use(host, format!("device {name}"), user, &device.place);
             }
         }
         if let Some(disk) = volume.disk.as_ref().filter(|disk| disk.value != "none" && disk.value != PLACEHOLDER_DISK) {
-            self.uses(host, format!("disk {}", disk.value), user, &disk.place);
+            self.record_use(host, format!("disk {}", disk.value), user, &disk.place);
         }
         match &volume.meta {
             Some(Located { value: MetaConfig::Device(path), place }) => {
-                self.uses(host, format!("disk {path}"), user, place);
+                self.record_use(host, format!("disk {path}"), user, place);
             }
             Some(Located { value: MetaConfig::Slot(path, slot), place }) => {
-                self.uses(host, format!("metadata slot {path}[{slot}]"), user, place);
+                self.record_use(host, format!("metadata slot {path}[{slot}]"), user, place);
             }
             _ => {}
         }
     }
 
-    fn uses(&mut self, host: &str, what: String, user: &str, place: &Place) {
+    fn record_use(&mut self, host: &str, what: String, user: &str, place: &Place) {
         match self.used.get(&(host.to_owned(), what.clone())) {
             Some((other, first)) => {
                 let (other, first) = (other.clone(), first.clone());
@@ -221,7 +222,7 @@ impl<'a> Checker<'a> {
     }
 
     /// Checks that all hosts have the same volumes.
-    fn same_volumes(&mut self, resource: &ResourceConfig) {
+    fn check_same_volumes(&mut self, resource: &ResourceConfig) {
         let Some((first, others)) = resource.hosts.split_first() else { return };
         let expected = volumes_of(resource, first);
         for host in others {

@@ -35,13 +35,13 @@ pub(super) fn quoted(word: &str) -> String {
 }
 
 /// Quotes a name if needed. An all-digit name needs quotes, or it would parse as a number.
-pub(super) fn named(name: &str) -> String {
+pub(super) fn quoted_name(name: &str) -> String {
     let is_number = !name.is_empty() && name.bytes().all(|byte| byte.is_ascii_digit());
     if is_number { format!("\"{name}\"") } else { quoted(name) }
 }
 
-fn all_named(names: &[String]) -> String {
-    names.iter().map(|name| named(name)).collect::<Vec<_>>().join(" ")
+fn quoted_names(names: &[String]) -> String {
+    names.iter().map(|name| quoted_name(name)).collect::<Vec<_>>().join(" ")
 }
 
 fn all_quoted(words: &[String]) -> String {
@@ -128,7 +128,7 @@ impl Printer {
     }
 
     fn resource(&mut self, resource: &ResourceConfig) {
-        self.block(&format!("resource {}", named(&resource.name)), |printer| {
+        self.block(&format!("resource {}", quoted_name(&resource.name)), |printer| {
             if let Some((file, _)) = &resource.template {
                 printer.line(&format!("template-file {};", quoted(file)));
             }
@@ -179,7 +179,7 @@ impl Printer {
 
     fn host(&mut self, host: &HostConfig) {
         let head = match &host.kind {
-            HostKind::On(names) => format!("on {}", all_named(names)),
+            HostKind::On(names) => format!("on {}", quoted_names(names)),
             HostKind::Stacked(lower) => format!("stacked-on-top-of {}", quoted(lower)),
             HostKind::Floating => format!("floating {}", host.name()),
         };
@@ -199,7 +199,7 @@ impl Printer {
     }
 
     fn host_proxy(&mut self, before: &str, proxy: &HostProxy) {
-        self.block(&format!("{before}proxy on {}", all_named(&proxy.hosts)), |printer| {
+        self.block(&format!("{before}proxy on {}", quoted_names(&proxy.hosts)), |printer| {
             for (name, address) in [("inside", &proxy.inside), ("outside", &proxy.outside)] {
                 if let Some(address) = address {
                     printer.setting(name, &address.to_string());

@@ -15,14 +15,14 @@ use super::value::Address;
 use crate::model::text::xml as escaped;
 
 /// The options that `drbdadm` parses but omits from the XML.
-const FORGOTTEN: [&str; 2] = ["become-primary-on", "stacked-timeouts"];
+const OMITTED_OPTIONS: [&str; 2] = ["become-primary-on", "stacked-timeouts"];
 /// The global options that are printed, in this order, each with the attribute that holds its value.
 const GLOBAL: [(&str, &str); 3] =
     [("disable-ip-verification", ""), ("minor-count", "count"), ("dialog-refresh", "refresh")];
 
 /// Prints a whole document as XML.
 pub(super) fn document(document: &Document, main_file: &str) -> String {
-    let mut printer = Printer::new(document);
+    let mut printer = XmlPrinter::new(document);
     printer.element("config", &[("file", main_file)], |printer| {
         printer.global(document.global.as_ref());
         if let Some(common) = &document.common {
@@ -37,12 +37,12 @@ pub(super) fn document(document: &Document, main_file: &str) -> String {
 
 /// Prints one resource as XML from the view of `node`, whose connections are labelled with the peer's name.
 pub(super) fn resource(document: &Document, resource: &ResourceConfig, node: &str) -> String {
-    let mut printer = Printer::new(document);
+    let mut printer = XmlPrinter::new(document);
     printer.resource(resource, Some(node));
     printer.text
 }
 
-struct Printer<'a> {
+struct XmlPrinter<'a> {
     document: &'a Document,
     text: String,
     depth: usize,
@@ -55,7 +55,7 @@ struct Connection {
     peer: Option<String>,
 }
 
-impl<'a> Printer<'a> {
+impl<'a> XmlPrinter<'a> {
     const fn new(document: &'a Document) -> Self {
         Self { document, text: String::new(), depth: 0 }
     }
@@ -67,7 +67,7 @@ impl<'a> Printer<'a> {
     }
 
     fn element(&mut self, name: &str, attributes: &[(&str, &str)], body: impl FnOnce(&mut Self)) {
-        self.line(&format!("<{}>", head(name, attributes)));
+        self.line(&format!("<{}>", start_tag(name, attributes)));
         self.depth += 1;
         body(self);
         self.depth -= 1;
@@ -75,7 +75,7 @@ impl<'a> Printer<'a> {
     }
 
     fn empty(&mut self, name: &str, attributes: &[(&str, &str)]) {
-        self.line(&format!("<{}/>", head(name, attributes)));
+        self.line(&format!("<{}/>", start_tag(name, attributes)));
     }
 
     fn global(&mut self, options: Option<&Options>) {
@@ -97,7 +97,7 @@ impl<'a> Printer<'a> {
     }
 
     fn section(&mut self, name: &str, options: &Options) {
-        let mut kept: Vec<_> = options.0.iter().filter(|line| !FORGOTTEN.contains(&line.spec.name)).collect();
+        let mut kept: Vec<_> = options.0.iter().filter(|line| !OMITTED_OPTIONS.contains(&line.spec.name)).collect();
         // DRBD 9 prints the peer-device options after the disk options.
         let is_of_peer = |line: &&OptionLine| Settable::PeerDevice.specs().any(|spec| spec == line.spec);
         kept.sort_by_key(is_of_peer);
@@ -170,7 +170,7 @@ impl<'a> Printer<'a> {
                 printer.volume(&volume, &host.kind);
             }
             if let Some(address) = &host.address {
-                printer.line(&addressed("address", &address.value));
+                printer.line(&address_element("address", &address.value));
             }
         });
     }
@@ -180,21 +180,21 @@ impl<'a> Printer<'a> {
             printer.section("disk", &volume.disk_options);
             if let Some(device) = &volume.device {
                 let name = device.name.as_deref().unwrap_or_default();
-                printer.line(&with_text("device", &[("minor", &device.minor.to_string())], name));
+                printer.line(&text_element("device", &[("minor", &device.minor.to_string())], name));
             }
             let is_stacked = matches!(host, HostKind::Stacked(_));
             if volume.disk.is_some() || is_stacked {
                 // A stacked volume's disk is the lower device, which `drbdadm` does not name.
                 let disk = volume.disk.as_ref().map_or("", |disk| disk.value.as_str());
-                printer.line(&with_text("disk", &[], disk));
+                printer.line(&text_element("disk", &[], disk));
             }
             match volume.meta.as_ref().map(|meta| &meta.value) {
-                None if is_stacked => printer.line(&with_text("meta-disk", &[], "internal")),
+                None if is_stacked => printer.line(&text_element("meta-disk", &[], "internal")),
                 None => {}
-                Some(MetaConfig::Internal) => printer.line(&with_text("meta-disk", &[], "internal")),
-                Some(MetaConfig::Device(path)) => printer.line(&with_text("meta-disk", &[], path)),
+                Some(MetaConfig::Internal) => printer.line(&text_element("meta-disk", &[], "internal")),
+                Some(MetaConfig::Device(path)) => printer.line(&text_element("meta-disk", &[], path)),
                 Some(MetaConfig::Slot(path, slot)) => {
-                    printer.line(&with_text("meta-disk", &[("index", &slot.to_string())], path));
+                    printer.line(&text_element("meta-disk", &[("index", &slot.to_string())], path));
                 }
             }
         });
@@ -208,7 +208,7 @@ impl<'a> Printer<'a> {
             let names: Vec<&str> = mesh.hosts.iter().map(|host| host.value.as_str()).collect();
             for (at, one) in names.iter().enumerate() {
                 for other in names.iter().skip(at + 1) {
-                    let mut connection = between(resource, one, other);
+                    let mut connection = implied_connection(resource, one, other);
                     // `drbdadm` reverses the order of these options.
                     connection.net.0.extend(mesh.net.0.iter().rev().cloned());
                     connection.disk.0.extend(mesh.disk.0.iter().rev().cloned());
@@ -218,7 +218,7 @@ impl<'a> Printer<'a> {
             }
         }
         if let ([one, other], true) = (&resource.hosts[..], found.is_empty()) {
-            found.push(between(resource, &self.end_name(one), &self.end_name(other)));
+            found.push(implied_connection(resource, &self.end_name(one), &self.end_name(other)));
         }
         let mine = node.and_then(|node| resource.hosts.iter().find(|host| is_own(host, node)));
         let peer = |connection: &ConnectionConfig| {
@@ -273,10 +273,10 @@ impl<'a> Printer<'a> {
         let host = resource.hosts.iter().find(|host| self.is_at(end, host));
         let inherited = || host.and_then(|host| Some(host.address.as_ref()?.value.clone()));
         let address = host.and_then(|host| end.own_address(host)).or_else(inherited);
-        let address = address.map(|address| addressed("address", &address)).unwrap_or_default();
+        let address = address.map(|address| address_element("address", &address)).unwrap_or_default();
         let name = [("name", end.host.as_str())];
         match end.proxy.as_ref().or_else(|| host?.proxy.as_ref()) {
-            None => self.line(&format!("<{}>{address}</host>", head("host", &name))),
+            None => self.line(&format!("<{}>{address}</host>", start_tag("host", &name))),
             Some(proxy) => self.element("host", &name, |printer| {
                 printer.line(&address);
                 printer.host_proxy(proxy);
@@ -288,7 +288,7 @@ impl<'a> Printer<'a> {
         self.element("proxy", &[("hostname", &proxy.hosts.join(" "))], |printer| {
             for (name, address) in [("inside", &proxy.inside), ("outside", &proxy.outside)] {
                 if let Some(address) = address {
-                    printer.line(&addressed(name, address));
+                    printer.line(&address_element(name, address));
                 }
             }
             printer.proxy("options", &proxy.options);
@@ -297,7 +297,7 @@ impl<'a> Printer<'a> {
 }
 
 /// Builds an implied connection between two hosts, without options.
-fn between(resource: &ResourceConfig, one: &str, other: &str) -> ConnectionConfig {
+fn implied_connection(resource: &ResourceConfig, one: &str, other: &str) -> ConnectionConfig {
     let end = |host: &str| EndpointConfig {
         host: host.to_owned(),
         place: resource.place.clone(),
@@ -314,16 +314,16 @@ fn between(resource: &ResourceConfig, one: &str, other: &str) -> ConnectionConfi
     }
 }
 
-fn head(name: &str, attributes: &[(&str, &str)]) -> String {
+fn start_tag(name: &str, attributes: &[(&str, &str)]) -> String {
     let attributes = attributes.iter().map(|(key, value)| format!(" {key}=\"{}\"", escaped(value)));
     format!("{name}{}", attributes.collect::<String>())
 }
 
-fn with_text(name: &str, attributes: &[(&str, &str)], text: &str) -> String {
-    format!("<{}>{}</{name}>", head(name, attributes), escaped(text))
+fn text_element(name: &str, attributes: &[(&str, &str)], text: &str) -> String {
+    format!("<{}>{}</{name}>", start_tag(name, attributes), escaped(text))
 }
 
-fn addressed(name: &str, address: &Address) -> String {
+fn address_element(name: &str, address: &Address) -> String {
     let port = address.port.to_string();
-    with_text(name, &[("family", &address.family.to_string()), ("port", &port)], &address.host)
+    text_element(name, &[("family", &address.family.to_string()), ("port", &port)], &address.host)
 }

@@ -19,15 +19,15 @@ const AL_EXTENTS_MIN: u32 = 67;
 
 /// The effective options of one section, merged from several scopes. Later scopes override earlier ones.
 #[derive(Clone)]
-pub(super) struct Settings<'a> {
+pub(super) struct MergedOptions<'a> {
     section: Section,
     lines: BTreeMap<&'static str, &'a OptionLine>,
 }
 
-impl<'a> Settings<'a> {
-    /// Merges `places`, which are ordered from the most general scope to the most specific.
-    pub(super) fn new(section: Section, places: &[&'a Options]) -> Self {
-        let lines = places.iter().flat_map(|options| &options.0);
+impl<'a> MergedOptions<'a> {
+    /// Merges `scopes`, which are ordered from the most general scope to the most specific.
+    pub(super) fn new(section: Section, scopes: &[&'a Options]) -> Self {
+        let lines = scopes.iter().flat_map(|options| &options.0);
         Self { section, lines: lines.map(|line| (line.spec.name, line)).collect() }
     }
 
@@ -37,15 +37,15 @@ impl<'a> Settings<'a> {
     }
 
     /// Returns the explicitly configured value of `name`, ignoring its default.
-    pub(super) fn written(&self, name: &str) -> Option<&'a str> {
+    pub(super) fn explicit(&self, name: &str) -> Option<&'a str> {
         self.line(name).map(|line| line.value.as_str())
     }
 
     pub(super) fn text(&self, name: &str) -> Option<&'a str> {
-        self.written(name).or_else(|| options::find(self.section, name)?.default)
+        self.explicit(name).or_else(|| options::find(self.section, name)?.default)
     }
 
-    fn owned(&self, name: &str) -> Option<String> {
+    fn string(&self, name: &str) -> Option<String> {
         self.text(name).filter(|text| !text.is_empty()).map(str::to_owned)
     }
 
@@ -62,7 +62,7 @@ impl<'a> Settings<'a> {
         limit.or_else(|| number::parse(self.text(name)?, self.unit(name)).ok()).unwrap_or_default()
     }
 
-    fn small(&self, name: &str) -> u32 {
+    fn number_u32(&self, name: &str) -> u32 {
         u32::try_from(self.number(name)).unwrap_or(u32::MAX)
     }
 
@@ -79,7 +79,7 @@ impl<'a> Settings<'a> {
         }
     }
 
-    pub(super) fn yes(&self, name: &str) -> bool {
+    pub(super) fn is_enabled(&self, name: &str) -> bool {
         self.text(name) == Some("yes")
     }
 
@@ -100,70 +100,70 @@ impl<'a> Settings<'a> {
 
 /// Builds the connection options. `disks` holds the volumes' disk settings, because the strictest `fencing` in either
 /// section applies.
-pub(super) fn net(net: &Settings, disks: &[Settings]) -> NetOptions {
-    let strictest = disks.iter().filter_map(|disk| disk.written("fencing")).filter_map(Fencing::from_word).max();
-    let fencing = net.written("fencing").and_then(Fencing::from_word).max(strictest);
+pub(super) fn net(net: &MergedOptions, disks: &[MergedOptions]) -> NetOptions {
+    let strictest = disks.iter().filter_map(|disk| disk.explicit("fencing")).filter_map(Fencing::from_word).max();
+    let fencing = net.explicit("fencing").and_then(Fencing::from_word).max(strictest);
     NetOptions {
-        tls: net.yes("tls"),
+        tls: net.is_enabled("tls"),
         protocol: net.choice("protocol", ReplicationProtocol::from_word, ReplicationProtocol::C),
         timeout: net.duration("timeout"),
         connect_int: net.duration("connect-int"),
         ping_int: net.duration("ping-int"),
         ping_timeout: net.duration("ping-timeout"),
-        ko_count: net.small("ko-count"),
+        ko_count: net.number_u32("ko-count"),
         socket_check_timeout: net.duration("socket-check-timeout"),
-        max_epoch_size: net.small("max-epoch-size"),
+        max_epoch_size: net.number_u32("max-epoch-size"),
         barrier_delay: net.duration("barrier-delay"),
         resync_compression: net.text("resync-compression") == Some("lz4"),
-        max_buffers: net.small("max-buffers"),
-        unplug_watermark: net.small("unplug-watermark"),
+        max_buffers: net.number_u32("max-buffers"),
+        unplug_watermark: net.number_u32("unplug-watermark"),
         sndbuf_size: net.bytes("sndbuf-size"),
         rcvbuf_size: net.bytes("rcvbuf-size"),
-        tcp_cork: net.yes("tcp-cork"),
-        allow_two_primaries: net.yes("allow-two-primaries"),
-        cram_hmac_alg: net.owned("cram-hmac-alg"),
-        shared_secret: net.owned("shared-secret"),
-        data_integrity_alg: net.owned("data-integrity-alg"),
-        csums_alg: net.owned("csums-alg"),
-        csums_after_crash_only: net.yes("csums-after-crash-only"),
-        verify_alg: net.owned("verify-alg"),
-        use_rle: net.yes("use-rle"),
+        tcp_cork: net.is_enabled("tcp-cork"),
+        allow_two_primaries: net.is_enabled("allow-two-primaries"),
+        cram_hmac_alg: net.string("cram-hmac-alg"),
+        shared_secret: net.string("shared-secret"),
+        data_integrity_alg: net.string("data-integrity-alg"),
+        csums_alg: net.string("csums-alg"),
+        csums_after_crash_only: net.is_enabled("csums-after-crash-only"),
+        verify_alg: net.string("verify-alg"),
+        use_rle: net.is_enabled("use-rle"),
         after_sb_0pri: net.choice("after-sb-0pri", AfterSb0Pri::from_word, AfterSb0Pri::Disconnect),
         after_sb_1pri: net.choice("after-sb-1pri", AfterSb1Pri::from_word, AfterSb1Pri::Disconnect),
         after_sb_2pri: net.choice("after-sb-2pri", AfterSb2Pri::from_word, AfterSb2Pri::Disconnect),
-        always_asbp: net.yes("always-asbp"),
+        always_asbp: net.is_enabled("always-asbp"),
         rr_conflict: net.choice("rr-conflict", RrConflict::from_word, RrConflict::Disconnect),
         on_congestion: net.choice("on-congestion", OnCongestion::from_word, OnCongestion::Block),
         congestion_fill_sectors: net.number("congestion-fill"),
-        congestion_extents: net.small("congestion-extents"),
-        allow_remote_read: net.yes("allow-remote-read"),
+        congestion_extents: net.number_u32("congestion-extents"),
+        allow_remote_read: net.is_enabled("allow-remote-read"),
         fencing: fencing.unwrap_or(Fencing::DontCare),
     }
 }
 
-pub(super) fn disk(disk: &Settings) -> DiskOptions {
+pub(super) fn disk(disk: &MergedOptions) -> DiskOptions {
     DiskOptions {
         size_sectors: disk.number("size"),
         on_io_error: disk.choice("on-io-error", OnIoError::from_word, OnIoError::Detach),
-        disk_barrier: disk.yes("disk-barrier"),
-        disk_flushes: disk.yes("disk-flushes"),
-        disk_drain: disk.yes("disk-drain"),
-        md_flushes: disk.yes("md-flushes"),
-        resync_after: disk.owned("resync-after").filter(|after| after != "-1"),
-        al_extents: disk.small("al-extents").max(AL_EXTENTS_MIN),
-        al_updates: disk.yes("al-updates"),
+        disk_barrier: disk.is_enabled("disk-barrier"),
+        disk_flushes: disk.is_enabled("disk-flushes"),
+        disk_drain: disk.is_enabled("disk-drain"),
+        md_flushes: disk.is_enabled("md-flushes"),
+        resync_after: disk.string("resync-after").filter(|after| after != "-1"),
+        al_extents: disk.number_u32("al-extents").max(AL_EXTENTS_MIN),
+        al_updates: disk.is_enabled("al-updates"),
         disk_timeout: disk.duration("disk-timeout"),
         read_balancing: disk.choice("read-balancing", ReadBalancing::from_word, ReadBalancing::PreferLocal),
-        discard_zeroes_if_aligned: disk.yes("discard-zeroes-if-aligned"),
-        disable_write_same: disk.yes("disable-write-same"),
-        rs_discard_granularity: match disk.written("rs-discard-granularity") {
+        discard_zeroes_if_aligned: disk.is_enabled("discard-zeroes-if-aligned"),
+        disable_write_same: disk.is_enabled("disable-write-same"),
+        rs_discard_granularity: match disk.explicit("rs-discard-granularity") {
             Some(_) => disk.bytes("rs-discard-granularity"),
             None => DiskOptions::AUTOMATIC_DISCARD,
         },
     }
 }
 
-pub(super) fn peer_device(disk: &Settings) -> PeerDeviceOptions {
+pub(super) fn peer_device(disk: &MergedOptions) -> PeerDeviceOptions {
     PeerDeviceOptions {
         resync_rate: disk.bytes("resync-rate"),
         c_plan_ahead: disk.duration("c-plan-ahead"),
@@ -171,22 +171,22 @@ pub(super) fn peer_device(disk: &Settings) -> PeerDeviceOptions {
         c_fill_target_sectors: disk.number("c-fill-target"),
         c_max_rate: disk.bytes("c-max-rate"),
         c_min_rate: disk.bytes("c-min-rate"),
-        bitmap: disk.yes("bitmap"),
+        bitmap: disk.is_enabled("bitmap"),
     }
 }
 
-pub(super) fn resource(options: &Settings) -> ResourceOptions {
+pub(super) fn resource(options: &MergedOptions) -> ResourceOptions {
     let outdated = OnSuspendedPrimaryOutdated::Disconnect;
     ResourceOptions {
-        cpu_mask: options.owned("cpu-mask"),
+        cpu_mask: options.string("cpu-mask"),
         on_no_data_accessible: options.choice("on-no-data-accessible", OnNoData::from_word, OnNoData::IoError),
-        auto_promote: options.yes("auto-promote"),
+        auto_promote: options.is_enabled("auto-promote"),
         auto_promote_timeout: options.duration("auto-promote-timeout"),
         peer_ack_window_sectors: options.number("peer-ack-window"),
         peer_ack_delay: options.duration("peer-ack-delay"),
         twopc_timeout: options.duration("twopc-timeout"),
         twopc_retry_timeout: options.duration("twopc-retry-timeout"),
-        max_io_depth: options.small("max-io-depth"),
+        max_io_depth: options.number_u32("max-io-depth"),
         quorum: options.quorum("quorum"),
         quorum_minimum_redundancy: options.quorum("quorum-minimum-redundancy"),
         on_no_quorum: options.choice("on-no-quorum", OnNoData::from_word, OnNoData::SuspendIo),
@@ -195,7 +195,7 @@ pub(super) fn resource(options: &Settings) -> ResourceOptions {
             OnSuspendedPrimaryOutdated::from_word,
             outdated,
         ),
-        split_brain_undo: options.yes("split-brain-undo"),
+        split_brain_undo: options.is_enabled("split-brain-undo"),
         split_brain_undo_retention: options.duration("split-brain-undo-retention"),
         split_brain_undo_reserve: options.bytes("split-brain-undo-reserve"),
     }
@@ -203,7 +203,7 @@ pub(super) fn resource(options: &Settings) -> ResourceOptions {
 
 /// Builds the `startup` options. As in DRBD's tools, the degraded and outdated timeouts are capped at `wfc-timeout`,
 /// and 0 means no limit.
-pub(super) fn startup(options: &Settings) -> Startup {
+pub(super) fn startup(options: &MergedOptions) -> Startup {
     let wait = |name| Some(options.duration(name)).filter(|duration| !duration.is_zero());
     let wfc = wait("wfc-timeout");
     let at_most_wfc = |name| match (wait(name), wfc) {
@@ -214,9 +214,9 @@ pub(super) fn startup(options: &Settings) -> Startup {
         wfc_timeout: wfc,
         degr_wfc_timeout: at_most_wfc("degr-wfc-timeout"),
         outdated_wfc_timeout: at_most_wfc("outdated-wfc-timeout"),
-        wait_after_sb: options.yes("wait-after-sb"),
+        wait_after_sb: options.is_enabled("wait-after-sb"),
         become_primary_on: options
-            .written("become-primary-on")
+            .explicit("become-primary-on")
             .map(|names| names.split(' ').map(str::to_owned).collect())
             .unwrap_or_default(),
     }

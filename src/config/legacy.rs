@@ -4,7 +4,7 @@
 
 use super::error::{ConfigError, Place};
 use super::lexer::TokenKind;
-use super::number::{self, NotNumber};
+use super::number::{self, NumberError};
 use super::options::{Kind, OptionSpec, Section};
 use super::parse::Cursor;
 
@@ -31,7 +31,7 @@ pub(super) struct Remark {
     /// The resource it stands in; `None` outside of any.
     pub(super) resource: Option<String>,
     pub(super) place: Place,
-    pub(super) sentence: String,
+    pub(super) message: String,
 }
 
 /// The limit that replaces `value`, if that is out of range for an option whose range drbdadm does not check.
@@ -42,14 +42,14 @@ pub(super) fn clamped(spec: &OptionSpec, value: &str) -> Option<u64> {
     }
     match number::parse(value, unit) {
         Ok(number) => Some(number.clamp(min, max)).filter(|limit| *limit != number),
-        Err(NotNumber::Size) => Some(max),
-        Err(NotNumber::Form) => None,
+        Err(NumberError::Overflow) => Some(max),
+        Err(NumberError::Malformed) => None,
     }
 }
 
 impl Cursor {
-    pub(super) fn remark(&mut self, place: &Place, sentence: String) {
-        self.remarks.push(Remark { resource: None, place: place.clone(), sentence });
+    pub(super) fn remark(&mut self, place: &Place, message: String) {
+        self.remarks.push(Remark { resource: None, place: place.clone(), message });
     }
 
     /// Whether this is a secret that only drbdadm 8.4 accepts, in a file that it can read. It refuses any file with `node-id`.
@@ -88,8 +88,8 @@ impl Cursor {
     pub(super) fn ends_without_brace(&mut self) -> bool {
         let is_end = self.peek() == &TokenKind::End;
         if is_end {
-            let sentence = "the resource has no closing brace; check that the file was not cut short";
-            self.remark(&self.place(), sentence.to_owned());
+            let message = "the resource has no closing brace; check that the file was not cut short";
+            self.remark(&self.place(), message.to_owned());
         }
         is_end
     }

@@ -19,18 +19,18 @@ pub(super) enum TokenKind {
     /// A word; `true` if it was quoted.
     Word(String, bool),
     /// One of `; { } [ ] :`.
-    Sign(char),
+    Punctuation(char),
     /// A lexical error.
-    Fault(Fault),
+    LexError(LexError),
     /// The end of the file.
     End,
 }
 
 /// The kinds of lexical error.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Fault {
-    Stray(char),
-    OpenString,
+pub(super) enum LexError {
+    UnexpectedCharacter(char),
+    UnterminatedString,
     NotText,
     LongWord,
     LongString,
@@ -46,13 +46,13 @@ pub(super) struct Token {
 impl Token {
     /// Returns the error that this token represents, if any.
     pub(super) fn fault(&self) -> Option<ConfigError> {
-        let TokenKind::Fault(fault) = &self.kind else { return None };
+        let TokenKind::LexError(fault) = &self.kind else { return None };
         let kind = match fault {
-            Fault::Stray(character) => ConfigErrorKind::StrayCharacter(*character),
-            Fault::OpenString => ConfigErrorKind::OpenString,
-            Fault::NotText => ConfigErrorKind::NotText,
-            Fault::LongWord => ConfigErrorKind::TooLong { what: "word", limit: WORD_LIMIT },
-            Fault::LongString => ConfigErrorKind::TooLong { what: "quoted string", limit: STRING_LIMIT },
+            LexError::UnexpectedCharacter(character) => ConfigErrorKind::StrayCharacter(*character),
+            LexError::UnterminatedString => ConfigErrorKind::OpenString,
+            LexError::NotText => ConfigErrorKind::NotText,
+            LexError::LongWord => ConfigErrorKind::TooLong { what: "word", limit: WORD_LIMIT },
+            LexError::LongString => ConfigErrorKind::TooLong { what: "quoted string", limit: STRING_LIMIT },
         };
         Some(ConfigError::new(&self.place, kind))
     }
@@ -62,8 +62,8 @@ impl fmt::Display for TokenKind {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Word(word, _) => write!(f, "{word:?}"),
-            Self::Sign(sign) => write!(f, "'{sign}'"),
-            Self::Fault(_) => f.write_str("unreadable input"),
+            Self::Punctuation(sign) => write!(f, "'{sign}'"),
+            Self::LexError(_) => f.write_str("unreadable input"),
             Self::End => f.write_str("the end of the file"),
         }
     }
@@ -139,9 +139,9 @@ impl Lexer<'_> {
             Some(byte) if is_word_byte(byte) => self.word(),
             Some(byte @ (b';' | b'{' | b'}' | b'[' | b']' | b':')) => {
                 self.advance();
-                TokenKind::Sign(char::from(byte))
+                TokenKind::Punctuation(char::from(byte))
             }
-            Some(_) => self.stray(),
+            Some(_) => self.unexpected_character(),
         }
     }
 
@@ -151,7 +151,7 @@ impl Lexer<'_> {
             word.push(char::from(byte));
             self.advance();
         }
-        if word.len() > WORD_LIMIT { TokenKind::Fault(Fault::LongWord) } else { TokenKind::Word(word, false) }
+        if word.len() > WORD_LIMIT { TokenKind::LexError(LexError::LongWord) } else { TokenKind::Word(word, false) }
     }
 
     fn quoted(&mut self) -> TokenKind {
@@ -159,12 +159,12 @@ impl Lexer<'_> {
         let mut text = Vec::new();
         loop {
             match self.peek() {
-                None | Some(b'\n') => return TokenKind::Fault(Fault::OpenString),
+                None | Some(b'\n') => return TokenKind::LexError(LexError::UnterminatedString),
                 Some(b'"') => break,
                 Some(b'\\') => {
                     self.advance();
                     match self.peek() {
-                        None | Some(b'\n') => return TokenKind::Fault(Fault::OpenString),
+                        None | Some(b'\n') => return TokenKind::LexError(LexError::UnterminatedString),
                         Some(byte) => text.push(byte),
                     }
                 }
@@ -174,20 +174,20 @@ impl Lexer<'_> {
         }
         self.advance();
         match String::from_utf8(text) {
-            Ok(text) if text.len() > STRING_LIMIT => TokenKind::Fault(Fault::LongString),
+            Ok(text) if text.len() > STRING_LIMIT => TokenKind::LexError(LexError::LongString),
             Ok(text) => TokenKind::Word(text, true),
-            Err(_) => TokenKind::Fault(Fault::NotText),
+            Err(_) => TokenKind::LexError(LexError::NotText),
         }
     }
 
-    fn stray(&mut self) -> TokenKind {
+    fn unexpected_character(&mut self) -> TokenKind {
         let rest = self.bytes.get(self.at..self.at.saturating_add(4).min(self.bytes.len())).unwrap_or_default();
         let character = String::from_utf8_lossy(rest).chars().next().unwrap_or(char::REPLACEMENT_CHARACTER);
         self.advance();
         while self.peek().is_some_and(|byte| byte & 0xc0 == 0x80) {
             self.advance();
         }
-        TokenKind::Fault(Fault::Stray(character))
+        TokenKind::LexError(LexError::UnexpectedCharacter(character))
     }
 }
 
@@ -208,10 +208,10 @@ mod tests {
         let expected = [
             word("disk"),
             word("/dev/a.b_c-d"),
-            TokenKind::Sign('['),
+            TokenKind::Punctuation('['),
             word("1"),
-            TokenKind::Sign(']'),
-            TokenKind::Sign(';'),
+            TokenKind::Punctuation(']'),
+            TokenKind::Punctuation(';'),
             TokenKind::Word("a \"b\" \\".to_owned(), true),
             TokenKind::End,
         ];
@@ -231,13 +231,13 @@ mod tests {
             kinds("a ! \"b\nc"),
             [
                 word("a"),
-                TokenKind::Fault(Fault::Stray('!')),
-                TokenKind::Fault(Fault::OpenString),
+                TokenKind::LexError(LexError::UnexpectedCharacter('!')),
+                TokenKind::LexError(LexError::UnterminatedString),
                 word("c"),
                 TokenKind::End
             ]
         );
-        assert_eq!(kinds(&"x".repeat(129))[0], TokenKind::Fault(Fault::LongWord));
+        assert_eq!(kinds(&"x".repeat(129))[0], TokenKind::LexError(LexError::LongWord));
         assert_eq!(kinds(&"x".repeat(128))[0], word(&"x".repeat(128)));
     }
 }

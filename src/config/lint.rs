@@ -1,7 +1,7 @@
 //! Finds settings that have no effect, are unsupported, or are valid but probably unintended.
 //!
 //! Single options are checked where they are written. `relations` checks combinations of options after inheritance. The
-//! caller supplies the product's other limits in [`Served`].
+//! caller supplies the product's other limits in [`SupportedLimits`].
 
 pub(super) mod foreign;
 mod relations;
@@ -15,7 +15,7 @@ use super::value::Family;
 
 /// The product's limits that a configuration can exceed.
 #[derive(Clone, Debug, Default)]
-pub struct Served {
+pub struct SupportedLimits {
     /// The maximum number of peers per resource.
     pub peers_max: usize,
     /// Names of digests for `cram-hmac-alg`.
@@ -25,7 +25,7 @@ pub struct Served {
 }
 
 /// Ignored options whose default does not describe shimai's behaviour. They are reported even when set to the default.
-const DEFAULTS_NOT_KEPT: &[(Section, &str)] = &[
+const DIFFERENT_DEFAULTS: &[(Section, &str)] = &[
     (Section::Options, "auto-promote"),
     (Section::Options, "auto-promote-timeout"),
     (Section::Options, "max-io-depth"),
@@ -46,20 +46,25 @@ pub struct Lint {
     /// The column.
     pub column: u32,
     /// The message.
-    pub sentence: String,
+    pub message: String,
 }
 
 impl std::fmt::Display for Lint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}:{}: {}", self.file, self.line, self.column, self.sentence)
+        write!(f, "{}:{}:{}: {}", self.file, self.line, self.column, self.message)
     }
 }
 
 /// Returns all findings for a document, or for the resource `only`, in the order of its sections.
-pub(super) fn document(document: &Document, remarks: &[Remark], only: Option<&str>, served: &Served) -> Vec<Lint> {
-    let mut lints = Lints { found: Vec::new(), served };
+pub(super) fn document(
+    document: &Document,
+    remarks: &[Remark],
+    only: Option<&str>,
+    supported: &SupportedLimits,
+) -> Vec<Lint> {
+    let mut lints = Lints { findings: Vec::new(), supported };
     for requirement in &document.module_versions {
-        lints.say(&requirement.place, format!("{} is not checked: there is no kernel module", requirement.value));
+        lints.report(&requirement.place, format!("{} is not checked: there is no kernel module", requirement.value));
     }
     if let Some(global) = &document.global {
         lints.options(global);
@@ -67,68 +72,68 @@ pub(super) fn document(document: &Document, remarks: &[Remark], only: Option<&st
     if let Some(common) = &document.common {
         lints.sections(common);
     }
-    let is_meant = |resource: &&ResourceConfig| only.is_none_or(|name| resource.name == name);
-    for resource in document.resources.iter().filter(is_meant) {
+    let is_selected = |resource: &&ResourceConfig| only.is_none_or(|name| resource.name == name);
+    for resource in document.resources.iter().filter(is_selected) {
         lints.resource(document, resource);
     }
     for remark in remarks.iter().filter(|remark| only.zip(remark.resource.as_deref()).is_none_or(|(a, b)| a == b)) {
-        lints.say_once(&remark.place, remark.sentence.clone());
+        lints.report_once(&remark.place, remark.message.clone());
     }
     relations::document(document, only, &mut lints);
-    lints.found
+    lints.findings
 }
 
 struct Lints<'a> {
-    found: Vec<Lint>,
-    served: &'a Served,
+    findings: Vec<Lint>,
+    supported: &'a SupportedLimits,
 }
 
 impl Lints<'_> {
-    fn say(&mut self, place: &Place, sentence: String) {
-        self.found.push(Lint { file: place.file.to_string(), line: place.line, column: place.column, sentence });
+    fn report(&mut self, place: &Place, message: String) {
+        self.findings.push(Lint { file: place.file.to_string(), line: place.line, column: place.column, message });
     }
 
-    /// Like `say`, but skips duplicates, such as a setting that many resources inherit.
-    fn say_once(&mut self, place: &Place, sentence: String) {
-        let lint = Lint { file: place.file.to_string(), line: place.line, column: place.column, sentence };
-        if !self.found.contains(&lint) {
-            self.found.push(lint);
+    /// Like `report`, but skips duplicates, such as a setting that many resources inherit.
+    fn report_once(&mut self, place: &Place, message: String) {
+        let lint = Lint { file: place.file.to_string(), line: place.line, column: place.column, message };
+        if !self.findings.contains(&lint) {
+            self.findings.push(lint);
         }
     }
 
     fn option(&mut self, line: &OptionLine) {
         let (name, section, value) = (line.spec.name, line.spec.section, line.value.as_str());
-        let is_default = line.spec.default == Some(value) && !DEFAULTS_NOT_KEPT.contains(&(section, name));
+        let is_default = line.spec.default == Some(value) && !DIFFERENT_DEFAULTS.contains(&(section, name));
         match (section, name, value) {
             (Section::Handlers, ..) if !line.spec.effect => {
-                self.say(&line.place, format!("handler {name} is not called yet"))
+                self.report(&line.place, format!("handler {name} is not called yet"))
             }
             (Section::Handlers, _, command) if command.contains("invalidate-remote") => {
-                self.say(&line.place, format!("BLIND-INVALIDATE: {}", foreign::BLIND_INVALIDATE));
+                self.report(&line.place, format!("BLIND-INVALIDATE: {}", foreign::INVALIDATE_WARNING));
             }
             // shimai never reports usage, so `no` is accurate.
             (Section::Global, "usage-count", "no") => {}
-            (Section::Net, "cram-hmac-alg", _) => self.algorithm(line, &self.served.macs),
+            (Section::Net, "cram-hmac-alg", _) => self.algorithm(line, &self.supported.macs),
             (Section::Net, "verify-alg", _) => self.verify_algorithm(line),
-            (Section::Net, "csums-alg" | "data-integrity-alg", _) => self.algorithm(line, &self.served.digests),
+            (Section::Net, "csums-alg" | "data-integrity-alg", _) => self.algorithm(line, &self.supported.digests),
             (Section::Options, "quorum", value) if value != "off" => {
                 let instead = "use fencing resource-and-stonith and a fence-peer handler instead";
-                self.say(
+                self.report(
                     &line.place,
                     format!("quorum {value} is not supported, so the resource stays down; {instead}"),
                 );
             }
             _ if !line.spec.effect && !is_default => {
-                self.say(&line.place, format!("{name} in section {} has no effect yet", section.keyword()));
+                self.report(&line.place, format!("{name} in section {} has no effect yet", section.keyword()));
             }
             _ => {}
         }
     }
 
     fn algorithm(&mut self, line: &OptionLine, known: &[&str]) {
-        if !is_served(&line.value, known) {
+        if !is_supported(&line.value, known) {
             let (name, known) = (line.spec.name, known.join(", "));
-            self.say(
+            self.report(
                 &line.place,
                 format!("{name} {} is not supported, so the resource stays down; supported are {known}", line.value),
             );
@@ -138,20 +143,20 @@ impl Lints<'_> {
     /// Checks `verify-alg`. An unsupported algorithm prevents only verification: to connect, the nodes just need the
     /// same name.
     fn verify_algorithm(&mut self, line: &OptionLine) {
-        let known = &self.served.digests;
-        if !is_served(&line.value, known) {
-            let sentence = format!(
+        let known = &self.supported.digests;
+        if !is_supported(&line.value, known) {
+            let message = format!(
                 "verify-alg {} is not supported, so verify cannot start; supported are {}",
                 line.value,
                 known.join(", ")
             );
-            self.say(&line.place, sentence);
+            self.report(&line.place, message);
         }
     }
 
     fn proxy(&mut self, proxy: &Proxy) {
         if let Some(place) = &proxy.plugin_place {
-            self.say(place, "plugins of the proxy have no effect yet".to_owned());
+            self.report(place, "plugins of the proxy have no effect yet".to_owned());
         }
     }
 
@@ -160,7 +165,7 @@ impl Lints<'_> {
             self.option(line);
             let later = options.0.iter().skip(at + 1).find(|later| later.spec.name == line.spec.name);
             if let Some(later) = later {
-                self.say(
+                self.report(
                     &line.place,
                     format!("{} is set again at {}; the last value applies", line.spec.name, later.place),
                 );
@@ -185,24 +190,24 @@ impl Lints<'_> {
         for host in &resource.hosts {
             self.options(&host.options);
             if let HostKind::Stacked(lower) = &host.kind {
-                self.say(
+                self.report(
                     &host.place,
                     format!("resource {} is stacked on {lower}; stacking is not supported", resource.name),
                 );
             }
             if host.proxy.is_some() {
-                self.say(&host.place, format!("the proxy of host {} is not used", host.name()));
+                self.report(&host.place, format!("the proxy of host {} is not used", host.name()));
             }
             if let Some(address) = &host.address
                 && matches!(address.value.family, Family::Sdp | Family::Ssocks)
             {
-                self.say(&address.place, format!("addresses of family {} are not supported", address.value.family));
+                self.report(&address.place, format!("addresses of family {} are not supported", address.value.family));
             }
         }
         for volume in resource.volumes.iter().chain(resource.hosts.iter().flat_map(|host| &host.volumes)) {
             self.options(&volume.disk_options);
             if volume.tiebreaker.is_some() {
-                self.say(&volume.place, format!("tiebreaker of volume {} has no effect yet", volume.number));
+                self.report(&volume.place, format!("tiebreaker of volume {} has no effect yet", volume.number));
             }
         }
         resource.connections.iter().for_each(|connection| self.connection(connection));
@@ -216,11 +221,11 @@ impl Lints<'_> {
         connection.volumes.iter().for_each(|(_, options)| self.options(options));
         for path in connection.paths.iter().skip(1) {
             if let Some(end) = path.ends.first() {
-                self.say(&end.place, "only the first path of a connection is used; this one is not".to_owned());
+                self.report(&end.place, "only the first path of a connection is used; this one is not".to_owned());
             }
         }
         for end in connection.paths.iter().flat_map(|path| &path.ends).filter(|end| end.proxy.is_some()) {
-            self.say(&end.place, format!("the proxy of host {} is not used", end.host));
+            self.report(&end.place, format!("the proxy of host {} is not used", end.host));
         }
     }
 
@@ -233,20 +238,19 @@ impl Lints<'_> {
                 _ => host.name(),
             };
             match resolve::resource(document, &resource.name, &name, &[]) {
-                Ok(resolved) if resolved.peers.len() > self.served.peers_max => {
-                    let (count, max) = (resolved.peers.len(), self.served.peers_max);
-                    let sentence = format!(
+                Ok(resolved) if resolved.peers.len() > self.supported.peers_max => {
+                    let (count, max) = (resolved.peers.len(), self.supported.peers_max);
+                    let message = format!(
                         "host {name} of resource {} has {count} peers, so the resource stays down: the limit is {max}",
                         resource.name
                     );
-                    self.say(&host.place, sentence);
+                    self.report(&host.place, message);
                 }
                 Ok(resolved) if resolved.peers.is_empty() && resource.hosts.len() > 1 => {
-                    let sentence =
-                        format!("host {name} of resource {} has no connection: it runs alone", resource.name);
-                    self.say(&host.place, sentence);
+                    let message = format!("host {name} of resource {} has no connection: it runs alone", resource.name);
+                    self.report(&host.place, message);
                 }
-                Err(error) if error.is_fault() => return self.say(&resource.place, error.to_string()),
+                Err(error) if error.is_fault() => return self.report(&resource.place, error.to_string()),
                 _ => {}
             }
         }
@@ -254,6 +258,6 @@ impl Lints<'_> {
 }
 
 /// Whether a digest option is unset or names a known algorithm, with or without the suffix of a kernel driver.
-fn is_served(name: &str, known: &[&str]) -> bool {
+fn is_supported(name: &str, known: &[&str]) -> bool {
     name.is_empty() || known.contains(&name.split_once('-').map_or(name, |(algorithm, _)| algorithm))
 }

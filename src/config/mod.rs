@@ -36,13 +36,19 @@ mod value;
 
 use core::net::IpAddr;
 
+#[doc(hidden)]
+pub use self::OptionOverride as Typed;
+#[doc(hidden)]
+pub use self::SupportedLimits as Served;
+#[doc(hidden)]
+pub use self::check_override as check_typed;
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
 pub use lint::foreign::lint_foreign;
-pub use lint::{Lint, Served};
+pub use lint::{Lint, SupportedLimits};
 pub use number::sectors;
 pub use syntax::{Document, ResourceConfig};
-pub use typed::{Typed, check_typed};
+pub use typed::{OptionOverride, check_override};
 pub use value::*;
 
 /// A loaded configuration.
@@ -116,7 +122,7 @@ impl Config {
             );
             let Place { file, line, .. } = &resource.place;
             // A name may hold anything but control characters, so it cannot end the comment.
-            let name = dump::named(&resource.name);
+            let name = dump::quoted_name(&resource.name);
             format!("# resource {name} on {node}: {ignored}, {stacked}\n# defined at {file}:{line}\n")
         })
     }
@@ -135,7 +141,7 @@ impl Config {
 
     /// Reports settings that have no effect, are unsupported or are probably unintended, in all resources or in `only`.
     #[must_use]
-    pub fn lint(&self, only: Option<&str>, served: &Served) -> Vec<Lint> {
+    pub fn lint(&self, only: Option<&str>, served: &SupportedLimits) -> Vec<Lint> {
         lint::document(&self.document, &self.remarks, only, served)
     }
 

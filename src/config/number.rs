@@ -5,20 +5,20 @@ use super::options::{Kind, OptionSpec, Unit};
 
 /// The reason why text cannot be parsed as a number.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum NotNumber {
+pub(super) enum NumberError {
     /// The text is not a number.
-    Form,
+    Malformed,
     /// The number does not fit in 64 bits.
-    Size,
+    Overflow,
 }
 
 /// Reads digits with an optional suffix K, M, G (or k, m, g; powers of 1024) or s (sectors). The result counts `unit`s,
 /// rounded up; without suffix the digits count them.
-pub(super) fn parse(text: &str, unit: Unit) -> Result<u64, NotNumber> {
+pub(super) fn parse(text: &str, unit: Unit) -> Result<u64, NumberError> {
     let digits = text.trim_end_matches(|c: char| !c.is_ascii_digit());
     let suffix = text.strip_prefix(digits).unwrap_or_default();
     if digits.is_empty() || !digits.bytes().all(|byte| byte.is_ascii_digit()) {
-        return Err(NotNumber::Form);
+        return Err(NumberError::Malformed);
     }
     let scale: u128 = match suffix {
         "" => u128::from(unit.scale()),
@@ -26,11 +26,11 @@ pub(super) fn parse(text: &str, unit: Unit) -> Result<u64, NotNumber> {
         "m" | "M" => 1 << 20,
         "g" | "G" => 1 << 30,
         "s" => 512,
-        _ => return Err(NotNumber::Form),
+        _ => return Err(NumberError::Malformed),
     };
-    let number: u64 = digits.parse().map_err(|_| NotNumber::Size)?;
+    let number: u64 = digits.parse().map_err(|_| NumberError::Overflow)?;
     let bytes = u128::from(number) * scale;
-    u64::try_from(bytes.div_ceil(u128::from(unit.scale()))).map_err(|_| NotNumber::Size)
+    u64::try_from(bytes.div_ceil(u128::from(unit.scale()))).map_err(|_| NumberError::Overflow)
 }
 
 /// Parses a volume offset or size into sectors, as DRBD's tools do. Plain digits count sectors. The suffixes K, M and G
@@ -64,8 +64,10 @@ fn check_number(spec: &OptionSpec, value: &str, unit: Unit, min: u64, max: u64) 
     let (option, range) = (spec.name.to_owned(), spec.allowed());
     match parse(value, unit) {
         Ok(number) if (min..=max).contains(&number) => Ok(()),
-        Ok(_) | Err(NotNumber::Size) => Err(ConfigErrorKind::OutOfRange { option, value: value.to_owned(), range }),
-        Err(NotNumber::Form) => Err(ConfigErrorKind::NotANumber { option, value: value.to_owned(), range }),
+        Ok(_) | Err(NumberError::Overflow) => {
+            Err(ConfigErrorKind::OutOfRange { option, value: value.to_owned(), range })
+        }
+        Err(NumberError::Malformed) => Err(ConfigErrorKind::NotANumber { option, value: value.to_owned(), range }),
     }
 }
 
@@ -98,10 +100,10 @@ mod tests {
         case("7", Unit::Sector, Ok(7));
         case("8k", Unit::One, Ok(8192));
         case("1g", Unit::Byte, Ok(1 << 30));
-        case("-1", Unit::One, Err(NotNumber::Form));
-        case("1x", Unit::One, Err(NotNumber::Form));
-        case("", Unit::One, Err(NotNumber::Form));
-        case("99999999999999999999", Unit::One, Err(NotNumber::Size));
-        case("18446744073709551615G", Unit::One, Err(NotNumber::Size));
+        case("-1", Unit::One, Err(NumberError::Malformed));
+        case("1x", Unit::One, Err(NumberError::Malformed));
+        case("", Unit::One, Err(NumberError::Malformed));
+        case("99999999999999999999", Unit::One, Err(NumberError::Overflow));
+        case("18446744073709551615G", Unit::One, Err(NumberError::Overflow));
     }
 }

@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::error::{ConfigError, ConfigErrorKind, Place};
 use super::files::Files;
 use super::legacy::{self, Remark};
-use super::lexer::{self, Fault, Token, TokenKind};
+use super::lexer::{self, LexError, Token, TokenKind};
 use super::number;
 use super::options::{self, Kind, OptionSpec, Section};
 use super::syntax::{Document, Located, OptionLine, Options, Proxy, Sections};
@@ -21,7 +21,7 @@ const SECTION_NAMES: [&str; 6] = ["net", "disk", "options", "startup", "handlers
 /// Reads `main_file` and everything it includes.
 pub(super) fn document(main_file: &str, files: &dyn Files) -> (Document, Vec<Remark>, Vec<ConfigError>) {
     let mut reader =
-        Reader { files, document: Document::default(), seen: BTreeSet::new(), remarks: Vec::new(), errors: Vec::new() };
+        Parser { files, document: Document::default(), seen: BTreeSet::new(), remarks: Vec::new(), errors: Vec::new() };
     let start = Place { file: Arc::from(main_file), line: 1, column: 1 };
     if let Err(error) = reader.file(main_file, &start, 0) {
         reader.errors.push(error);
@@ -30,7 +30,7 @@ pub(super) fn document(main_file: &str, files: &dyn Files) -> (Document, Vec<Rem
 }
 
 /// The parser state that all files of a configuration share.
-pub(super) struct Reader<'a> {
+pub(super) struct Parser<'a> {
     pub(super) files: &'a dyn Files,
     document: Document,
     seen: BTreeSet<String>,
@@ -38,7 +38,7 @@ pub(super) struct Reader<'a> {
     errors: Vec<ConfigError>,
 }
 
-impl Reader<'_> {
+impl Parser<'_> {
     /// Parses one file. If it cannot be read, the error points at `named_at`.
     fn file(&mut self, path: &str, named_at: &Place, depth: u32) -> Result<(), ConfigError> {
         if depth > INCLUDE_LIMIT {
@@ -100,7 +100,7 @@ impl Reader<'_> {
     fn include(&mut self, cursor: &mut Cursor, path: &str, depth: u32) -> Result<(), ConfigError> {
         let (pattern, place) = cursor.word("a file or pattern")?;
         cursor.sign(';')?;
-        let pattern = beside(path, &pattern);
+        let pattern = resolve_relative(path, &pattern);
         let mut found = self.files.glob(&pattern);
         if found.is_empty() && !pattern.contains(['*', '?', '[']) {
             found.push(pattern);
@@ -117,9 +117,9 @@ fn read(files: &dyn Files, path: &str, named_at: &Place) -> Result<Vec<u8>, Conf
 }
 
 /// Resolves `name` relative to the directory of `path`.
-pub(super) fn beside(path: &str, name: &str) -> String {
+pub(super) fn resolve_relative(path: &str, name: &str) -> String {
     match path.rsplit_once('/') {
-        Some((folder, _)) if !name.starts_with('/') => format!("{folder}/{name}"),
+        Some((dir, _)) if !name.starts_with('/') => format!("{dir}/{name}"),
         _ => name.to_owned(),
     }
 }
@@ -179,7 +179,7 @@ pub(super) fn expected(place: &Place, expected: &str, found: &TokenKind) -> Conf
 }
 
 /// Returns the error for an option that belongs in another section, or `None` if `word` is not an option.
-pub(super) fn misplaced(word: &str, found_in: &str, place: &Place) -> Option<ConfigError> {
+pub(super) fn misplaced_option_error(word: &str, found_in: &str, place: &Place) -> Option<ConfigError> {
     let sections = Section::ALL.iter().filter(|section| options::find(**section, word).is_some());
     let sections: Vec<&str> = sections.map(|section| section.keyword()).collect();
     (!sections.is_empty()).then(|| {
@@ -234,13 +234,13 @@ impl Cursor {
     }
 
     /// Builds the error for finding the next token instead of `what`.
-    pub(super) fn wrong(&self, what: &str) -> ConfigError {
+    pub(super) fn unexpected(&self, what: &str) -> ConfigError {
         self.token().fault().unwrap_or_else(|| expected(&self.token().place, what, self.peek()))
     }
 
     /// Consumes a word, quoted or not.
     pub(super) fn word(&mut self, what: &str) -> Result<(String, Place), ConfigError> {
-        let Token { kind: TokenKind::Word(word, _), place } = self.token() else { return Err(self.wrong(what)) };
+        let Token { kind: TokenKind::Word(word, _), place } = self.token() else { return Err(self.unexpected(what)) };
         let taken = (word.clone(), place.clone());
         self.at += 1;
         Ok(taken)
@@ -260,21 +260,21 @@ impl Cursor {
 
     /// Consumes `character`, which is invalid elsewhere, if it is next.
     pub(super) fn take_stray(&mut self, character: char) -> bool {
-        let is_next = self.peek() == &TokenKind::Fault(Fault::Stray(character));
+        let is_next = self.peek() == &TokenKind::LexError(LexError::UnexpectedCharacter(character));
         self.at += usize::from(is_next);
         is_next
     }
 
     /// Consumes the punctuation `sign` if it is next.
     pub(super) fn take(&mut self, sign: char) -> bool {
-        let is_next = self.peek() == &TokenKind::Sign(sign);
+        let is_next = self.peek() == &TokenKind::Punctuation(sign);
         self.at += usize::from(is_next);
         is_next
     }
 
     /// Consumes the punctuation `sign`, or fails.
     pub(super) fn sign(&mut self, sign: char) -> Result<(), ConfigError> {
-        if self.take(sign) { Ok(()) } else { Err(self.wrong(&format!("'{sign}'"))) }
+        if self.take(sign) { Ok(()) } else { Err(self.unexpected(&format!("'{sign}'"))) }
     }
 
     /// Consumes the unquoted `word` if it is next.
@@ -286,7 +286,7 @@ impl Cursor {
 
     /// Fails unless the cursor is at the end of the file.
     pub(super) fn end(&self) -> Result<(), ConfigError> {
-        if self.peek() == &TokenKind::End { Ok(()) } else { Err(self.wrong("the end of the file")) }
+        if self.peek() == &TokenKind::End { Ok(()) } else { Err(self.unexpected("the end of the file")) }
     }
 
     /// Skips the words and the balanced block that follow the keyword `skip`.
@@ -294,12 +294,12 @@ impl Cursor {
         let mut depth = 0_u32;
         loop {
             match self.peek() {
-                TokenKind::Sign('{') => depth += 1,
-                TokenKind::Sign('}') if depth <= 1 => {
-                    return if depth == 1 { self.sign('}') } else { Err(self.wrong("'{'")) };
+                TokenKind::Punctuation('{') => depth += 1,
+                TokenKind::Punctuation('}') if depth <= 1 => {
+                    return if depth == 1 { self.sign('}') } else { Err(self.unexpected("'{'")) };
                 }
-                TokenKind::Sign('}') => depth -= 1,
-                TokenKind::End => return Err(self.wrong("the '}' that ends the skipped block")),
+                TokenKind::Punctuation('}') => depth -= 1,
+                TokenKind::End => return Err(self.unexpected("the '}' that ends the skipped block")),
                 _ => {}
             }
             self.at += 1;
@@ -316,7 +316,7 @@ impl Cursor {
         seen: &mut Vec<(String, Place)>,
     ) -> Result<bool, ConfigError> {
         if word == "protocol" {
-            self.once(word, place, seen);
+            self.check_once(word, place, seen);
             let line = self.protocol(place)?;
             sections.net.0.extend(line);
             return Ok(true);
@@ -324,7 +324,7 @@ impl Cursor {
         if word != "syncer" && !SECTION_NAMES.contains(&word) {
             return Ok(false);
         }
-        self.once(word, place, seen);
+        self.check_once(word, place, seen);
         match word {
             "syncer" => self.syncer(sections)?,
             "proxy" => self.proxy_options(&mut sections.proxy)?,
@@ -343,7 +343,7 @@ impl Cursor {
     }
 
     /// Records `what` in `seen`, or reports an error if it is already there.
-    pub(super) fn once(&mut self, what: &str, place: &Place, seen: &mut Vec<(String, Place)>) {
+    pub(super) fn check_once(&mut self, what: &str, place: &Place, seen: &mut Vec<(String, Place)>) {
         match seen.iter().find(|(other, _)| other == what) {
             Some((_, first)) => {
                 let kind = ConfigErrorKind::Twice { what: what.to_owned(), first: first.clone() };
@@ -412,7 +412,7 @@ impl Cursor {
             let kind = ConfigErrorKind::NotNegatable { option: spec.name.to_owned(), allowed: spec.allowed() };
             return Err(ConfigError::new(&place, kind));
         }
-        if let Some(error) = misplaced(word, &format!("section {keyword}"), &place) {
+        if let Some(error) = misplaced_option_error(word, &format!("section {keyword}"), &place) {
             return Err(error);
         }
         let known = sections.iter().flat_map(|section| options::section(*section)).map(|spec| spec.name);
@@ -428,7 +428,7 @@ impl Cursor {
         let (mut value, at) = match spec.kind {
             Kind::Flag => (String::new(), place.clone()),
             Kind::Boolean if is_no => ("no".to_owned(), place.clone()),
-            Kind::Boolean if self.peek() == &TokenKind::Sign(';') => ("yes".to_owned(), place.clone()),
+            Kind::Boolean if self.peek() == &TokenKind::Punctuation(';') => ("yes".to_owned(), place.clone()),
             Kind::Words => self.words(spec)?,
             _ => self.word(&format!("the value of {} ({})", spec.name, spec.allowed()))?,
         };
@@ -452,7 +452,7 @@ impl Cursor {
 
     fn words(&mut self, spec: &OptionSpec) -> Result<(String, Place), ConfigError> {
         let (mut words, place) = self.word(&format!("the value of {}", spec.name))?;
-        while self.peek() != &TokenKind::Sign(';') {
+        while self.peek() != &TokenKind::Punctuation(';') {
             words.push(' ');
             words.push_str(&self.word("a name or ';'")?.0);
         }

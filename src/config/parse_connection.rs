@@ -74,7 +74,7 @@ impl Cursor {
     /// Parses `on HOST… { inside A; outside A; options { } }` after the keyword `proxy`.
     pub(super) fn host_proxy(&mut self) -> Result<HostProxy, ConfigError> {
         if !self.take_word("on") {
-            return Err(self.wrong("on"));
+            return Err(self.unexpected("on"));
         }
         let hosts = self.names_before_block()?;
         let mut proxy = HostProxy { hosts, inside: None, outside: None, options: Proxy::default() };
@@ -127,7 +127,7 @@ impl Cursor {
                 }
                 "path" => connection.paths.push(self.path(&place)?),
                 "net" => {
-                    self.once("net", &place, &mut seen);
+                    self.check_once("net", &place, &mut seen);
                     connection.net = self.options(Section::Net)?;
                 }
                 "disk" => {
@@ -167,7 +167,7 @@ impl Cursor {
         let (mut host, place) = self.word("a host name")?;
         // A floating host is named by its address.
         if let Some(family) = Family::from_name(&host)
-            && matches!(self.peek(), TokenKind::Word(..) | TokenKind::Sign('['))
+            && matches!(self.peek(), TokenKind::Word(..) | TokenKind::Punctuation('['))
         {
             host = family.to_string();
             let is_six = self.take('[');
@@ -198,7 +198,7 @@ impl Cursor {
     fn endpoint_tail(&mut self, mut end: EndpointConfig) -> Result<EndpointConfig, ConfigError> {
         if self.take_word("via") {
             if !self.take_word("proxy") {
-                return Err(self.wrong("proxy"));
+                return Err(self.unexpected("proxy"));
             }
             end.proxy = Some(self.host_proxy()?);
             self.take(';');
@@ -242,7 +242,7 @@ impl Cursor {
                     }
                 }
                 "net" => {
-                    self.once("net", &place, &mut seen);
+                    self.check_once("net", &place, &mut seen);
                     mesh.net = self.options(Section::Net)?;
                 }
                 _ => return Err(unknown(&place, &word, "connection-mesh", ["hosts", "net"].into_iter())),

@@ -13,7 +13,7 @@ use crate::model::ids::NodeId;
 pub(super) const VOLUME_MAX: u16 = u16::MAX;
 /// Minors have 20 bits.
 const MINOR_MAX: u32 = (1 << 20) - 1;
-const VOLUME_WORDS: [&str; 4] = ["device", "disk", "meta-disk", "flexible-meta-disk"];
+const VOLUME_KEYWORDS: [&str; 4] = ["device", "disk", "meta-disk", "flexible-meta-disk"];
 
 impl Cursor {
     fn host(place: Place, kind: HostKind) -> HostConfig {
@@ -69,16 +69,16 @@ impl Cursor {
                     self.sign(';')?;
                     self.remark(&place, "alternate-link-address is ignored; only address is used".to_owned());
                 }
-                "disk" if self.peek() == &TokenKind::Sign('{') => {
+                "disk" if self.peek() == &TokenKind::Punctuation('{') => {
                     implicit_volume(&mut host.volumes, &place).disk_options = self.options(Section::Disk)?;
                 }
-                _ if VOLUME_WORDS.contains(&word.as_str()) => {
-                    self.once(word.strip_prefix("flexible-").unwrap_or(&word), &place, &mut seen);
+                _ if VOLUME_KEYWORDS.contains(&word.as_str()) => {
+                    self.check_once(word.strip_prefix("flexible-").unwrap_or(&word), &place, &mut seen);
                     self.volume_item(&mut host.volumes, &word, &place)?;
                 }
                 _ if self.volume_item(&mut host.volumes, &word, &place)? => {}
                 _ => {
-                    let known = VOLUME_WORDS.into_iter().chain(["address", "node-id", "options", "proxy", "volume"]);
+                    let known = VOLUME_KEYWORDS.into_iter().chain(["address", "node-id", "options", "proxy", "volume"]);
                     return Err(unknown(&place, &word, &format!("host {}", host.name()), known));
                 }
             }
@@ -147,7 +147,7 @@ impl Cursor {
             volumes.push(volume);
             return Ok(true);
         }
-        if !VOLUME_WORDS.contains(&word) || word == "disk" && self.peek() == &TokenKind::Sign('{') {
+        if !VOLUME_KEYWORDS.contains(&word) || word == "disk" && self.peek() == &TokenKind::Punctuation('{') {
             return Ok(false);
         }
         self.volume_line(implicit_volume(volumes, place), word, place)
@@ -161,7 +161,9 @@ impl Cursor {
             let (word, place) = self.word("a setting of the volume or '}'")?;
             match word.as_str() {
                 "skip" => self.skip()?,
-                "disk" if self.peek() == &TokenKind::Sign('{') => volume.disk_options = self.options(Section::Disk)?,
+                "disk" if self.peek() == &TokenKind::Punctuation('{') => {
+                    volume.disk_options = self.options(Section::Disk)?
+                }
                 "tiebreaker" => {
                     let (value, at) = self.word("yes or no")?;
                     if value != "yes" && value != "no" {
@@ -172,7 +174,7 @@ impl Cursor {
                 }
                 _ if self.volume_line(&mut volume, &word, &place)? => {}
                 _ => {
-                    let known = VOLUME_WORDS.into_iter();
+                    let known = VOLUME_KEYWORDS.into_iter();
                     return Err(unknown(&place, &word, &format!("volume {}", volume.number), known));
                 }
             }

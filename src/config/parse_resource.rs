@@ -5,7 +5,7 @@ use super::files::Files;
 use super::parse::{self, Cursor, unknown};
 use super::syntax::{HostKind, ResourceConfig, Sections};
 
-const RESOURCE_WORDS: [&str; 18] = [
+const RESOURCE_KEYWORDS: [&str; 18] = [
     "protocol",
     "on",
     "floating",
@@ -80,7 +80,7 @@ impl Cursor {
             "template-file" => {
                 let (name, at) = self.word("a file name")?;
                 self.sign(';')?;
-                let name = parse::beside(path, &name);
+                let name = parse::resolve_relative(path, &name);
                 let sections = parse::template(files, &name, &at, self)?;
                 // Store the canonical path, because a dump may be read from another directory.
                 resource.template = Some((files.canonical(&name), Box::new(sections)));
@@ -89,10 +89,10 @@ impl Cursor {
             _ if self.section(word, &place, &mut resource.sections, seen)? => {}
             _ => {
                 let section = format!("resource {:?}", resource.name);
-                if let Some(error) = parse::misplaced(word, &section, &place) {
+                if let Some(error) = parse::misplaced_option_error(word, &section, &place) {
                     return Err(error);
                 }
-                return Err(unknown(&place, word, &section, RESOURCE_WORDS.into_iter()));
+                return Err(unknown(&place, word, &section, RESOURCE_KEYWORDS.into_iter()));
             }
         }
         Ok(())

@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 
 use super::check::volumes_of;
 use super::error::{Place, ResolveError};
-use super::fill::{self, Settings};
+use super::fill::{self, MergedOptions};
 use super::options::Section;
 use super::syntax::{
     ConnectionConfig, Document, EndpointConfig, HostConfig, HostKind, MetaConfig, Options, ResourceConfig, Sections,
@@ -36,7 +36,7 @@ pub(super) fn resource(
     };
     let me = own_host(resource, node, addresses)?;
     let ids = node_ids(resource)?;
-    View { resource, common, me, ids }.resolve()
+    Resolver { resource, common, me, ids }.resolve()
 }
 
 /// True if a configured host name matches the node's name, ignoring case. If only one of them has a domain, it is
@@ -145,14 +145,14 @@ struct Link<'a> {
     connection: Option<&'a ConnectionConfig>,
 }
 
-struct View<'a> {
+struct Resolver<'a> {
     resource: &'a ResourceConfig,
     common: &'a Sections,
     me: &'a HostConfig,
     ids: Vec<NodeId>,
 }
 
-impl<'a> View<'a> {
+impl<'a> Resolver<'a> {
     fn resolve(&self) -> Result<Resource, ResolveError> {
         let own = &self.resource.sections;
         let volumes = volumes_of(self.resource, self.me);
@@ -163,8 +163,8 @@ impl<'a> View<'a> {
             }
         }
         peers.sort_by_key(|peer| peer.node_id);
-        let options = Settings::new(Section::Options, &[&self.common.options, &own.options, &self.me.options]);
-        let startup = Settings::new(Section::Startup, &[&self.common.startup, &own.startup]);
+        let options = MergedOptions::new(Section::Options, &[&self.common.options, &own.options, &self.me.options]);
+        let startup = MergedOptions::new(Section::Startup, &[&self.common.startup, &own.startup]);
         let Place { file, line, .. } = &self.resource.place;
         Ok(Resource {
             name: self.resource.name.clone(),
@@ -200,8 +200,8 @@ impl<'a> View<'a> {
     }
 
     fn handlers(&self) -> BTreeMap<String, String> {
-        let places = [&self.common.handlers, &self.resource.sections.handlers];
-        let lines = places.into_iter().flat_map(|options| &options.0);
+        let scopes = [&self.common.handlers, &self.resource.sections.handlers];
+        let lines = scopes.into_iter().flat_map(|options| &options.0);
         lines.map(|line| (line.spec.name.to_owned(), line.value.clone())).collect()
     }
 
@@ -219,14 +219,14 @@ impl<'a> View<'a> {
             Some(MetaConfig::Device(path)) => MetaDisk::Flexible(path.clone()),
             Some(MetaConfig::Slot(path, slot)) => MetaDisk::Indexed(path.clone(), *slot),
         };
-        let places = [&self.common.disk, &self.resource.sections.disk, &volume.disk_options];
+        let scopes = [&self.common.disk, &self.resource.sections.disk, &volume.disk_options];
         Ok(Volume {
             number: VolumeNumber(volume.number),
             minor: device.minor,
             device_name: device.name.as_ref().map(|name| name.strip_prefix("/dev/").unwrap_or(name).to_owned()),
             disk: Some(disk.value.clone()).filter(|disk| disk != "none"),
             meta,
-            options: fill::disk(&Settings::new(Section::Disk, &places)),
+            options: fill::disk(&MergedOptions::new(Section::Disk, &scopes)),
         })
     }
 
@@ -237,8 +237,8 @@ impl<'a> View<'a> {
         let own = &self.resource.sections;
         let empty = Options::default();
         let net = [&self.common.net, &own.net, link.net.unwrap_or(&empty)];
-        let places = volumes.iter().map(|volume| [&self.common.disk, &own.disk, &volume.disk_options]);
-        let disks: Vec<_> = places.map(|places| Settings::new(Section::Disk, &places)).collect();
+        let scopes = volumes.iter().map(|volume| [&self.common.disk, &own.disk, &volume.disk_options]);
+        let disks: Vec<_> = scopes.map(|scopes| MergedOptions::new(Section::Disk, &scopes)).collect();
         let is_diskless = |volume: &&VolumeConfig| volume.disk.as_ref().is_some_and(|disk| disk.value == "none");
         let peer_volumes = volumes_of(self.resource, host);
         Ok(Peer {
@@ -247,20 +247,20 @@ impl<'a> View<'a> {
             my_address,
             address,
             more_paths: paths.collect(),
-            net: fill::net(&Settings::new(Section::Net, &net), &disks),
+            net: fill::net(&MergedOptions::new(Section::Net, &net), &disks),
             volumes: volumes.iter().map(|volume| self.peer_volume(link, volume)).collect(),
             diskless_volumes: peer_volumes.iter().filter(is_diskless).map(|v| VolumeNumber(v.number)).collect(),
         })
     }
 
     fn peer_volume(&self, link: &Link, volume: &VolumeConfig) -> PeerVolume {
-        let mut places = vec![&self.common.disk, &self.resource.sections.disk, &volume.disk_options];
+        let mut scopes = vec![&self.common.disk, &self.resource.sections.disk, &volume.disk_options];
         if let Some(connection) = link.connection {
-            places.push(&connection.disk);
+            scopes.push(&connection.disk);
             let own = connection.volumes.iter().filter(|(number, _)| *number == volume.number);
-            places.extend(own.map(|(_, options)| options));
+            scopes.extend(own.map(|(_, options)| options));
         }
-        let options = fill::peer_device(&Settings::new(Section::Disk, &places));
+        let options = fill::peer_device(&MergedOptions::new(Section::Disk, &scopes));
         PeerVolume { number: VolumeNumber(volume.number), options }
     }
 
@@ -268,13 +268,13 @@ impl<'a> View<'a> {
     fn links(&self) -> Result<Vec<Link<'a>>, ResolveError> {
         let mut links = Vec::new();
         for connection in &self.resource.connections {
-            links.extend(self.written_link(connection)?);
+            links.extend(self.explicit_link(connection)?);
         }
         for mesh in &self.resource.meshes {
             let is_mine = mesh.hosts.iter().any(|host| self.me.is_named(&host.value));
             let others = mesh.hosts.iter().filter_map(|host| self.peer_named(&host.value));
             for peer in others.filter(|_| is_mine) {
-                links.push(self.plain_link(peer, Some(&mesh.net))?);
+                links.push(self.implied_link(peer, Some(&mesh.net))?);
             }
         }
         let is_unwritten = self.resource.connections.is_empty() && self.resource.meshes.is_empty();
@@ -284,7 +284,7 @@ impl<'a> View<'a> {
         let mut others = (0..self.resource.hosts.len()).filter(|at| !std::ptr::eq(&self.resource.hosts[*at], self.me));
         match (others.next(), others.next()) {
             (None, _) => {}
-            (Some(peer), None) => links.push(self.plain_link(peer, None)?),
+            (Some(peer), None) => links.push(self.implied_link(peer, None)?),
             // Three hosts without connections are an error, because running alone is surely not intended.
             (Some(_), Some(_)) => {
                 let hosts = self.resource.hosts.iter().map(HostConfig::name).collect();
@@ -299,7 +299,7 @@ impl<'a> View<'a> {
         self.resource.hosts.iter().position(|host| host.is_named(name) && !std::ptr::eq(host, self.me))
     }
 
-    fn plain_link(&self, peer: usize, net: Option<&'a Options>) -> Result<Link<'a>, ResolveError> {
+    fn implied_link(&self, peer: usize, net: Option<&'a Options>) -> Result<Link<'a>, ResolveError> {
         let address = |host: &HostConfig| {
             host.address.as_ref().map(|address| address.value.clone()).ok_or_else(|| self.no_address(host))
         };
@@ -307,7 +307,7 @@ impl<'a> View<'a> {
         Ok(Link { peer, paths, net, connection: None })
     }
 
-    fn written_link(&self, connection: &'a ConnectionConfig) -> Result<Option<Link<'a>>, ResolveError> {
+    fn explicit_link(&self, connection: &'a ConnectionConfig) -> Result<Option<Link<'a>>, ResolveError> {
         let mut paths = Vec::new();
         let mut found = None;
         for path in &connection.paths {

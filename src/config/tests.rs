@@ -16,7 +16,7 @@ fn load(text: &str) -> Result<Config, Vec<ConfigError>> {
     Config::load("main.conf", &MemoryFiles::single("main.conf", text))
 }
 
-fn good(text: &str) -> Config {
+fn load_valid(text: &str) -> Config {
     load(text).unwrap_or_else(|errors| panic!("{}\n{text}", messages(&errors)))
 }
 
@@ -24,15 +24,15 @@ fn messages(errors: &[ConfigError]) -> String {
     errors.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")
 }
 
-fn refused(text: &str, expected: &str) {
+fn assert_refused(text: &str, expected: &str) {
     match load(text) {
         Ok(_) => panic!("accepted: {text}"),
         Err(errors) => assert_eq!(messages(&errors), expected, "{text}"),
     }
 }
 
-fn served() -> Served {
-    Served { peers_max: 1, macs: vec!["sha1", "sha256"], digests: vec!["crc32c", "sha1"] }
+fn supported_limits() -> SupportedLimits {
+    SupportedLimits { peers_max: 1, macs: vec!["sha1", "sha256"], digests: vec!["crc32c", "sha1"] }
 }
 
 fn node(number: u8) -> NodeId {
@@ -43,25 +43,27 @@ fn node(number: u8) -> NodeId {
 fn no_error_repeats_a_part_of_the_secret() {
     for secret in [&"sesame".repeat(50), "open sesame", "open%sesame", "\"open\"sesame\"\"", "\"sesame"] {
         let errors = load(&format!("resource r {{ net {{ shared-secret {secret}; }} {TWO} }}")).expect_err(secret);
-        let said = messages(&errors);
-        assert!(said.contains("shared-secret takes") && !said.contains("sesame") && !said.contains('%'), "{said}");
+        let text = messages(&errors);
+        assert!(text.contains("shared-secret takes") && !text.contains("sesame") && !text.contains('%'), "{text}");
     }
 }
 
 #[test]
 fn long_secret_is_accepted_in_a_file_for_drbd_8() {
     let secret = "sesame".repeat(11);
-    let config = good(&format!("resource r {{ net {{ cram-hmac-alg sha1; shared-secret {secret}; }} {TWO} }}"));
+    let config = load_valid(&format!("resource r {{ net {{ cram-hmac-alg sha1; shared-secret {secret}; }} {TWO} }}"));
     assert_eq!(config.resolve("r", "alice").unwrap().peers[0].net.shared_secret, Some(secret));
-    assert!(config.lint(None, &served()).iter().any(|lint| lint.sentence.contains("longer than the 63 bytes")));
+    assert!(
+        config.lint(None, &supported_limits()).iter().any(|lint| lint.message.contains("longer than the 63 bytes"))
+    );
 }
 
 #[test]
 fn ipv4_number_with_a_leading_zero_is_octal() {
     let text = |address| format!("resource r {{ {} }}", TWO.replace("10.0.0.1", address));
-    let config = good(&text("10.000.010.001"));
+    let config = load_valid(&text("10.000.010.001"));
     assert_eq!(config.resolve("r", "bob").unwrap().peers[0].address.ip(), Some([10, 0, 8, 1].into()));
-    assert!(config.lint(None, &served()).iter().any(|lint| lint.sentence.contains("means 10.0.8.1")));
+    assert!(config.lint(None, &supported_limits()).iter().any(|lint| lint.message.contains("means 10.0.8.1")));
     for address in ["10.0.0.09", "10.0.0.0001", "10.0.01", "10.0.0.256"] {
         assert!(load(&text(address)).is_err(), "{address}");
     }
@@ -69,7 +71,7 @@ fn ipv4_number_with_a_leading_zero_is_octal() {
 
 #[test]
 fn a_two_node_resource_resolves_to_defaults_and_what_is_written() {
-    let config = good(&format!("resource r {{ protocol B; net {{ timeout 70; }} disk {{ size 1M; }} {TWO} }}"));
+    let config = load_valid(&format!("resource r {{ protocol B; net {{ timeout 70; }} disk {{ size 1M; }} {TWO} }}"));
     let resource = config.resolve("r", "alice").expect("alice is named");
     assert_eq!(resource.me.name, "alice");
     let [peer] = resource.peers.as_slice() else { panic!("one peer") };
@@ -91,7 +93,7 @@ fn a_two_node_resource_resolves_to_defaults_and_what_is_written() {
 
 #[test]
 fn older_spellings_are_read() {
-    let config = good(&format!("resource r {{ net {{ protocol a; }} disk {{ al-extents 7; }} {TWO} }}"));
+    let config = load_valid(&format!("resource r {{ net {{ protocol a; }} disk {{ al-extents 7; }} {TWO} }}"));
     let resource = config.resolve("r", "alice").expect("alice is named");
     assert_eq!(resource.peers[0].net.protocol, ReplicationProtocol::A);
     assert_eq!(resource.volumes[0].options.al_extents, 67);
@@ -99,7 +101,7 @@ fn older_spellings_are_read() {
 
 #[test]
 fn every_default_of_the_table_reaches_the_values() {
-    let config = good(&format!("resource r {{ {TWO} }}"));
+    let config = load_valid(&format!("resource r {{ {TWO} }}"));
     let resource = config.resolve("r", "alice").expect("alice is named");
     let net = &resource.peers[0].net;
     assert_eq!((net.max_buffers, net.max_epoch_size, net.ko_count), (2048, 2048, 7));
@@ -129,7 +131,7 @@ fn hosts_match_without_case_and_by_short_name() {
 #[test]
 fn node_name_that_matches_two_hosts_is_an_error() {
     let two = TWO.replace("on alice", "on n.one.example").replace("on bob", "on n.two.example");
-    let config = good(&format!("resource r {{ {two} }}"));
+    let config = load_valid(&format!("resource r {{ {two} }}"));
     let error = config.resolve("r", "n").expect_err("either could be meant").to_string();
     assert!(error.contains("n.one.example, n.two.example"), "{error}");
     assert_eq!(config.resolve("r", "n.two.example").map(|it| it.me.name).as_deref(), Ok("n.two.example"));
@@ -141,21 +143,21 @@ fn strictest_fencing_policy_of_net_and_disk_applies() {
     let text = format!(
         "common {{ net {{ fencing dont-care; }} }} resource r {{ disk {{ fencing resource-and-stonith; }} {TWO} }}"
     );
-    let resource = good(&text).resolve("r", "alice").expect("it is alice's");
+    let resource = load_valid(&text).resolve("r", "alice").expect("it is alice's");
     assert_eq!(resource.peers[0].net.fencing, Fencing::ResourceAndStonith);
 }
 
 #[test]
 fn resolve_error_lists_the_hosts_or_the_defined_resources() {
-    let error = good(&format!("resource r {{ {TWO} }}")).resolve("r", "carol").expect_err("carol is not named");
+    let error = load_valid(&format!("resource r {{ {TWO} }}")).resolve("r", "carol").expect_err("carol is not named");
     assert_eq!(error.to_string(), "resource \"r\" is not for node \"carol\"; it names alice, bob");
-    let error = good(&format!("resource r {{ {TWO} }}")).resolve("x", "alice").expect_err("x is not defined");
+    let error = load_valid(&format!("resource r {{ {TWO} }}")).resolve("x", "alice").expect_err("x is not defined");
     assert_eq!(error.to_string(), "resource \"x\" is not defined; the configuration defines r");
 }
 
 #[test]
 fn three_nodes_of_a_mesh_see_each_other_with_what_is_inherited() {
-    let config = good(
+    let config = load_valid(
         r#"
 common { net { protocol A; ping-int 5; max-buffers 8k; } disk { c-max-rate 1M; } }
 resource r {
@@ -206,7 +208,7 @@ fn two_hosts_without_node_ids_get_them_from_their_addresses() {
         ("127.0.0.1:7000", "127.0.0.1:7001", (0, 1)),
     ] {
         let host = |name, address| format!("on {name} {{ device minor 0; disk /dev/a; address {address}; }}");
-        let config = good(&format!("resource r {{ {} {} }}", host("a", one), host("b", other)));
+        let config = load_valid(&format!("resource r {{ {} {} }}", host("a", one), host("b", other)));
         let resource = config.resolve("r", "a").expect("a is named");
         assert_eq!((resource.me.node_id.number(), resource.peers[0].node_id.number()), expected, "{one} {other}");
     }
@@ -215,7 +217,7 @@ fn two_hosts_without_node_ids_get_them_from_their_addresses() {
 #[test]
 fn startup_timeouts_are_capped_at_wfc_timeout() {
     let startup = |text: &str| {
-        let config = good(&format!("resource r {{ startup {{ {text} }} {TWO} }}"));
+        let config = load_valid(&format!("resource r {{ startup {{ {text} }} {TWO} }}"));
         config.resolve("r", "alice").expect("alice is named").startup
     };
     let seconds = |count| Some(Duration::from_secs(count));
@@ -241,31 +243,34 @@ fn includes_are_read_once_and_relative_to_the_including_file() {
 
 #[test]
 fn errors_give_position_range_and_closest_name() {
-    refused(
+    assert_refused(
         "resource r { net { ping-itn 3; } }",
         "main.conf:1:20: unknown name \"ping-itn\" in section net; did you mean \"ping-int\"?",
     );
-    refused(
+    assert_refused(
         &format!("resource r {{ net {{ ping-int 121; protocol D; use-rle maybe; timeout x; }}\n{TWO} }}"),
         "main.conf:1:29: ping-int 121 is out of range; it takes a number from 1 to 120 (s)\n\
          main.conf:1:43: protocol cannot be \"D\"; allowed values are A, B, C\n\
          main.conf:1:54: use-rle cannot be \"maybe\"; allowed values are yes, no\n\
          main.conf:1:69: timeout cannot be \"x\"; it takes a number from 1 to 600 (tenths of a second)",
     );
-    refused("resource r {", "main.conf:1:13: expected a section of the resource or '}', found the end of the file");
-    refused(
+    assert_refused(
+        "resource r {",
+        "main.conf:1:13: expected a section of the resource or '}', found the end of the file",
+    );
+    assert_refused(
         "resource r { handlers { split-brain \"a\n\"; } }",
         "main.conf:1:37: the quoted string does not end on its line",
     );
-    refused("resouce r { }", "main.conf:1:1: unknown name \"resouce\" in the file; did you mean \"resource\"?");
-    refused("resource r { net { protocol C } }", "main.conf:1:31: expected ';', found '}'");
+    assert_refused("resouce r { }", "main.conf:1:1: unknown name \"resouce\" in the file; did you mean \"resource\"?");
+    assert_refused("resource r { net { protocol C } }", "main.conf:1:31: expected ';', found '}'");
 }
 
 #[test]
 fn two_volumes_never_share_a_disk() {
     // DRBD's tools notice this only when the second volume attaches; shimai refuses the file.
     let volume = |number| format!("volume {number} {{ device minor {number}; disk /dev/a; }}");
-    refused(
+    assert_refused(
         &format!("resource r {{ on a {{ {} {} }} }}", volume(0), volume(1)),
         "main.conf:1:90: disk /dev/a of volume 1 of host a of resource r is already used by volume 0 of host a of \
          resource r at main.conf:1:48",
@@ -281,7 +286,7 @@ fn three_hosts_without_a_connection_fail_to_resolve() {
         host("bob", 2),
         host("carol", 3)
     );
-    let error = good(&text).resolve("r", "alice").expect_err("nobody said who replicates with whom");
+    let error = load_valid(&text).resolve("r", "alice").expect_err("nobody said who replicates with whom");
     let expected = "resource \"r\" has 3 hosts (alice, bob, carol) and no connection between them; write connection \
                     sections or a connection-mesh";
     assert_eq!((error.to_string().as_str(), error.is_fault()), (expected, true));
@@ -289,7 +294,7 @@ fn three_hosts_without_a_connection_fail_to_resolve() {
 
 #[test]
 fn negating_a_non_boolean_option_is_an_error() {
-    refused(
+    assert_refused(
         "common { net { no-timeout; } }",
         "main.conf:1:16: there is no \"no-timeout\": timeout is not a boolean option; it takes 1 to 600 (tenths of a second)",
     );
@@ -299,9 +304,9 @@ fn negating_a_non_boolean_option_is_an_error() {
 fn percent_sign_is_valid_only_in_ipv6_addresses() {
     let text =
         TWO.replace("address 10.0.0.1", "address ipv6 [fe80::1%eth0]").replace("10.0.0.2", "ipv6 [fe80::2%eth0]");
-    let resource = good(&format!("resource r {{ {text} }}")).resolve("r", "alice").expect("alice is named");
+    let resource = load_valid(&format!("resource r {{ {text} }}")).resolve("r", "alice").expect("alice is named");
     assert_eq!(resource.me.address.to_string(), "ipv6 [fe80::1%eth0]:7789");
-    refused(
+    assert_refused(
         "resource r { disk a%b; }",
         "main.conf:1:20: unexpected character '%'; put values that need it in double quotes",
     );
@@ -318,10 +323,10 @@ fn missing_configuration_error_has_no_position() {
 
 #[test]
 fn lint_names_what_has_no_effect() {
-    let config = good(&format!(
+    let config = load_valid(&format!(
         "resource r {{ net {{ verify-alg sha512; tcp-cork yes; }} handlers {{ split-brain x; quorum-lost x; }} {TWO} }}"
     ));
-    let lints: Vec<String> = config.lint(None, &served()).iter().map(ToString::to_string).collect();
+    let lints: Vec<String> = config.lint(None, &supported_limits()).iter().map(ToString::to_string).collect();
     assert_eq!(
         lints,
         [
@@ -380,7 +385,8 @@ fn lint_reports_every_ignored_or_unsupported_setting() {
         ),
     ];
     for (text, expected) in &cases {
-        let lints: Vec<String> = good(text).lint(None, &served()).iter().map(ToString::to_string).collect();
+        let lints: Vec<String> =
+            load_valid(text).lint(None, &supported_limits()).iter().map(ToString::to_string).collect();
         match *expected {
             "" => assert_eq!(lints, [""; 0], "{text}"),
             expected => assert!(lints.iter().any(|lint| lint.contains(expected)), "{text}: {lints:#?}"),
@@ -395,9 +401,9 @@ fn lint_of_one_resource_leaves_the_others_out() {
             TWO.replace("drbd0", &format!("drbd{port}")).replace("sdb1", name).replace("7789", &port.to_string());
         format!("resource {name} {{ net {{ tcp-cork no; }} {hosts} }}\n")
     };
-    let config = good(&format!("{}{}", resource("r", 7790), resource("s", 7791)));
-    assert_eq!(config.lint(None, &served()).len(), 2);
-    assert_eq!(config.lint(Some("s"), &served()).len(), 1);
+    let config = load_valid(&format!("{}{}", resource("r", 7790), resource("s", 7791)));
+    assert_eq!(config.lint(None, &supported_limits()).len(), 2);
+    assert_eq!(config.lint(Some("s"), &supported_limits()).len(), 1);
 }
 
 #[test]
@@ -406,7 +412,7 @@ fn a_floating_host_is_found_by_our_address() {
         floating 10.0.0.1:7789 { node-id 0; } floating ipv6 [fe80::2%eth0]:7789 { node-id 1; } }";
     let mine = |addresses: &[&str]| {
         let addresses = addresses.iter().map(|address| address.parse().expect("an address")).collect();
-        good(text).at(addresses).resolve("r", "uname").map(|resource| resource.me.name)
+        load_valid(text).at(addresses).resolve("r", "uname").map(|resource| resource.me.name)
     };
     assert_eq!(mine(&["127.0.0.1", "10.0.0.1"]).as_deref(), Ok("ipv4 10.0.0.1:7789"));
     assert_eq!(mine(&["fe80::2"]).as_deref(), Ok("ipv6 [fe80::2%eth0]:7789"));
@@ -414,26 +420,26 @@ fn a_floating_host_is_found_by_our_address() {
     assert!(error.to_string().contains("is not for node \"uname\""), "{error}");
     // An explicit node name takes precedence over the machine's addresses.
     let addresses = vec!["10.0.0.1".parse().expect("an address")];
-    let other = good(text).at(addresses).resolve("r", "fe80::2%eth0").map(|resource| resource.me.name);
+    let other = load_valid(text).at(addresses).resolve("r", "fe80::2%eth0").map(|resource| resource.me.name);
     assert_eq!(other.as_deref(), Ok("ipv6 [fe80::2%eth0]:7789"));
 }
 
 #[test]
 fn names_of_digits_are_quoted_when_they_are_printed() {
-    let config = good(&format!("resource \"12\" {{ {} }}", TWO.replace("on bob", "on \"7\"")));
+    let config = load_valid(&format!("resource \"12\" {{ {} }}", TWO.replace("on bob", "on \"7\"")));
     let dump = config.dump("alice");
     assert!(dump.contains("resource \"12\" {") && dump.contains("on \"7\" {"), "{dump}");
-    good(&dump);
+    load_valid(&dump);
 }
 
 /// Returns the lint findings for a resource preceded by `sections`, except those about unsupported options.
-fn relations(sections: &str) -> Vec<String> {
-    let config = good(&format!("{sections}\nresource r {{ {TWO} }}"));
+fn relation_findings(sections: &str) -> Vec<String> {
+    let config = load_valid(&format!("{sections}\nresource r {{ {TWO} }}"));
     let lints = config
-        .lint(None, &served())
+        .lint(None, &supported_limits())
         .into_iter()
-        .filter(|lint| !lint.sentence.contains("yet") && !lint.sentence.contains("not supported"));
-    lints.map(|lint| format!("{}: {}", lint.line, lint.sentence)).collect()
+        .filter(|lint| !lint.message.contains("yet") && !lint.message.contains("not supported"));
+    lints.map(|lint| format!("{}: {}", lint.line, lint.message)).collect()
 }
 
 #[test]
@@ -536,7 +542,7 @@ fn lint_names_options_that_do_not_go_together() {
         ),
     ];
     for (sections, expected) in cases {
-        assert_eq!(relations(&format!("common {{ {sections} }}")), *expected, "{sections}");
+        assert_eq!(relation_findings(&format!("common {{ {sections} }}")), *expected, "{sections}");
     }
 }
 
@@ -556,10 +562,10 @@ fn inherited_options_are_linted_per_scope_and_reported_once() {
         format!("{common}{}{}", resource("a", 7001, more), resource("b", 7002, more))
     };
     let lints = |more: &str| -> Vec<String> {
-        good(&text(more)).lint(None, &served()).iter().map(ToString::to_string).collect()
+        load_valid(&text(more)).lint(None, &supported_limits()).iter().map(ToString::to_string).collect()
     };
-    let sentence = "timeout (4 s) must be lower than ping-int (3 s); ping-int is written at main.conf:1:16";
-    assert_eq!(lints(""), [format!("main.conf:1:28: {sentence}")]);
+    let message = "timeout (4 s) must be lower than ping-int (3 s); ping-int is written at main.conf:1:16";
+    assert_eq!(lints(""), [format!("main.conf:1:28: {message}")]);
     assert_eq!(lints("ping-int 5;"), [""; 0], "each connection overrides it");
     let lints = lints("ping-timeout 30;");
     assert_eq!(lints.len(), 3, "one for all, one for each: {lints:#?}");
@@ -568,17 +574,17 @@ fn inherited_options_are_linted_per_scope_and_reported_once() {
 #[test]
 fn the_sample_file_is_a_configuration_and_stays_one_when_uncommented() {
     let sample = Config::sample_file();
-    good(&sample);
+    load_valid(&sample);
     // A description has a space after `#`, and an option has none. Options without a default show a placeholder.
     let is_option = |line: &&str| !line.trim_start().starts_with("# ") && !line.contains('…');
     let uncommented: Vec<String> = sample.lines().filter(is_option).map(|line| line.replace('#', "")).collect();
     let uncommented = uncommented.join("\n").replace("resource data {", "skip {");
-    let config = good(&uncommented);
+    let config = load_valid(&uncommented);
     assert!(config.document().common.as_ref().is_some_and(|common| common.net.0.len() > 30), "{uncommented}");
 }
 
 /// Generates random sequences of the language's tokens, which reach deeper into the parser than arbitrary text.
-fn soup() -> impl Strategy<Value = String> {
+fn random_tokens() -> impl Strategy<Value = String> {
     let words = [
         "resource",
         "common",
@@ -654,13 +660,13 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(256))]
 
     #[test]
-    fn no_text_makes_the_parser_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), soup in soup()) {
+    fn no_text_makes_the_parser_panic(bytes in proptest::collection::vec(any::<u8>(), 0..200), tokens in random_tokens()) {
         let _ = Config::load("f", &MemoryFiles::single("f", bytes));
-        let in_resource = format!("resource r {{ {soup} }}");
-        for text in [soup, in_resource] {
+        let in_resource = format!("resource r {{ {tokens} }}");
+        for text in [tokens, in_resource] {
             if let Ok(config) = load(&text) {
                 let dump = config.dump("a");
-                prop_assert_eq!(without_comments(&good(&dump).dump("a")), without_comments(&dump));
+                prop_assert_eq!(without_comments(&load_valid(&dump).dump("a")), without_comments(&dump));
                 for resource in config.resources() {
                     let _ = config.resolve(&resource.name, "a");
                 }
@@ -671,7 +677,7 @@ proptest! {
     #[test]
     fn any_text_survives_being_quoted(text in "[^\n\r\\x00]{0,60}") {
         let written = format!("resource r {{ handlers {{ split-brain {}; }} {TWO} }}", dump::quoted(&text));
-        let config = good(&written);
+        let config = load_valid(&written);
         let resource = config.resolve("r", "alice").expect("alice is named");
         prop_assert_eq!(resource.handlers.get("split-brain"), Some(&text));
     }
@@ -685,7 +691,7 @@ fn invalid_zone_long_device_name_and_too_many_hosts_are_refused() {
         (format!(r#"device "drbd{}" minor 0;"#, "a".repeat(247)), "device name"),
         (format!("on {} {{ }}", names.join(" ")), "at most 64 hosts"),
     ] {
-        let said = messages(&load(&format!("resource r {{ {inside} }}")).expect_err(&inside));
-        assert!(said.contains(words), "{said}");
+        let text = messages(&load(&format!("resource r {{ {inside} }}")).expect_err(&inside));
+        assert!(text.contains(words), "{text}");
     }
 }

@@ -12,7 +12,7 @@ use super::{Config, number};
 
 /// One option override from the command line.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Typed {
+pub struct OptionOverride {
     /// The option group, which identifies the command.
     pub of: Settable,
     /// The volume that the override is limited to, if any.
@@ -23,7 +23,7 @@ pub struct Typed {
     pub value: String,
 }
 
-impl Typed {
+impl OptionOverride {
     /// Returns overrides that reset every option of a group to its default. An option without a default is unset, or
     /// skipped if it cannot be unset.
     pub fn defaults(of: Settable, volume: Option<u16>) -> impl Iterator<Item = Self> {
@@ -50,13 +50,13 @@ impl Config {
     ///
     /// # Errors
     /// An option is unknown, or its value is invalid.
-    pub fn with(&self, resource: &str, typed: &[Typed]) -> Result<Self, ConfigErrorKind> {
+    pub fn with(&self, resource: &str, overrides: &[OptionOverride]) -> Result<Self, ConfigErrorKind> {
         let mut config = self.clone();
-        let mut meant = config.document.resources.iter_mut().filter(|found| found.name == resource);
-        if let Some(resource) = meant.next() {
-            for typed in typed {
-                let line = typed.line()?;
-                places(resource, typed, |options| options.0.push(line.clone()));
+        let mut selected = config.document.resources.iter_mut().filter(|found| found.name == resource);
+        if let Some(resource) = selected.next() {
+            for overrides in overrides {
+                let line = overrides.line()?;
+                for_each_scope(resource, overrides, |options| options.0.push(line.clone()));
             }
         }
         Ok(config)
@@ -67,18 +67,18 @@ impl Config {
 ///
 /// # Errors
 /// The option is unknown, or the value is invalid.
-pub fn check_typed(of: Settable, name: &str, value: &str) -> Result<(), ConfigErrorKind> {
-    Typed { of, volume: None, name: name.to_owned(), value: value.to_owned() }.line().map(|_| ())
+pub fn check_override(of: Settable, name: &str, value: &str) -> Result<(), ConfigErrorKind> {
+    OptionOverride { of, volume: None, name: name.to_owned(), value: value.to_owned() }.line().map(|_| ())
 }
 
-fn places(resource: &mut ResourceConfig, typed: &Typed, mut add: impl FnMut(&mut Options)) {
-    match typed.of.section() {
+fn for_each_scope(resource: &mut ResourceConfig, overrides: &OptionOverride, mut add: impl FnMut(&mut Options)) {
+    match overrides.of.section() {
         Section::Net => {
             add(&mut resource.sections.net);
             resource.connections.iter_mut().for_each(|connection| add(&mut connection.net));
             resource.meshes.iter_mut().for_each(|mesh| add(&mut mesh.net));
         }
-        Section::Disk => disks(resource, typed.volume, add),
+        Section::Disk => for_each_disk_scope(resource, overrides.volume, add),
         _ => {
             add(&mut resource.sections.options);
             resource.hosts.iter_mut().for_each(|host| add(&mut host.options));
@@ -86,10 +86,10 @@ fn places(resource: &mut ResourceConfig, typed: &Typed, mut add: impl FnMut(&mut
     }
 }
 
-fn disks(resource: &mut ResourceConfig, only: Option<u16>, mut add: impl FnMut(&mut Options)) {
+fn for_each_disk_scope(resource: &mut ResourceConfig, only: Option<u16>, mut add: impl FnMut(&mut Options)) {
     let volumes = resource.hosts.iter_mut().flat_map(|host| &mut host.volumes).chain(&mut resource.volumes);
-    let meant = volumes.filter(|volume| only.is_none_or(|only| only == volume.number));
-    meant.for_each(|volume| add(&mut volume.disk_options));
+    let selected = volumes.filter(|volume| only.is_none_or(|only| only == volume.number));
+    selected.for_each(|volume| add(&mut volume.disk_options));
     if only.is_none() {
         add(&mut resource.sections.disk);
     }
@@ -113,8 +113,8 @@ mod tests {
     use super::*;
     use crate::config::MemoryFiles;
 
-    fn typed(of: Settable, volume: Option<u16>, name: &str, value: &str) -> Typed {
-        Typed { of, volume, name: name.into(), value: value.into() }
+    fn new_override(of: Settable, volume: Option<u16>, name: &str, value: &str) -> OptionOverride {
+        OptionOverride { of, volume, name: name.into(), value: value.into() }
     }
 
     fn config() -> Config {
@@ -130,19 +130,19 @@ mod tests {
         Config::load("t.res", &MemoryFiles::single("t.res", text)).unwrap_or_else(|e| panic!("{e:?}"))
     }
 
-    fn rates(typed: &[Typed]) -> Vec<u64> {
-        let resource = config().with("data", typed).unwrap().resolve("data", "alpha").unwrap();
+    fn rates(overrides: &[OptionOverride]) -> Vec<u64> {
+        let resource = config().with("data", overrides).unwrap().resolve("data", "alpha").unwrap();
         resource.peers[0].volumes.iter().map(|volume| volume.options.c_max_rate >> 20).collect()
     }
 
     #[test]
     fn override_wins_over_every_configured_scope() {
-        let rate = |volume, value: &str| typed(Settable::Disk, volume, "c-max-rate", value);
+        let rate = |volume, value: &str| new_override(Settable::Disk, volume, "c-max-rate", value);
         assert_eq!(rates(&[]), [4, 4]);
         assert_eq!(rates(&[rate(None, "9M")]), [9, 9]);
         assert_eq!(rates(&[rate(Some(1), "9M")]), [4, 9]);
         assert_eq!(rates(&[rate(Some(1), "9M"), rate(None, "8M")]), [8, 8]);
-        let net = [typed(Settable::Net, None, "ping-int", "7")];
+        let net = [new_override(Settable::Net, None, "ping-int", "7")];
         let resource = config().with("data", &net).unwrap().resolve("data", "alpha").unwrap();
         assert_eq!(resource.peers[0].net.ping_int.as_secs(), 7);
     }
@@ -150,20 +150,20 @@ mod tests {
     #[test]
     fn defaults_of_all_options_are_valid_overrides() {
         for of in Settable::ALL {
-            let typed: Vec<Typed> = Typed::defaults(of, None).collect();
-            assert!(!typed.is_empty());
-            config().with("data", &typed).unwrap_or_else(|error| panic!("{}: {error}", of.command()));
+            let overrides: Vec<OptionOverride> = OptionOverride::defaults(of, None).collect();
+            assert!(!overrides.is_empty());
+            config().with("data", &overrides).unwrap_or_else(|error| panic!("{}: {error}", of.command()));
         }
-        assert_eq!(rates(&Typed::defaults(Settable::PeerDevice, None).collect::<Vec<_>>()), [100, 100]);
+        assert_eq!(rates(&OptionOverride::defaults(Settable::PeerDevice, None).collect::<Vec<_>>()), [100, 100]);
     }
 
     #[test]
     fn invalid_override_is_refused_with_a_message() {
-        let error = |of, name, value| check_typed(of, name, value).unwrap_err().to_string();
+        let error = |of, name, value| check_override(of, name, value).unwrap_err().to_string();
         assert!(error(Settable::Net, "pingint", "5").contains("ping-int"));
         assert!(error(Settable::Net, "ping-int", "500").contains("500"));
         // Only `resize` changes the size, and a disk option is not a peer-device option.
-        assert!(check_typed(Settable::Disk, "size", "1G").is_err());
-        assert!(check_typed(Settable::PeerDevice, "on-io-error", "detach").is_err());
+        assert!(check_override(Settable::Disk, "size", "1G").is_err());
+        assert!(check_override(Settable::PeerDevice, "on-io-error", "detach").is_err());
     }
 }

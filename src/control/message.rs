@@ -385,23 +385,23 @@ impl Response {
 
     /// Returns a refused state change with a message that is more specific than DRBD's text.
     #[must_use]
-    pub fn refused_because(refusal: StateRefusal, sentence: impl Into<String>, next: Option<String>) -> Self {
-        Self::Refused { code: refusal.number(), exit: refusal.exit_code(), sentence: sentence.into(), next }
+    pub fn refused_because(refusal: StateRefusal, message: impl Into<String>, next: Option<String>) -> Self {
+        Self::Refused { code: refusal.number(), exit: refusal.exit_code(), sentence: message.into(), next }
     }
 
     /// A configuration step that failed with one of DRBD's numbers.
     #[must_use]
-    pub fn misconfigured(refusal: ConfigurationRefusal, sentence: impl Into<String>, next: Option<String>) -> Self {
-        Self::Failed { code: Some(refusal.number()), exit: refusal.exit_code(), sentence: sentence.into(), next }
+    pub fn misconfigured(refusal: ConfigurationRefusal, message: impl Into<String>, next: Option<String>) -> Self {
+        Self::Failed { code: Some(refusal.number()), exit: refusal.exit_code(), sentence: message.into(), next }
     }
 
     /// Formats a `Refused` or `Failed` response as DRBD's tools would print it. Returns `None` for other responses.
     #[must_use]
     pub fn complaint(&self) -> Option<String> {
         match self {
-            Self::Refused { code, sentence, .. } => Some(format!("State change failed: ({code}) {sentence}")),
-            Self::Failed { code: Some(code), sentence, .. } => Some(format!("Failure: ({code}) {sentence}")),
-            Self::Failed { code: None, sentence, .. } => Some(sentence.clone()),
+            Self::Refused { code, sentence: message, .. } => Some(format!("State change failed: ({code}) {message}")),
+            Self::Failed { code: Some(code), sentence: message, .. } => Some(format!("Failure: ({code}) {message}")),
+            Self::Failed { code: None, sentence: message, .. } => Some(message.clone()),
             Self::Done { .. } | Self::Progress { .. } | Self::Status(_) | Self::Text(_) => None,
         }
     }
@@ -409,8 +409,8 @@ impl Response {
     /// Prefixes the message of a `Refused` or `Failed` response with `name`. Other responses are unchanged.
     #[must_use]
     pub fn about(mut self, name: &str) -> Self {
-        if let Self::Refused { sentence, .. } | Self::Failed { sentence, .. } = &mut self {
-            *sentence = format!("{name}: {sentence}");
+        if let Self::Refused { sentence: message, .. } | Self::Failed { sentence: message, .. } = &mut self {
+            *message = format!("{name}: {message}");
         }
         self
     }

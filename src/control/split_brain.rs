@@ -139,8 +139,8 @@ impl SplitBrainVolume {
                 bytes => format!("{peer} changed {} without {node_name} {}", size(bytes), since(theirs.since, date)),
             };
             let is_somewhere_else = theirs.bytes > 0 && theirs.ranges.is_empty();
-            let place = if is_somewhere_else { "; run this command there for the ranges" } else { "" };
-            line(format!("  {fact}, generation {}, as last reported{place}", theirs.generation));
+            let address = if is_somewhere_else { "; run this command there for the ranges" } else { "" };
+            line(format!("  {fact}, generation {}, as last reported{address}", theirs.generation));
             theirs.write_ranges(&format!("{peer} shows them"), &mut line);
         }
         if let Some(kept) = &self.kept {
@@ -155,8 +155,8 @@ impl SplitBrainVolume {
                 size(kept.saved_bytes),
                 date(kept.until)
             ));
-            for place in &kept.exports {
-                line(format!("    exported: {place}"));
+            for address in &kept.exports {
+                line(format!("    exported: {address}"));
             }
         }
         if self.is_split {

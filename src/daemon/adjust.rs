@@ -11,11 +11,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::node::Node;
-use super::problem::Problem;
-use super::running::{Running, volumes};
-use super::server::Out;
+use super::problem::RequestError;
+use super::running::{RunningResource, volumes};
+use super::server::ReplySink;
 use super::settings::{connections, digests, extended_settings, stream_options};
-use super::trial::Trial;
+use super::trial::TrialAdjust;
 use super::{attach, identifiers, operate, tenure};
 use crate::config::{Config, Peer, Resource, Volume};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
@@ -29,11 +29,11 @@ use crate::replica::refusal::{Code, Refusal};
 use crate::replica::settings::Settings;
 
 /// The timeout for reading a disk's metadata before a restart takes the running resource down.
-const DISK_PATIENCE: Duration = Duration::from_secs(10);
+const DISK_READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// One step of an `adjust` plan.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Step {
+enum AdjustStep {
     /// Bring up the resource, which is not running.
     Up,
     /// Take the resource down and up, because the named setting cannot change online.
@@ -43,7 +43,7 @@ enum Step {
     /// Change the options of the named sections online.
     Options(Vec<&'static str>),
     /// Set an option that takes effect at the next attach. Holds the volume's index and the option's name.
-    Later(usize, &'static str),
+    Deferred(usize, &'static str),
     /// Attach the disk of the diskless volume with this index.
     Attach(usize),
     /// Connect, because the connection is StandAlone.
@@ -51,50 +51,52 @@ enum Step {
 }
 
 /// Displays a step as the equivalent command line.
-struct Shown<'a>(&'a Step, &'a Resource);
+struct StepDisplay<'a>(&'a AdjustStep, &'a Resource);
 
-impl fmt::Display for Shown<'_> {
+impl fmt::Display for StepDisplay<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self(step, resource) = self;
         let name = &resource.name;
         let number = |index: usize| resource.volumes.get(index).map_or(0, |volume| volume.number.0);
         match step {
-            Step::Up => write!(f, "up {name}"),
-            Step::Restart(what) => write!(f, "down {name} && up {name}    # {what}"),
-            Step::Move => write!(f, "disconnect {name} && connect {name}    # addresses"),
-            Step::Options(what) => write!(f, "adjust {name}    # {}", what.join(", ")),
-            Step::Later(index, what) => {
+            AdjustStep::Up => write!(f, "up {name}"),
+            AdjustStep::Restart(what) => write!(f, "down {name} && up {name}    # {what}"),
+            AdjustStep::Move => write!(f, "disconnect {name} && connect {name}    # addresses"),
+            AdjustStep::Options(what) => write!(f, "adjust {name}    # {}", what.join(", ")),
+            AdjustStep::Deferred(index, what) => {
                 let number = number(*index);
                 write!(f, "detach {name}/{number} && attach {name}/{number}    # {what}; not done by adjust")
             }
-            Step::Attach(index) => write!(f, "attach {name}/{}", number(*index)),
-            Step::Connect => write!(f, "connect {name}"),
+            AdjustStep::Attach(index) => write!(f, "attach {name}/{}", number(*index)),
+            AdjustStep::Connect => write!(f, "connect {name}"),
         }
     }
 }
 
 /// Returns the steps that change the running resource to the wanted configuration.
-fn plan(running: Option<(&Resource, &ResourceStatus)>, wanted: &Resource) -> Vec<Step> {
-    let Some((now, status)) = running else { return vec![Step::Up] };
+fn plan(running: Option<(&Resource, &ResourceStatus)>, wanted: &Resource) -> Vec<AdjustStep> {
+    let Some((now, status)) = running else { return vec![AdjustStep::Up] };
     if let Some(what) = needs_restart(now, wanted) {
-        return vec![Step::Restart(what)];
+        return vec![AdjustStep::Restart(what)];
     }
-    let mut steps = Vec::from_iter(has_moved(now, wanted).then_some(Step::Move));
+    let mut steps = Vec::from_iter(have_addresses_changed(now, wanted).then_some(AdjustStep::Move));
     let attached = attached(status, wanted);
     let changed = changed_options(now, wanted, &attached);
     if !changed.is_empty() {
-        steps.push(Step::Options(changed));
+        steps.push(AdjustStep::Options(changed));
     }
     for (index, volume) in wanted.volumes.iter().enumerate() {
-        let is_later = now.volumes.get(index).is_some_and(|now| now.options.al_extents != volume.options.al_extents);
+        let is_deferred = now.volumes.get(index).is_some_and(|now| now.options.al_extents != volume.options.al_extents);
         match attached.contains(&index) {
-            true if is_later => steps.push(Step::Later(index, "al-extents")),
-            false if volume.disk.is_some() => steps.push(Step::Attach(index)),
+            true if is_deferred => steps.push(AdjustStep::Deferred(index, "al-extents")),
+            false if volume.disk.is_some() => steps.push(AdjustStep::Attach(index)),
             _ => {}
         }
     }
-    if !has_moved(now, wanted) && status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone) {
-        steps.push(Step::Connect);
+    if !have_addresses_changed(now, wanted)
+        && status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone)
+    {
+        steps.push(AdjustStep::Connect);
     }
     steps
 }
@@ -110,7 +112,7 @@ pub(super) fn attached(status: &ResourceStatus, wanted: &Resource) -> Vec<usize>
 
 /// Returns a refusal if the configured size of an attached volume has changed. Both nodes must agree on a new size, so
 /// it needs `resize`.
-fn other_size(now: &Resource, status: &ResourceStatus, wanted: &Resource) -> Option<Refusal> {
+fn size_change_refusal(now: &Resource, status: &ResourceStatus, wanted: &Resource) -> Option<Refusal> {
     let attached = attached(status, wanted);
     let (now, wanted_volume) = attached.iter().find_map(|&index| {
         let (now, wanted) = (now.volumes.get(index)?, &wanted.volumes[index]);
@@ -135,22 +137,25 @@ fn other_size(now: &Resource, status: &ResourceStatus, wanted: &Resource) -> Opt
 
 /// Names the first changed setting that needs a restart of the resource, if any.
 pub(super) fn needs_restart(now: &Resource, wanted: &Resource) -> Option<&'static str> {
-    let place = |volume: &Volume| {
+    let location = |volume: &Volume| {
         let Volume { number, minor, device_name, disk, meta, .. } = volume;
         (*number, *minor, device_name.clone(), disk.clone(), meta.clone())
     };
-    let who = |peer: &Peer| (peer.name.clone(), peer.node_id);
+    let identity = |peer: &Peer| (peer.name.clone(), peer.node_id);
     let rows = [
         (now.me.node_id != wanted.me.node_id, "the node id"),
         (now.volumes.len() != wanted.volumes.len(), "the set of volumes"),
-        (!now.volumes.iter().map(place).eq(wanted.volumes.iter().map(place)), "a volume's device, disk or metadata"),
-        (!now.peers.iter().map(who).eq(wanted.peers.iter().map(who)), "the set of peers"),
+        (
+            !now.volumes.iter().map(location).eq(wanted.volumes.iter().map(location)),
+            "a volume's device, disk or metadata",
+        ),
+        (!now.peers.iter().map(identity).eq(wanted.peers.iter().map(identity)), "the set of peers"),
     ];
     rows.into_iter().find(|(is_changed, _)| *is_changed).map(|(_, what)| what)
 }
 
 /// Whether the addresses of a connection have changed.
-pub(super) fn has_moved(now: &Resource, wanted: &Resource) -> bool {
+pub(super) fn have_addresses_changed(now: &Resource, wanted: &Resource) -> bool {
     let ends = |peer: &Peer| (peer.my_address.clone(), peer.address.clone());
     !now.peers.iter().map(ends).eq(wanted.peers.iter().map(ends))
 }
@@ -185,17 +190,17 @@ fn streams(resource: &Resource) -> Vec<(StreamOptions, bool)> {
 }
 
 /// Handles the `adjust` verb for one resource or for all.
-pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
+pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let config = Arc::new(node.config(request.options.config.as_deref())?);
     let (names, volume) = (names(node, &config, request)?, request.volume);
     let trial = request.options.trial_seconds.map(|seconds| Duration::from_secs(seconds.into()));
-    operate::each_in_turn(node, request, names, out, move |node, name, out| {
+    operate::for_each_locked(node, request, names, out, move |node, name, out| {
         let config = Arc::clone(&config);
         async move {
-            let difference = difference(&node, &config, &name, volume, &out).await?;
-            match trial.and_then(|patience| Trial::of(&node, &config, &difference, patience)) {
-                Some(trial) => trial.run_alone(&out).await,
-                None => carry_out(&node, &config, &difference, &out).await,
+            let adjust_plan = plan_and_report(&node, &config, &name, volume, &out).await?;
+            match trial.and_then(|trial_timeout| TrialAdjust::of(&node, &config, &adjust_plan, trial_timeout)) {
+                Some(trial) => trial.run_locally(&out).await,
+                None => run_plan(&node, &config, &adjust_plan, &out).await,
             }
         }
     })
@@ -203,20 +208,20 @@ pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) 
 }
 
 /// Handles `adjust --dry-run`. It is read-only, so it does not take the per-resource lock.
-pub(super) async fn dry_run(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
+pub(super) async fn dry_run(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let config = node.config(request.options.config.as_deref())?;
-    let mut problems = Vec::new();
+    let mut errors = Vec::new();
     for name in names(node, &config, request)? {
-        let result = difference(node, &config, &name, request.volume, out).await;
+        let result = plan_and_report(node, &config, &name, request.volume, out).await;
         if request.resource.is_some() {
             return result.map(|_| ());
         }
-        problems.extend(result.err().map(|problem| (name, problem)));
+        errors.extend(result.err().map(|error| (name, error)));
     }
-    Problem::of_several(problems)
+    RequestError::of_several(errors)
 }
 
-pub(super) fn names(node: &Node, config: &Config, request: &Request) -> Result<Vec<String>, Problem> {
+pub(super) fn names(node: &Node, config: &Config, request: &Request) -> Result<Vec<String>, RequestError> {
     match &request.resource {
         Some(name) => Ok(vec![name.clone()]),
         None => node.configured(config),
@@ -224,39 +229,39 @@ pub(super) fn names(node: &Node, config: &Config, request: &Request) -> Result<V
 }
 
 /// A resource's running state, its wanted configuration, and the steps between them.
-pub(super) struct Difference {
+pub(super) struct AdjustPlan {
     pub(super) wanted: Resource,
     target: Settings,
-    pub(super) running: Option<(Arc<Running>, ResourceStatus)>,
-    steps: Vec<Step>,
+    pub(super) running: Option<(Arc<RunningResource>, ResourceStatus)>,
+    steps: Vec<AdjustStep>,
 }
 
-impl Difference {
+impl AdjustPlan {
     /// Returns the steps as command lines.
     pub(super) fn lines(&self) -> Vec<String> {
-        self.steps.iter().map(|step| Shown(step, &self.wanted).to_string()).collect()
+        self.steps.iter().map(|step| StepDisplay(step, &self.wanted).to_string()).collect()
     }
 
     /// Refuses a plan that is known to fail, before any change is made.
-    pub(super) async fn judge(&self, node: &Node) -> Result<(), Problem> {
+    pub(super) async fn validate(&self, node: &Node) -> Result<(), RequestError> {
         let name = &self.wanted.name;
         connections(&self.wanted)?;
         if node.certificates.link().is_none() && self.wanted.peers.iter().any(|peer| peer.net.tls) {
             return Err(EngineError::NoCertificates.into());
         }
         let of_cluster = |what: &str, next: String| {
-            let sentence = format!("{name} is managed by the cluster, {what}");
-            Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) })
+            let message = format!("{name} is managed by the cluster, {what}");
+            Err(RequestError::Cluster { message, is_usage: false, next: Some(next) })
         };
         match (self.steps.first(), tenure::has_grants(node, name).await.is_some()) {
-            (Some(Step::Up), true) => of_cluster("which brings it up", format!("resource enable {name}")),
-            (Some(Step::Restart(what)), true) => of_cluster(
+            (Some(AdjustStep::Up), true) => of_cluster("which brings it up", format!("resource enable {name}")),
+            (Some(AdjustStep::Restart(what)), true) => of_cluster(
                 &format!("and {what} can only change while it is down"),
                 format!("node standby {}", node.name()),
             ),
-            (Some(Step::Restart(what)), false) => {
+            (Some(AdjustStep::Restart(what)), false) => {
                 refuse_primary(name, what, self.running.as_ref().map(|(_, status)| status))?;
-                refuse_useless_disks(node, &self.wanted).await
+                refuse_unusable_disks(node, &self.wanted).await
             }
             _ => Ok(()),
         }
@@ -264,25 +269,25 @@ impl Difference {
 }
 
 /// Computes the `adjust` plan for one resource, and sends its steps to the client.
-pub(super) async fn difference(
+pub(super) async fn plan_and_report(
     node: &Node,
     config: &Config,
     name: &str,
     volume: Option<u16>,
-    out: &Out,
-) -> Result<Difference, Problem> {
+    out: &ReplySink,
+) -> Result<AdjustPlan, RequestError> {
     let wanted = node.resolve(config, name)?;
     volumes(&wanted, volume)?;
     // Refuse a `resync-after` cycle before making any change.
-    node.refuse_circle(config, &wanted)?;
-    let difference = compare(node, wanted).await?;
-    for line in difference.lines() {
-        out.say(Response::Text(line)).await;
+    node.refuse_resync_cycle(config, &wanted)?;
+    let adjust_plan = compare(node, wanted).await?;
+    for line in adjust_plan.lines() {
+        out.send(Response::Text(line)).await;
     }
-    Ok(difference)
+    Ok(adjust_plan)
 }
 
-pub(super) async fn compare(node: &Node, wanted: Resource) -> Result<Difference, Problem> {
+pub(super) async fn compare(node: &Node, wanted: Resource) -> Result<AdjustPlan, RequestError> {
     let target = extended_settings(&wanted, [0; 32])?;
     let running = match node.find(&wanted.name).filter(|running| !running.is_finished()) {
         Some(running) => {
@@ -293,24 +298,29 @@ pub(super) async fn compare(node: &Node, wanted: Resource) -> Result<Difference,
     };
     let now = running.as_ref().map(|(running, status)| (running.resource(), status));
     let now = now.as_ref().map(|(resource, status)| (resource, *status));
-    if let Some(refusal) = now.and_then(|(now, status)| other_size(now, status, &wanted)) {
-        return Err(Problem::Refused(refusal));
+    if let Some(refusal) = now.and_then(|(now, status)| size_change_refusal(now, status, &wanted)) {
+        return Err(RequestError::Refused(refusal));
     }
     let steps = plan(now, &wanted);
-    Ok(Difference { wanted, target, running, steps })
+    Ok(AdjustPlan { wanted, target, running, steps })
 }
 
 /// Validates the plan and runs its steps. It must run to completion, because between steps the resource matches neither
 /// the old nor the new configuration.
-pub(super) async fn carry_out(node: &Node, config: &Config, difference: &Difference, out: &Out) -> Result<(), Problem> {
-    let Difference { wanted, target, running, steps } = difference;
+pub(super) async fn run_plan(
+    node: &Node,
+    config: &Config,
+    adjust_plan: &AdjustPlan,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let AdjustPlan { wanted, target, running, steps } = adjust_plan;
     let name = &wanted.name;
-    difference.judge(node).await?;
+    adjust_plan.validate(node).await?;
     for step in steps {
-        out.waits_for(Shown(step, wanted).to_string());
+        out.set_waiting_for(StepDisplay(step, wanted).to_string());
         match (step, running) {
-            (Step::Up, _) => operate::bring_up_as(node, config, wanted, out).await?,
-            (Step::Restart(_), _) => {
+            (AdjustStep::Up, _) => operate::bring_up_as(node, config, wanted, out).await?,
+            (AdjustStep::Restart(_), _) => {
                 operate::bring_down(node, name, out).await?;
                 operate::bring_up_as(node, config, wanted, out).await?;
             }
@@ -321,15 +331,15 @@ pub(super) async fn carry_out(node: &Node, config: &Config, difference: &Differe
         }
     }
     if let Some((running, _)) = running {
-        running.keep_typed(Vec::new());
+        running.set_overrides(Vec::new());
     }
     Ok(())
 }
 
 /// Refuses a restart while the resource is Primary. `adjust` must not demote a node as a side effect.
-fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Result<(), Problem> {
+fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Result<(), RequestError> {
     match status {
-        Some(status) if status.role == Role::Primary => Err(Problem::Refused(Refusal {
+        Some(status) if status.role == Role::Primary => Err(RequestError::Refused(Refusal {
             code: Code::State(StateRefusal::DeviceInUse),
             sentence: format!("{what} can only change while {name} is down, and it is Primary"),
             next: Some(format!("secondary {name}")),
@@ -339,69 +349,69 @@ fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Re
 }
 
 /// Refuses a restart if a wanted disk has no readable metadata, because it could not be attached afterwards.
-async fn refuse_useless_disks(node: &Node, wanted: &Resource) -> Result<(), Problem> {
+async fn refuse_unusable_disks(node: &Node, wanted: &Resource) -> Result<(), RequestError> {
     for volume in wanted.volumes.iter().filter(|volume| volume.disk.is_some()) {
         let (name, number) = (&wanted.name, volume.number);
-        let looked = tokio::time::timeout(DISK_PATIENCE, identifiers::read(volume)).await;
-        let (code, sentence, is_absence) = match looked {
+        let read_result = tokio::time::timeout(DISK_READ_TIMEOUT, identifiers::read(volume)).await;
+        let (code, message, is_missing) = match read_result {
             Ok(Ok(_)) => continue,
-            Ok(Err(error)) => (error.code(), error.to_string(), error.is_absence()),
+            Ok(Err(error)) => (error.code(), error.to_string(), error.is_missing()),
             Err(_) => {
-                let sentence = format!("the disk of {name}/{number} is not responding");
-                (ConfigurationRefusal::CannotOpenDisk, sentence, false)
+                let message = format!("the disk of {name}/{number} is not responding");
+                (ConfigurationRefusal::CannotOpenDisk, message, false)
             }
         };
-        if is_absence && let Some(grown) = attach::grown_disk(name, volume, node.state_dir()).await {
-            return Err(Problem::Refused(grown));
+        if is_missing && let Some(grown) = attach::grown_disk(name, volume, node.state_dir()).await {
+            return Err(RequestError::Refused(grown));
         }
-        return Err(Problem::Refused(Refusal {
+        return Err(RequestError::Refused(Refusal {
             code: Code::Configuration(code),
-            sentence: format!("{sentence}; nothing was changed"),
+            sentence: format!("{message}; nothing was changed"),
             // Suggest `create-md` only if there is no metadata, because it would destroy any that exists.
-            next: is_absence.then(|| format!("create-md {name}/{number}    (if the disk is the right one)")),
+            next: is_missing.then(|| format!("create-md {name}/{number}    (if the disk is the right one)")),
         }));
     }
     Ok(())
 }
 
 async fn apply(
-    running: &Running,
-    step: &Step,
+    running: &RunningResource,
+    step: &AdjustStep,
     wanted: &Resource,
     target: &Settings,
     attached: &[usize],
-) -> Result<(), Problem> {
+) -> Result<(), RequestError> {
     let connect = Command::Connect { discard_my_data: false, without_undo: false };
     match step {
-        Step::Move => {
+        AdjustStep::Move => {
             running.command(Command::Disconnect { force: false }).await?;
-            let told = tell(running, wanted, target, attached).await;
+            let applied = apply_options(running, wanted, target, attached).await;
             // Reconnect in any case. If the new addresses were rejected, this uses the old ones.
-            told.and(running.command(connect).await)
+            applied.and(running.command(connect).await)
         }
-        Step::Options(_) | Step::Later(..) => tell(running, wanted, target, attached).await,
-        Step::Attach(volume) => running.attach(*volume).await,
-        Step::Connect => running.command(connect).await,
-        Step::Up | Step::Restart(_) => Ok(()),
+        AdjustStep::Options(_) | AdjustStep::Deferred(..) => apply_options(running, wanted, target, attached).await,
+        AdjustStep::Attach(volume) => running.attach(*volume).await,
+        AdjustStep::Connect => running.command(connect).await,
+        AdjustStep::Up | AdjustStep::Restart(_) => Ok(()),
     }
 }
 
 /// Applies new options to the running resource. Restores the old connection settings if the resource refuses the
 /// options.
-pub(super) async fn tell(
-    running: &Running,
+pub(super) async fn apply_options(
+    running: &RunningResource,
     wanted: &Resource,
     target: &Settings,
     attached: &[usize],
-) -> Result<(), Problem> {
+) -> Result<(), RequestError> {
     let Settings { peers, volumes, handlers, suspend_without_data, .. } = target.clone();
-    running.tune(connections(wanted)?).await?;
+    running.set_peer_addresses(connections(wanted)?).await?;
     let command = Command::Adjust { peers, volumes, handlers, suspend_without_data };
-    if let Err(problem) = running.adjust(command, digests(wanted)?).await {
-        running.tune(connections(&running.resource())?).await?;
-        return Err(problem);
+    if let Err(error) = running.adjust(command, digests(wanted)?).await {
+        running.set_peer_addresses(connections(&running.resource())?).await?;
+        return Err(error);
     }
-    running.was_told(wanted.clone(), attached);
+    running.on_options_accepted(wanted.clone(), attached);
     Ok(())
 }
 
@@ -452,7 +462,7 @@ mod tests {
     fn case(wanted: &Resource, connection: &str, disk: DiskState, expected: &[&str]) {
         let (now, status) = (resource("", "", 7788), status(connection, disk));
         let steps = plan(Some((&now, &status)), wanted);
-        let shown: Vec<String> = steps.iter().map(|step| Shown(step, wanted).to_string()).collect();
+        let shown: Vec<String> = steps.iter().map(|step| StepDisplay(step, wanted).to_string()).collect();
         assert_eq!(shown, expected);
     }
 
@@ -488,12 +498,12 @@ mod tests {
     #[test]
     fn size_change_is_refused_while_attached() {
         let (now, wanted) = (resource("", "", 7788), resource("", "size 8M;", 7788));
-        let refusal = other_size(&now, &status("Connected", DiskState::UpToDate), &wanted).unwrap();
-        let words = "the size of data/0 cannot change while its disk is attached (it is not set, the configuration has \
+        let refusal = size_change_refusal(&now, &status("Connected", DiskState::UpToDate), &wanted).unwrap();
+        let expected_message = "the size of data/0 cannot change while its disk is attached (it is not set, the configuration has \
              16384 sectors); nothing was changed";
-        assert_eq!(refusal.sentence, words);
-        assert_eq!(other_size(&now, &status("Connected", DiskState::Diskless), &wanted), None);
-        assert_eq!(other_size(&wanted, &status("Connected", DiskState::UpToDate), &wanted), None);
+        assert_eq!(refusal.sentence, expected_message);
+        assert_eq!(size_change_refusal(&now, &status("Connected", DiskState::Diskless), &wanted), None);
+        assert_eq!(size_change_refusal(&wanted, &status("Connected", DiskState::UpToDate), &wanted), None);
     }
 
     #[test]
@@ -525,7 +535,7 @@ mod tests {
         let mut wanted = resource("", "", 7788);
         wanted.peers[0].name = "charlie".into();
         case(&wanted, "Connected", DiskState::UpToDate, &["down data && up data    # the set of peers"]);
-        assert_eq!(plan(None, &resource("", "", 1)), [Step::Up]);
+        assert_eq!(plan(None, &resource("", "", 1)), [AdjustStep::Up]);
         let primary = ResourceStatus { role: Role::Primary, ..status("Connected", DiskState::UpToDate) };
         assert!(refuse_primary("data", "the node id", Some(&primary)).is_err());
     }

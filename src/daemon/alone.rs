@@ -7,17 +7,17 @@
 
 use std::sync::Arc;
 
-use super::member::{self, Notes, failed};
+use super::member::{self, MemberFile, cluster_error};
 use super::node::Node;
 use super::operate;
-use super::problem::Problem;
-use super::server::Out;
+use super::problem::RequestError;
+use super::server::ReplySink;
 use crate::manager::Manager;
 use crate::replica::event::Command;
 
 /// Returns the warning that heads every status while a resource is promoted outside the cluster.
 pub(super) fn warning(node: &Node) -> Option<String> {
-    let alone = Notes::read(node).ok().map(|notes| notes.alone).filter(|alone| !alone.is_empty())?;
+    let alone = MemberFile::read(node).ok().map(|member_file| member_file.alone).filter(|alone| !alone.is_empty())?;
     Some(format!(
         "WARNING: {} was promoted on this node outside the cluster: another node could serve it too, and no \
          service is managed. Run `shimai cluster resume` to rejoin",
@@ -27,46 +27,47 @@ pub(super) fn warning(node: &Node) -> Option<String> {
 
 /// Stops the manager and force-promotes `resource` outside the cluster. `lost` lists the members that the operator
 /// confirms are off.
-pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -> Result<String, Problem> {
-    let (config, out) = (node.config(None)?, Out::unread());
+pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -> Result<String, RequestError> {
+    let (config, out) = (node.config(None)?, ReplySink::discarding());
     node.resolve(&config, resource)?;
     let manager = node.manager.read().await.clone();
     let empty = match manager {
         Some(manager) => {
-            judge(&manager, resource, lost)?;
+            check_allowed(&manager, resource, lost)?;
             let is_empty = manager.retire().await;
-            judge(&manager, resource, lost)?;
+            check_allowed(&manager, resource, lost)?;
             is_empty.then_some(manager)
         }
         None if warning(node).is_some() => None,
         None => {
-            return Err(failed(
+            return Err(cluster_error(
                 "the manager is not running on this node, so use `shimai up` and `shimai primary` directly".into(),
             ));
         }
     };
-    let mut notes = Notes::read(node)?;
-    notes.alone.retain(|known| known != resource);
-    notes.alone.push(resource.to_owned());
-    notes.write(node)?;
+    let mut member_file = MemberFile::read(node)?;
+    member_file.alone.retain(|known| known != resource);
+    member_file.alone.push(resource.to_owned());
+    member_file.write(node)?;
     if let Some(manager) = empty {
         manager.stand_down().await;
     }
-    member::end(node).await?;
+    member::stop_permanently(node).await?;
     tracing::warn!(
         resource,
         "promoted outside the cluster: the operator confirmed that these members are off: {}",
         lost.join(", ")
     );
     operate::bring_up(node, &config, resource, None, &out).await?;
-    let running = node.need(resource)?;
+    let running = node.require(resource)?;
     running.command(Command::Disconnect { force: true }).await?;
     running.command(Command::Primary { force: true }).await?;
     Ok(warning(node).unwrap_or_default())
 }
 
-fn judge(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), Problem> {
-    let refuse = |sentence: String, next: String| Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) });
+fn check_allowed(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), RequestError> {
+    let refuse =
+        |message: String, next: String| Err(RequestError::Cluster { message, is_usage: false, next: Some(next) });
     let missing = manager.missing();
     if *manager.consensus().has_quorum().borrow() || missing.is_empty() {
         return refuse("the cluster has quorum and can grant it".into(), format!("why {resource}"));
@@ -74,25 +75,25 @@ fn judge(manager: &Manager, resource: &str, lost: &[String]) -> Result<(), Probl
     if missing.iter().all(|name| lost.contains(name)) {
         return Ok(());
     }
-    let sentence = format!(
+    let message = format!(
         "{} may continue without this node: make sure that they are off, and name them all",
         missing.join(" and ")
     );
-    refuse(sentence, format!("cluster promote {resource} --alone {}", missing.join(" ")))
+    refuse(message, format!("cluster promote {resource} --alone {}", missing.join(" ")))
 }
 
 /// Brings down the resources that were promoted outside the cluster, and restarts the manager, which then controls all
 /// volumes again.
-pub(super) async fn resume(node: &Arc<Node>) -> Result<String, Problem> {
+pub(super) async fn resume(node: &Arc<Node>) -> Result<String, RequestError> {
     if warning(node).is_none() {
-        return Err(failed("no volume was promoted outside the cluster on this node".into()));
+        return Err(cluster_error("no volume was promoted outside the cluster on this node".into()));
     }
-    let mut notes = Notes::read(node)?;
-    for resource in std::mem::take(&mut notes.alone) {
-        operate::bring_down(node, &resource, &Out::unread()).await?;
+    let mut member_file = MemberFile::read(node)?;
+    for resource in std::mem::take(&mut member_file.alone) {
+        operate::bring_down(node, &resource, &ReplySink::discarding()).await?;
     }
-    notes.write(node)?;
-    member::begin(node).await?;
+    member_file.write(node)?;
+    member::start_supervised(node).await?;
     Ok("this node has rejoined the cluster, which does not know about the writes made alone; run `shimai primary \
          --force` here to keep them"
         .into())

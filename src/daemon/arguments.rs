@@ -7,7 +7,7 @@ use std::time::Duration;
 use clap::builder::{PossibleValuesParser, TypedValueParser};
 use clap::{Parser, ValueEnum, value_parser};
 
-use super::telemetry::Collector;
+use super::telemetry::OtlpEndpoint;
 use crate::engine::{AllowedClient, NbdLimits};
 use crate::io::backend::{self, Preference};
 
@@ -76,8 +76,8 @@ pub struct Arguments {
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_AGENT_LISTEN")]
     pub agent_listen: Option<SocketAddr>,
     /// Send the metrics to this OpenTelemetry collector, over OTLP/HTTP
-    #[arg(long, value_name = "URL", env = "SHIMAI_OTLP_ENDPOINT", value_parser = Collector::at)]
-    pub otlp_endpoint: Option<Collector>,
+    #[arg(long, value_name = "URL", env = "SHIMAI_OTLP_ENDPOINT", value_parser = OtlpEndpoint::parse)]
+    pub otlp_endpoint: Option<OtlpEndpoint>,
     /// Interval between two exports to the OpenTelemetry collector
     #[arg(long, value_name = "SECONDS", default_value_t = 15, value_parser = value_parser!(u64).range(1..=3600))]
     pub otlp_interval: u64,
@@ -118,7 +118,7 @@ pub struct Invocation {
     #[arg(long, value_name = "ADDRESS:PORT", env = "SHIMAI_NBD_SHARED_LISTEN", conflicts_with = "arbiter")]
     pub nbd_shared_listen: Option<SocketAddr>,
     /// How to perform I/O; auto, the default, uses io_uring where the kernel allows it, and otherwise epoll and disk threads
-    #[arg(long, value_name = "BACKEND", env = backend::VARIABLE)]
+    #[arg(long, value_name = "BACKEND", env = backend::ENV_VAR)]
     #[arg(value_parser = PossibleValuesParser::new(Preference::NAMES).try_map(|name| name.parse::<Preference>()))]
     pub io_backend: Option<Preference>,
 }

@@ -6,8 +6,8 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::problem::Problem;
-use super::running::Running;
+use super::problem::RequestError;
+use super::running::RunningResource;
 use crate::config::{MetaDisk, Volume};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::offline::find_old_end;
@@ -18,13 +18,13 @@ use crate::replica::refusal::Refusal;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Waits until a disk that was attached while connected has been accepted or refused.
-pub(super) async fn wait_for_handshake(running: &Running, volume: usize) -> Result<(), Problem> {
+pub(super) async fn wait_for_handshake(running: &RunningResource, volume: usize) -> Result<(), RequestError> {
     loop {
         let status = running.status().await?;
         let Some(own) = status.volumes.get(volume) else { return Ok(()) };
         // A resync target stays Negotiating while its before-resync-target handler runs, but it has been accepted.
-        let mut towards = status.peers.iter().filter_map(|peer| peer.volume(own.number));
-        let is_comparing = towards.any(|towards| towards.replication == ConnectionState::Connected);
+        let mut peer_link = status.peers.iter().filter_map(|peer| peer.volume(own.number));
+        let is_comparing = peer_link.any(|peer_link| peer_link.replication == ConnectionState::Connected);
         match own.disk {
             DiskState::Negotiating if is_comparing => tokio::time::sleep(POLL_INTERVAL).await,
             DiskState::Diskless | DiskState::Failed => {
@@ -32,7 +32,7 @@ pub(super) async fn wait_for_handshake(running: &Running, volume: usize) -> Resu
                 let reason =
                     own.reason.as_deref().unwrap_or("the disk was detached while it was compared with the peer's");
                 let refusal = Refusal::configuration(ConfigurationRefusal::DataNotCurrent, format!("{path}: {reason}"));
-                return Err(Problem::Refused(refusal.next(format!("why {}", status.name))));
+                return Err(RequestError::Refused(refusal.next(format!("why {}", status.name))));
             }
             _ => return Ok(()),
         }
@@ -44,7 +44,7 @@ pub(super) async fn grown_disk(resource: &str, volume: &Volume, state_dir: &Path
     let disk = volume.disk.clone().filter(|_| volume.meta == MetaDisk::Internal)?;
     let (path, directory, minor) = (PathBuf::from(&disk), state_dir.to_owned(), volume.minor);
     let bytes = tokio::task::spawn_blocking(move || find_old_end(&path, &directory, minor)).await.ok()??;
-    let sentence = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
+    let message = format!("{disk}: the disk has grown; its metadata is where it ended at {bytes} bytes");
     let next = format!("check-resize {resource}/{}", volume.number);
-    Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, sentence).next(next))
+    Some(Refusal::configuration(ConfigurationRefusal::NoMetadata, message).next(next))
 }

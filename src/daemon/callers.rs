@@ -12,36 +12,36 @@ use tokio::task::JoinHandle;
 
 /// The maximum number of concurrent connections. It is enough for load balancers, scrapers and many browsers, and small
 /// compared with the file descriptors that NBD clients leave free.
-const CALLERS_MAX: usize = 128;
+const CONNECTIONS_MAX: usize = 128;
 /// How long to wait before accepting again when there are no descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Accepts connections and runs `converse` for each in its own task, until the daemon exits.
+/// Accepts connections and runs `handle` for each in its own task, until the daemon exits.
 pub(super) async fn serve<F: Future<Output = ()> + Send + 'static>(
     listener: TcpListener,
-    converse: impl Fn(TcpStream) -> F,
+    handle: impl Fn(TcpStream) -> F,
 ) {
-    let mut callers: Vec<(IpAddr, JoinHandle<()>)> = Vec::new();
+    let mut connections: Vec<(IpAddr, JoinHandle<()>)> = Vec::new();
     loop {
         let Ok((stream, from)) = listener.accept().await else {
-            tokio::time::sleep(ACCEPT_PAUSE).await;
+            tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             continue;
         };
-        callers.retain(|(_, task)| !task.is_finished());
-        if callers.len() >= CALLERS_MAX {
-            let hosts: Vec<IpAddr> = callers.iter().map(|(host, _)| *host).collect();
-            callers.remove(greediest(&hosts)).1.abort();
+        connections.retain(|(_, task)| !task.is_finished());
+        if connections.len() >= CONNECTIONS_MAX {
+            let hosts: Vec<IpAddr> = connections.iter().map(|(host, _)| *host).collect();
+            connections.remove(eviction_index(&hosts)).1.abort();
         }
         let _ = stream.set_nodelay(true);
-        callers.push((from.ip(), tokio::spawn(converse(stream))));
+        connections.push((from.ip(), tokio::spawn(handle(stream))));
     }
 }
 
 /// Returns the index of the oldest connection of the host with the most connections.
-fn greediest(hosts: &[IpAddr]) -> usize {
+fn eviction_index(hosts: &[IpAddr]) -> usize {
     let mut counts: BTreeMap<&IpAddr, usize> = BTreeMap::new();
     hosts.iter().for_each(|host| *counts.entry(host).or_default() += 1);
-    (0..hosts.len()).rev().max_by_key(|place| counts[&hosts[*place]]).unwrap_or(0)
+    (0..hosts.len()).rev().max_by_key(|index| counts[&hosts[*index]]).unwrap_or(0)
 }
 
 #[cfg(test)]
@@ -50,6 +50,6 @@ mod tests {
 
     #[test]
     fn host_with_most_connections_loses_its_oldest() {
-        assert_eq!(greediest(&[1, 2, 3, 2, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]))), 1);
+        assert_eq!(eviction_index(&[1, 2, 3, 2, 2, 3].map(|last| IpAddr::from([10, 0, 0, last]))), 1);
     }
 }

@@ -51,7 +51,7 @@ impl Certificates {
         if mode != TlsMode::VerifyPeer && !arguments.nbd_allow.is_empty() {
             return Err(CertificateError::NoNames);
         }
-        let nbd = arguments.nbd_tls_certificates.as_deref().map(|folder| read(folder, mode)).transpose()?;
+        let nbd = arguments.nbd_tls_certificates.as_deref().map(|dir| read(dir, mode)).transpose()?;
         let link = arguments.link_tls_certificates.as_deref().map(read_for_link).transpose()?;
         Ok(Self { nbd: nbd.map(watch::Sender::new), link: link.map(watch::Sender::new) })
     }
@@ -68,7 +68,7 @@ impl Certificates {
     }
 
     /// Reloads the certificates, and keeps the old ones on failure. Established connections are not affected.
-    pub(super) fn read_again(&self, arguments: &Arguments) {
+    pub(super) fn reload(&self, arguments: &Arguments) {
         match Self::of(arguments) {
             Ok(Self { nbd: None, link: None }) => {}
             Ok(Self { nbd, link }) => {
@@ -83,36 +83,36 @@ impl Certificates {
 
 /// Loads the HTTP port's TLS configuration. It asks for no client certificate, because browsers and load balancers
 /// present none.
-pub(super) fn read_for_http(folder: &Path) -> Result<Arc<ServerConfig>, CertificateError> {
-    read(folder, TlsMode::Require)
+pub(super) fn read_for_http(dir: &Path) -> Result<Arc<ServerConfig>, CertificateError> {
+    read(dir, TlsMode::Require)
 }
 
 /// Loads the replication link's TLS configuration. A node presents the same certificate as client and as server.
-fn read_for_link(folder: &Path) -> Result<LinkTls, CertificateError> {
-    let server = read(folder, TlsMode::VerifyPeer)?;
-    let (provider, (roots, lists)) = (server.crypto_provider(), authorities(folder)?);
+fn read_for_link(dir: &Path) -> Result<LinkTls, CertificateError> {
+    let server = read(dir, TlsMode::VerifyPeer)?;
+    let (provider, (roots, lists)) = (server.crypto_provider(), authorities(dir)?);
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).with_crls(lists).build();
     let builder =
         ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&rustls::version::TLS13]);
-    let builder = builder.expect("the provider has it").with_webpki_verifier(verifier.map_err(at(folder))?);
-    let mut client = builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(folder, provider)?)));
+    let builder = builder.expect("the provider has it").with_webpki_verifier(verifier.map_err(file_error(dir))?);
+    let mut client = builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(dir, provider)?)));
     client.resumption = Resumption::disabled();
     Ok(LinkTls { client: client.into(), server })
 }
 
-fn read(folder: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError> {
+fn read(dir: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError> {
     #[expect(deprecated, reason = "no post-quantum key exchange; see docs/reference/nbd.md")]
     let provider = Arc::new(ring::default_provider());
-    let mut identities = Identities { default: identity(folder, &provider)?, named: BTreeMap::new() };
-    for entry in std::fs::read_dir(folder).map_err(at(folder))? {
-        let entry = entry.map_err(at(folder))?;
+    let mut identities = Identities { default: identity(dir, &provider)?, named: BTreeMap::new() };
+    for entry in std::fs::read_dir(dir).map_err(file_error(dir))? {
+        let entry = entry.map_err(file_error(dir))?;
         if entry.path().join(CERTIFICATE).exists() {
             let name = entry.file_name().to_string_lossy().to_lowercase();
             identities.named.insert(name, identity(&entry.path(), &provider)?);
         }
     }
     let verifier = match mode {
-        TlsMode::VerifyPeer => verifier(folder, provider.clone())?,
+        TlsMode::VerifyPeer => verifier(dir, provider.clone())?,
         TlsMode::Require | TlsMode::On => WebPkiClientVerifier::no_client_auth(),
     };
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
@@ -124,26 +124,26 @@ fn read(folder: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateEr
     Ok(Arc::new(config))
 }
 
-fn identity(folder: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, CertificateError> {
-    let (chain, key) = (folder.join(CERTIFICATE), folder.join("server-key.pem"));
-    let secret = PrivateKeyDer::from_pem_file(&key).map_err(at(&key))?;
-    CertifiedKey::from_der(sections(&chain)?, secret, provider).map(Arc::new).map_err(at(&chain))
+fn identity(dir: &Path, provider: &CryptoProvider) -> Result<Arc<CertifiedKey>, CertificateError> {
+    let (chain, key) = (dir.join(CERTIFICATE), dir.join("server-key.pem"));
+    let secret = PrivateKeyDer::from_pem_file(&key).map_err(file_error(&key))?;
+    CertifiedKey::from_der(sections(&chain)?, secret, provider).map(Arc::new).map_err(file_error(&chain))
 }
 
-fn verifier(folder: &Path, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
-    let (roots, lists) = authorities(folder)?;
+fn verifier(dir: &Path, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ClientCertVerifier>, CertificateError> {
+    let (roots, lists) = authorities(dir)?;
     WebPkiClientVerifier::builder_with_provider(roots, provider)
         .with_crls(lists)
         .build()
-        .map_err(at(&folder.join(REVOKED)))
+        .map_err(file_error(&dir.join(REVOKED)))
 }
 
 fn authorities(
-    folder: &Path,
+    dir: &Path,
 ) -> Result<(Arc<RootCertStore>, Vec<CertificateRevocationListDer<'static>>), CertificateError> {
-    let (authorities, revoked) = (folder.join("ca-cert.pem"), folder.join(REVOKED));
+    let (authorities, revoked) = (dir.join("ca-cert.pem"), dir.join(REVOKED));
     let mut roots = RootCertStore::empty();
-    sections(&authorities)?.into_iter().try_for_each(|root| roots.add(root)).map_err(at(&authorities))?;
+    sections(&authorities)?.into_iter().try_for_each(|root| roots.add(root)).map_err(file_error(&authorities))?;
     // Treat a dangling symlink as a missing revocation list, which is an error, and not as having no list.
     let lists = if revoked.symlink_metadata().is_ok() { sections(&revoked)? } else { Vec::new() };
     Ok((roots.into(), lists))
@@ -151,11 +151,11 @@ fn authorities(
 
 /// Reads all PEM sections of type `T` from a file. Fails if there are none.
 fn sections<T: PemObject>(path: &Path) -> Result<Vec<T>, CertificateError> {
-    let found: Vec<T> = T::pem_file_iter(path).and_then(Iterator::collect).map_err(at(path))?;
-    if found.is_empty() { Err(at(path)(pem::Error::NoItemsFound)) } else { Ok(found) }
+    let found: Vec<T> = T::pem_file_iter(path).and_then(Iterator::collect).map_err(file_error(path))?;
+    if found.is_empty() { Err(file_error(path)(pem::Error::NoItemsFound)) } else { Ok(found) }
 }
 
-fn at<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl FnOnce(E) -> CertificateError {
+fn file_error<E: std::error::Error + Send + Sync + 'static>(path: &Path) -> impl FnOnce(E) -> CertificateError {
     move |reason| CertificateError::File { path: path.to_owned(), reason: Box::new(reason) }
 }
 

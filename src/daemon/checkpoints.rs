@@ -1,8 +1,8 @@
 //! Handles the `checkpoint` verbs.
 
 use super::node::Node;
-use super::problem::Problem;
-use super::server::Out;
+use super::problem::RequestError;
+use super::server::ReplySink;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::{Request, Response, Verb};
 use crate::io::random::random_u64;
@@ -10,11 +10,11 @@ use crate::io::{clock, date};
 use crate::model::ids::CheckpointId;
 use crate::replica::event::Command;
 
-pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
-    let unknown = |sentence: String| Problem::Unknown { sentence };
+pub(super) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let unknown = |message: String| RequestError::Unknown { message };
     let whole = || unknown("a checkpoint covers one whole resource; name a resource".into());
     let name = request.resource.as_deref().ok_or_else(whole)?;
-    let running = node.need(name)?;
+    let running = node.require(name)?;
     if request.volume.is_some() {
         return super::running::volumes(&running.resource(), request.volume).and(Err(whole()));
     }
@@ -28,7 +28,7 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result
     match (request.verb, named.transpose()?) {
         (Verb::CheckpointCreate, since) => {
             let random =
-                random_u64().map_err(|source| Problem::System { action: "get random bytes".into(), source })?;
+                random_u64().map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
             let known = listed.iter().filter_map(|known| CheckpointId::parse(&known.name));
             let id = CheckpointId::after(known, clock::time_of_day().as_secs(), random as u32);
             running.make_checkpoint(id, since).await?;
@@ -45,12 +45,12 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result
         false if listed.is_empty() => format!("{name} has no checkpoint here"),
         false => listed.iter().map(lines).collect::<Vec<_>>().join("\n"),
     };
-    out.say(Response::Text(text)).await;
+    out.send(Response::Text(text)).await;
     Ok(())
 }
 
 fn lines(CheckpointStatus { name, made, changed_bytes, is_on_peer, images }: &CheckpointStatus) -> String {
-    let place = if *is_on_peer { "both nodes" } else { "this node" };
-    let head = format!("{name}  {}  on {place}  {} KiB changed since", date::date(*made), changed_bytes >> 10);
+    let location = if *is_on_peer { "both nodes" } else { "this node" };
+    let head = format!("{name}  {}  on {location}  {} KiB changed since", date::date(*made), changed_bytes >> 10);
     images.iter().fold(head, |text, image| format!("{text}\n  {image}"))
 }

@@ -3,12 +3,12 @@
 use std::sync::Arc;
 
 use super::node::Node;
-use crate::cluster::health::{CopyAdvice, Finding};
+use crate::cluster::health::{HealthWarning, ReplicaAdvice};
 use crate::manager::Manager;
 use crate::replica::why::Explanation;
 
 /// Runs `work` off the async threads, because finding advice runs the scheduler several times.
-pub(super) async fn ask<T: Send + 'static>(
+pub(super) async fn run_blocking<T: Send + 'static>(
     node: &Node,
     work: impl FnOnce(&Manager) -> T + Send + 'static,
 ) -> Option<T> {
@@ -18,10 +18,10 @@ pub(super) async fn ask<T: Send + 'static>(
 
 /// The cluster's warnings about one resource, or about everything.
 pub(super) async fn warnings(node: &Node, resource: Option<&str>) -> Vec<(String, Explanation)> {
-    let found = ask(node, |manager| manager.health().warnings).await.unwrap_or_default();
-    let meant = found.into_iter().filter(|finding| resource.is_none_or(|name| name == finding.subject));
-    meant
-        .map(|Finding { subject, fact, rule, command, .. }| {
+    let found = run_blocking(node, |manager| manager.health().warnings).await.unwrap_or_default();
+    let matching = found.into_iter().filter(|finding| resource.is_none_or(|name| name == finding.subject));
+    matching
+        .map(|HealthWarning { subject, fact, rule, command, .. }| {
             (subject, Explanation { fact, rule, command: Some(command) })
         })
         .collect()
@@ -37,11 +37,11 @@ pub(super) async fn adapt(node: &Node, resource: &str, found: Vec<Explanation>) 
         }
         adapted
     };
-    ask(node, work).await.unwrap_or(found)
+    run_blocking(node, work).await.unwrap_or(found)
 }
 
 /// Replaces `up` and `down` in one explanation of the node `own`.
-pub(super) fn adapt_one(explanation: &mut Explanation, resource: &str, own: &str, advice: CopyAdvice<'_>) {
+pub(super) fn adapt_one(explanation: &mut Explanation, resource: &str, own: &str, advice: ReplicaAdvice<'_>) {
     let Some(line) = &explanation.command else { return };
     let (command, notes) = split(line);
     let peer = notes.first().and_then(|note| note.strip_prefix("on "));

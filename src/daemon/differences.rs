@@ -10,12 +10,12 @@ use serde_json::json;
 use tokio::sync::{RwLock, watch};
 
 use super::node::Node;
-use super::problem::Problem;
-use super::running::Running;
-use super::server::Out;
-use crate::cluster::agent::tools::{self, Subject};
-use crate::cluster::differences::{self as cluster, Notice};
-use crate::cluster::status::Moment;
+use super::problem::RequestError;
+use super::running::RunningResource;
+use super::server::ReplySink;
+use crate::cluster::agent::tools::{self, AttributeScope};
+use crate::cluster::differences::{self as cluster, VerifyDifferences};
+use crate::cluster::status::Timestamp;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::control::split_brain::size;
 use crate::control::status::ResourceStatus;
@@ -45,9 +45,9 @@ pub(super) enum Subcommand {
 impl Subcommand {
     /// The subcommand that a request names, and the request without the options that only the subcommand has.
     pub(super) fn of(request: &Request) -> Option<(Self, Request)> {
-        let ([word], Verb::Verify) = (request.options.words.as_slice(), request.verb) else { return None };
+        let ([argument], Verb::Verify) = (request.options.words.as_slice(), request.verb) else { return None };
         let options = Options { words: Vec::new(), ..request.options.clone() };
-        let (subcommand, options) = match word.as_str() {
+        let (subcommand, options) = match argument.as_str() {
             "wait" => (Self::VerifyAndWait, options),
             _ if options.start_sector.or(options.stop_sector).is_some() => return None,
             "differences" => (Self::List, Options { all: false, json: false, ..options }),
@@ -59,18 +59,23 @@ impl Subcommand {
 }
 
 /// Runs a subcommand on each resource that is meant. One that fails does not stop the others.
-pub(super) async fn perform(node: &Node, subcommand: Subcommand, request: &Request, out: &Out) -> Result<(), Problem> {
+pub(super) async fn perform(
+    node: &Node,
+    subcommand: Subcommand,
+    request: &Request,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None if subcommand == Subcommand::Repair => {
-            return Err(Problem::Unknown { sentence: "repair takes one resource; name it".to_owned() });
+            return Err(RequestError::Unknown { message: "repair takes one resource; name it".to_owned() });
         }
         None => node.all()?,
     };
-    let (mut problems, mut listed) = (Vec::new(), Vec::new());
+    let (mut errors, mut listed) = (Vec::new(), Vec::new());
     for name in names {
         let work = async {
-            let running = node.need(&name)?;
+            let running = node.require(&name)?;
             match subcommand {
                 Subcommand::VerifyAndWait => verify_and_wait(&running, request, out).await,
                 Subcommand::List => list(&running, request, out, &mut listed).await,
@@ -78,18 +83,18 @@ pub(super) async fn perform(node: &Node, subcommand: Subcommand, request: &Reque
             }
         };
         match work.await {
-            Err(problem) if request.resource.is_some() => return Err(problem),
-            result => problems.extend(result.err().map(|problem| (name, problem))),
+            Err(error) if request.resource.is_some() => return Err(error),
+            result => errors.extend(result.err().map(|error| (name, error))),
         }
     }
     if request.options.json {
-        out.say(Response::Text(format!("{:#}", json!(listed)))).await;
+        out.send(Response::Text(format!("{:#}", json!(listed)))).await;
     }
-    Problem::of_several(problems)
+    RequestError::of_several(errors)
 }
 
 /// Verifies the volumes one after the other. Fails with the first problem, after all have been verified.
-async fn verify_and_wait(running: &Running, request: &Request, out: &Out) -> Result<(), Problem> {
+async fn verify_and_wait(running: &RunningResource, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let mut result = Ok(());
     for volume in running.volumes(request.volume)? {
         let status = running.status().await?;
@@ -105,14 +110,19 @@ async fn verify_and_wait(running: &Running, request: &Request, out: &Out) -> Res
         };
         let verified = verified.await;
         if verified.is_ok() {
-            out.say(Response::Text(format!("{}/{number}: verify found no differences", status.name))).await;
+            out.send(Response::Text(format!("{}/{number}: verify found no differences", status.name))).await;
         }
         result = result.and(verified);
     }
     result
 }
 
-async fn with_progress(running: &Running, volume: usize, request: DifferenceRequest, out: &Out) -> Result<(), Problem> {
+async fn with_progress(
+    running: &RunningResource,
+    volume: usize,
+    request: DifferenceRequest,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let work = running.request_difference(volume, request);
     tokio::pin!(work);
     loop {
@@ -122,13 +132,13 @@ async fn with_progress(running: &Running, volume: usize, request: DifferenceRequ
         let status = running.status().await?;
         let (name, number) = (&status.name, status.volumes[volume].number);
         let Some(link) = status.peers.first().and_then(|peer| peer.volume(number)) else { continue };
-        let sentence = match request {
+        let message = match request {
             DifferenceRequest::WaitForVerify => format!("verify of {name}/{number}"),
             _ => format!("repair of {name}/{number}, {} KiB left", link.out_of_sync_kib),
         };
-        out.waits_for(sentence.clone());
-        out.say(Response::Progress {
-            sentence,
+        out.set_waiting_for(message.clone());
+        out.send(Response::Progress {
+            sentence: message,
             percent: link.sync.map(|sync| sync.done_percent),
             rate_bytes_per_s: link.sync.map(|sync| sync.rate_kib_per_s.saturating_mul(1024)),
             seconds_left: link.sync.and_then(|sync| sync.seconds_left),
@@ -137,14 +147,15 @@ async fn with_progress(running: &Running, volume: usize, request: DifferenceRequ
     }
 }
 
-async fn repair(running: &Running, request: &Request, out: &Out) -> Result<(), Problem> {
+async fn repair(running: &RunningResource, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let status = running.status().await?;
     let (name, own) = (&status.name, status.node_name.as_str());
-    let peer = status.peers.first().ok_or_else(|| Problem::Refused(StateRefusal::NoNetConfig.into()))?.name.as_str();
+    let peer =
+        status.peers.first().ok_or_else(|| RequestError::Refused(StateRefusal::NoNetConfig.into()))?.name.as_str();
     let source = request.options.keep.as_deref().unwrap_or_default();
     if ![own, peer].contains(&source) {
-        return Err(Problem::Unknown {
-            sentence: format!("{source} is not a node of {name}; --from takes {own} or {peer}"),
+        return Err(RequestError::Unknown {
+            message: format!("{source} is not a node of {name}; --from takes {own} or {peer}"),
         });
     }
     let (from_peer, keeps_undo) = (source != own, !request.options.no_undo);
@@ -157,7 +168,7 @@ async fn repair(running: &Running, request: &Request, out: &Out) -> Result<(), P
             let number = status.volumes[volume].number;
             let bytes = before[volume].as_ref().map_or(0, |differences| differences.bytes);
             has_copied |= bytes > 0;
-            out.say(Response::Text(match bytes {
+            out.send(Response::Text(match bytes {
                 0 => format!("{name}/{number}: no blocks are marked as different"),
                 _ => format!("{name}/{number}: copied {} from {source} to {target}", size(bytes)),
             }))
@@ -169,17 +180,17 @@ async fn repair(running: &Running, request: &Request, out: &Out) -> Result<(), P
         let hint = format!(
             "to see what {target} has saved of the overwritten blocks, run there: shimai split-brain show {name}"
         );
-        out.say(Response::Text(hint)).await;
+        out.send(Response::Text(hint)).await;
     }
     result
 }
 
 async fn list(
-    running: &Running,
+    running: &RunningResource,
     request: &Request,
-    out: &Out,
+    out: &ReplySink,
     listed: &mut Vec<serde_json::Value>,
-) -> Result<(), Problem> {
+) -> Result<(), RequestError> {
     let status = running.status().await?;
     let (name, own) = (&status.name, status.node_name.as_str());
     let peer = status.peers.first().map_or("", |peer| peer.name.as_str());
@@ -189,9 +200,9 @@ async fn list(
         let ranges_max = if request.options.all { RANGES_MAX } else { RANGES_SHOWN };
         let number = status.volumes[volume].number;
         let Some(differences) = running.differences(ranges_max).await?.swap_remove(volume) else {
-            let sentence = format!("volume {number} is not connected and UpToDate on both nodes");
-            let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence);
-            return inspected.and(Err(Problem::Refused(refusal.next(format!("why {name}")))));
+            let message = format!("volume {number} is not connected and UpToDate on both nodes");
+            let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
+            return inspected.and(Err(RequestError::Refused(refusal.next(format!("why {name}")))));
         };
         if request.options.json {
             listed.push(as_json(&status, number, peer, &differences));
@@ -203,10 +214,12 @@ async fn list(
             Ok(()) => {
                 text += &format!("\nnext: shimai repair {name}/{number} --from NODE    (NODE has the right data)")
             }
-            Err(Problem::Refused(refusal)) => text += &format!("\nthe contents are not shown: {}", refusal.sentence),
-            Err(problem) => return Err(problem),
+            Err(RequestError::Refused(refusal)) => {
+                text += &format!("\nthe contents are not shown: {}", refusal.sentence)
+            }
+            Err(error) => return Err(error),
         }
-        out.say(Response::Text(text)).await;
+        out.send(Response::Text(text)).await;
     }
     Ok(())
 }
@@ -276,18 +289,18 @@ pub(super) fn status_lines(statuses: &[ResourceStatus]) -> Vec<String> {
 }
 
 /// Refuses a planned switchover that would change what applications read.
-pub(super) async fn refuse_promotion(running: &Running) -> Result<(), Problem> {
+pub(super) async fn refuse_promotion(running: &RunningResource) -> Result<(), RequestError> {
     let all = running.differences(0).await?;
     let bytes: u64 = all.iter().flatten().filter(|it| it.peer_was_primary).map(|it| it.bytes).sum();
     if bytes == 0 {
         return Ok(());
     }
-    let sentence = format!(
+    let message = format!(
         "{} of this copy differ from the copy that applications have used. Repair them first, or promote with --force",
         size(bytes)
     );
     let next = Some(format!("differences {}", running.name()));
-    Err(Problem::Refused(Refusal { code: Code::State(StateRefusal::NoUpToDateDisk), sentence, next }))
+    Err(RequestError::Refused(Refusal { code: Code::State(StateRefusal::NoUpToDateDisk), sentence: message, next }))
 }
 
 /// Keeps the cluster informed of a resource's differences, for its timeline and for planned moves. Ends with the resource.
@@ -296,7 +309,7 @@ pub(super) async fn report_to_cluster(
     resource: String,
     mut sizes: watch::Receiver<u64>,
 ) {
-    let mut notice: Option<Notice> = None;
+    let mut notice: Option<VerifyDifferences> = None;
     let mut is_pending = false;
     loop {
         let changed = match is_pending || notice.is_some() {
@@ -307,15 +320,15 @@ pub(super) async fn report_to_cluster(
             return;
         }
         let kib = *sizes.borrow_and_update() / 1024;
-        let found = || Notice::new(kib, Moment(clock::time_of_day().as_secs()));
+        let found = || VerifyDifferences::new(kib, Timestamp(clock::time_of_day().as_secs()));
         notice = (kib > 0).then(|| notice.filter(|known| known.kib() == kib).unwrap_or_else(found));
         let manager = manager.read().await.clone();
         let Some(manager) = manager else { continue };
-        let request = tools::Request::Write {
-            subject: Subject::Node { name: None, is_for_good: false },
+        let request = tools::ToolRequest::Write {
+            subject: AttributeScope::Node { name: None, is_for_good: false },
             name: cluster::attribute(&resource),
             value: notice.map(|notice| notice.to_string()),
         };
-        is_pending = matches!(manager.answer_tool(request).await, tools::Reply::Refused(_));
+        is_pending = matches!(manager.answer_tool(request).await, tools::ToolReply::Refused(_));
     }
 }

@@ -7,9 +7,9 @@ use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 
 use super::node::Node;
-use super::problem::Problem;
-use super::server::Out;
-use crate::cluster::timeline::words;
+use super::problem::RequestError;
+use super::server::ReplySink;
+use crate::cluster::timeline::format_event;
 use crate::control::status::ResourceStatus;
 use crate::control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
 use crate::control::{Options, Request, Response};
@@ -17,53 +17,53 @@ use crate::io::clock;
 
 /// The polling interval. A state that lasts less than this may produce no line, but handler calls always do. Polling
 /// means that the resources' event loops need not report every change to watchers.
-const INTERVAL: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Streams event lines until the client disconnects, or sends only the current state with `--now`. Waits for a resource
 /// that is configured but not up.
-pub(super) async fn watch(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
+pub(super) async fn watch(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let only = request.resource.as_deref();
     if let (Some(name), Some(volume)) = (only, request.volume) {
-        let sentence = format!("{} applies to whole resources; name {name} without /{volume}", request.verb);
-        return Err(Problem::Unknown { sentence });
+        let message = format!("{} applies to whole resources; name {name} without /{volume}", request.verb);
+        return Err(RequestError::Unknown { message });
     }
-    match only.map(|name| node.need(name)) {
-        Some(Err(problem)) if !matches!(problem, Problem::NotUp { .. }) => return Err(problem),
+    match only.map(|name| node.require(name)) {
+        Some(Err(error)) if !matches!(error, RequestError::NotUp { .. }) => return Err(error),
         _ => {}
     }
     let Options { statistics, full, diff, .. } = request.options;
     let options = EventOptions { statistics, full, diff };
     let mut calls = node.handler_calls();
-    let mut told = None;
+    let mut last_sent = None;
     let mut before = statuses(node, only).await;
-    say(initial(&before, options), request, out).await;
+    send_lines(initial(&before, options), request, out).await;
     if request.options.now {
         return Ok(());
     }
     loop {
         if request.options.json && only.is_none() {
-            for line in happenings(node, &mut told) {
-                out.say(Response::Text(line)).await;
+            for line in timeline_lines(node, &mut last_sent) {
+                out.send(Response::Text(line)).await;
             }
         }
-        tokio::time::sleep(INTERVAL).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
         let after = statuses(node, only).await;
         // Collect handler calls after the states, so that the effect of a call is never printed before the call.
         let [known, others] = handler_lines(&mut calls, only, &before);
-        say([known, changes(&before, &after, options), others].concat(), request, out).await;
+        send_lines([known, changes(&before, &after, options), others].concat(), request, out).await;
         before = after;
     }
 }
 
-/// Returns the cluster timeline events after number `told` as JSON lines, and advances `told`. The first call returns
+/// Returns the cluster timeline events after number `last_sent` as JSON lines, and advances `last_sent`. The first call returns
 /// none.
-fn happenings(node: &Node, told: &mut Option<u64>) -> Vec<String> {
-    let Some(state) = node.manager_now().map(|manager| manager.consensus().latest()) else { return Vec::new() };
-    let lines = state.timeline.after(told.replace(state.timeline.last()).unwrap_or(u64::MAX)).map(|it| {
+fn timeline_lines(node: &Node, last_sent: &mut Option<u64>) -> Vec<String> {
+    let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return Vec::new() };
+    let lines = state.timeline.after(last_sent.replace(state.timeline.last()).unwrap_or(u64::MAX)).map(|it| {
         let mut line: serde_json::Value = serde_json::from_str(&it.json()).expect("it was just encoded");
         (line["event"], line["object"]) = ("happening".into(), "cluster".into());
         line["time"] = timestamp(Duration::from_secs(it.at.0)).into();
-        line["sentence"] = words(it).into();
+        line["sentence"] = format_event(it).into();
         line.to_string()
     });
     lines.collect()
@@ -96,7 +96,7 @@ fn handler_lines(calls: &mut Receiver<HandlerCall>, only: Option<&str>, before: 
     }
 }
 
-async fn say(lines: Vec<String>, request: &Request, out: &Out) {
+async fn send_lines(lines: Vec<String>, request: &Request, out: &ReplySink) {
     let now = timestamp(clock::time_of_day());
     for line in lines {
         let line = match request.options {
@@ -104,7 +104,7 @@ async fn say(lines: Vec<String>, request: &Request, out: &Out) {
             Options { timestamps: true, .. } => format!("{now} {line}"),
             _ => line,
         };
-        out.say(Response::Text(line)).await;
+        out.send(Response::Text(line)).await;
     }
 }
 
@@ -145,8 +145,8 @@ mod tests {
         assert_eq!(handler_lines(&mut one, Some("new"), &before), [vec![], vec![line("new")]]);
         assert!(handler_lines(&mut all, None, &before).concat().is_empty(), "each is told once");
         ["old"; 6].into_iter().for_each(call);
-        let told = [vec!["- skipped 2".to_owned()], vec![line("old"); 4]].concat();
-        assert_eq!(handler_lines(&mut all, None, &before), [told, vec![]]);
+        let last_sent = [vec!["- skipped 2".to_owned()], vec![line("old"); 4]].concat();
+        assert_eq!(handler_lines(&mut all, None, &before), [last_sent, vec![]]);
     }
 
     #[test]

@@ -5,14 +5,14 @@ use std::path::Path;
 use crate::config::{Config, ConfigError, Files, Unreadable, default_file};
 use crate::io::files;
 
-use super::problem::Problem;
+use super::problem::RequestError;
 
 /// The maximum number of configuration errors in one message.
-const ERRORS_TOLD: usize = 5;
+const ERRORS_SHOWN_MAX: usize = 5;
 
-struct OnDisk;
+struct DiskFiles;
 
-impl Files for OnDisk {
+impl Files for DiskFiles {
     fn read(&self, path: &str) -> Result<Vec<u8>, Unreadable> {
         files::read(path).map_err(|error| Unreadable(error.to_string()))
     }
@@ -27,20 +27,20 @@ impl Files for OnDisk {
 }
 
 /// Reads the configuration from `path`, or else from the first of DRBD's default files that exists.
-pub(super) fn load(path: Option<&Path>) -> Result<Config, Problem> {
+pub(super) fn load(path: Option<&Path>) -> Result<Config, RequestError> {
     let path = match path {
         Some(path) => path.to_string_lossy().into_owned(),
         None => default_file(|path| Path::new(path).exists()).to_owned(),
     };
-    Config::load(&path, &OnDisk).map_err(|errors| {
-        let mut sentences: Vec<String> = errors.iter().take(ERRORS_TOLD).map(ToString::to_string).collect();
-        if errors.len() > ERRORS_TOLD {
-            sentences.push(format!("and {} more", errors.len() - ERRORS_TOLD));
+    Config::load(&path, &DiskFiles).map_err(|errors| {
+        let mut messages: Vec<String> = errors.iter().take(ERRORS_SHOWN_MAX).map(ToString::to_string).collect();
+        if errors.len() > ERRORS_SHOWN_MAX {
+            messages.push(format!("and {} more", errors.len() - ERRORS_SHOWN_MAX));
         }
-        let sentence = sentences.join("\n");
+        let message = messages.join("\n");
         if errors.iter().any(ConfigError::is_unreadable_configuration) {
-            return Problem::NoConfiguration { sentence };
+            return RequestError::NoConfiguration { message };
         }
-        Problem::Configuration { sentence }
+        RequestError::Configuration { message }
     })
 }

@@ -22,13 +22,13 @@ use crate::metadata::layout::{Format, Placement, superblock_offset};
 use crate::metadata::superblock::{Superblock, SuperblockError, UnverifiedSuperblock};
 
 use super::node::Node;
-use super::problem::Problem;
+use super::problem::RequestError;
 use super::running::volumes;
-use super::server::Out;
+use super::server::ReplySink;
 use super::settings::{backing_paths, placement};
 
 /// Handles `show-gi` and `get-gi`.
-pub(super) async fn show(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
+pub(super) async fn show(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None => node.all()?,
@@ -40,14 +40,14 @@ pub(super) async fn show(node: &Node, request: &Request, out: &Out) -> Result<()
         };
         let peer = resource.peers.first().map_or(0, |peer| peer.node_id.index());
         for volume in volumes(&resource, request.volume)?.into_iter().filter_map(|index| resource.volumes.get(index)) {
-            out.waits_for(format!("the metadata of {name}/{} to be read", volume.number));
+            out.set_waiting_for(format!("the metadata of {name}/{} to be read", volume.number));
             let superblock = read(volume).await?;
             let peer = if superblock.format == Format::V08 { 0 } else { peer_entry(&superblock, peer) };
             let text = match request.verb {
                 Verb::GetGi => get_gi(&superblock, peer),
                 _ => show_gi(&superblock, peer).trim_end().to_owned(),
             };
-            out.say(Response::Text(text)).await;
+            out.send(Response::Text(text)).await;
         }
     }
     Ok(())
@@ -88,7 +88,7 @@ pub(super) enum ReadError {
 
 impl ReadError {
     /// Whether the disk has no metadata at all, so that creating metadata would destroy none.
-    pub(super) fn is_absence(&self) -> bool {
+    pub(super) fn is_missing(&self) -> bool {
         matches!(self, Self::Unusable { reason, .. } if reason.is_absence())
     }
 
@@ -106,18 +106,18 @@ impl ReadError {
 pub(super) async fn read(volume: &Volume) -> Result<Superblock, ReadError> {
     let paths = backing_paths(volume).ok_or(ReadError::NoDisk)?;
     let (path, placement) = (paths.metadata.unwrap_or(paths.data), placement(&volume.meta));
-    let looked = tokio::task::spawn_blocking(move || look(path, placement)).await;
-    looked.unwrap_or(Err(ReadError::Interrupted))
+    let joined = tokio::task::spawn_blocking(move || read_superblock(path, placement)).await;
+    joined.unwrap_or(Err(ReadError::Interrupted))
 }
 
-fn look(path: PathBuf, placement: Placement) -> Result<Superblock, ReadError> {
+fn read_superblock(path: PathBuf, placement: Placement) -> Result<Superblock, ReadError> {
     let (block, bytes) = match read_block(&path, placement) {
         Ok(Some(read)) => read,
         Ok(None) => return Err(ReadError::TooSmall { path }),
         Err(source) => return Err(ReadError::Unreadable { path, source }),
     };
-    let judged = UnverifiedSuperblock::decode(&block).and_then(|unverified| unverified.judge(placement, bytes));
-    judged.map(|(superblock, _)| superblock).map_err(|reason| ReadError::Unusable { path, reason })
+    let validated = UnverifiedSuperblock::decode(&block).and_then(|unverified| unverified.judge(placement, bytes));
+    validated.map(|(superblock, _)| superblock).map_err(|reason| ReadError::Unusable { path, reason })
 }
 
 /// Reads the block at the superblock's offset, and returns it with the size of the disk. Returns `None` if the disk is

@@ -6,9 +6,9 @@ use crate::control::status::DaemonInfo;
 
 /// The reply to `version` with the option `json`.
 pub(super) async fn describe(node: &Node) -> Response {
-    let lacks_quorum = match node.manager_now() {
+    let lacks_quorum = match node.try_manager() {
         Some(manager) => !*manager.consensus().has_quorum().borrow(),
-        None => super::member::is_one(node),
+        None => super::member::is_member(node),
     };
     let (version, warnings) = (env!("CARGO_PKG_VERSION").to_owned(), super::open_ports::warnings(node));
     let mut info = DaemonInfo { version, lacks_quorum, warnings, ..DaemonInfo::default() };

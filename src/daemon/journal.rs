@@ -19,18 +19,18 @@ use crate::model::text::single_line;
 const SOCKET: &str = "/run/systemd/journal/socket";
 
 /// A writer that sends each write to journald as one entry.
-pub(super) struct Journal(UnixDatagram);
+pub(super) struct JournaldWriter(UnixDatagram);
 
-impl Journal {
+impl JournaldWriter {
     /// Returns a journal writer if standard error is connected to the journal, detected as systemd.exec(5) describes.
-    pub(super) fn behind_stderr() -> Option<Self> {
+    pub(super) fn from_stderr() -> Option<Self> {
         let stderr = nix::sys::stat::fstat(io::stderr()).ok()?;
         let is_journal = std::env::var("JOURNAL_STREAM").ok()? == format!("{}:{}", stderr.st_dev, stderr.st_ino);
         UnixDatagram::unbound().ok().filter(|_| is_journal).map(Self)
     }
 }
 
-impl Write for Journal {
+impl Write for JournaldWriter {
     fn write(&mut self, entry: &[u8]) -> io::Result<usize> {
         self.0.send_to(entry, SOCKET).or_else(|_| io::stderr().write_all(entry).map(|()| entry.len()))
     }
@@ -41,9 +41,9 @@ impl Write for Journal {
 }
 
 /// Formats a tracing event as a journal entry. `MESSAGE` repeats all fields, because most readers see only that.
-pub(super) struct Entries;
+pub(super) struct JournaldFormat;
 
-impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, DefaultFields> for Entries {
+impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, DefaultFields> for JournaldFormat {
     fn format_event(
         &self,
         _: &FmtContext<'_, S, DefaultFields>,

@@ -9,51 +9,51 @@ use std::sync::{Arc, Mutex, PoisonError, Weak};
 
 use tokio::sync::OwnedMutexGuard;
 
-use super::server::Out;
+use super::server::ReplySink;
 use crate::control::Verb;
 
 /// The locks of the resources that are being brought up or down, or that have such a request waiting.
 #[derive(Debug, Default)]
-pub(super) struct Lives(Mutex<BTreeMap<String, Weak<Life>>>);
+pub(super) struct ResourceLocks(Mutex<BTreeMap<String, Weak<ResourceLock>>>);
 
 #[derive(Debug)]
-struct Life {
-    turn: Arc<tokio::sync::Mutex<()>>,
+struct ResourceLock {
+    mutex: Arc<tokio::sync::Mutex<()>>,
     /// The verb that the lock holder is running, which is reported to waiting clients.
     verb: Mutex<Verb>,
 }
 
 /// The guard of a resource's lock. Dropping it releases the lock to the next waiter.
 #[derive(Debug)]
-pub(super) struct Turn {
+pub(super) struct ResourceGuard {
     _guard: OwnedMutexGuard<()>,
-    _life: Arc<Life>,
+    _lock: Arc<ResourceLock>,
 }
 
-impl Lives {
+impl ResourceLocks {
     /// Acquires a resource's lock in order to run `verb`. If it must wait, it reports which command it is waiting for.
-    pub(super) async fn turn(&self, name: &str, verb: Verb, out: &Out) -> Turn {
-        let life = self.life(name, verb);
-        let guard = if let Ok(guard) = Arc::clone(&life.turn).try_lock_owned() {
+    pub(super) async fn acquire(&self, name: &str, verb: Verb, out: &ReplySink) -> ResourceGuard {
+        let resource_lock = self.lock_for(name, verb);
+        let guard = if let Ok(guard) = Arc::clone(&resource_lock.mutex).try_lock_owned() {
             guard
         } else {
-            let under_way = life.verb.lock().unwrap_or_else(PoisonError::into_inner).name();
-            out.waits_for(format!("the running command `{under_way} {name}` to finish"));
-            Arc::clone(&life.turn).lock_owned().await
+            let current_verb = resource_lock.verb.lock().unwrap_or_else(PoisonError::into_inner).name();
+            out.set_waiting_for(format!("the running command `{current_verb} {name}` to finish"));
+            Arc::clone(&resource_lock.mutex).lock_owned().await
         };
-        *life.verb.lock().unwrap_or_else(PoisonError::into_inner) = verb;
-        Turn { _guard: guard, _life: life }
+        *resource_lock.verb.lock().unwrap_or_else(PoisonError::into_inner) = verb;
+        ResourceGuard { _guard: guard, _lock: resource_lock }
     }
 
-    fn life(&self, name: &str, verb: Verb) -> Arc<Life> {
-        let mut lives = self.0.lock().unwrap_or_else(PoisonError::into_inner);
-        if let Some(life) = lives.get(name).and_then(Weak::upgrade) {
-            return life;
+    fn lock_for(&self, name: &str, verb: Verb) -> Arc<ResourceLock> {
+        let mut locks = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        if let Some(resource_lock) = locks.get(name).and_then(Weak::upgrade) {
+            return resource_lock;
         }
         // Clients can send arbitrary names, so drop the entries that are no longer in use.
-        lives.retain(|_, life| life.strong_count() > 0);
-        let life = Arc::new(Life { turn: Arc::default(), verb: Mutex::new(verb) });
-        lives.insert(name.to_owned(), Arc::downgrade(&life));
-        life
+        locks.retain(|_, resource_lock| resource_lock.strong_count() > 0);
+        let resource_lock = Arc::new(ResourceLock { mutex: Arc::default(), verb: Mutex::new(verb) });
+        locks.insert(name.to_owned(), Arc::downgrade(&resource_lock));
+        resource_lock
     }
 }

@@ -5,12 +5,12 @@ use std::sync::Weak;
 
 use tokio::sync::watch;
 
-use super::running::Running;
+use super::running::RunningResource;
 use crate::manager::agents::grow_devices;
 use crate::model::state::Role;
 
 /// Grows the devices after every change of size, also one that the peer has asked for. Returns when the resource ends.
-pub(super) async fn follow_sizes(run_dir: PathBuf, running: Weak<Running>, mut sizes: watch::Receiver<()>) {
+pub(super) async fn grow_on_resize(run_dir: PathBuf, running: Weak<RunningResource>, mut sizes: watch::Receiver<()>) {
     while sizes.changed().await.is_ok() {
         let Some(running) = running.upgrade() else { return };
         for volume in running.resource().volumes {
@@ -22,7 +22,7 @@ pub(super) async fn follow_sizes(run_dir: PathBuf, running: Weak<Running>, mut s
 }
 
 /// Grows the devices of one volume. Returns a warning if one keeps its old size.
-pub(super) async fn grow(run_dir: &Path, running: &Running, volume: u16) -> Option<String> {
+pub(super) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16) -> Option<String> {
     running.status().await.ok().filter(|status| status.role == Role::Primary)?;
     let name = running.name();
     let why = grow_devices(run_dir, name, volume).await.err()?;

@@ -18,12 +18,12 @@ use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
 use super::node::Node;
-use super::problem::Problem;
+use super::problem::RequestError;
 use crate::config::Config;
 use crate::engine::NbdListen;
 use crate::io::files;
 use crate::manager::ROLLOUT;
-use crate::manager::consensus::{Call, CallError};
+use crate::manager::consensus::{CallError, MemberCall};
 
 mod sharing;
 
@@ -32,12 +32,12 @@ pub(super) use sharing::share;
 const FILE: &str = "nbd-ports.json";
 /// The body of the call that asks a member for its table. A member that does not know it refuses the call. The caller's served
 /// offsets may follow, as JSON; the member then stores them, and replies with served offsets only.
-pub(super) const QUESTION: &[u8] = b"nbd-ports";
+pub(super) const TABLE_REQUEST: &[u8] = b"nbd-ports";
 /// How long the start of a resource waits for the other members.
-const ASK_TIMEOUT: Duration = Duration::from_secs(2);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-struct Entry {
+struct PortEntry {
     offset: u32,
     /// Whether clients may know it. Until then it is only reserved, and gives way to what other members use.
     served: bool,
@@ -45,9 +45,9 @@ struct Entry {
 
 /// Offsets by resource name. No offset occurs twice.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-struct Table(BTreeMap<String, Entry>);
+struct PortTable(BTreeMap<String, PortEntry>);
 
-impl Table {
+impl PortTable {
     fn is_free(&self, offset: u32) -> bool {
         self.0.values().all(|entry| entry.offset != offset)
     }
@@ -58,7 +58,7 @@ impl Table {
         for name in names {
             while !self.0.contains_key(name) {
                 if self.is_free(offset) {
-                    self.0.insert(name.to_owned(), Entry { offset, served: false });
+                    self.0.insert(name.to_owned(), PortEntry { offset, served: false });
                 }
                 offset += 1;
             }
@@ -114,13 +114,18 @@ fn config_with_ports(node: &Node) -> Option<Config> {
 }
 
 /// Reads the table, reserves offsets for new resources of `config`, applies `change`, and makes the result durable.
-async fn update(node: &Node, config: Option<&Config>, change: impl FnOnce(&mut Table)) -> Result<Table, Problem> {
+async fn update(
+    node: &Node,
+    config: Option<&Config>,
+    change: impl FnOnce(&mut PortTable),
+) -> Result<PortTable, RequestError> {
     let _lock = node.nbd_ports.file.lock().await;
     let path = path(node);
-    let failed = |source| Problem::System { action: format!("use the table of NBD ports, {}", path.display()), source };
+    let failed =
+        |source| RequestError::System { action: format!("use the table of NBD ports, {}", path.display()), source };
     // A damaged table is an error: assigning the ports again could lead clients to other volumes.
     let before = match std::fs::read(&path) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Table::default(),
+        Err(error) if error.kind() == io::ErrorKind::NotFound => PortTable::default(),
         read => read.and_then(|bytes| Ok(serde_json::from_slice(&bytes)?)).map_err(failed)?,
     };
     let mut table = before.clone();
@@ -129,7 +134,7 @@ async fn update(node: &Node, config: Option<&Config>, change: impl FnOnce(&mut T
     if table != before {
         let (target, text) = (path.clone(), serde_json::to_vec_pretty(&table).expect("the keys are text"));
         let written = tokio::task::spawn_blocking(move || files::replace(&target, &text)).await;
-        written.map_err(|_| Problem::Interrupted)?.map_err(failed)?;
+        written.map_err(|_| RequestError::Interrupted)?.map_err(failed)?;
         node.nbd_ports.changed.send_replace(());
     }
     Ok(table)
@@ -138,16 +143,16 @@ async fn update(node: &Node, config: Option<&Config>, change: impl FnOnce(&mut T
 /// Records the offsets of the present configuration when the daemon starts, before a resource can be added to it.
 pub(super) async fn reserve(node: &Node) {
     if let Some(config) = config_with_ports(node)
-        && let Err(problem) = update(node, Some(&config), |_| {}).await
+        && let Err(error) = update(node, Some(&config), |_| {}).await
     {
-        tracing::error!("{problem}");
+        tracing::error!("{error}");
     }
 }
 
 /// The TCP and vsock ports of a resource that is about to come up.
-pub(super) fn listeners(node: &Node, name: &str, offset: u32) -> Result<Vec<NbdListen>, Problem> {
-    let beyond = |option: &str| Problem::NotServed {
-        sentence: format!(
+pub(super) fn listeners(node: &Node, name: &str, offset: u32) -> Result<Vec<NbdListen>, RequestError> {
+    let beyond = |option: &str| RequestError::Unsupported {
+        message: format!(
             "the NBD port of {name} is {offset} above that of {option}, which is out of range; choose a lower one"
         ),
     };
@@ -167,14 +172,14 @@ pub(super) fn listeners(node: &Node, name: &str, offset: u32) -> Result<Vec<NbdL
 }
 
 /// Fixes the offset of a resource, in agreement with the other members. `None` if this node gives resources no ports.
-pub(super) async fn claim(node: &Node, config: &Config, name: &str) -> Result<Option<u32>, Problem> {
+pub(super) async fn claim(node: &Node, config: &Config, name: &str) -> Result<Option<u32>, RequestError> {
     if !has_ports(node) {
         return Ok(None);
     }
     if let Some(entry) = update(node, Some(config), |_| {}).await?.0.get(name).filter(|entry| entry.served) {
         return Ok(Some(entry.offset));
     }
-    let mut members = ask_members(node).await;
+    let mut members = fetch_member_tables(node).await;
     let table = update(node, Some(config), |table| {
         members.insert(node.name().to_owned(), table.clone());
         *table = table.merged(&members);
@@ -186,30 +191,30 @@ pub(super) async fn claim(node: &Node, config: &Config, name: &str) -> Result<Op
 
 /// The tables of the other members that answer. Waits for links that are not connected yet, as they may
 /// not be right after a start or a join.
-async fn ask_members(node: &Node) -> BTreeMap<String, Table> {
-    let Some(consensus) = node.manager_now().map(|manager| manager.consensus().clone()) else { return BTreeMap::new() };
-    let ask = |member: String| {
+async fn fetch_member_tables(node: &Node) -> BTreeMap<String, PortTable> {
+    let Some(consensus) = node.try_manager().map(|manager| manager.consensus().clone()) else { return BTreeMap::new() };
+    let fetch = |member: String| {
         let consensus = consensus.clone();
         async move {
-            let deadline = tokio::time::Instant::now() + ASK_TIMEOUT;
-            let answer = loop {
-                match consensus.call(&member, ROLLOUT, QUESTION.to_vec(), ASK_TIMEOUT).await {
+            let deadline = tokio::time::Instant::now() + REQUEST_TIMEOUT;
+            let reply = loop {
+                match consensus.call(&member, ROLLOUT, TABLE_REQUEST.to_vec(), REQUEST_TIMEOUT).await {
                     Err(CallError::Unreachable { .. }) if tokio::time::Instant::now() < deadline => {
-                        tokio::time::sleep(ASK_TIMEOUT / 40).await;
+                        tokio::time::sleep(REQUEST_TIMEOUT / 40).await;
                     }
-                    answer => break answer.ok()?,
+                    reply => break reply.ok()?,
                 }
             };
-            Some((member, serde_json::from_slice::<Table>(&answer).ok()?))
+            Some((member, serde_json::from_slice::<PortTable>(&reply).ok()?))
         }
     };
     let others = consensus.members().into_keys().filter(|member| member != node.name());
-    others.map(ask).collect::<JoinSet<_>>().join_all().await.into_iter().flatten().collect()
+    others.map(fetch).collect::<JoinSet<_>>().join_all().await.into_iter().flatten().collect()
 }
 
-/// Answers another member's [`QUESTION`].
-pub(super) async fn answer(node: &Node, call: Call) {
-    let table = match &call.body[QUESTION.len()..] {
+/// Answers another member's [`TABLE_REQUEST`].
+pub(super) async fn send_table(node: &Node, call: MemberCall) {
+    let table = match &call.body[TABLE_REQUEST.len()..] {
         [] => update(node, config_with_ports(node).as_ref(), |_| {}).await,
         text => match serde_json::from_slice(text) {
             Ok(theirs) => update(node, None, |table| table.adopt(&theirs)).await.map(|table| table.served()),
@@ -226,8 +231,8 @@ pub(super) async fn answer(node: &Node, call: Call) {
 mod tests {
     use super::*;
 
-    fn table(served: &[&str], reserved: &[&str]) -> Table {
-        let mut table = Table::default();
+    fn table(served: &[&str], reserved: &[&str]) -> PortTable {
+        let mut table = PortTable::default();
         table.reserve(served.iter().copied());
         table.0.values_mut().for_each(|entry| entry.served = true);
         table.reserve(reserved.iter().copied());
@@ -235,13 +240,13 @@ mod tests {
     }
 
     /// The names in the order of their offsets.
-    fn order(table: &Table) -> Vec<&str> {
+    fn order(table: &PortTable) -> Vec<&str> {
         let by_offset: BTreeMap<_, _> = table.0.iter().map(|(name, entry)| (entry.offset, name.as_str())).collect();
         assert_eq!(by_offset.len(), table.0.len(), "no offset occurs twice");
         by_offset.into_values().collect()
     }
 
-    fn merge(alpha: &Table, bravo: &Table) -> [Table; 2] {
+    fn merge(alpha: &PortTable, bravo: &PortTable) -> [PortTable; 2] {
         let members = BTreeMap::from([("alpha".to_owned(), alpha.clone()), ("bravo".to_owned(), bravo.clone())]);
         [alpha.merged(&members), bravo.merged(&members)]
     }

@@ -21,15 +21,15 @@ use crate::manager::Manager;
 use super::arguments::Arguments;
 use super::certificates::Certificates;
 use super::files;
-use super::life::Lives;
-use super::lookout::Lookout;
-use super::member_recovery::Recovery;
+use super::life::ResourceLocks;
+use super::lookout::StatusCollector;
+use super::member_recovery::StoreRecovery;
 use super::nbd_ports::{self, NbdPorts};
 use super::node_ids;
-use super::problem::Problem;
+use super::problem::RequestError;
 use super::resync_circle;
-use super::running::Running;
-use super::settings::{Charge, Surroundings, digests, extended_specification};
+use super::running::RunningResource;
+use super::settings::{ManagerLink, ResourceContext, digests, extended_specification};
 
 /// The number of handler start and exit events buffered for `events` clients. An incident causes a few per resource,
 /// and may hit a hundred resources at once.
@@ -42,8 +42,8 @@ pub(super) struct Node {
     name: String,
     pub(super) certificates: Certificates,
     /// The NBD listening sockets passed in by socket activation, each with its name.
-    passed: Vec<(String, Descriptor)>,
-    running: Mutex<BTreeMap<String, Arc<Running>>>,
+    activated_sockets: Vec<(String, Descriptor)>,
+    running: Mutex<BTreeMap<String, Arc<RunningResource>>>,
     /// The error of each resource's last failed `up`. A failed `up` leaves no other state that `why` could inspect.
     up_failures: Mutex<BTreeMap<String, String>>,
     /// The `resync-after` ordering between resources.
@@ -51,14 +51,14 @@ pub(super) struct Node {
     /// The channel on which resources report handler starts and exits.
     handler_calls: broadcast::Sender<HandlerCall>,
     /// The resources that the cluster manager controls, each with its channel for events to the manager.
-    managed: Mutex<BTreeMap<String, Charge>>,
+    managed: Mutex<BTreeMap<String, ManagerLink>>,
     /// The cluster manager, while this node belongs to a cluster.
     pub(super) manager: Arc<tokio::sync::RwLock<Option<Arc<Manager>>>>,
     /// What restarts the manager after its store has failed.
-    pub(super) recovery: Recovery,
+    pub(super) recovery: StoreRecovery,
     /// The per-resource locks for bringing a resource up or down.
-    pub(super) lives: Lives,
-    pub(super) lookout: Lookout,
+    pub(super) resource_locks: ResourceLocks,
+    pub(super) collector: StatusCollector,
     pub(super) nbd_ports: NbdPorts,
     pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
     /// The port that serves all resources by export name.
@@ -67,16 +67,16 @@ pub(super) struct Node {
     starting: tokio::sync::RwLock<()>,
     /// The progress of the daemon's shutdown. A separate task performs it, because the client that requests it may
     /// disconnect.
-    pub(super) ending: watch::Sender<Ending>,
+    pub(super) shutdown_phase: watch::Sender<ShutdownPhase>,
 }
 
 /// The phase of the daemon's shutdown.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Ending {
+pub(super) enum ShutdownPhase {
     /// No shutdown was requested.
-    No,
+    NotRequested,
     /// Shutdown has started, and no more resources are brought up.
-    Begun,
+    Started,
     /// All resources are down.
     Done,
 }
@@ -87,27 +87,27 @@ impl Node {
         arguments: Arguments,
         name: String,
         certificates: Certificates,
-        passed: Vec<(String, Descriptor)>,
+        activated_sockets: Vec<(String, Descriptor)>,
     ) -> Self {
         Self {
             arguments,
             name,
             certificates,
-            passed,
+            activated_sockets,
             running: Mutex::default(),
             up_failures: Mutex::default(),
             resync_order: ResyncOrder::default(),
             handler_calls: broadcast::Sender::new(HANDLER_CALLS_MAX),
             managed: Mutex::default(),
             manager: Arc::default(),
-            recovery: Recovery::default(),
-            lives: Lives::default(),
-            lookout: Lookout::default(),
+            recovery: StoreRecovery::default(),
+            resource_locks: ResourceLocks::default(),
+            collector: StatusCollector::default(),
             nbd_ports: NbdPorts::default(),
             storage_reports: Arc::default(),
             shared_port: None,
             starting: tokio::sync::RwLock::default(),
-            ending: watch::Sender::new(Ending::No),
+            shutdown_phase: watch::Sender::new(ShutdownPhase::NotRequested),
         }
     }
 
@@ -132,7 +132,7 @@ impl Node {
     }
 
     /// Returns the cluster manager without waiting. Returns `None` if there is none, or while it is starting.
-    pub(super) fn manager_now(&self) -> Option<Arc<Manager>> {
+    pub(super) fn try_manager(&self) -> Option<Arc<Manager>> {
         self.manager.try_read().ok()?.clone()
     }
 
@@ -141,42 +141,42 @@ impl Node {
         self.handler_calls.subscribe()
     }
 
-    fn running(&self) -> MutexGuard<'_, BTreeMap<String, Arc<Running>>> {
+    fn running(&self) -> MutexGuard<'_, BTreeMap<String, Arc<RunningResource>>> {
         self.running.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    fn managed(&self) -> MutexGuard<'_, BTreeMap<String, Charge>> {
+    fn managed(&self) -> MutexGuard<'_, BTreeMap<String, ManagerLink>> {
         self.managed.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Puts a resource under the cluster manager's control from its next start. The resource reports to the manager
-    /// through `charge`.
-    pub(super) fn manage(&self, name: &str, charge: Charge) {
-        self.managed().insert(name.to_owned(), charge);
+    /// through `manager_link`.
+    pub(super) fn manage(&self, name: &str, manager_link: ManagerLink) {
+        self.managed().insert(name.to_owned(), manager_link);
     }
 
     /// Removes a resource from the cluster manager's control, after the manager has brought it down.
-    pub(super) fn discharge(&self, name: &str) {
+    pub(super) fn unmanage_one(&self, name: &str) {
         self.managed().remove(name);
     }
 
     /// Removes all resources from the cluster manager's control, and returns them.
-    pub(super) fn unmanage(&self) -> Vec<(String, Charge)> {
+    pub(super) fn unmanage_all(&self) -> Vec<(String, ManagerLink)> {
         std::mem::take(&mut *self.managed()).into_iter().collect()
     }
 
     /// Whether grants control promotion of the resource. Returns `None` unless the cluster manager runs it.
     pub(super) fn has_grants(&self, name: &str) -> Option<bool> {
-        self.managed().get(name).map(|charge| charge.has_grants)
+        self.managed().get(name).map(|manager_link| manager_link.has_grants)
     }
 
     /// Returns the named resource if it is up.
-    pub(super) fn find(&self, name: &str) -> Option<Arc<Running>> {
+    pub(super) fn find(&self, name: &str) -> Option<Arc<RunningResource>> {
         self.running().get(name).cloned()
     }
 
     /// Returns the named resource, or an error if it is not up.
-    pub(super) fn need(&self, name: &str) -> Result<Arc<Running>, Problem> {
+    pub(super) fn require(&self, name: &str) -> Result<Arc<RunningResource>, RequestError> {
         if let Some(running) = self.find(name) {
             return Ok(running);
         }
@@ -184,18 +184,18 @@ impl Node {
         if let Ok(config) = self.config(None) {
             self.resolve(&config, name)?;
         }
-        Err(Problem::NotUp { name: name.to_owned() })
+        Err(RequestError::NotUp { name: name.to_owned() })
     }
 
     /// Returns the names that `all` expands to: the resources configured for this node, plus any others that are up.
-    pub(super) fn all(&self) -> Result<Vec<String>, Problem> {
+    pub(super) fn all(&self) -> Result<Vec<String>, RequestError> {
         let running = self.names();
         match self.config(None).and_then(|config| self.configured(&config)) {
             Ok(mut names) => {
                 names.extend(running.into_iter().filter(|name| !names.contains(name)).collect::<Vec<_>>());
                 Ok(names)
             }
-            Err(problem) if running.is_empty() => Err(problem),
+            Err(error) if running.is_empty() => Err(error),
             // A configuration error must not block access to running resources.
             Err(_) => Ok(running),
         }
@@ -212,25 +212,25 @@ impl Node {
     }
 
     /// Removes a resource whose thread has ended, unless a newer one with the same name has replaced it.
-    pub(super) fn forget(&self, ended: &Arc<Running>) {
+    pub(super) fn forget(&self, ended: &Arc<RunningResource>) {
         let mut running = self.running();
         if running.get(ended.name()).is_some_and(|running| Arc::ptr_eq(running, ended)) {
             running.remove(ended.name());
             // The resource was up, so an earlier attach or connect error does not explain why it is down now.
-            self.remember_up(ended.name(), &Ok(()));
+            self.record_up_result(ended.name(), &Ok(()));
         }
     }
 
     /// Waits until every resource that is starting has been registered. No more can start once shutdown has begun.
-    pub(super) async fn all_started(&self) {
+    pub(super) async fn wait_for_starts(&self) {
         let _starting = self.starting.write().await;
     }
 
     /// Reads the configuration from the request's `path`, or else from the daemon's own file.
-    pub(super) fn config(&self, path: Option<&str>) -> Result<Config, Problem> {
+    pub(super) fn config(&self, path: Option<&str>) -> Result<Config, RequestError> {
         if self.arguments.arbiter {
-            return Err(Problem::NoConfiguration {
-                sentence: "this daemon is an arbiter (--arbiter), and has no volumes".into(),
+            return Err(RequestError::NoConfiguration {
+                message: "this daemon is an arbiter (--arbiter), and has no volumes".into(),
             });
         }
         let config = files::load(path.map(Path::new).or(self.arguments.config.as_deref()))?;
@@ -239,14 +239,14 @@ impl Node {
             Some(_) => Vec::new(),
             None => interfaces::addresses().map_err(|source| {
                 let action = "list the addresses of this machine".into();
-                Problem::System { action, source }
+                RequestError::System { action, source }
             })?,
         };
         Ok(config.at(addresses))
     }
 
     /// Returns the names of the resources configured for this node, in file order. Fails if there are none.
-    pub(super) fn configured(&self, config: &Config) -> Result<Vec<String>, Problem> {
+    pub(super) fn configured(&self, config: &Config) -> Result<Vec<String>, RequestError> {
         let (mut ours, mut others) = (Vec::new(), BTreeSet::new());
         for resource in config.resources() {
             match config.resolve(&resource.name, &self.name) {
@@ -261,8 +261,8 @@ impl Node {
         }
         let (node, file) = (&self.name, config.main_file());
         let others: Vec<String> = others.into_iter().collect();
-        Err(Problem::Unknown {
-            sentence: match &others[..] {
+        Err(RequestError::Unknown {
+            message: match &others[..] {
                 [] => format!("{file} defines no resource"),
                 names => format!("{file} has no resource for node {node}; it names {}", names.join(", ")),
             },
@@ -270,11 +270,11 @@ impl Node {
     }
 
     /// Records the error of a failed `up`, or clears it on success.
-    pub(super) fn remember_up(&self, name: &str, result: &Result<(), Problem>) {
+    pub(super) fn record_up_result(&self, name: &str, result: &Result<(), RequestError>) {
         let mut failures = self.up_failures.lock().unwrap_or_else(PoisonError::into_inner);
         match result {
             Ok(()) => drop(failures.remove(name)),
-            Err(problem) => drop(failures.insert(name.to_owned(), problem.to_string())),
+            Err(error) => drop(failures.insert(name.to_owned(), error.to_string())),
         }
     }
 
@@ -284,15 +284,15 @@ impl Node {
     }
 
     /// Resolves a resource's configuration for this node.
-    pub(super) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, Problem> {
+    pub(super) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, RequestError> {
         let mut resource = config.resolve(name, &self.name).map_err(|error| {
-            let sentence = error.to_string();
+            let message = error.to_string();
             match error {
                 ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. } => {
-                    Problem::Unknown { sentence }
+                    RequestError::Unknown { message }
                 }
-                ResolveError::Stacked { .. } => Problem::NotServed { sentence },
-                _ => Problem::Configuration { sentence },
+                ResolveError::Stacked { .. } => RequestError::Unsupported { message },
+                _ => RequestError::Configuration { message },
             }
         })?;
         if let Some(running) = self.find(name) {
@@ -302,21 +302,25 @@ impl Node {
     }
 
     /// Refuses a resource that is part of a `resync-after` cycle.
-    pub(super) fn refuse_circle(&self, config: &Config, wanted: &Resource) -> Result<(), Problem> {
+    pub(super) fn refuse_resync_cycle(&self, config: &Config, wanted: &Resource) -> Result<(), RequestError> {
         let names = config.resources().iter().map(|resource| &resource.name);
         let configured: Vec<Resource> = names.filter_map(|name| config.resolve(name, &self.name).ok()).collect();
-        resync_circle::refusal(&configured, wanted).map_or(Ok(()), |refusal| Err(Problem::Refused(refusal)))
+        resync_circle::refusal(&configured, wanted).map_or(Ok(()), |refusal| Err(RequestError::Refused(refusal)))
     }
 
     /// Starts a resource's thread. The resource begins as Secondary, diskless and disconnected.
-    pub(super) async fn start(&self, config: &Config, resource: Resource) -> Result<Arc<Running>, Problem> {
+    pub(super) async fn start(
+        &self,
+        config: &Config,
+        resource: Resource,
+    ) -> Result<Arc<RunningResource>, RequestError> {
         let _starting = self.starting.read().await;
-        if *self.ending.borrow() != Ending::No {
-            return Err(Problem::Ending);
+        if *self.shutdown_phase.borrow() != ShutdownPhase::NotRequested {
+            return Err(RequestError::ShuttingDown);
         }
-        self.refuse_circle(config, &resource)?;
+        self.refuse_resync_cycle(config, &resource)?;
         let mut seed = [0; 32];
-        fill_random(&mut seed).map_err(|source| Problem::System { action: "get random bytes".into(), source })?;
+        fill_random(&mut seed).map_err(|source| RequestError::System { action: "get random bytes".into(), source })?;
         let mut nbd = vec![NbdListen::Unix(self.nbd_socket(&resource.name))];
         let nbd_port_offset = nbd_ports::claim(self, config, &resource.name).await?;
         nbd.extend(nbd_ports::listeners(self, &resource.name, nbd_port_offset.unwrap_or(0))?);
@@ -328,9 +332,10 @@ impl Node {
         let node = self.name.clone();
         let spec = extended_specification(
             &resource,
-            Surroundings {
+            ResourceContext {
                 nbd,
-                nbd_passed: self.passed_for(&resource.name, config.resources().len() == 1 && self.running().is_empty()),
+                nbd_passed: self
+                    .activated_sockets_for(&resource.name, config.resources().len() == 1 && self.running().is_empty()),
                 nbd_limits: self.arguments.nbd_limits(),
                 nbd_tls: self.certificates.nbd(&self.arguments),
                 link_tls: self.certificates.link(),
@@ -354,19 +359,19 @@ impl Node {
             shared_port: self.shared_port,
             nbd_port_offset,
         };
-        let running = Arc::new(Running::start(spec, extensions, resource).await?);
+        let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));
         let sizes = running.watch_differences();
         tokio::spawn(super::differences::report_to_cluster(Arc::clone(&self.manager), name.clone(), sizes));
         let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
-        tokio::spawn(super::local_devices::follow_sizes(run_dir, Arc::downgrade(&running), sizes));
+        tokio::spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
         Ok(running)
     }
 
     /// The addresses of the TCP listeners that systemd has passed.
-    pub(super) fn passed_tcp_ports(&self) -> impl Iterator<Item = SocketAddr> {
-        self.passed.iter().filter_map(|(_, socket)| crate::io::tcp::local_address(socket).ok())
+    pub(super) fn activated_tcp_ports(&self) -> impl Iterator<Item = SocketAddr> {
+        self.activated_sockets.iter().filter_map(|(_, socket)| crate::io::tcp::local_address(socket).ok())
     }
 
     fn nbd_socket(&self, resource: &str) -> PathBuf {
@@ -375,8 +380,8 @@ impl Node {
 
     /// Returns the activated sockets whose `FileDescriptorName=` is `resource`. An unnamed socket is used only if this
     /// is the only resource.
-    fn passed_for(&self, resource: &str, is_alone: bool) -> Vec<Descriptor> {
+    fn activated_sockets_for(&self, resource: &str, is_alone: bool) -> Vec<Descriptor> {
         let is_ours = |name: &str| name == resource || is_alone && (name == "unknown" || name.ends_with(".socket"));
-        self.passed.iter().filter(|(name, _)| is_ours(name)).map(|(_, socket)| socket.clone()).collect()
+        self.activated_sockets.iter().filter(|(name, _)| is_ours(name)).map(|(_, socket)| socket.clone()).collect()
     }
 }

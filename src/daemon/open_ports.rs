@@ -8,7 +8,7 @@ use super::node::Node;
 /// A warning with its fix for each such port of this daemon.
 pub(super) fn warnings(node: &Node) -> Vec<String> {
     let arguments = node.arguments();
-    let ports = arguments.nbd_listen.into_iter().chain(node.shared_port).chain(node.passed_tcp_ports());
+    let ports = arguments.nbd_listen.into_iter().chain(node.shared_port).chain(node.activated_tcp_ports());
     let tls = arguments.nbd_tls_certificates.as_ref().map(|_| arguments.nbd_tls.unwrap_or(TlsMode::VerifyPeer));
     ports.filter_map(|address| warning(address, tls)).collect()
 }

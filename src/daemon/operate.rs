@@ -6,10 +6,10 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::differences;
-use super::node::{Ending, Node};
-use super::problem::Problem;
-use super::running::{Running, volumes};
-use super::server::Out;
+use super::node::{Node, ShutdownPhase};
+use super::problem::RequestError;
+use super::running::{RunningResource, volumes};
+use super::server::ReplySink;
 use super::tenure;
 use crate::config::{Config, Resource};
 use crate::control::refusal::StateRefusal;
@@ -25,32 +25,32 @@ use crate::replica::refusal::{Code, Refusal};
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);
 /// The number of retries during a planned reconnect, which add up to ten seconds. The reconnect normally takes less
 /// than one.
-const PARTING_RETRIES: u32 = 20;
+const RECONNECT_RETRIES: u32 = 20;
 /// The timeout for stopping a resource gracefully, after which it is stopped immediately.
-const STOP_PATIENCE: Duration = Duration::from_secs(60);
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// Runs the verb on the named resource, or on all of them. A failure on one resource does not stop the others.
-pub(super) async fn every(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
+pub(super) async fn run_on_all(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     if let Some(name) = &request.resource {
-        return one(node, request, name, out).await;
+        return run_on_one(node, request, name, out).await;
     }
-    let mut problems = Vec::new();
+    let mut errors = Vec::new();
     for name in node.all()? {
-        let result = one(node, request, &name, out).await;
-        problems.extend(result.err().map(|problem| (name, problem)));
+        let result = run_on_one(node, request, &name, out).await;
+        errors.extend(result.err().map(|error| (name, error)));
     }
-    Problem::of_several(problems)
+    RequestError::of_several(errors)
 }
 
 /// Handles `up`, using the configuration as it is at the time of the request.
-pub(super) async fn up(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
+pub(super) async fn up(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let config = Arc::new(node.config(request.options.config.as_deref())?);
     let volume = request.volume;
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None => node.configured(&config)?,
     };
-    each_in_turn(node, request, names, out, move |node, name, out| {
+    for_each_locked(node, request, names, out, move |node, name, out| {
         let config = Arc::clone(&config);
         async move { bring_up(&node, &config, &name, volume, &out).await }
     })
@@ -58,22 +58,22 @@ pub(super) async fn up(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> R
 }
 
 /// Handles `down` for one resource or for all.
-pub(super) async fn down(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
+pub(super) async fn down(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None => node.all()?,
     };
     let volume = request.volume;
-    each_in_turn(node, request, names, out, move |node, name, out| async move {
-        refuse_half_a_resource(&node, &name, volume)?;
+    for_each_locked(node, request, names, out, move |node, name, out| async move {
+        refuse_partial_down(&node, &name, volume)?;
         bring_down(&node, &name, &out).await
     })
     .await
 }
 
 /// Brings up all resources that the daemon's own configuration defines for this node.
-pub(super) async fn up_all(node: &Arc<Node>) -> Result<(), Problem> {
-    up(node, &Request::new(Verb::Up, None), &Arc::new(Out::unread())).await
+pub(super) async fn up_all(node: &Arc<Node>) -> Result<(), RequestError> {
+    up(node, &Request::new(Verb::Up, None), &Arc::new(ReplySink::discarding())).await
 }
 
 /// Runs `work` on each named resource while holding that resource's lock. If the client disconnects, waiting for a lock
@@ -81,67 +81,68 @@ pub(super) async fn up_all(node: &Arc<Node>) -> Result<(), Problem> {
 ///
 /// All resources start concurrently, so one that hangs does not block the others. Output is sent in the order of
 /// `names`.
-pub(super) async fn each_in_turn<F>(
+pub(super) async fn for_each_locked<F>(
     node: &Arc<Node>,
     request: &Request,
     names: Vec<String>,
-    out: &Arc<Out>,
-    work: impl Fn(Arc<Node>, String, Arc<Out>) -> F + Clone + Send + 'static,
-) -> Result<(), Problem>
+    out: &Arc<ReplySink>,
+    work: impl Fn(Arc<Node>, String, Arc<ReplySink>) -> F + Clone + Send + 'static,
+) -> Result<(), RequestError>
 where
-    F: Future<Output = Result<(), Problem>> + Send + 'static,
+    F: Future<Output = Result<(), RequestError>> + Send + 'static,
 {
-    let (verb, asked) = (request.verb, Arc::new(request.clone()));
-    let in_turn = move |node: Arc<Node>, name: String, out: Arc<Out>| {
-        let (work, asked) = (work.clone(), Arc::clone(&asked));
+    let (verb, shared_request) = (request.verb, Arc::new(request.clone()));
+    let run_locked = move |node: Arc<Node>, name: String, out: Arc<ReplySink>| {
+        let (work, shared_request) = (work.clone(), Arc::clone(&shared_request));
         async move {
-            tenure::refuse_by_hand(&node, &asked, &name).await?;
-            let turn = node.lives.turn(&name, verb, &out).await;
-            to_its_end(async move {
-                let _turn = turn;
+            tenure::refuse_manual_command(&node, &shared_request, &name).await?;
+            let guard = node.resource_locks.acquire(&name, verb, &out).await;
+            run_uncancellable(async move {
+                let _guard = guard;
                 work(node, name, out).await
             })
             .await
         }
     };
     if let Some(name) = &request.resource {
-        return in_turn(Arc::clone(node), name.clone(), Arc::clone(out)).await;
+        return run_locked(Arc::clone(node), name.clone(), Arc::clone(out)).await;
     }
     let mut parts = Vec::new();
     for name in names {
         let (part, lines) = out.part(format!("{verb} {name}"));
-        let task = Task(tokio::spawn(in_turn(Arc::clone(node), name.clone(), part)));
+        let task = AbortOnDrop(tokio::spawn(run_locked(Arc::clone(node), name.clone(), part)));
         parts.push((name, lines, task));
     }
-    let mut problems = Vec::new();
+    let mut errors = Vec::new();
     for (name, mut lines, mut task) in parts {
         while let Some(line) = lines.recv().await {
-            out.say(line).await;
+            out.send(line).await;
         }
-        let result = (&mut task.0).await.unwrap_or(Err(Problem::Interrupted));
-        problems.extend(result.err().map(|problem| (name, problem)));
+        let result = (&mut task.0).await.unwrap_or(Err(RequestError::Interrupted));
+        errors.extend(result.err().map(|error| (name, error)));
     }
-    Problem::of_several(problems)
+    RequestError::of_several(errors)
 }
 
 /// A task that is aborted when this handle is dropped.
-struct Task(JoinHandle<Result<(), Problem>>);
+struct AbortOnDrop(JoinHandle<Result<(), RequestError>>);
 
-impl Drop for Task {
+impl Drop for AbortOnDrop {
     fn drop(&mut self) {
         self.0.abort();
     }
 }
 
-async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Result<(), Problem> {
-    let running = node.need(name)?;
-    tenure::refuse_by_hand(node, request, name).await?;
+async fn run_on_one(node: &Arc<Node>, request: &Request, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+    let running = node.require(name)?;
+    tenure::refuse_manual_command(node, request, name).await?;
     let volumes = running.volumes(request.volume)?;
     let is_managed = node.has_grants(name) == Some(true);
     if request.verb == Verb::Primary && !request.options.force {
         differences::refuse_promotion(&running).await?;
     }
-    let alone = |status: &ResourceStatus| alone(status).filter(|_| !request.options.wait_after_sb);
+    let standalone_refusal =
+        |status: &ResourceStatus| standalone_refusal(status).filter(|_| !request.options.wait_after_sb);
     match request.verb {
         Verb::Attach => {
             for volume in volumes {
@@ -150,37 +151,39 @@ async fn one(node: &Arc<Node>, request: &Request, name: &str, out: &Out) -> Resu
             Ok(())
         }
         Verb::Resize => {
-            for (place, volume) in volumes.into_iter().enumerate() {
-                across_parting(place > 0 && is_managed, || resize(node, &running, volume, request, out)).await?;
+            for (position, volume) in volumes.into_iter().enumerate() {
+                retry_across_reconnect(position > 0 && is_managed, || resize(node, &running, volume, request, out))
+                    .await?;
             }
             Ok(())
         }
-        Verb::WaitConnect => wait(&running, Command::WaitConnect, "the connection", alone, out).await,
+        Verb::WaitConnect => wait(&running, Command::WaitConnect, "the connection", standalone_refusal, out).await,
         Verb::WaitSync => {
             for volume in volumes {
                 let number = number(&running, volume);
-                let hopeless = |status: &ResourceStatus| alone(status).or_else(|| unsynced(status, number));
-                wait(&running, Command::WaitSync { volume }, "the resync", hopeless, out).await?;
+                let check_blocked =
+                    |status: &ResourceStatus| standalone_refusal(status).or_else(|| unsynced_refusal(status, number));
+                wait(&running, Command::WaitSync { volume }, "the resync", check_blocked, out).await?;
             }
             Ok(())
         }
         _ => {
             let parts = matches!(request.verb, Verb::Invalidate | Verb::InvalidateRemote) && is_managed;
-            for (place, command) in commands(request, &volumes).into_iter().enumerate() {
-                across_parting(place > 0 && parts, || running.command(command.clone())).await?;
+            for (position, command) in commands(request, &volumes).into_iter().enumerate() {
+                retry_across_reconnect(position > 0 && parts, || running.command(command.clone())).await?;
             }
             Ok(())
         }
     }
 }
 
-/// Runs `attempt`, and retries it on failure if `may_part` is set. Under the cluster manager, the resync of an earlier
+/// Runs `attempt`, and retries it on failure if `may_reconnect` is set. Under the cluster manager, the resync of an earlier
 /// volume starts with a reconnect, during which commands are refused.
-async fn across_parting<F: Future<Output = Result<(), Problem>>>(
-    may_part: bool,
+async fn retry_across_reconnect<F: Future<Output = Result<(), RequestError>>>(
+    may_reconnect: bool,
     attempt: impl Fn() -> F,
-) -> Result<(), Problem> {
-    for _ in 0..if may_part { PARTING_RETRIES } else { 0 } {
+) -> Result<(), RequestError> {
+    for _ in 0..if may_reconnect { RECONNECT_RETRIES } else { 0 } {
         if attempt().await.is_ok() {
             return Ok(());
         }
@@ -190,7 +193,13 @@ async fn across_parting<F: Future<Output = Result<(), Problem>>>(
 }
 
 /// Resizes one volume. If the request gives no size, the size from the current configuration file applies.
-async fn resize(node: &Node, running: &Running, volume: usize, request: &Request, out: &Out) -> Result<(), Problem> {
+async fn resize(
+    node: &Node,
+    running: &RunningResource,
+    volume: usize,
+    request: &Request,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let (name, number) = (running.name(), number(running, volume));
     let written = node.config(None).and_then(|config| node.resolve(&config, name)).ok();
     let of_volume = |resource: &Resource| {
@@ -200,7 +209,7 @@ async fn resize(node: &Node, running: &Running, volume: usize, request: &Request
     let configured = of_volume(&written.unwrap_or_else(|| running.resource()));
     let sectors = request.options.size_sectors.or(Some(configured).filter(|sectors| *sectors > 0));
     let Options { assume_peer_has_space, assume_clean, force, .. } = request.options;
-    out.waits_for(format!("both nodes to accept the new size of {name}/{number}"));
+    out.set_waiting_for(format!("both nodes to accept the new size of {name}/{number}"));
     let bytes = async || {
         let status = running.status().await.ok()?;
         status.volumes.iter().find(|volume| volume.number == number).map(|volume| volume.size_sectors * SECTOR_BYTES)
@@ -208,21 +217,21 @@ async fn resize(node: &Node, running: &Running, volume: usize, request: &Request
     let before = bytes().await;
     running.resize(Command::Resize { volume, sectors, assume_peer_has_space, assume_clean }, force).await?;
     if let Some((old, new)) = before.zip(bytes().await).filter(|(old, new)| new < old) {
-        out.say(Response::Text(format!("{name}/{number} has shrunk from {} to {}", size(old), size(new)))).await;
+        out.send(Response::Text(format!("{name}/{number} has shrunk from {} to {}", size(old), size(new)))).await;
     }
     if request.options.size_sectors.is_none() {
-        running.was_resized(volume, configured);
+        running.on_resized(volume, configured);
     }
     // The next command is usually `resize2fs`, so the device must have grown by then.
     if let Some(warning) = super::local_devices::grow(node.run_dir(), running, number).await {
-        out.say(Response::Text(warning)).await;
+        out.send(Response::Text(warning)).await;
     }
     Ok(())
 }
 
 /// Refuses `down RESOURCE/VOLUME` unless that is the resource's only volume, because `down` applies to the whole
 /// resource.
-fn refuse_half_a_resource(node: &Node, name: &str, number: Option<u16>) -> Result<(), Problem> {
+fn refuse_partial_down(node: &Node, name: &str, number: Option<u16>) -> Result<(), RequestError> {
     let Some(number) = number else { return Ok(()) };
     let resource = match node.find(name) {
         Some(running) => running.resource(),
@@ -233,8 +242,8 @@ fn refuse_half_a_resource(node: &Node, name: &str, number: Option<u16>) -> Resul
         return Ok(());
     }
     let others = resource.volumes.len() - 1;
-    Err(Problem::Unknown {
-        sentence: format!(
+    Err(RequestError::Unknown {
+        message: format!(
             "down applies to all of {name}, which has {others} more volumes; to detach one disk, use detach \
              {name}/{number}"
         ),
@@ -276,22 +285,33 @@ pub(super) async fn bring_up(
     config: &Config,
     name: &str,
     volume: Option<u16>,
-    out: &Out,
-) -> Result<(), Problem> {
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let result = async { run(node, config, &node.resolve(config, name)?, volume, out).await }.await;
-    node.remember_up(name, &result);
+    node.record_up_result(name, &result);
     result
 }
 
 /// Like `bring_up`, but with a given resource definition, which may differ from the configuration.
-pub(super) async fn bring_up_as(node: &Node, config: &Config, wanted: &Resource, out: &Out) -> Result<(), Problem> {
+pub(super) async fn bring_up_as(
+    node: &Node,
+    config: &Config,
+    wanted: &Resource,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let result = run(node, config, wanted, None, out).await;
-    node.remember_up(&wanted.name, &result);
+    node.record_up_result(&wanted.name, &result);
     result
 }
 
 /// Starts the resource, attaches its disks and connects to its peer. Skips the steps that are already done.
-async fn run(node: &Node, config: &Config, wanted: &Resource, volume: Option<u16>, out: &Out) -> Result<(), Problem> {
+async fn run(
+    node: &Node,
+    config: &Config,
+    wanted: &Resource,
+    volume: Option<u16>,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let running = match node.find(&wanted.name) {
         Some(running) if !running.is_finished() => running,
         _ => {
@@ -299,9 +319,9 @@ async fn run(node: &Node, config: &Config, wanted: &Resource, volume: Option<u16
             node.start(config, wanted.clone()).await?
         }
     };
-    let meant = running.volumes(volume)?;
+    let selected = running.volumes(volume)?;
     let status = running.status().await?;
-    for volume in to_attach(&running, &status).into_iter().filter(|volume| meant.contains(volume)) {
+    for volume in to_attach(&running, &status).into_iter().filter(|volume| selected.contains(volume)) {
         attach(&running, volume, false, out).await?;
     }
     if status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone) {
@@ -311,7 +331,7 @@ async fn run(node: &Node, config: &Config, wanted: &Resource, volume: Option<u16
 }
 
 /// Returns the indexes of the volumes that have a configured disk but are diskless.
-pub(super) fn to_attach(running: &Running, status: &ResourceStatus) -> Vec<usize> {
+pub(super) fn to_attach(running: &RunningResource, status: &ResourceStatus) -> Vec<usize> {
     let resource = running.resource();
     let is_diskless =
         |number: u16| status.volumes.iter().any(|volume| volume.number == number && volume.disk == DiskState::Diskless);
@@ -322,25 +342,25 @@ pub(super) fn to_attach(running: &Running, status: &ResourceStatus) -> Vec<usize
         .collect()
 }
 
-fn number(running: &Running, volume: usize) -> u16 {
+fn number(running: &RunningResource, volume: usize) -> u16 {
     running.resource().volumes.get(volume).map_or(0, |volume| volume.number.0)
 }
 
-async fn attach(running: &Running, volume: usize, force: bool, out: &Out) -> Result<(), Problem> {
+async fn attach(running: &RunningResource, volume: usize, force: bool, out: &ReplySink) -> Result<(), RequestError> {
     let name = running.name();
-    out.waits_for(format!("the disk of {name}/{} to be attached", number(running, volume)));
+    out.set_waiting_for(format!("the disk of {name}/{} to be attached", number(running, volume)));
     running.attach_with(volume, force).await
 }
 
 /// Disconnects, detaches the disks and stops the resource's thread. Refused while an application has the resource open.
-pub(super) async fn bring_down(node: &Node, name: &str, out: &Out) -> Result<(), Problem> {
-    let Some(running) = node.find(name) else { return known(node, name) };
-    out.waits_for(format!("{name} to disconnect and detach its disks"));
+pub(super) async fn bring_down(node: &Node, name: &str, out: &ReplySink) -> Result<(), RequestError> {
+    let Some(running) = node.find(name) else { return require_configured(node, name) };
+    out.set_waiting_for(format!("{name} to disconnect and detach its disks"));
     if !running.is_finished() {
         match running.command(Command::Down).await {
             // `NotUp`: another request stopped the resource before it could reply.
-            Ok(()) | Err(Problem::NotUp { .. }) => running.stop_gracefully().await?,
-            Err(problem) => return Err(problem),
+            Ok(()) | Err(RequestError::NotUp { .. }) => running.stop_gracefully().await?,
+            Err(error) => return Err(error),
         }
     }
     node.forget(&running);
@@ -349,60 +369,60 @@ pub(super) async fn bring_down(node: &Node, name: &str, out: &Out) -> Result<(),
 }
 
 /// Runs `work` in its own task, so that it completes even if the caller is cancelled.
-pub(super) async fn to_its_end(
-    work: impl Future<Output = Result<(), Problem>> + Send + 'static,
-) -> Result<(), Problem> {
-    tokio::spawn(work).await.unwrap_or(Err(Problem::Interrupted))
+pub(super) async fn run_uncancellable(
+    work: impl Future<Output = Result<(), RequestError>> + Send + 'static,
+) -> Result<(), RequestError> {
+    tokio::spawn(work).await.unwrap_or(Err(RequestError::Interrupted))
 }
 
 /// Checks that the configuration defines the resource for this node. If so, `down` succeeds although it is not up.
-fn known(node: &Node, name: &str) -> Result<(), Problem> {
+fn require_configured(node: &Node, name: &str) -> Result<(), RequestError> {
     let config = node.config(None)?;
     node.resolve(&config, name).map(|_| ())
 }
 
-/// Waits for a command to complete, and reports progress. Gives up if `hopeless` returns a refusal on two consecutive
+/// Waits for a command to complete, and reports progress. Gives up if `check_blocked` returns a refusal on two consecutive
 /// polls; the second poll gives a pending transition time to start.
 async fn wait(
-    running: &Running,
+    running: &RunningResource,
     command: Command,
     what: &str,
-    hopeless: impl Fn(&ResourceStatus) -> Option<Refusal>,
-    out: &Out,
-) -> Result<(), Problem> {
-    out.waits_for(format!("waiting for {what} of {}", running.name()));
+    check_blocked: impl Fn(&ResourceStatus) -> Option<Refusal>,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    out.set_waiting_for(format!("waiting for {what} of {}", running.name()));
     let work = running.command(command);
     tokio::pin!(work);
-    let mut was_hopeless = false;
+    let mut was_blocked = false;
     loop {
         match tokio::time::timeout(PROGRESS_INTERVAL, &mut work).await {
             Ok(result) => return result,
             Err(_) => {
                 let status = running.status().await?;
-                let refusal = hopeless(&status);
-                was_hopeless = match refusal {
-                    Some(refusal) if was_hopeless => return Err(Problem::Refused(refusal)),
+                let refusal = check_blocked(&status);
+                was_blocked = match refusal {
+                    Some(refusal) if was_blocked => return Err(RequestError::Refused(refusal)),
                     seen => seen.is_some(),
                 };
                 let progress = progress(&status, what);
-                if let Response::Progress { sentence, .. } = &progress {
-                    out.waits_for(sentence.clone());
+                if let Response::Progress { sentence: message, .. } = &progress {
+                    out.set_waiting_for(message.clone());
                 }
-                out.say(progress).await;
+                out.send(progress).await;
             }
         }
     }
 }
 
-fn with_cause(sentence: String, cause: Option<&str>) -> String {
+fn with_cause(message: String, cause: Option<&str>) -> String {
     match cause {
-        Some(cause) => format!("{sentence}: {cause}"),
-        None => sentence,
+        Some(cause) => format!("{message}: {cause}"),
+        None => message,
     }
 }
 
 /// Returns a refusal if the connection is StandAlone, because a wait for the peer could never end.
-fn alone(status: &ResourceStatus) -> Option<Refusal> {
+fn standalone_refusal(status: &ResourceStatus) -> Option<Refusal> {
     let is_alone = status.peers.iter().all(|peer| peer.connection == ConnectionState::StandAlone);
     let cause = status
         .peers
@@ -423,7 +443,7 @@ fn alone(status: &ResourceStatus) -> Option<Refusal> {
 
 /// Returns a refusal if the volume needs a resync but none is running, because none will start by itself. A paused
 /// resync counts as running.
-fn unsynced(status: &ResourceStatus, number: u16) -> Option<Refusal> {
+fn unsynced_refusal(status: &ResourceStatus, number: u16) -> Option<Refusal> {
     let volume = status.volumes.iter().find(|volume| volume.number == number)?;
     let connected = |peer: &PeerVolumeStatus| peer.number == number && peer.replication == ConnectionState::Connected;
     let (peer, theirs) =
@@ -477,22 +497,22 @@ fn progress(status: &ResourceStatus, what: &str) -> Response {
         .iter()
         .map(|peer| with_cause(format!("{} is {}", peer.name, peer.connection.name()), peer.reason.as_deref()))
         .collect();
-    let sentence = format!("waiting for {what} of {} ({})", status.name, peers.join(", "));
-    Response::Progress { sentence, percent: None, rate_bytes_per_s: None, seconds_left: None }
+    let message = format!("waiting for {what} of {} ({})", status.name, peers.join(", "));
+    Response::Progress { sentence: message, percent: None, rate_bytes_per_s: None, seconds_left: None }
 }
 
-/// Stops every resource: gracefully if that takes less than [`STOP_PATIENCE`], otherwise immediately. A resource stays
+/// Stops every resource: gracefully if that takes less than [`STOP_TIMEOUT`], otherwise immediately. A resource stays
 /// registered until it has stopped, so an operator can inspect it and unblock it.
 pub(super) async fn stop_all(node: &Node) {
-    let _ = tokio::time::timeout(STOP_PATIENCE, node.all_started()).await;
+    let _ = tokio::time::timeout(STOP_TIMEOUT, node.wait_for_starts()).await;
     let mut stopping = tokio::task::JoinSet::new();
     for name in node.names() {
         let Some(running) = node.find(&name) else { continue };
         stopping.spawn(async move {
-            match tokio::time::timeout(STOP_PATIENCE, running.stop_gracefully()).await {
+            match tokio::time::timeout(STOP_TIMEOUT, running.stop_gracefully()).await {
                 Ok(Ok(())) => tracing::info!(resource = name, "down"),
-                Ok(Err(problem)) => tracing::warn!(resource = name, "cannot shut down cleanly: {problem}"),
-                Err(_) => tracing::warn!(resource = name, "did not stop within {} s", STOP_PATIENCE.as_secs()),
+                Ok(Err(error)) => tracing::warn!(resource = name, "cannot shut down cleanly: {error}"),
+                Err(_) => tracing::warn!(resource = name, "did not stop within {} s", STOP_TIMEOUT.as_secs()),
             }
             if !running.is_finished() {
                 running.stop_now().await;
@@ -509,12 +529,14 @@ pub(super) async fn stop_all(node: &Node) {
 
 /// Requests the daemon's shutdown and waits until all resources are down. The shutdown continues if the client stops
 /// waiting.
-pub(super) async fn shut_down(node: &Node, out: &Out) {
-    out.waits_for("all resources to go down");
-    let mut ending = node.ending.subscribe();
-    node.ending.send_if_modified(|ending| std::mem::replace(ending, (*ending).max(Ending::Begun)) == Ending::No);
+pub(super) async fn shut_down(node: &Node, out: &ReplySink) {
+    out.set_waiting_for("all resources to go down");
+    let mut ending = node.shutdown_phase.subscribe();
+    node.shutdown_phase.send_if_modified(|ending| {
+        std::mem::replace(ending, (*ending).max(ShutdownPhase::Started)) == ShutdownPhase::NotRequested
+    });
     // This cannot fail, because the daemon holds the sender until it exits.
-    let _ = ending.wait_for(|ending| *ending == Ending::Done).await;
+    let _ = ending.wait_for(|ending| *ending == ShutdownPhase::Done).await;
 }
 
 #[cfg(test)]

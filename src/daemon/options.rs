@@ -8,12 +8,12 @@ use std::sync::Arc;
 
 use super::adjust;
 use super::node::Node;
-use super::operate::each_in_turn;
-use super::problem::Problem;
-use super::server::Out;
+use super::operate::for_each_locked;
+use super::problem::RequestError;
+use super::server::ReplySink;
 use super::settings::extended_settings;
 use crate::config::options::Settable;
-use crate::config::{Resource, Typed};
+use crate::config::{OptionOverride, Resource};
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::{Options, Request, Response, Verb};
 use crate::replica::refusal::{Code, Refusal};
@@ -29,58 +29,64 @@ fn settable(verb: Verb) -> Settable {
 }
 
 /// Handles one of the `*-options` verbs, for one resource or for all.
-pub(super) async fn change(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
+pub(super) async fn change(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
         None => node.all()?,
     };
-    let asked = request.clone();
-    each_in_turn(node, request, names, out, move |node, name, out| {
-        let request = asked.clone();
+    let owned_request = request.clone();
+    for_each_locked(node, request, names, out, move |node, name, out| {
+        let request = owned_request.clone();
         async move { change_one(&node, &name, &request, &out).await }
     })
     .await
 }
 
-async fn change_one(node: &Node, name: &str, request: &Request, out: &Out) -> Result<(), Problem> {
-    let running = node.need(name)?;
+async fn change_one(node: &Node, name: &str, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let running = node.require(name)?;
     running.volumes(request.volume)?;
     let of = settable(request.verb);
-    let typed = typed(running.typed(), of, request.volume, &request.options);
+    let overrides = merge_overrides(running.overrides(), of, request.volume, &request.options);
     let config = node.config(request.options.config.as_deref())?;
-    let config = config.with(name, &typed).map_err(|error| Problem::Unknown { sentence: error.to_string() })?;
+    let config = config.with(name, &overrides).map_err(|error| RequestError::Unknown { message: error.to_string() })?;
     let now = running.resource();
     let wanted = only(of, &now, &node.resolve(&config, name)?);
     let status = running.status().await?;
     refuse(&now, &wanted)?;
-    node.refuse_circle(&config, &wanted)?;
+    node.refuse_resync_cycle(&config, &wanted)?;
     let target = extended_settings(&wanted, [0; 32])?;
     let attached = adjust::attached(&status, &wanted);
     for &index in &attached {
         if now.volumes[index].options.al_extents != wanted.volumes[index].options.al_extents {
             let number = now.volumes[index].number;
-            let sentence = format!("{name}/{number}: al-extents takes effect at the next attach");
-            out.say(Response::Text(sentence)).await;
+            let message = format!("{name}/{number}: al-extents takes effect at the next attach");
+            out.send(Response::Text(message)).await;
         }
     }
-    adjust::tell(&running, &wanted, &target, &attached).await?;
-    running.keep_typed(typed);
+    adjust::apply_options(&running, &wanted, &target, &attached).await?;
+    running.set_overrides(overrides);
     Ok(())
 }
 
 /// Merges the request's options into the earlier overrides, and returns the overrides that now apply.
-fn typed(mut before: Vec<Typed>, of: Settable, volume: Option<u16>, options: &Options) -> Vec<Typed> {
-    let is_meant = |typed: &Typed| typed.of == of && volume.is_none_or(|only| typed.volume == Some(only));
+fn merge_overrides(
+    mut before: Vec<OptionOverride>,
+    of: Settable,
+    volume: Option<u16>,
+    options: &Options,
+) -> Vec<OptionOverride> {
+    let matches =
+        |overrides: &OptionOverride| overrides.of == of && volume.is_none_or(|only| overrides.volume == Some(only));
     if options.defaults || options.set.is_empty() {
-        before.retain(|typed| !is_meant(typed));
+        before.retain(|overrides| !matches(overrides));
     }
     if options.defaults {
-        before.extend(Typed::defaults(of, volume));
+        before.extend(OptionOverride::defaults(of, volume));
     }
     // Keep only the latest value of an option that is set repeatedly.
-    before.retain(|typed| !is_meant(typed) || !options.set.contains_key(&typed.name));
+    before.retain(|overrides| !matches(overrides) || !options.set.contains_key(&overrides.name));
     let set = options.set.iter();
-    before.extend(set.map(|(name, value)| Typed { of, volume, name: name.clone(), value: value.clone() }));
+    before.extend(set.map(|(name, value)| OptionOverride { of, volume, name: name.clone(), value: value.clone() }));
     before
 }
 
@@ -118,11 +124,11 @@ fn only(of: Settable, now: &Resource, wanted: &Resource) -> Resource {
 
 /// Refuses a change that needs a restart or a reconnect. Such changes must go through `adjust`, which uses the
 /// configuration files of both nodes.
-fn refuse(now: &Resource, wanted: &Resource) -> Result<(), Problem> {
-    let moved = adjust::has_moved(now, wanted).then_some("an address");
+fn refuse(now: &Resource, wanted: &Resource) -> Result<(), RequestError> {
+    let moved = adjust::have_addresses_changed(now, wanted).then_some("an address");
     let Some(what) = adjust::needs_restart(now, wanted).or(moved) else { return Ok(()) };
     let name = &now.name;
-    Err(Problem::Refused(Refusal {
+    Err(RequestError::Refused(Refusal {
         code: Code::Configuration(ConfigurationRefusal::InvalidRequest),
         sentence: format!("{what} cannot change while {name} is up; nothing was changed"),
         next: Some(format!("adjust {name}    (after adding it to the configuration)")),
@@ -140,27 +146,35 @@ mod tests {
         Options { set, defaults, ..Options::default() }
     }
 
-    fn words(typed: &[Typed]) -> Vec<String> {
-        let volume = |typed: &Typed| typed.volume.map_or(String::new(), |volume| format!("/{volume}"));
-        typed.iter().map(|typed| format!("{}{} {}", typed.name, volume(typed), typed.value)).collect()
+    fn option_texts(overrides: &[OptionOverride]) -> Vec<String> {
+        let volume = |overrides: &OptionOverride| overrides.volume.map_or(String::new(), |volume| format!("/{volume}"));
+        overrides
+            .iter()
+            .map(|overrides| format!("{}{} {}", overrides.name, volume(overrides), overrides.value))
+            .collect()
     }
 
     #[test]
     fn overrides_persist_until_replaced_or_reset() {
-        let disk = |before, volume, set: &[(&str, &str)]| typed(before, Settable::Disk, volume, &options(set, false));
+        let disk = |before, volume, set: &[(&str, &str)]| {
+            merge_overrides(before, Settable::Disk, volume, &options(set, false))
+        };
         let one = disk(vec![], None, &[("c-max-rate", "4M")]);
         let two = disk(one, Some(1), &[("c-max-rate", "5M")]);
         let three = disk(two, None, &[("disk-timeout", "9")]);
-        assert_eq!(words(&three), ["c-max-rate 4M", "c-max-rate/1 5M", "disk-timeout 9"]);
-        let net = typed(three, Settable::Net, None, &options(&[("ping-int", "3")], false));
-        assert_eq!(words(&disk(net.clone(), Some(1), &[])), ["c-max-rate 4M", "disk-timeout 9", "ping-int 3"]);
+        assert_eq!(option_texts(&three), ["c-max-rate 4M", "c-max-rate/1 5M", "disk-timeout 9"]);
+        let net = merge_overrides(three, Settable::Net, None, &options(&[("ping-int", "3")], false));
+        assert_eq!(option_texts(&disk(net.clone(), Some(1), &[])), ["c-max-rate 4M", "disk-timeout 9", "ping-int 3"]);
         assert_eq!(
-            words(&disk(net.clone(), None, &[("c-max-rate", "6M")])),
+            option_texts(&disk(net.clone(), None, &[("c-max-rate", "6M")])),
             ["disk-timeout 9", "ping-int 3", "c-max-rate 6M"]
         );
-        assert_eq!(words(&disk(net.clone(), None, &[])), ["ping-int 3"]);
-        let all = typed(net, Settable::Net, None, &options(&[("ping-int", "4")], true));
-        assert!(words(&all).contains(&"ping-int 4".to_owned()) && words(&all).contains(&"timeout 60".to_owned()));
-        assert_eq!(all.iter().filter(|typed| typed.name == "ping-int").count(), 1);
+        assert_eq!(option_texts(&disk(net.clone(), None, &[])), ["ping-int 3"]);
+        let all = merge_overrides(net, Settable::Net, None, &options(&[("ping-int", "4")], true));
+        assert!(
+            option_texts(&all).contains(&"ping-int 4".to_owned())
+                && option_texts(&all).contains(&"timeout 60".to_owned())
+        );
+        assert_eq!(all.iter().filter(|overrides| overrides.name == "ping-int").count(), 1);
     }
 }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::controller::volumes::{Acquaintance, Facts, Order, Volume};
+use crate::cluster::controller::volumes::{HandshakeData, Order, ReplicaStatus, VolumeStatus};
 use crate::cluster::grants::Permit;
 use crate::model::generation_id::GenerationId;
 use crate::model::state::DiskState;
@@ -14,7 +14,7 @@ use crate::replica::{Expectation, Grant, Precedence, TenureFacts, VolumeTenure};
 
 /// The node names and volume numbers of one resource on one node, in configuration order.
 #[derive(Clone, Debug, Default)]
-pub struct Places {
+pub struct Indices {
     /// This node's name.
     pub node: String,
     /// The peers' names.
@@ -23,9 +23,12 @@ pub struct Places {
     pub volumes: Vec<u16>,
 }
 
+#[doc(hidden)]
+pub use self::Indices as Places;
+
 /// The action on a local resource that carries out an order from the cluster manager.
 #[derive(Debug)]
-pub enum Deed {
+pub enum VolumeAction {
     /// Start the resource, attach its disks and connect.
     Up {
         /// Whether grants control promotion.
@@ -40,7 +43,10 @@ pub enum Deed {
     Command(Command),
 }
 
-impl Deed {
+#[doc(hidden)]
+pub use self::VolumeAction as Deed;
+
+impl VolumeAction {
     /// Whether the action is trivially satisfied by a resource that is down, which has no connection and no users.
     #[must_use]
     pub fn holds_when_down(&self) -> bool {
@@ -48,30 +54,30 @@ impl Deed {
     }
 }
 
-impl Places {
+impl Indices {
     /// Translates an order from the manager into an action on the replica.
     #[must_use]
-    pub fn deed(&self, order: Order) -> Deed {
+    pub fn deed(&self, order: Order) -> VolumeAction {
         match order {
-            Order::Start { has_grants } => Deed::Up { has_grants },
-            Order::Stop => Deed::Down,
-            Order::Standing(counts) => Deed::Tell(Event::Standing(counts)),
-            Order::Acquaint(known) => Deed::Tell(Event::Acquainted(self.expected(&known))),
-            Order::Permit(permit) => Deed::Tell(Event::Permitted(Some(self.grant(&permit)))),
-            Order::Advance(generations) => Deed::Tell(Event::Advance(self.in_order(&generations))),
-            Order::Vouch { node } => Deed::Command(Command::Vouch { is_own: node == self.node }),
-            Order::Part { keeps_secondary } => Deed::Command(Command::Part { keeps_secondary }),
-            Order::Serve => Deed::Command(Command::Primary { force: false }),
-            Order::StepDown => Deed::Command(Command::StepDown),
-            Order::Abdicate => Deed::Command(Command::Abdicate),
+            Order::Start { has_grants } => VolumeAction::Up { has_grants },
+            Order::Stop => VolumeAction::Down,
+            Order::Standing(counts) => VolumeAction::Tell(Event::Standing(counts)),
+            Order::Acquaint(known) => VolumeAction::Tell(Event::Acquainted(self.expected(&known))),
+            Order::Permit(permit) => VolumeAction::Tell(Event::Permitted(Some(self.grant(&permit)))),
+            Order::Advance(generations) => VolumeAction::Tell(Event::Advance(self.generations_by_index(&generations))),
+            Order::Vouch { node } => VolumeAction::Command(Command::Vouch { is_own: node == self.node }),
+            Order::Part { keeps_secondary } => VolumeAction::Command(Command::Part { keeps_secondary }),
+            Order::Serve => VolumeAction::Command(Command::Primary { force: false }),
+            Order::StepDown => VolumeAction::Command(Command::StepDown),
+            Order::Abdicate => VolumeAction::Command(Command::Abdicate),
         }
     }
 
     /// Translates a replica's state into the facts that the manager uses.
     #[must_use]
-    pub fn facts(&self, facts: &TenureFacts) -> Facts {
+    pub fn facts(&self, facts: &TenureFacts) -> ReplicaStatus {
         let volumes = facts.volumes.iter().map(|it| (it.number, volume(it))).collect();
-        Facts { is_serving: facts.is_primary, peer: self.peers.first().cloned(), volumes }
+        ReplicaStatus { is_serving: facts.is_primary, peer: self.peers.first().cloned(), volumes }
     }
 
     fn grant(&self, permit: &Permit) -> Grant {
@@ -84,7 +90,7 @@ impl Places {
         }
     }
 
-    fn expected(&self, Acquaintance { own, starts, epoch, counted }: &Acquaintance) -> Vec<Expectation> {
+    fn expected(&self, HandshakeData { own, starts, epoch, counted }: &HandshakeData) -> Vec<Expectation> {
         let peer = |peer: &String| Expectation {
             own: own.clone(),
             latest: starts.get(peer).copied(),
@@ -100,14 +106,14 @@ impl Places {
         self.peers.iter().map(peer).collect()
     }
 
-    fn in_order(&self, generations: &BTreeMap<u16, u64>) -> Vec<GenerationId> {
+    fn generations_by_index(&self, generations: &BTreeMap<u16, u64>) -> Vec<GenerationId> {
         let named = |number: &u16| generations.get(number).copied().map_or(GenerationId::NONE, GenerationId);
         self.volumes.iter().map(named).collect()
     }
 }
 
-fn volume(volume: &VolumeTenure) -> Volume {
-    Volume {
+fn volume(volume: &VolumeTenure) -> VolumeStatus {
+    VolumeStatus {
         has_disk: volume.disk >= DiskState::Inconsistent,
         is_consistent: matches!(volume.disk, DiskState::Consistent | DiskState::UpToDate),
         is_current: volume.disk == DiskState::UpToDate,

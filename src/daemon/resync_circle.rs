@@ -14,28 +14,28 @@ pub(super) fn refusal(configured: &[Resource], wanted: &Resource) -> Option<Refu
     let others = configured.iter().filter(|other| other.name != wanted.name);
     let all: Vec<(&Resource, &Volume)> =
         others.chain([wanted]).flat_map(|resource| resource.volumes.iter().map(move |it| (resource, it))).collect();
-    wanted.volumes.iter().find_map(|volume| circle(&all, (wanted, volume))).map(|places| {
+    wanted.volumes.iter().find_map(|volume| find_cycle(&all, (wanted, volume))).map(|chain| {
         let code = ConfigurationRefusal::ResyncAfterCycle;
-        let sentence = format!("{}: {}", code.text(), places.join(" after "));
-        Refusal::configuration(code, sentence).next("lint".to_owned())
+        let message = format!("{}: {}", code.text(), chain.join(" after "));
+        Refusal::configuration(code, message).next("lint".to_owned())
     })
 }
 
 /// Follows `resync-after` from `start`. Returns the volume names along the path if it leads back to `start`.
-fn circle(all: &[(&Resource, &Volume)], start: (&Resource, &Volume)) -> Option<Vec<String>> {
+fn find_cycle(all: &[(&Resource, &Volume)], start: (&Resource, &Volume)) -> Option<Vec<String>> {
     let name = |(resource, volume): (&Resource, &Volume)| format!("{}/{}", resource.name, volume.number);
-    let mut places = vec![name(start)];
+    let mut chain = vec![name(start)];
     let mut at = start;
     for _ in 0..all.len() {
         let after = at.1.options.resync_after.as_deref().and_then(resync_after)?;
-        let is_meant = |(resource, volume): &&(&Resource, &Volume)| match &after {
+        let matches = |(resource, volume): &&(&Resource, &Volume)| match &after {
             ResyncAfter::Volume(name, number) => resource.name == *name && volume.number == *number,
             ResyncAfter::Minor(minor) => volume.minor == *minor,
         };
-        at = *all.iter().find(is_meant)?;
-        places.push(name(at));
-        if name(at) == places[0] {
-            return Some(places);
+        at = *all.iter().find(matches)?;
+        chain.push(name(at));
+        if name(at) == chain[0] {
+            return Some(chain);
         }
     }
     None
@@ -46,8 +46,8 @@ mod tests {
     use super::*;
     use crate::config::{Config, MemoryFiles};
 
-    fn resources(afters: [(&str, &str); 3]) -> Vec<Resource> {
-        let text: String = afters
+    fn resources(dependencies: [(&str, &str); 3]) -> Vec<Resource> {
+        let text: String = dependencies
             .iter()
             .zip(0..)
             .map(|((name, after), minor)| {
@@ -60,18 +60,18 @@ mod tests {
             })
             .collect();
         let config = Config::load("t.res", &MemoryFiles::single("t.res", text)).unwrap_or_else(|e| panic!("{e:?}"));
-        afters.iter().map(|(name, _)| config.resolve(name, "alpha").unwrap()).collect()
+        dependencies.iter().map(|(name, _)| config.resolve(name, "alpha").unwrap()).collect()
     }
 
     #[test]
     fn resync_after_cycle_is_refused() {
-        let straight = resources([("a", "-1"), ("b", "a/0"), ("c", "1")]);
-        assert!(straight.iter().all(|wanted| refusal(&straight, wanted).is_none()));
-        let round = resources([("a", "c"), ("b", "a/0"), ("c", "1")]);
-        let refused = refusal(&round, &round[0]).expect("a waits for c, c for b, b for a");
+        let acyclic = resources([("a", "-1"), ("b", "a/0"), ("c", "1")]);
+        assert!(acyclic.iter().all(|wanted| refusal(&acyclic, wanted).is_none()));
+        let cyclic = resources([("a", "c"), ("b", "a/0"), ("c", "1")]);
+        let refused = refusal(&cyclic, &cyclic[0]).expect("a waits for c, c for b, b for a");
         assert_eq!(refused.sentence, "The resync-after targets form a cycle: a/0 after c/0 after b/0 after a/0");
-        let itself = resources([("a", "a/0"), ("b", "a/0"), ("c", "nowhere/3")]);
-        assert!(refusal(&itself, &itself[0]).is_some());
-        assert!(refusal(&itself, &itself[1]).is_none() && refusal(&itself, &itself[2]).is_none());
+        let self_cycle = resources([("a", "a/0"), ("b", "a/0"), ("c", "nowhere/3")]);
+        assert!(refusal(&self_cycle, &self_cycle[0]).is_some());
+        assert!(refusal(&self_cycle, &self_cycle[1]).is_none() && refusal(&self_cycle, &self_cycle[2]).is_none());
     }
 }

@@ -26,29 +26,29 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
-use super::member::failed;
+use super::member::cluster_error;
 use super::node::Node;
-use super::problem::Problem;
-use super::server::Out;
-use super::trial::Trial;
+use super::problem::RequestError;
+use super::server::ReplySink;
+use super::trial::TrialAdjust;
 use super::{adjust, cluster, nbd_ports, operate};
 use crate::config::Peer;
 use crate::control::{Request, Response, Verb};
 use crate::manager::ROLLOUT;
-use crate::manager::consensus::{Call, Consensus};
+use crate::manager::consensus::{Consensus, MemberCall};
 
 /// The default timeout for peers to reconnect: more than twice DRBD's `connect-int`.
-const TRIAL_DEFAULT: Duration = Duration::from_secs(30);
+const TRIAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(30);
 
 /// The timeout for a phase, excluding any wait for peers. It covers the ten seconds that a node's disks have to
 /// respond.
-const PHASE_MAX: Duration = Duration::from_secs(15);
+const PHASE_TIMEOUT: Duration = Duration::from_secs(15);
 
 /// The capacity of a participant's phase queue. An abort can arrive before the previous phase was dequeued.
 const PHASES_WAITING_MAX: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-enum Phase {
+enum RolloutPhase {
     Prepare,
     Apply,
     Commit,
@@ -57,34 +57,42 @@ enum Phase {
 
 /// The coordinator's request to a node to run one phase of a rollout.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-struct Question {
+struct PhaseRequest {
     /// Distinguishes this rollout from others with the same coordinator.
     id: u64,
     resource: String,
-    patience: Duration,
-    phase: Phase,
+    #[serde(rename = "patience")]
+    trial_timeout: Duration,
+    phase: RolloutPhase,
 }
 
-/// A node's answer to [`Phase::Prepare`].
+/// A node's answer to [`RolloutPhase::Prepare`].
 #[derive(Debug, Serialize, Deserialize)]
 struct Prepared {
     steps: Vec<String>,
     /// For each peer, the options that must be equal on both nodes.
-    terms: BTreeMap<String, BTreeMap<String, String>>,
+    #[serde(rename = "terms")]
+    shared_options: BTreeMap<String, BTreeMap<String, String>>,
 }
 
 /// Handles `adjust --all-nodes`, with or without `--dry-run`.
-pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<(), Problem> {
+pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let consensus = cluster::manager(node).await?.consensus().clone();
     let config = node.config(None)?;
-    let patience = request.options.trial_seconds.map_or(TRIAL_DEFAULT, |seconds| Duration::from_secs(seconds.into()));
+    let trial_timeout =
+        request.options.trial_seconds.map_or(TRIAL_TIMEOUT_DEFAULT, |seconds| Duration::from_secs(seconds.into()));
     for resource in adjust::names(node, &config, request)? {
         let wanted = node.resolve(&config, &resource)?;
         let nodes = wanted.peers.into_iter().map(|peer| peer.name).chain([wanted.me.name]).collect();
-        let question = Question { id: crate::io::clock::now().as_nanos(), resource, patience, phase: Phase::Prepare };
-        let rollout = Rollout { consensus: consensus.clone(), nodes, question, out: Arc::clone(out) };
+        let phase_request = PhaseRequest {
+            id: crate::io::clock::now().as_nanos(),
+            resource,
+            trial_timeout,
+            phase: RolloutPhase::Prepare,
+        };
+        let rollout = Rollout { consensus: consensus.clone(), nodes, phase_request, out: Arc::clone(out) };
         // Run to completion, because the change may break the operator's own connection.
-        operate::to_its_end(rollout.run(request.verb == Verb::AdjustPlan)).await?;
+        operate::run_uncancellable(rollout.run(request.verb == Verb::AdjustPlan)).await?;
     }
     Ok(())
 }
@@ -93,25 +101,30 @@ pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<Out>) 
 struct Rollout {
     consensus: Consensus,
     nodes: Vec<String>,
-    question: Question,
-    out: Arc<Out>,
+    phase_request: PhaseRequest,
+    out: Arc<ReplySink>,
 }
 
 impl Rollout {
-    async fn run(self, only_looks: bool) -> Result<(), Problem> {
-        let next = Some(format!("adjust --all-nodes --dry-run {}", self.question.resource)).filter(|_| !only_looks);
-        let refuse = |sentence| Problem::Cluster { sentence, is_usage: false, next };
+    async fn run(self, is_dry_run: bool) -> Result<(), RequestError> {
+        let next =
+            Some(format!("adjust --all-nodes --dry-run {}", self.phase_request.resource)).filter(|_| !is_dry_run);
+        let refuse = |message| RequestError::Cluster { message, is_usage: false, next };
         let prepared = self.prepare().await;
-        if prepared.is_err() || only_looks {
+        if prepared.is_err() || is_dry_run {
             // A node that misses the abort times out by itself.
-            let _ = self.ask_all(Phase::Abort).await;
+            let _ = self.run_phase_on_all(RolloutPhase::Abort).await;
             return prepared.map_err(|why| refuse(format!("{why}; nothing was changed")));
         }
         let undecided = "a node that received no decision keeps the change only if it is connected to its peers";
-        let Err(why) = self.ask_all(Phase::Apply).await else {
-            return self.ask_all(Phase::Commit).await.map(drop).map_err(|why| refuse(format!("{why}; {undecided}")));
+        let Err(why) = self.run_phase_on_all(RolloutPhase::Apply).await else {
+            return self
+                .run_phase_on_all(RolloutPhase::Commit)
+                .await
+                .map(drop)
+                .map_err(|why| refuse(format!("{why}; {undecided}")));
         };
-        Err(refuse(match self.ask_all(Phase::Abort).await {
+        Err(refuse(match self.run_phase_on_all(RolloutPhase::Abort).await {
             Ok(_) => format!(
                 "{why}; all nodes were rolled back to their previous settings, which now differ from their files"
             ),
@@ -122,10 +135,10 @@ impl Rollout {
     /// Runs the prepare phase: prints each node's steps, and checks that the nodes' options are compatible.
     async fn prepare(&self) -> Result<(), String> {
         let mut all = BTreeMap::new();
-        for (node, answer) in self.ask_all(Phase::Prepare).await? {
-            let prepared: Prepared = serde_json::from_slice(&answer).map_err(|error| format!("{node}: {error}"))?;
+        for (node, reply) in self.run_phase_on_all(RolloutPhase::Prepare).await? {
+            let prepared: Prepared = serde_json::from_slice(&reply).map_err(|error| format!("{node}: {error}"))?;
             for step in &prepared.steps {
-                self.out.say(Response::Text(format!("{node}: {step}"))).await;
+                self.out.send(Response::Text(format!("{node}: {step}"))).await;
             }
             all.insert(node, prepared);
         }
@@ -134,23 +147,24 @@ impl Rollout {
 
     /// Sends a phase to all nodes concurrently, because each may wait for the others. Returns the replies by node, or
     /// the errors of all nodes that failed.
-    async fn ask_all(&self, phase: Phase) -> Result<BTreeMap<String, Vec<u8>>, String> {
-        self.out.waits_for(format!("{} to finish the phase {phase:?}", self.nodes.join(" and ")));
-        let body = serde_json::to_vec(&Question { phase, ..self.question.clone() }).expect("it has no maps");
-        let limit = if phase == Phase::Apply { self.question.patience + PHASE_MAX } else { PHASE_MAX };
-        let ask = |node: &String| {
+    async fn run_phase_on_all(&self, phase: RolloutPhase) -> Result<BTreeMap<String, Vec<u8>>, String> {
+        self.out.set_waiting_for(format!("{} to finish the phase {phase:?}", self.nodes.join(" and ")));
+        let body = serde_json::to_vec(&PhaseRequest { phase, ..self.phase_request.clone() }).expect("it has no maps");
+        let limit =
+            if phase == RolloutPhase::Apply { self.phase_request.trial_timeout + PHASE_TIMEOUT } else { PHASE_TIMEOUT };
+        let send_phase = |node: &String| {
             let (consensus, node, body) = (self.consensus.clone(), node.clone(), body.clone());
-            async move { consensus.call(&node, ROLLOUT, body, limit).await.map(|answer| (node, answer)) }
+            async move { consensus.call(&node, ROLLOUT, body, limit).await.map(|reply| (node, reply)) }
         };
-        let answers = self.nodes.iter().map(ask).collect::<JoinSet<_>>().join_all().await;
-        let faults: Vec<String> = answers.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
-        if faults.is_empty() { Ok(answers.into_iter().flatten().collect()) } else { Err(faults.join("; ")) }
+        let replies = self.nodes.iter().map(send_phase).collect::<JoinSet<_>>().join_all().await;
+        let faults: Vec<String> = replies.iter().filter_map(|it| Some(it.as_ref().err()?.to_string())).collect();
+        if faults.is_empty() { Ok(replies.into_iter().flatten().collect()) } else { Err(faults.join("; ")) }
     }
 }
 
 /// Returns the options that two nodes compare in their handshake. An established connection survives a mismatch, so a
 /// trial would not reveal one.
-fn terms(own: &str, peer: &Peer) -> BTreeMap<String, String> {
+fn shared_options(own: &str, peer: &Peer) -> BTreeMap<String, String> {
     let net = &peer.net;
     // One node's `discard-local` corresponds to the other's `discard-remote`.
     let without_primary = match net.after_sb_0pri.as_str() {
@@ -172,47 +186,49 @@ fn terms(own: &str, peer: &Peer) -> BTreeMap<String, String> {
 
 /// Describes the first option on which two nodes disagree. The values are omitted, because they may be secret.
 fn disagreement(all: &BTreeMap<String, Prepared>) -> Option<String> {
-    let mut ends = all.iter().flat_map(|(node, prepared)| prepared.terms.iter().map(move |end| (node, end)));
+    let mut ends = all.iter().flat_map(|(node, prepared)| prepared.shared_options.iter().map(move |end| (node, end)));
     ends.find_map(|(node, (peer, ours))| {
-        let theirs = all.get(peer)?.terms.get(node)?;
+        let theirs = all.get(peer)?.shared_options.get(node)?;
         let (name, _) = ours.iter().find(|(name, value)| theirs.get(*name) != Some(value))?;
         Some(format!("the files of {node} and {peer} disagree about {name}"))
     })
 }
 
 /// A rollout in which this node participates.
-struct Part {
+struct ActiveRollout {
     /// The coordinator's name, and its id for the rollout.
     id: (String, u64),
-    phases: mpsc::Sender<(Phase, Call)>,
+    phases: mpsc::Sender<(RolloutPhase, MemberCall)>,
 }
 
 /// Serves rollout, NBD port and volume definition requests from members until the manager stops. A resource is in at
 /// most one rollout at a time.
-pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<Call>) {
-    let mut parts: BTreeMap<String, Part> = BTreeMap::new();
+pub(super) async fn serve_calls(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<MemberCall>) {
+    let mut active_rollouts: BTreeMap<String, ActiveRollout> = BTreeMap::new();
     while let Some((call, node)) = calls.recv().await.zip(node.upgrade()) {
-        if call.body.starts_with(nbd_ports::QUESTION) {
-            tokio::spawn(async move { nbd_ports::answer(&node, call).await });
+        if call.body.starts_with(nbd_ports::TABLE_REQUEST) {
+            tokio::spawn(async move { nbd_ports::send_table(&node, call).await });
             continue;
         }
-        if let Some(resource) = super::volume_definitions::asked(&call.body) {
+        if let Some(resource) = super::volume_definitions::requested_resource(&call.body) {
             tokio::task::spawn_blocking(move || call.answer(super::volume_definitions::reply(&node, &resource)));
             continue;
         }
-        let Ok(question) = serde_json::from_slice::<Question>(&call.body) else {
+        let Ok(phase_request) = serde_json::from_slice::<PhaseRequest>(&call.body) else {
             call.refuse("this version does not support the request");
             continue;
         };
-        let id = (call.from.clone(), question.id);
-        parts.retain(|_, part| !part.phases.is_closed());
-        match (parts.get(&question.resource), question.phase) {
-            (Some(part), phase) if part.id == id => drop(part.phases.try_send((phase, call))),
-            (Some(part), _) => call.refuse(format!("{} is being adjusted from {}", question.resource, part.id.0)),
-            (None, Phase::Prepare) => {
+        let id = (call.from.clone(), phase_request.id);
+        active_rollouts.retain(|_, active| !active.phases.is_closed());
+        match (active_rollouts.get(&phase_request.resource), phase_request.phase) {
+            (Some(active), phase) if active.id == id => drop(active.phases.try_send((phase, call))),
+            (Some(active), _) => {
+                call.refuse(format!("{} is being adjusted from {}", phase_request.resource, active.id.0))
+            }
+            (None, RolloutPhase::Prepare) => {
                 let (sender, phases) = mpsc::channel(PHASES_WAITING_MAX);
-                parts.insert(question.resource.clone(), Part { id, phases: sender });
-                tokio::spawn(Participant { node, question, phases, asked: Some(call) }.run());
+                active_rollouts.insert(phase_request.resource.clone(), ActiveRollout { id, phases: sender });
+                tokio::spawn(Participant { node, phase_request, phases, pending_call: Some(call) }.run());
             }
             (None, _) => call.refuse("the node has restarted, or has already decided on its own"),
         }
@@ -222,72 +238,78 @@ pub(super) async fn follow(node: Weak<Node>, mut calls: mpsc::UnboundedReceiver<
 /// A node's side of a rollout, which runs the phases that the coordinator requests.
 struct Participant {
     node: Arc<Node>,
-    question: Question,
-    phases: mpsc::Receiver<(Phase, Call)>,
+    phase_request: PhaseRequest,
+    phases: mpsc::Receiver<(RolloutPhase, MemberCall)>,
     /// The coordinator's call that awaits the result of the current phase.
-    asked: Option<Call>,
+    pending_call: Option<MemberCall>,
 }
 
 impl Participant {
     async fn run(mut self) {
-        let outcome = self.take_part().await;
+        let outcome = self.run_phases().await;
         // Close before replying, because the coordinator may start the next rollout as soon as it has the reply.
         self.phases.close();
-        self.answer(outcome.map(|()| Vec::new()));
+        self.reply(outcome.map(|()| Vec::new()));
     }
 
-    async fn take_part(&mut self) -> Result<(), Problem> {
-        let (node, out) = (Arc::clone(&self.node), Out::unread());
-        let Question { resource: name, patience, .. } = self.question.clone();
+    async fn run_phases(&mut self) -> Result<(), RequestError> {
+        let (node, out) = (Arc::clone(&self.node), ReplySink::discarding());
+        let PhaseRequest { resource: name, trial_timeout, .. } = self.phase_request.clone();
         let config = node.config(None)?;
-        let difference = adjust::difference(&node, &config, &name, None, &out).await?;
-        let trial = Trial::of(&node, &config, &difference, patience).ok_or(Problem::NotUp { name: name.clone() })?;
-        difference.judge(&node).await?;
-        let terms = difference.wanted.peers.iter().map(|peer| (peer.name.clone(), terms(node.name(), peer))).collect();
-        let prepared = serde_json::to_vec(&Prepared { steps: difference.lines(), terms });
-        self.answer(prepared.map_err(|error| failed(error.to_string())));
-        if self.next_phase(2 * PHASE_MAX).await != Some(Phase::Apply) {
+        let adjust_plan = adjust::plan_and_report(&node, &config, &name, None, &out).await?;
+        let trial = TrialAdjust::of(&node, &config, &adjust_plan, trial_timeout)
+            .ok_or(RequestError::NotUp { name: name.clone() })?;
+        adjust_plan.validate(&node).await?;
+        let shared_options = adjust_plan
+            .wanted
+            .peers
+            .iter()
+            .map(|peer| (peer.name.clone(), shared_options(node.name(), peer)))
+            .collect();
+        let prepared = serde_json::to_vec(&Prepared { steps: adjust_plan.lines(), shared_options });
+        self.reply(prepared.map_err(|error| cluster_error(error.to_string())));
+        if self.next_phase(2 * PHASE_TIMEOUT).await != Some(RolloutPhase::Apply) {
             return Ok(());
         }
-        let turn = node.lives.turn(&name, Verb::Adjust, &out).await;
+        let guard = node.resource_locks.acquire(&name, Verb::Adjust, &out).await;
         let mut outcome = trial.apply(&out).await;
-        drop(turn);
+        drop(guard);
         if outcome.is_ok() {
             outcome = trial.wait_for_peers(&out).await;
         }
         let is_good = outcome.is_ok();
-        self.answer(outcome.map(|()| Vec::new()));
+        self.reply(outcome.map(|()| Vec::new()));
         // A node that failed already knows the decision. The others may receive it only after the slowest node has
         // replied.
-        let limit = if is_good { patience + 2 * PHASE_MAX } else { Duration::ZERO };
+        let limit = if is_good { trial_timeout + 2 * PHASE_TIMEOUT } else { Duration::ZERO };
         let stays = match self.next_phase(limit).await {
-            Some(phase) => phase == Phase::Commit,
+            Some(phase) => phase == RolloutPhase::Commit,
             None => is_good && trial.wait_for_peers(&out).await.is_ok(),
         };
         if stays {
             return Ok(());
         }
-        let turn = node.lives.turn(&name, Verb::Adjust, &out).await;
-        let outcome = trial.take_back(&out).await;
-        drop(turn);
-        if self.asked.is_none() {
-            self.next_phase(patience + 2 * PHASE_MAX).await;
+        let guard = node.resource_locks.acquire(&name, Verb::Adjust, &out).await;
+        let outcome = trial.roll_back(&out).await;
+        drop(guard);
+        if self.pending_call.is_none() {
+            self.next_phase(trial_timeout + 2 * PHASE_TIMEOUT).await;
         }
         outcome
     }
 
-    async fn next_phase(&mut self, limit: Duration) -> Option<Phase> {
+    async fn next_phase(&mut self, limit: Duration) -> Option<RolloutPhase> {
         let (phase, call) = timeout(limit, self.phases.recv()).await.ok()??;
-        self.asked = Some(call);
+        self.pending_call = Some(call);
         Some(phase)
     }
 
-    fn answer(&mut self, outcome: Result<Vec<u8>, Problem>) {
-        match (self.asked.take(), outcome) {
+    fn reply(&mut self, outcome: Result<Vec<u8>, RequestError>) {
+        match (self.pending_call.take(), outcome) {
             (Some(call), Ok(body)) => call.answer(body),
-            (Some(call), Err(problem)) => call.refuse(problem.to_string()),
+            (Some(call), Err(error)) => call.refuse(error.to_string()),
             (None, Ok(_)) => {}
-            (None, Err(problem)) => tracing::error!(resource = self.question.resource, "adjust: {problem}"),
+            (None, Err(error)) => tracing::error!(resource = self.phase_request.resource, "adjust: {error}"),
         }
     }
 }
@@ -302,7 +324,7 @@ mod tests {
 
     #[test]
     fn released_rollout_messages_keep_every_field() {
-        samples::assert_samples_survive::<Question>("members/rollout-question");
+        samples::assert_samples_survive::<PhaseRequest>("members/rollout-question");
         samples::assert_samples_survive::<Prepared>("members/rollout-prepared");
     }
 }

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::sync::{oneshot, watch};
 
-use crate::config::{Resource, Typed};
+use crate::config::{OptionOverride, Resource};
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::SplitBrainReport;
@@ -16,29 +16,29 @@ use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
 use crate::engine::shared_port::ExportSource;
 use crate::engine::specification::Extensions;
-use crate::engine::{Answer, EngineError, PeerAddresses, ResourceHandle, ResourceSpec};
+use crate::engine::{EngineError, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec};
 use crate::model::ids::{CheckpointId, CommandId};
 use crate::replica::digests::Digests;
 use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::{DifferenceRequest, Differences};
 
-use super::problem::Problem;
+use super::problem::RequestError;
 use super::{attach, node_ids};
 
 /// The number of attempts for a command that is refused because of a transient state. With the pauses, they take four
 /// seconds.
-const TRIES: u32 = 20;
+const ATTEMPTS_MAX: u32 = 20;
 /// The number of attempts if a volume is in use. A client may have just disconnected without being noticed yet.
-const TRIES_IN_USE: u32 = 3;
+const IN_USE_ATTEMPTS_MAX: u32 = 3;
 /// How long to wait before the next try.
-const PAUSE: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 /// The polling interval for a thread's exit, which cannot be awaited.
-const END_INTERVAL: Duration = Duration::from_millis(5);
+const EXIT_POLL_INTERVAL: Duration = Duration::from_millis(5);
 
 /// A resource that is up.
 #[derive(Debug)]
-pub(super) struct Running {
+pub(super) struct RunningResource {
     handle: ResourceHandle,
     state_dir: Option<PathBuf>,
     configured: Mutex<Configured>,
@@ -52,59 +52,63 @@ struct Configured {
     /// The configuration in effect.
     used: Resource,
     /// The configuration most recently sent to the replica. Its attach-time options take effect at the next attach.
-    told: Resource,
+    sent: Resource,
     /// Options that an operator has set since the last `adjust`.
-    typed: Vec<Typed>,
+    overrides: Vec<OptionOverride>,
 }
 
-impl Running {
+impl RunningResource {
     /// Starts the resource's thread.
-    pub(super) async fn start(spec: ResourceSpec, extensions: Extensions, resource: Resource) -> Result<Self, Problem> {
+    pub(super) async fn start(
+        spec: ResourceSpec,
+        extensions: Extensions,
+        resource: Resource,
+    ) -> Result<Self, RequestError> {
         let (name, state_dir) = (resource.name.clone(), spec.state_dir.clone());
         let spawned = tokio::task::spawn_blocking(move || ResourceHandle::spawn_extended(spec, extensions)).await;
         let handle = spawned.map_err(|_| EngineError::NotRunning)??;
         tracing::info!(resource = %name, "up");
-        let configured = Mutex::new(Configured { told: resource.clone(), used: resource, typed: Vec::new() });
+        let configured = Mutex::new(Configured { sent: resource.clone(), used: resource, overrides: Vec::new() });
         Ok(Self { handle, state_dir, configured, is_stopping: AtomicBool::new(false) })
     }
 
     /// Records that the replica has accepted new options. Volumes in `attached` keep their attach-time options until
     /// their next attach.
-    pub(super) fn was_told(&self, told: Resource, attached: &[usize]) {
+    pub(super) fn on_options_accepted(&self, sent: Resource, attached: &[usize]) {
         let mut configured = self.configured();
-        let before = std::mem::replace(&mut configured.used, told.clone());
+        let before = std::mem::replace(&mut configured.used, sent.clone());
         for &index in attached {
             if let (Some(volume), Some(before)) = (configured.used.volumes.get_mut(index), before.volumes.get(index)) {
                 volume.options.al_extents = before.options.al_extents;
             }
         }
-        configured.told = told;
+        configured.sent = sent;
     }
 
     /// Options that an operator has set since the last `adjust`.
-    pub(super) fn typed(&self) -> Vec<Typed> {
-        self.configured().typed.clone()
+    pub(super) fn overrides(&self) -> Vec<OptionOverride> {
+        self.configured().overrides.clone()
     }
 
     /// Replaces the operator's option overrides.
-    pub(super) fn keep_typed(&self, typed: Vec<Typed>) {
-        self.configured().typed = typed;
+    pub(super) fn set_overrides(&self, overrides: Vec<OptionOverride>) {
+        self.configured().overrides = overrides;
     }
 
     /// Records that a disk was attached, so the volume's most recently sent options are now in effect.
-    pub(super) fn was_attached(&self, index: usize) {
+    pub(super) fn on_attached(&self, index: usize) {
         let mut configured = self.configured();
-        let Configured { used, told, .. } = &mut *configured;
-        if let (Some(volume), Some(told)) = (used.volumes.get_mut(index), told.volumes.get(index)) {
-            volume.options = told.options.clone();
+        let Configured { used, sent, .. } = &mut *configured;
+        if let (Some(volume), Some(sent)) = (used.volumes.get_mut(index), sent.volumes.get(index)) {
+            volume.options = sent.options.clone();
         }
     }
 
     /// Records a volume's configured size after a resize. 0 means as large as the disks allow.
-    pub(super) fn was_resized(&self, index: usize, size_sectors: u64) {
+    pub(super) fn on_resized(&self, index: usize, size_sectors: u64) {
         let mut configured = self.configured();
-        let Configured { used, told, .. } = &mut *configured;
-        for volume in [used, told].into_iter().filter_map(|resource| resource.volumes.get_mut(index)) {
+        let Configured { used, sent, .. } = &mut *configured;
+        for volume in [used, sent].into_iter().filter_map(|resource| resource.volumes.get_mut(index)) {
             volume.options.size_sectors = size_sectors;
         }
     }
@@ -129,87 +133,92 @@ impl Running {
     }
 
     /// Returns the index of volume `number`, or of all volumes if it is `None`.
-    pub(super) fn volumes(&self, number: Option<u16>) -> Result<Vec<usize>, Problem> {
+    pub(super) fn volumes(&self, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
         volumes(&self.configured().used, number)
     }
 
     /// Runs a command on the replica, and retries while it is refused because of a transient state.
-    pub(super) async fn command(&self, command: Command) -> Result<(), Problem> {
-        self.retry(|answer| self.handle.command(command.clone(), answer)).await
+    pub(super) async fn command(&self, command: Command) -> Result<(), RequestError> {
+        self.retry(|reply| self.handle.command(command.clone(), reply)).await
     }
 
     /// The same for `Adjust`, with the digests that its settings cannot name.
-    pub(super) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), Problem> {
-        self.retry(|answer| self.handle.adjust(command.clone(), digests.clone(), answer)).await
+    pub(super) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), RequestError> {
+        self.retry(|reply| self.handle.adjust(command.clone(), digests.clone(), reply)).await
     }
 
     /// The same for `Resize`; with `force` it may cut off the volume's contents.
-    pub(super) async fn resize(&self, command: Command, force: bool) -> Result<(), Problem> {
+    pub(super) async fn resize(&self, command: Command, force: bool) -> Result<(), RequestError> {
         if !force {
             return self.command(command).await;
         }
-        self.retry(|answer| self.handle.forced_command(command.clone(), answer)).await
+        self.retry(|reply| self.handle.forced_command(command.clone(), reply)).await
     }
 
     /// Sends a command again while its refusal is transient.
-    async fn retry(&self, send: impl Fn(Answer) -> Result<CommandId, EngineError>) -> Result<(), Problem> {
-        let mut tries = 1;
+    async fn retry(&self, send: impl Fn(ReplyCallback) -> Result<CommandId, EngineError>) -> Result<(), RequestError> {
+        let mut attempts = 1;
         loop {
             let outcome = self.command_once(&send).await;
-            let Err(Problem::Refused(Refusal { code: Code::State(code), .. })) = &outcome else { return outcome };
-            let tries_max = match code {
-                StateRefusal::DeviceInUse => TRIES_IN_USE,
-                code if code.is_transient() => TRIES,
+            let Err(RequestError::Refused(Refusal { code: Code::State(code), .. })) = &outcome else { return outcome };
+            let attempts_max = match code {
+                StateRefusal::DeviceInUse => IN_USE_ATTEMPTS_MAX,
+                code if code.is_transient() => ATTEMPTS_MAX,
                 _ => 1,
             };
-            if tries >= tries_max {
+            if attempts >= attempts_max {
                 return outcome;
             }
-            tries += 1;
-            tokio::time::sleep(PAUSE).await;
+            attempts += 1;
+            tokio::time::sleep(RETRY_DELAY).await;
         }
     }
 
-    async fn command_once(&self, send: impl FnOnce(Answer) -> Result<CommandId, EngineError>) -> Result<(), Problem> {
-        let (answer, outcome) = channel();
-        let id = send(answer).map_err(|error| self.unreachable(error))?;
+    async fn command_once(
+        &self,
+        send: impl FnOnce(ReplyCallback) -> Result<CommandId, EngineError>,
+    ) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        let id = send(reply).map_err(|error| self.unreachable(error))?;
         self.outcome(id, outcome).await
     }
 
     /// Sends a command without retries, and returns a future for its result. The command is queued before this returns,
     /// so later messages cannot overtake it.
-    pub(super) fn begin_command(self: Arc<Self>, command: Command) -> impl Future<Output = Result<(), Problem>> {
-        let (answer, outcome) = channel();
-        let id = self.handle.command(command, answer).map_err(|error| self.unreachable(error));
+    pub(super) fn begin_command(self: Arc<Self>, command: Command) -> impl Future<Output = Result<(), RequestError>> {
+        let (reply, outcome) = channel();
+        let id = self.handle.command(command, reply).map_err(|error| self.unreachable(error));
         async move { self.outcome(id?, outcome).await }
     }
 
     /// Sends an event from the cluster manager to the replica.
-    pub(super) fn tell(&self, event: Event) -> Result<(), Problem> {
+    pub(super) fn send_event(&self, event: Event) -> Result<(), RequestError> {
         self.handle.tell(event).map_err(|error| self.unreachable(error))
     }
 
     /// Sets the addresses and socket options for future peer connections.
-    pub(super) async fn tune(&self, peers: Vec<PeerAddresses>) -> Result<(), Problem> {
-        let (answer, outcome) = channel();
-        self.handle.tune(peers, answer).map_err(|error| self.unreachable(error))?;
-        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(Problem::Refused)
+    pub(super) async fn set_peer_addresses(&self, peers: Vec<PeerAddresses>) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        self.handle.tune(peers, reply).map_err(|error| self.unreachable(error))?;
+        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
     }
 
     /// Opens, locks and attaches a volume's backing store.
-    pub(super) async fn attach(&self, volume: usize) -> Result<(), Problem> {
+    pub(super) async fn attach(&self, volume: usize) -> Result<(), RequestError> {
         self.attach_with(volume, false).await
     }
 
     /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
-    pub(super) async fn attach_with(&self, volume: usize, force: bool) -> Result<(), Problem> {
-        let (answer, outcome) = channel();
-        let id = self.handle.attach_with(volume, force, answer).map_err(|error| self.unreachable(error))?;
+    pub(super) async fn attach_with(&self, volume: usize, force: bool) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        let id = self.handle.attach_with(volume, force, reply).map_err(|error| self.unreachable(error))?;
         match self.outcome(id, outcome).await {
-            Err(Problem::Refused(refusal)) => return Err(Problem::Refused(self.explain_attach(volume, refusal).await)),
+            Err(RequestError::Refused(refusal)) => {
+                return Err(RequestError::Refused(self.explain_attach(volume, refusal).await));
+            }
             outcome => outcome?,
         }
-        self.was_attached(volume);
+        self.on_attached(volume);
         if let Some(state_dir) = self.state_dir.clone() {
             let resource = self.resource();
             let (minor, id) = (resource.volumes[volume].minor, resource.me.node_id);
@@ -220,8 +229,8 @@ impl Running {
 
     /// Replaces the advice to create metadata if the disk has only grown.
     async fn explain_attach(&self, volume: usize, refusal: Refusal) -> Refusal {
-        let finds_none = refusal.next.as_ref().is_some_and(|next| next.starts_with("create-md"));
-        let Some(state_dir) = self.state_dir.as_ref().filter(|_| finds_none) else { return refusal };
+        let has_no_metadata = refusal.next.as_ref().is_some_and(|next| next.starts_with("create-md"));
+        let Some(state_dir) = self.state_dir.as_ref().filter(|_| has_no_metadata) else { return refusal };
         let Some(grown) = attach::grown_disk(self.name(), &self.resource().volumes[volume], state_dir).await else {
             return refusal;
         };
@@ -235,28 +244,32 @@ impl Running {
         self.handle.export_source()
     }
 
-    async fn outcome(&self, id: CommandId, outcome: oneshot::Receiver<Result<(), Refusal>>) -> Result<(), Problem> {
-        let mut asker = Asker { handle: &self.handle, id: Some(id) };
+    async fn outcome(
+        &self,
+        id: CommandId,
+        outcome: oneshot::Receiver<Result<(), Refusal>>,
+    ) -> Result<(), RequestError> {
+        let mut cancel_guard = CancelOnDrop { handle: &self.handle, id: Some(id) };
         let result = outcome.await;
-        asker.id = None;
-        result.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(Problem::Refused)
+        cancel_guard.id = None;
+        result.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
     }
 
     /// Converts an engine error. If the thread has exited, the result says whether that was requested (`NotUp`) or not
     /// (`Ended`).
-    fn unreachable(&self, error: EngineError) -> Problem {
+    fn unreachable(&self, error: EngineError) -> RequestError {
         match error {
-            EngineError::NotRunning if self.is_stopping() => Problem::NotUp { name: self.name().to_owned() },
-            EngineError::NotRunning => Problem::Ended { name: self.name().to_owned() },
-            error => Problem::Engine(error),
+            EngineError::NotRunning if self.is_stopping() => RequestError::NotUp { name: self.name().to_owned() },
+            EngineError::NotRunning => RequestError::ThreadExited { name: self.name().to_owned() },
+            error => RequestError::Engine(error),
         }
     }
 
     /// Returns the resource's status.
-    pub(super) async fn status(&self) -> Result<ResourceStatus, Problem> {
+    pub(super) async fn status(&self) -> Result<ResourceStatus, RequestError> {
         let (sender, receiver) = oneshot::channel();
-        let asked = self.handle.status(Box::new(move |status| drop(sender.send(status))));
-        asked.map_err(|error| self.unreachable(error))?;
+        let requested = self.handle.status(Box::new(move |status| drop(sender.send(status))));
+        requested.map_err(|error| self.unreachable(error))?;
         receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
     }
 
@@ -279,25 +292,29 @@ impl Running {
     }
 
     /// Returns the split-brain report, with at most `ranges_max` ranges per volume.
-    pub(super) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, Problem> {
+    pub(super) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, RequestError> {
         let (sender, receiver) = oneshot::channel();
-        let asked = self.handle.split_brain(ranges_max, Box::new(move |report| drop(sender.send(report))));
-        asked.map_err(|error| self.unreachable(error))?;
+        let requested = self.handle.split_brain(ranges_max, Box::new(move |report| drop(sender.send(report))));
+        requested.map_err(|error| self.unreachable(error))?;
         receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
     }
 
     /// Waits for a volume's verify, or inspects or repairs what it found.
-    pub(super) async fn request_difference(&self, volume: usize, request: DifferenceRequest) -> Result<(), Problem> {
-        let (answer, outcome) = channel();
-        let id = self.handle.request_difference(volume, request, answer).map_err(|error| self.unreachable(error))?;
+    pub(super) async fn request_difference(
+        &self,
+        volume: usize,
+        request: DifferenceRequest,
+    ) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        let id = self.handle.request_difference(volume, request, reply).map_err(|error| self.unreachable(error))?;
         self.outcome(id, outcome).await
     }
 
     /// The differences of each volume, with at most so many ranges.
-    pub(super) async fn differences(&self, ranges_max: usize) -> Result<Vec<Option<Differences>>, Problem> {
+    pub(super) async fn differences(&self, ranges_max: usize) -> Result<Vec<Option<Differences>>, RequestError> {
         let (sender, receiver) = oneshot::channel();
-        let asked = self.handle.differences(ranges_max, Box::new(move |all| drop(sender.send(all))));
-        asked.map_err(|error| self.unreachable(error))?;
+        let requested = self.handle.differences(ranges_max, Box::new(move |all| drop(sender.send(all))));
+        requested.map_err(|error| self.unreachable(error))?;
         receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
     }
 
@@ -316,26 +333,30 @@ impl Running {
     }
 
     /// Has `notify` called after each change of a disk, the connection or a size.
-    pub(super) fn observe(&self, notify: crate::engine::Observe) {
+    pub(super) fn observe(&self, notify: crate::engine::ObserverCallback) {
         // A thread that has ended has no changes.
         let _ = self.handle.observe(notify);
     }
 
     /// Starts exporting a volume's undo snapshot if `show` is set, and otherwise stops the export.
-    pub(super) async fn undo(&self, volume: usize, show: bool) -> Result<(), Problem> {
-        let (answer, outcome) = channel();
-        self.handle.undo(volume, show, answer).map_err(|error| self.unreachable(error))?;
-        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(Problem::Refused)
+    pub(super) async fn undo(&self, volume: usize, show: bool) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        self.handle.undo(volume, show, reply).map_err(|error| self.unreachable(error))?;
+        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
     }
 
     /// Makes a checkpoint and exports its images.
-    pub(super) async fn make_checkpoint(&self, id: CheckpointId, since: Option<CheckpointId>) -> Result<(), Problem> {
-        let (answer, outcome) = channel();
-        self.handle.make_checkpoint(id, since, answer).map_err(|error| self.unreachable(error))?;
-        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(Problem::Refused)
+    pub(super) async fn make_checkpoint(
+        &self,
+        id: CheckpointId,
+        since: Option<CheckpointId>,
+    ) -> Result<(), RequestError> {
+        let (reply, outcome) = channel();
+        self.handle.make_checkpoint(id, since, reply).map_err(|error| self.unreachable(error))?;
+        outcome.await.map_err(|_| self.unreachable(EngineError::NotRunning))?.map_err(RequestError::Refused)
     }
 
-    pub(super) async fn checkpoints(&self) -> Result<Vec<CheckpointStatus>, Problem> {
+    pub(super) async fn checkpoints(&self) -> Result<Vec<CheckpointStatus>, RequestError> {
         let (sender, receiver) = oneshot::channel();
         self.handle
             .checkpoints(Box::new(move |all| drop(sender.send(all))))
@@ -343,21 +364,21 @@ impl Running {
         receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
     }
 
-    pub(super) fn release_images(&self, id: CheckpointId) -> Result<(), Problem> {
+    pub(super) fn release_images(&self, id: CheckpointId) -> Result<(), RequestError> {
         self.handle.release_images(id).map_err(|error| self.unreachable(error))
     }
 
     /// Disconnects the clients, demotes, disconnects from the peer, detaches and stops the thread.
-    pub(super) async fn stop_gracefully(&self) -> Result<(), Problem> {
+    pub(super) async fn stop_gracefully(&self) -> Result<(), RequestError> {
         self.is_stopping.store(true, Ordering::SeqCst);
-        let (answer, outcome) = channel();
-        self.handle.stop_gracefully(answer)?;
+        let (reply, outcome) = channel();
+        self.handle.stop_gracefully(reply)?;
         // No reply means that another request has already stopped the thread.
         if let Ok(Err(refusal)) = outcome.await {
             self.is_stopping.store(false, Ordering::SeqCst);
-            return Err(Problem::Refused(refusal));
+            return Err(RequestError::Refused(refusal));
         }
-        self.ended().await;
+        self.wait_for_exit().await;
         Ok(())
     }
 
@@ -365,7 +386,7 @@ impl Running {
     pub(super) async fn stop_now(&self) {
         self.is_stopping.store(true, Ordering::SeqCst);
         if self.handle.stop_now().is_ok() {
-            self.ended().await;
+            self.wait_for_exit().await;
         }
     }
 
@@ -392,38 +413,38 @@ impl Running {
         }
     }
 
-    async fn ended(&self) {
+    async fn wait_for_exit(&self) {
         while !self.handle.is_finished() {
-            tokio::time::sleep(END_INTERVAL).await;
+            tokio::time::sleep(EXIT_POLL_INTERVAL).await;
         }
     }
 }
 
 /// Returns the index of volume `number`, or of all volumes if it is `None`. An unknown number is an error, so that a
 /// request for one volume never applies to the others.
-pub(super) fn volumes(resource: &Resource, number: Option<u16>) -> Result<Vec<usize>, Problem> {
-    let is_meant = |candidate: u16| number.is_none_or(|number| number == candidate);
+pub(super) fn volumes(resource: &Resource, number: Option<u16>) -> Result<Vec<usize>, RequestError> {
+    let matches = |candidate: u16| number.is_none_or(|number| number == candidate);
     let all = resource.volumes.iter().enumerate();
-    let found: Vec<usize> = all.filter(|(_, volume)| is_meant(volume.number.0)).map(|(index, _)| index).collect();
+    let found: Vec<usize> = all.filter(|(_, volume)| matches(volume.number.0)).map(|(index, _)| index).collect();
     let Some(number) = number.filter(|_| found.is_empty()) else { return Ok(found) };
-    let there: Vec<String> = resource.volumes.iter().map(|volume| volume.number.to_string()).collect();
-    let sentence = format!("{} has no volume {number}; it has {}", resource.name, there.join(", "));
-    Err(Problem::Unknown { sentence })
+    let existing: Vec<String> = resource.volumes.iter().map(|volume| volume.number.to_string()).collect();
+    let message = format!("{} has no volume {number}; it has {}", resource.name, existing.join(", "));
+    Err(RequestError::Unknown { message })
 }
 
 /// Returns a reply callback, and the receiver on which its result arrives.
-fn channel() -> (Answer, oneshot::Receiver<Result<(), Refusal>>) {
+fn channel() -> (ReplyCallback, oneshot::Receiver<Result<(), Refusal>>) {
     let (sender, receiver) = oneshot::channel();
     (Box::new(move |result| drop(sender.send(result))), receiver)
 }
 
 /// A guard that tells the replica to abandon a command if it is dropped before the reply.
-struct Asker<'a> {
+struct CancelOnDrop<'a> {
     handle: &'a ResourceHandle,
     id: Option<CommandId>,
 }
 
-impl Drop for Asker<'_> {
+impl Drop for CancelOnDrop<'_> {
     fn drop(&mut self) {
         if let Some(id) = self.id.take() {
             let _ = self.handle.give_up(id);

@@ -18,27 +18,27 @@ use crate::control::{LINE_BYTES_MAX, Request, Response, decode_request, encode};
 /// The number of output lines that are buffered for a client before the verb blocks.
 const LINES_MAX: usize = 64;
 /// How long to wait before accepting again when there are no descriptors left.
-const ACCEPT_PAUSE: Duration = Duration::from_millis(100);
+const ACCEPT_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The interval for checking whether a client that has stopped sending is still connected.
-const LOOK_INTERVAL: Duration = Duration::from_millis(100);
+const HANGUP_POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// The sink for a verb's output before its final response. It also records what the verb is waiting for.
 #[derive(Debug)]
-pub(super) struct Out {
+pub(super) struct ReplySink {
     lines: mpsc::Sender<Response>,
     waited_for: Mutex<String>,
     /// The sinks of the concurrent subtasks. Each entry is valid while its subtask runs.
-    parts: Mutex<Vec<Weak<Out>>>,
+    parts: Mutex<Vec<Weak<ReplySink>>>,
 }
 
-impl Out {
+impl ReplySink {
     /// Creates the sink for one request. `what` is the initial description for a timeout message.
     pub(super) fn new(lines: mpsc::Sender<Response>, what: impl Into<String>) -> Self {
         Self { lines, waited_for: Mutex::new(what.into()), parts: Mutex::default() }
     }
 
     /// Creates a sink that discards all output.
-    pub(super) fn unread() -> Self {
+    pub(super) fn discarding() -> Self {
         let (lines, _) = mpsc::channel(1);
         Self::new(lines, "")
     }
@@ -52,12 +52,12 @@ impl Out {
     }
 
     /// Sends a line to the client, and ignores a client that has disconnected.
-    pub(super) async fn say(&self, response: Response) {
+    pub(super) async fn send(&self, response: Response) {
         let _ = self.lines.send(response).await;
     }
 
     /// Records what the verb is now waiting for, for use in a timeout message.
-    pub(super) fn waits_for(&self, what: impl Into<String>) {
+    pub(super) fn set_waiting_for(&self, what: impl Into<String>) {
         *self.waited_for.lock().unwrap_or_else(PoisonError::into_inner) = what.into();
     }
 
@@ -80,26 +80,26 @@ pub(super) async fn serve(node: Arc<Node>, listener: OwnedFd) -> std::io::Result
     loop {
         match listener.accept().await {
             Ok((stream, _)) => {
-                tokio::spawn(converse(Arc::clone(&node), stream));
+                tokio::spawn(serve_connection(Arc::clone(&node), stream));
             }
             Err(error) => {
                 tracing::warn!("cannot accept on the admin socket: {error}");
-                tokio::time::sleep(ACCEPT_PAUSE).await;
+                tokio::time::sleep(ACCEPT_RETRY_DELAY).await;
             }
         }
     }
 }
 
 /// Serves the requests of one admin connection in sequence.
-pub(super) async fn converse(node: Arc<Node>, stream: UnixStream) {
+pub(super) async fn serve_connection(node: Arc<Node>, stream: UnixStream) {
     let (read, mut write) = stream.into_split();
     let mut reader = BufReader::new(read);
     while let Ok(Some(line)) = next_line(&mut reader).await {
         let is_open = match decode_request(&line) {
-            Ok(request) => answer(&node, &request, &mut reader, &mut write).await,
+            Ok(request) => handle_request(&node, &request, &mut reader, &mut write).await,
             Err(error) => {
-                let sentence = format!("cannot decode the request: {error}");
-                send(&mut write, &Response::Failed { code: None, exit: 1, sentence, next: None }).await
+                let message = format!("cannot decode the request: {error}");
+                send(&mut write, &Response::Failed { code: None, exit: 1, sentence: message, next: None }).await
             }
         };
         if !is_open {
@@ -131,24 +131,24 @@ async fn next_line(reader: &mut BufReader<OwnedReadHalf>) -> std::io::Result<Opt
 }
 
 /// Runs one request and sends its responses. Returns false if the client has disconnected.
-async fn answer(
+async fn handle_request(
     node: &Arc<Node>,
     request: &Request,
     reader: &mut BufReader<OwnedReadHalf>,
     write: &mut OwnedWriteHalf,
 ) -> bool {
     let (sender, mut lines) = mpsc::channel(LINES_MAX);
-    let out = Arc::new(Out::new(sender, request.verb.name()));
-    let work = verbs::answer(node, request, &out);
-    let gone = gone(reader);
-    tokio::pin!(work, gone);
+    let out = Arc::new(ReplySink::new(sender, request.verb.name()));
+    let work = verbs::handle_request(node, request, &out);
+    let hangup = wait_for_hangup(reader);
+    tokio::pin!(work, hangup);
     let last = loop {
         tokio::select! {
             biased;
             Some(line) = lines.recv() => if !send(write, &line).await { return false },
             last = &mut work => break last,
             // Work that has started continues; only the wait for it is cancelled.
-            () = &mut gone => return false,
+            () = &mut hangup => return false,
         }
     };
     while let Ok(line) = lines.try_recv() {
@@ -161,11 +161,11 @@ async fn answer(
 
 /// Completes when the client has fully closed its socket. A client that has only shut down its sending side, as `socat`
 /// does, is still reading.
-async fn gone(reader: &mut BufReader<OwnedReadHalf>) {
+async fn wait_for_hangup(reader: &mut BufReader<OwnedReadHalf>) {
     // The next request may already have arrived. It stays buffered until this one is complete.
     let _ = reader.fill_buf().await;
     while !is_closed(reader.get_ref().as_ref()) {
-        tokio::time::sleep(LOOK_INTERVAL).await;
+        tokio::time::sleep(HANGUP_POLL_INTERVAL).await;
     }
 }
 

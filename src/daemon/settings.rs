@@ -17,9 +17,10 @@ use crate::config::{
     ReplicationProtocol as ConfiguredProtocol, Resource, RrConflict, Volume,
 };
 use crate::control::status::events::HandlerCall;
-use crate::engine::specification::LOCK_PATIENCE;
+use crate::engine::specification::LOCK_TIMEOUT;
 use crate::engine::{
-    BackingPaths, LinkTls, NbdLimits, NbdListen, NbdTls, PeerAddresses, ResourceSpec, ResyncOrder, TenureWord, UndoSpec,
+    BackingPaths, LinkTls, ManagerEvent, NbdLimits, NbdListen, NbdTls, PeerAddresses, ResourceSpec, ResyncOrder,
+    UndoSpec,
 };
 use crate::io::descriptor::Descriptor;
 use crate::io::interfaces;
@@ -145,7 +146,7 @@ pub enum SettingsError {
 
 /// The daemon-level inputs, besides the configuration, that a resource needs in order to run.
 #[derive(Clone, Debug)]
-pub struct Surroundings {
+pub struct ResourceContext {
     /// The addresses on which to listen for NBD clients.
     pub nbd: Vec<NbdListen>,
     /// The TLS settings for NBD clients on TCP.
@@ -171,25 +172,31 @@ pub struct Surroundings {
     /// The `resync-after` ordering, shared by all resources of the daemon.
     pub resync_order: ResyncOrder,
     /// The link to the cluster manager, if it manages the resource.
-    pub manager: Option<Charge>,
+    pub manager: Option<ManagerLink>,
     /// The channel that reports handler calls to `events` clients.
     pub handler_calls: broadcast::Sender<HandlerCall>,
     /// The seed for all randomness in the replica state machine.
     pub seed: [u8; 32],
 }
 
+#[doc(hidden)]
+pub use self::ResourceContext as Surroundings;
+
 /// The link between a managed resource and the cluster manager.
 #[derive(Clone, Debug)]
-pub struct Charge {
+pub struct ManagerLink {
     /// The channel on which the resource sends events to the manager.
-    pub words: UnboundedSender<TenureWord>,
+    pub words: UnboundedSender<ManagerEvent>,
     /// Whether grants control promotion. Otherwise DRBD's own rules do.
     pub has_grants: bool,
 }
 
-impl Charge {
+#[doc(hidden)]
+pub use self::ManagerLink as Charge;
+
+impl ManagerLink {
     /// Refuses options that would let two nodes write.
-    fn judge(&self, settings: &Settings) -> Result<(), SettingsError> {
+    fn validate(&self, settings: &Settings) -> Result<(), SettingsError> {
         let refuse = |why, wanted| Err(SettingsError::Unmanageable { resource: settings.name.clone(), why, wanted });
         if settings.peers.iter().any(|peer| peer.allow_two_primaries) {
             return refuse("the cluster allows only one writer", "allow-two-primaries no");
@@ -206,47 +213,47 @@ impl Charge {
 ///
 /// # Errors
 /// The resource uses an unsupported setting.
-pub fn specification(resource: &Resource, surroundings: Surroundings) -> Result<ResourceSpec, SettingsError> {
-    resource.peers.iter().try_for_each(|peer| need_public_digests(resource, peer))?;
-    extended_specification(resource, surroundings)
+pub fn specification(resource: &Resource, context: ResourceContext) -> Result<ResourceSpec, SettingsError> {
+    resource.peers.iter().try_for_each(|peer| require_public_digests(resource, peer))?;
+    extended_specification(resource, context)
 }
 
 /// As [`specification`], for a caller that also gives the engine the [`digests`].
 pub(super) fn extended_specification(
     resource: &Resource,
-    surroundings: Surroundings,
+    context: ResourceContext,
 ) -> Result<ResourceSpec, SettingsError> {
     let tool_environment = [
-        ("SHIMAI_CONFIG", surroundings.configuration.display().to_string()),
-        ("SHIMAI_NODE", surroundings.node),
-        ("SHIMAI_RUN_DIR", surroundings.run_dir.display().to_string()),
+        ("SHIMAI_CONFIG", context.configuration.display().to_string()),
+        ("SHIMAI_NODE", context.node),
+        ("SHIMAI_RUN_DIR", context.run_dir.display().to_string()),
     ];
-    let is_managed = surroundings.manager.as_ref().is_some_and(|charge| charge.has_grants);
-    let settings = Settings { is_managed, ..extended_settings(resource, surroundings.seed)? };
-    surroundings.manager.iter().try_for_each(|charge| charge.judge(&settings))?;
+    let is_managed = context.manager.as_ref().is_some_and(|manager_link| manager_link.has_grants);
+    let settings = Settings { is_managed, ..extended_settings(resource, context.seed)? };
+    context.manager.iter().try_for_each(|manager_link| manager_link.validate(&settings))?;
     Ok(ResourceSpec {
         settings,
         peers: connections(resource)?,
         backing: resource.volumes.iter().map(backing_paths).collect(),
-        nbd: surroundings.nbd,
-        nbd_tls: surroundings.nbd_tls,
-        nbd_passed: surroundings.nbd_passed,
-        nbd_limits: surroundings.nbd_limits,
-        link_tls: surroundings.link_tls,
-        busy_poll: surroundings.busy_poll,
-        configuration: surroundings.configuration,
+        nbd: context.nbd,
+        nbd_tls: context.nbd_tls,
+        nbd_passed: context.nbd_passed,
+        nbd_limits: context.nbd_limits,
+        link_tls: context.link_tls,
+        busy_poll: context.busy_poll,
+        configuration: context.configuration,
         tool_environment: tool_environment.map(|(name, value)| (name.to_owned(), value)).into(),
-        direct: surroundings.direct,
-        resync_order: surroundings.resync_order,
-        manager: surroundings.manager.map(|charge| charge.words),
-        handler_calls: surroundings.handler_calls,
-        lock_patience: LOCK_PATIENCE,
-        undo: surroundings.state_dir.clone().map(|state_directory| UndoSpec {
+        direct: context.direct,
+        resync_order: context.resync_order,
+        manager: context.manager.map(|manager_link| manager_link.words),
+        handler_calls: context.handler_calls,
+        lock_timeout: LOCK_TIMEOUT,
+        undo: context.state_dir.clone().map(|state_directory| UndoSpec {
             state_directory,
             retention: resource.options.split_brain_undo_retention,
             reserve_bytes: resource.options.split_brain_undo_reserve,
         }),
-        state_dir: surroundings.state_dir,
+        state_dir: context.state_dir,
     })
 }
 
@@ -255,7 +262,7 @@ pub(super) fn extended_specification(
 /// # Errors
 /// The resource uses an unsupported setting.
 pub fn settings(resource: &Resource, seed: [u8; 32]) -> Result<Settings, SettingsError> {
-    resource.peers.iter().try_for_each(|peer| need_public_digests(resource, peer))?;
+    resource.peers.iter().try_for_each(|peer| require_public_digests(resource, peer))?;
     extended_settings(resource, seed)
 }
 
@@ -335,9 +342,9 @@ pub(super) fn resync_after(text: &str) -> Option<ResyncAfter> {
     Some(ResyncAfter::Volume(name.to_owned(), VolumeNumber(number.parse().ok()?)))
 }
 
-fn read_balancing(word: config::ReadBalancing) -> ReadBalancing {
+fn read_balancing(keyword: config::ReadBalancing) -> ReadBalancing {
     use config::ReadBalancing as Word;
-    match word {
+    match keyword {
         Word::PreferLocal | Word::WhenCongestedRemote => ReadBalancing::PreferLocal,
         Word::PreferRemote => ReadBalancing::PreferRemote,
         Word::RoundRobin => ReadBalancing::RoundRobin,
@@ -384,21 +391,21 @@ fn resync_from(options: &PeerDeviceOptions) -> ResyncSettings {
         rate_kib: kib(options.resync_rate),
         plan_ahead: tenths(options.c_plan_ahead),
         delay_target: tenths(options.c_delay_target),
-        fill_target: narrow(options.c_fill_target_sectors),
+        fill_target: saturate_u32(options.c_fill_target_sectors),
         max_rate_kib: kib(options.c_max_rate),
         min_rate_kib: kib(options.c_min_rate),
     }
 }
 
 fn kib(bytes: u64) -> u32 {
-    narrow(bytes / 1024)
+    saturate_u32(bytes / 1024)
 }
 
 fn tenths(duration: Duration) -> u32 {
     u32::try_from(duration.as_millis() / 100).unwrap_or(u32::MAX)
 }
 
-fn narrow(number: u64) -> u32 {
+fn saturate_u32(number: u64) -> u32 {
     u32::try_from(number).unwrap_or(u32::MAX)
 }
 
@@ -407,15 +414,15 @@ fn narrow(number: u64) -> u32 {
 /// # Errors
 /// The connection uses an unsupported setting.
 pub fn peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
-    need_public_digests(resource, peer)?;
+    require_public_digests(resource, peer)?;
     extended_peer_settings(resource, peer)
 }
 
 /// An algorithm that [`PeerSettings`] cannot name is left out here, and is in the [`digests`].
 fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettings, SettingsError> {
     let net = &peer.net;
-    let mine = own_address(resource, peer)?;
-    let theirs = peer_address(resource, peer)?;
+    let own_end = own_address(resource, peer)?;
+    let peer_end = peer_address(resource, peer)?;
     if net.protocol == ConfiguredProtocol::A && net.fencing == ConfiguredFencing::ResourceAndStonith {
         return Err(SettingsError::Stonith { resource: resource.name.clone() });
     }
@@ -426,7 +433,7 @@ fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettin
     Ok(PeerSettings {
         name: peer.name.clone(),
         node_id: peer.node_id,
-        address_is_lower: (mine.ip(), mine.port()) < (theirs.ip(), theirs.port()),
+        address_is_lower: (own_end.ip(), own_end.port()) < (peer_end.ip(), peer_end.port()),
         protocol: match net.protocol {
             ConfiguredProtocol::A => ReplicationProtocol::A,
             ConfiguredProtocol::B => ReplicationProtocol::B,
@@ -474,12 +481,12 @@ fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettin
     })
 }
 
-fn after_split_brain(word: &str) -> AfterSplitBrain {
-    AfterSplitBrain::from_keyword(word).expect("the configuration has no word that the wire lacks")
+fn after_split_brain(keyword: &str) -> AfterSplitBrain {
+    AfterSplitBrain::from_keyword(keyword).expect("the configuration has no word that the wire lacks")
 }
 
-fn role_conflict(word: RrConflict) -> RoleConflict {
-    match word {
+fn role_conflict(keyword: RrConflict) -> RoleConflict {
+    match keyword {
         // DRBD 9's `auto-discard` applies to crashed Primaries in a protocol version that shimai does not implement.
         RrConflict::Disconnect | RrConflict::AutoDiscard => RoleConflict::Disconnect,
         RrConflict::CallPriLost => RoleConflict::CallPriLost,
@@ -502,7 +509,7 @@ fn peer_digests(resource: &Resource, net: &NetOptions) -> Result<Digests, Settin
 }
 
 /// Refuses an algorithm that [`PeerSettings`] cannot name. A caller with only the settings would run without it.
-fn need_public_digests(resource: &Resource, peer: &Peer) -> Result<(), SettingsError> {
+fn require_public_digests(resource: &Resource, peer: &Peer) -> Result<(), SettingsError> {
     let macs: Vec<_> = HmacAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect();
     let digests: Vec<_> = DigestAlgorithm::ALL.iter().map(|algorithm| algorithm.name()).collect();
     for (option, name, known) in [
@@ -668,8 +675,8 @@ mod tests {
         settings(resource, [0; 32]).unwrap_err().to_string()
     }
 
-    fn surroundings() -> Surroundings {
-        Surroundings {
+    fn context() -> ResourceContext {
+        ResourceContext {
             nbd: Vec::new(),
             nbd_tls: None,
             nbd_passed: Vec::new(),
@@ -711,7 +718,7 @@ mod tests {
         let milliseconds = [5000, 700, 3000, 4000].map(Duration::from_millis);
         assert_eq!(times, (milliseconds[0], milliseconds[1], milliseconds[2], milliseconds[3]));
         assert!(peer.address_is_lower, "the address decides before the port");
-        let spec = specification(&resource, surroundings()).unwrap();
+        let spec = specification(&resource, context()).unwrap();
         assert_eq!(spec.peers[0].stream.send_buffer, Some(1 << 20));
         let shared = spec.backing[1].as_ref().unwrap();
         assert_eq!((shared.metadata.clone(), shared.slot), (Some("/dev/vg/meta".into()), Some(2)));
@@ -770,7 +777,7 @@ mod tests {
         let mut resource = resource("", "", "");
         resource.peers[0].my_address.host = "fe80::1%lo".into();
         resource.peers[0].address.host = "fe80::2%theirs0".into();
-        let spec = specification(&resource, surroundings()).unwrap();
+        let spec = specification(&resource, context()).unwrap();
         assert_eq!(spec.peers[0].mine.to_string(), "[fe80::1%1]:7789");
         assert_eq!(spec.peers[0].peer.to_string(), "[fe80::2%1]:7788");
     }
@@ -778,8 +785,8 @@ mod tests {
     #[test]
     fn every_policy_of_the_configuration_has_a_number_on_the_wire() {
         use crate::config::{AfterSb0Pri, AfterSb1Pri, AfterSb2Pri};
-        for word in [AfterSb0Pri::WORDS, AfterSb1Pri::WORDS, AfterSb2Pri::WORDS].concat() {
-            assert_eq!(after_split_brain(word).to_string(), word);
+        for keyword in [AfterSb0Pri::WORDS, AfterSb1Pri::WORDS, AfterSb2Pri::WORDS].concat() {
+            assert_eq!(after_split_brain(keyword).to_string(), keyword);
         }
     }
 
@@ -802,8 +809,8 @@ mod tests {
     fn quorum_option_is_refused_if_there_is_a_peer() {
         let mut unsafe_alone = resource("", "", "");
         unsafe_alone.options.quorum = Quorum::Majority;
-        let sentence = settings(&unsafe_alone, [0; 32]).unwrap_err().to_string();
-        assert!(sentence.contains("quorum") && sentence.contains("fence-peer"), "{sentence}");
+        let message = settings(&unsafe_alone, [0; 32]).unwrap_err().to_string();
+        assert!(message.contains("quorum") && message.contains("fence-peer"), "{message}");
         unsafe_alone.peers.clear();
         assert!(settings(&unsafe_alone, [0; 32]).is_ok(), "nobody else has a vote");
     }

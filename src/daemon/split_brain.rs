@@ -4,9 +4,9 @@
 use std::time::Duration;
 
 use super::node::Node;
-use super::problem::Problem;
-use super::running::Running;
-use super::server::Out;
+use super::problem::RequestError;
+use super::running::RunningResource;
+use super::server::ReplySink;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
@@ -22,17 +22,17 @@ const RANGES_SHOWN: usize = 10;
 const RANGES_MAX: usize = 10_000;
 /// The timeout for the peer to apply a resolution: several times `connect-int`, and less than the timeout of an admin
 /// command.
-const RESOLVE_PATIENCE: Duration = Duration::from_secs(20);
+const RESOLVE_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Handles `split-brain-show`, `-undo`, `-forget` and `-resolve`.
-pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
+pub(super) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     if request.verb == Verb::SplitBrainShow {
         return show(node, request, out).await;
     }
     let Some(name) = &request.resource else {
-        return Err(Problem::Unknown { sentence: format!("{} needs a single resource; name one", request.verb) });
+        return Err(RequestError::Unknown { message: format!("{} needs a single resource; name one", request.verb) });
     };
-    let running = node.need(name)?;
+    let running = node.require(name)?;
     let volumes = running.volumes(request.volume)?;
     match request.verb {
         Verb::SplitBrainUndo => undo(&running, &volumes, request, out).await,
@@ -42,60 +42,69 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &Out) -> Result
 }
 
 /// Handles `split-brain-show`. With several resources, it shows those that reply and returns the errors of the others.
-async fn show(node: &Node, request: &Request, out: &Out) -> Result<(), Problem> {
+async fn show(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
     let names = request.resource.clone().map_or_else(|| node.names(), |name| vec![name]);
-    let (mut reports, mut problems) = (Vec::new(), Vec::new());
+    let (mut reports, mut errors) = (Vec::new(), Vec::new());
     for name in names {
         match report(node, &name, request).await {
             Ok(report) => reports.push(report),
             Err(problem) if request.resource.is_some() => return Err(problem),
             // Ignore the error if the resource went down in the meantime.
-            Err(problem) => problems.extend(node.find(&name).map(|_| (name, problem))),
+            Err(problem) => errors.extend(node.find(&name).map(|_| (name, problem))),
         }
     }
     if request.options.json {
-        let text =
-            serde_json::to_string_pretty(&reports).map_err(|error| Problem::Unknown { sentence: error.to_string() })?;
-        out.say(Response::Text(text)).await;
+        let text = serde_json::to_string_pretty(&reports)
+            .map_err(|error| RequestError::Unknown { message: error.to_string() })?;
+        out.send(Response::Text(text)).await;
     } else {
         for report in reports {
-            out.say(Response::Text(report.text(date))).await;
+            out.send(Response::Text(report.text(date))).await;
         }
     }
-    Problem::of_several(problems)
+    RequestError::of_several(errors)
 }
 
-async fn report(node: &Node, name: &str, request: &Request) -> Result<SplitBrainReport, Problem> {
-    let running = node.need(name)?;
+async fn report(node: &Node, name: &str, request: &Request) -> Result<SplitBrainReport, RequestError> {
+    let running = node.require(name)?;
     running.volumes(request.volume)?;
-    let most = if request.options.all { RANGES_MAX } else { RANGES_SHOWN };
-    let mut report = running.split_brain(most).await?;
+    let ranges_max = if request.options.all { RANGES_MAX } else { RANGES_SHOWN };
+    let mut report = running.split_brain(ranges_max).await?;
     report.volumes.retain(|volume| request.volume.is_none_or(|only| only == volume.number));
     Ok(report)
 }
 
-fn refusal(sentence: String, next: Option<String>) -> Problem {
-    Problem::Refused(Refusal { code: Code::Configuration(ConfigurationRefusal::InvalidRequest), sentence, next })
+fn refusal(message: String, next: Option<String>) -> RequestError {
+    RequestError::Refused(Refusal {
+        code: Code::Configuration(ConfigurationRefusal::InvalidRequest),
+        sentence: message,
+        next,
+    })
 }
 
 /// Returns those of `volumes` that have a complete undo snapshot. Fails if none has one.
-async fn kept(running: &Running, volumes: &[usize]) -> Result<Vec<usize>, Problem> {
+async fn with_undo_snapshot(running: &RunningResource, volumes: &[usize]) -> Result<Vec<usize>, RequestError> {
     let report = running.split_brain(0).await?;
     let has = |volume: &usize| {
         let volume = report.volumes.get(*volume);
-        volume.and_then(|volume| volume.kept.as_ref()).is_some_and(|kept| kept.is_whole)
+        volume.and_then(|volume| volume.kept.as_ref()).is_some_and(|snapshot| snapshot.is_whole)
     };
     let found: Vec<usize> = volumes.iter().copied().filter(has).collect();
     if found.is_empty() {
-        let sentence = format!("this node has no split-brain undo snapshot of {}", running.name());
-        return Err(refusal(sentence, Some(format!("split-brain show {}", running.name()))));
+        let message = format!("this node has no split-brain undo snapshot of {}", running.name());
+        return Err(refusal(message, Some(format!("split-brain show {}", running.name()))));
     }
     Ok(found)
 }
 
-async fn undo(running: &Running, volumes: &[usize], request: &Request, out: &Out) -> Result<(), Problem> {
+async fn undo(
+    running: &RunningResource,
+    volumes: &[usize],
+    request: &Request,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let show = !request.options.stop;
-    for volume in kept(running, volumes).await? {
+    for volume in with_undo_snapshot(running, volumes).await? {
         running.undo(volume, show).await?;
     }
     if !show {
@@ -103,24 +112,24 @@ async fn undo(running: &Running, volumes: &[usize], request: &Request, out: &Out
     }
     let report = running.split_brain(0).await?;
     for volume in report.volumes.iter().filter(|volume| request.volume.is_none_or(|only| only == volume.number)) {
-        let Some(kept) = &volume.kept else { continue };
+        let Some(snapshot) = &volume.kept else { continue };
         let name = &report.name;
-        out.say(Response::Text(format!(
+        out.send(Response::Text(format!(
             "{name}/{}: {} as it was on {} is exported, read-only:",
             volume.number,
             report.node_name,
-            date(kept.made)
+            date(snapshot.made)
         )))
         .await;
-        for place in &kept.exports {
-            out.say(Response::Text(format!("  {place}"))).await;
+        for export in &snapshot.exports {
+            out.send(Response::Text(format!("  {export}"))).await;
         }
     }
     Ok(())
 }
 
-async fn forget(running: &Running, volumes: &[usize]) -> Result<(), Problem> {
-    for volume in kept(running, volumes).await? {
+async fn forget(running: &RunningResource, volumes: &[usize]) -> Result<(), RequestError> {
+    for volume in with_undo_snapshot(running, volumes).await? {
         running.command(Command::ForgetSnapshot { volume }).await?;
     }
     Ok(())
@@ -128,48 +137,55 @@ async fn forget(running: &Running, volumes: &[usize]) -> Result<(), Problem> {
 
 /// Resolves a split brain by keeping one node's writes and discarding the other's. If the peer runs shimai and is
 /// reachable, it needs no command of its own.
-async fn resolve(node: &Node, running: &Running, request: &Request, out: &Out) -> Result<(), Problem> {
+async fn resolve(
+    node: &Node,
+    running: &RunningResource,
+    request: &Request,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
     let status = running.status().await?;
     let (name, own) = (running.name(), node.name());
     let Some(keep) = request.options.keep.as_deref() else {
-        return Err(Problem::Unknown { sentence: "name the node whose writes to keep with --keep NODE".to_owned() });
+        return Err(RequestError::Unknown {
+            message: "name the node whose writes to keep with --keep NODE".to_owned(),
+        });
     };
     let Some(peer) = status.peers.first().map(|peer| peer.name.clone()) else {
         return Err(refusal(format!("{name} has no peer here"), None));
     };
     let keeps_ours = keep == own;
     if !keeps_ours && keep != peer {
-        let sentence = format!("{keep} is not a node of {name}; --keep takes {own} or {peer}");
-        return Err(Problem::Unknown { sentence });
+        let message = format!("{keep} is not a node of {name}; --keep takes {own} or {peer}");
+        return Err(RequestError::Unknown { message });
     }
     if keeps_ours && request.options.no_undo {
-        let sentence = format!("--no-undo applies to the node whose writes are discarded; run the command on {peer}");
-        return Err(Problem::Unknown { sentence });
+        let message = format!("--no-undo applies to the node whose writes are discarded; run the command on {peer}");
+        return Err(RequestError::Unknown { message });
     }
     let is_connected = status.peers.iter().any(|peer| peer.connection >= ConnectionState::Connected);
     if !keeps_ours && !is_connected && status.role == Role::Primary {
         // This is refused while the volume is in use.
         running.command(Command::Secondary).await?;
     }
-    out.waits_for(format!("{peer} to apply the resolution"));
+    out.set_waiting_for(format!("{peer} to apply the resolution"));
     let without_undo = request.options.no_undo;
     let work = running.command(Command::Resolve { keeps_ours, without_undo });
-    let sides = Sides { name, own, peer: &peer, keeps_ours, without_undo };
-    let text = match tokio::time::timeout(RESOLVE_PATIENCE, work).await {
-        Ok(Ok(())) => sides.solved(),
-        Ok(Err(problem)) => {
+    let resolution = Resolution { name, own, peer: &peer, keeps_ours, without_undo };
+    let text = match tokio::time::timeout(RESOLVE_TIMEOUT, work).await {
+        Ok(Ok(())) => resolution.resolved_message(),
+        Ok(Err(error)) => {
             let is_split = running.split_brain(0).await?.volumes.iter().any(|volume| volume.is_split);
-            return Err(sides.explain(problem, is_split));
+            return Err(resolution.explain(error, is_split));
         }
         // The timeout has abandoned the command, so a peer that connects later does not receive it.
-        Err(_) => sides.unanswered(&running.status().await?),
+        Err(_) => resolution.no_reply_message(&running.status().await?),
     };
-    out.say(Response::Text(text)).await;
+    out.send(Response::Text(text)).await;
     Ok(())
 }
 
 /// The two nodes of a split-brain resolution and the chosen winner, for building messages.
-struct Sides<'a> {
+struct Resolution<'a> {
     name: &'a str,
     own: &'a str,
     peer: &'a str,
@@ -177,22 +193,22 @@ struct Sides<'a> {
     without_undo: bool,
 }
 
-impl Sides<'_> {
-    fn solved(&self) -> String {
+impl Resolution<'_> {
+    fn resolved_message(&self) -> String {
         let Self { name, own, peer, keeps_ours, without_undo } = self;
         let (winner, loser) = if *keeps_ours { (own, peer) } else { (peer, own) };
-        let kept = match (*without_undo, *keeps_ours) {
+        let snapshot = match (*without_undo, *keeps_ours) {
             (true, _) => "are discarded permanently".to_owned(),
             (false, true) => {
                 format!("are discarded, and saved in an undo snapshot (on {peer}: shimai split-brain show {name})")
             }
             (false, false) => format!("are discarded, and saved in an undo snapshot (shimai split-brain show {name})"),
         };
-        format!("{winner} keeps its writes; those of {loser} {kept}")
+        format!("{winner} keeps its writes; those of {loser} {snapshot}")
     }
 
     /// Returns the command to run on a peer that runs kernel DRBD or was unreachable.
-    fn on_peer(&self) -> String {
+    fn peer_command(&self) -> String {
         let Self { name, own, peer, keeps_ours, .. } = self;
         let (keep, drbd) = if *keeps_ours {
             let loses = format!("drbdadm secondary {name}; drbdadm connect --discard-my-data {name}");
@@ -203,27 +219,27 @@ impl Sides<'_> {
         format!("on {peer}: shimai split-brain resolve --keep {keep} {name}    ({peer} runs DRBD: {drbd})")
     }
 
-    fn unanswered(&self, status: &ResourceStatus) -> String {
+    fn no_reply_message(&self, status: &ResourceStatus) -> String {
         let Self { own, peer, keeps_ours, .. } = self;
         let found = status.peers.first();
         if found.is_some_and(|peer| peer.connection >= ConnectionState::Connected) {
             return format!("{own} and {peer} are resolving it; the discarded writes are being saved first");
         }
         let reason = found.and_then(|peer| peer.reason.clone()).map_or(String::new(), |reason| format!(" ({reason})"));
-        let seconds = RESOLVE_PATIENCE.as_secs();
+        let seconds = RESOLVE_TIMEOUT.as_secs();
         let side = if *keeps_ours { "keeps its writes" } else { "discards its writes" };
         format!(
             "{own} {side} and is waiting for {peer}, which did not connect within {seconds} s{reason}\nnow {}",
-            self.on_peer()
+            self.peer_command()
         )
     }
 
     /// Adds the command to run on the peer to a refusal, if the split brain persists. In that case the peer has not
     /// received this resolution.
-    fn explain(&self, problem: Problem, is_split: bool) -> Problem {
-        match problem {
-            Problem::Refused(refusal) if is_split => {
-                Problem::Refused(Refusal { next: Some(self.on_peer()), ..refusal })
+    fn explain(&self, error: RequestError, is_split: bool) -> RequestError {
+        match error {
+            RequestError::Refused(refusal) if is_split => {
+                RequestError::Refused(Refusal { next: Some(self.peer_command()), ..refusal })
             }
             other => other,
         }
@@ -236,12 +252,13 @@ mod tests {
 
     #[test]
     fn messages_name_the_command_to_run_on_the_peer() {
-        let sides = |keeps_ours| Sides { name: "data", own: "alpha", peer: "bravo", keeps_ours, without_undo: false };
-        assert!(sides(true).on_peer().contains("--keep alpha data"));
-        assert!(sides(true).on_peer().contains("connect --discard-my-data data"));
-        assert!(sides(false).on_peer().contains("--keep bravo data"));
-        assert!(!sides(false).on_peer().contains("discard"));
-        assert!(sides(true).solved().starts_with("alpha keeps its writes; those of bravo"));
-        assert!(sides(false).solved().starts_with("bravo keeps its writes; those of alpha"));
+        let resolution =
+            |keeps_ours| Resolution { name: "data", own: "alpha", peer: "bravo", keeps_ours, without_undo: false };
+        assert!(resolution(true).peer_command().contains("--keep alpha data"));
+        assert!(resolution(true).peer_command().contains("connect --discard-my-data data"));
+        assert!(resolution(false).peer_command().contains("--keep bravo data"));
+        assert!(!resolution(false).peer_command().contains("discard"));
+        assert!(resolution(true).resolved_message().starts_with("alpha keeps its writes; those of bravo"));
+        assert!(resolution(false).resolved_message().starts_with("bravo keeps its writes; those of alpha"));
     }
 }

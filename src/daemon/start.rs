@@ -19,13 +19,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use super::arguments::{Arguments, Invocation};
 use super::certificates::Certificates;
-use super::http::Gate;
-use super::journal::{Entries, Journal};
+use super::http::HttpServer;
+use super::journal::{JournaldFormat, JournaldWriter};
 use super::log_fields::EscapedFields;
 use super::log_filter;
 use super::member;
 use super::nbd_ports;
-use super::node::{Ending, Node};
+use super::node::{Node, ShutdownPhase};
 use super::operate;
 use super::server;
 use super::telemetry;
@@ -34,7 +34,7 @@ use crate::io::{backend, descriptor_limit, listeners, unix};
 use crate::model::text::printable;
 
 /// The delay before exit that lets the reply to `shutdown` reach the client.
-const LAST_ANSWER: Duration = Duration::from_millis(100);
+const FINAL_REPLY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs the daemon until it is told to end.
 #[must_use]
@@ -47,7 +47,7 @@ pub fn run(arguments: Arguments) -> ExitCode {
 pub fn run_invocation(invocation: Invocation) -> ExitCode {
     let filter = log_filter::from_environment();
     // A dedicated thread writes the log. A resource that blocked on a slow log would exceed its peer's timeouts.
-    let journal = Journal::behind_stderr();
+    let journal = JournaldWriter::from_stderr();
     let is_journal = journal.is_some();
     let (lines, _writer) =
         journal.map_or_else(|| tracing_appender::non_blocking(std::io::stderr()), tracing_appender::non_blocking);
@@ -56,7 +56,8 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
     // and panic in whichever thread was logging.
     let log = log.log_internal_errors(false);
     let log = log.with_ansi(std::io::stderr().is_terminal());
-    let _ = if is_journal { log.event_format(Entries).try_init() } else { log.fmt_fields(EscapedFields).try_init() };
+    let _ =
+        if is_journal { log.event_format(JournaldFormat).try_init() } else { log.fmt_fields(EscapedFields).try_init() };
     // The signal mask is inherited from the parent, and must not block termination signals.
     let _ = SigSet::all().thread_unblock();
     match serve(invocation) {
@@ -70,12 +71,12 @@ pub fn run_invocation(invocation: Invocation) -> ExitCode {
 
 /// The instance lock, which makes this the only daemon in its run directory. Dropping it removes the admin socket and
 /// releases the lock.
-struct Seat {
+struct InstanceLock {
     _lock: Flock<File>,
     socket: PathBuf,
 }
 
-impl Drop for Seat {
+impl Drop for InstanceLock {
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.socket);
     }
@@ -83,7 +84,7 @@ impl Drop for Seat {
 
 /// Takes the instance lock and binds the admin socket. The lock comes first, so an existing socket can only be a dead
 /// daemon's.
-fn take_seat(run_dir: &Path) -> anyhow::Result<(Seat, OwnedFd)> {
+fn take_instance_lock(run_dir: &Path) -> anyhow::Result<(InstanceLock, OwnedFd)> {
     std::fs::create_dir_all(run_dir)
         .with_context(|| format!("cannot create the run directory {}", run_dir.display()))?;
     let path = run_dir.join("shimaid.lock");
@@ -101,7 +102,7 @@ fn take_seat(run_dir: &Path) -> anyhow::Result<(Seat, OwnedFd)> {
     writeln!(lock, "{}", std::process::id())?;
     let socket = run_dir.join("control.sock");
     let listener = unix::listener(&socket)?;
-    Ok((Seat { _lock: lock, socket }, listener))
+    Ok((InstanceLock { _lock: lock, socket }, listener))
 }
 
 /// Creates the state directory with mode 0700, or checks that the existing one is writable.
@@ -116,7 +117,7 @@ fn prepare_state_dir(path: &Path) -> anyhow::Result<()> {
 }
 
 /// Arranges for SIGTERM, and so a graceful shutdown, when the parent process exits.
-fn end_with(parent: i32) -> anyhow::Result<()> {
+fn exit_with_parent(parent: i32) -> anyhow::Result<()> {
     set_pdeathsig(Signal::SIGTERM).context("cannot watch the parent process")?;
     if getppid().as_raw() != parent {
         bail!("the parent process {parent} has already exited");
@@ -127,8 +128,8 @@ fn end_with(parent: i32) -> anyhow::Result<()> {
 fn serve(invocation: Invocation) -> anyhow::Result<()> {
     let Invocation { arguments, nbd_shared_listen, io_backend } = invocation;
     io_backend.into_iter().for_each(backend::prefer);
-    let passed = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
-    arguments.parent.map_or(Ok(()), end_with)?;
+    let activated_sockets = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
+    arguments.parent.map_or(Ok(()), exit_with_parent)?;
     // The default limit exists for programs that use `select`, and is too low for the clients of ten resources.
     if let Err(error) = descriptor_limit::raise() {
         tracing::warn!("cannot raise the limit of open files: {error}");
@@ -142,7 +143,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
         None => nix::unistd::gethostname().context("cannot get the host name")?.to_string_lossy().into_owned(),
     };
     let certificates = Certificates::of(&arguments)?;
-    let (_seat, listener) = take_seat(&arguments.run_dir)?;
+    let (_instance_lock, listener) = take_instance_lock(&arguments.run_dir)?;
     prepare_state_dir(&arguments.state_dir)?;
     let is_up_wanted = arguments.up;
     tracing::info!("node {name}, run directory {}", arguments.run_dir.display());
@@ -154,7 +155,7 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
         .build()
         .context("cannot start the control threads")?;
     let shared_port = runtime.block_on(async { nbd_shared_listen.map(SharedPort::open).transpose() })?;
-    let mut node = Node::new(arguments, name, certificates, passed);
+    let mut node = Node::new(arguments, name, certificates, activated_sockets);
     node.shared_port = shared_port.as_ref().map(|port| port.address);
     let node = Arc::new(node);
     if let Some(port) = shared_port {
@@ -166,25 +167,25 @@ fn serve(invocation: Invocation) -> anyhow::Result<()> {
     {
         tracing::warn!("nothing can be brought up yet: {problem}");
     }
-    runtime.block_on(live(node, listener, is_up_wanted))?;
+    runtime.block_on(main_loop(node, listener, is_up_wanted))?;
     runtime.shutdown_timeout(Duration::from_secs(1));
     Ok(())
 }
 
-async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow::Result<()> {
+async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow::Result<()> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
-    let mut hang_up = signal(SignalKind::hangup())?;
-    let mut ending = node.ending.subscribe();
-    let gate = Gate::open(&node).await?;
+    let mut sighup = signal(SignalKind::hangup())?;
+    let mut shutdown_phase = node.shutdown_phase.subscribe();
+    let http_server = HttpServer::open(&node).await?;
     nbd_ports::reserve(&node).await;
     tokio::spawn(telemetry::export(Arc::clone(&node)));
     super::open_ports::warnings(&node).iter().for_each(|warning| tracing::warn!("{warning}"));
     tokio::spawn(super::storage_reports::publish(Arc::clone(&node)));
-    tokio::spawn(reassure_systemd());
+    tokio::spawn(feed_systemd_watchdog());
     let server = tokio::spawn(server::serve(Arc::clone(&node), listener));
-    if let Err(problem) = member::begin(&node).await {
-        tracing::error!("this node cannot join its cluster: {problem}");
+    if let Err(error) = member::start_supervised(&node).await {
+        tracing::error!("this node cannot join its cluster: {error}");
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);
     if is_up_wanted {
@@ -195,37 +196,37 @@ async fn live(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> anyhow:
         tokio::select! {
             _ = terminate.recv() => break tracing::info!("shutting down: terminated"),
             _ = interrupt.recv() => break tracing::info!("shutting down: interrupted"),
-            _ = ending.wait_for(|ending| *ending != Ending::No) => break tracing::info!("shutting down: requested by a command"),
-            _ = hang_up.recv() => on_hang_up(&node, &gate),
+            _ = shutdown_phase.wait_for(|shutdown_phase| *shutdown_phase != ShutdownPhase::NotRequested) => break tracing::info!("shutting down: requested by a command"),
+            _ = sighup.recv() => on_sighup(&node, &http_server),
         }
     }
-    node.ending.send_replace(Ending::Begun);
+    node.shutdown_phase.send_replace(ShutdownPhase::Started);
     tokio::select! {
         () = member::hand_over(&node) => {}
         _ = terminate.recv() => tracing::warn!("terminated again: exiting without stopping the cluster's services"),
         _ = interrupt.recv() => tracing::warn!("interrupted again: exiting without stopping the cluster's services"),
     }
     operate::stop_all(&node).await;
-    node.ending.send_replace(Ending::Done);
-    tokio::time::sleep(LAST_ANSWER).await;
+    node.shutdown_phase.send_replace(ShutdownPhase::Done);
+    tokio::time::sleep(FINAL_REPLY_DELAY).await;
     server.abort();
     Ok(())
 }
 
 /// Handles SIGHUP by reloading the certificates and HTTP users. The daemon keeps running, because a closed terminal
 /// must not interrupt the volumes' clients.
-fn on_hang_up(node: &Node, gate: &Gate) {
+fn on_sighup(node: &Node, http_server: &HttpServer) {
     tracing::warn!(
         "SIGHUP: still serving; SIGTERM or `shimai shutdown` stops the daemon, and `shimai adjust` reloads the \
          configuration"
     );
-    node.certificates.read_again(node.arguments());
-    gate.read_again();
+    node.certificates.reload(node.arguments());
+    http_server.reload();
 }
 
 /// Sends systemd's `WatchdogSec=` keep-alives while the control threads run. Resources are not checked, because one
 /// hung disk must not get all of them killed.
-async fn reassure_systemd() {
+async fn feed_systemd_watchdog() {
     let Some(limit) = sd_notify::watchdog_enabled() else { return };
     loop {
         let _ = sd_notify::notify(&[NotifyState::Watchdog]);
@@ -234,8 +235,8 @@ async fn reassure_systemd() {
 }
 
 async fn up_all(node: Arc<Node>) {
-    if let Err(problem) = operate::up_all(&node).await {
-        tracing::error!("not everything is up: {problem}");
+    if let Err(error) = operate::up_all(&node).await {
+        tracing::error!("not everything is up: {error}");
     }
 }
 
@@ -247,8 +248,8 @@ mod tests {
 
     #[test]
     fn state_directory_is_created_private_and_may_already_exist() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("a/b");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("a/b");
         for _ in 0..2 {
             prepare_state_dir(&path).unwrap();
             assert_eq!(path.metadata().unwrap().permissions().mode() & 0o777, 0o700);
@@ -257,8 +258,8 @@ mod tests {
 
     #[test]
     fn unusable_state_directory_is_refused_with_advice() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = folder.path().join("file");
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("file");
         std::fs::write(&path, "").unwrap();
         for path in [path.clone(), path.join("below"), "/proc/shimai".into()] {
             let error = format!("{:#}", prepare_state_dir(&path).unwrap_err());

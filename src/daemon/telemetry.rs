@@ -22,19 +22,19 @@ use crate::io::clock;
 use crate::watch::metrics;
 
 /// The timeout for one export, the same as in OpenTelemetry's own exporters.
-const PATIENCE: Duration = Duration::from_secs(10);
+const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The metrics endpoint of an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Collector {
+pub struct OtlpEndpoint {
     /// `HOST:PORT`.
     address: String,
     path: String,
 }
 
-impl Collector {
+impl OtlpEndpoint {
     /// Parses the collector's base URL, which all OTLP signals share, and appends `/v1/metrics`.
-    pub(super) fn at(url: &str) -> anyhow::Result<Self> {
+    pub(super) fn parse(url: &str) -> anyhow::Result<Self> {
         let is_plain = |it: &Uri| it.scheme_str() == Some("http") && it.port().is_some() && !url.contains(['@', '?']);
         let url = url.parse().ok().filter(is_plain).context(
             "expected http://HOST:PORT[/PATH], such as http://localhost:4318; for TLS or passwords, use a \
@@ -47,9 +47,9 @@ impl Collector {
     async fn post(&self, body: String) -> anyhow::Result<()> {
         let request = Request::post(&self.path).header(HOST, &self.address).header(CONTENT_TYPE, "application/json");
         let (mut sender, connection) = http1::handshake(TokioIo::new(TcpStream::connect(&self.address).await?)).await?;
-        let answer = sender.send_request(request.body(body)?);
+        let response = sender.send_request(request.body(body)?);
         let status = tokio::select! {
-            answer = answer => answer?.status(),
+            response = response => response?.status(),
             Err(error) = connection => return Err(error.into()),
         };
         ensure!(status.is_success(), "the collector replied {status}");
@@ -60,23 +60,24 @@ impl Collector {
 /// Exports metrics periodically if a collector is configured. Logs once when exports start to fail, and once when they
 /// recover.
 pub(super) async fn export(node: Arc<Node>) {
-    let Some(collector) = &node.arguments().otlp_endpoint else { return };
-    let mut was_taken = true;
+    let Some(endpoint) = &node.arguments().otlp_endpoint else { return };
+    let mut was_accepted = true;
     loop {
         sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
-        let report = lookout::report(&node, lookout::FRESH).await;
+        let report = lookout::report(&node, lookout::REPORT_CACHE_TIME).await;
         let body = metrics::export(&report, clock::time_of_day());
-        let taken = timeout(PATIENCE, collector.post(body)).await.context("the collector did not reply").flatten();
-        match &taken {
-            Err(error) if was_taken => {
-                tracing::warn!("cannot send metrics to the collector at {}: {error:#}", collector.address)
+        let accepted =
+            timeout(EXPORT_TIMEOUT, endpoint.post(body)).await.context("the collector did not reply").flatten();
+        match &accepted {
+            Err(error) if was_accepted => {
+                tracing::warn!("cannot send metrics to the collector at {}: {error:#}", endpoint.address)
             }
-            Ok(()) if !was_taken => {
-                tracing::info!("sending metrics to the collector at {} works again", collector.address)
+            Ok(()) if !was_accepted => {
+                tracing::info!("sending metrics to the collector at {} works again", endpoint.address)
             }
             _ => {}
         }
-        was_taken = taken.is_ok();
+        was_accepted = accepted.is_ok();
     }
 }
 
@@ -86,10 +87,10 @@ mod tests {
 
     #[test]
     fn an_endpoint_is_plain_http_with_a_port() {
-        let expected = Collector { address: "[::1]:9090".into(), path: "/otlp/v1/metrics".into() };
-        assert_eq!(Collector::at("http://[::1]:9090/otlp/").unwrap(), expected);
+        let expected = OtlpEndpoint { address: "[::1]:9090".into(), path: "/otlp/v1/metrics".into() };
+        assert_eq!(OtlpEndpoint::parse("http://[::1]:9090/otlp/").unwrap(), expected);
         for url in ["https://a:1", "a:1", "http://a", "http://a:99999", "http://me:secret@a:1", "http://a:1/?b", ""] {
-            assert!(Collector::at(url).unwrap_err().to_string().starts_with("expected http://"), "{url}");
+            assert!(OtlpEndpoint::parse(url).unwrap_err().to_string().starts_with("expected http://"), "{url}");
         }
     }
 }

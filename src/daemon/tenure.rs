@@ -11,27 +11,31 @@ use tokio::sync::oneshot;
 
 use super::node::Node;
 use super::operate;
-use super::places::{Deed, Places};
-use super::problem::Problem;
-use super::server::Out;
-use super::settings::Charge;
-use crate::cluster::controller::volumes::Word;
+use super::places::{Indices, VolumeAction};
+use super::problem::RequestError;
+use super::server::ReplySink;
+use super::settings::ManagerLink;
+use crate::cluster::controller::volumes::ReplicaEvent;
 use crate::control::{Request, Verb};
-use crate::engine::TenureWord;
-use crate::manager::Errand;
+use crate::engine::ManagerEvent;
+use crate::manager::VolumeRequest;
 
 /// Runs the manager's orders and forwards resource events to it, until the manager stops.
-pub(super) async fn follow(node: Arc<Node>, mut errands: UnboundedReceiver<Errand>, words: UnboundedSender<Word>) {
-    let (sender, mut heard) = unbounded_channel();
+pub(super) async fn run(
+    node: Arc<Node>,
+    mut requests: UnboundedReceiver<VolumeRequest>,
+    events: UnboundedSender<ReplicaEvent>,
+) {
+    let (sender, mut receiver) = unbounded_channel();
     loop {
         tokio::select! {
-            Some(word) = heard.recv() => {
-                if words.send(translated(&node, word)).is_err() {
+            Some(replica_event) = receiver.recv() => {
+                if events.send(to_replica_event(&node, replica_event)).is_err() {
                     return;
                 }
             }
-            errand = errands.recv() => match errand {
-                Some(errand) => begin(&node, errand, &sender),
+            request = requests.recv() => match request {
+                Some(request) => start_request(&node, request, &sender),
                 None => return,
             },
         }
@@ -46,7 +50,7 @@ pub(super) async fn has_grants(node: &Node, resource: &str) -> Option<bool> {
 }
 
 /// Refuses a manual `up`, `down`, `primary` or `secondary` that would bypass the cluster manager.
-pub(super) async fn refuse_by_hand(node: &Node, request: &Request, name: &str) -> Result<(), Problem> {
+pub(super) async fn refuse_manual_command(node: &Node, request: &Request, name: &str) -> Result<(), RequestError> {
     let is_running = node.has_grants(name).is_some();
     let (what, next) = match (request.verb, has_grants(node, name).await) {
         (Verb::Up, Some(_)) if !is_running => ("brings it up", format!("why {name}")),
@@ -59,72 +63,78 @@ pub(super) async fn refuse_by_hand(node: &Node, request: &Request, name: &str) -
         }
         _ => return Ok(()),
     };
-    let sentence = format!("{name} is managed by the cluster, which {what}");
-    Err(Problem::Cluster { sentence, is_usage: false, next: Some(next) })
+    let message = format!("{name} is managed by the cluster, which {what}");
+    Err(RequestError::Cluster { message, is_usage: false, next: Some(next) })
 }
 
-fn begin(node: &Arc<Node>, Errand { resource, order, done }: Errand, words: &UnboundedSender<TenureWord>) {
-    match (places(node, &resource).deed(order), node.need(&resource)) {
-        (Deed::Up { has_grants }, _) => {
-            end_with(done, start(Arc::clone(node), resource, Charge { words: words.clone(), has_grants }));
+fn start_request(
+    node: &Arc<Node>,
+    VolumeRequest { resource, order, done }: VolumeRequest,
+    events: &UnboundedSender<ManagerEvent>,
+) {
+    match (indices(node, &resource).deed(order), node.require(&resource)) {
+        (VolumeAction::Up { has_grants }, _) => {
+            spawn_and_reply(done, start(Arc::clone(node), resource, ManagerLink { words: events.clone(), has_grants }));
         }
-        (Deed::Down, _) => end_with(done, stop(Arc::clone(node), resource)),
-        (Deed::Tell(event), Ok(running)) => end(done, running.tell(event)),
-        (Deed::Command(command), Ok(running)) => end_with(done, running.begin_command(command)),
-        (deed, Err(_)) if deed.holds_when_down() && node.find(&resource).is_none() => end(done, Ok(())),
-        (_, Err(problem)) => end(done, Err(problem)),
+        (VolumeAction::Down, _) => spawn_and_reply(done, stop(Arc::clone(node), resource)),
+        (VolumeAction::Tell(event), Ok(running)) => send_result(done, running.send_event(event)),
+        (VolumeAction::Command(command), Ok(running)) => spawn_and_reply(done, running.begin_command(command)),
+        (action, Err(_)) if action.holds_when_down() && node.find(&resource).is_none() => send_result(done, Ok(())),
+        (_, Err(error)) => send_result(done, Err(error)),
     }
 }
 
-fn end(done: oneshot::Sender<Result<(), String>>, result: Result<(), Problem>) {
-    let _ = done.send(result.map_err(|problem| problem.to_string()));
+fn send_result(done: oneshot::Sender<Result<(), String>>, result: Result<(), RequestError>) {
+    let _ = done.send(result.map_err(|error| error.to_string()));
 }
 
-fn end_with(
+fn spawn_and_reply(
     done: oneshot::Sender<Result<(), String>>,
-    work: impl Future<Output = Result<(), Problem>> + Send + 'static,
+    work: impl Future<Output = Result<(), RequestError>> + Send + 'static,
 ) {
-    tokio::spawn(async move { end(done, work.await) });
+    tokio::spawn(async move { send_result(done, work.await) });
 }
 
-async fn start(node: Arc<Node>, name: String, charge: Charge) -> Result<(), Problem> {
-    let out = Out::unread();
-    let _turn = node.lives.turn(&name, Verb::Up, &out).await;
+async fn start(node: Arc<Node>, name: String, manager_link: ManagerLink) -> Result<(), RequestError> {
+    let out = ReplySink::discarding();
+    let _guard = node.resource_locks.acquire(&name, Verb::Up, &out).await;
     let config = node.config(None)?;
-    if node.has_grants(&name) != Some(charge.has_grants) {
+    if node.has_grants(&name) != Some(manager_link.has_grants) {
         // Restart a resource that was brought up manually, because it would reply to clients without checking a grant.
         operate::bring_down(&node, &name, &out).await?;
     }
-    node.manage(&name, charge);
+    node.manage(&name, manager_link);
     operate::bring_up(&node, &config, &name, None, &out).await
 }
 
-async fn stop(node: Arc<Node>, name: String) -> Result<(), Problem> {
-    let out = Out::unread();
-    let _turn = node.lives.turn(&name, Verb::Down, &out).await;
+async fn stop(node: Arc<Node>, name: String) -> Result<(), RequestError> {
+    let out = ReplySink::discarding();
+    let _guard = node.resource_locks.acquire(&name, Verb::Down, &out).await;
     // A resource that is not up is stopped, whether or not the files define it.
     if node.find(&name).is_some() {
         operate::bring_down(&node, &name, &out).await?;
     }
-    node.discharge(&name);
+    node.unmanage_one(&name);
     Ok(())
 }
 
 /// Returns the node names and volume numbers of a resource. They are empty if it is down.
-fn places(node: &Node, resource: &str) -> Places {
-    let Some(resource) = node.find(resource).map(|running| running.resource()) else { return Places::default() };
-    Places {
+fn indices(node: &Node, resource: &str) -> Indices {
+    let Some(resource) = node.find(resource).map(|running| running.resource()) else { return Indices::default() };
+    Indices {
         node: resource.me.name,
         peers: resource.peers.into_iter().map(|peer| peer.name).collect(),
         volumes: resource.volumes.iter().map(|volume| volume.number.0).collect(),
     }
 }
 
-fn translated(node: &Node, word: TenureWord) -> Word {
-    match word {
-        TenureWord::Lost { resource, node } => Word::Lost { resource, node },
-        TenureWord::Back { resource, node } => Word::Back { resource, node },
-        TenureWord::Overtaken { resource, floor } => Word::Overtaken { resource, floor },
-        TenureWord::Facts { resource, facts } => Word::Facts { facts: places(node, &resource).facts(&facts), resource },
+fn to_replica_event(node: &Node, replica_event: ManagerEvent) -> ReplicaEvent {
+    match replica_event {
+        ManagerEvent::Lost { resource, node } => ReplicaEvent::Lost { resource, node },
+        ManagerEvent::Back { resource, node } => ReplicaEvent::Back { resource, node },
+        ManagerEvent::Overtaken { resource, floor } => ReplicaEvent::Overtaken { resource, floor },
+        ManagerEvent::Facts { resource, facts } => {
+            ReplicaEvent::Facts { facts: indices(node, &resource).facts(&facts), resource }
+        }
     }
 }

@@ -6,17 +6,17 @@ use std::time::Duration;
 use super::differences::{self, Subcommand};
 use super::io_backend;
 use super::node::Node;
-use super::problem::Problem;
-use super::server::Out;
+use super::problem::RequestError;
+use super::server::ReplySink;
 use super::{
     adjust, checkpoints, cluster, events, identifiers, lookout, operate, options, query, rollout, split_brain,
 };
 use crate::control::{Options, Request, Response, Verb};
 
 /// Runs a request and returns its final response.
-pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Response {
+pub(super) async fn handle_request(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Response {
     let subject = request.resource.as_deref().unwrap_or("all");
-    out.waits_for(format!("{} {subject}", request.verb));
+    out.set_waiting_for(format!("{} {subject}", request.verb));
     tracing::debug!(id = request.id, verb = %request.verb, resource = subject, "asked");
     let work = perform(node, request, out);
     // Keep the future alive after a timeout, so that `waited_for` still sees its subtasks.
@@ -24,19 +24,23 @@ pub(super) async fn answer(node: &Arc<Node>, request: &Request, out: &Arc<Out>) 
     let result = match request.options.timeout_ms.map(Duration::from_millis) {
         None => work.await,
         Some(limit) => tokio::time::timeout(limit, &mut work).await.unwrap_or_else(|_| {
-            Err(Problem::Deadline { seconds: limit.as_secs_f64(), waited_for: out.waited_for(), verb: request.verb })
+            Err(RequestError::TimedOut {
+                seconds: limit.as_secs_f64(),
+                waited_for: out.waited_for(),
+                verb: request.verb,
+            })
         }),
     };
-    result.unwrap_or_else(|problem| problem.response())
+    result.unwrap_or_else(|error| error.response())
 }
 
-async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<Response, Problem> {
+async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<Response, RequestError> {
     let subcommand = Subcommand::of(request);
-    if let Some(option) = foreign_option(subcommand.as_ref().map_or(request, |(_, rest)| rest)) {
-        return Err(Problem::Unknown { sentence: format!("{} has no option {option}", request.verb) });
+    if let Some(option) = inapplicable_option(subcommand.as_ref().map_or(request, |(_, rest)| rest)) {
+        return Err(RequestError::Unknown { message: format!("{} has no option {option}", request.verb) });
     }
     if let (None, Some(volume)) = (&request.resource, request.volume) {
-        return Err(Problem::Unknown { sentence: format!("volume {volume} needs a resource name") });
+        return Err(RequestError::Unknown { message: format!("volume {volume} needs a resource name") });
     }
     if let Some((subcommand, _)) = subcommand {
         return differences::perform(node, subcommand, request, out).await.map(|()| Response::done());
@@ -50,11 +54,11 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
         Verb::AdjustPlan => adjust::dry_run(node, request, out).await?,
         Verb::Adjust => adjust::adjust(node, request, out).await?,
         Verb::Cluster => cluster::perform(node, request, out).await?,
-        Verb::AgentTool => cluster::answer_tool(node, request, out).await?,
-        Verb::Primary if request.options.force && cluster::looks_after(node, request.resource.as_deref()).await => {
+        Verb::AgentTool => cluster::reply_to_tool(node, request, out).await?,
+        Verb::Primary if request.options.force && cluster::is_managed(node, request.resource.as_deref()).await => {
             let name = request.resource.as_deref().unwrap_or_default();
             cluster::wait_for_disks(node, name, out).await;
-            operate::every(node, request, out).await?;
+            operate::run_on_all(node, request, out).await?;
             cluster::force(node, name).await?;
         }
         Verb::Up => operate::up(node, request, out).await?,
@@ -64,16 +68,16 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
         }
         Verb::Report => {
             let report = lookout::report_for_admin(node).await;
-            out.say(Response::Text(serde_json::to_string(&report).expect("a report has text for keys"))).await;
+            out.send(Response::Text(serde_json::to_string(&report).expect("a report has text for keys"))).await;
         }
-        Verb::DrillPassed => lookout::note_drill(node).await,
-        Verb::Version if request.options.json => out.say(io_backend::describe(node).await).await,
-        Verb::Version => out.say(Response::Text(format!("shimaid {}", env!("CARGO_PKG_VERSION")))).await,
+        Verb::DrillPassed => lookout::record_drill(node).await,
+        Verb::Version if request.options.json => out.send(io_backend::describe(node).await).await,
+        Verb::Version => out.send(Response::Text(format!("shimaid {}", env!("CARGO_PKG_VERSION")))).await,
         Verb::Shutdown => operate::shut_down(node, out).await,
         Verb::Events => events::watch(node, request, out).await?,
         Verb::SplitBrainShow | Verb::SplitBrainUndo | Verb::SplitBrainForget | Verb::SplitBrainResolve => {
             // The CLI sends this query before `primary --force`, to find out what that would discard.
-            if request.options.json && cluster::looks_after(node, request.resource.as_deref()).await {
+            if request.options.json && cluster::is_managed(node, request.resource.as_deref()).await {
                 cluster::wait_for_disks(node, request.resource.as_deref().unwrap_or_default(), out).await;
             }
             split_brain::perform(node, request, out).await?;
@@ -81,14 +85,14 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Out>) -> Result<
         Verb::CheckpointCreate | Verb::CheckpointList | Verb::CheckpointRelease | Verb::CheckpointForget => {
             checkpoints::perform(node, request, out).await?;
         }
-        _ => operate::every(node, request, out).await?,
+        _ => operate::run_on_all(node, request, out).await?,
     }
     Ok(Response::done())
 }
 
 /// Returns the name of an option that is set but does not apply to the verb. Ignoring it would suggest that it had an
 /// effect.
-fn foreign_option(request: &Request) -> Option<&'static str> {
+fn inapplicable_option(request: &Request) -> Option<&'static str> {
     use Verb as V;
     let Options { force, discard_my_data, clear_bitmap, assume_clean, checkpoint, .. } = &request.options;
     let Options { assume_peer_has_space, size_sectors, trial_seconds, all_nodes, .. } = &request.options;
@@ -141,10 +145,10 @@ mod tests {
     #[test]
     fn an_option_of_another_verb_is_named() {
         let mut request = Request::new(Verb::Secondary, Some("data"));
-        assert_eq!(foreign_option(&request), None);
+        assert_eq!(inapplicable_option(&request), None);
         request.options.force = true;
-        assert_eq!(foreign_option(&request), Some("force"));
+        assert_eq!(inapplicable_option(&request), Some("force"));
         request.verb = Verb::Primary;
-        assert_eq!(foreign_option(&request), None);
+        assert_eq!(inapplicable_option(&request), None);
     }
 }

@@ -11,9 +11,9 @@ use rustls::pki_types::{CertificateDer, ServerName};
 use tokio::sync::watch;
 
 use super::exports::Exports;
-use super::nbd_client::Open;
+use super::nbd_client::OpenExport;
 use super::tunnel::is_valid_for;
-use crate::nbd::{Catalogue, Export, Tls};
+use crate::nbd::{Export, ExportLookup, Tls};
 
 /// The TLS settings for NBD clients on TCP.
 #[derive(Clone, Debug)]
@@ -64,13 +64,13 @@ impl FromStr for AllowedClient {
 }
 
 /// The exports as one client sees them, filtered by the access rules and its certificate.
-pub(super) struct Guarded<'a> {
+pub(super) struct FilteredExports<'a> {
     pub(super) exports: &'a Exports<'a>,
     pub(super) allowed: &'a [AllowedClient],
     pub(super) certificate: Option<&'a CertificateDer<'static>>,
 }
 
-impl Catalogue for Guarded<'_> {
+impl ExportLookup for FilteredExports<'_> {
     fn exports(&self) -> Vec<Export> {
         self.exports.exports().into_iter().filter(|export| self.may_open(export)).collect()
     }
@@ -85,10 +85,13 @@ impl Catalogue for Guarded<'_> {
     }
 }
 
-impl Guarded<'_> {
+impl FilteredExports<'_> {
     fn may_open(&self, export: &Export) -> bool {
         let settings = self.exports.settings;
-        let volume = self.exports.named(&export.name).map(|(Open::Volume(it) | Open::Undo(it) | Open::Image(it))| it);
+        let volume = self
+            .exports
+            .resolve(&export.name)
+            .map(|(OpenExport::Volume(it) | OpenExport::Undo(it) | OpenExport::Image(it))| it);
         let number = volume.map(|volume| u64::from(settings.volumes[volume].number.0));
         let opens = |client: &AllowedClient| {
             client.resource == settings.name

@@ -21,7 +21,7 @@ const TIMERS_MAX: usize = 8;
 
 /// The timers that are armed in the ring.
 #[derive(Debug, Default)]
-pub(super) struct Alarm {
+pub(super) struct DeadlineTimers {
     timers: Vec<Timer>,
     next_number: u64,
 }
@@ -32,21 +32,26 @@ struct Timer {
     ends_at: Instant,
 }
 
-impl Alarm {
+impl DeadlineTimers {
     /// Returns the timeout that the next wait needs in order to meet `deadline`, arming a timer instead if possible.
     /// `None` means to wait for the next completion.
-    pub(super) fn patience(&mut self, now: Instant, deadline: Option<Instant>, ring: &mut Ring) -> Option<Duration> {
+    pub(super) fn wait_timeout(
+        &mut self,
+        now: Instant,
+        deadline: Option<Instant>,
+        ring: &mut Ring,
+    ) -> Option<Duration> {
         let deadline = deadline?;
         let left = deadline.since(now);
         if left.is_zero() {
             return Some(left);
         }
         let wakes_in_time = self.timers.iter().any(|timer| timer.ends_at <= deadline);
-        if wakes_in_time || self.begin(left, deadline, ring) { None } else { Some(left) }
+        if wakes_in_time || self.arm(left, deadline, ring) { None } else { Some(left) }
     }
 
     /// Arms a timer. Returns false if there are too many timers or the ring is full.
-    fn begin(&mut self, left: Duration, ends_at: Instant, ring: &mut Ring) -> bool {
+    fn arm(&mut self, left: Duration, ends_at: Instant, ring: &mut Ring) -> bool {
         let number = self.next_number;
         let timeout = Operation::Timeout { after: left };
         if self.timers.len() >= TIMERS_MAX || ring.push_tagged(timeout, Tag::Alarm(number).encode()).is_err() {
@@ -58,7 +63,7 @@ impl Alarm {
     }
 
     /// Removes a timer that has fired.
-    pub(super) fn on_ended(&mut self, number: u64) {
+    pub(super) fn on_fired(&mut self, number: u64) {
         self.timers.retain(|timer| timer.number != number);
     }
 }
@@ -73,35 +78,35 @@ mod tests {
 
     #[test]
     fn advancing_deadline_needs_only_one_timer() {
-        let (mut alarm, mut ring, now) = (Alarm::default(), Ring::new(8).unwrap(), clock::now());
+        let (mut alarm, mut ring, now) = (DeadlineTimers::default(), Ring::new(8).unwrap(), clock::now());
         for millis in 0..1000 {
             let now = now + Duration::from_millis(millis);
-            assert_eq!(alarm.patience(now, Some(now + SECOND), &mut ring), None);
+            assert_eq!(alarm.wait_timeout(now, Some(now + SECOND), &mut ring), None);
         }
         assert_eq!(ring.len(), 1);
-        assert_eq!(alarm.patience(now, None, &mut ring), None);
-        assert_eq!(alarm.patience(now + SECOND, Some(now), &mut ring), Some(Duration::ZERO), "it has passed");
+        assert_eq!(alarm.wait_timeout(now, None, &mut ring), None);
+        assert_eq!(alarm.wait_timeout(now + SECOND, Some(now), &mut ring), Some(Duration::ZERO), "it has passed");
         assert_eq!(ring.len(), 1);
     }
 
     #[test]
     fn the_loop_wakes_at_the_earliest_deadline_and_again_at_those_that_follow() {
-        let (mut alarm, mut ring, mut completions) = (Alarm::default(), Ring::new(8).unwrap(), Vec::new());
+        let (mut alarm, mut ring, mut completions) = (DeadlineTimers::default(), Ring::new(8).unwrap(), Vec::new());
         let begin = clock::now();
         for millis in [3_600_000, 80, 40] {
-            assert_eq!(alarm.patience(begin, Some(begin + Duration::from_millis(millis)), &mut ring), None);
+            assert_eq!(alarm.wait_timeout(begin, Some(begin + Duration::from_millis(millis)), &mut ring), None);
         }
         assert_eq!(ring.len(), 3);
         for (millis, timers_left) in [(40, 2), (80, 1)] {
             let deadline = begin + Duration::from_millis(millis);
             // On a busy machine the deadline can pass before its timer's completion arrives.
             while clock::now() < deadline || ring.len() > timers_left {
-                let patience = alarm.patience(clock::now(), Some(deadline), &mut ring);
-                ring.submit_and_wait(patience).unwrap();
+                let timeout = alarm.wait_timeout(clock::now(), Some(deadline), &mut ring);
+                ring.submit_and_wait(timeout).unwrap();
                 ring.completions(&mut completions);
                 for completion in completions.drain(..) {
                     let Tag::Alarm(number) = Tag::decode(completion.tag) else { panic!("{completion:?}") };
-                    alarm.on_ended(number);
+                    alarm.on_fired(number);
                 }
             }
             assert!(clock::now() < deadline + SECOND * 10, "not the timer of an hour");
@@ -111,24 +116,24 @@ mod tests {
 
     #[test]
     fn fired_timer_no_longer_covers_a_deadline() {
-        let (mut alarm, mut ring, now) = (Alarm::default(), Ring::new(8).unwrap(), clock::now());
-        alarm.patience(now, Some(now + SECOND), &mut ring);
-        alarm.on_ended(0);
-        assert_eq!(alarm.patience(now, Some(now + SECOND * 2), &mut ring), None);
+        let (mut alarm, mut ring, now) = (DeadlineTimers::default(), Ring::new(8).unwrap(), clock::now());
+        alarm.wait_timeout(now, Some(now + SECOND), &mut ring);
+        alarm.on_fired(0);
+        assert_eq!(alarm.wait_timeout(now, Some(now + SECOND * 2), &mut ring), None);
         assert_eq!(ring.len(), 2);
     }
 
     #[test]
     fn wait_gets_a_timeout_if_no_timer_can_be_armed() {
-        let (mut alarm, mut ring, now) = (Alarm::default(), Ring::new(8).unwrap(), clock::now());
+        let (mut alarm, mut ring, now) = (DeadlineTimers::default(), Ring::new(8).unwrap(), clock::now());
         for hours in (1..=TIMERS_MAX as u32).rev() {
-            assert_eq!(alarm.patience(now, Some(now + SECOND * 3600 * hours), &mut ring), None);
+            assert_eq!(alarm.wait_timeout(now, Some(now + SECOND * 3600 * hours), &mut ring), None);
         }
-        assert_eq!(alarm.patience(now, Some(now + SECOND), &mut ring), Some(SECOND), "there are too many");
-        let (mut alarm, mut ring) = (Alarm::default(), Ring::new(8).unwrap());
+        assert_eq!(alarm.wait_timeout(now, Some(now + SECOND), &mut ring), Some(SECOND), "there are too many");
+        let (mut alarm, mut ring) = (DeadlineTimers::default(), Ring::new(8).unwrap());
         while ring.len() < OPERATIONS_MAX {
             ring.push(Operation::Timeout { after: SECOND }).unwrap();
         }
-        assert_eq!(alarm.patience(now, Some(now + SECOND), &mut ring), Some(SECOND), "the ring is full");
+        assert_eq!(alarm.wait_timeout(now, Some(now + SECOND), &mut ring), Some(SECOND), "the ring is full");
     }
 }

@@ -24,12 +24,12 @@ const IO_BYTES_MAX: u32 = 1 << 20;
 
 /// A volume's stores, open and locked.
 #[derive(Debug)]
-pub(super) struct Opened {
+pub(super) struct OpenStores {
     pub(super) data: BlockFile,
     /// The external metadata device, or `None` for internal metadata.
     pub(super) metadata: Option<BlockFile>,
     /// The disk sizes at which the metadata was last written.
-    pub(super) remembered: Option<RememberedSizes>,
+    pub(super) recorded_sizes: Option<RememberedSizes>,
     /// The volume's saved checkpoint data, if any.
     pub(super) checkpoints: Option<Bytes>,
     /// The kinds of data transfer that the event loop performs synchronously. They block the loop, so there are none
@@ -40,21 +40,21 @@ pub(super) struct Opened {
     pub(super) watch: Option<StoreWatch>,
 }
 
-impl Opened {
-    /// Opens and locks the data and metadata devices. `patience` is the timeout for each lock.
-    pub(super) fn open(paths: &BackingPaths, direct: bool, patience: Duration) -> Result<Self, Refusal> {
+impl OpenStores {
+    /// Opens and locks the data and metadata devices. `timeout` is the timeout for each lock.
+    pub(super) fn open(paths: &BackingPaths, direct: bool, timeout: Duration) -> Result<Self, Refusal> {
         use ConfigurationRefusal as C;
-        let data = open(&paths.data, direct, Claim::Whole, patience)
+        let data = open(&paths.data, direct, Claim::Whole, timeout)
             .map_err(|error| refusal(&error, C::CannotOpenDisk, C::DiskClaimed))?;
         let metadata = match &paths.metadata {
             Some(path) => Some(
-                open(path, direct, slot_claim(paths.slot), patience)
+                open(path, direct, slot_claim(paths.slot), timeout)
                     .map_err(|error| refusal(&error, C::CannotOpenMetaDisk, C::MetaDiskClaimed))?,
             ),
             None => None,
         };
         let inline = if direct { Punted::None } else { data.punted() };
-        Ok(Self { data, metadata, remembered: None, checkpoints: None, inline, inspected: None, watch: None })
+        Ok(Self { data, metadata, recorded_sizes: None, checkpoints: None, inline, inspected: None, watch: None })
     }
 
     pub(super) fn facts(&self) -> DeviceFacts {
@@ -63,7 +63,7 @@ impl Opened {
             metadata_bytes: self.metadata_size(),
             max_io_bytes: IO_BYTES_MAX,
             discard_zeroes: self.data.supports_discard(),
-            remembered: self.remembered,
+            remembered: self.recorded_sizes,
         }
     }
 
@@ -73,7 +73,7 @@ impl Opened {
     }
 
     /// Measures the current sizes in bytes of the data device and the metadata device.
-    pub(super) fn measure(&self) -> Result<(u64, u64), BlockFileError> {
+    pub(super) fn measure_sizes(&self) -> Result<(u64, u64), BlockFileError> {
         let data = self.data.measure_size()?;
         let Some(metadata) = &self.metadata else { return Ok((data, data)) };
         // Direct I/O cannot reach a partial block at the end of a file that has grown.
@@ -90,14 +90,14 @@ pub(super) fn slot_claim(slot: Option<u8>) -> Claim {
     }
 }
 
-fn open(path: &Path, direct: bool, claim: Claim, patience: Duration) -> Result<BlockFile, BlockFileError> {
+fn open(path: &Path, direct: bool, claim: Claim, timeout: Duration) -> Result<BlockFile, BlockFileError> {
     let mode = Mode { direct, claim, ..Mode::default() };
-    let mut file = BlockFile::open_unused(path, mode, patience)?;
+    let mut file = BlockFile::open_unused(path, mode, timeout)?;
     let block_bytes = u64::from(file.offset_alignment());
     let has_partial_block = block_bytes > SECTOR_BYTES && !file.size().is_multiple_of(block_bytes);
     if block_bytes > METADATA_BLOCK_BYTES as u64 || has_partial_block {
         drop(file);
-        file = BlockFile::open_unused(path, Mode { direct: false, ..mode }, patience)?;
+        file = BlockFile::open_unused(path, Mode { direct: false, ..mode }, timeout)?;
     }
     file.leave_page_cache()?;
     Ok(file)
@@ -122,13 +122,13 @@ mod tests {
     fn open_store_is_locked_and_the_refusal_names_the_process() {
         let directory = tempfile::tempdir().unwrap();
         let paths = paths(&directory);
-        let opened = Opened::open(&paths, true, Duration::ZERO).unwrap();
+        let opened = OpenStores::open(&paths, true, Duration::ZERO).unwrap();
         assert_eq!((opened.facts().data_bytes, opened.facts().metadata_bytes), (1 << 20, 1 << 20));
-        let refusal = Opened::open(&paths, true, Duration::from_millis(10)).unwrap_err();
+        let refusal = OpenStores::open(&paths, true, Duration::from_millis(10)).unwrap_err();
         assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::DiskClaimed));
         assert!(refusal.sentence.contains(&format!("process {}", std::process::id())), "{refusal}");
         drop(opened);
-        Opened::open(&paths, true, Duration::ZERO).unwrap();
+        OpenStores::open(&paths, true, Duration::ZERO).unwrap();
     }
 
     #[test]
@@ -138,7 +138,7 @@ mod tests {
         std::fs::File::create(&shared).unwrap().set_len(2 * INDEXED_AREA_BYTES).unwrap();
         let paths =
             |volume: usize, slot| BackingPaths { metadata: Some(shared.clone()), slot, ..paths(&directories[volume]) };
-        let open = |volume, slot| Opened::open(&paths(volume, slot), true, Duration::ZERO);
+        let open = |volume, slot| OpenStores::open(&paths(volume, slot), true, Duration::ZERO);
         let first = open(0, Some(0)).unwrap();
         let second = open(1, Some(1)).unwrap();
         for slot in [Some(0), Some(1), None] {
@@ -155,7 +155,7 @@ mod tests {
     fn a_missing_metadata_device_is_named() {
         let directory = tempfile::tempdir().unwrap();
         let paths = BackingPaths { metadata: Some(directory.path().join("absent")), ..paths(&directory) };
-        let refusal = Opened::open(&paths, true, Duration::ZERO).unwrap_err();
+        let refusal = OpenStores::open(&paths, true, Duration::ZERO).unwrap_err();
         assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::CannotOpenMetaDisk));
         assert!(refusal.sentence.contains("absent"), "{refusal}");
     }

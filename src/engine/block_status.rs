@@ -26,11 +26,11 @@ use crate::nbd::{NbdErrno, Reply};
 use crate::replica::block_status::DiskStamp;
 
 /// The timeout for a query's queueing and hole search: a third of the request timeout of Linux's NBD client.
-const SEEK_PATIENCE: Duration = Duration::from_secs(10);
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// A client's `BLOCK_STATUS` query for one volume.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct PendingQuery {
     pub(super) id: RequestId,
     pub(super) volume: usize,
     pub(super) query: Query,
@@ -38,11 +38,11 @@ pub(super) struct Question {
 }
 
 #[derive(Debug, Default)]
-enum Seek {
+enum HoleSearch {
     #[default]
     Idle,
-    Seeking {
-        question: Question,
+    Searching {
+        pending: PendingQuery,
         stamp: DiskStamp,
         found: Option<Vec<Range<u64>>>,
     },
@@ -51,21 +51,21 @@ enum Seek {
 
 /// The queue of all clients' `BLOCK_STATUS` queries. The clients' in-flight limits bound its length.
 #[derive(Debug, Default)]
-pub(super) struct BlockStatus {
-    waiting: VecDeque<Question>,
-    seek: Seek,
+pub(super) struct BlockStatusQueue {
+    waiting: VecDeque<PendingQuery>,
+    search: HoleSearch,
 }
 
-impl BlockStatus {
-    pub(super) fn ask(&mut self, question: Question) {
-        self.waiting.push_back(question);
+impl BlockStatusQueue {
+    pub(super) fn enqueue(&mut self, pending: PendingQuery) {
+        self.waiting.push_back(pending);
     }
 
-    pub(super) fn on_found(&mut self, completion: Completion) {
-        match (&mut self.seek, completion.result) {
-            (Seek::Seeking { found, .. }, Ok(Outcome::Holes(holes))) => *found = Some(holes),
-            (Seek::Seeking { found, .. }, _) => *found = Some(Vec::new()),
-            (Seek::Idle | Seek::Abandoned, _) => self.seek = Seek::Idle,
+    pub(super) fn on_holes_found(&mut self, completion: Completion) {
+        match (&mut self.search, completion.result) {
+            (HoleSearch::Searching { found, .. }, Ok(Outcome::Holes(holes))) => *found = Some(holes),
+            (HoleSearch::Searching { found, .. }, _) => *found = Some(Vec::new()),
+            (HoleSearch::Idle | HoleSearch::Abandoned, _) => self.search = HoleSearch::Idle,
         }
     }
 
@@ -75,51 +75,51 @@ impl BlockStatus {
         if self.next_deadline()? > exports.now {
             return None;
         }
-        match std::mem::replace(&mut self.seek, Seek::Abandoned) {
-            Seek::Idle => self.begin(exports, ring),
-            Seek::Seeking { question, stamp, found: Some(found), .. } => {
-                self.seek = Seek::Idle;
-                let may_show = |hole: &_| exports.resource.may_show_hole(exports.now, question.volume, stamp, *hole);
+        match std::mem::replace(&mut self.search, HoleSearch::Abandoned) {
+            HoleSearch::Idle => self.begin(exports, ring),
+            HoleSearch::Searching { pending, stamp, found: Some(found), .. } => {
+                self.search = HoleSearch::Idle;
+                let may_show = |hole: &_| exports.resource.may_show_hole(exports.now, pending.volume, stamp, *hole);
                 let holes: Vec<_> = found.into_iter().filter_map(whole_sectors).filter(may_show).collect();
-                Some(question.answer(&holes, exports))
+                Some(pending.build_reply(&holes, exports))
             }
-            Seek::Seeking { question, found: None, .. } => Some(question.answer(&[], exports)),
-            Seek::Abandoned => Some(self.waiting.pop_front()?.answer(&[], exports)),
+            HoleSearch::Searching { pending, found: None, .. } => Some(pending.build_reply(&[], exports)),
+            HoleSearch::Abandoned => Some(self.waiting.pop_front()?.build_reply(&[], exports)),
         }
     }
 
     fn begin(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> Option<(RequestId, Reply)> {
-        self.seek = Seek::Idle;
-        let question = self.waiting.pop_front()?;
-        let Question { volume, query, .. } = &question;
+        self.search = HoleSearch::Idle;
+        let pending = self.waiting.pop_front()?;
+        let PendingQuery { volume, query, .. } = &pending;
         // Only whole sectors are reported as holes.
         let range = query.range.start / SECTOR_BYTES * SECTOR_BYTES..query.range.end.next_multiple_of(SECTOR_BYTES);
         let find = |file| Operation::FindHoles { file, range, holes_max: query.extents_max };
         if query.contexts.contains(&Context::Allocation)
-            && exports.now < question.since + SEEK_PATIENCE
+            && exports.now < pending.since + SEARCH_TIMEOUT
             && let Some(stamp) = exports.resource.disk_stamp(exports.now, *volume)
             && let Some(file) = exports.disks.regular_file(*volume)
             && ring.push_tagged(find(file), Tag::Holes.encode()).is_ok()
         {
-            self.seek = Seek::Seeking { question, stamp, found: None };
+            self.search = HoleSearch::Searching { pending, stamp, found: None };
             return None;
         }
-        Some(question.answer(&[], exports))
+        Some(pending.build_reply(&[], exports))
     }
 
     /// Returns the time at which `advance` next has work to do.
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let at_once = Instant::default();
-        match &self.seek {
-            Seek::Seeking { found: None, question, .. } => Some(question.since + SEEK_PATIENCE),
-            Seek::Seeking { found: Some(_), .. } => Some(at_once),
-            Seek::Idle | Seek::Abandoned => (!self.waiting.is_empty()).then_some(at_once),
+        match &self.search {
+            HoleSearch::Searching { found: None, pending, .. } => Some(pending.since + SEARCH_TIMEOUT),
+            HoleSearch::Searching { found: Some(_), .. } => Some(at_once),
+            HoleSearch::Idle | HoleSearch::Abandoned => (!self.waiting.is_empty()).then_some(at_once),
         }
     }
 }
 
-impl Question {
-    fn answer(self, holes: &[SectorRange], exports: &Exports<'_>) -> (RequestId, Reply) {
+impl PendingQuery {
+    fn build_reply(self, holes: &[SectorRange], exports: &Exports<'_>) -> (RequestId, Reply) {
         let Self { id, volume, query, .. } = self;
         let device_bytes = exports.resource.device_sectors(volume) * SECTOR_BYTES;
         if query.range.end > device_bytes {

@@ -21,14 +21,14 @@ const DETACHED: &str = "an operator detached it";
 pub(super) struct DiskReasons {
     volumes: Vec<Option<String>>,
     /// The attach and detach commands in progress, each with its volume and stage.
-    commands: BTreeMap<CommandId, (usize, Aim)>,
+    commands: BTreeMap<CommandId, (usize, DiskCommand)>,
     /// The `down` command that is running or has succeeded. It detaches all disks.
     down: Option<CommandId>,
 }
 
 /// The kind and stage of a command on a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Aim {
+pub(super) enum DiskCommand {
     /// An attach whose stores are still being opened.
     Open,
     /// An attach whose stores were handed to the replica.
@@ -50,26 +50,28 @@ impl DiskReasons {
     }
 
     /// Registers an attach or detach command that has started.
-    pub(super) fn begin(&mut self, id: CommandId, volume: usize, aim: Aim) {
-        self.commands.insert(id, (volume, aim));
+    pub(super) fn begin(&mut self, id: CommandId, volume: usize, stage: DiskCommand) {
+        self.commands.insert(id, (volume, stage));
     }
 
     /// Records the result of a command, if it was an attach or detach.
     pub(super) fn complete(&mut self, id: CommandId, result: &Result<(), Refusal>) {
         self.down = self.down.filter(|down| *down != id || result.is_ok());
         match (self.commands.remove(&id), result) {
-            (Some((volume, Aim::Open | Aim::Attach)), Ok(())) => self.set(volume, None),
-            (Some((volume, Aim::Open | Aim::Attach)), Err(refusal)) => self.set(volume, Some(refusal.sentence.clone())),
-            (Some((volume, Aim::Detach)), Ok(())) => self.set(volume, Some(DETACHED.to_owned())),
-            (Some((_, Aim::Detach)), Err(_)) | (None, _) => {}
+            (Some((volume, DiskCommand::Open | DiskCommand::Attach)), Ok(())) => self.set(volume, None),
+            (Some((volume, DiskCommand::Open | DiskCommand::Attach)), Err(refusal)) => {
+                self.set(volume, Some(refusal.sentence.clone()))
+            }
+            (Some((volume, DiskCommand::Detach)), Ok(())) => self.set(volume, Some(DETACHED.to_owned())),
+            (Some((_, DiskCommand::Detach)), Err(_)) | (None, _) => {}
         }
     }
 
     /// Records that an attach has opened its stores. From here on it runs to completion, even if its client stops
     /// waiting.
-    pub(super) fn opened(&mut self, id: CommandId) {
-        if let Some((volume, aim @ Aim::Open)) = self.commands.get_mut(&id) {
-            *aim = Aim::Attach;
+    pub(super) fn on_opened(&mut self, id: CommandId) {
+        if let Some((volume, stage @ DiskCommand::Open)) = self.commands.get_mut(&id) {
+            *stage = DiskCommand::Attach;
             let volume = *volume;
             self.set(volume, None);
         }
@@ -78,7 +80,7 @@ impl DiskReasons {
     /// Adds to the machine's refusal of an attach what only the engine knows: the path, and an I/O error on the way.
     pub(super) fn with_cause(&self, id: CommandId, mut refusal: Refusal, backing: &[Option<BackingPaths>]) -> Refusal {
         use ConfigurationRefusal::{MetaDiskTooSmall, MetadataUnreadable, NoMetadata};
-        let Some(&(volume, Aim::Attach)) = self.commands.get(&id) else { return refusal };
+        let Some(&(volume, DiskCommand::Attach)) = self.commands.get(&id) else { return refusal };
         let (Code::Configuration(code), Some(Some(paths))) = (refusal.code, backing.get(volume)) else {
             return refusal;
         };
@@ -96,16 +98,16 @@ impl DiskReasons {
 
     /// Handles a command whose client has stopped waiting. Only an attach that is still opening its stores is
     /// cancelled.
-    pub(super) fn give_up(&mut self, id: CommandId) {
-        if matches!(self.commands.get(&id), Some((_, Aim::Open))) {
+    pub(super) fn cancel(&mut self, id: CommandId) {
+        if matches!(self.commands.get(&id), Some((_, DiskCommand::Open))) {
             self.commands.remove(&id);
         }
     }
 
-    /// Records a disk error. While the disk is attached (`is_there`), it replaces the reason. Errors after a detach are
+    /// Records a disk error. While the disk is attached (`is_attached`), it replaces the reason. Errors after a detach are
     /// only consequences, and do not.
-    pub(super) fn failed(&mut self, volume: usize, is_there: bool, error: &str) {
-        if is_there || self.of(volume).is_none() {
+    pub(super) fn record_error(&mut self, volume: usize, is_attached: bool, error: &str) {
+        if is_attached || self.of(volume).is_none() {
             self.set(volume, Some(error.to_owned()));
         }
     }
@@ -117,12 +119,13 @@ impl DiskReasons {
 
     /// Whether an operator has detached the disk, or is detaching it.
     pub(super) fn is_detached(&self, volume: usize) -> bool {
-        self.of(volume) == Some(DETACHED) || self.commands.values().any(|command| *command == (volume, Aim::Detach))
+        self.of(volume) == Some(DETACHED)
+            || self.commands.values().any(|command| *command == (volume, DiskCommand::Detach))
     }
 
     pub(super) fn set(&mut self, volume: usize, reason: Option<String>) {
-        if let Some(place) = self.volumes.get_mut(volume) {
-            *place = reason;
+        if let Some(entry) = self.volumes.get_mut(volume) {
+            *entry = reason;
         }
     }
 }
@@ -135,24 +138,24 @@ mod tests {
     #[test]
     fn latest_cause_of_disk_loss_is_recorded() {
         let mut reasons = DiskReasons::new(1);
-        let command = |reasons: &mut DiskReasons, id: u64, aim, result: Result<(), Refusal>| {
-            reasons.begin(CommandId(id), 0, aim);
+        let command = |reasons: &mut DiskReasons, id: u64, stage, result: Result<(), Refusal>| {
+            reasons.begin(CommandId(id), 0, stage);
             reasons.complete(CommandId(id), &result);
         };
         let refused = || Err(Refusal::from(StateRefusal::NoUpToDateDisk));
         assert_eq!(reasons.of(0), None);
-        command(&mut reasons, 1, Aim::Open, refused());
+        command(&mut reasons, 1, DiskCommand::Open, refused());
         assert_eq!(reasons.of(0), Some("Need access to UpToDate data"));
-        command(&mut reasons, 2, Aim::Attach, Ok(()));
+        command(&mut reasons, 2, DiskCommand::Attach, Ok(()));
         assert_eq!(reasons.of(0), None);
-        reasons.failed(0, true, "Remote I/O error");
-        reasons.failed(0, true, "No space left on device");
-        reasons.failed(0, false, "Input/output error");
+        reasons.record_error(0, true, "Remote I/O error");
+        reasons.record_error(0, true, "No space left on device");
+        reasons.record_error(0, false, "Input/output error");
         assert_eq!(reasons.of(0), Some("No space left on device"), "the last error that it had while it was there");
-        command(&mut reasons, 3, Aim::Attach, Ok(()));
-        command(&mut reasons, 4, Aim::Detach, refused());
+        command(&mut reasons, 3, DiskCommand::Attach, Ok(()));
+        command(&mut reasons, 4, DiskCommand::Detach, refused());
         assert_eq!(reasons.of(0), None);
-        command(&mut reasons, 5, Aim::Detach, Ok(()));
+        command(&mut reasons, 5, DiskCommand::Detach, Ok(()));
         assert_eq!(reasons.of(0), Some(DETACHED));
     }
 
@@ -160,15 +163,15 @@ mod tests {
     fn abandoned_attach_is_dropped_only_while_still_opening() {
         let mut reasons = DiskReasons::new(1);
         let refused = || Err(Refusal::from(StateRefusal::NoUpToDateDisk));
-        reasons.failed(0, true, "No space left on device");
-        reasons.begin(CommandId(1), 0, Aim::Open);
-        reasons.give_up(CommandId(1));
+        reasons.record_error(0, true, "No space left on device");
+        reasons.begin(CommandId(1), 0, DiskCommand::Open);
+        reasons.cancel(CommandId(1));
         reasons.complete(CommandId(1), &refused());
         assert_eq!(reasons.of(0), Some("No space left on device"), "it has not touched the disk");
         for (id, result, expected) in [(2, refused(), Some("Need access to UpToDate data")), (3, Ok(()), None)] {
-            reasons.begin(CommandId(id), 0, Aim::Open);
-            reasons.opened(CommandId(id));
-            reasons.give_up(CommandId(id));
+            reasons.begin(CommandId(id), 0, DiskCommand::Open);
+            reasons.on_opened(CommandId(id));
+            reasons.cancel(CommandId(id));
             reasons.complete(CommandId(id), &result);
             assert_eq!(reasons.of(0), expected);
         }

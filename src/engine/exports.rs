@@ -11,16 +11,16 @@ use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
 use crate::model::time::Instant;
 use crate::model::units::SECTOR_BYTES;
-use crate::nbd::{Catalogue, Context, Export};
+use crate::nbd::{Context, Export, ExportLookup};
 use crate::replica::Resource;
 use crate::replica::settings::Settings;
 
 use super::local_disk::LocalDisks;
-use super::nbd_client::Open;
+use super::nbd_client::OpenExport;
 use super::resource::Images;
 
 /// The last component of an undo snapshot's export name.
-const BEFORE: &str = "before-split-brain";
+const UNDO_SUFFIX: &str = "before-split-brain";
 
 /// The suffix of a volume's name under which it claims to have [`GROWABLE_BYTES`]. It is for nbdfuse, which cannot change
 /// the size of its file; a loop device on that file limits access to the real size.
@@ -35,32 +35,32 @@ pub(super) struct Exports<'a> {
     pub(super) resource: &'a Resource,
     pub(super) disks: &'a LocalDisks,
     /// The volumes whose undo snapshot is exported.
-    pub(super) undo_shown: &'a BTreeSet<usize>,
+    pub(super) exported_undo: &'a BTreeSet<usize>,
     pub(super) images: Option<&'a Images>,
     /// The checkpoint whose images ended last, and why.
     pub(super) ended_images: Option<&'a (CheckpointId, String)>,
     pub(super) now: Instant,
 }
 
-impl Catalogue for Exports<'_> {
+impl ExportLookup for Exports<'_> {
     fn exports(&self) -> Vec<Export> {
-        let all = [names(self.settings), undo_names(self.settings, self.undo_shown), self.image_names()];
+        let all = [export_names(self.settings), undo_names(self.settings, self.exported_undo), self.image_names()];
         all.iter().flatten().filter_map(|(name, _)| self.find(name)).collect()
     }
 
     fn find(&self, name: &str) -> Option<Export> {
-        let Some(open) = self.named(name) else { return self.ended_image(name) };
+        let Some(open) = self.resolve(name) else { return self.ended_image(name) };
         let name = if name.is_empty() { &self.settings.name } else { name }.to_owned();
         Some(match open {
-            Open::Volume(volume) => self.export(name, volume),
-            Open::Undo(volume) => {
+            OpenExport::Volume(volume) => self.export(name, volume),
+            OpenExport::Undo(volume) => {
                 let sectors = self.resource.snapshot(volume).map_or(0, |snapshot| snapshot.sectors);
-                self.past(name, volume, sectors * SECTOR_BYTES, "before it lost a split brain")
+                self.snapshot_export(name, volume, sectors * SECTOR_BYTES, "before it lost a split brain")
             }
-            Open::Image(volume) => {
+            OpenExport::Image(volume) => {
                 let image = &self.images?.volumes[volume];
                 let contexts = [Context::Allocation].into_iter().chain(bitmaps(&image.earlier)).collect();
-                Export { contexts, ..self.past(name, volume, image.bytes, "at a checkpoint") }
+                Export { contexts, ..self.snapshot_export(name, volume, image.bytes, "at a checkpoint") }
             }
         })
     }
@@ -80,7 +80,7 @@ impl Exports<'_> {
             rotational: self.disks.is_rotational(volume),
             // A trimmed range reads as zeroes on both replicas. Trim gains nothing if the zeroes would have to be
             // written.
-            may_trim: self.disks.zeroes_fast(volume),
+            may_trim: self.disks.has_fast_zeroes(volume),
             may_write_zeroes: true,
             multi_conn: true,
             contexts: Context::ALL.into_iter().chain(bitmaps(self.resource.checkpoints(volume).keys())).collect(),
@@ -94,21 +94,24 @@ impl Exports<'_> {
     }
 
     /// Resolves an export name to a volume, an undo snapshot or a checkpoint image.
-    pub(super) fn named(&self, name: &str) -> Option<Open> {
+    pub(super) fn resolve(&self, name: &str) -> Option<OpenExport> {
         let among =
             |all: Vec<(String, usize)>| all.into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume);
-        let undo = || among(undo_names(self.settings, self.undo_shown)).map(Open::Undo);
+        let undo = || among(undo_names(self.settings, self.exported_undo)).map(OpenExport::Undo);
         volume_named(self.settings, name)
-            .map(Open::Volume)
+            .map(OpenExport::Volume)
             .or_else(undo)
-            .or_else(|| among(self.image_names()).map(Open::Image))
+            .or_else(|| among(self.image_names()).map(OpenExport::Image))
     }
 
     /// An image that has ended is refused with the reason: a reader that was cut off has no other way to learn it.
     fn ended_image(&self, name: &str) -> Option<Export> {
         let (id, reason) = self.ended_images?;
         let volume = (0..self.settings.volumes.len()).find(|volume| image_name(self.settings, *volume, *id) == name)?;
-        Some(Export { refusal: Some(reason.clone()), ..self.past(name.to_owned(), volume, 0, "at a checkpoint") })
+        Some(Export {
+            refusal: Some(reason.clone()),
+            ..self.snapshot_export(name.to_owned(), volume, 0, "at a checkpoint")
+        })
     }
 
     fn image_names(&self) -> Vec<(String, usize)> {
@@ -116,7 +119,7 @@ impl Exports<'_> {
         (0..volumes.len()).map(|volume| (image_name(self.settings, volume, *id), volume)).collect()
     }
 
-    fn past(&self, name: String, volume: usize, bytes: u64, when: &str) -> Export {
+    fn snapshot_export(&self, name: String, volume: usize, bytes: u64, when: &str) -> Export {
         let number = self.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
         Export {
             description: format!("volume {number} of {}, as it was {when}", self.settings.name),
@@ -136,11 +139,11 @@ impl Exports<'_> {
     fn refusal(&self, bytes: u64, tenure: Option<u64>) -> Option<String> {
         let name = &self.settings.name;
         if self.resource.role() != Role::Primary {
-            return Some(not_primary(&self.resource.status(self.now)));
+            return Some(not_primary_message(&self.resource.status(self.now)));
         }
-        if let Some(asked) = tenure.filter(|_| tenure != self.resource.tenure()) {
+        if let Some(requested) = tenure.filter(|_| tenure != self.resource.tenure()) {
             return Some(format!(
-                "{name} is no longer served in tenure {asked}: another node may have written since, so drop cached \
+                "{name} is no longer served in tenure {requested}: another node may have written since, so drop cached \
                  data and mount it again"
             ));
         }
@@ -149,7 +152,7 @@ impl Exports<'_> {
 }
 
 fn bitmaps<'a>(checkpoints: impl IntoIterator<Item = &'a CheckpointId>) -> impl Iterator<Item = Context> {
-    checkpoints.into_iter().zip(0..).map(|(id, place)| Context::Bitmap { name: id.0, place })
+    checkpoints.into_iter().zip(0..).map(|(id, index)| Context::Bitmap { name: id.0, place: index })
 }
 
 /// `RESOURCE/VOLUME/CHECKPOINT`.
@@ -158,7 +161,7 @@ pub(super) fn image_name(settings: &Settings, volume: usize, id: CheckpointId) -
 }
 
 /// Builds the refusal message for a node that is not Primary. It names the Primary if that is known.
-fn not_primary(status: &ResourceStatus) -> String {
+fn not_primary_message(status: &ResourceStatus) -> String {
     let primary = status.peers.iter().find(|peer| peer.role == Role::Primary);
     let here = format!("{} is {} here", status.name, status.role);
     match primary {
@@ -168,7 +171,7 @@ fn not_primary(status: &ResourceStatus) -> String {
 }
 
 /// Returns the export names of all volumes, each with its volume's index.
-pub(super) fn names(settings: &Settings) -> Vec<(String, usize)> {
+pub(super) fn export_names(settings: &Settings) -> Vec<(String, usize)> {
     let whole = (!settings.volumes.is_empty()).then(|| (settings.name.clone(), 0));
     let each = settings.volumes.iter().enumerate();
     whole
@@ -181,10 +184,10 @@ pub(super) fn names(settings: &Settings) -> Vec<(String, usize)> {
 /// `RESOURCE/before-split-brain` for the first.
 pub(super) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>) -> Vec<(String, usize)> {
     let name = &settings.name;
-    let first = shown.first().map(|volume| (format!("{name}/{BEFORE}"), *volume));
+    let first = shown.first().map(|volume| (format!("{name}/{UNDO_SUFFIX}"), *volume));
     let each = shown.iter().filter_map(|volume| {
         let number = settings.volumes.get(*volume)?.number;
-        Some((format!("{name}/{number}/{BEFORE}"), *volume))
+        Some((format!("{name}/{number}/{UNDO_SUFFIX}"), *volume))
     });
     first.into_iter().chain(each).collect()
 }
@@ -195,7 +198,7 @@ fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
     if name.is_empty() {
         return (!settings.volumes.is_empty()).then_some(0);
     }
-    names(settings).into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume)
+    export_names(settings).into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume)
 }
 
 /// Splits an export name into the plain name and its `@TENURE` number, if it has one.

@@ -42,20 +42,20 @@ pub(super) enum Frame {
     /// A payload follows.
     Payload(Payload),
     /// The bytes are not a valid frame.
-    Lost,
+    Invalid,
 }
 
 /// A payload that should be received at an aligned address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Payload {
-    /// The length in bytes, including `lead`.
+    /// The length in bytes, including `digest_bytes`.
     pub(super) bytes: usize,
     /// The length of the digest that precedes the data to be aligned.
-    pub(super) lead: usize,
+    pub(super) digest_bytes: usize,
 }
 
 impl Framing {
-    /// The minimum length of a frame, which is also the least that `judge` needs.
+    /// The minimum length of a frame, which is also the least that `classify` needs.
     pub(super) const fn head_bytes_min(self) -> usize {
         match self {
             Self::Opaque => 0,
@@ -74,34 +74,34 @@ impl Framing {
     }
 
     /// Classifies a frame from its first bytes.
-    pub(super) fn judge(self, mut head: &[u8]) -> Frame {
+    pub(super) fn classify(self, mut head: &[u8]) -> Frame {
         if head.len() < self.head_bytes_min() {
             return Frame::Head(self.head_bytes_min());
         }
         match self {
-            Self::Opaque => Frame::Lost,
-            Self::Nbd => judge_nbd(RequestHeader::decode(&mut head), Headers::Simple),
-            Self::NbdExtended => judge_nbd(RequestHeader::decode_extended(&mut head), Headers::Extended),
-            Self::Link => judge_link(head),
+            Self::Opaque => Frame::Invalid,
+            Self::Nbd => classify_nbd(RequestHeader::decode(&mut head), Headers::Simple),
+            Self::NbdExtended => classify_nbd(RequestHeader::decode_extended(&mut head), Headers::Extended),
+            Self::Link => classify_link(head),
         }
     }
 }
 
-fn judge_nbd(request: Result<RequestHeader, DecodeError>, headers: Headers) -> Frame {
+fn classify_nbd(request: Result<RequestHeader, DecodeError>, headers: Headers) -> Frame {
     match request {
-        Ok(request) if has_payload(&request, headers) => usize::try_from(request.bytes).map_or(Frame::Lost, payload),
+        Ok(request) if has_payload(&request, headers) => usize::try_from(request.bytes).map_or(Frame::Invalid, payload),
         Ok(_) => Frame::Plain(0),
-        Err(_) => Frame::Lost,
+        Err(_) => Frame::Invalid,
     }
 }
 
-fn judge_link(head: &[u8]) -> Frame {
+fn classify_link(head: &[u8]) -> Frame {
     let (header_bytes, command, length) = match u32_at(head, 0) {
         LINK_MAGIC_80 => (8, u16_at(head, 4), usize::from(u16_at(head, 6))),
         LINK_MAGIC_100 if head.len() < 16 => return Frame::Head(16),
         LINK_MAGIC_100 => (16, u16_at(head, 6), u32_at(head, 8) as usize),
         magic if magic >> 16 == u32::from(LINK_MAGIC_95) => (8, u16_at(head, 2), u32_at(head, 4) as usize),
-        _ => return Frame::Lost,
+        _ => return Frame::Invalid,
     };
     if !LINK_BLOCKS.contains(&command) || length < LINK_BLOCKS_HEAD_BYTES {
         return Frame::Plain(length + header_bytes - head.len());
@@ -112,11 +112,11 @@ fn judge_link(head: &[u8]) -> Frame {
 
 /// Describes a payload of `bytes` bytes. The data consists of whole sectors, so any remainder is a leading digest.
 fn payload(bytes: usize) -> Frame {
-    let lead = bytes % SECTOR_BYTES as usize;
-    if bytes == lead || bytes > PAYLOAD_BYTES_MAX {
+    let digest_bytes = bytes % SECTOR_BYTES as usize;
+    if bytes == digest_bytes || bytes > PAYLOAD_BYTES_MAX {
         Frame::Plain(bytes)
     } else {
-        Frame::Payload(Payload { bytes, lead })
+        Frame::Payload(Payload { bytes, digest_bytes })
     }
 }
 
@@ -133,7 +133,7 @@ mod tests {
     use super::*;
 
     fn check(framing: Framing, head: &[u8], expected: Frame) {
-        assert_eq!(framing.judge(head), expected, "{head:x?}");
+        assert_eq!(framing.classify(head), expected, "{head:x?}");
     }
 
     fn nbd(kind: u8, length: u32) -> Vec<u8> {
@@ -146,10 +146,10 @@ mod tests {
     #[test]
     fn only_writes_of_a_client_have_a_payload() {
         check(Framing::Nbd, &nbd(1, 4096)[..20], Frame::Head(28));
-        check(Framing::Nbd, &nbd(1, 4096), Frame::Payload(Payload { bytes: 4096, lead: 0 }));
+        check(Framing::Nbd, &nbd(1, 4096), Frame::Payload(Payload { bytes: 4096, digest_bytes: 0 }));
         check(Framing::Nbd, &nbd(0, 4096), Frame::Plain(0));
         check(Framing::Nbd, &nbd(1, u32::MAX), Frame::Plain(u32::MAX as usize));
-        check(Framing::Nbd, &[0; 28], Frame::Lost);
+        check(Framing::Nbd, &[0; 28], Frame::Invalid);
     }
 
     #[test]
@@ -157,14 +157,14 @@ mod tests {
         let head = |flags, kind, length: u64| {
             [&[0x21, 0xe4, 0x1c, 0x71, 0, flags, 0, kind][..], &[7; 16], &length.to_be_bytes()].concat()
         };
-        check(Framing::NbdExtended, &head(0, 1, 4096), Frame::Payload(Payload { bytes: 4096, lead: 0 }));
+        check(Framing::NbdExtended, &head(0, 1, 4096), Frame::Payload(Payload { bytes: 4096, digest_bytes: 0 }));
         check(Framing::NbdExtended, &head(32, 7, 12), Frame::Plain(12));
         check(Framing::NbdExtended, &head(0, 7, 1 << 40), Frame::Plain(0));
     }
 
     #[test]
     fn data_packets_of_every_version_have_a_payload_behind_their_head() {
-        let blocks = Frame::Payload(Payload { bytes: 4096, lead: 0 });
+        let blocks = Frame::Payload(Payload { bytes: 4096, digest_bytes: 0 });
         let mut h80 = vec![0x83, 0x74, 2, 0x67, 0, 0, 0x10, 24];
         check(Framing::Link, &h80, Frame::Head(32));
         h80.extend([0; 24]);
@@ -176,14 +176,14 @@ mod tests {
         check(Framing::Link, &h100[..8], Frame::Head(16));
         check(Framing::Link, &h100, Frame::Head(40));
         h100.extend([0; 24]);
-        check(Framing::Link, &h100, Frame::Payload(Payload { bytes: 4116, lead: 20 }));
+        check(Framing::Link, &h100, Frame::Payload(Payload { bytes: 4116, digest_bytes: 20 }));
     }
 
     #[test]
     fn other_packets_are_plain() {
         check(Framing::Link, &[0x83, 0x74, 2, 0x67, 0, 0x13, 0, 0], Frame::Plain(0));
         check(Framing::Link, &[0x86, 0x20, 0xec, 0x20, 0, 0, 0, 4, 0, 0, 1, 0, 0, 0, 0, 0], Frame::Plain(256));
-        check(Framing::Link, &[1; 8], Frame::Lost);
-        check(Framing::Opaque, &[], Frame::Lost);
+        check(Framing::Link, &[1; 8], Frame::Invalid);
+        check(Framing::Opaque, &[], Frame::Invalid);
     }
 }

@@ -9,13 +9,13 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::backing::Opened;
-use super::image::Done;
+use super::backing::OpenStores;
+use super::image::ImageResult;
 use super::resource::{ResourceLoop, StoreNote};
-use super::shared_port::{ExportSource, FromSharedPort};
-use super::snapshot_store::Stored;
+use super::shared_port::{ExportSource, SharedPortMessage};
+use super::snapshot_store::BatchResults;
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
-use super::store_watch::Finding;
+use super::store_watch::StoreFinding;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
@@ -36,22 +36,37 @@ use crate::replica::{DifferenceRequest, Differences};
 const MESSAGES_MAX: usize = 1024;
 
 /// Called once, on the resource's thread, with the outcome of a command.
-pub type Answer = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
+pub type ReplyCallback = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
+
+#[doc(hidden)]
+pub use self::ReplyCallback as Answer;
 
 /// Called once, on the resource's thread, with the resource's status.
-pub type StatusAnswer = Box<dyn FnOnce(ResourceStatus) + Send>;
+pub type StatusCallback = Box<dyn FnOnce(ResourceStatus) + Send>;
+
+#[doc(hidden)]
+pub use self::StatusCallback as StatusAnswer;
 
 /// Called once, on the resource's thread, with the resource's status and its additional monitoring data.
-pub type VitalsAnswer = Box<dyn FnOnce(ResourceStatus, Vitals) + Send>;
+pub type VitalsCallback = Box<dyn FnOnce(ResourceStatus, Vitals) + Send>;
+
+#[doc(hidden)]
+pub use self::VitalsCallback as VitalsAnswer;
 
 /// Called once, on the resource's thread, with the split-brain report.
-pub type SplitBrainAnswer = Box<dyn FnOnce(SplitBrainReport) + Send>;
+pub type SplitBrainCallback = Box<dyn FnOnce(SplitBrainReport) + Send>;
+
+#[doc(hidden)]
+pub use self::SplitBrainCallback as SplitBrainAnswer;
 
 /// Called once, on the resource's thread, with its checkpoints.
-pub type CheckpointsAnswer = Box<dyn FnOnce(Vec<CheckpointStatus>) + Send>;
+pub type CheckpointsCallback = Box<dyn FnOnce(Vec<CheckpointStatus>) + Send>;
+
+#[doc(hidden)]
+pub use self::CheckpointsCallback as CheckpointsAnswer;
 
 /// Called once, on the resource's thread, with the differences of each volume.
-pub(crate) type DifferencesAnswer = Box<dyn FnOnce(Vec<Option<Differences>>) + Send>;
+pub(crate) type DifferencesCallback = Box<dyn FnOnce(Vec<Option<Differences>>) + Send>;
 
 /// Called on the resource's thread whenever the size of a volume changes.
 pub(crate) type SizeWatcher = Box<dyn Fn() + Send>;
@@ -60,7 +75,7 @@ pub(crate) type SizeWatcher = Box<dyn Fn() + Send>;
 pub(crate) type DifferenceWatcher = Box<dyn Fn(u64) + Send>;
 
 /// The delay before a helper thread retries posting to a full mailbox.
-const MAILBOX_PAUSE: Duration = Duration::from_millis(2);
+const MAILBOX_RETRY_INTERVAL: Duration = Duration::from_millis(2);
 
 /// Why a resource cannot be run or reached.
 #[derive(Debug, thiserror::Error)]
@@ -106,79 +121,79 @@ pub enum EngineError {
 /// A message to a resource's thread.
 pub(super) enum Control {
     /// A command for the replica state machine.
-    Command { id: CommandId, command: Command, answer: Answer },
+    Command { id: CommandId, command: Command, callback: ReplyCallback },
     /// The digests that go with the `Adjust` command of this id, which follows.
     Digests { id: CommandId, digests: Vec<Digests> },
     /// A better explanation of why the volume has no disk.
-    DiskReason { volume: usize, sentence: String },
+    DiskReason { volume: usize, message: String },
     /// A question or a client from the port that all resources share.
-    SharedPort(FromSharedPort),
+    SharedPort(SharedPortMessage),
     /// An event from the cluster manager.
     Manager(Event),
     /// Open and lock the volume's backing store, then tell the replica to attach it.
-    Attach { id: CommandId, volume: usize, force: bool, answer: Answer },
+    Attach { id: CommandId, volume: usize, force: bool, callback: ReplyCallback },
     /// A `Command::Resize` that may cut off the volume's contents.
-    ForcedResize { id: CommandId, volume: usize, command: Command, answer: Answer },
+    ForcedResize { id: CommandId, volume: usize, command: Command, callback: ReplyCallback },
     /// From the thread that watches a volume's stores.
-    StoreFinding { volume: usize, finding: Finding },
+    StoreFinding { volume: usize, finding: StoreFinding },
     /// Asks what is notable about the attached stores.
     StoreNotes(Box<dyn FnOnce(Vec<StoreNote>) + Send>),
     /// A helper thread has finished opening a volume's stores.
-    Opened { id: CommandId, volume: usize, opened: Result<Box<Opened>, Refusal> },
+    Opened { id: CommandId, volume: usize, opened: Result<Box<OpenStores>, Refusal> },
     /// Check again whether a resync is running that a volume must wait for (`resync-after`).
     ResyncOrder,
     /// A helper thread has finished recording the location of a disk's metadata.
-    Remembered { ticket: Ticket, result: Result<(), DiskError> },
+    SizesRecorded { ticket: Ticket, result: Result<(), DiskError> },
     /// A handler has exited.
-    HandlerEnded { id: HandlerId, exit: Option<u8> },
+    HandlerExited { id: HandlerId, exit: Option<u8> },
     /// A result from the thread that writes undo snapshots.
-    Stored(Stored),
+    SnapshotResults(BatchResults),
     /// Requests the split-brain report.
-    SplitBrain { ranges_max: usize, answer: SplitBrainAnswer },
+    SplitBrain { ranges_max: usize, callback: SplitBrainCallback },
     /// Wait for a verify, or inspect or repair what it found.
-    Difference { id: CommandId, volume: usize, request: DifferenceRequest, answer: Answer },
+    Difference { id: CommandId, volume: usize, request: DifferenceRequest, callback: ReplyCallback },
     /// List what a verify found.
-    Differences { ranges_max: usize, answer: DifferencesAnswer },
+    Differences { ranges_max: usize, callback: DifferencesCallback },
     /// Report changes of its size from now on.
     WatchDifferences(DifferenceWatcher),
     /// Reports changes of the volumes' sizes from now on.
     WatchSizes(SizeWatcher),
     /// Report changes of disks, connection and size from now on.
-    Observe(super::Observe),
+    Observe(super::ObserverCallback),
     /// Start or stop exporting a volume's undo snapshot.
-    Undo { volume: usize, show: bool, answer: Answer },
+    ExportUndo { volume: usize, show: bool, callback: ReplyCallback },
     /// Make a checkpoint, and export its images.
-    Checkpoint { command: CommandId, id: CheckpointId, since: Option<CheckpointId>, answer: Answer },
+    Checkpoint { command: CommandId, id: CheckpointId, since: Option<CheckpointId>, callback: ReplyCallback },
     /// Requests the list of checkpoints.
-    Checkpoints(CheckpointsAnswer),
+    Checkpoints(CheckpointsCallback),
     /// Stop keeping and exporting the images of this checkpoint.
-    Release(CheckpointId),
+    ReleaseImages(CheckpointId),
     /// A result from the thread that maintains a checkpoint image.
-    Image { id: CheckpointId, volume: usize, done: Done },
+    Image { id: CheckpointId, volume: usize, done: ImageResult },
     /// Set each peer's addresses and buffer sizes for future connections.
-    Tune { peers: Vec<PeerAddresses>, answer: Answer },
+    SetAddresses { peers: Vec<PeerAddresses>, callback: ReplyCallback },
     /// The sender of this command has stopped waiting for it.
-    GiveUp(CommandId),
+    Cancel(CommandId),
     /// Requests the resource's status.
-    Status(StatusAnswer),
+    Status(StatusCallback),
     /// Requests the status and the additional monitoring data.
-    Vitals(VitalsAnswer),
+    Vitals(VitalsCallback),
     /// Disconnect the clients, demote, disconnect, detach and exit. If the replica refuses, keep running.
-    StopGracefully(Answer),
+    StopGracefully(ReplyCallback),
     /// Exit immediately, as in a crash, but wait for the I/O in flight.
     StopNow,
 }
 
 /// A resource's mailbox, shared by its thread and all senders.
 #[derive(Clone)]
-pub(super) struct Post {
+pub(super) struct ResourceMailbox {
     pub(super) mailbox: Mailbox<Control>,
     /// Whether the thread has stopped reading the mailbox.
     pub(super) is_closed: Arc<AtomicBool>,
 }
 
-impl Post {
-    pub(super) fn post(&self, message: Control) -> Result<(), EngineError> {
+impl ResourceMailbox {
+    pub(super) fn try_send(&self, message: Control) -> Result<(), EngineError> {
         self.mailbox.post(message).map_err(|_| EngineError::Busy(MESSAGES_MAX))?;
         if self.is_closed.load(Ordering::SeqCst) {
             self.close();
@@ -189,14 +204,14 @@ impl Post {
 
     /// Posts a helper thread's result, and blocks while the mailbox is full. Drops the message if the resource has
     /// stopped. The resource's own thread must not call this, because it would deadlock.
-    pub(super) fn deliver(&self, mut message: Control) {
+    pub(super) fn send_blocking(&self, mut message: Control) {
         while !self.is_closed.load(Ordering::SeqCst) {
             match self.mailbox.post(message) {
                 Ok(()) if self.is_closed.load(Ordering::SeqCst) => return self.close(),
                 Ok(()) => return,
                 Err(refused) => message = refused,
             }
-            clock::pause(MAILBOX_PAUSE);
+            clock::pause(MAILBOX_RETRY_INTERVAL);
         }
     }
 
@@ -210,7 +225,7 @@ impl Post {
 /// A running resource. Dropping it stops the resource at once.
 pub struct ResourceHandle {
     name: String,
-    post: Post,
+    mailbox: ResourceMailbox,
     next_command: AtomicU64,
     io_backend: Backend,
     thread: Option<JoinHandle<()>>,
@@ -243,17 +258,17 @@ impl ResourceHandle {
         }
         let system = |action| move |source| EngineError::System { action, source };
         let mailbox = Mailbox::new(MESSAGES_MAX).map_err(system("create a message queue"))?;
-        let post = Post { mailbox, is_closed: Arc::new(AtomicBool::new(false)) };
+        let resource_mailbox = ResourceMailbox { mailbox, is_closed: Arc::new(AtomicBool::new(false)) };
         let name = spec.settings.name.clone();
         let (ready, started) = mpsc::channel();
-        let theirs = post.clone();
+        let theirs = resource_mailbox.clone();
         let thread = std::thread::Builder::new()
             .name(format!("data-{name}"))
             .spawn(move || run(spec, extensions, theirs, &ready))
             .map_err(system("start a thread"))?;
         // A `recv` error means that the thread died before it reported its startup result.
         let io_backend = started.recv().map_err(|_| EngineError::NotRunning)??;
-        Ok(Self { name, post, next_command: AtomicU64::new(1), io_backend, thread: Some(thread) })
+        Ok(Self { name, mailbox: resource_mailbox, next_command: AtomicU64::new(1), io_backend, thread: Some(thread) })
     }
 
     /// The back end that performs the resource's I/O.
@@ -271,10 +286,10 @@ impl ResourceHandle {
     /// Sends a command to the replica. Returns an id for [`give_up`](Self::give_up).
     ///
     /// # Errors
-    /// The resource cannot be reached; `answer` is dropped.
-    pub fn command(&self, command: Command, answer: Answer) -> Result<CommandId, EngineError> {
+    /// The resource cannot be reached; `callback` is dropped.
+    pub fn command(&self, command: Command, callback: ReplyCallback) -> Result<CommandId, EngineError> {
         let id = self.next_id();
-        self.post.post(Control::Command { id, command, answer })?;
+        self.mailbox.try_send(Control::Command { id, command, callback })?;
         Ok(id)
     }
 
@@ -283,22 +298,22 @@ impl ResourceHandle {
         &self,
         command: Command,
         digests: Vec<Digests>,
-        answer: Answer,
+        callback: ReplyCallback,
     ) -> Result<CommandId, EngineError> {
         let id = self.next_id();
-        self.post.post(Control::Digests { id, digests })?;
-        self.post.post(Control::Command { id, command, answer })?;
+        self.mailbox.try_send(Control::Digests { id, digests })?;
+        self.mailbox.try_send(Control::Command { id, command, callback })?;
         Ok(id)
     }
 
     /// Replaces the reason that the status gives for a volume without a disk.
-    pub(crate) fn set_disk_reason(&self, volume: usize, sentence: String) -> Result<(), EngineError> {
-        self.post.post(Control::DiskReason { volume, sentence })
+    pub(crate) fn set_disk_reason(&self, volume: usize, message: String) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::DiskReason { volume, message })
     }
 
     /// How the shared NBD port reaches this resource.
     pub(crate) fn export_source(&self) -> ExportSource {
-        ExportSource { resource: self.name.clone(), post: self.post.clone() }
+        ExportSource { resource: self.name.clone(), mailbox: self.mailbox.clone() }
     }
 
     /// Sends an event from the cluster manager: a grant, the in-sync set, or the expected peers.
@@ -306,35 +321,40 @@ impl ResourceHandle {
     /// # Errors
     /// As for `command`.
     pub fn tell(&self, event: Event) -> Result<(), EngineError> {
-        self.post.post(Control::Manager(event))
+        self.mailbox.try_send(Control::Manager(event))
     }
 
     /// Opens and locks the volume's backing store and attaches it.
     ///
     /// # Errors
     /// As for `command`.
-    pub fn attach(&self, volume: usize, answer: Answer) -> Result<CommandId, EngineError> {
-        self.attach_with(volume, false, answer)
+    pub fn attach(&self, volume: usize, callback: ReplyCallback) -> Result<CommandId, EngineError> {
+        self.attach_with(volume, false, callback)
     }
 
     /// As [`Self::attach`]; with `force` the disk's owner label is not checked.
-    pub(crate) fn attach_with(&self, volume: usize, force: bool, answer: Answer) -> Result<CommandId, EngineError> {
+    pub(crate) fn attach_with(
+        &self,
+        volume: usize,
+        force: bool,
+        callback: ReplyCallback,
+    ) -> Result<CommandId, EngineError> {
         let id = self.next_id();
-        self.post.post(Control::Attach { id, volume, force, answer })?;
+        self.mailbox.try_send(Control::Attach { id, volume, force, callback })?;
         Ok(id)
     }
 
     /// As [`Self::command`]; a `Command::Resize` may cut off the volume's contents.
-    pub(crate) fn forced_command(&self, command: Command, answer: Answer) -> Result<CommandId, EngineError> {
-        let Command::Resize { volume, .. } = command else { return self.command(command, answer) };
+    pub(crate) fn forced_command(&self, command: Command, callback: ReplyCallback) -> Result<CommandId, EngineError> {
+        let Command::Resize { volume, .. } = command else { return self.command(command, callback) };
         let id = self.next_id();
-        self.post.post(Control::ForcedResize { id, volume, command, answer })?;
+        self.mailbox.try_send(Control::ForcedResize { id, volume, command, callback })?;
         Ok(id)
     }
 
     /// Asks what is notable about the attached stores.
-    pub(crate) fn store_notes(&self, answer: Box<dyn FnOnce(Vec<StoreNote>) + Send>) -> Result<(), EngineError> {
-        self.post.post(Control::StoreNotes(answer))
+    pub(crate) fn store_notes(&self, callback: Box<dyn FnOnce(Vec<StoreNote>) + Send>) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::StoreNotes(callback))
     }
 
     /// Sets the addresses and socket options for future peer connections. The resource refuses if it cannot bind a
@@ -342,8 +362,8 @@ impl ResourceHandle {
     ///
     /// # Errors
     /// As for `command`.
-    pub fn tune(&self, peers: Vec<PeerAddresses>, answer: Answer) -> Result<(), EngineError> {
-        self.post.post(Control::Tune { peers, answer })
+    pub fn tune(&self, peers: Vec<PeerAddresses>, callback: ReplyCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::SetAddresses { peers, callback })
     }
 
     /// Notifies the resource that the caller has stopped waiting for command `id`.
@@ -351,28 +371,28 @@ impl ResourceHandle {
     /// # Errors
     /// As for `command`.
     pub fn give_up(&self, id: CommandId) -> Result<(), EngineError> {
-        self.post.post(Control::GiveUp(id))
+        self.mailbox.try_send(Control::Cancel(id))
     }
 
     /// Requests the resource's status.
     ///
     /// # Errors
     /// As for `command`.
-    pub fn status(&self, answer: StatusAnswer) -> Result<(), EngineError> {
-        self.post.post(Control::Status(answer))
+    pub fn status(&self, callback: StatusCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Status(callback))
     }
 
     /// As [`Self::status`], with the additional monitoring data.
-    pub fn vitals(&self, answer: VitalsAnswer) -> Result<(), EngineError> {
-        self.post.post(Control::Vitals(answer))
+    pub fn vitals(&self, callback: VitalsCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Vitals(callback))
     }
 
     /// Requests the split-brain report, with at most `ranges_max` ranges per volume.
     ///
     /// # Errors
     /// As for `command`.
-    pub fn split_brain(&self, ranges_max: usize, answer: SplitBrainAnswer) -> Result<(), EngineError> {
-        self.post.post(Control::SplitBrain { ranges_max, answer })
+    pub fn split_brain(&self, ranges_max: usize, callback: SplitBrainCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::SplitBrain { ranges_max, callback })
     }
 
     /// Gives the machine a request about a volume's differences. The id is for [`give_up`](Self::give_up).
@@ -380,39 +400,39 @@ impl ResourceHandle {
         &self,
         volume: usize,
         request: DifferenceRequest,
-        answer: Answer,
+        callback: ReplyCallback,
     ) -> Result<CommandId, EngineError> {
         let id = self.next_id();
-        self.post.post(Control::Difference { id, volume, request, answer })?;
+        self.mailbox.try_send(Control::Difference { id, volume, request, callback })?;
         Ok(id)
     }
 
     /// Asks for the differences of each volume, with at most so many ranges.
-    pub(crate) fn differences(&self, ranges_max: usize, answer: DifferencesAnswer) -> Result<(), EngineError> {
-        self.post.post(Control::Differences { ranges_max, answer })
+    pub(crate) fn differences(&self, ranges_max: usize, callback: DifferencesCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Differences { ranges_max, callback })
     }
 
     /// Calls `notify` whenever the size of a volume changes.
     pub(crate) fn watch_sizes(&self, notify: SizeWatcher) -> Result<(), EngineError> {
-        self.post.post(Control::WatchSizes(notify))
+        self.mailbox.try_send(Control::WatchSizes(notify))
     }
 
     /// Has `notify` called with the current state, and after each change of a disk, the connection or a size.
-    pub(crate) fn observe(&self, notify: super::Observe) -> Result<(), EngineError> {
-        self.post.post(Control::Observe(notify))
+    pub(crate) fn observe(&self, notify: super::ObserverCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Observe(notify))
     }
 
     /// Has `notify` called whenever the size of the differences changes.
     pub(crate) fn watch_differences(&self, notify: DifferenceWatcher) -> Result<(), EngineError> {
-        self.post.post(Control::WatchDifferences(notify))
+        self.mailbox.try_send(Control::WatchDifferences(notify))
     }
 
     /// Starts a read-only export of a volume's undo snapshot if `show` is set, and otherwise stops it.
     ///
     /// # Errors
     /// As for `command`.
-    pub fn undo(&self, volume: usize, show: bool, answer: Answer) -> Result<(), EngineError> {
-        self.post.post(Control::Undo { volume, show, answer })
+    pub fn undo(&self, volume: usize, show: bool, callback: ReplyCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::ExportUndo { volume, show, callback })
     }
 
     /// Makes a checkpoint of all volumes, and exports them as they are now; with `since`, only what has changed from then on.
@@ -423,17 +443,17 @@ impl ResourceHandle {
         &self,
         id: CheckpointId,
         since: Option<CheckpointId>,
-        answer: Answer,
+        callback: ReplyCallback,
     ) -> Result<(), EngineError> {
-        self.post.post(Control::Checkpoint { command: self.next_id(), id, since, answer })
+        self.mailbox.try_send(Control::Checkpoint { command: self.next_id(), id, since, callback })
     }
 
     /// Requests the list of checkpoints.
     ///
     /// # Errors
     /// As for `command`.
-    pub fn checkpoints(&self, answer: CheckpointsAnswer) -> Result<(), EngineError> {
-        self.post.post(Control::Checkpoints(answer))
+    pub fn checkpoints(&self, callback: CheckpointsCallback) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Checkpoints(callback))
     }
 
     /// Ends the exports of a checkpoint, if it has any.
@@ -441,18 +461,18 @@ impl ResourceHandle {
     /// # Errors
     /// As for `command`.
     pub fn release_images(&self, id: CheckpointId) -> Result<(), EngineError> {
-        self.post.post(Control::Release(id))
+        self.mailbox.try_send(Control::ReleaseImages(id))
     }
 
-    /// Closes the client connections, demotes, disconnects and detaches. Then the thread exits and `answer` is called.
+    /// Closes the client connections, demotes, disconnects and detaches. Then the thread exits and `callback` is called.
     /// If the replica refuses, the resource keeps running. Frozen requests keep their clients, and so the thread,
     /// alive; a caller that cannot wait should then call `stop_now`.
     ///
     /// # Errors
     /// The mailbox is full. A thread that has exited is not an error, because this message may already have stopped it.
-    /// If it had exited earlier, `answer` is dropped.
-    pub fn stop_gracefully(&self, answer: Answer) -> Result<(), EngineError> {
-        match self.post.post(Control::StopGracefully(answer)) {
+    /// If it had exited earlier, `callback` is dropped.
+    pub fn stop_gracefully(&self, callback: ReplyCallback) -> Result<(), EngineError> {
+        match self.mailbox.try_send(Control::StopGracefully(callback)) {
             Err(EngineError::NotRunning) => Ok(()),
             result => result,
         }
@@ -463,7 +483,7 @@ impl ResourceHandle {
     /// # Errors
     /// The mailbox is full. A thread that has already exited is not an error.
     pub fn stop_now(&self) -> Result<(), EngineError> {
-        match self.post.post(Control::StopNow) {
+        match self.mailbox.try_send(Control::StopNow) {
             Err(EngineError::NotRunning) => Ok(()),
             result => result,
         }
@@ -488,16 +508,21 @@ impl ResourceHandle {
 impl Drop for ResourceHandle {
     fn drop(&mut self) {
         if let Some(thread) = self.thread.take() {
-            let _ = self.post.post(Control::StopNow);
+            let _ = self.mailbox.try_send(Control::StopNow);
             let _ = thread.join();
         }
     }
 }
 
-/// The main function of a resource's thread. `Post::close` also runs on a panic, so that no caller waits forever.
-fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sender<Result<Backend, EngineError>>) {
-    struct CloseAtEnd(Post);
-    impl Drop for CloseAtEnd {
+/// The main function of a resource's thread. `ResourceMailbox::close` also runs on a panic, so that no caller waits forever.
+fn run(
+    spec: ResourceSpec,
+    extensions: Extensions,
+    resource_mailbox: ResourceMailbox,
+    ready: &mpsc::Sender<Result<Backend, EngineError>>,
+) {
+    struct CloseOnDrop(ResourceMailbox);
+    impl Drop for CloseOnDrop {
         fn drop(&mut self) {
             self.0.close();
             if std::thread::panicking() {
@@ -505,14 +530,14 @@ fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sen
             }
         }
     }
-    let close_at_end = CloseAtEnd(post.clone());
+    let close_on_drop = CloseOnDrop(resource_mailbox.clone());
     let span = tracing::info_span!("resource", name = %spec.settings.name);
     let _entered = span.enter();
     // Before the ring is made: its workers, and all other threads that this one starts, inherit the flag.
     if let Err(error) = set_io_flusher(true) {
         tracing::debug!(%error, "cannot set PR_SET_IO_FLUSHER");
     }
-    let mut resource = match ResourceLoop::new(spec, extensions, post) {
+    let mut resource = match ResourceLoop::new(spec, extensions, resource_mailbox) {
         Ok(resource) => resource,
         Err(error) => return drop(ready.send(Err(error))),
     };
@@ -521,7 +546,7 @@ fn run(spec: ResourceSpec, extensions: Extensions, post: Post, ready: &mpsc::Sen
         tracing::error!(%error, "the resource's thread is exiting");
     }
     drop(resource);
-    drop(close_at_end);
+    drop(close_on_drop);
 }
 
 #[cfg(test)]
@@ -530,23 +555,28 @@ mod tests {
 
     #[test]
     fn deliver_blocks_until_the_mailbox_has_room_or_is_closed() {
-        let post = Post { mailbox: Mailbox::new(1).expect("a mailbox"), is_closed: Arc::new(AtomicBool::new(false)) };
-        let deliver = |post: &Post| {
-            let post = post.clone();
-            std::thread::spawn(move || post.deliver(Control::HandlerEnded { id: HandlerId::default(), exit: None }))
+        let resource_mailbox = ResourceMailbox {
+            mailbox: Mailbox::new(1).expect("a mailbox"),
+            is_closed: Arc::new(AtomicBool::new(false)),
         };
-        post.post(Control::ResyncOrder).expect("there is room");
-        let helper = deliver(&post);
+        let deliver = |resource_mailbox: &ResourceMailbox| {
+            let resource_mailbox = resource_mailbox.clone();
+            std::thread::spawn(move || {
+                resource_mailbox.send_blocking(Control::HandlerExited { id: HandlerId::default(), exit: None })
+            })
+        };
+        resource_mailbox.try_send(Control::ResyncOrder).expect("there is room");
+        let helper = deliver(&resource_mailbox);
         let mut found = Vec::new();
         while found.len() < 2 {
-            post.mailbox.drain(&mut found);
-            clock::pause(MAILBOX_PAUSE);
+            resource_mailbox.mailbox.drain(&mut found);
+            clock::pause(MAILBOX_RETRY_INTERVAL);
         }
-        assert!(matches!(found[..], [Control::ResyncOrder, Control::HandlerEnded { .. }]));
+        assert!(matches!(found[..], [Control::ResyncOrder, Control::HandlerExited { .. }]));
         helper.join().expect("it has left its word");
-        post.post(Control::ResyncOrder).expect("there is room");
-        let helper = deliver(&post);
-        post.close();
+        resource_mailbox.try_send(Control::ResyncOrder).expect("there is room");
+        let helper = deliver(&resource_mailbox);
+        resource_mailbox.close();
         helper.join().expect("nobody reads any more");
     }
 }

@@ -11,8 +11,8 @@ use std::net::SocketAddr;
 
 use tokio::sync::broadcast::Sender;
 
-use super::handle::{Control, Post};
-use super::specification::{HANDLER_PATIENCE, ResourceSpec};
+use super::handle::{Control, ResourceMailbox};
+use super::specification::{HANDLER_TIMEOUT, ResourceSpec};
 use crate::control::status::events::HandlerCall;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::io::process::{Command, Exit, run};
@@ -30,10 +30,10 @@ const NOT_RUN: u32 = 127 << 8;
 
 /// Starts a handler. `Control::HandlerEnded` is posted when it exits, for any reason. If it cannot be started, this
 /// returns the `HandlerEnded` event directly.
-pub(super) fn begin(
+pub(super) fn start_handler(
     spec: &ResourceSpec,
     status: &ResourceStatus,
-    post: &Post,
+    mailbox: &ResourceMailbox,
     id: HandlerId,
     handler: Handler,
     (volume, peer): (Option<usize>, Option<usize>),
@@ -41,40 +41,44 @@ pub(super) fn begin(
     let resource = spec.settings.name.clone();
     let failed = Some(Event::HandlerEnded { id, exit: None });
     let Some(text) = spec.settings.handlers.get(&handler) else { return failed };
-    let mut command = Command::shell(text, HANDLER_PATIENCE);
+    let mut command = Command::shell(text, HANDLER_TIMEOUT);
     command.clear_environment = true;
-    let mut told = environment(spec, status, volume, peer);
+    let mut variables = environment(spec, status, volume, peer);
     if matches!(handler, Handler::FencePeer | Handler::UnfencePeer) {
-        told.push(("UP_TO_DATE_NODES".to_owned(), format!("{:#010x}", up_to_date_nodes(status))));
+        variables.push(("UP_TO_DATE_NODES".to_owned(), format!("{:#010x}", up_to_date_nodes(status))));
     }
-    command.environment = told.into_iter().map(|(k, v)| (k.into(), v.into())).collect();
+    command.environment = variables.into_iter().map(|(k, v)| (k.into(), v.into())).collect();
     tracing::info!(resource, "handler {}: {text}", handler.name());
-    let call = called(spec, handler, volume, peer);
-    tell(&spec.handler_calls, &call, None);
-    let (theirs, calls, begun_call) = (post.clone(), spec.handler_calls.clone(), call.clone());
+    let call = start_event(spec, handler, volume, peer);
+    notify_event_clients(&spec.handler_calls, &call, None);
+    let (theirs, calls, start_call) = (mailbox.clone(), spec.handler_calls.clone(), call.clone());
     let name = resource.clone();
     let thread = std::thread::Builder::new().name("handler".to_owned());
-    let begun = thread.spawn(move || {
-        let exit = perform(&name, handler, &command);
-        tell(&calls, &begun_call, Some(wait_status(exit)));
-        theirs.deliver(Control::HandlerEnded { id, exit: exit.and_then(exit_code) });
+    let started = thread.spawn(move || {
+        let exit = run_handler(&name, handler, &command);
+        notify_event_clients(&calls, &start_call, Some(wait_status(exit)));
+        theirs.send_blocking(Control::HandlerExited { id, exit: exit.and_then(exit_code) });
     });
-    let error = begun.err()?;
+    let error = started.err()?;
     tracing::error!(resource, "handler {}: cannot start a thread: {error}", handler.name());
-    tell(&spec.handler_calls, &call, Some(NOT_RUN));
+    notify_event_clients(&spec.handler_calls, &call, Some(NOT_RUN));
     failed
 }
 
 /// Reports a successful call of a handler that is not configured. Kernel DRBD also calls its helper in that case, which
 /// finds nothing to run and succeeds.
-pub(super) fn miss(spec: &ResourceSpec, handler: Handler, (volume, peer): (Option<usize>, Option<usize>)) {
-    let call = called(spec, handler, volume, peer);
-    tell(&spec.handler_calls, &call, None);
-    tell(&spec.handler_calls, &call, Some(0));
+pub(super) fn report_unconfigured(
+    spec: &ResourceSpec,
+    handler: Handler,
+    (volume, peer): (Option<usize>, Option<usize>),
+) {
+    let call = start_event(spec, handler, volume, peer);
+    notify_event_clients(&spec.handler_calls, &call, None);
+    notify_event_clients(&spec.handler_calls, &call, Some(0));
 }
 
 /// Runs a handler to completion and logs its output. Returns `None` if it cannot be run.
-fn perform(resource: &str, handler: Handler, command: &Command) -> Option<Exit> {
+fn run_handler(resource: &str, handler: Handler, command: &Command) -> Option<Exit> {
     let name = handler.name();
     let report = match run(command) {
         Ok(report) => report,
@@ -92,7 +96,7 @@ fn perform(resource: &str, handler: Handler, command: &Command) -> Option<Exit> 
         Exit::Code(code) => tracing::info!(resource, "handler {name} exited with code {code}"),
         Exit::Signal(signal) => tracing::error!(resource, "handler {name} was killed by signal {signal}"),
         Exit::Deadline => {
-            tracing::error!(resource, "handler {name} was killed after {} s", HANDLER_PATIENCE.as_secs());
+            tracing::error!(resource, "handler {name} was killed after {} s", HANDLER_TIMEOUT.as_secs());
         }
     }
     Some(report.exit)
@@ -114,12 +118,12 @@ fn wait_status(exit: Option<Exit>) -> u32 {
 }
 
 /// Notifies any `events` clients of a handler's start or exit.
-fn tell(calls: &Sender<HandlerCall>, call: &HandlerCall, status: Option<u32>) {
+fn notify_event_clients(calls: &Sender<HandlerCall>, call: &HandlerCall, status: Option<u32>) {
     let _ = calls.send(HandlerCall { status, ..call.clone() });
 }
 
 /// Builds the event for a handler's start.
-fn called(spec: &ResourceSpec, handler: Handler, volume: Option<usize>, peer: Option<usize>) -> HandlerCall {
+fn start_event(spec: &ResourceSpec, handler: Handler, volume: Option<usize>, peer: Option<usize>) -> HandlerCall {
     let settings = &spec.settings;
     let volume = volume.and_then(|index| settings.volumes.get(index));
     let peer = peer.and_then(|index| settings.peers.get(index));
@@ -189,8 +193,8 @@ fn environment(
 /// node is always included, even if its disk is only Consistent, because fencing scripts refuse to act for a node that
 /// is not.
 fn up_to_date_nodes(status: &ResourceStatus) -> u32 {
-    let is_good = |peer: &&PeerStatus| peer.volumes.iter().all(|volume| volume.peer_disk == DiskState::UpToDate);
-    status.peers.iter().filter(is_good).fold(1 << status.node_id, |nodes, peer| nodes | 1 << peer.node_id)
+    let is_up_to_date = |peer: &&PeerStatus| peer.volumes.iter().all(|volume| volume.peer_disk == DiskState::UpToDate);
+    status.peers.iter().filter(is_up_to_date).fold(1 << status.node_id, |nodes, peer| nodes | 1 << peer.node_id)
 }
 
 fn family(address: SocketAddr) -> &'static str {

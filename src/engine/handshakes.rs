@@ -9,30 +9,30 @@ use std::sync::mpsc;
 use bytes::Bytes;
 
 use super::tag::Tag;
-use super::tunnel::Tunnel;
+use super::tunnel::TlsSession;
 use crate::io::ring::{Operation, Ring};
 use crate::io::wake::Mailbox;
 
 /// The result of a handshake job: the TLS session after it has processed the received bytes.
 #[derive(Debug)]
-pub(super) struct Shaken {
+pub(super) struct HandshakeResult {
     /// The tag of the receive that delivered the bytes.
     pub(super) tag: Tag,
-    pub(super) tunnel: Box<Tunnel>,
+    pub(super) tunnel: Box<TlsSession>,
     /// The decrypted data that followed the handshake, or the TLS error.
     pub(super) plain: io::Result<Bytes>,
 }
 
-type Job = (Tag, Box<Tunnel>, Vec<u8>);
+type Job = (Tag, Box<TlsSession>, Vec<u8>);
 
 /// The handle of the handshake thread. The thread exits when this is dropped.
 #[derive(Debug, Default)]
-pub(super) struct Handshakes {
-    thread: Option<(mpsc::Sender<Job>, Mailbox<Shaken>)>,
+pub(super) struct HandshakeThread {
+    thread: Option<(mpsc::Sender<Job>, Mailbox<HandshakeResult>)>,
     is_polling: bool,
 }
 
-impl Handshakes {
+impl HandshakeThread {
     /// Returns the job queue, and starts the thread if necessary.
     pub(super) fn queue(&mut self) -> io::Result<&mpsc::Sender<Job>> {
         let thread = self.thread.take().map_or_else(start, Ok)?;
@@ -41,32 +41,32 @@ impl Handshakes {
 
     /// Submits a poll for finished jobs. If the ring is full, the next pass tries again.
     pub(super) fn poll(&mut self, ring: &mut Ring) {
-        if let Some((_, answers)) = self.thread.as_ref().filter(|_| !self.is_polling) {
-            let descriptor = answers.waker().descriptor().clone();
+        if let Some((_, results)) = self.thread.as_ref().filter(|_| !self.is_polling) {
+            let descriptor = results.waker().descriptor().clone();
             let operation = Operation::PollAdd { descriptor, events: u32::from(libc::POLLIN.cast_unsigned()) };
             self.is_polling = ring.push_tagged(operation, Tag::Handshakes.encode()).is_ok();
         }
     }
 
     /// Returns the finished jobs. Call this when the poll has completed.
-    pub(super) fn take(&mut self) -> Vec<Shaken> {
+    pub(super) fn take(&mut self) -> Vec<HandshakeResult> {
         self.is_polling = false;
-        let mut shaken = Vec::new();
-        self.thread.iter().for_each(|(_, answers)| _ = answers.drain(&mut shaken));
-        shaken
+        let mut result = Vec::new();
+        self.thread.iter().for_each(|(_, results)| _ = results.drain(&mut result));
+        result
     }
 }
 
-fn start() -> io::Result<(mpsc::Sender<Job>, Mailbox<Shaken>)> {
+fn start() -> io::Result<(mpsc::Sender<Job>, Mailbox<HandshakeResult>)> {
     let (jobs, queue) = mpsc::channel::<Job>();
     // The number of connections is limited, which bounds the number of results.
-    let answers = Mailbox::new(usize::MAX)?;
-    let theirs = answers.clone();
+    let results = Mailbox::new(usize::MAX)?;
+    let theirs = results.clone();
     std::thread::Builder::new().name("handshakes".into()).spawn(move || {
         for (tag, mut tunnel, received) in queue {
             let plain = tunnel.decrypt(&received);
-            let _ = theirs.post(Shaken { tag, tunnel, plain });
+            let _ = theirs.post(HandshakeResult { tag, tunnel, plain });
         }
     })?;
-    Ok((jobs, answers))
+    Ok((jobs, results))
 }

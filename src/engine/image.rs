@@ -37,29 +37,29 @@ use crate::replica::checkpoints::{Changes, GRANULE_BYTES};
 const PIECE_BYTES: u64 = 16 * GRANULE_BYTES;
 
 /// The inputs for creating a checkpoint image.
-pub(super) struct Source {
+pub(super) struct ImageSource {
     pub(super) disk: BlockFile,
     pub(super) bytes: u64,
     /// The blocks that had changed since each earlier checkpoint.
     pub(super) changes: BTreeMap<CheckpointId, Changes>,
     /// The blocks that the image must preserve, which are the only readable ones.
     pub(super) needed: Changes,
-    pub(super) place: UndoSpec,
+    pub(super) scratch_spec: UndoSpec,
     pub(super) pool: BufferPool,
 }
 
 /// A result from the image's thread.
-pub(super) enum Done {
+pub(super) enum ImageResult {
     /// The old data of the oldest held write is saved, so that write can proceed.
     Saved,
-    Answered(RequestId, Reply),
+    Replied(RequestId, Reply),
     Failed(io::Error),
 }
 
-enum Job {
+enum ImageJob {
     Begin,
     Save(Range<u64>),
-    Answer(RequestId, CommandKind),
+    Command(RequestId, CommandKind),
 }
 
 /// The event loop's state for the checkpoint image of one volume.
@@ -69,18 +69,18 @@ pub(super) struct Image {
     needed: Changes,
     saved: Changes,
     /// The disk operations that were in flight when the checkpoint was made and have not completed.
-    unfinished: BTreeSet<Ticket>,
+    in_flight: BTreeSet<Ticket>,
     pub(super) held: VecDeque<(Instant, Ticket, DiskOperation)>,
-    pub(super) asked: BTreeSet<RequestId>,
-    jobs: mpsc::Sender<Job>,
+    pub(super) pending_requests: BTreeSet<RequestId>,
+    jobs: mpsc::Sender<ImageJob>,
 }
 
 impl Image {
     /// Creates an image and starts its thread, which exits when the image is dropped.
     pub(super) fn begin(
-        source: Source,
-        unfinished: BTreeSet<Ticket>,
-        tell: impl Fn(Done) + Send + 'static,
+        source: ImageSource,
+        in_flight: BTreeSet<Ticket>,
+        report: impl Fn(ImageResult) + Send + 'static,
     ) -> io::Result<Self> {
         let (jobs, queue) = mpsc::channel();
         let image = Self {
@@ -88,26 +88,26 @@ impl Image {
             earlier: source.changes.keys().copied().collect(),
             needed: source.needed.clone(),
             saved: Changes::new(source.bytes),
-            unfinished,
+            in_flight,
             held: VecDeque::new(),
-            asked: BTreeSet::new(),
+            pending_requests: BTreeSet::new(),
             jobs,
         };
         std::thread::Builder::new().name("image".into()).spawn(move || {
-            if let Err(error) = Keeper::new(source).and_then(|keeper| keeper.run(&queue, &tell)) {
-                tell(Done::Failed(error));
+            if let Err(error) = ImageWorker::new(source).and_then(|worker| worker.run(&queue, &report)) {
+                report(ImageResult::Failed(error));
             }
         })?;
-        if image.unfinished.is_empty() {
-            image.send(Job::Begin);
+        if image.in_flight.is_empty() {
+            image.send(ImageJob::Begin);
         }
         Ok(image)
     }
 
     /// Records the successful completion of an operation on any disk.
-    pub(super) fn on_ended(&mut self, ticket: Ticket) {
-        if self.unfinished.remove(&ticket) && self.unfinished.is_empty() {
-            self.send(Job::Begin);
+    pub(super) fn on_completed(&mut self, ticket: Ticket) {
+        if self.in_flight.remove(&ticket) && self.in_flight.is_empty() {
+            self.send(ImageJob::Begin);
         }
     }
 
@@ -121,7 +121,7 @@ impl Image {
             return Some(operation);
         }
         self.held.push_back((now, ticket, operation));
-        self.send(Job::Save(bytes));
+        self.send(ImageJob::Save(bytes));
         None
     }
 
@@ -131,20 +131,20 @@ impl Image {
         (ticket, operation)
     }
 
-    pub(super) fn ask(&mut self, id: RequestId, command: CommandKind) {
-        self.asked.insert(id);
-        self.send(Job::Answer(id, command));
+    pub(super) fn submit_command(&mut self, id: RequestId, command: CommandKind) {
+        self.pending_requests.insert(id);
+        self.send(ImageJob::Command(id, command));
     }
 
-    fn send(&self, job: Job) {
+    fn send(&self, job: ImageJob) {
         // If the thread has exited, it has already reported why.
         let _ = self.jobs.send(job);
     }
 }
 
 /// An error of the scratch file, which has no name of its own.
-fn in_directory(place: &UndoSpec, error: &io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", place.state_directory.display()))
+fn in_directory(scratch_spec: &UndoSpec, error: &io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", scratch_spec.state_directory.display()))
 }
 
 /// Expands a byte range to granule boundaries, clamped to `end`.
@@ -153,8 +153,8 @@ fn whole_granules(bytes: Range<u64>, end: u64) -> Range<u64> {
 }
 
 /// The state of the thread that saves and reads an image's data.
-struct Keeper {
-    source: Source,
+struct ImageWorker {
+    source: ImageSource,
     scratch: File,
     scratch_bytes: u64,
     /// The saved granules by volume offset: scratch file offset and CRC, or `None` for zeroes. The file is never
@@ -162,39 +162,39 @@ struct Keeper {
     saved: BTreeMap<u64, Option<(u64, u32)>>,
 }
 
-impl Keeper {
-    fn new(source: Source) -> io::Result<Self> {
+impl ImageWorker {
+    fn new(source: ImageSource) -> io::Result<Self> {
         let mut options = File::options();
         let scratch = options
             .read(true)
             .write(true)
             .mode(0o600)
             .custom_flags(libc::O_TMPFILE)
-            .open(&source.place.state_directory)
-            .map_err(|error| in_directory(&source.place, &error))?;
+            .open(&source.scratch_spec.state_directory)
+            .map_err(|error| in_directory(&source.scratch_spec, &error))?;
         Ok(Self { source, scratch, scratch_bytes: 0, saved: BTreeMap::new() })
     }
 
     /// The thread's main loop. It alternates between all waiting writes and one read, so neither starves.
-    fn run(mut self, queue: &mpsc::Receiver<Job>, tell: &impl Fn(Done)) -> io::Result<()> {
-        let (mut has_begun, mut saves, mut questions) = (false, VecDeque::new(), VecDeque::new());
+    fn run(mut self, queue: &mpsc::Receiver<ImageJob>, report: &impl Fn(ImageResult)) -> io::Result<()> {
+        let (mut has_begun, mut saves, mut commands) = (false, VecDeque::new(), VecDeque::new());
         let mut saves_first = 0;
         loop {
-            let has_work = has_begun && !(saves.is_empty() && questions.is_empty());
+            let has_work = has_begun && !(saves.is_empty() && commands.is_empty());
             match if has_work { queue.try_recv() } else { queue.recv().map_err(TryRecvError::from) } {
-                Ok(Job::Begin) => has_begun = true,
-                Ok(Job::Save(bytes)) => saves.push_back(bytes),
-                Ok(Job::Answer(id, command)) => questions.push_back((id, command)),
+                Ok(ImageJob::Begin) => has_begun = true,
+                Ok(ImageJob::Save(bytes)) => saves.push_back(bytes),
+                Ok(ImageJob::Command(id, command)) => commands.push_back((id, command)),
                 Err(TryRecvError::Disconnected) => return Ok(()),
                 Err(TryRecvError::Empty) if saves_first > 0 => {
                     saves_first -= 1;
                     self.save(saves.pop_front().expect("they were counted"))?;
-                    tell(Done::Saved);
+                    report(ImageResult::Saved);
                 }
                 Err(TryRecvError::Empty) => {
                     saves_first = saves.len();
-                    if let Some((id, command)) = questions.pop_front() {
-                        tell(Done::Answered(id, self.answer(command)?));
+                    if let Some((id, command)) = commands.pop_front() {
+                        report(ImageResult::Replied(id, self.execute(command)?));
                     }
                 }
             }
@@ -202,7 +202,7 @@ impl Keeper {
     }
 
     fn save(&mut self, bytes: Range<u64>) -> io::Result<()> {
-        let UndoSpec { state_directory, reserve_bytes, .. } = &self.source.place;
+        let UndoSpec { state_directory, reserve_bytes, .. } = &self.source.scratch_spec;
         for start in bytes.clone().step_by(PIECE_BYTES as usize) {
             let piece = start..bytes.end.min(start + PIECE_BYTES);
             let granules = piece.clone().step_by(GRANULE_BYTES as usize);
@@ -221,7 +221,7 @@ impl Keeper {
                 if entry.insert((!is_zero(granule)).then(|| (self.scratch_bytes, crc32c::crc32c(granule)))).is_some() {
                     self.scratch
                         .write_all_at(granule, self.scratch_bytes)
-                        .map_err(|error| in_directory(&self.source.place, &error))?;
+                        .map_err(|error| in_directory(&self.source.scratch_spec, &error))?;
                     self.scratch_bytes += GRANULE_BYTES;
                 }
             }
@@ -229,7 +229,7 @@ impl Keeper {
         Ok(())
     }
 
-    fn answer(&self, command: CommandKind) -> io::Result<Reply> {
+    fn execute(&self, command: CommandKind) -> io::Result<Reply> {
         match command {
             CommandKind::Read { offset, bytes } => self.read(offset..offset + u64::from(bytes)),
             CommandKind::BlockStatus(query) => Ok(self.status(&query)),

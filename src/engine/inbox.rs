@@ -34,9 +34,9 @@ use crate::io::ring::{Operation, Span};
 /// The size of the chunk for frame headers, enough for a few hundred.
 const HEADS_BYTES: usize = 16 << 10;
 /// The minimum free space for which a chunk is used for another receive.
-const ROOM_BYTES_MIN: usize = 4 << 10;
+const FREE_BYTES_MIN: usize = 4 << 10;
 /// The payload size from which a copy costs more than a separate receive.
-const LONG_BYTES: usize = 32 << 10;
+const LARGE_PAYLOAD_BYTES: usize = 32 << 10;
 /// The number of frames received one at a time after a long payload. That many system calls cost about as much as
 /// copying a chunk.
 const SINGLE_FRAMES: usize = 8;
@@ -56,11 +56,11 @@ enum Expect {
     /// `left` bytes that need no alignment and are passed through.
     Plain { left: usize },
     /// A payload. `held` locates the part already received in `main`.
-    Payload { payload: Payload, held: Option<Held> },
+    Payload { payload: Payload, held: Option<BufferedRange> },
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Held {
+struct BufferedRange {
     start: usize,
     len: usize,
 }
@@ -84,7 +84,7 @@ pub(super) struct Inbox {
     /// aligned.
     head_bytes: Option<usize>,
     /// The digest length of the last payload.
-    lead: usize,
+    digest_bytes: usize,
     /// The number of frames still to be received one at a time.
     single_frames: usize,
     /// The chunk for payloads and short frames. `None` while a receive owns it.
@@ -105,32 +105,32 @@ impl Inbox {
             expect: Expect::Anything,
             head: Vec::new(),
             head_bytes: None,
-            lead: 0,
+            digest_bytes: 0,
             single_frames: 0,
             main: None,
             heads: None,
             before: [0; 2],
             was_filled: false,
         };
-        inbox.track(framing);
+        inbox.set_framing(framing);
         inbox
     }
 
-    /// Creates an inbox with a small buffer that [grows on demand](Self::fit), because most of a thousand streams are
+    /// Creates an inbox with a small buffer that [grows on demand](Self::grow_to_fit), because most of a thousand streams are
     /// idle.
     pub(super) fn small(pool: &BufferPool, framing: Framing) -> Self {
         Self { chunk_bytes: HEADS_BYTES, ..Self::new(pool, framing) }
     }
 
     /// Grows the buffer size if a receive of `bytes` bytes used at least half of it.
-    pub(super) fn fit(&mut self, bytes: usize) {
+    pub(super) fn grow_to_fit(&mut self, bytes: usize) {
         if bytes >= self.chunk_bytes / 2 {
             self.chunk_bytes = CHUNK_BYTES.min(self.chunk_bytes * 4);
         }
     }
 
     /// Starts parsing the stream with `framing`. The next byte received must start a frame.
-    pub(super) fn track(&mut self, framing: Framing) {
+    pub(super) fn set_framing(&mut self, framing: Framing) {
         self.framing = framing;
         self.head_bytes = self.head_bytes.or(framing.payload_head_bytes());
         self.expect_head();
@@ -175,11 +175,11 @@ impl Inbox {
                 let piece = piece(&mut chunk, MAIN, self.before[MAIN]..usize::MAX);
                 self.was_filled = chunk.remaining() == 0;
                 self.main = Some(chunk);
-                self.absorb(piece, out);
+                self.parse_piece(piece, out);
             }
             Operation::RecvMsg { chunks, layout, .. } => {
-                for piece in self.gathered(chunks, &layout) {
-                    self.absorb(piece, out);
+                for piece in self.reorder_spans(chunks, &layout) {
+                    self.parse_piece(piece, out);
                 }
             }
             _ => unreachable!("nothing else receives"),
@@ -187,7 +187,7 @@ impl Inbox {
     }
 
     /// Puts the spans of a completed scatter receive back into stream order.
-    fn gathered(&mut self, mut chunks: Vec<Chunk>, layout: &[Span]) -> Vec<Piece> {
+    fn reorder_spans(&mut self, mut chunks: Vec<Chunk>, layout: &[Span]) -> Vec<Piece> {
         let mut cursors = self.before;
         let mut pieces = Vec::with_capacity(layout.len());
         for span in layout {
@@ -206,7 +206,7 @@ impl Inbox {
 
     /// Parses one run of received bytes, and appends the complete parts to `out`. Only the end of a run can replace
     /// `main` with another chunk, and no run in `main` follows it.
-    fn absorb(&mut self, piece: Piece, out: &mut Vec<Bytes>) {
+    fn parse_piece(&mut self, piece: Piece, out: &mut Vec<Bytes>) {
         let Piece { bytes, in_main } = piece;
         // The bytes from `run` to `at` are passed through without a copy.
         let (mut run, mut at) = (0, 0);
@@ -227,8 +227,8 @@ impl Inbox {
                 Expect::Payload { payload, held } => {
                     emit(&bytes, run..at, out);
                     let part = (payload.bytes - held.map_or(0, |held| held.len)).min(left);
-                    let place = in_main.map(|start| start + at);
-                    self.hold(payload, held, &bytes[at..at + part], place, out);
+                    let main_offset = in_main.map(|start| start + at);
+                    self.buffer_payload(payload, held, &bytes[at..at + part], main_offset, out);
                     at += part;
                     run = at;
                 }
@@ -244,7 +244,7 @@ impl Inbox {
         if self.head.len() < wanted {
             return part;
         }
-        match self.framing.judge(&self.head) {
+        match self.framing.classify(&self.head) {
             Frame::Head(wanted) => self.expect = Expect::Head { wanted },
             Frame::Plain(left) => {
                 self.count(0);
@@ -252,13 +252,13 @@ impl Inbox {
             }
             Frame::Payload(payload) => {
                 self.head_bytes = Some(self.head.len());
-                self.lead = payload.lead;
+                self.digest_bytes = payload.digest_bytes;
                 self.count(payload.bytes);
                 self.expect = Expect::Payload { payload, held: None };
             }
-            Frame::Lost => {
+            Frame::Invalid => {
                 self.head_bytes = None;
-                self.track(Framing::Opaque);
+                self.set_framing(Framing::Opaque);
             }
         }
         part
@@ -266,7 +266,7 @@ impl Inbox {
 
     fn count(&mut self, payload_bytes: usize) {
         self.single_frames =
-            if payload_bytes >= LONG_BYTES { SINGLE_FRAMES } else { self.single_frames.saturating_sub(1) };
+            if payload_bytes >= LARGE_PAYLOAD_BYTES { SINGLE_FRAMES } else { self.single_frames.saturating_sub(1) };
     }
 
     fn expect_rest(&mut self, left: usize) {
@@ -279,14 +279,25 @@ impl Inbox {
 
     /// Keeps part of a payload in `main`, so that the payload becomes one aligned piece. Appends it to `out` once it is
     /// complete.
-    fn hold(&mut self, payload: Payload, held: Option<Held>, part: &[u8], place: Option<usize>, out: &mut Vec<Bytes>) {
+    fn buffer_payload(
+        &mut self,
+        payload: Payload,
+        held: Option<BufferedRange>,
+        part: &[u8],
+        main_offset: Option<usize>,
+        out: &mut Vec<Bytes>,
+    ) {
         let mut main = self.main.take().unwrap_or_else(|| self.pool.chunk_of(self.chunk_bytes));
-        let held = match (held, place) {
-            (None, Some(start)) if is_good_start(&main, start, part.len(), payload) => Held { start, len: part.len() },
-            (Some(held), Some(start)) if start == held.start + held.len => Held { len: held.len + part.len(), ..held },
+        let held = match (held, main_offset) {
+            (None, Some(start)) if can_complete_in_place(&main, start, part.len(), payload) => {
+                BufferedRange { start, len: part.len() }
+            }
+            (Some(held), Some(start)) if start == held.start + held.len => {
+                BufferedRange { len: held.len + part.len(), ..held }
+            }
             (Some(held), _) if held.start + held.len == main.filled() => {
                 main.append(part);
-                Held { len: held.len + part.len(), ..held }
+                BufferedRange { len: held.len + part.len(), ..held }
             }
             (held, _) => {
                 let before = held.and_then(|held| main.bytes(held.start..held.start + held.len)).unwrap_or_default();
@@ -294,7 +305,7 @@ impl Inbox {
                 let start = main.filled();
                 main.append(&before);
                 main.append(part);
-                Held { start, len: before.len() + part.len() }
+                BufferedRange { start, len: before.len() + part.len() }
             }
         };
         self.expect = Expect::Payload { payload, held: Some(held) };
@@ -307,19 +318,19 @@ impl Inbox {
 
     /// Aligns the end of `main` for a payload, and replaces the chunk if the payload does not fit.
     fn reserve(&self, main: &mut Chunk, payload: Payload) {
-        let start = aligned_start(main.filled(), payload.lead);
+        let start = aligned_start(main.filled(), payload.digest_bytes);
         if start + payload.bytes > main.capacity() {
-            let start = aligned_start(0, payload.lead);
+            let start = aligned_start(0, payload.digest_bytes);
             *main = self.pool.chunk_of(self.chunk_bytes.max(start + payload.bytes));
         }
-        main.skip(aligned_start(main.filled(), payload.lead) - main.filled());
+        main.skip(aligned_start(main.filled(), payload.digest_bytes) - main.filled());
     }
 
     /// Takes the main chunk for a receive. Rewinds it if none of it is in use, because that memory is in the CPU cache.
     fn take_main(&mut self) -> Chunk {
         let is_held = matches!(self.expect, Expect::Payload { held: Some(_), .. });
         if let Some(mut main) = self.main.take()
-            && (is_held || main.capacity() == self.chunk_bytes && main.rewind() || main.remaining() >= ROOM_BYTES_MIN)
+            && (is_held || main.capacity() == self.chunk_bytes && main.rewind() || main.remaining() >= FREE_BYTES_MIN)
         {
             return main;
         }
@@ -328,7 +339,7 @@ impl Inbox {
 
     fn take_heads(&mut self) -> Chunk {
         if let Some(mut heads) = self.heads.take()
-            && (heads.remaining() >= ROOM_BYTES_MIN || heads.rewind())
+            && (heads.remaining() >= FREE_BYTES_MIN || heads.rewind())
         {
             return heads;
         }
@@ -341,7 +352,7 @@ impl Inbox {
         if self.single_frames == 0 {
             match self.expect {
                 Expect::Head { .. } if self.head.is_empty() => {
-                    let start = main.filled() + head_bytes + self.lead;
+                    let start = main.filled() + head_bytes + self.digest_bytes;
                     main.skip(start.next_multiple_of(DISK_ALIGNMENT) - start);
                 }
                 Expect::Payload { payload, held: None } => self.reserve(main, payload),
@@ -382,14 +393,14 @@ fn emit(bytes: &Bytes, run: Range<usize>, out: &mut Vec<Bytes>) {
     }
 }
 
-/// Returns the first offset from `filled` on at which the data after a `lead`-byte digest is aligned.
-fn aligned_start(filled: usize, lead: usize) -> usize {
-    (filled + lead).next_multiple_of(ALIGNMENT) - lead
+/// Returns the first offset from `filled` on at which the data after a `digest_bytes`-byte digest is aligned.
+fn aligned_start(filled: usize, digest_bytes: usize) -> usize {
+    (filled + digest_bytes).next_multiple_of(ALIGNMENT) - digest_bytes
 }
 
 /// Whether a payload whose first `len` bytes were received at `start` can be completed in place.
-fn is_good_start(main: &Chunk, start: usize, len: usize, payload: Payload) -> bool {
-    (start + payload.lead).is_multiple_of(DISK_ALIGNMENT)
+fn can_complete_in_place(main: &Chunk, start: usize, len: usize, payload: Payload) -> bool {
+    (start + payload.digest_bytes).is_multiple_of(DISK_ALIGNMENT)
         && start + len == main.filled()
         && start + payload.bytes <= main.capacity()
 }

@@ -32,7 +32,7 @@ use bytes::Bytes;
 use slab::Slab;
 
 use self::partial_blocks::{BlockLocks, Patch, Stage};
-use super::backing::Opened;
+use super::backing::OpenStores;
 use super::store_watch::StoreWatch;
 use super::tag::Tag;
 use crate::io::block_file::{BlockFile, Punted};
@@ -54,18 +54,18 @@ const DIRTY_BYTES_MAX: u64 = 32 << 20;
 
 /// The longest that a buffered write may block the loop. After a slower one, or when zeroing will hold the file's lock,
 /// the ring's workers do the writes for `INLINE_PAUSE`.
-const INLINE_PATIENCE: Duration = Duration::from_millis(20);
+const INLINE_TIME_MAX: Duration = Duration::from_millis(20);
 const INLINE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The size of a batch of inline copies. Each batch is timed against `INLINE_PATIENCE`.
+/// The size of a batch of inline copies. Each batch is timed against `INLINE_TIME_MAX`.
 const INLINE_BATCH_BYTES: u64 = 256 << 10;
 
 /// The size of one read-ahead hint. The kernel reads at most the device's read-ahead window per hint, and this is the
 /// default window.
-const AHEAD_PIECE_BYTES: u32 = 128 << 10;
+const READ_AHEAD_BYTES: u32 = 128 << 10;
 
 /// The number of operations in the ring at which no more read-ahead hints are added. That many hints cover 128 MiB.
-const AHEAD_OPERATIONS_MAX: usize = 1024;
+const READ_AHEAD_OPERATIONS_MAX: usize = 1024;
 
 const NO_DISK: &str = "there is no disk";
 
@@ -73,22 +73,22 @@ const NO_DISK: &str = "there is no disk";
 #[derive(Debug)]
 pub(super) struct LocalDisks {
     pool: BufferPool,
-    disks: Vec<Option<Opened>>,
+    disks: Vec<Option<OpenStores>>,
     /// The bytes written to the page cache since the last writeback, by volume.
     dirty_bytes: Vec<u64>,
-    jobs: Slab<Job>,
+    jobs: Slab<DiskJob>,
     /// The sync state, indexed by volume and then by [`Device`].
-    syncs: Vec<[Syncs; 2]>,
+    syncs: Vec<[SyncWaiters; 2]>,
     /// For each volume, a failed sync whose event the replica has not processed yet.
-    unheard: Vec<Option<(Ticket, Reason)>>,
+    unreported_failures: Vec<Option<(Ticket, ErrorText)>>,
     /// The operations that have not started.
-    waiting: VecDeque<Waiting>,
+    waiting: VecDeque<QueuedOperation>,
     /// The job steps that did not fit into the ring.
     stalled: VecDeque<(usize, Operation)>,
     /// The errors not yet collected by `take_errors`, each with its volume.
     errors: Vec<(usize, String)>,
     /// The descriptors of released disks that are still registered with the ring.
-    retired: Vec<Descriptor>,
+    released_descriptors: Vec<Descriptor>,
     /// The time until which the loop does not write inline to a disk's page cache.
     inline_from: Option<Instant>,
     copier: Copier,
@@ -102,7 +102,7 @@ pub(super) struct LocalDisks {
 }
 
 /// The message that describes a disk error.
-type Reason = Box<str>;
+type ErrorText = Box<str>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Device {
@@ -112,18 +112,18 @@ enum Device {
 }
 
 impl Device {
-    fn of(disk: &Opened, area: Area) -> Self {
+    fn of(disk: &OpenStores, area: Area) -> Self {
         if area == Area::Metadata && disk.metadata.is_some() { Self::Metadata } else { Self::Data }
     }
 
-    fn file(self, disk: &Opened) -> &BlockFile {
+    fn file(self, disk: &OpenStores) -> &BlockFile {
         disk.metadata.as_ref().filter(|_| self == Self::Metadata).unwrap_or(&disk.data)
     }
 }
 
 /// The jobs that wait for a sync of one device.
 #[derive(Debug, Default)]
-struct Syncs {
+struct SyncWaiters {
     /// The jobs that wait for the sync in flight, which is submitted as the first job's step.
     running: Vec<usize>,
     /// The jobs that wait for the following sync.
@@ -134,17 +134,17 @@ struct Syncs {
 
 /// A disk operation that has not started.
 #[derive(Debug)]
-struct Waiting {
+struct QueuedOperation {
     volume: usize,
     ticket: Ticket,
     operation: DiskOperation,
     /// The error of a failed sync that the replica did not know about when it submitted this operation.
-    doubt: Option<Reason>,
+    sync_error: Option<ErrorText>,
 }
 
 /// A disk operation of the replica that has started.
 #[derive(Debug)]
-struct Job {
+struct DiskJob {
     volume: usize,
     ticket: Ticket,
     name: &'static str,
@@ -152,14 +152,14 @@ struct Job {
     bytes: u64,
     is_read: bool,
     area: Area,
-    /// The error of a failed sync that also fails this job, as in [`Waiting`].
-    doubt: Option<Reason>,
-    steps: Steps,
+    /// The error of a failed sync that also fails this job, as in [`QueuedOperation`].
+    sync_error: Option<ErrorText>,
+    steps: JobSteps,
 }
 
 /// The steps of a job that have not started, in execution order.
 #[derive(Debug, Default)]
-struct Steps {
+struct JobSteps {
     syncs_before: [Option<Device>; 2],
     /// The last one comes first.
     patches: Vec<Patch>,
@@ -173,19 +173,19 @@ impl LocalDisks {
     pub(super) fn new(volumes: usize, pool: BufferPool) -> Self {
         let disks = (0..volumes).map(|_| None).collect();
         let (jobs, waiting, stalled) = (Slab::new(), VecDeque::new(), VecDeque::new());
-        let (dirty_bytes, errors, retired) = (vec![0; volumes], Vec::new(), Vec::new());
-        let (syncs, unheard) = ((0..volumes).map(|_| Default::default()).collect(), vec![None; volumes]);
+        let (dirty_bytes, errors, released_descriptors) = (vec![0; volumes], Vec::new(), Vec::new());
+        let (syncs, unreported_failures) = ((0..volumes).map(|_| Default::default()).collect(), vec![None; volumes]);
         Self {
             pool,
             disks,
             dirty_bytes,
             jobs,
             syncs,
-            unheard,
+            unreported_failures,
             waiting,
             stalled,
             errors,
-            retired,
+            released_descriptors,
             inline_from: None,
             copier: Copier::default(),
             transfers: Vec::new(),
@@ -201,9 +201,9 @@ impl LocalDisks {
 
     /// Returns an event with the current sizes of a volume's devices, or `None` if it has no disk. On an error it
     /// reports the sizes at opening.
-    pub(super) fn measure(&self, volume: usize) -> Option<Event> {
+    pub(super) fn measure_sizes(&self, volume: usize) -> Option<Event> {
         let opened = self.disks.get(volume).and_then(Option::as_ref)?;
-        let measured = opened.measure();
+        let measured = opened.measure_sizes();
         if let Err(error) = &measured {
             tracing::warn!(%error, "cannot get the size of a disk");
         }
@@ -212,7 +212,7 @@ impl LocalDisks {
     }
 
     /// Whether zeroing a range costs less than writing zeroes.
-    pub(super) fn zeroes_fast(&self, volume: usize) -> bool {
+    pub(super) fn has_fast_zeroes(&self, volume: usize) -> bool {
         self.disks.get(volume).and_then(Option::as_ref).is_some_and(|disk| disk.data.supports_discard())
     }
 
@@ -226,7 +226,7 @@ impl LocalDisks {
         Some(&self.disks.get(volume)?.as_ref()?.data)
     }
 
-    pub(super) fn opened(&self, volume: usize) -> Option<&Opened> {
+    pub(super) fn opened(&self, volume: usize) -> Option<&OpenStores> {
         self.disks.get(volume)?.as_ref()
     }
 
@@ -235,7 +235,7 @@ impl LocalDisks {
     }
 
     /// Why an operation on that area fails, if another program has damaged the store.
-    fn damage(&self, volume: usize, area: Area) -> Option<Reason> {
+    fn damage(&self, volume: usize, area: Area) -> Option<ErrorText> {
         let damage = self.opened(volume)?.watch.as_ref()?.damage()?;
         (area == Area::Data || !damage.metadata_is_intact).then(|| damage.reason.as_str().into())
     }
@@ -254,17 +254,19 @@ impl LocalDisks {
     }
 
     /// Returns the tickets of a volume's queued and running operations.
-    pub(super) fn unfinished(&self, volume: usize) -> BTreeSet<Ticket> {
-        let begun = self.jobs.iter().map(|(_, job)| (job.volume, job.ticket));
-        let all = begun.chain(self.waiting.iter().map(|waiting| (waiting.volume, waiting.ticket)));
+    pub(super) fn tickets_in_flight(&self, volume: usize) -> BTreeSet<Ticket> {
+        let started = self.jobs.iter().map(|(_, job)| (job.volume, job.ticket));
+        let all = started.chain(self.waiting.iter().map(|waiting| (waiting.volume, waiting.ticket)));
         all.filter(|(of, _)| *of == volume).map(|(_, ticket)| ticket).collect()
     }
 
     /// Asks the kernel to read a range into the page cache. Does nothing with direct I/O or if the ring is busy.
     pub(super) fn read_ahead(&self, volume: usize, bytes: Range<u64>, ring: &mut Ring) {
         let Some(data) = self.data(volume).filter(|data| !data.is_direct()) else { return };
-        for offset in bytes.step_by(AHEAD_PIECE_BYTES as usize).take(AHEAD_OPERATIONS_MAX.saturating_sub(ring.len())) {
-            let hint = Operation::ReadAhead { file: data.descriptor().clone(), offset, len: AHEAD_PIECE_BYTES };
+        for offset in
+            bytes.step_by(READ_AHEAD_BYTES as usize).take(READ_AHEAD_OPERATIONS_MAX.saturating_sub(ring.len()))
+        {
+            let hint = Operation::ReadAhead { file: data.descriptor().clone(), offset, len: READ_AHEAD_BYTES };
             let _ = ring.push_tagged(hint, Tag::Ignored.encode());
         }
     }
@@ -274,30 +276,30 @@ impl LocalDisks {
     }
 
     /// Installs an opened disk for a volume, and registers its descriptors with the ring.
-    pub(super) fn place(&mut self, volume: usize, opened: Opened, ring: &mut Ring) {
+    pub(super) fn install(&mut self, volume: usize, opened: OpenStores, ring: &mut Ring) {
         for file in std::iter::once(&opened.data).chain(&opened.metadata) {
             // Registration is only an optimization.
             let _ = ring.register(file.descriptor());
         }
         self.disks[volume] = Some(opened);
-        self.soil(volume);
+        self.mark_dirty(volume);
     }
 
     /// Closes a volume's disk, which releases its lock. Returns failure events for the operations that had not started.
     pub(super) fn release(&mut self, volume: usize, ring: &mut Ring) -> Vec<Event> {
         if let Some(opened) = self.disks.get_mut(volume).and_then(Option::take) {
             let files = std::iter::once(&opened.data).chain(&opened.metadata);
-            self.retired.extend(files.map(|file| file.descriptor().clone()));
+            self.released_descriptors.extend(files.map(|file| file.descriptor().clone()));
         }
-        self.retire(ring);
+        self.unregister_released(ring);
         let (gone, kept) = std::mem::take(&mut self.waiting).into_iter().partition(|waiting| waiting.volume == volume);
         self.waiting = kept;
-        let gone: VecDeque<Waiting> = gone;
-        gone.into_iter().map(without_disk).collect()
+        let gone: VecDeque<QueuedOperation> = gone;
+        gone.into_iter().map(no_disk_event).collect()
     }
 
     /// Counts bytes written to the page cache, and starts writeback when they reach `DIRTY_BYTES_MAX`.
-    fn gather(&mut self, volume: usize, bytes: u64, ring: &mut Ring) {
+    fn count_dirty_bytes(&mut self, volume: usize, bytes: u64, ring: &mut Ring) {
         let Some(disk) = self.disks.get(volume).and_then(Option::as_ref).filter(|disk| !disk.data.is_direct()) else {
             return;
         };
@@ -321,14 +323,14 @@ impl LocalDisks {
     }
 
     /// Unregisters the descriptors of released disks that the ring no longer uses.
-    fn retire(&mut self, ring: &mut Ring) {
-        self.retired.retain(|descriptor| ring.unregister(descriptor).is_err());
+    fn unregister_released(&mut self, ring: &mut Ring) {
+        self.released_descriptors.retain(|descriptor| ring.unregister(descriptor).is_err());
     }
 
     /// Whether any descriptors still have to be unregistered. The ring gives no notification when that becomes
     /// possible.
-    pub(super) fn is_retiring(&self) -> bool {
-        !self.retired.is_empty()
+    pub(super) fn has_released_descriptors(&self) -> bool {
+        !self.released_descriptors.is_empty()
     }
 
     /// Returns the disk errors since the last call, each with its volume.
@@ -342,8 +344,8 @@ impl LocalDisks {
 
     /// Queues an operation for the next `pump`, which fails it if it cannot start.
     pub(super) fn submit(&mut self, volume: usize, ticket: Ticket, operation: DiskOperation) {
-        let doubt = self.unheard[volume].as_ref().map(|(_, reason)| reason.clone());
-        self.waiting.push_back(Waiting { volume, ticket, operation, doubt });
+        let sync_error = self.unreported_failures[volume].as_ref().map(|(_, reason)| reason.clone());
+        self.waiting.push_back(QueuedOperation { volume, ticket, operation, sync_error });
     }
 
     /// Whether the next `pump` starts with inline copies to or from the page cache.
@@ -353,9 +355,9 @@ impl LocalDisks {
 
     /// Records that the replica is receiving the failure of operation `ticket`, so a failed sync no longer affects new
     /// operations.
-    pub(super) fn on_failure_heard(&mut self, ticket: Ticket) {
-        for unheard in &mut self.unheard {
-            unheard.take_if(|(failed, _)| *failed == ticket);
+    pub(super) fn on_failure_reported(&mut self, ticket: Ticket) {
+        for unreported_failures in &mut self.unreported_failures {
+            unreported_failures.take_if(|(failed, _)| *failed == ticket);
         }
     }
 
@@ -372,12 +374,12 @@ impl LocalDisks {
         self.inline_from.take_if(|from| *from <= Instant::now());
         while self.may_begin() && !self.waiting.is_empty() {
             if self.is_about_to_copy() {
-                self.copy(ring, events);
+                self.copy_inline(ring, events);
             } else if let Some(waiting) = self.waiting.pop_front() {
                 self.begin(waiting, ring, events);
             }
         }
-        self.retire(ring);
+        self.unregister_released(ring);
     }
 
     fn may_begin(&self) -> bool {
@@ -385,8 +387,10 @@ impl LocalDisks {
     }
 
     /// Whether the loop performs this operation itself, as a page cache copy, instead of through the ring.
-    fn is_inline(&self, waiting: &Waiting) -> bool {
-        let Some(disk) = self.disks[waiting.volume].as_ref().filter(|_| waiting.doubt.is_none()) else { return false };
+    fn is_inline(&self, waiting: &QueuedOperation) -> bool {
+        let Some(disk) = self.disks[waiting.volume].as_ref().filter(|_| waiting.sync_error.is_none()) else {
+            return false;
+        };
         let writes_pages = || match &waiting.operation {
             // A partial page write would first have to read the rest of the page.
             DiskOperation::Write { area: Area::Data, offset, payload, preflush: false, fua: false } => {
@@ -409,7 +413,7 @@ impl LocalDisks {
 
     /// Performs the inline copies at the front of the queue. A copy that fails is resubmitted to the ring, which
     /// reports the error.
-    fn copy(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
+    fn copy_inline(&mut self, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let (mut transfers, mut bytes) = (std::mem::take(&mut self.transfers), 0);
         for waiting in self.waiting.iter().take(JOBS_MAX - self.jobs.len()) {
             if bytes >= INLINE_BATCH_BYTES || !self.is_inline(waiting) {
@@ -424,15 +428,15 @@ impl LocalDisks {
             transfers.push(Transfer { file, offset, direction, is_done: false });
             bytes += length;
         }
-        let begun = Instant::now();
+        let started = Instant::now();
         self.copier.copy(&mut transfers);
-        if begun.elapsed() > INLINE_PATIENCE {
+        if started.elapsed() > INLINE_TIME_MAX {
             self.inline_from = Some(Instant::now() + INLINE_PAUSE);
         }
         self.expire_size_checks();
         for transfer in transfers.drain(..) {
             let waiting = self.waiting.pop_front().expect("each is of one that waits");
-            let Waiting { volume, ticket, .. } = waiting;
+            let QueuedOperation { volume, ticket, .. } = waiting;
             if matches!(transfer.direction, Direction::Read(_)) {
                 self.check_size_after_read(volume);
             }
@@ -443,7 +447,7 @@ impl LocalDisks {
                 Direction::Read(buffer) => events.push_back(Event::Disk { ticket, result: Ok(buffer.freeze()) }),
                 Direction::Write(payload) => {
                     self.syncs[volume][Device::Data as usize].is_clean = false;
-                    self.gather(volume, payload.len() as u64, ring);
+                    self.count_dirty_bytes(volume, payload.len() as u64, ring);
                     events.push_back(Event::Disk { ticket, result: Ok(Bytes::new()) });
                 }
             }
@@ -451,11 +455,11 @@ impl LocalDisks {
         self.transfers = transfers;
     }
 
-    fn begin(&mut self, waiting: Waiting, ring: &mut Ring, events: &mut VecDeque<Event>) {
+    fn begin(&mut self, waiting: QueuedOperation, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let Some(disk) = self.disks.get(waiting.volume).and_then(Option::as_ref) else {
-            return events.push_back(without_disk(waiting));
+            return events.push_back(no_disk_event(waiting));
         };
-        let Waiting { volume, ticket, operation, doubt } = waiting;
+        let QueuedOperation { volume, ticket, operation, sync_error } = waiting;
         let (name, offset, bytes) = describe(&operation);
         let writes = matches!(operation, DiskOperation::Write { .. });
         let is_read = matches!(operation, DiskOperation::Read { .. });
@@ -463,11 +467,11 @@ impl LocalDisks {
             self.inline_from = Some(Instant::now() + INLINE_PAUSE);
         }
         let area = area_of(&operation);
-        let steps = plan(disk, operation, &self.pool);
-        let key = self.jobs.insert(Job { volume, ticket, name, offset, bytes, is_read, area, doubt, steps });
+        let steps = plan_steps(disk, operation, &self.pool);
+        let key = self.jobs.insert(DiskJob { volume, ticket, name, offset, bytes, is_read, area, sync_error, steps });
         self.advance(key, Ok(Bytes::new()), ring, events);
         if writes {
-            self.gather(volume, bytes, ring);
+            self.count_dirty_bytes(volume, bytes, ring);
         }
     }
 
@@ -484,7 +488,7 @@ impl LocalDisks {
         self.size_checked.fill(false);
     }
 
-    fn soil(&mut self, volume: usize) {
+    fn mark_dirty(&mut self, volume: usize) {
         self.syncs[volume].iter_mut().for_each(|syncs| syncs.is_clean = false);
     }
 
@@ -500,10 +504,10 @@ impl LocalDisks {
             if let (Err(error @ RingError::NotDurable(_)), _) | (Err(error), Operation::Fsync { .. }) =
                 (&completion.result, &completion.operation)
             {
-                self.doubt(key, &error.to_string().into());
+                self.propagate_sync_error(key, &error.to_string().into());
             }
             if !matches!(completion.operation, Operation::ReadAt { .. } | Operation::Fsync { .. }) {
-                self.soil(self.jobs[key].volume);
+                self.mark_dirty(self.jobs[key].volume);
             }
             if self.jobs[key].is_read {
                 self.check_size_after_read(self.jobs[key].volume);
@@ -512,18 +516,18 @@ impl LocalDisks {
         }
     }
 
-    fn on_step(&mut self, key: usize, result: Result<Bytes, Reason>, ring: &mut Ring, events: &mut VecDeque<Event>) {
+    fn on_step(&mut self, key: usize, result: Result<Bytes, ErrorText>, ring: &mut Ring, events: &mut VecDeque<Event>) {
         let volume = self.jobs[key].volume;
         if result.is_err() {
-            self.soil(volume);
+            self.mark_dirty(volume);
         }
         let leads = |device: &Device| self.syncs[volume][*device as usize].running.first() == Some(&key);
         let Some(device) = [Device::Data, Device::Metadata].into_iter().find(leads) else {
             return self.advance(key, result, ring, events);
         };
-        let Syncs { running, next, .. } = &mut self.syncs[volume][device as usize];
+        let SyncWaiters { running, next, .. } = &mut self.syncs[volume][device as usize];
         let mut over = std::mem::take(running);
-        over.extend(next.extract_if(.., |key| self.jobs[*key].doubt.is_some()));
+        over.extend(next.extract_if(.., |key| self.jobs[*key].sync_error.is_some()));
         for key in over {
             self.advance(key, result.clone(), ring, events);
         }
@@ -532,26 +536,26 @@ impl LocalDisks {
 
     /// Handles a failed sync of job `key` by marking all of the volume's operations. Their data may be among the lost
     /// writes, or depend on them.
-    fn doubt(&mut self, key: usize, reason: &Reason) {
-        let Job { volume, ticket, .. } = self.jobs[key];
-        let begun = self.jobs.iter_mut().map(|(_, job)| (job.volume, &mut job.doubt));
-        let waiting = self.waiting.iter_mut().map(|waiting| (waiting.volume, &mut waiting.doubt));
-        for (_, doubt) in begun.chain(waiting).filter(|(of, _)| *of == volume) {
-            *doubt = Some(reason.clone());
+    fn propagate_sync_error(&mut self, key: usize, reason: &ErrorText) {
+        let DiskJob { volume, ticket, .. } = self.jobs[key];
+        let started = self.jobs.iter_mut().map(|(_, job)| (job.volume, &mut job.sync_error));
+        let waiting = self.waiting.iter_mut().map(|waiting| (waiting.volume, &mut waiting.sync_error));
+        for (_, sync_error) in started.chain(waiting).filter(|(of, _)| *of == volume) {
+            *sync_error = Some(reason.clone());
         }
-        self.unheard[volume] = Some((ticket, reason.clone()));
+        self.unreported_failures[volume] = Some((ticket, reason.clone()));
     }
 
     /// Starts the job's next step, or ends the job. `result` is the result of the previous step.
-    fn advance(&mut self, key: usize, result: Result<Bytes, Reason>, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let Job { volume, is_read, area, offset, bytes, ref steps, .. } = self.jobs[key];
+    fn advance(&mut self, key: usize, result: Result<Bytes, ErrorText>, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        let DiskJob { volume, is_read, area, offset, bytes, ref steps, .. } = self.jobs[key];
         let is_about_to_write = !is_read && (steps.transfer.is_some() || !steps.patches.is_empty());
         if is_about_to_write && self.may_restore_size(volume, area, offset + bytes) {
             self.check_size(volume);
         }
         let result = self.damage(volume, area).map_or(result, Err);
-        let Job { ref mut doubt, ref mut steps, .. } = self.jobs[key];
-        let read = match (result, doubt.take().filter(|_| !is_read)) {
+        let DiskJob { ref mut sync_error, ref mut steps, .. } = self.jobs[key];
+        let read = match (result, sync_error.take().filter(|_| !is_read)) {
             (Err(reason), _) | (_, Some(reason)) => return events.push_back(self.fail(key, reason)),
             (Ok(read), None) => read,
         };
@@ -561,7 +565,7 @@ impl LocalDisks {
             self.advance_patch(key, &read, ring, events);
         } else if let Some(mut transfer) = steps.transfer.take() {
             if let (Operation::WriteAt { durable, .. }, Some(device)) = (&mut transfer, steps.sync_after) {
-                let Syncs { running, next, .. } = &mut self.syncs[volume][device as usize];
+                let SyncWaiters { running, next, .. } = &mut self.syncs[volume][device as usize];
                 if running.is_empty() && next.is_empty() {
                     (*durable, steps.sync_after) = (true, None);
                     running.push(key);
@@ -578,7 +582,7 @@ impl LocalDisks {
 
     /// The next step of the job's current patch; `read` is what the step before has read.
     fn advance_patch(&mut self, key: usize, read: &[u8], ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let Job { volume, ref mut steps, .. } = self.jobs[key];
+        let DiskJob { volume, ref mut steps, .. } = self.jobs[key];
         let patch = steps.patches.last_mut().expect("the caller has seen one");
         match patch.stage {
             Stage::Unlocked => {
@@ -605,7 +609,7 @@ impl LocalDisks {
 
     /// Removes the job's current patch, if it has one, and passes its lock on.
     fn end_patch(&mut self, key: usize) {
-        let Job { volume, ref mut steps, .. } = self.jobs[key];
+        let DiskJob { volume, ref mut steps, .. } = self.jobs[key];
         if let Some(patch) = steps.patches.pop().filter(|patch| patch.stage != Stage::Unlocked) {
             self.unblocked.extend(self.block_locks.unlock(volume, patch.block()));
         }
@@ -623,7 +627,7 @@ impl LocalDisks {
 
     /// Starts a sync of the device if a job is waiting for one and none is in flight.
     fn begin_sync(&mut self, volume: usize, device: Device, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let Syncs { running, next, is_clean } = &mut self.syncs[volume][device as usize];
+        let SyncWaiters { running, next, is_clean } = &mut self.syncs[volume][device as usize];
         let Some(&first) = next.first().filter(|_| running.is_empty()) else { return };
         std::mem::swap(running, next);
         *is_clean = true;
@@ -641,9 +645,9 @@ impl LocalDisks {
         }
     }
 
-    fn fail(&mut self, key: usize, reason: Reason) -> Event {
+    fn fail(&mut self, key: usize, reason: ErrorText) -> Event {
         self.end_patch(key);
-        let Job { volume, ticket, name, offset, bytes, .. } = self.jobs.remove(key);
+        let DiskJob { volume, ticket, name, offset, bytes, .. } = self.jobs.remove(key);
         let error = DiskError { operation: name, offset, bytes, reason: reason.into() };
         tracing::debug!(%error, "disk");
         self.errors.push((volume, error.to_string()));
@@ -651,7 +655,7 @@ impl LocalDisks {
     }
 }
 
-fn without_disk(Waiting { ticket, operation, .. }: Waiting) -> Event {
+fn no_disk_event(QueuedOperation { ticket, operation, .. }: QueuedOperation) -> Event {
     let (operation, offset, bytes) = describe(&operation);
     let reason = NO_DISK.to_owned();
     Event::Disk { ticket, result: Err(DiskError { operation, offset, bytes, reason }) }
@@ -673,7 +677,7 @@ fn area_of(operation: &DiskOperation) -> Area {
     *area
 }
 
-fn plan(disk: &Opened, operation: DiskOperation, pool: &BufferPool) -> Steps {
+fn plan_steps(disk: &OpenStores, operation: DiskOperation, pool: &BufferPool) -> JobSteps {
     use DiskOperation::{Flush, Read, Write, Zero};
     let device = Device::of(disk, area_of(&operation));
     let file = device.file(disk).descriptor().clone();
@@ -689,10 +693,10 @@ fn plan(disk: &Opened, operation: DiskOperation, pool: &BufferPool) -> Steps {
             let skipped = (offset - blocks.start) as usize;
             let wanted = (blocks != bytes).then(|| skipped..skipped + length as usize);
             let buffer = pool.take(usize::try_from(blocks.end - blocks.start).unwrap_or(usize::MAX));
-            Steps {
+            JobSteps {
                 transfer: Some(Operation::ReadAt { file, offset: blocks.start, buffer }),
                 wanted,
-                ..Steps::default()
+                ..JobSteps::default()
             }
         }
         Write { payload, preflush, fua, .. } => {
@@ -704,16 +708,16 @@ fn plan(disk: &Opened, operation: DiskOperation, pool: &BufferPool) -> Steps {
             });
             let syncs_before =
                 [(preflush && device != Device::Data).then_some(Device::Data), preflush.then_some(device)];
-            Steps { syncs_before, patches, transfer, wanted: None, sync_after: fua.then_some(device) }
+            JobSteps { syncs_before, patches, transfer, wanted: None, sync_after: fua.then_some(device) }
         }
         Zero { unmap, fua, .. } => {
             let patches: Vec<_> = parts.map(|part| patch(part.clone(), vec![0; within(&part).len()].into())).collect();
             let (offset, len) = (whole.start, whole.end - whole.start);
             let zero = Operation::WriteZeroes { file, offset, len, may_unmap: unmap };
             let transfer = (patches.is_empty() || len > 0).then_some(zero);
-            Steps { patches, transfer, sync_after: fua.then_some(device), ..Steps::default() }
+            JobSteps { patches, transfer, sync_after: fua.then_some(device), ..JobSteps::default() }
         }
-        Flush { .. } => Steps { sync_after: Some(device), ..Steps::default() },
+        Flush { .. } => JobSteps { sync_after: Some(device), ..JobSteps::default() },
     }
 }
 
@@ -726,7 +730,7 @@ fn aligned(payload: Bytes, file: &BlockFile, pool: &BufferPool) -> Bytes {
 }
 
 /// Converts a completion into the data read, which is empty for other operations, or an error message.
-fn result_of(completion: Completion) -> Result<Bytes, Reason> {
+fn result_of(completion: Completion) -> Result<Bytes, ErrorText> {
     match (completion.result, completion.operation) {
         (Ok(Outcome::Transferred(_)), Operation::ReadAt { buffer, .. }) => Ok(buffer.freeze()),
         (Ok(_), _) => Ok(Bytes::new()),

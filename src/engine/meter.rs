@@ -7,15 +7,15 @@ use crate::control::vitals::Traffic;
 use crate::model::time::Instant;
 
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct Meter {
+pub(super) struct RequestMeter {
     traffic: Traffic,
     in_flight: u64,
     waited_ns: u128,
     /// The time up to which `waited_ns` has been accumulated.
-    counted: Instant,
+    counted_until: Instant,
 }
 
-impl Meter {
+impl RequestMeter {
     pub(super) fn begin(&mut self, now: Instant, bytes: u64) {
         self.advance(now);
         self.in_flight += 1;
@@ -36,8 +36,8 @@ impl Meter {
 
     fn advance(&mut self, now: Instant) {
         self.waited_ns +=
-            u128::from(self.in_flight) * u128::from(now.as_nanos().saturating_sub(self.counted.as_nanos()));
-        self.counted = now;
+            u128::from(self.in_flight) * u128::from(now.as_nanos().saturating_sub(self.counted_until.as_nanos()));
+        self.counted_until = now;
     }
 }
 
@@ -47,7 +47,7 @@ mod tests {
 
     #[test]
     fn latency_total_includes_requests_still_in_flight() {
-        let (mut meter, at) = (Meter::default(), |us: u64| Instant::from_nanos(us * 1000));
+        let (mut meter, at) = (RequestMeter::default(), |us: u64| Instant::from_nanos(us * 1000));
         meter.begin(at(100), 512);
         meter.begin(at(110), 4096);
         meter.complete(at(130), true);

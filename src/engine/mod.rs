@@ -58,12 +58,16 @@ mod tenure;
 mod tunnel;
 mod unaligned;
 
+#[doc(hidden)]
+pub use self::ManagerEvent as TenureWord;
+#[doc(hidden)]
+pub use self::ReplyCallback as Answer;
 pub use crate::replica::settings::PEERS_MAX;
 pub use access::{AllowedClient, AllowedClientError, NbdTls};
-pub use handle::{Answer, EngineError, ResourceHandle};
+pub use handle::{EngineError, ReplyCallback, ResourceHandle};
 pub use nbd_server::{errno, request_kind};
-pub(crate) use resource::{Observation, Observe, ObservedVolume, StoreNote};
+pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, StoreNote};
 pub use resync_order::ResyncOrder;
 pub use snapshot_store::SnapshotHeader;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
-pub use tenure::TenureWord;
+pub use tenure::ManagerEvent;

@@ -13,15 +13,15 @@ use std::time::Duration;
 use bytes::{Bytes, BytesMut};
 use rustls::ServerConnection;
 
-use super::access::{Guarded, NbdTls};
+use super::access::{FilteredExports, NbdTls};
 use super::exports::{Exports, GROWABLE};
 use super::framing::Framing;
 use super::inbox::Inbox;
 use super::shared_port::Negotiated;
 use super::specification::NbdLimits;
-use super::stream::{Break, Stream};
+use super::stream::{ReceiveEnd, Stream};
 use super::tag::Tag;
-use super::tunnel::Tunnel;
+use super::tunnel::TlsSession;
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::Ring;
@@ -37,11 +37,11 @@ use crate::replica::action::Closing;
 const REPLY_BYTES_MAX: usize = 8 << 20;
 
 /// The timeout for a client to open an export.
-pub(super) const NEGOTIATION_PATIENCE: Duration = Duration::from_secs(30);
+pub(super) const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The kind of export that a client has open, with its volume's index.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Open {
+pub(super) enum OpenExport {
     Volume(usize),
     /// The undo snapshot: the volume before its writes were discarded in a split brain.
     Undo(usize),
@@ -58,17 +58,17 @@ pub(super) struct NbdClient {
     session: Session,
     /// The TLS settings of the listener that accepted the client.
     tls: Option<NbdTls>,
-    pub(super) open: Option<Open>,
+    pub(super) open: Option<OpenExport>,
     /// The deadline for opening an export.
-    negotiate_by: Instant,
+    negotiation_deadline: Instant,
     /// The last time that the socket sent or received data, or that the client had commands in flight.
     pub(super) active_at: Instant,
     /// The time since which the client has held memory that it could free, by reading replies or by finishing a
     /// payload. Sending part of a payload does not reset it.
-    pub(super) hoards_since: Option<Instant>,
+    pub(super) holds_memory_since: Option<Instant>,
     /// Whether commands were in flight at the last `pump`.
     was_busy: bool,
-    idle: Option<Duration>,
+    idle_timeout: Option<Duration>,
     /// The current limit for unsent replies, in bytes. Error replies have no payload, but still use memory.
     reply_bytes_max: usize,
     /// Whether the session may hold received bytes that it has not parsed yet.
@@ -77,17 +77,17 @@ pub(super) struct NbdClient {
     is_closing: bool,
     /// Whether the client has sent `DISC` and the server has not closed it since. The protocol then requires its
     /// pending commands to be completed.
-    has_taken_leave: bool,
+    has_sent_disconnect: bool,
     /// Whether the client was evicted to free a connection slot for a new one.
-    pub(super) makes_room: bool,
+    pub(super) is_evicted: bool,
     /// Whether the client has sent any command other than `DISC`.
-    pub(super) has_asked: bool,
+    pub(super) has_sent_command: bool,
     /// The number of zeroes to append to the reply of each read that [`Self::clip_read`] has shortened, by slot.
     padding: BTreeMap<u32, usize>,
 }
 
 impl NbdClient {
-    /// A client to which nothing has been sent yet. [`Self::greet`] or [`Self::resume`] comes next.
+    /// A client to which nothing has been sent yet. [`Self::send_greeting`] or [`Self::resume`] comes next.
     pub(super) fn new(
         id: u64,
         socket: Descriptor,
@@ -105,23 +105,23 @@ impl NbdClient {
             session: Session::with_tls(session_limits(limits), offer),
             tls,
             open: None,
-            negotiate_by: now + NEGOTIATION_PATIENCE,
+            negotiation_deadline: now + NEGOTIATION_TIMEOUT,
             active_at: now,
-            hoards_since: None,
+            holds_memory_since: None,
             was_busy: false,
-            idle: limits.idle,
+            idle_timeout: limits.idle,
             reply_bytes_max: REPLY_BYTES_MAX,
             is_stalled: false,
             is_closing: false,
-            has_taken_leave: false,
-            makes_room: false,
-            has_asked: false,
+            has_sent_disconnect: false,
+            is_evicted: false,
+            has_sent_command: false,
             padding: BTreeMap::new(),
         }
     }
 
     /// Begins the negotiation: the server speaks first.
-    pub(super) fn greet(&mut self) {
+    pub(super) fn send_greeting(&mut self) {
         let mut outputs = Vec::new();
         self.session.greeting(&mut outputs);
         for output in outputs {
@@ -133,7 +133,7 @@ impl NbdClient {
 
     /// Continues a negotiation that the shared port began. The options answered there are replayed without a reply.
     pub(super) fn resume(&mut self, negotiated: Negotiated, limits: &NbdLimits, exports: &Exports<'_>) {
-        let Negotiated { tls, answered, unanswered } = negotiated;
+        let Negotiated { tls, replayed: answered, unprocessed: unanswered } = negotiated;
         if let Some(connection) = tls {
             self.session = Session::with_tls(session_limits(limits), Tls::Started);
             self.stream.start_tls(connection.into());
@@ -150,22 +150,22 @@ impl NbdClient {
         self.session.payload_bytes_held() + self.stream.waiting_bytes() as u64
     }
 
-    /// Sets the client's memory limits like `Session::allow`, but counts its unsent replies too.
-    pub(super) fn allow(&mut self, below: u64, at_most: u64) {
+    /// Sets the client's memory limits like `Session::set_memory_limits`, but counts its unsent replies too.
+    pub(super) fn set_memory_limits(&mut self, below: u64, at_most: u64) {
         let replies = self.stream.waiting_bytes() as u64;
         self.reply_bytes_max = REPLY_BYTES_MAX.min(below.max(at_most) as usize);
         self.session.allow(below.saturating_sub(replies), at_most.saturating_sub(replies));
     }
 
     pub(super) fn waits_for_memory(&self) -> bool {
-        self.may_take() && self.session.waits_for_memory()
+        self.may_accept_input() && self.session.waits_for_memory()
     }
 
     /// Buffers the result of a receive, for `step` to parse.
     pub(super) fn on_received(
         &mut self,
         pieces: impl Iterator<Item = Bytes>,
-        result: Result<(), Break>,
+        result: Result<(), ReceiveEnd>,
         now: Instant,
         ring: &mut Ring,
     ) {
@@ -177,38 +177,43 @@ impl NbdClient {
         match result {
             Ok(()) => {}
             // The client may have closed only its sending side, and still expect replies. If not, a send will fail.
-            Err(Break::Closed) => self.is_closing = true,
-            Err(error @ Break::Tls(_)) => self.close_for(&error.to_string()),
-            Err(Break::Socket(error)) => self.on_broken(&error.to_string(), now, ring),
+            Err(ReceiveEnd::Closed) => self.is_closing = true,
+            Err(error @ ReceiveEnd::Tls(_)) => self.close_for(&error.to_string()),
+            Err(ReceiveEnd::Socket(error)) => self.on_socket_error(&error.to_string(), now, ring),
         }
     }
 
     /// Parses the buffered input, unless the client is closing or has too many unsent replies.
     pub(super) fn step(&mut self, exports: &Exports<'_>, outputs: &mut Vec<Output>) {
-        if !self.may_take() || !self.is_stalled {
+        if !self.may_accept_input() || !self.is_stalled {
             return;
         }
         let allowed = self.tls.as_ref().map_or(&[][..], |tls| &tls.allowed);
         self.active_at = exports.now;
-        if let Some(Open::Volume(volume)) = self.open {
+        if let Some(OpenExport::Volume(volume)) = self.open {
             self.session.extend_export(exports.resource.device_sectors(volume) * SECTOR_BYTES);
         }
-        let certificate = self.stream.tunnel().and_then(Tunnel::certificate);
-        self.session.handle(&Guarded { exports, allowed, certificate }, outputs);
+        let certificate = self.stream.tls_session().and_then(TlsSession::certificate);
+        self.session.handle(&FilteredExports { exports, allowed, certificate }, outputs);
         self.is_stalled = self.session.wants_pause();
         // The next byte starts a new request, so the inbox can align payloads from here on.
         if self.stream.inbox.framing() == Framing::Opaque
-            && self.stream.tunnel().is_none()
+            && self.stream.tls_session().is_none()
             && let Some(headers) = self.session.headers()
             && self.session.wants().header_bytes_missing == headers.request_bytes()
         {
-            self.stream.inbox.track(if headers == Headers::Extended { Framing::NbdExtended } else { Framing::Nbd });
+            self.stream.inbox.set_framing(if headers == Headers::Extended {
+                Framing::NbdExtended
+            } else {
+                Framing::Nbd
+            });
         }
     }
 
     /// Shortens a read of a growable export that crosses the end of the volume. The page cache reads ahead, and in whole pages.
     pub(super) fn clip_read(&mut self, command: &mut Command, exports: &Exports<'_>) {
-        let (Some(Open::Volume(volume)), CommandKind::Read { offset, bytes }) = (self.open, &mut command.kind) else {
+        let (Some(OpenExport::Volume(volume)), CommandKind::Read { offset, bytes }) = (self.open, &mut command.kind)
+        else {
             return;
         };
         let inside = (exports.resource.device_sectors(volume) * SECTOR_BYTES).saturating_sub(*offset);
@@ -222,7 +227,7 @@ impl NbdClient {
 
     /// Whether `step` has input that it may parse.
     pub(super) fn is_ready(&self) -> bool {
-        self.is_stalled && self.may_take() && !self.session.wants_pause()
+        self.is_stalled && self.may_accept_input() && !self.session.wants_pause()
     }
 
     /// Sends the reply to a command. If the volume is no longer served here, a remote client is disconnected instead.
@@ -231,7 +236,7 @@ impl NbdClient {
         if let (Some(zeroes), Reply::Data(pieces)) = (self.padding.remove(&slot), &mut reply) {
             pieces.push(vec![0; zeroes].into());
         }
-        if let (Some(_), Some(Open::Volume(_)), Reply::Error(NbdErrno::EPERM | NbdErrno::ESHUTDOWN, why)) =
+        if let (Some(_), Some(OpenExport::Volume(_)), Reply::Error(NbdErrno::EPERM | NbdErrno::ESHUTDOWN, why)) =
             (&self.host, self.open, &reply)
         {
             self.close_for(why);
@@ -260,7 +265,7 @@ impl NbdClient {
 
     /// Stops accepting input. Pending replies are still sent if the client may be reading.
     pub(super) fn close(&mut self, reason: &CloseReason) {
-        self.has_taken_leave = reason.is_orderly();
+        self.has_sent_disconnect = reason.is_orderly();
         match reason.is_silent_refusal() {
             true => tracing::info!(client = self.id, %reason, "closed a client's connection"),
             false => tracing::debug!(client = self.id, %reason, "closed a client's connection"),
@@ -269,8 +274,8 @@ impl NbdClient {
     }
 
     /// Whether work that has not started must still be done for this client: it is open, or it closed with `DISC`.
-    pub(super) fn is_owed_work(&self) -> bool {
-        !self.is_closing || self.has_taken_leave
+    pub(super) fn needs_pending_work(&self) -> bool {
+        !self.is_closing || self.has_sent_disconnect
     }
 
     /// Returns the name that the client gave for itself, if any.
@@ -284,7 +289,7 @@ impl NbdClient {
     }
 
     /// Closes the connection immediately, without sending pending replies.
-    pub(super) fn give_up(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+    pub(super) fn abort(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         self.close_for(reason);
         self.stream.end(now, Closing::AtOnce, ring);
     }
@@ -292,7 +297,7 @@ impl NbdClient {
     /// Starts closing the connection from the server's side, for example because the volume is no longer served. Logs
     /// `reason`.
     pub(super) fn close_for(&mut self, reason: &str) {
-        self.has_taken_leave = false;
+        self.has_sent_disconnect = false;
         if !self.is_closing {
             tracing::info!(client = self.id, host = self.host, reason, "closed a client's connection");
         }
@@ -300,7 +305,7 @@ impl NbdClient {
     }
 
     /// Closes the connection immediately after a socket error.
-    pub(super) fn on_broken(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+    pub(super) fn on_socket_error(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
         if !self.is_closing {
             tracing::debug!(client = self.id, reason, "a client is gone");
         }
@@ -313,43 +318,44 @@ impl NbdClient {
         if std::mem::replace(&mut self.was_busy, self.session.in_flight() > 0) {
             self.active_at = now;
         }
-        if self.patience_ends().is_some_and(|at| at <= now) {
+        if self.timeout_at().is_some_and(|at| at <= now) {
             self.close_for(if self.open.is_some() {
                 "it was idle for too long"
             } else {
                 "it opened no export in time"
             });
         }
-        self.is_closing |= !self.is_stalled && self.stream.tunnel().is_some_and(|tunnel| tunnel.has_heard_all);
+        self.is_closing |=
+            !self.is_stalled && self.stream.tls_session().is_some_and(|tunnel| tunnel.has_received_close);
         if self.is_closing && self.session.in_flight() == 0 && self.stream.is_open() {
             self.stream.end(now, Closing::Drained, ring);
         }
         let tags = (Tag::NbdReceive(self.id), Tag::NbdSend(self.id));
-        if let Err(reason) = self.stream.pump(now, self.may_take() && !self.session.wants_pause(), tags, ring) {
-            self.on_broken(&reason, now, ring);
+        if let Err(reason) = self.stream.pump(now, self.may_accept_input() && !self.session.wants_pause(), tags, ring) {
+            self.on_socket_error(&reason, now, ring);
         }
-        let hoards = self.stream.is_open() && !self.was_busy && self.payload_bytes_held() > 0;
-        self.hoards_since = hoards.then(|| self.hoards_since.unwrap_or(now));
+        let holds_memory = self.stream.is_open() && !self.was_busy && self.payload_bytes_held() > 0;
+        self.holds_memory_since = holds_memory.then(|| self.holds_memory_since.unwrap_or(now));
     }
 
     /// Whether the client can be removed: its stream has ended and no commands are in flight.
-    pub(super) fn is_over(&self) -> bool {
-        self.stream.is_over() && self.session.in_flight() == 0
+    pub(super) fn is_finished(&self) -> bool {
+        self.stream.is_finished() && self.session.in_flight() == 0
     }
 
     pub(super) fn deadline(&self) -> Option<Instant> {
-        earlier(self.patience_ends(), self.stream.deadline())
+        earlier(self.timeout_at(), self.stream.deadline())
     }
 
-    fn patience_ends(&self) -> Option<Instant> {
+    fn timeout_at(&self) -> Option<Instant> {
         match self.open {
             _ if self.is_closing || self.was_busy || self.waits_for_memory() => None,
-            Some(_) => self.idle.map(|idle| self.active_at + idle),
-            None => Some(self.negotiate_by),
+            Some(_) => self.idle_timeout.map(|idle| self.active_at + idle),
+            None => Some(self.negotiation_deadline),
         }
     }
 
-    fn may_take(&self) -> bool {
+    fn may_accept_input(&self) -> bool {
         !self.is_closing && self.stream.waiting_bytes() <= self.reply_bytes_max
     }
 }
@@ -365,7 +371,7 @@ pub(super) fn request_id(client: u64, command: &Command) -> RequestId {
 }
 
 /// Splits a request id into the client id, the slot, and whether it is a read.
-pub(super) fn parts(id: RequestId) -> (u64, u32, bool) {
+pub(super) fn split_request_id(id: RequestId) -> (u64, u32, bool) {
     let slot = u32::try_from(id.0 >> 1 & u64::from(u32::MAX >> 1)).expect("31 bits");
     (id.0 >> 32, slot, id.0 & 1 == 1)
 }
@@ -377,8 +383,8 @@ mod tests {
     #[test]
     fn a_request_is_named_by_client_slot_and_kind() {
         let read = Command { cookie: 9, slot: 1023, kind: CommandKind::Read { offset: 0, bytes: 512 } };
-        assert_eq!(parts(request_id(u64::from(u32::MAX), &read)), (u64::from(u32::MAX), 1023, true));
+        assert_eq!(split_request_id(request_id(u64::from(u32::MAX), &read)), (u64::from(u32::MAX), 1023, true));
         let flush = Command { cookie: 9, slot: 0, kind: CommandKind::Flush };
-        assert_eq!(parts(request_id(1, &flush)), (1, 0, false));
+        assert_eq!(split_request_id(request_id(1, &flush)), (1, 0, false));
     }
 }

@@ -16,16 +16,16 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::access::NbdTls;
-use super::block_status::{BlockStatus, Question};
+use super::block_status::{BlockStatusQueue, PendingQuery};
 use super::exports::Exports;
 use super::handle::EngineError;
-use super::nbd_client::{NbdClient, Open, parts, request_id};
-use super::nbd_clients::Clients;
+use super::nbd_client::{NbdClient, OpenExport, request_id, split_request_id};
+use super::nbd_clients::NbdClients;
 use super::shared_port::Negotiated;
 use super::specification::{NbdLimits, NbdListen};
-use super::stream::{self, Break, Stream};
+use super::stream::{self, ReceiveEnd, Stream};
 use super::tag::Tag;
-use super::unaligned::{Gate, Remainder, align};
+use super::unaligned::{UnalignedWork, WriteSerializer, align};
 use crate::io::buffer::BufferPool;
 use crate::io::descriptor::Descriptor;
 use crate::io::descriptor_limit::percent_in_use;
@@ -42,19 +42,19 @@ use crate::replica::event::{Event, Request, RequestKind};
 
 /// The most that the replica gets at a time of a trim or write-zeroes: 4 GiB, the limit without 64-bit headers. With
 /// them, one command can cover the whole volume, and the replica keeps state for every few MiB.
-const STRIDE_SECTORS: u64 = (4 << 30) / SECTOR_BYTES;
+const SEGMENT_SECTORS: u64 = (4 << 30) / SECTOR_BYTES;
 
 /// The percentage of the process's file descriptors in use at which new clients are rejected. The rest is reserved for
 /// the admin socket, peers, disks and handlers.
 pub(super) const RESERVED_PERCENT: u64 = 75;
 
-/// The percentage of file descriptors in use at which a resource keeps only [`SILENT_MAX`] negotiating clients. That
+/// The percentage of file descriptors in use at which a resource keeps only [`NEGOTIATING_MAX`] negotiating clients. That
 /// leaves room, across all resources, for active clients.
 const SCARCE_PERCENT: u64 = 50;
 
 /// The number of negotiating clients kept when descriptors are scarce. It is enough for a program that opens several
 /// connections at once.
-const SILENT_MAX: usize = 16;
+const NEGOTIATING_MAX: usize = 16;
 
 /// The socket options for TCP clients. A host that vanished would otherwise keep the volume open, and so the node
 /// Primary, forever. Keepalive probes start after 30 s of silence, and the connection is dropped after 60 s. This also
@@ -68,40 +68,40 @@ const CLIENT_OPTIONS: StreamOptions = StreamOptions {
 
 /// A listening socket for NBD clients.
 #[derive(Debug)]
-struct Listener {
+struct NbdListener {
     socket: Descriptor,
-    place: NbdListen,
+    listen_address: NbdListen,
     /// Whether the socket was passed in by another process, which keeps it.
-    is_passed: bool,
+    is_inherited: bool,
     /// Whether an accept, or the pause after a failed one, is in flight.
     is_waiting: bool,
 }
 
-impl Listener {
-    fn open(place: &NbdListen) -> Result<Self, EngineError> {
-        let socket = match place {
+impl NbdListener {
+    fn open(listen_address: &NbdListen) -> Result<Self, EngineError> {
+        let socket = match listen_address {
             NbdListen::Unix(path) => unix::listener(path)?,
             NbdListen::Tcp(address) => tcp::listener(*address, &CLIENT_OPTIONS)?,
             NbdListen::Vsock(port) => listeners::vsock(*port)
                 .map_err(|source| EngineError::System { action: "listen on --nbd-vsock", source })?,
         };
         // Replace port 0 with the port that the kernel assigned.
-        let place = tcp::local_address(&socket).map_or_else(|_| place.clone(), NbdListen::Tcp);
-        Ok(Self { socket: socket.into(), place, is_passed: false, is_waiting: false })
+        let listen_address = tcp::local_address(&socket).map_or_else(|_| listen_address.clone(), NbdListen::Tcp);
+        Ok(Self { socket: socket.into(), listen_address, is_inherited: false, is_waiting: false })
     }
 
-    fn passed(socket: &Descriptor) -> Result<Self, EngineError> {
-        let place = listeners::unix_path(socket)
+    fn inherited(socket: &Descriptor) -> Result<Self, EngineError> {
+        let listen_address = listeners::unix_path(socket)
             .map(NbdListen::Unix)
             .or_else(|| listeners::vsock_port(socket).map(NbdListen::Vsock));
-        let place = place.map_or_else(|| tcp::local_address(socket).map(NbdListen::Tcp), Ok)?;
-        Ok(Self { socket: socket.clone(), place, is_passed: true, is_waiting: false })
+        let listen_address = listen_address.map_or_else(|| tcp::local_address(socket).map(NbdListen::Tcp), Ok)?;
+        Ok(Self { socket: socket.clone(), listen_address, is_inherited: true, is_waiting: false })
     }
 }
 
-impl Drop for Listener {
+impl Drop for NbdListener {
     fn drop(&mut self) {
-        if let (NbdListen::Unix(path), false) = (&self.place, self.is_passed) {
+        if let (NbdListen::Unix(path), false) = (&self.listen_address, self.is_inherited) {
             let _ = std::fs::remove_file(path);
         }
     }
@@ -110,20 +110,20 @@ impl Drop for Listener {
 #[derive(Debug)]
 pub(super) struct NbdServer {
     pool: BufferPool,
-    listeners: Vec<Listener>,
-    /// The daemon's port for all resources. Its clients arrive through [`Self::take_over`].
+    listeners: Vec<NbdListener>,
+    /// The daemon's port for all resources. Its clients arrive through [`Self::adopt_client`].
     pub(super) shared_port: Option<SocketAddr>,
     tls: Option<NbdTls>,
     is_accepting: bool,
     next_client: u64,
-    clients: Clients,
+    clients: NbdClients,
     /// The number of clients that have each export open.
-    openers: BTreeMap<Open, u32>,
-    /// The remainders of requests that are longer than [`STRIDE_SECTORS`].
-    rests: BTreeMap<RequestId, Request>,
+    open_counts: BTreeMap<OpenExport, u32>,
+    /// The remainders of requests that are longer than [`SEGMENT_SECTORS`].
+    remainders: BTreeMap<RequestId, Request>,
     /// The serialization of sub-sector writes, by volume.
-    gates: BTreeMap<usize, Gate>,
-    pub(super) status: BlockStatus,
+    serializers: BTreeMap<usize, WriteSerializer>,
+    pub(super) status: BlockStatusQueue,
     /// Commands for a volume's checkpoint image, which the event loop forwards.
     pub(super) image_commands: Vec<(usize, RequestId, CommandKind)>,
     /// An empty vector, kept to reuse its allocation.
@@ -135,17 +135,20 @@ impl NbdServer {
     /// Creates the server and opens its listeners. A socket in `passed` is used instead of opening one with the same
     /// address.
     pub(super) fn new(
-        places: &[NbdListen],
+        listen_addresses: &[NbdListen],
         passed: &[Descriptor],
         limits: NbdLimits,
         tls: Option<NbdTls>,
         pool: BufferPool,
     ) -> Result<Self, EngineError> {
-        let mut passed = passed.iter().map(Listener::passed).collect::<Result<Vec<_>, _>>()?;
-        let open = |place: &NbdListen| {
-            passed.extract_if(.., |it| it.place == *place).next().map_or_else(|| Listener::open(place), Ok)
+        let mut passed = passed.iter().map(NbdListener::inherited).collect::<Result<Vec<_>, _>>()?;
+        let open = |listen_address: &NbdListen| {
+            passed
+                .extract_if(.., |it| it.listen_address == *listen_address)
+                .next()
+                .map_or_else(|| NbdListener::open(listen_address), Ok)
         };
-        let mut listeners = places.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+        let mut listeners = listen_addresses.iter().map(open).collect::<Result<Vec<_>, _>>()?;
         listeners.append(&mut passed);
         Ok(Self {
             pool,
@@ -154,11 +157,11 @@ impl NbdServer {
             tls,
             is_accepting: true,
             next_client: 0,
-            clients: Clients::new(limits),
-            openers: BTreeMap::new(),
-            rests: BTreeMap::new(),
-            gates: BTreeMap::new(),
-            status: BlockStatus::default(),
+            clients: NbdClients::new(limits),
+            open_counts: BTreeMap::new(),
+            remainders: BTreeMap::new(),
+            serializers: BTreeMap::new(),
+            status: BlockStatusQueue::default(),
             image_commands: Vec::new(),
             pieces: Vec::new(),
             outputs: Vec::new(),
@@ -168,8 +171,10 @@ impl NbdServer {
     /// Returns the NBD URIs of an export, one per listener. `own` replaces a wildcard listen address.
     pub(super) fn uris(&self, export: &str, own: Option<IpAddr>) -> impl Iterator<Item = String> {
         let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.is_required);
-        let places = self.listeners.iter().map(|listener| listener.place.clone());
-        places.chain(self.shared_port.map(NbdListen::Tcp)).map(move |place| place.uri(export, own, requires_tls))
+        let listen_addresses = self.listeners.iter().map(|listener| listener.listen_address.clone());
+        listen_addresses
+            .chain(self.shared_port.map(NbdListen::Tcp))
+            .map(move |listen_address| listen_address.uri(export, own, requires_tls))
     }
 
     /// Submits an accept on each listener that has none. While an evicted client still holds its descriptor, new
@@ -177,7 +182,7 @@ impl NbdServer {
     /// clients too.
     fn listen(&mut self, ring: &mut Ring) {
         if self.listeners.iter().all(|listener| listener.is_waiting)
-            || self.clients.iter().any(|client| client.makes_room)
+            || self.clients.iter().any(|client| client.is_evicted)
         {
             return;
         }
@@ -189,30 +194,30 @@ impl NbdServer {
     pub(super) fn on_accepted(&mut self, number: u64, completion: Completion, now: Instant, ring: &mut Ring) {
         let listener = usize::try_from(number).ok().and_then(|number| self.listeners.get_mut(number));
         let Some(listener) = listener else { return };
-        let is_late = completion.result.is_err();
-        listener.is_waiting = is_late && stream::accept(&listener.socket, true, Tag::NbdAccept(number), ring);
+        let after_pause = completion.result.is_err();
+        listener.is_waiting = after_pause && stream::accept(&listener.socket, true, Tag::NbdAccept(number), ring);
         let socket = match completion.result {
             Ok(Outcome::Accepted(socket)) if self.is_accepting => socket,
             Ok(_) => return,
             Err(error) => return tracing::warn!(%error, "a client's connection was not accepted"),
         };
-        let tls = self.tls.clone().filter(|_| !matches!(listener.place, NbdListen::Unix(_)));
-        let host = match listener.place {
+        let tls = self.tls.clone().filter(|_| !matches!(listener.listen_address, NbdListen::Unix(_)));
+        let host = match listener.listen_address {
             NbdListen::Unix(_) => {
-                unix::widen(&socket);
+                unix::enlarge_send_buffer(&socket);
                 None
             }
             NbdListen::Vsock(_) => listeners::vsock_peer(&socket).map(|context| format!("context {context}")),
             NbdListen::Tcp(_) => prepare_tcp(&socket),
         };
         if let Some(mut client) = self.admit(socket, host, tls, now, ring) {
-            client.greet();
+            client.send_greeting();
             self.clients.insert(client);
         }
     }
 
     /// Takes a client of the shared port that is about to open one of this resource's exports.
-    pub(super) fn take_over(
+    pub(super) fn adopt_client(
         &mut self,
         socket: OwnedFd,
         negotiated: Negotiated,
@@ -243,7 +248,7 @@ impl NbdServer {
             tracing::warn!(host, "rejected a client: its host already has {half} connections");
             return None;
         }
-        if !self.make_room(percent_in_use(&socket), now, ring) {
+        if !self.evict_if_needed(percent_in_use(&socket), now, ring) {
             tracing::warn!(clients = self.clients.iter().len(), "rejected a client");
             return None;
         }
@@ -253,45 +258,46 @@ impl NbdServer {
 
     /// Returns whether another client can be admitted. If there are too many, it evicts those that have been
     /// negotiating longest, so that silent connections cannot lock out active ones.
-    fn make_room(&mut self, percent_in_use: u64, now: Instant, ring: &mut Ring) -> bool {
+    fn evict_if_needed(&mut self, percent_in_use: u64, now: Instant, ring: &mut Ring) -> bool {
         if percent_in_use >= RESERVED_PERCENT {
             return false;
         }
         let is_full = self.clients.iter().len() >= self.clients.limits.clients;
-        let silent_max = if percent_in_use < SCARCE_PERCENT { self.clients.limits.clients } else { SILENT_MAX };
-        let silent = self.clients.iter().filter(|client| client.is_negotiating()).count();
-        let surplus = (silent + 1).saturating_sub(silent_max).max(usize::from(is_full));
-        for oldest in self.clients.touch_all(NbdClient::is_negotiating).take(surplus) {
-            oldest.makes_room = true;
-            oldest.give_up("it opened no export, and other clients are waiting for a connection slot", now, ring);
+        let negotiating_max =
+            if percent_in_use < SCARCE_PERCENT { self.clients.limits.clients } else { NEGOTIATING_MAX };
+        let negotiating = self.clients.iter().filter(|client| client.is_negotiating()).count();
+        let surplus = (negotiating + 1).saturating_sub(negotiating_max).max(usize::from(is_full));
+        for oldest in self.clients.mark_all_for_service(NbdClient::is_negotiating).take(surplus) {
+            oldest.is_evicted = true;
+            oldest.abort("it opened no export, and other clients are waiting for a connection slot", now, ring);
         }
-        !is_full || silent > 0
+        !is_full || negotiating > 0
     }
 
     /// Handles a client's completed receive. `take` feeds the received data to the client's stream.
     pub(super) fn on_received(
         &mut self,
         id: u64,
-        take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), Break>,
+        take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), ReceiveEnd>,
         now: Instant,
         ring: &mut Ring,
     ) {
-        let Some(client) = self.clients.touch(id) else { return };
+        let Some(client) = self.clients.mark_for_service(id) else { return };
         let result = take(&mut client.stream, &mut self.pieces);
         client.on_received(self.pieces.drain(..), result, now, ring);
     }
 
     pub(super) fn on_sent(&mut self, id: u64, completion: &Completion, now: Instant, ring: &mut Ring) {
-        let Some(client) = self.clients.touch(id) else { return };
-        (client.active_at, client.hoards_since) = (now, None);
+        let Some(client) = self.clients.mark_for_service(id) else { return };
+        (client.active_at, client.holds_memory_since) = (now, None);
         if let Err(reason) = client.stream.on_sent(completion) {
-            client.on_broken(&reason, now, ring);
+            client.on_socket_error(&reason, now, ring);
         }
     }
 
     /// Parses the clients' input, and appends the resulting requests to `events`.
     pub(super) fn step(&mut self, exports: &Exports<'_>, events: &mut VecDeque<Event>, ring: &mut Ring) {
-        let Self { clients, openers, rests, gates, status, image_commands, outputs, .. } = self;
+        let Self { clients, open_counts, remainders, serializers, status, image_commands, outputs, .. } = self;
         let mut successors = Vec::new();
         clients.step(|client| {
             client.step(exports, outputs);
@@ -301,31 +307,31 @@ impl NbdServer {
                     Output::StartTls => client.start_tls(),
                     Output::Close(reason) => client.close(&reason),
                     Output::Opened(export) => {
-                        client.open = exports.named(&export.name);
-                        events.extend(count_opener(openers, client, 1));
+                        client.open = exports.resolve(&export.name);
+                        events.extend(update_open_count(open_counts, client, 1));
                     }
                     Output::Command(mut command) => {
                         client.clip_read(&mut command, exports);
                         if !matches!(command.kind, CommandKind::Disconnect)
-                            && !std::mem::replace(&mut client.has_asked, true)
+                            && !std::mem::replace(&mut client.has_sent_command, true)
                         {
                             successors.extend(client.name().map(|name| (client.id, client.open, name.to_owned())));
                         }
                         let (id, slot) = (request_id(client.id, &command), command.slot);
                         match translate(id, client.open.expect("it has commands"), command.kind, exports, ring) {
-                            Translated::Request(request, remainder) => {
-                                gates.entry(request.volume).or_default().submit(
-                                    first_stride(rests, request),
+                            Dispatch::Request(request, remainder) => {
+                                serializers.entry(request.volume).or_default().submit(
+                                    first_segment(remainders, request),
                                     remainder,
                                     events,
                                 );
                             }
-                            Translated::UndoRead(volume, range) => {
+                            Dispatch::UndoRead(volume, range) => {
                                 events.push_back(Event::UndoRead { id, volume, range })
                             }
-                            Translated::Image(volume, command) => image_commands.push((volume, id, command)),
-                            Translated::Question(question) => status.ask(question),
-                            Translated::Answer(reply) => client.reply(slot, reply),
+                            Dispatch::Image(volume, command) => image_commands.push((volume, id, command)),
+                            Dispatch::BlockStatus(pending) => status.enqueue(pending),
+                            Dispatch::Reply(reply) => client.reply(slot, reply),
                         }
                     }
                 }
@@ -334,42 +340,44 @@ impl NbdServer {
         // Close a reconnected client's earlier connections before sending any reply. Their requests then stay ahead of
         // everything that the client sends after a reply.
         for (id, open, name) in successors {
-            for earlier in clients.touch_all(|it| it.id < id && it.open == open && it.name() == Some(&name)) {
-                earlier.give_up("it has reconnected on another connection", exports.now, ring);
+            for earlier in clients.mark_all_for_service(|it| it.id < id && it.open == open && it.name() == Some(&name))
+            {
+                earlier.abort("it has reconnected on another connection", exports.now, ring);
             }
         }
     }
 
     /// Advances the `BLOCK_STATUS` queries. Returns whether a reply was queued.
-    pub(super) fn answer_block_status(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> bool {
-        self.status.advance(exports, ring).map(|(id, reply)| self.answer(id, reply)).is_some()
+    pub(super) fn advance_block_status(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> bool {
+        self.status.advance(exports, ring).map(|(id, reply)| self.send_reply(id, reply)).is_some()
     }
 
     /// Sends the reply to a command that did not go to the replica.
-    pub(super) fn answer(&mut self, id: RequestId, reply: Reply) {
-        let (client, slot, _) = parts(id);
-        self.clients.touch(client).expect("a client lives until it is answered").reply(slot, reply);
+    pub(super) fn send_reply(&mut self, id: RequestId, reply: Reply) {
+        let (client, slot, _) = split_request_id(id);
+        self.clients.mark_for_service(client).expect("a client lives until it is answered").reply(slot, reply);
     }
 
     /// Handles the replica's result for a request. Replies to the client, or appends the follow-up request to `events`.
-    pub(super) fn reply(
+    pub(super) fn on_replica_reply(
         &mut self,
         id: RequestId,
         mut result: Result<Vec<Bytes>, RequestError>,
         events: &mut VecDeque<Event>,
     ) {
-        let (client, slot, is_read) = parts(id);
-        let Some(client) = self.clients.touch(client) else { return };
-        if let Some(Open::Volume(volume)) = client.open {
-            let Some(answer) = self.gates.entry(volume).or_default().on_reply(id, is_read, result, events) else {
+        let (client, slot, is_read) = split_request_id(id);
+        let Some(client) = self.clients.mark_for_service(client) else { return };
+        if let Some(OpenExport::Volume(volume)) = client.open {
+            let Some(outcome) = self.serializers.entry(volume).or_default().on_reply(id, is_read, result, events)
+            else {
                 return;
             };
-            result = answer;
+            result = outcome;
         }
-        if let Some(rest) = self.rests.remove(&id).filter(|_| result.is_ok()) {
-            if client.is_owed_work() {
-                let gate = self.gates.entry(rest.volume).or_default();
-                return gate.submit(first_stride(&mut self.rests, rest), None, events);
+        if let Some(rest) = self.remainders.remove(&id).filter(|_| result.is_ok()) {
+            if client.needs_pending_work() {
+                let serializer = self.serializers.entry(rest.volume).or_default();
+                return serializer.submit(first_segment(&mut self.remainders, rest), None, events);
             }
             // Do not continue: the client may have reconnected, and be writing to the range that is still to be zeroed.
             result = Err(RequestError::GoingDown);
@@ -383,26 +391,26 @@ impl NbdServer {
     }
 
     /// Closes all clients that have a live volume open.
-    pub(super) fn close_openers(&mut self, reason: &str) {
-        for id in self.gates.values_mut().flat_map(Gate::abandon).collect::<Vec<_>>() {
-            self.rests.remove(&id);
-            self.answer(id, Reply::Error(errno(RequestError::NotPrimary), reason.to_owned()));
+    pub(super) fn close_volume_clients(&mut self, reason: &str) {
+        for id in self.serializers.values_mut().flat_map(WriteSerializer::abandon).collect::<Vec<_>>() {
+            self.remainders.remove(&id);
+            self.send_reply(id, Reply::Error(errno(RequestError::NotPrimary), reason.to_owned()));
         }
-        for client in self.clients.touch_all(|client| matches!(client.open, Some(Open::Volume(_)))) {
+        for client in self.clients.mark_all_for_service(|client| matches!(client.open, Some(OpenExport::Volume(_)))) {
             client.close_for(reason);
         }
     }
 
     /// Closes all clients that have this volume's undo snapshot open.
     pub(super) fn close_undo(&mut self, volume: usize, reason: &str) {
-        for client in self.clients.touch_all(|client| client.open == Some(Open::Undo(volume))) {
+        for client in self.clients.mark_all_for_service(|client| client.open == Some(OpenExport::Undo(volume))) {
             client.close_for(reason);
         }
     }
 
     /// Closes all clients that have a checkpoint image open.
     pub(super) fn close_images(&mut self, reason: &str) {
-        for client in self.clients.touch_all(|client| matches!(client.open, Some(Open::Image(_)))) {
+        for client in self.clients.mark_all_for_service(|client| matches!(client.open, Some(OpenExport::Image(_)))) {
             client.close_for(reason);
         }
     }
@@ -410,7 +418,7 @@ impl NbdServer {
     /// Closes all clients, and stops accepting new ones.
     pub(super) fn close_all(&mut self, reason: &str) {
         self.is_accepting = false;
-        for client in self.clients.touch_all(|_| true) {
+        for client in self.clients.mark_all_for_service(|_| true) {
             client.close_for(reason);
         }
     }
@@ -424,18 +432,18 @@ impl NbdServer {
         self.clients.iter().len() == 0
     }
 
-    pub(super) fn has_openers(&self) -> bool {
-        self.openers.keys().any(|open| matches!(open, Open::Volume(_)))
+    pub(super) fn has_volume_clients(&self) -> bool {
+        self.open_counts.keys().any(|open| matches!(open, OpenExport::Volume(_)))
     }
 
     pub(super) fn has_image_readers(&self) -> bool {
-        self.openers.keys().any(|open| matches!(open, Open::Image(_)))
+        self.open_counts.keys().any(|open| matches!(open, OpenExport::Image(_)))
     }
 
     /// Starts accepts, sends and receives, and removes the clients that have finished.
     pub(super) fn pump(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
         for gone in self.clients.pump(now, ring) {
-            events.extend(count_opener(&mut self.openers, &gone, -1));
+            events.extend(update_open_count(&mut self.open_counts, &gone, -1));
         }
         self.listen(ring);
     }
@@ -455,78 +463,84 @@ fn prepare_tcp(socket: &OwnedFd) -> Option<String> {
 
 /// Updates the open count when a client opens an export or leaves. For a live volume, returns the event that tells the
 /// replica the new count.
-fn count_opener(all: &mut BTreeMap<Open, u32>, client: &NbdClient, change: i32) -> Option<Event> {
+fn update_open_count(all: &mut BTreeMap<OpenExport, u32>, client: &NbdClient, change: i32) -> Option<Event> {
     let open = client.open?;
-    let openers = all.remove(&open).unwrap_or(0).checked_add_signed(change).expect("who goes has come");
-    all.extend((openers > 0).then_some((open, openers)));
-    if let Open::Volume(volume) = open { Some(Event::Openers { volume, openers }) } else { None }
+    let open_counts = all.remove(&open).unwrap_or(0).checked_add_signed(change).expect("who goes has come");
+    all.extend((open_counts > 0).then_some((open, open_counts)));
+    if let OpenExport::Volume(volume) = open { Some(Event::Openers { volume, openers: open_counts }) } else { None }
 }
 
 /// How an NBD command is to be handled.
-enum Translated {
+enum Dispatch {
     /// Submit this request to the replica.
-    Request(Request, Option<Remainder>),
+    Request(Request, Option<UnalignedWork>),
     /// Have the replica read this range from the volume's undo snapshot.
     UndoRead(usize, SectorRange),
     /// Forward the command to the volume's checkpoint image.
     Image(usize, CommandKind),
     /// Queue this block status query.
-    Question(Question),
+    BlockStatus(PendingQuery),
     /// Send this reply immediately.
-    Answer(Reply),
+    Reply(Reply),
 }
 
-fn translate(id: RequestId, open: Open, command: CommandKind, exports: &Exports<'_>, ring: &mut Ring) -> Translated {
+fn translate(
+    id: RequestId,
+    open: OpenExport,
+    command: CommandKind,
+    exports: &Exports<'_>,
+    ring: &mut Ring,
+) -> Dispatch {
     let (volume, remainder, kind) = match (open, command) {
         // This reply is never sent on the wire.
-        (_, CommandKind::Disconnect) => return Translated::Answer(Reply::Done),
-        (Open::Image(volume), command) => return Translated::Image(volume, command),
+        (_, CommandKind::Disconnect) => return Dispatch::Reply(Reply::Done),
+        (OpenExport::Image(volume), command) => return Dispatch::Image(volume, command),
         // The export is read-only and has no metadata contexts, so any other command that gets here is a no-op.
-        (Open::Undo(volume), command) => match request_kind(command) {
-            Some(RequestKind::Read(range)) => return Translated::UndoRead(volume, range),
-            _ => return Translated::Answer(Reply::Done),
+        (OpenExport::Undo(volume), command) => match request_kind(command) {
+            Some(RequestKind::Read(range)) => return Dispatch::UndoRead(volume, range),
+            _ => return Dispatch::Reply(Reply::Done),
         },
-        (Open::Volume(volume), CommandKind::WriteZeroes { may_unmap, fast: true, .. })
-            if !(may_unmap && exports.disks.zeroes_fast(volume)) =>
+        (OpenExport::Volume(volume), CommandKind::WriteZeroes { may_unmap, fast: true, .. })
+            if !(may_unmap && exports.disks.has_fast_zeroes(volume)) =>
         {
-            return Translated::Answer(Reply::Error(NbdErrno::ENOTSUP, "zeroes would be written as data".to_owned()));
+            return Dispatch::Reply(Reply::Error(NbdErrno::ENOTSUP, "zeroes would be written as data".to_owned()));
         }
-        (Open::Volume(volume), CommandKind::BlockStatus(query)) => {
-            return Translated::Question(Question { id, volume, query, since: exports.now });
+        (OpenExport::Volume(volume), CommandKind::BlockStatus(query)) => {
+            return Dispatch::BlockStatus(PendingQuery { id, volume, query, since: exports.now });
         }
-        (Open::Volume(volume), CommandKind::Cache { offset, bytes }) => {
+        (OpenExport::Volume(volume), CommandKind::Cache { offset, bytes }) => {
             exports.disks.read_ahead(volume, offset..offset + bytes, ring);
-            return Translated::Answer(Reply::Done);
+            return Dispatch::Reply(Reply::Done);
         }
-        (Open::Volume(volume), mut command) => {
+        (OpenExport::Volume(volume), mut command) => {
             (volume, align(&mut command), request_kind(command).expect("the others are done with"))
         }
     };
     let device_bytes = exports.resource.device_sectors(volume) * SECTOR_BYTES;
     if kind.range().is_some_and(|range| range.end().byte() > device_bytes) {
-        return Translated::Answer(Reply::Error(NbdErrno::EINVAL, format!("the volume ends at byte {device_bytes}")));
+        return Dispatch::Reply(Reply::Error(NbdErrno::EINVAL, format!("the volume ends at byte {device_bytes}")));
     }
-    if matches!(remainder, Some(Remainder::Edges(_))) && exports.allows_two_primaries() {
-        return Translated::Answer(Reply::Error(
+    if matches!(remainder, Some(UnalignedWork::PartialSectors(_))) && exports.allows_two_primaries() {
+        return Dispatch::Reply(Reply::Error(
             NbdErrno::EINVAL,
             "with allow-two-primaries only whole sectors are written".into(),
         ));
     }
-    Translated::Request(Request { id, volume, kind }, remainder)
+    Dispatch::Request(Request { id, volume, kind }, remainder)
 }
 
-fn first_stride(rests: &mut BTreeMap<RequestId, Request>, mut request: Request) -> Request {
-    if let Some(kind) = split_off_rest(&mut request.kind) {
-        rests.insert(request.id, Request { kind, ..request });
+fn first_segment(remainders: &mut BTreeMap<RequestId, Request>, mut request: Request) -> Request {
+    if let Some(kind) = split_off_remainder(&mut request.kind) {
+        remainders.insert(request.id, Request { kind, ..request });
     }
     request
 }
 
-/// Truncates a trim or write-zeroes to `STRIDE_SECTORS`, and returns the remainder, if any.
-fn split_off_rest(kind: &mut RequestKind) -> Option<RequestKind> {
+/// Truncates a trim or write-zeroes to `SEGMENT_SECTORS`, and returns the remainder, if any.
+fn split_off_remainder(kind: &mut RequestKind) -> Option<RequestKind> {
     let cut = |range: &mut SectorRange| {
-        let sectors = range.sectors.checked_sub(STRIDE_SECTORS).filter(|sectors| *sectors > 0)?;
-        range.sectors = STRIDE_SECTORS;
+        let sectors = range.sectors.checked_sub(SEGMENT_SECTORS).filter(|sectors| *sectors > 0)?;
+        range.sectors = SEGMENT_SECTORS;
         Some(SectorRange { start: range.end(), sectors })
     };
     match kind {
@@ -583,7 +597,7 @@ mod tests {
             server.clients.insert(NbdClient::new(id, socket, None, None, &server.pool, &server.clients.limits, now));
         }
         let mut left = |percent_in_use| {
-            let may_come = server.make_room(percent_in_use, now, &mut ring);
+            let may_come = server.evict_if_needed(percent_in_use, now, &mut ring);
             (may_come, server.clients.iter().filter(|client| client.is_negotiating()).map(|client| client.id).min())
         };
         assert_eq!(left(SCARCE_PERCENT - 1), (true, Some(1)));
@@ -594,17 +608,22 @@ mod tests {
     #[test]
     fn an_accept_that_found_no_room_in_the_ring_is_begun_later() {
         let directory = tempfile::tempdir().unwrap();
-        let place = directory.path().join("nbd");
-        let mut server =
-            NbdServer::new(&[NbdListen::Unix(place.clone())], &[], NbdLimits::DEFAULT, None, BufferPool::new())
-                .unwrap();
+        let listen_address = directory.path().join("nbd");
+        let mut server = NbdServer::new(
+            &[NbdListen::Unix(listen_address.clone())],
+            &[],
+            NbdLimits::DEFAULT,
+            None,
+            BufferPool::new(),
+        )
+        .unwrap();
         let (mut ring, mut events, mut completions) = (Ring::new(64).unwrap(), VecDeque::new(), Vec::new());
         while !ring.is_full() {
             ring.push(Operation::Timeout { after: Duration::ZERO }).unwrap();
         }
         server.pump(clock::now(), &mut ring, &mut events);
         assert!(!server.listeners[0].is_waiting);
-        let _client = std::os::unix::net::UnixStream::connect(&place).unwrap();
+        let _client = std::os::unix::net::UnixStream::connect(&listen_address).unwrap();
         while server.is_idle() {
             ring.submit_and_wait(Some(Duration::from_secs(1))).unwrap();
             ring.completions(&mut completions);

@@ -20,7 +20,7 @@ mod tests;
 
 use std::path::{Path, PathBuf};
 
-use self::device::{Device, Existing};
+use self::device::{ExistingMetadata, MetadataDevice};
 use crate::io::block_file::BlockFileError;
 use crate::io::bulk::{self, BulkError};
 use crate::metadata::apply::{Applied, ApplyError, Unusable, Verdict, apply_al};
@@ -30,18 +30,23 @@ use crate::metadata::probe::Extent;
 use crate::metadata::superblock::{DeviceFlags, Superblock, SuperblockError};
 use crate::model::units::BLOCK_BYTES;
 
+#[doc(hidden)]
+pub use self::Obstacle as Found;
 pub use self::check_resize::check_resize;
-pub use self::device::Found;
+pub use self::device::Obstacle;
 pub(crate) use self::old_end::find_old_end;
 
 /// The location of a volume's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct MetadataPlace {
+pub struct MetadataLocation {
     /// The device or file that holds the metadata. For internal metadata, this is the backing device.
     pub path: PathBuf,
     /// The position of the metadata on that device.
     pub placement: Placement,
 }
+
+#[doc(hidden)]
+pub use self::MetadataLocation as MetadataPlace;
 
 /// The parameters for creating metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -68,14 +73,17 @@ impl NewMetadata {
 
 /// The output of an offline command.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Said {
+pub struct CommandOutput {
     /// The result, for standard output.
     pub text: String,
     /// Additional notes, for standard error.
     pub remarks: String,
 }
 
-impl From<String> for Said {
+#[doc(hidden)]
+pub use self::CommandOutput as Said;
+
+impl From<String> for CommandOutput {
     fn from(text: String) -> Self {
         Self { text, remarks: String::new() }
     }
@@ -117,7 +125,7 @@ pub enum OfflineError {
     /// The device has metadata of the other version, which cannot be converted as requested.
     #[error(
         "{path}: there is {from} metadata for {max_peers} peers, which cannot be converted to {to}{}; nothing was changed \
-         (wipe-md removes it)", why_not(*.max_peers, *.is_striped), path = path.display()
+         (wipe-md removes it)", conversion_obstacle(*.max_peers, *.is_striped), path = path.display()
     )]
     Conversion {
         /// The path of the device.
@@ -137,14 +145,14 @@ pub enum OfflineError {
         /// The path of the device.
         path: PathBuf,
         /// What was found on the device.
-        found: Found,
+        found: Obstacle,
     },
     /// Internal metadata would overwrite the end of the device's contents. `force` does not override this.
     #[error(
         "{path}: found {name}{taken}; internal metadata would leave {usable} KiB and overwrite the rest; nothing \
          was changed",
         path = path.display(),
-        taken = taken(extent),
+        taken = describe_extent(extent),
         usable = usable_bytes >> 10
     )]
     CutOff {
@@ -229,14 +237,14 @@ pub enum OfflineError {
     },
 }
 
-fn taken(extent: &Extent) -> String {
+fn describe_extent(extent: &Extent) -> String {
     match extent {
         Extent::Bytes(bytes) => format!(" of {} KiB", bytes.div_ceil(1024)),
         Extent::Whole | Extent::Unknown => ", which takes the whole device".to_owned(),
     }
 }
 
-fn why_not(max_peers: u32, is_striped: bool) -> &'static str {
+fn conversion_obstacle(max_peers: u32, is_striped: bool) -> &'static str {
     match (max_peers, is_striped) {
         (1, true) => " with another activity log",
         (1, false) => "",
@@ -250,7 +258,7 @@ impl OfflineError {
     pub const fn exit_code(&self) -> i32 {
         match self {
             Self::NoMetadata { .. } | Self::Unclean { .. } | Self::Apply { .. } => 1,
-            Self::Occupied { found: Found::Metadata(_) | Found::ForeignMetadata, .. } => 1,
+            Self::Occupied { found: Obstacle::Metadata(_) | Obstacle::ForeignMetadata, .. } => 1,
             Self::Occupied { .. } | Self::CutOff { .. } | Self::InTheWay { .. } => 40,
             Self::Inconsistent { .. } => 5,
             Self::Layout { .. } | Self::Unusable { .. } | Self::Conversion { .. } | Self::Dump(_) | Self::Line(_) => 10,
@@ -268,29 +276,30 @@ const CREATED: &str =
 /// # Errors
 /// The device is not blank and `force` was not given, its contents would be destroyed even with `force`, or the
 /// metadata does not fit.
-pub fn create_md(place: &MetadataPlace, new: &NewMetadata) -> Result<Said, OfflineError> {
-    create_or_convert(place, new).map_err(|error| match &error {
+pub fn create_md(location: &MetadataLocation, new: &NewMetadata) -> Result<CommandOutput, OfflineError> {
+    create_or_convert(location, new).map_err(|error| match &error {
         // Existing metadata is reported first, with its own exit code: it remains when the file's other user has gone.
         OfflineError::Open(cause) if !new.force && cause.is_in_use() && !cause.is_locked() => {
-            let found = on_device(place, true, async |device| device.find_metadata().await);
-            let occupied = |it: Existing| OfflineError::Occupied { path: place.path.clone(), found: it.found() };
+            let found = with_device(location, true, async |device| device.find_metadata().await);
+            let occupied =
+                |it: ExistingMetadata| OfflineError::Occupied { path: location.path.clone(), found: it.obstacle() };
             found.ok().flatten().map_or(error, occupied)
         }
         _ => error,
     })
 }
 
-fn create_or_convert(place: &MetadataPlace, new: &NewMetadata) -> Result<Said, OfflineError> {
-    on_device(place, false, async |device| {
+fn create_or_convert(location: &MetadataLocation, new: &NewMetadata) -> Result<CommandOutput, OfflineError> {
+    with_device(location, false, async |device| {
         let found = match device.find_metadata().await {
             Ok(found) => found,
             // With `force`, unreadable areas may be overwritten.
             Err(_) if new.force => None,
             Err(error) => return Err(error),
         };
-        let format = new.format.or(found.as_ref().and_then(Existing::format)).unwrap_or(Format::V09);
+        let format = new.format.or(found.as_ref().and_then(ExistingMetadata::format)).unwrap_or(Format::V09);
         match found {
-            Some(Existing::Sound(superblock, layout))
+            Some(ExistingMetadata::Valid(superblock, layout))
                 if new.force && layout.format != format && !superblock.generations.current.is_just_created() =>
             {
                 convert(device, *superblock, &layout, format, new).await
@@ -300,7 +309,7 @@ fn create_or_convert(place: &MetadataPlace, new: &NewMetadata) -> Result<Said, O
     })
 }
 
-async fn create(device: &Device, format: Format, new: &NewMetadata) -> Result<Said, OfflineError> {
+async fn create(device: &MetadataDevice, format: Format, new: &NewMetadata) -> Result<CommandOutput, OfflineError> {
     let max_peers = if format == Format::V08 { 1 } else { new.max_peers };
     let layout = device.layout(format, max_peers, new.striping, BLOCK_BYTES as u32)?;
     device.check_free(&layout, new.force).await?;
@@ -313,12 +322,12 @@ async fn create(device: &Device, format: Format, new: &NewMetadata) -> Result<Sa
 /// Converts metadata between v08 and v09. With one peer, both have the activity log and bitmap at the same offsets, so
 /// only the superblock changes.
 async fn convert(
-    device: &Device,
+    device: &MetadataDevice,
     mut superblock: Superblock,
     layout: &Layout,
     format: Format,
     new: &NewMetadata,
-) -> Result<Said, OfflineError> {
+) -> Result<CommandOutput, OfflineError> {
     let is_striped = new.striping != Striping::default() && new.striping != layout.striping;
     if layout.max_peers != 1 || is_striped {
         return Err(OfflineError::Conversion {
@@ -339,15 +348,15 @@ async fn convert(
     );
     let is_narrower = format == Format::V09 && new.max_peers > 1;
     let remarks = if is_narrower { "The converted metadata has room for 1 peer.\n".to_owned() } else { String::new() };
-    Ok(Said { text, remarks })
+    Ok(CommandOutput { text, remarks })
 }
 
 /// `dump-md`: returns the metadata as text.
 ///
 /// # Errors
 /// There is no metadata, or it is unclean and `force` was not given. A dump of unclean metadata cannot be restored.
-pub fn dump_md(place: &MetadataPlace, force: bool) -> Result<String, OfflineError> {
-    on_device(place, true, async |device| {
+pub fn dump_md(location: &MetadataLocation, force: bool) -> Result<String, OfflineError> {
+    with_device(location, true, async |device| {
         let (superblock, layout) = device.read_superblock().await?;
         if !superblock.is_clean() && !force {
             return Err(OfflineError::Unclean { path: device.path() });
@@ -364,13 +373,13 @@ pub fn dump_md(place: &MetadataPlace, force: bool) -> Result<String, OfflineErro
 ///
 /// # Errors
 /// The text is not a valid dump, the device is not blank and `force` was not given, or the metadata does not fit.
-pub fn restore_md(place: &MetadataPlace, text: &str, force: bool) -> Result<Said, OfflineError> {
+pub fn restore_md(location: &MetadataLocation, text: &str, force: bool) -> Result<CommandOutput, OfflineError> {
     let dump = dump::parse(text)?;
-    on_device(place, false, async |device| {
+    with_device(location, false, async |device| {
         let old = &dump.superblock;
         let layout = device.layout(old.format, old.max_peers, old.striping, old.bytes_per_bit)?;
         let superblock = dump.superblock_for(&layout);
-        device.check_sound(&superblock)?;
+        device.check_valid(&superblock)?;
         device.check_free(&layout, force).await?;
         device.write_all(&layout, &superblock, &dump.bitmap_for(&layout)).await?;
         let (stated, kept) = (old.effective_size_sectors, superblock.effective_size_sectors);
@@ -379,7 +388,7 @@ pub fn restore_md(place: &MetadataPlace, text: &str, force: bool) -> Result<Said
         } else {
             format!("la-size-sect was cut from {stated} to {kept} sectors: the device has no room for more\n")
         };
-        Ok(Said { text: "Successfully restored meta data\n".to_owned(), remarks })
+        Ok(CommandOutput { text: "Successfully restored meta data\n".to_owned(), remarks })
     })
 }
 
@@ -387,8 +396,8 @@ pub fn restore_md(place: &MetadataPlace, text: &str, force: bool) -> Result<Said
 ///
 /// # Errors
 /// There is no metadata.
-pub fn wipe_md(place: &MetadataPlace) -> Result<String, OfflineError> {
-    on_device(place, false, async |device| {
+pub fn wipe_md(location: &MetadataLocation) -> Result<String, OfflineError> {
+    with_device(location, false, async |device| {
         let (_, layout) = device.read_superblock().await?;
         device.remove_superblock(&layout).await?;
         Ok("Wiping meta data...\nDRBD meta data block successfully wiped out.\n".to_owned())
@@ -399,8 +408,8 @@ pub fn wipe_md(place: &MetadataPlace) -> Result<String, OfflineError> {
 ///
 /// # Errors
 /// There is no metadata.
-pub fn get_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineError> {
-    on_device(place, true, async |device| {
+pub fn get_gi(location: &MetadataLocation, peer: usize) -> Result<String, OfflineError> {
+    with_device(location, true, async |device| {
         let (superblock, _) = device.read_superblock().await?;
         Ok(dump::get_gi(&superblock, peer_entry(&superblock, peer)) + "\n")
     })
@@ -410,8 +419,8 @@ pub fn get_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineError
 ///
 /// # Errors
 /// There is no metadata.
-pub fn show_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineError> {
-    on_device(place, true, async |device| {
+pub fn show_gi(location: &MetadataLocation, peer: usize) -> Result<String, OfflineError> {
+    with_device(location, true, async |device| {
         let (superblock, _) = device.read_superblock().await?;
         Ok(dump::show_gi(&superblock, peer_entry(&superblock, peer)))
     })
@@ -421,8 +430,8 @@ pub fn show_gi(place: &MetadataPlace, peer: usize) -> Result<String, OfflineErro
 ///
 /// # Errors
 /// There is no metadata, or the line is invalid.
-pub fn set_gi(place: &MetadataPlace, peer: usize, line: &str) -> Result<String, OfflineError> {
-    change(place, |superblock, _| {
+pub fn set_gi(location: &MetadataLocation, peer: usize, line: &str) -> Result<String, OfflineError> {
+    modify_superblock(location, |superblock, _| {
         let peer = peer_entry(superblock, peer);
         let before = dump::get_gi(superblock, peer);
         dump::set_gi(superblock, peer, line)?;
@@ -434,8 +443,8 @@ pub fn set_gi(place: &MetadataPlace, peer: usize, line: &str) -> Result<String, 
 ///
 /// # Errors
 /// There is no metadata, or the data is Inconsistent.
-pub fn outdate(place: &MetadataPlace) -> Result<String, OfflineError> {
-    change(place, |superblock, path| {
+pub fn outdate(location: &MetadataLocation) -> Result<String, OfflineError> {
+    modify_superblock(location, |superblock, path| {
         if !superblock.flags.contains(DeviceFlags::CONSISTENT) {
             return Err(OfflineError::Inconsistent { path: path.to_owned() });
         }
@@ -448,8 +457,8 @@ pub fn outdate(place: &MetadataPlace) -> Result<String, OfflineError> {
 ///
 /// # Errors
 /// There is no metadata, or a Primary's activity log is unusable.
-pub fn apply_al_md(place: &MetadataPlace) -> Result<Said, OfflineError> {
-    on_device(place, false, async |device| {
+pub fn apply_al_md(location: &MetadataLocation) -> Result<CommandOutput, OfflineError> {
+    with_device(location, false, async |device| {
         let (mut superblock, layout) = device.read_superblock().await?;
         let (was, was_clean) = (superblock.clone(), superblock.is_clean());
         let blocks = device.read_log(&layout).await?;
@@ -462,7 +471,7 @@ pub fn apply_al_md(place: &MetadataPlace) -> Result<Said, OfflineError> {
         if !was_clean || applied.log_is_dirty || superblock != was {
             device.write_applied(&layout, &superblock, &words, applied.log_is_dirty).await?;
         }
-        Ok(Said { text: String::new(), remarks: applied_text(&applied, layout.bytes_per_bit) })
+        Ok(CommandOutput { text: String::new(), remarks: applied_text(&applied, layout.bytes_per_bit) })
     })
 }
 
@@ -488,11 +497,11 @@ pub(crate) fn peer_entry(superblock: &Superblock, peer: usize) -> usize {
 }
 
 /// Reads the superblock, modifies it with `act` and writes it back. The rest of the metadata is unchanged.
-fn change(
-    place: &MetadataPlace,
+fn modify_superblock(
+    location: &MetadataLocation,
     act: impl FnOnce(&mut Superblock, &Path) -> Result<String, OfflineError>,
 ) -> Result<String, OfflineError> {
-    on_device(place, false, async |device| {
+    with_device(location, false, async |device| {
         let (mut superblock, layout) = device.read_superblock().await?;
         let text = act(&mut superblock, &device.path())?;
         device.write_superblock(&layout, &superblock).await?;
@@ -501,12 +510,12 @@ fn change(
 }
 
 /// Opens and locks the metadata device, and runs `act` on it.
-fn on_device<T>(
-    place: &MetadataPlace,
+fn with_device<T>(
+    location: &MetadataLocation,
     read_only: bool,
-    act: impl AsyncFnOnce(&Device) -> Result<T, OfflineError>,
+    act: impl AsyncFnOnce(&MetadataDevice) -> Result<T, OfflineError>,
 ) -> Result<T, OfflineError> {
-    let device = Device::open(place, read_only)?;
+    let device = MetadataDevice::open(location, read_only)?;
     bulk::run(act(&device))?
 }
 

@@ -43,7 +43,7 @@ impl Outbox {
 
     /// Appends bytes to the queue without copying them.
     pub(super) fn push(&mut self, bytes: Bytes) {
-        self.seal();
+        self.flush_tail();
         if !bytes.is_empty() {
             self.queued_bytes += bytes.len();
             self.queue.push_back(bytes);
@@ -69,7 +69,7 @@ impl Outbox {
         if self.batch_bytes > 0 {
             return None;
         }
-        self.seal();
+        self.flush_tail();
         let mut batch = Vec::with_capacity(self.queue.len().min(BATCH_PIECES_MAX));
         while let Some(piece) = self.queue.front_mut()
             && batch.len() < BATCH_PIECES_MAX
@@ -98,7 +98,7 @@ impl Outbox {
         *self = Self { batch_bytes: self.batch_bytes, sent_total: self.sent_total, ..Self::default() };
     }
 
-    fn seal(&mut self) {
+    fn flush_tail(&mut self) {
         if !self.tail.is_empty() {
             self.queued_bytes += self.tail.len();
             self.queue.push_back(self.tail.split().freeze());

@@ -21,8 +21,8 @@ use tokio::sync::watch;
 use super::framing::Framing;
 use super::inbox::Inbox;
 use super::peer_listener::PeerListener;
-use super::specification::{LOCK_PATIENCE, LinkTls, PeerAddresses};
-use super::stream::{Break, Stream};
+use super::specification::{LOCK_TIMEOUT, LinkTls, PeerAddresses};
+use super::stream::{ReceiveEnd, Stream};
 use super::tag::Tag;
 use crate::control::status::PeerStatus;
 use crate::io::buffer::BufferPool;
@@ -39,7 +39,7 @@ use crate::replica::event::Event;
 const SOCKETS_MAX: usize = 64;
 
 /// The timeout for a TLS handshake, the same as between cluster members.
-const HANDSHAKE_PATIENCE: Duration = Duration::from_secs(5);
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Debug)]
 pub(super) struct PeerLinks {
@@ -47,11 +47,11 @@ pub(super) struct PeerLinks {
     peers: Vec<PeerAddresses>,
     tls: Option<watch::Receiver<LinkTls>>,
     /// The connect timeout for each peer.
-    dial_patience: Vec<Duration>,
+    connect_timeouts: Vec<Duration>,
     listeners: BTreeMap<u64, PeerListener>,
     next_socket: u64,
     dials: BTreeMap<u64, Dial>,
-    sockets: BTreeMap<u64, Socket>,
+    sockets: BTreeMap<u64, PeerSocket>,
     /// Why the last incoming connection was closed before the machine heard of it.
     rejection: Option<String>,
     /// An empty vector, kept to reuse its allocation.
@@ -66,17 +66,17 @@ struct Dial {
 }
 
 #[derive(Debug)]
-struct Socket {
+struct PeerSocket {
     stream: Stream,
     is_throttled: bool,
     /// Whether the replica knows this socket and should receive its events.
     is_known: bool,
     /// The state of the peer's verification. `None` without TLS, or once the handshake is complete.
-    unproven: Option<Unproven>,
+    unverified: Option<UnverifiedPeer>,
 }
 
 #[derive(Debug)]
-struct Unproven {
+struct UnverifiedPeer {
     origin: Origin,
     name: ServerName<'static>,
     until: Instant,
@@ -108,7 +108,7 @@ impl PeerLinks {
     pub(super) fn new(
         peers: &[PeerAddresses],
         tls: Option<watch::Receiver<LinkTls>>,
-        dial_patience: Vec<Duration>,
+        connect_timeouts: Vec<Duration>,
         pool: BufferPool,
     ) -> Result<Self, SocketError> {
         let (listeners, dials, sockets) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
@@ -116,7 +116,7 @@ impl PeerLinks {
             pool,
             peers: Vec::new(),
             tls,
-            dial_patience,
+            connect_timeouts,
             listeners,
             next_socket: 0,
             dials,
@@ -125,28 +125,28 @@ impl PeerLinks {
             pieces: Vec::new(),
         };
         // Wait for the ports, because a killed daemon's ring holds them until its last operation completes.
-        links.take_addresses(peers, LOCK_PATIENCE)?;
+        links.apply_addresses(peers, LOCK_TIMEOUT)?;
         Ok(links)
     }
 
     /// Sets the addresses and socket options for future connections. If a local address cannot be bound, nothing
     /// changes.
-    pub(super) fn tune(&mut self, peers: &[PeerAddresses]) -> Result<(), SocketError> {
-        self.take_addresses(peers, Duration::ZERO)
+    pub(super) fn set_addresses(&mut self, peers: &[PeerAddresses]) -> Result<(), SocketError> {
+        self.apply_addresses(peers, Duration::ZERO)
     }
 
-    fn take_addresses(&mut self, peers: &[PeerAddresses], patience: Duration) -> Result<(), SocketError> {
+    fn apply_addresses(&mut self, peers: &[PeerAddresses], timeout: Duration) -> Result<(), SocketError> {
         let mut new: BTreeMap<u64, PeerListener> = BTreeMap::new();
         for peer in peers {
             if self.listeners.values().chain(new.values()).all(|listener| listener.address != peer.mine) {
                 let number = self.take_id();
-                new.insert(number, PeerListener::new(peer, number, patience)?);
+                new.insert(number, PeerListener::new(peer, number, timeout)?);
             }
         }
         self.listeners.retain(|_, listener| {
             let user = peers.iter().find(|peer| peer.mine == listener.address);
             match user {
-                Some(peer) => listener.tune(&peer.stream),
+                Some(peer) => listener.set_buffer_sizes(&peer.stream),
                 None => listener.close(),
             }
             user.is_some()
@@ -161,7 +161,7 @@ impl PeerLinks {
         let Self { listeners, peers, .. } = self;
         for listener in listeners.values_mut() {
             let mut users = peers.iter().enumerate().filter(|(_, peer)| peer.mine == listener.address);
-            listener.set(users.any(|(peer, _)| is_expected(peer)), now, ring);
+            listener.set_listening(users.any(|(peer, _)| is_expected(peer)), now, ring);
         }
     }
 
@@ -209,11 +209,11 @@ impl PeerLinks {
         let is_known = tls.is_none();
         let mut stream =
             Stream::new(descriptor, Inbox::small(&self.pool, if is_known { Framing::Link } else { Framing::Opaque }));
-        let unproven = tls.map(|(connection, name)| {
+        let unverified = tls.map(|(connection, name)| {
             stream.start_tls(connection);
-            Unproven { origin, name, until: now + HANDSHAKE_PATIENCE }
+            UnverifiedPeer { origin, name, until: now + HANDSHAKE_TIMEOUT }
         });
-        self.sockets.insert(id, Socket { stream, is_throttled: false, is_known, unproven });
+        self.sockets.insert(id, PeerSocket { stream, is_throttled: false, is_known, unverified });
         origin.event(Ok(SocketId(id))).filter(|_| is_known)
     }
 
@@ -231,7 +231,7 @@ impl PeerLinks {
     }
 
     /// Adds to the status of an unreachable peer why it cannot connect to this node either, if that is known.
-    pub(super) fn add_obstacle(&self, peer: &mut PeerStatus) {
+    pub(super) fn add_listen_failure(&self, peer: &mut PeerStatus) {
         let obstacle = self.listeners.values().find_map(PeerListener::failure).or(self.rejection.as_deref());
         if let (Some(obstacle), Some(reason), ConnectionState::WfConnection) =
             (obstacle, &mut peer.reason, peer.connection)
@@ -242,7 +242,7 @@ impl PeerLinks {
 
     /// Whether the replica has at least one socket, and all of its sockets use TLS.
     pub(super) fn are_encrypted(&self) -> bool {
-        self.sockets.values().filter(|socket| socket.is_known).map(|socket| socket.stream.tunnel().is_some()).min()
+        self.sockets.values().filter(|socket| socket.is_known).map(|socket| socket.stream.tls_session().is_some()).min()
             == Some(true)
     }
 
@@ -264,7 +264,7 @@ impl PeerLinks {
         let socket = tcp::connecting(address, Some(addresses.mine.ip()), &addresses.stream)
             .map_err(|error| error.to_string())?;
         let socket = Descriptor::from(socket);
-        let timeout = self.dial_patience.get(peer).copied();
+        let timeout = self.connect_timeouts.get(peer).copied();
         let id = self.take_id();
         let operation = Operation::Connect { socket: socket.clone(), address, timeout };
         ring.push_tagged(operation, Tag::PeerDial(id).encode()).map_err(|refused| refused.to_string())?;
@@ -312,68 +312,79 @@ impl PeerLinks {
         self.sockets.get(&socket.0).is_some_and(|socket| socket.is_known)
     }
 
-    fn known(&mut self, socket: SocketId) -> Option<&mut Socket> {
+    fn known(&mut self, socket: SocketId) -> Option<&mut PeerSocket> {
         self.sockets.get_mut(&socket.0).filter(|socket| socket.is_known && socket.stream.is_open())
     }
 
-    /// Handles a socket's completed receive. `take` feeds the received data to its stream. Returns `Ended` if the
+    /// Handles a socket's completed receive. `take` feeds the received data to its stream. Returns `FailedSocket` if the
     /// socket has failed.
     pub(super) fn on_received(
         &mut self,
         id: u64,
-        take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), Break>,
+        take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), ReceiveEnd>,
         events: &mut VecDeque<Event>,
-    ) -> Option<Ended> {
+    ) -> Option<FailedSocket> {
         let (state, socket) = (self.sockets.get_mut(&id)?, SocketId(id));
         let mut result = take(&mut state.stream, &mut self.pieces).map_err(|error| error.to_string());
-        if let (Ok(()), Some(Unproven { origin, name, .. }), Some(tunnel)) =
-            (&result, &state.unproven, state.stream.tunnel())
+        if let (Ok(()), Some(UnverifiedPeer { origin, name, .. }), Some(tunnel)) =
+            (&result, &state.unverified, state.stream.tls_session())
         {
-            if tunnel.is_from(name) {
+            if tunnel.has_certificate_for(name) {
                 events.extend(origin.event(Ok(socket)));
-                (state.unproven, state.is_known) = (None, true);
+                (state.unverified, state.is_known) = (None, true);
             } else {
                 result = Err(format!("TLS: its certificate is not for {}", name.to_str()));
             }
         }
         let pieces = self.pieces.drain(..).filter(|bytes| state.is_known && !bytes.is_empty());
         events.extend(pieces.map(|bytes| Event::Received { socket, bytes }));
-        result.err().map(|reason| Ended { socket, reason })
+        result.err().map(|reason| FailedSocket { socket, reason })
     }
 
-    pub(super) fn on_sent(&mut self, id: u64, completion: &Completion, events: &mut VecDeque<Event>) -> Option<Ended> {
-        let Socket { stream, is_known, .. } = self.sockets.get_mut(&id)?;
+    pub(super) fn on_sent(
+        &mut self,
+        id: u64,
+        completion: &Completion,
+        events: &mut VecDeque<Event>,
+    ) -> Option<FailedSocket> {
+        let PeerSocket { stream, is_known, .. } = self.sockets.get_mut(&id)?;
         let socket = SocketId(id);
         match stream.on_sent(completion) {
             Ok(total) => events.extend(is_known.then_some(Event::Sent { socket, total })),
-            Err(reason) => return Some(Ended { socket, reason }),
+            Err(reason) => return Some(FailedSocket { socket, reason }),
         }
         None
     }
 
     /// Closes a failed socket, and notifies the replica after the socket's earlier events.
-    pub(super) fn on_ended(&mut self, ended: Ended, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let Some(socket) = self.sockets.get_mut(&ended.socket.0) else { return };
-        if let Some(Unproven { origin, .. }) = socket.unproven.take() {
+    pub(super) fn on_failed(
+        &mut self,
+        failed: FailedSocket,
+        now: Instant,
+        ring: &mut Ring,
+        events: &mut VecDeque<Event>,
+    ) {
+        let Some(socket) = self.sockets.get_mut(&failed.socket.0) else { return };
+        if let Some(UnverifiedPeer { origin, .. }) = socket.unverified.take() {
             if let Origin::Accepted(_) = origin {
-                self.rejection = Some(format!("an incoming connection failed: {}", ended.reason));
+                self.rejection = Some(format!("an incoming connection failed: {}", failed.reason));
             }
             events.extend(origin.event(Err(format!(
                 "{}; check that the peer also has `tls yes` and a certificate for its name",
-                ended.reason
+                failed.reason
             ))));
             return socket.stream.end(now, Closing::Drained, ring);
         }
         // The replica is notified only once, on the transition from open. Anything that it queues afterwards is
         // discarded.
         if socket.stream.is_open() && socket.is_known {
-            events.push_back(Event::Closed { socket: ended.socket, reason: ended.reason });
+            events.push_back(Event::Closed { socket: failed.socket, reason: failed.reason });
         }
         socket.stream.end(now, Closing::AtOnce, ring);
     }
 
     /// Suppresses further events for a socket, after the replica has been notified that it closed.
-    pub(super) fn forget(&mut self, socket: SocketId) {
+    pub(super) fn suppress_events(&mut self, socket: SocketId) {
         if let Some(socket) = self.sockets.get_mut(&socket.0) {
             socket.is_known = false;
         }
@@ -392,21 +403,21 @@ impl PeerLinks {
             socket.stream.is_awaited = is_awaited;
             let tags = (Tag::PeerReceive(*id), Tag::PeerSend(*id));
             if let Err(reason) = socket.stream.pump(now, !socket.is_throttled, tags, ring) {
-                broken.push(Ended { socket: SocketId(*id), reason });
-            } else if socket.unproven.as_ref().is_some_and(|unproven| unproven.until <= now) {
-                broken.push(Ended { socket: SocketId(*id), reason: "TLS: no handshake in time".into() });
+                broken.push(FailedSocket { socket: SocketId(*id), reason });
+            } else if socket.unverified.as_ref().is_some_and(|unverified| unverified.until <= now) {
+                broken.push(FailedSocket { socket: SocketId(*id), reason: "TLS: no handshake in time".into() });
             }
         }
-        for ended in broken {
-            self.on_ended(ended, now, ring, events);
+        for failed in broken {
+            self.on_failed(failed, now, ring, events);
         }
         // Keep a socket until the replica has been notified that it closed.
-        self.sockets.retain(|_, socket| socket.is_known || !socket.stream.is_over());
+        self.sockets.retain(|_, socket| socket.is_known || !socket.stream.is_finished());
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let sockets =
-            self.sockets.values().filter_map(|it| it.unproven.as_ref().map(|it| it.until).or(it.stream.deadline()));
+            self.sockets.values().filter_map(|it| it.unverified.as_ref().map(|it| it.until).or(it.stream.deadline()));
         sockets.chain(self.listeners.values().filter_map(PeerListener::deadline)).min()
     }
 
@@ -418,7 +429,7 @@ impl PeerLinks {
 
 /// A socket that has failed, with the reason.
 #[derive(Debug)]
-pub(super) struct Ended {
+pub(super) struct FailedSocket {
     socket: SocketId,
     reason: String,
 }

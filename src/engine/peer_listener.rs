@@ -26,7 +26,7 @@ use crate::model::time::Instant;
 /// The retry interval while waiting to bind a port that is in use.
 const LISTEN_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 /// The retry interval for a port that another process took while this listener was closed.
-const TAKEN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
+const PORT_LOST_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 #[derive(Debug)]
 pub(super) struct PeerListener {
@@ -44,9 +44,9 @@ pub(super) struct PeerListener {
 
 impl PeerListener {
     /// Binds the local address for this peer, without listening yet. If the port is in use, it blocks the thread for up
-    /// to `patience`.
-    pub(super) fn new(peer: &PeerAddresses, number: u64, patience: Duration) -> Result<Self, SocketError> {
-        let socket = listen(peer, patience)?;
+    /// to `timeout`.
+    pub(super) fn new(peer: &PeerAddresses, number: u64, timeout: Duration) -> Result<Self, SocketError> {
+        let socket = listen(peer, timeout)?;
         tcp::stop_listening(&socket)?;
         Ok(Self {
             address: peer.mine,
@@ -60,14 +60,14 @@ impl PeerListener {
     }
 
     /// Sets the listener's buffer sizes, which accepted connections inherit.
-    pub(super) fn tune(&self, stream: &StreamOptions) {
+    pub(super) fn set_buffer_sizes(&self, stream: &StreamOptions) {
         if let Err(error) = tcp::set_buffers(&self.socket, stream) {
             tracing::warn!(address = %self.address, %error, "cannot set the listener's buffer sizes");
         }
     }
 
     /// Starts or stops listening according to `is_wanted`. This is cheap if nothing changes.
-    pub(super) fn set(&mut self, is_wanted: bool, now: Instant, ring: &mut Ring) {
+    pub(super) fn set_listening(&mut self, is_wanted: bool, now: Instant, ring: &mut Ring) {
         match (is_wanted, self.is_open) {
             (true, false) if self.retry_at.is_none_or(|at| at <= now) => self.open(now, ring),
             (false, true) => self.close(),
@@ -90,7 +90,7 @@ impl PeerListener {
                 if self.retry_at.is_none() {
                     tracing::warn!(%error, "cannot listen for peers; retrying");
                 }
-                self.retry_at = Some(now + TAKEN_RETRY_INTERVAL);
+                self.retry_at = Some(now + PORT_LOST_RETRY_INTERVAL);
                 self.failure = Some(error.to_string());
             }
         }
@@ -111,15 +111,15 @@ impl PeerListener {
         self.retry_at.and(self.failure.as_deref())
     }
 
-    /// Returns the time by which `set` must be called again.
+    /// Returns the time by which `set_listening` must be called again.
     pub(super) fn deadline(&self) -> Option<Instant> {
         self.retry_at
     }
 
-    fn accept(&mut self, is_late: bool, ring: &mut Ring) {
+    fn accept(&mut self, after_pause: bool, ring: &mut Ring) {
         // An accept from before the listener was closed completes by itself.
         if self.is_open && !self.is_waiting {
-            self.is_waiting = stream::accept(&self.socket, is_late, self.tag, ring);
+            self.is_waiting = stream::accept(&self.socket, after_pause, self.tag, ring);
         }
     }
 
@@ -139,10 +139,10 @@ impl PeerListener {
     }
 }
 
-/// Listens on the local address for this peer. Retries for up to `patience` while the port is in use.
+/// Listens on the local address for this peer. Retries for up to `timeout` while the port is in use.
 #[expect(clippy::disallowed_methods, reason = "a port cannot be waited for: it is tried again, before the loop begins")]
-fn listen(peer: &PeerAddresses, patience: Duration) -> Result<OwnedFd, SocketError> {
-    let deadline = clock::now() + patience;
+fn listen(peer: &PeerAddresses, timeout: Duration) -> Result<OwnedFd, SocketError> {
+    let deadline = clock::now() + timeout;
     loop {
         match tcp::listener(peer.mine, &peer.stream) {
             Err(error) if error.is_in_use() && clock::now() < deadline => std::thread::sleep(LISTEN_RETRY_INTERVAL),

@@ -17,7 +17,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 
-use super::handle::{Control, Post};
+use super::handle::{Control, ResourceMailbox};
 use super::specification::ResourceSpec;
 use crate::io::files;
 use crate::model::ids::Ticket;
@@ -65,17 +65,17 @@ pub(super) fn write(file: &Path, disk: &Path, sizes: RememberedSizes) -> std::io
 
 /// Writes the size record on a helper thread, because the state directory may be slow. Returns the completion event
 /// directly if there is nothing to write or no thread can be started.
-pub(super) fn begin(
+pub(super) fn write_in_background(
     spec: &ResourceSpec,
-    post: &Post,
+    mailbox: &ResourceMailbox,
     volume: usize,
     ticket: Ticket,
     sizes: RememberedSizes,
 ) -> Option<Event> {
     let minor = spec.settings.volumes.get(volume).map(|volume| volume.minor);
     let disk = spec.backing.get(volume).and_then(Option::as_ref).map(|paths| paths.data.clone());
-    let place = spec.state_dir.as_deref().zip(minor).map(|(directory, minor)| file(directory, minor));
-    let Some((place, disk)) = place.zip(disk) else {
+    let record_path = spec.state_dir.as_deref().zip(minor).map(|(directory, minor)| file(directory, minor));
+    let Some((record_path, disk)) = record_path.zip(disk) else {
         return Some(Event::Disk { ticket, result: Ok(Bytes::new()) });
     };
     let failed = move |error: std::io::Error| DiskError {
@@ -84,12 +84,12 @@ pub(super) fn begin(
         bytes: sizes.newest,
         reason: error.to_string(),
     };
-    let theirs = post.clone();
-    let begun = std::thread::Builder::new().name("remember".to_owned()).spawn(move || {
-        let result = write(&place, &disk, sizes).map_err(failed);
-        theirs.deliver(Control::Remembered { ticket, result });
+    let theirs = mailbox.clone();
+    let started = std::thread::Builder::new().name("remember".to_owned()).spawn(move || {
+        let result = write(&record_path, &disk, sizes).map_err(failed);
+        theirs.send_blocking(Control::SizesRecorded { ticket, result });
     });
-    begun.err().map(|error| Event::Disk { ticket, result: Err(failed(error)) })
+    started.err().map(|error| Event::Disk { ticket, result: Err(failed(error)) })
 }
 
 #[cfg(test)]
@@ -98,8 +98,8 @@ mod tests {
 
     #[test]
     fn recorded_sizes_are_read_back_only_for_the_same_disk() {
-        let folder = tempfile::tempdir().unwrap();
-        let file = file(folder.path(), 7);
+        let dir = tempfile::tempdir().unwrap();
+        let file = file(dir.path(), 7);
         assert_eq!(file.file_name().and_then(|name| name.to_str()), Some("drbd-minor-7.lkbd"));
         let disk = Path::new("/dev/vg/a disk");
         assert_eq!(read(&file, disk), None);

@@ -29,23 +29,23 @@ use bytes::Bytes;
 
 pub(super) use self::checkpoints::Images;
 pub(crate) use self::stores::StoreNote;
-use super::alarm::Alarm;
-use super::backing::Opened;
-use super::disk_reasons::{Aim, DiskReasons};
-use super::exports::{Exports, names};
+use super::alarm::DeadlineTimers;
+use super::backing::OpenStores;
+use super::disk_reasons::{DiskCommand, DiskReasons};
+use super::exports::{Exports, export_names};
 use super::generations_file::GenerationsFiles;
-use super::handle::{Answer, Control, EngineError, Post};
+use super::handle::{Control, EngineError, ReplyCallback, ResourceMailbox};
 use super::handlers;
-use super::handshakes::Handshakes;
+use super::handshakes::HandshakeThread;
 use super::local_disk::LocalDisks;
-use super::meter::Meter;
-use super::nbd_client::parts;
+use super::meter::RequestMeter;
+use super::nbd_client::split_request_id;
 use super::nbd_server::NbdServer;
 use super::peer_link::PeerLinks;
 use super::remembered;
 use super::snapshot_store::SnapshotStore;
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
-use super::stream::{Break, QUIET_PATIENCE, Stream};
+use super::stream::{QUIET_CHECK_INTERVAL, ReceiveEnd, Stream};
 use super::tag::Tag;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
@@ -65,40 +65,40 @@ use crate::replica::settings::Settings;
 use crate::replica::store::StoreEvent;
 use crate::replica::{Resource, TenureFacts};
 use crate::wire::packet::ReplicationProtocol;
-pub(crate) use observer::{Observation, Observe, ObservedVolume};
+pub(crate) use observer::{Observation, ObservedVolume, ObserverCallback};
 
 /// The size of the ring's submission queue, enough for a typical pass. Further operations wait in the ring's backlog.
 const RING_ENTRIES: u32 = 512;
 
 /// The polling interval for work that gives no completion notification.
-const HOUSEKEEPING: Duration = Duration::from_millis(20);
+const HOUSEKEEPING_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How long unused pool memory is kept for the next burst.
 const TRIM_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The phase of the thread's shutdown, with the callbacks to notify. A stop request during a shutdown joins the
 /// existing ones.
-enum Stopping {
+enum StopPhase {
     /// No stop was requested.
-    No,
+    Running,
     /// Waiting for the NBD clients to close.
-    Clients(Vec<Answer>),
+    Clients(Vec<ReplyCallback>),
     /// Waiting for the replica to complete `Down`.
-    Machine(Vec<Answer>),
+    Replica(Vec<ReplyCallback>),
     /// Waiting for the peer sockets and disk I/O to drain.
-    Sockets(Vec<Answer>),
+    Sockets(Vec<ReplyCallback>),
     /// The loop exits immediately.
     Now,
 }
 
 pub(super) struct ResourceLoop {
     pub(super) spec: ResourceSpec,
-    post: Post,
+    mailbox: ResourceMailbox,
     pub(super) resource: Resource,
     now: Instant,
     events: VecDeque<Event>,
     actions: Vec<Action>,
-    answers: BTreeMap<CommandId, Answer>,
+    callbacks: BTreeMap<CommandId, ReplyCallback>,
     /// The settings of `Adjust` commands that the replica has not accepted yet.
     adjusting: BTreeMap<CommandId, Settings>,
     /// For each volume, the attach whose stores a helper thread is opening. The entry stays until the helper returns,
@@ -106,24 +106,24 @@ pub(super) struct ResourceLoop {
     opening: Vec<Option<CommandId>>,
     /// Why each diskless volume has no disk, for the status.
     reasons: DiskReasons,
-    stopping: Stopping,
+    stopping: StopPhase,
     /// The facts most recently reported to the cluster manager.
-    pub(super) told_manager: Option<TenureFacts>,
+    pub(super) reported_facts: Option<TenureFacts>,
     /// For each volume, whether it blocks other volumes' resyncs (`resync-after`).
-    holds_up: Vec<bool>,
+    blocks_resync: Vec<bool>,
     /// For each volume, whether another volume blocks its resync.
-    held: Vec<bool>,
+    is_resync_blocked: Vec<bool>,
     /// Whether a poll of the mailbox is in the ring.
     is_polling: bool,
-    alarm: Alarm,
+    alarm: DeadlineTimers,
     pool: BufferPool,
     trim_at: Instant,
     disks: LocalDisks,
     links: PeerLinks,
     nbd: NbdServer,
     /// The request statistics: index 0 for writes, 1 for reads.
-    meters: [Meter; 2],
-    handshakes: Handshakes,
+    meters: [RequestMeter; 2],
+    handshakes: HandshakeThread,
     images: Option<Images>,
     /// The checkpoint whose images ended last, and why. A client that asks for them is told.
     ended_images: Option<(CheckpointId, String)>,
@@ -134,21 +134,25 @@ pub(super) struct ResourceLoop {
     /// The time of the next check for expired undo snapshots. `None` if there are no snapshots.
     snapshot_expires_at: Option<Instant>,
     /// The volumes whose undo snapshot is exported.
-    undo_shown: BTreeSet<usize>,
-    difference_watcher: Option<differences::Watcher>,
-    size_watcher: Option<sizes::Watcher>,
+    exported_undo: BTreeSet<usize>,
+    difference_watcher: Option<differences::DifferenceReporter>,
+    size_watcher: Option<sizes::SizeReporter>,
     observer: Option<observer::Observer>,
     // Dropped last, because dropping it waits for the I/O in flight.
     ring: Ring,
 }
 
 impl ResourceLoop {
-    pub(super) fn new(spec: ResourceSpec, extensions: Extensions, post: Post) -> Result<Self, EngineError> {
+    pub(super) fn new(
+        spec: ResourceSpec,
+        extensions: Extensions,
+        mailbox: ResourceMailbox,
+    ) -> Result<Self, EngineError> {
         let pool = BufferPool::new();
-        let patience = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
-        need_certificates(&spec, &spec.peers)?;
+        let timeout = spec.settings.peers.iter().map(|peer| peer.connect_interval).collect();
+        require_certificates(&spec, &spec.peers)?;
         let links =
-            PeerLinks::new(&spec.peers, spec.link_tls.clone(), patience, pool.clone()).map_err(EngineError::Listen)?;
+            PeerLinks::new(&spec.peers, spec.link_tls.clone(), timeout, pool.clone()).map_err(EngineError::Listen)?;
         let mut nbd = NbdServer::new(&spec.nbd, &spec.nbd_passed, spec.nbd_limits, spec.nbd_tls.clone(), pool.clone())?;
         nbd.shared_port = extensions.shared_port;
         let mut resource = Resource::new(spec.settings.clone());
@@ -156,43 +160,43 @@ impl ResourceLoop {
         resource.set_nbd_port_offset(extensions.nbd_port_offset);
         extensions.swapped_node_ids.into_iter().for_each(|volume| resource.permit_node_id_swap(volume));
         let volumes = spec.settings.volumes.len();
-        let (snapshots, found) = SnapshotStore::open(spec.undo.clone(), &spec.settings, &post);
+        let (snapshots, found) = SnapshotStore::open(spec.undo.clone(), &spec.settings, &mailbox);
         let ring = Ring::new(RING_ENTRIES)?;
-        spec.resync_order.enter(&spec.settings.name, &spec.settings.volumes, &post);
+        spec.resync_order.register(&spec.settings.name, &spec.settings.volumes, &mailbox);
         Ok(Self {
             generations: GenerationsFiles::restore(&spec, &mut resource),
             resource,
             now: clock::now(),
             events: found.into(),
             actions: Vec::new(),
-            answers: BTreeMap::new(),
+            callbacks: BTreeMap::new(),
             adjusting: BTreeMap::new(),
             opening: vec![None; volumes],
             reasons: DiskReasons::new(volumes),
-            stopping: Stopping::No,
-            told_manager: None,
-            holds_up: vec![false; volumes],
-            held: vec![false; volumes],
+            stopping: StopPhase::Running,
+            reported_facts: None,
+            blocks_resync: vec![false; volumes],
+            is_resync_blocked: vec![false; volumes],
             is_polling: false,
-            alarm: Alarm::default(),
+            alarm: DeadlineTimers::default(),
             disks: LocalDisks::new(volumes, pool.clone()),
             pool,
             trim_at: clock::now() + TRIM_INTERVAL,
             links,
             nbd,
             meters: Default::default(),
-            handshakes: Handshakes::default(),
+            handshakes: HandshakeThread::default(),
             images: None,
             ended_images: None,
             is_busy: false,
             snapshots,
             snapshot_expires_at: Some(clock::now()),
-            undo_shown: BTreeSet::new(),
+            exported_undo: BTreeSet::new(),
             difference_watcher: None,
             size_watcher: None,
             observer: None,
             ring,
-            post,
+            mailbox,
             spec,
         })
     }
@@ -207,28 +211,28 @@ impl ResourceLoop {
         loop {
             self.pump();
             self.advance_stop();
-            if matches!(self.stopping, Stopping::Now) {
+            if matches!(self.stopping, StopPhase::Now) {
                 return Ok(());
             }
-            let patience = if self.events.is_empty() { self.patience() } else { Some(Duration::ZERO) };
-            self.wait(patience, &mut completions)?;
+            let timeout = if self.events.is_empty() { self.wait_timeout() } else { Some(Duration::ZERO) };
+            self.wait(timeout, &mut completions)?;
             if self.resource.next_deadline().is_some_and(|deadline| deadline <= self.now) {
                 self.events.push_back(Event::Timer);
             }
             if self.snapshot_expires_at.is_some_and(|at| at <= self.now) {
-                self.tend_snapshots();
+                self.expire_snapshots();
             }
             self.handle_events();
             if self.disks.is_about_to_copy() {
-                self.copy(&mut completions)?;
+                self.copy_inline(&mut completions)?;
             }
-            self.answer_block_status();
-            self.tend_images();
-            self.tell_resync_order();
-            self.tell_differences();
+            self.advance_block_status();
+            self.service_images();
+            self.update_resync_order();
+            self.report_differences();
             self.report_sizes();
             self.notify_observer();
-            self.tell_manager();
+            self.report_facts();
             self.generations.update(&self.resource);
             if self.trim_at <= self.now {
                 self.pool.trim();
@@ -239,7 +243,7 @@ impl ResourceLoop {
 
     /// Performs all page cache copies of a pass in one batch, because interleaving them with the replica's steps would
     /// thrash the CPU caches. The peer's packets are sent first, so that the peer works in parallel.
-    fn copy(&mut self, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
+    fn copy_inline(&mut self, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
         if self.links.has_unsent() {
             self.pump_links();
             self.wait(Some(Duration::ZERO), completions)?;
@@ -252,14 +256,14 @@ impl ResourceLoop {
 
     /// Waits up to `patience` for completions, and turns them into events. Busy-polls instead of sleeping if the last
     /// wait was short.
-    fn wait(&mut self, patience: Option<Duration>, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
+    fn wait(&mut self, timeout: Option<Duration>, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
         let awake_until = self.now + self.spec.busy_poll;
         loop {
-            let polls = self.is_busy && patience != Some(Duration::ZERO);
-            self.ring.submit_and_wait(if polls { Some(Duration::ZERO) } else { patience })?;
+            let polls = self.is_busy && timeout != Some(Duration::ZERO);
+            self.ring.submit_and_wait(if polls { Some(Duration::ZERO) } else { timeout })?;
             self.ring.completions(completions);
             self.now = clock::now();
-            if patience != Some(Duration::ZERO) {
+            if timeout != Some(Duration::ZERO) {
                 self.is_busy = self.now < awake_until;
             }
             if !polls || !completions.is_empty() {
@@ -274,7 +278,7 @@ impl ResourceLoop {
     fn on_received(
         &mut self,
         tag: Tag,
-        take: impl FnOnce(&mut Stream, &mut Handshakes, &mut Vec<Bytes>) -> Result<(), Break>,
+        take: impl FnOnce(&mut Stream, &mut HandshakeThread, &mut Vec<Bytes>) -> Result<(), ReceiveEnd>,
     ) {
         let Self { now, ring, events, handshakes, .. } = self;
         let take = |stream: &mut Stream, out: &mut Vec<Bytes>| take(stream, handshakes, out);
@@ -282,7 +286,7 @@ impl ResourceLoop {
             Tag::NbdReceive(client) => self.nbd.on_received(client, take, *now, ring),
             Tag::PeerReceive(socket) => {
                 if let Some(ended) = self.links.on_received(socket, take, events) {
-                    self.links.on_ended(ended, *now, ring, events);
+                    self.links.on_failed(ended, *now, ring, events);
                 }
             }
             _ => unreachable!("nothing else receives"),
@@ -293,13 +297,13 @@ impl ResourceLoop {
         let Self { now, ring, events, .. } = self;
         match Tag::decode(completion.tag) {
             Tag::Ignored => {}
-            Tag::Mailbox => self.on_mail(),
-            Tag::Alarm(number) => self.alarm.on_ended(number),
+            Tag::Mailbox => self.on_mailbox_ready(),
+            Tag::Alarm(number) => self.alarm.on_fired(number),
             Tag::Disk(job) => {
                 self.disks.on_completion(job, completion, ring, events);
                 for (volume, error) in self.disks.take_errors() {
                     let disk = self.resource.volume_facts(volume).disk;
-                    self.reasons.failed(volume, !matches!(disk, DiskState::Diskless | DiskState::Failed), &error);
+                    self.reasons.record_error(volume, !matches!(disk, DiskState::Diskless | DiskState::Failed), &error);
                 }
             }
             Tag::PeerAccept(listener) => self.links.on_accepted(listener, completion, *now, ring, events),
@@ -308,16 +312,16 @@ impl ResourceLoop {
                 self.on_received(tag, |stream, handshakes, out| stream.on_received(completion, handshakes, out));
             }
             Tag::Handshakes => {
-                for shaken in self.handshakes.take() {
-                    self.on_received(shaken.tag, |stream, _, out| stream.on_shaken(shaken, out));
+                for handshake in self.handshakes.take() {
+                    self.on_received(handshake.tag, |stream, _, out| stream.on_handshake_result(handshake, out));
                 }
             }
             Tag::PeerSend(socket) => {
                 if let Some(ended) = self.links.on_sent(socket, &completion, events) {
-                    self.links.on_ended(ended, *now, ring, events);
+                    self.links.on_failed(ended, *now, ring, events);
                 }
             }
-            Tag::Holes => self.nbd.status.on_found(completion),
+            Tag::Holes => self.nbd.status.on_holes_found(completion),
             Tag::NbdAccept(listener) => self.nbd.on_accepted(listener, completion, *now, ring),
             Tag::NbdSend(client) => self.nbd.on_sent(client, &completion, *now, ring),
         }
@@ -336,13 +340,13 @@ impl ResourceLoop {
     }
 
     /// Notifies the other resources when a volume here starts or stops blocking their resyncs (`resync-after`).
-    fn tell_resync_order(&mut self) {
-        for (index, told) in self.holds_up.iter_mut().enumerate() {
-            let holds_up = self.resource.holds_up_resyncs(index);
-            if *told != holds_up {
-                *told = holds_up;
+    fn update_resync_order(&mut self) {
+        for (index, recorded) in self.blocks_resync.iter_mut().enumerate() {
+            let blocks_resync = self.resource.holds_up_resyncs(index);
+            if *recorded != blocks_resync {
+                *recorded = blocks_resync;
                 let settings = &self.spec.settings;
-                self.spec.resync_order.note(&settings.name, settings.volumes[index].number, holds_up);
+                self.spec.resync_order.set_blocking(&settings.name, settings.volumes[index].number, blocks_resync);
             }
         }
     }
@@ -351,8 +355,8 @@ impl ResourceLoop {
         self.with_exports(|nbd, exports, events, ring| nbd.step(exports, events, ring));
     }
 
-    fn answer_block_status(&mut self) {
-        if self.with_exports(|nbd, exports, _, ring| nbd.answer_block_status(exports, ring)) {
+    fn advance_block_status(&mut self) {
+        if self.with_exports(|nbd, exports, _, ring| nbd.advance_block_status(exports, ring)) {
             // The reply may unblock buffered input from that client.
             self.handle_events();
         }
@@ -366,7 +370,7 @@ impl ResourceLoop {
             settings: &self.spec.settings,
             resource: &self.resource,
             disks: &self.disks,
-            undo_shown: &self.undo_shown,
+            exported_undo: &self.exported_undo,
             images: self.images.as_ref(),
             ended_images: self.ended_images.as_ref(),
             now: self.now,
@@ -388,22 +392,24 @@ impl ResourceLoop {
                     RequestKind::Write { payload, .. } => payload.len() as u64,
                     _ => 0,
                 };
-                self.meters[direction(*id)].begin(self.now, bytes);
+                self.meters[meter_index(*id)].begin(self.now, bytes);
             }
-            (Event::UndoRead { id, range, .. }, _) => self.meters[direction(*id)].begin(self.now, range.bytes()),
+            (Event::UndoRead { id, range, .. }, _) => self.meters[meter_index(*id)].begin(self.now, range.bytes()),
             (Event::Disk { ticket, result: Err(error) }, _) => {
                 // End the images first, so that a failed sync also fails the writes that they were holding.
                 self.end_images(&error.to_string());
-                self.disks.on_failure_heard(*ticket);
+                self.disks.on_failure_reported(*ticket);
                 self.fail_damaged_disks();
             }
-            (Event::Disk { ticket, .. }, Some(images)) => images.volumes.iter_mut().for_each(|it| it.on_ended(*ticket)),
+            (Event::Disk { ticket, .. }, Some(images)) => {
+                images.volumes.iter_mut().for_each(|it| it.on_completed(*ticket))
+            }
             _ => {}
         }
         let mut actions = std::mem::take(&mut self.actions);
         self.resource.handle(self.now, event, &mut actions);
         if let Some(socket) = ended {
-            self.links.forget(socket);
+            self.links.suppress_events(socket);
         }
         for action in actions.drain(..) {
             self.perform(action);
@@ -429,41 +435,55 @@ impl ResourceLoop {
                 self.perform_store(volume, ticket, snapshot, operation);
             }
             Action::NoteGeneration { volume, generation, began } => {
-                self.events.extend(self.snapshots.note_generation(&self.spec.settings, volume, generation, began));
+                self.events.extend(self.snapshots.record_generation_start(
+                    &self.spec.settings,
+                    volume,
+                    generation,
+                    began,
+                ));
             }
             Action::ReleaseDisk { volume } => {
-                self.keep_checkpoints(volume);
+                self.save_checkpoints(volume);
                 self.events.extend(self.disks.release(volume, &mut self.ring));
             }
             Action::Remember { volume, ticket, sizes } => {
-                self.events.extend(remembered::begin(&self.spec, &self.post, volume, ticket, sizes));
+                self.events.extend(remembered::write_in_background(&self.spec, &self.mailbox, volume, ticket, sizes));
             }
-            Action::Measure { volume } => self.events.extend(self.disks.measure(volume)),
+            Action::Measure { volume } => self.events.extend(self.disks.measure_sizes(volume)),
             Action::Dial { peer } => self.links.dial(peer, &mut self.ring, &mut self.events),
             Action::Send { socket, head, payload } => self.links.send(socket, head, payload),
             Action::Throttle { socket, stop } => self.links.throttle(socket, stop),
             Action::Close { socket, how } => self.links.close(socket, how, self.now, &mut self.ring),
             Action::Reply { id, result } => {
-                self.meters[direction(id)].complete(self.now, result.is_err());
-                self.nbd.reply(id, result, &mut self.events);
+                self.meters[meter_index(id)].complete(self.now, result.is_err());
+                self.nbd.on_replica_reply(id, result, &mut self.events);
             }
-            Action::Answer { id, result } => self.on_answer(id, result),
+            Action::Answer { id, result } => self.on_command_result(id, result),
             Action::RunHandler { id, handler, volume, peer } => {
                 let status = self.resource.status(self.now);
-                self.events.extend(handlers::begin(&self.spec, &status, &self.post, id, handler, (volume, peer)));
+                self.events.extend(handlers::start_handler(
+                    &self.spec,
+                    &status,
+                    &self.mailbox,
+                    id,
+                    handler,
+                    (volume, peer),
+                ));
             }
-            Action::TellLoss(lost) => self.tell_loss(lost),
-            Action::TellReturn { peer } => self.tell_return(peer),
-            Action::TellOvertaken { floor } => self.tell_overtaken(floor),
-            Action::MissHandler { handler, volume, peer } => handlers::miss(&self.spec, handler, (volume, peer)),
-            Action::Log { level, sentence } => log(&self.spec.settings.name, level, &sentence),
+            Action::TellLoss(lost) => self.report_lost_copy(lost),
+            Action::TellReturn { peer } => self.report_peer_return(peer),
+            Action::TellOvertaken { floor } => self.report_overtaken(floor),
+            Action::MissHandler { handler, volume, peer } => {
+                handlers::report_unconfigured(&self.spec, handler, (volume, peer))
+            }
+            Action::Log { level, sentence: message } => log(&self.spec.settings.name, level, &message),
         }
     }
 
     /// Queues all I/O that is ready, so that one ring enter submits it.
     fn pump(&mut self) {
-        if self.resource.role() != Role::Primary && self.nbd.has_openers() {
-            self.nbd.close_openers("the resource is no longer Primary here");
+        if self.resource.role() != Role::Primary && self.nbd.has_volume_clients() {
+            self.nbd.close_volume_clients("the resource is no longer Primary here");
         }
         self.end_stale_exports();
         let resource = &self.resource;
@@ -482,17 +502,17 @@ impl ResourceLoop {
     }
 
     /// Returns the timeout for the next wait. `None` means to wait for the next completion.
-    fn patience(&mut self) -> Option<Duration> {
+    fn wait_timeout(&mut self) -> Option<Duration> {
         let trim = (self.pool.cached_bytes() > 0).then_some(self.trim_at);
-        let quiet = self.ring.has_quiet_sends().then(|| self.now + QUIET_PATIENCE);
+        let quiet = self.ring.has_quiet_sends().then(|| self.now + QUIET_CHECK_INTERVAL);
         let own = [quiet, self.snapshot_expires_at, trim, self.images.as_ref().map(Images::deadline)];
         let parts = [self.resource.next_deadline(), self.links.next_deadline(), self.nbd.next_deadline()];
         let deadlines = own.into_iter().chain(parts);
-        let patience = self.alarm.patience(self.now, deadlines.flatten().min(), &mut self.ring);
-        if self.disks.is_retiring() {
-            Some(patience.map_or(HOUSEKEEPING, |patience| patience.min(HOUSEKEEPING)))
+        let timeout = self.alarm.wait_timeout(self.now, deadlines.flatten().min(), &mut self.ring);
+        if self.disks.has_released_descriptors() {
+            Some(timeout.map_or(HOUSEKEEPING_INTERVAL, |timeout| timeout.min(HOUSEKEEPING_INTERVAL)))
         } else {
-            patience
+            timeout
         }
     }
 
@@ -501,127 +521,131 @@ impl ResourceLoop {
         if self.is_polling {
             return;
         }
-        let descriptor = self.post.mailbox.waker().descriptor().clone();
+        let descriptor = self.mailbox.mailbox.waker().descriptor().clone();
         let operation = Operation::PollAdd { descriptor, events: u32::from(libc::POLLIN.cast_unsigned()) };
         self.is_polling = self.ring.push_tagged(operation, Tag::Mailbox.encode()).is_ok();
     }
 
-    fn on_mail(&mut self) {
+    fn on_mailbox_ready(&mut self) {
         self.is_polling = false;
         let mut messages = Vec::new();
-        self.post.mailbox.drain(&mut messages);
+        self.mailbox.mailbox.drain(&mut messages);
         for message in messages {
             self.on_control(message);
         }
-        self.look_at_resync_order();
+        self.apply_resync_order();
     }
 
     /// Applies changes in the `resync-after` state. It runs after any message, because the notification may have been
     /// dropped by a full mailbox.
-    fn look_at_resync_order(&mut self) {
-        for (volume, held) in self.spec.resync_order.held(&self.spec.settings.name) {
-            if self.held.get(volume).is_some_and(|told| *told != held) {
-                self.held[volume] = held;
-                self.events.push_back(Event::ResyncOrder { volume, held });
+    fn apply_resync_order(&mut self) {
+        for (volume, is_resync_blocked) in self.spec.resync_order.blocked_volumes(&self.spec.settings.name) {
+            if self.is_resync_blocked.get(volume).is_some_and(|recorded| *recorded != is_resync_blocked) {
+                self.is_resync_blocked[volume] = is_resync_blocked;
+                self.events.push_back(Event::ResyncOrder { volume, held: is_resync_blocked });
             }
         }
     }
 
-    fn tune(&mut self, peers: Vec<PeerAddresses>) -> Result<(), Refusal> {
-        let tuned = need_certificates(&self.spec, &peers).and_then(|()| Ok(self.links.tune(&peers)?));
-        tuned.map_err(|error| Refusal::configuration(ConfigurationRefusal::InvalidRequest, error.to_string()))?;
+    fn set_peer_addresses(&mut self, peers: Vec<PeerAddresses>) -> Result<(), Refusal> {
+        let result = require_certificates(&self.spec, &peers).and_then(|()| Ok(self.links.set_addresses(&peers)?));
+        result.map_err(|error| Refusal::configuration(ConfigurationRefusal::InvalidRequest, error.to_string()))?;
         self.spec.peers = peers;
         Ok(())
     }
 
     fn on_control(&mut self, message: Control) {
         match message {
-            Control::Command { id, command, answer } => self.on_command(id, command, answer),
+            Control::Command { id, command, callback } => self.on_command(id, command, callback),
             Control::Digests { id, digests } => self.resource.stage_digests(id, digests),
-            Control::DiskReason { volume, sentence } => self.reasons.set(volume, Some(sentence)),
+            Control::DiskReason { volume, message: text } => self.reasons.set(volume, Some(text)),
             Control::SharedPort(message) => self.on_shared_port(message),
             Control::Manager(event) => self.events.push_back(event),
-            Control::Attach { id, volume, force, answer } => self.begin_attach(id, volume, force, answer),
-            Control::ForcedResize { id, volume, command, answer } => {
+            Control::Attach { id, volume, force, callback } => self.begin_attach(id, volume, force, callback),
+            Control::ForcedResize { id, volume, command, callback } => {
                 self.handle_store(volume, StoreEvent::ResizeForced(id));
-                self.on_command(id, command, answer);
+                self.on_command(id, command, callback);
             }
             Control::StoreFinding { volume, finding } => self.on_store_finding(volume, finding),
-            Control::StoreNotes(answer) => answer(self.store_notes()),
+            Control::StoreNotes(callback) => callback(self.store_notes()),
             Control::Opened { id, volume, opened } => self.on_opened(id, volume, opened),
-            // `on_mail` checks the resync order after every batch of messages.
+            // `on_mailbox_ready` checks the resync order after every batch of messages.
             Control::ResyncOrder => {}
-            Control::Remembered { ticket, result } => {
+            Control::SizesRecorded { ticket, result } => {
                 self.events.push_back(Event::Disk { ticket, result: result.map(|()| Bytes::new()) });
             }
-            Control::HandlerEnded { id, exit } => self.events.push_back(Event::HandlerEnded { id, exit }),
-            Control::Stored(stored) => {
+            Control::HandlerExited { id, exit } => self.events.push_back(Event::HandlerEnded { id, exit }),
+            Control::SnapshotResults(stored) => {
                 self.events.extend(stored.into_iter().map(|(ticket, result)| Event::Stored { ticket, result }));
             }
-            Control::SplitBrain { ranges_max, answer } => {
+            Control::SplitBrain { ranges_max, callback } => {
                 self.handle_events();
-                answer(self.split_brain(ranges_max));
+                callback(self.split_brain_report(ranges_max));
             }
-            Control::Difference { id, volume, request, answer } => {
-                self.on_difference_request(id, volume, request, answer)
+            Control::Difference { id, volume, request, callback } => {
+                self.on_difference_request(id, volume, request, callback)
             }
-            Control::Differences { ranges_max, answer } => answer(self.differences(ranges_max)),
-            Control::WatchSizes(notify) => self.size_watcher = Some(sizes::Watcher::new(notify)),
-            Control::WatchDifferences(notify) => self.difference_watcher = Some(differences::Watcher::new(notify)),
+            Control::Differences { ranges_max, callback } => callback(self.differences(ranges_max)),
+            Control::WatchSizes(notify) => self.size_watcher = Some(sizes::SizeReporter::new(notify)),
+            Control::WatchDifferences(notify) => {
+                self.difference_watcher = Some(differences::DifferenceReporter::new(notify))
+            }
             Control::Observe(notify) => self.observer = Some(observer::Observer::new(notify)),
-            Control::Undo { volume, show, answer } => {
+            Control::ExportUndo { volume, show, callback } => {
                 self.handle_events();
-                self.show_undo(volume, show, answer);
+                self.set_undo_exported(volume, show, callback);
             }
-            Control::Checkpoint { command, id, since, answer } => self.make_checkpoint(command, id, since, answer),
-            Control::Checkpoints(answer) => answer(self.checkpoints()),
-            Control::Release(id) if self.images.as_ref().is_some_and(|it| it.id == id) => {
+            Control::Checkpoint { command, id, since, callback } => {
+                self.create_checkpoint(command, id, since, callback)
+            }
+            Control::Checkpoints(callback) => callback(self.checkpoints()),
+            Control::ReleaseImages(id) if self.images.as_ref().is_some_and(|it| it.id == id) => {
                 self.end_images("it was released")
             }
-            Control::Release(_) => {}
-            Control::Image { id, volume, done } => self.on_image(id, volume, done),
-            Control::Tune { peers, answer } => answer(self.tune(peers)),
-            Control::GiveUp(id) => {
-                self.answers.remove(&id);
-                self.reasons.give_up(id);
+            Control::ReleaseImages(_) => {}
+            Control::Image { id, volume, done } => self.on_image_result(id, volume, done),
+            Control::SetAddresses { peers, callback } => callback(self.set_peer_addresses(peers)),
+            Control::Cancel(id) => {
+                self.callbacks.remove(&id);
+                self.reasons.cancel(id);
                 self.events.push_back(Event::CommandGivenUp(id));
             }
-            Control::Status(answer) => {
+            Control::Status(callback) => {
                 // Handle queued events first, so that the status reflects all earlier messages.
                 self.handle_events();
-                answer(self.status());
+                callback(self.status());
             }
-            Control::Vitals(answer) => {
+            Control::Vitals(callback) => {
                 self.handle_events();
                 let [writes, reads] = self.meters.map(|meter| meter.read(self.now));
-                answer(self.status(), Vitals { reads, writes, ..self.resource.vitals(self.now) });
+                callback(self.status(), Vitals { reads, writes, ..self.resource.vitals(self.now) });
             }
-            Control::StopGracefully(answer) => self.begin_stop(answer),
-            Control::StopNow => self.stopping = Stopping::Now,
+            Control::StopGracefully(callback) => self.begin_stop(callback),
+            Control::StopNow => self.stopping = StopPhase::Now,
         }
     }
 
-    fn on_command(&mut self, id: CommandId, command: Command, answer: Answer) {
+    fn on_command(&mut self, id: CommandId, command: Command, callback: ReplyCallback) {
         match (&self.stopping, &command) {
-            (Stopping::No, _) => {}
+            (StopPhase::Running, _) => {}
             // The replica tracks only one `Down` command, which the loop itself has issued or will issue.
-            (_, Command::Down) => return self.begin_stop(answer),
-            (Stopping::Sockets(_) | Stopping::Now, _) => return answer(Err(stopped())),
+            (_, Command::Down) => return self.begin_stop(callback),
+            (StopPhase::Sockets(_) | StopPhase::Now, _) => return callback(Err(stopping_refusal())),
             // Allow other commands, so that an operator can unblock the shutdown.
-            (Stopping::Clients(_) | Stopping::Machine(_), _) => {}
+            (StopPhase::Clients(_) | StopPhase::Replica(_), _) => {}
         }
         if let Command::Detach { volume, .. } = &command
-            && self.give_up_opening(*volume)
+            && self.cancel_opening(*volume)
         {
-            return answer(Ok(()));
+            return callback(Ok(()));
         }
-        self.answers.insert(id, answer);
+        self.callbacks.insert(id, callback);
         if let Command::Adjust { peers, volumes, handlers, suspend_without_data } = command.clone() {
             let settings = Settings { peers, volumes, handlers, suspend_without_data, ..self.spec.settings.clone() };
             self.adjusting.insert(id, settings);
         }
         if let Command::Detach { volume, .. } = &command {
-            self.reasons.begin(id, *volume, Aim::Detach);
+            self.reasons.begin(id, *volume, DiskCommand::Detach);
         }
         if matches!(command, Command::Down) {
             self.reasons.begin_down(id);
@@ -629,18 +653,18 @@ impl ResourceLoop {
         self.events.push_back(Event::Command { id, command });
     }
 
-    fn on_answer(&mut self, id: CommandId, result: Result<(), Refusal>) {
+    fn on_command_result(&mut self, id: CommandId, result: Result<(), Refusal>) {
         let result = result.map_err(|refusal| self.reasons.with_cause(id, refusal, &self.spec.backing));
         self.reasons.complete(id, &result);
         self.record_owners();
         if let Some(settings) = self.adjusting.remove(&id).filter(|_| result.is_ok()) {
-            self.spec.resync_order.enter(&settings.name, &settings.volumes, &self.post);
+            self.spec.resync_order.register(&settings.name, &settings.volumes, &self.mailbox);
             self.spec.settings = settings;
         }
         if id == CommandId::OF_THE_LOOP {
             self.on_down(result);
-        } else if let Some(answer) = self.answers.remove(&id) {
-            answer(result);
+        } else if let Some(callback) = self.callbacks.remove(&id) {
+            callback(result);
         }
     }
 
@@ -649,9 +673,9 @@ impl ResourceLoop {
         for (peer, ends) in status.peers.iter_mut().zip(&self.spec.peers) {
             peer.path =
                 Some(PathStatus { this_host: ends.mine, remote_host: ends.peer, has_tls: self.links.are_encrypted() });
-            self.links.add_obstacle(peer);
+            self.links.add_listen_failure(peer);
         }
-        let names = names(&self.spec.settings);
+        let names = export_names(&self.spec.settings);
         let own = self.spec.peers.first().map(|peer| peer.mine.ip());
         let volumes = self.spec.settings.volumes.iter().enumerate();
         for (index, settings) in volumes {
@@ -674,59 +698,60 @@ impl ResourceLoop {
 
 /// Attaching disks.
 impl ResourceLoop {
-    fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, answer: Answer) {
-        let refuse = |code: ConfigurationRefusal, sentence: String| Refusal {
+    fn begin_attach(&mut self, id: CommandId, volume: usize, force: bool, callback: ReplyCallback) {
+        let refuse = |code: ConfigurationRefusal, message: String| Refusal {
             code: Code::Configuration(code),
-            sentence,
+            sentence: message,
             next: None,
         };
         let Some(paths) = self.spec.backing.get(volume).cloned().flatten() else {
-            return answer(Err(refuse(
+            return callback(Err(refuse(
                 ConfigurationRefusal::NoDisk,
                 format!("volume {volume} has no disk configured"),
             )));
         };
-        if !matches!(self.stopping, Stopping::No) {
-            return answer(Err(stopped()));
+        if !matches!(self.stopping, StopPhase::Running) {
+            return callback(Err(stopping_refusal()));
         }
-        if let Some(how) = self.has_disk_already(volume) {
+        if let Some(how) = self.attach_conflict(volume) {
             let code = ConfigurationRefusal::AlreadyAttached;
-            return answer(Err(refuse(code, format!("{}: {how}", paths.data.display()))));
+            return callback(Err(refuse(code, format!("{}: {how}", paths.data.display()))));
         }
-        let (direct, patience, post) = (self.spec.direct, self.spec.lock_patience, self.post.clone());
+        let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_timeout, self.mailbox.clone());
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
         let kept = self.spec.state_dir.as_ref().map(|directory| remembered::file(directory, minor));
         let checkpoints = self.checkpoints_file(volume);
         let inspect = self.store_inspector(volume, force);
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
-            let opened = Opened::open(&paths, direct, patience).map(|opened| {
+            let opened = OpenStores::open(&paths, direct, timeout).map(|opened| {
                 let remembered = kept.and_then(|kept| remembered::read(&kept, &paths.data));
-                Box::new(Opened {
-                    remembered,
+                Box::new(OpenStores {
+                    recorded_sizes: remembered,
                     inspected: Some(Box::new(inspect(&opened))),
-                    checkpoints: checkpoints.as_deref().and_then(checkpoints::take_kept),
+                    checkpoints: checkpoints.as_deref().and_then(checkpoints::take_saved),
                     ..opened
                 })
             });
             // If the resource has stopped in the meantime, the message is dropped, which closes the stores.
-            post.deliver(Control::Opened { id, volume, opened });
+            mailbox.send_blocking(Control::Opened { id, volume, opened });
         });
         match helper {
             Ok(_) => {
                 self.opening[volume] = Some(id);
-                self.reasons.begin(id, volume, Aim::Open);
-                self.answers.insert(id, answer);
+                self.reasons.begin(id, volume, DiskCommand::Open);
+                self.callbacks.insert(id, callback);
             }
-            Err(error) => {
-                answer(Err(refuse(ConfigurationRefusal::OutOfMemory, format!("cannot start a helper thread: {error}"))))
-            }
+            Err(error) => callback(Err(refuse(
+                ConfigurationRefusal::OutOfMemory,
+                format!("cannot start a helper thread: {error}"),
+            ))),
         }
     }
 
     /// Returns the reason why another attach of this volume is not possible now, if there is one.
-    fn has_disk_already(&self, volume: usize) -> Option<&'static str> {
+    fn attach_conflict(&self, volume: usize) -> Option<&'static str> {
         match self.opening[volume] {
-            Some(id) if self.answers.contains_key(&id) => Some("is being opened for a pending attach"),
+            Some(id) if self.callbacks.contains_key(&id) => Some("is being opened for a pending attach"),
             Some(_) => Some("is still being opened for an attach that was cancelled"),
             None if !self.disks.has(volume) => None,
             None => match self.resource.volume_facts(volume).disk {
@@ -738,22 +763,22 @@ impl ResourceLoop {
     }
 
     /// Cancels the volume's attach if its stores are still being opened. Returns false if there is no such attach.
-    fn give_up_opening(&mut self, volume: usize) -> bool {
-        let Some(id) = self.opening.get(volume).copied().flatten().filter(|id| self.answers.contains_key(id)) else {
+    fn cancel_opening(&mut self, volume: usize) -> bool {
+        let Some(id) = self.opening.get(volume).copied().flatten().filter(|id| self.callbacks.contains_key(id)) else {
             return false;
         };
-        let (code, sentence) = (ConfigurationRefusal::Interrupted, "detached while it was being opened".to_owned());
-        self.on_answer(id, Err(Refusal { code: Code::Configuration(code), sentence, next: None }));
+        let (code, message) = (ConfigurationRefusal::Interrupted, "detached while it was being opened".to_owned());
+        self.on_command_result(id, Err(Refusal { code: Code::Configuration(code), sentence: message, next: None }));
         true
     }
 
-    fn on_opened(&mut self, id: CommandId, volume: usize, opened: Result<Box<Opened>, Refusal>) {
+    fn on_opened(&mut self, id: CommandId, volume: usize, opened: Result<Box<OpenStores>, Refusal>) {
         self.opening[volume] = None;
-        let is_wanted = self.answers.contains_key(&id) && matches!(self.stopping, Stopping::No);
+        let is_wanted = self.callbacks.contains_key(&id) && matches!(self.stopping, StopPhase::Running);
         match opened {
-            Err(refusal) => self.on_answer(id, Err(refusal)),
+            Err(refusal) => self.on_command_result(id, Err(refusal)),
             // The attach was cancelled in the meantime, so close the stores again.
-            Ok(_) if !is_wanted => drop(self.answers.remove(&id)),
+            Ok(_) if !is_wanted => drop(self.callbacks.remove(&id)),
             Ok(mut opened) => {
                 self.events.push_back(Event::CheckpointsFound { volume, kept: opened.checkpoints.take() });
                 if !self.spec.settings.volumes[volume].disk_timeout.is_zero() {
@@ -762,8 +787,8 @@ impl ResourceLoop {
                 }
                 self.on_stores_opened(volume, &mut opened);
                 let facts = opened.facts();
-                self.disks.place(volume, *opened, &mut self.ring);
-                self.reasons.opened(id);
+                self.disks.install(volume, *opened, &mut self.ring);
+                self.reasons.on_opened(id);
                 self.events.push_back(Event::Command { id, command: Command::Attach { volume, facts } });
             }
         }
@@ -772,42 +797,42 @@ impl ResourceLoop {
 
 /// Stopping the resource.
 impl ResourceLoop {
-    fn begin_stop(&mut self, answer: Answer) {
+    fn begin_stop(&mut self, callback: ReplyCallback) {
         match &mut self.stopping {
-            Stopping::Clients(answers) | Stopping::Machine(answers) | Stopping::Sockets(answers) => {
-                answers.push(answer)
+            StopPhase::Clients(callbacks) | StopPhase::Replica(callbacks) | StopPhase::Sockets(callbacks) => {
+                callbacks.push(callback)
             }
-            Stopping::No => {
+            StopPhase::Running => {
                 self.nbd.close_all("the resource is stopped");
-                self.stopping = Stopping::Clients(vec![answer]);
+                self.stopping = StopPhase::Clients(vec![callback]);
             }
             // Drop the callback, as for any message that arrives after the thread has stopped.
-            Stopping::Now => {}
+            StopPhase::Now => {}
         }
     }
 
     /// Moves the shutdown to its next phase if the current one is complete.
     fn advance_stop(&mut self) {
-        self.stopping = match std::mem::replace(&mut self.stopping, Stopping::No) {
-            Stopping::Clients(answers) if self.nbd.is_idle() => {
+        self.stopping = match std::mem::replace(&mut self.stopping, StopPhase::Running) {
+            StopPhase::Clients(callbacks) if self.nbd.is_idle() => {
                 self.events.push_back(Event::Command { id: CommandId::OF_THE_LOOP, command: Command::Down });
-                Stopping::Machine(answers)
+                StopPhase::Replica(callbacks)
             }
-            Stopping::Sockets(answers) if self.links.is_idle() && self.disks.is_idle() => {
-                answers.into_iter().for_each(|answer| answer(Ok(())));
-                Stopping::Now
+            StopPhase::Sockets(callbacks) if self.links.is_idle() && self.disks.is_idle() => {
+                callbacks.into_iter().for_each(|callback| callback(Ok(())));
+                StopPhase::Now
             }
             other => other,
         };
     }
 
     fn on_down(&mut self, result: Result<(), Refusal>) {
-        self.stopping = match (std::mem::replace(&mut self.stopping, Stopping::No), result) {
-            (Stopping::Machine(answers), Ok(())) => Stopping::Sockets(answers),
-            (Stopping::Machine(answers), Err(refusal)) => {
+        self.stopping = match (std::mem::replace(&mut self.stopping, StopPhase::Running), result) {
+            (StopPhase::Replica(callbacks), Ok(())) => StopPhase::Sockets(callbacks),
+            (StopPhase::Replica(callbacks), Err(refusal)) => {
                 self.nbd.reopen();
-                answers.into_iter().for_each(|answer| answer(Err(refusal.clone())));
-                Stopping::No
+                callbacks.into_iter().for_each(|callback| callback(Err(refusal.clone())));
+                StopPhase::Running
             }
             (other, _) => other,
         };
@@ -818,33 +843,33 @@ impl Drop for ResourceLoop {
     /// Releases the disks explicitly. The kernel tears down a ring asynchronously, and the disks' locks must not last
     /// that long.
     fn drop(&mut self) {
-        self.spec.resync_order.leave(&self.spec.settings.name);
+        self.spec.resync_order.unregister(&self.spec.settings.name);
         self.disks.release_all(&mut self.ring);
     }
 }
 
 /// Returns the index in `meters` for a request.
-fn direction(id: RequestId) -> usize {
-    let (_, _, is_read) = parts(id);
+fn meter_index(id: RequestId) -> usize {
+    let (_, _, is_read) = split_request_id(id);
     usize::from(is_read)
 }
 
-fn need_certificates(spec: &ResourceSpec, peers: &[PeerAddresses]) -> Result<(), EngineError> {
+fn require_certificates(spec: &ResourceSpec, peers: &[PeerAddresses]) -> Result<(), EngineError> {
     let lacks = spec.link_tls.is_none() && peers.iter().any(|peer| peer.tls_name.is_some());
     if lacks { Err(EngineError::NoCertificates) } else { Ok(()) }
 }
 
 /// Returns the refusal for a request that arrives while the resource is stopping.
-fn stopped() -> Refusal {
+fn stopping_refusal() -> Refusal {
     let code = ConfigurationRefusal::Interrupted;
     Refusal { code: Code::Configuration(code), sentence: "the resource is going down".to_owned(), next: None }
 }
 
-fn log(resource: &str, level: LogLevel, sentence: &str) {
+fn log(resource: &str, level: LogLevel, message: &str) {
     match level {
-        LogLevel::Debug => tracing::debug!(resource, "{sentence}"),
-        LogLevel::Info => tracing::info!(resource, "{sentence}"),
-        LogLevel::Warn => tracing::warn!(resource, "{sentence}"),
-        LogLevel::Error => tracing::error!(resource, "{sentence}"),
+        LogLevel::Debug => tracing::debug!(resource, "{message}"),
+        LogLevel::Info => tracing::info!(resource, "{message}"),
+        LogLevel::Warn => tracing::warn!(resource, "{message}"),
+        LogLevel::Error => tracing::error!(resource, "{message}"),
     }
 }

@@ -25,14 +25,14 @@ use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
 use super::access::NbdTls;
-use super::handle::{Control, EngineError, Post};
-use super::nbd_client::NEGOTIATION_PATIENCE;
+use super::handle::{Control, EngineError, ResourceMailbox};
+use super::nbd_client::NEGOTIATION_TIMEOUT;
 use super::nbd_server::RESERVED_PERCENT;
 use crate::io::descriptor_limit::percent_in_use;
 use crate::io::tcp::{self, StreamOptions};
 use crate::nbd::terms::Suffix;
 use crate::nbd::wire::{OptionHeader, OptionKind};
-use crate::nbd::{Catalogue, Export, Limits, Output, Session};
+use crate::nbd::{Export, ExportLookup, Limits, Output, Session};
 
 /// Clients that may negotiate at once. Beyond that the oldest is closed, so silent connections keep nobody out.
 const NEGOTIATING_MAX: usize = 1024;
@@ -45,20 +45,16 @@ const CLIENT_FLAGS_BYTES: usize = 4;
 /// A running resource, as the shared port reaches it.
 pub(crate) struct ExportSource {
     pub(super) resource: String,
-    pub(super) post: Post,
+    pub(super) mailbox: ResourceMailbox,
 }
 
 /// Lists the resources that are up.
 pub(crate) type Sources = Arc<dyn Fn() -> Vec<ExportSource> + Send + Sync>;
 
 /// A message to a resource's thread.
-pub(super) enum FromSharedPort {
+pub(super) enum SharedPortMessage {
     /// Describe the export of that name, or all exports, as a client with this certificate sees them.
-    Describe {
-        name: Option<String>,
-        certificate: Option<CertificateDer<'static>>,
-        answer: oneshot::Sender<Vec<Export>>,
-    },
+    Describe { name: Option<String>, certificate: Option<CertificateDer<'static>>, reply: oneshot::Sender<Vec<Export>> },
     /// Serve this client from here on.
     Client { socket: OwnedFd, negotiated: Box<Negotiated> },
 }
@@ -67,9 +63,9 @@ pub(super) enum FromSharedPort {
 pub(super) struct Negotiated {
     pub(super) tls: Option<ServerConnection>,
     /// The client's flags and the options that affect the session. They have been answered.
-    pub(super) answered: Bytes,
+    pub(super) replayed: Bytes,
     /// The option that opens the export, and whatever has been received behind it.
-    pub(super) unanswered: Bytes,
+    pub(super) unprocessed: Bytes,
 }
 
 /// The listener.
@@ -109,7 +105,7 @@ impl SharedPort {
                 let Some(oldest) = negotiating.pop_front() else { continue };
                 oldest.abort();
             }
-            let client = timeout(NEGOTIATION_PATIENCE, negotiate(stream, tls.clone(), Arc::clone(&sources)));
+            let client = timeout(NEGOTIATION_TIMEOUT, negotiate(stream, tls.clone(), Arc::clone(&sources)));
             negotiating.push_back(tokio::spawn(async move {
                 if let Err(error) = client.await.unwrap_or_else(|late| Err(late.into())) {
                     tracing::debug!(%from, %error, "a client of the shared NBD port opened no export");
@@ -123,54 +119,62 @@ impl SharedPort {
 async fn negotiate(mut stream: TcpStream, tls: Option<NbdTls>, sources: Sources) -> io::Result<()> {
     stream.set_nodelay(true)?;
     let session = Session::with_tls(Limits::default(), NbdTls::offer(tls.as_ref()));
-    let mut negotiation =
-        Negotiation { session, sources, certificate: None, flags: [0; CLIENT_FLAGS_BYTES], agreed: Vec::new() };
-    negotiation.greet(&mut stream).await?;
-    if let End::Open(source, option) = negotiation.answer_options(&mut stream).await? {
+    let mut negotiation = SharedNegotiation {
+        session,
+        sources,
+        certificate: None,
+        flags: [0; CLIENT_FLAGS_BYTES],
+        options_to_replay: Vec::new(),
+    };
+    negotiation.send_greeting(&mut stream).await?;
+    if let NegotiationEnd::Open(source, option) = negotiation.handle_options(&mut stream).await? {
         return negotiation.hand_over(&source, stream, None, option);
     }
     let config = tls.ok_or(io::ErrorKind::Unsupported)?.config.borrow().clone();
     let mut stream = TlsAcceptor::from(config).accept(stream).await?;
     negotiation.certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first).cloned();
     // Nothing that was agreed in plain text counts behind STARTTLS.
-    negotiation.agreed.clear();
-    let End::Open(source, mut unanswered) = negotiation.answer_options(&mut stream).await? else {
+    negotiation.options_to_replay.clear();
+    let NegotiationEnd::Open(source, mut unprocessed) = negotiation.handle_options(&mut stream).await? else {
         return Err(io::ErrorKind::InvalidData.into());
     };
     let (stream, mut connection) = stream.into_inner();
     // This ends with `WouldBlock` when all that was decrypted has been taken.
-    let _ = connection.reader().read_to_end(&mut unanswered);
-    negotiation.hand_over(&source, stream, Some(connection), unanswered)
+    let _ = connection.reader().read_to_end(&mut unprocessed);
+    negotiation.hand_over(&source, stream, Some(connection), unprocessed)
 }
 
 /// How a run of options ends, unless the connection does.
-enum End {
+enum NegotiationEnd {
     StartTls,
     /// This option, which has not been answered, opens an export of this resource.
     Open(ExportSource, Vec<u8>),
 }
 
-struct Negotiation {
+struct SharedNegotiation {
     session: Session,
     sources: Sources,
     certificate: Option<CertificateDer<'static>>,
     flags: [u8; CLIENT_FLAGS_BYTES],
     /// The options that the resource's session has to replay, in order.
-    agreed: Vec<(OptionKind, Vec<u8>)>,
+    options_to_replay: Vec<(OptionKind, Vec<u8>)>,
 }
 
-impl Negotiation {
-    async fn greet(&mut self, stream: &mut TcpStream) -> io::Result<()> {
+impl SharedNegotiation {
+    async fn send_greeting(&mut self, stream: &mut TcpStream) -> io::Result<()> {
         let mut outputs = Vec::new();
         self.session.greeting(&mut outputs);
-        perform(outputs, stream).await?;
+        send_outputs(outputs, stream).await?;
         stream.read_exact(&mut self.flags).await?;
-        let outputs = self.feed(Bytes::copy_from_slice(&self.flags), &Described::default());
-        perform(outputs, stream).await
+        let outputs = self.feed(Bytes::copy_from_slice(&self.flags), &DescribedExports::default());
+        send_outputs(outputs, stream).await
     }
 
     /// Reads exactly one option at a time, so no byte that belongs to TLS or to the resource is taken from the socket.
-    async fn answer_options(&mut self, stream: &mut (impl AsyncRead + AsyncWrite + Unpin)) -> io::Result<End> {
+    async fn handle_options(
+        &mut self,
+        stream: &mut (impl AsyncRead + AsyncWrite + Unpin),
+    ) -> io::Result<NegotiationEnd> {
         loop {
             let mut option = vec![0; OptionHeader::BYTES];
             stream.read_exact(&mut option).await?;
@@ -192,52 +196,55 @@ impl Negotiation {
             if outputs.iter().any(|output| matches!(output, Output::Opened(_)))
                 && let Some(source) = sources.pop()
             {
-                return Ok(End::Open(source, option));
+                return Ok(NegotiationEnd::Open(source, option));
             }
             let starts_tls = outputs.contains(&Output::StartTls);
-            perform(outputs, stream).await?;
+            send_outputs(outputs, stream).await?;
             if starts_tls {
-                return Ok(End::StartTls);
+                return Ok(NegotiationEnd::StartTls);
             }
-            self.remember(kind, option);
+            self.record_option(kind, option);
         }
     }
 
-    fn feed(&mut self, bytes: Bytes, exports: &Described) -> Vec<Output> {
+    fn feed(&mut self, bytes: Bytes, exports: &DescribedExports) -> Vec<Output> {
         let mut outputs = Vec::new();
         self.session.push(bytes);
         self.session.handle(exports, &mut outputs);
         outputs
     }
 
-    fn remember(&mut self, kind: OptionKind, option: Vec<u8>) {
+    fn record_option(&mut self, kind: OptionKind, option: Vec<u8>) {
         match kind {
             // Each one takes back the one before.
-            OptionKind::SET_META_CONTEXT => self.agreed.retain(|(earlier, _)| *earlier != kind),
+            OptionKind::SET_META_CONTEXT => self.options_to_replay.retain(|(earlier, _)| *earlier != kind),
             // With data they were refused.
             OptionKind::STRUCTURED_REPLY | OptionKind::EXTENDED_HEADERS if option.len() == OptionHeader::BYTES => {}
             _ => return,
         }
-        self.agreed.push((kind, option));
+        self.options_to_replay.push((kind, option));
     }
 
     /// Asks all of these resources at once.
-    async fn describe(&self, sources: &[ExportSource], name: Option<&str>) -> Described {
-        let ask = |source: &ExportSource| {
-            let (answer, answered) = oneshot::channel();
+    async fn describe(&self, sources: &[ExportSource], name: Option<&str>) -> DescribedExports {
+        let request_exports = |source: &ExportSource| {
+            let (reply, replayed) = oneshot::channel();
             let (name, certificate) = (name.map(str::to_owned), self.certificate.clone());
-            source.post.post(Control::SharedPort(FromSharedPort::Describe { name, certificate, answer })).ok()?;
-            Some(answered)
+            source
+                .mailbox
+                .try_send(Control::SharedPort(SharedPortMessage::Describe { name, certificate, reply }))
+                .ok()?;
+            Some(replayed)
         };
-        let asked: Vec<_> = sources.iter().filter_map(ask).collect();
+        let receivers: Vec<_> = sources.iter().filter_map(request_exports).collect();
         let deadline = Instant::now() + DESCRIBE_TIMEOUT;
         let mut exports = Vec::new();
-        for answered in asked {
-            if let Ok(Ok(found)) = timeout_at(deadline, answered).await {
+        for replayed in receivers {
+            if let Ok(Ok(found)) = timeout_at(deadline, replayed).await {
                 exports.extend(found);
             }
         }
-        Described(exports)
+        DescribedExports(exports)
     }
 
     fn hand_over(
@@ -245,20 +252,21 @@ impl Negotiation {
         source: &ExportSource,
         stream: TcpStream,
         tls: Option<ServerConnection>,
-        unanswered: Vec<u8>,
+        unprocessed: Vec<u8>,
     ) -> io::Result<()> {
         let stream = stream.into_std()?;
         // The resource's ring wants a blocking socket.
         stream.set_nonblocking(false)?;
-        let answered = self.flags.into_iter().chain(self.agreed.into_iter().flat_map(|(_, option)| option)).collect();
-        let negotiated = Box::new(Negotiated { tls, answered, unanswered: unanswered.into() });
-        let client = FromSharedPort::Client { socket: stream.into(), negotiated };
-        source.post.post(Control::SharedPort(client)).map_err(io::Error::other)
+        let replayed =
+            self.flags.into_iter().chain(self.options_to_replay.into_iter().flat_map(|(_, option)| option)).collect();
+        let negotiated = Box::new(Negotiated { tls, replayed, unprocessed: unprocessed.into() });
+        let client = SharedPortMessage::Client { socket: stream.into(), negotiated };
+        source.mailbox.try_send(Control::SharedPort(client)).map_err(io::Error::other)
     }
 }
 
 /// Sends the session's replies. The end of the session is an error.
-async fn perform(outputs: Vec<Output>, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
+async fn send_outputs(outputs: Vec<Output>, stream: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
     for output in outputs {
         match output {
             Output::Send(bytes) => stream.write_all(&bytes).await?,
@@ -299,9 +307,9 @@ fn owner(sources: Vec<ExportSource>, export: &str) -> Option<ExportSource> {
 
 /// The exports that the resources have described for one option.
 #[derive(Default)]
-struct Described(Vec<Export>);
+struct DescribedExports(Vec<Export>);
 
-impl Catalogue for Described {
+impl ExportLookup for DescribedExports {
     fn exports(&self) -> Vec<Export> {
         self.0.clone()
     }

@@ -11,7 +11,7 @@ use tokio::sync::{broadcast, watch};
 
 use super::access::NbdTls;
 use super::resync_order::ResyncOrder;
-use super::tenure::TenureWord;
+use super::tenure::ManagerEvent;
 use crate::control::status::events::HandlerCall;
 use crate::io::descriptor::Descriptor;
 use crate::io::tcp::StreamOptions;
@@ -21,11 +21,17 @@ use crate::replica::settings::Settings;
 
 /// The timeout for locking a backing device during an attach. A killed daemon holds the lock until its last write
 /// reaches the disk, which takes seconds on slow disks, not minutes.
-pub const LOCK_PATIENCE: Duration = Duration::from_secs(10);
+pub const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[doc(hidden)]
+pub use self::LOCK_TIMEOUT as LOCK_PATIENCE;
 
 /// The timeout for a handler. DRBD waits forever, but a handler that takes longer than any fence device or snapshot has
 /// hung.
-pub const HANDLER_PATIENCE: Duration = Duration::from_secs(600);
+pub const HANDLER_TIMEOUT: Duration = Duration::from_secs(600);
+
+#[doc(hidden)]
+pub use self::HANDLER_TIMEOUT as HANDLER_PATIENCE;
 
 /// Everything that the engine needs to run one resource.
 #[derive(Clone, Debug)]
@@ -60,11 +66,11 @@ pub struct ResourceSpec {
     /// The `resync-after` ordering, shared by all resources of the daemon.
     pub resync_order: ResyncOrder,
     /// The channel for events to the cluster manager, if it manages this resource.
-    pub manager: Option<UnboundedSender<TenureWord>>,
+    pub manager: Option<UnboundedSender<ManagerEvent>>,
     /// The channel that reports handler calls to `events` clients. Sending never blocks.
     pub handler_calls: broadcast::Sender<HandlerCall>,
-    /// The timeout for locking a disk during an attach, usually [`LOCK_PATIENCE`].
-    pub lock_patience: Duration,
+    /// The timeout for locking a disk during an attach, usually [`LOCK_TIMEOUT`].
+    pub lock_timeout: Duration,
     /// The settings for split-brain undo snapshots. With `None`, none can be saved, and a resync that would need one
     /// does not start.
     pub undo: Option<UndoSpec>,

@@ -11,7 +11,7 @@ use std::sync::mpsc::{self, RecvTimeoutError};
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
-use super::backing::Opened;
+use super::backing::OpenStores;
 use crate::control::split_brain::size;
 use crate::io::block_file::BlockFile;
 use crate::io::buffer::BufferPool;
@@ -35,7 +35,7 @@ struct Stores {
 
 /// What the watching thread has found.
 #[derive(Debug)]
-pub(super) struct Finding {
+pub(super) struct StoreFinding {
     stores: Weak<Stores>,
     /// The use that `damage` was judged against.
     used: StoreUse,
@@ -56,7 +56,7 @@ pub(super) struct StoreWatch {
 }
 
 impl StoreWatch {
-    pub(super) fn start(opened: &Opened, report: impl Fn(Finding) + Send + 'static) -> std::io::Result<Self> {
+    pub(super) fn start(opened: &OpenStores, report: impl Fn(StoreFinding) + Send + 'static) -> std::io::Result<Self> {
         let stores = Arc::new(Stores { data: opened.data.clone(), metadata: opened.metadata.clone() });
         let (updates, receiver) = mpsc::channel();
         let weak = Arc::downgrade(&stores);
@@ -84,7 +84,7 @@ impl StoreWatch {
     }
 
     /// Takes over a finding. Returns a warning about the path if it is new.
-    pub(super) fn on_finding(&mut self, finding: Finding) -> Option<&str> {
+    pub(super) fn on_finding(&mut self, finding: StoreFinding) -> Option<&str> {
         if !finding.stores.ptr_eq(&Arc::downgrade(&self.stores)) {
             return None;
         }
@@ -161,7 +161,7 @@ impl Stores {
 }
 
 /// The watching thread. Checks begin with the first update, when the machine has found the superblock.
-fn run(weak: &Weak<Stores>, updates: &mpsc::Receiver<StoreUse>, report: impl Fn(Finding)) {
+fn run(weak: &Weak<Stores>, updates: &mpsc::Receiver<StoreUse>, report: impl Fn(StoreFinding)) {
     let Ok(mut used) = updates.recv() else { return };
     let (mut last_change, mut reads_left, mut last_warning, mut is_loop) = (None, 0_u32, None, None);
     loop {
@@ -187,7 +187,7 @@ fn run(weak: &Weak<Stores>, updates: &mpsc::Receiver<StoreUse>, report: impl Fn(
                 drop(stores);
                 if damage.is_some() || path_warning != last_warning {
                     last_warning.clone_from(&path_warning);
-                    report(Finding { stores: weak.clone(), used, damage, path_warning });
+                    report(StoreFinding { stores: weak.clone(), used, damage, path_warning });
                 }
             }
         }

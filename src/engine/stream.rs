@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::handshakes::{Handshakes, Shaken};
+use super::handshakes::{HandshakeResult, HandshakeThread};
 use super::inbox::Inbox;
 use super::outbox::Outbox;
 use super::tag::Tag;
-use super::tunnel::Tunnel;
+use super::tunnel::TlsSession;
 use crate::io::buffer::CHUNK_BYTES;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Completion, Operation, Outcome, Pieces, Ring, RingError, receive_now};
@@ -26,7 +26,7 @@ use crate::model::time::Instant;
 use crate::replica::action::Closing;
 
 /// How long a graceful close waits for the other end to read the remaining data.
-const DRAIN_PATIENCE: Duration = Duration::from_secs(5);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How long a lingering connection stays open, so that the other end can act on what it has read.
 const LINGER: Duration = Duration::from_secs(1);
@@ -40,11 +40,11 @@ const QUIET_BYTES_MAX: usize = 20 << 10;
 
 /// The longest delay before an idle loop checks a quiet send, and so before it retries one that did not fit into the
 /// socket.
-pub(super) const QUIET_PATIENCE: Duration = Duration::from_millis(10);
+pub(super) const QUIET_CHECK_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The reason why a stream will receive no more data.
 #[derive(Debug, thiserror::Error)]
-pub(super) enum Break {
+pub(super) enum ReceiveEnd {
     /// The other end has shut down its sending side. It may still be reading.
     #[error("the other end closed the connection")]
     Closed,
@@ -60,7 +60,7 @@ pub(super) enum Break {
 const MORE_BYTES_MIN: usize = 2 << 10;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Life {
+enum StreamState {
     Open,
     Draining { earliest: Instant, latest: Instant },
     Ended,
@@ -72,10 +72,10 @@ pub(super) struct Stream {
     pub(super) inbox: Inbox,
     /// The bytes for the socket, already encrypted if TLS is active.
     outbox: Outbox,
-    tunnel: Option<Box<Tunnel>>,
+    tls_session: Option<Box<TlsSession>>,
     /// Whether the TLS session is currently with the handshake thread.
-    is_shaking: bool,
-    life: Life,
+    is_handshake_offloaded: bool,
+    state: StreamState,
     is_receiving: bool,
     is_sending: bool,
     /// Whether the owner needs each send's completion immediately, which rules out quiet sends.
@@ -86,14 +86,14 @@ pub(super) struct Stream {
 
 impl Stream {
     pub(super) fn new(descriptor: Descriptor, inbox: Inbox) -> Self {
-        let (outbox, life) = (Outbox::default(), Life::Open);
+        let (outbox, state) = (Outbox::default(), StreamState::Open);
         Self {
             descriptor,
             inbox,
             outbox,
-            tunnel: None,
-            is_shaking: false,
-            life,
+            tls_session: None,
+            is_handshake_offloaded: false,
+            state,
             is_receiving: false,
             is_sending: false,
             is_awaited: false,
@@ -103,23 +103,24 @@ impl Stream {
 
     /// Starts TLS. Data already in the outbox is sent unencrypted, and all later data is encrypted.
     pub(super) fn start_tls(&mut self, connection: rustls::Connection) {
-        self.tunnel = Some(Box::new(Tunnel::new(connection)));
+        self.tls_session = Some(Box::new(TlsSession::new(connection)));
     }
 
     /// Returns the TLS session once its handshake is complete.
-    pub(super) fn tunnel(&self) -> Option<&Tunnel> {
-        self.tunnel.as_deref().filter(|tunnel| !tunnel.is_handshaking())
+    pub(super) fn tls_session(&self) -> Option<&TlsSession> {
+        self.tls_session.as_deref().filter(|tls_session| !tls_session.is_handshaking())
     }
 
     /// Returns the queue for outgoing data. With TLS, this is the queue before encryption.
     pub(super) fn outbox(&mut self) -> &mut Outbox {
-        assert!(!self.is_shaking, "nobody has anything to say before the handshake is through");
-        self.tunnel.as_mut().map_or(&mut self.outbox, |tunnel| &mut tunnel.outbox)
+        assert!(!self.is_handshake_offloaded, "nobody has anything to say before the handshake is through");
+        self.tls_session.as_mut().map_or(&mut self.outbox, |tls_session| &mut tls_session.outbox)
     }
 
     /// Returns the number of queued bytes that the socket has not accepted yet.
     pub(super) fn waiting_bytes(&self) -> usize {
-        self.outbox.waiting_bytes() + self.tunnel.as_ref().map_or(0, |tunnel| tunnel.outbox.waiting_bytes())
+        self.outbox.waiting_bytes()
+            + self.tls_session.as_ref().map_or(0, |tls_session| tls_session.outbox.waiting_bytes())
     }
 
     /// Whether `pump` would start a send.
@@ -128,36 +129,36 @@ impl Stream {
     }
 
     pub(super) fn is_open(&self) -> bool {
-        self.life == Life::Open
+        self.state == StreamState::Open
     }
 
     /// Whether the stream has ended and has nothing in flight, so it can be dropped.
-    pub(super) fn is_over(&self) -> bool {
-        self.life == Life::Ended && !self.is_receiving && !self.is_sending && !self.is_shaking
+    pub(super) fn is_finished(&self) -> bool {
+        self.state == StreamState::Ended && !self.is_receiving && !self.is_sending && !self.is_handshake_offloaded
     }
 
     /// Returns the time by which `pump` must be called again.
     pub(super) fn deadline(&self) -> Option<Instant> {
-        match self.life {
-            Life::Draining { earliest, latest } => Some(if self.outbox.is_empty() { earliest } else { latest }),
-            Life::Open | Life::Ended => None,
+        match self.state {
+            StreamState::Draining { earliest, latest } => Some(if self.outbox.is_empty() { earliest } else { latest }),
+            StreamState::Open | StreamState::Ended => None,
         }
     }
 
     /// Ends the connection. Nothing is received from now on.
     pub(super) fn end(&mut self, now: Instant, how: Closing, ring: &mut Ring) {
-        let is_over = match how {
+        let is_finished = match how {
             Closing::AtOnce => true,
-            Closing::Drained => self.outbox.is_empty() && self.tunnel.is_none(),
+            Closing::Drained => self.outbox.is_empty() && self.tls_session.is_none(),
             Closing::Lingering => false,
         };
-        match self.life {
-            Life::Open if !is_over => {
+        match self.state {
+            StreamState::Open if !is_finished => {
                 let earliest = if how == Closing::Lingering { now + LINGER } else { now };
-                self.life = Life::Draining { earliest, latest: now + DRAIN_PATIENCE };
+                self.state = StreamState::Draining { earliest, latest: now + DRAIN_TIMEOUT };
             }
-            Life::Open | Life::Draining { .. } => self.shut_down(ring),
-            Life::Ended => {}
+            StreamState::Open | StreamState::Draining { .. } => self.shut_down(ring),
+            StreamState::Ended => {}
         }
     }
 
@@ -173,15 +174,17 @@ impl Stream {
         tags: (Tag, Tag),
         ring: &mut Ring,
     ) -> Result<(), String> {
-        if let Some(tunnel) = self.tunnel.as_mut().filter(|_| self.life != Life::Ended) {
-            tunnel.encrypt(&mut self.outbox, self.life != Life::Open).map_err(|error| error.to_string())?;
+        if let Some(tls_session) = self.tls_session.as_mut().filter(|_| self.state != StreamState::Ended) {
+            tls_session
+                .encrypt(&mut self.outbox, self.state != StreamState::Open)
+                .map_err(|error| error.to_string())?;
         }
-        if let Life::Draining { earliest, latest } = self.life
+        if let StreamState::Draining { earliest, latest } = self.state
             && (self.outbox.is_empty() && earliest <= now || latest <= now)
         {
             self.shut_down(ring);
         }
-        if self.life == Life::Ended {
+        if self.state == StreamState::Ended {
             return Ok(());
         }
         if !self.is_sending
@@ -196,7 +199,12 @@ impl Stream {
             pushed.map_err(|refused| refused.to_string())?;
             self.is_sending = true;
         }
-        if !self.is_receiving && !self.is_shaking && may_receive && self.life == Life::Open && !ring.is_full() {
+        if !self.is_receiving
+            && !self.is_handshake_offloaded
+            && may_receive
+            && self.state == StreamState::Open
+            && !ring.is_full()
+        {
             let operation = self.inbox.receive(self.descriptor.clone());
             ring.push_tagged(operation, tags.0.encode()).map_err(|refused| refused.to_string())?;
             self.is_receiving = true;
@@ -209,7 +217,7 @@ impl Stream {
     fn may_be_quiet(&mut self, now: Instant, bytes: usize) -> bool {
         let is_short = bytes <= QUIET_BYTES_MAX && bytes == self.waiting_bytes();
         let before = std::mem::replace(&mut self.short_send_at, is_short.then_some(now));
-        is_short && before.is_some_and(|at| now < at + QUIET_PATIENCE) && self.is_open() && !self.is_awaited
+        is_short && before.is_some_and(|at| now < at + QUIET_CHECK_INTERVAL) && self.is_open() && !self.is_awaited
     }
 
     /// Handles a completed receive: appends its data to `out`, and returns an error if the stream has ended. Data is
@@ -217,12 +225,12 @@ impl Stream {
     pub(super) fn on_received(
         &mut self,
         completion: Completion,
-        handshakes: &mut Handshakes,
+        handshakes: &mut HandshakeThread,
         out: &mut Vec<Bytes>,
-    ) -> Result<(), Break> {
+    ) -> Result<(), ReceiveEnd> {
         self.is_receiving = false;
         let result = match completion.result {
-            Ok(Outcome::Transferred(0)) => Err(Break::Closed),
+            Ok(Outcome::Transferred(0)) => Err(ReceiveEnd::Closed),
             Ok(_) => Ok(()),
             Err(error) => Err(error.into()),
         };
@@ -232,35 +240,39 @@ impl Stream {
             return Ok(());
         }
         let result = result.and_then(|()| self.receive_more(out));
-        self.inbox.fit(out.iter().map(Bytes::len).sum());
-        let Some(tunnel) = self.tunnel.as_mut().filter(|_| !out.is_empty()) else { return result };
+        self.inbox.grow_to_fit(out.iter().map(Bytes::len).sum());
+        let Some(tls_session) = self.tls_session.as_mut().filter(|_| !out.is_empty()) else { return result };
         let received = std::mem::take(out);
-        if tunnel.is_handshaking() {
-            let queue = handshakes.queue().map_err(Break::Tls)?;
-            let job = (Tag::decode(completion.tag), self.tunnel.take().expect("it is there"), received.concat());
+        if tls_session.is_handshaking() {
+            let queue = handshakes.queue().map_err(ReceiveEnd::Tls)?;
+            let job = (Tag::decode(completion.tag), self.tls_session.take().expect("it is there"), received.concat());
             queue.send(job).expect("the thread lives as long as its queue");
-            self.is_shaking = true;
+            self.is_handshake_offloaded = true;
             return result;
         }
         received
             .iter()
-            .try_for_each(|piece| tunnel.decrypt(piece).map(|plain| out.push(plain)))
-            .map_err(Break::Tls)
+            .try_for_each(|piece| tls_session.decrypt(piece).map(|plain| out.push(plain)))
+            .map_err(ReceiveEnd::Tls)
             .and(result)
     }
 
     /// Like `on_received`, for data that the handshake thread has processed.
-    pub(super) fn on_shaken(&mut self, shaken: Shaken, out: &mut Vec<Bytes>) -> Result<(), Break> {
-        (self.tunnel, self.is_shaking) = (Some(shaken.tunnel), false);
+    pub(super) fn on_handshake_result(
+        &mut self,
+        handshake: HandshakeResult,
+        out: &mut Vec<Bytes>,
+    ) -> Result<(), ReceiveEnd> {
+        (self.tls_session, self.is_handshake_offloaded) = (Some(handshake.tunnel), false);
         if self.is_open() {
-            out.push(shaken.plain.map_err(Break::Tls)?);
+            out.push(handshake.plain.map_err(ReceiveEnd::Tls)?);
         }
         Ok(())
     }
 
     /// Synchronously receives frames that have arrived in the meantime, as long as each receive fills its buffers.
     /// Receiving a single frame here is cheaper than another pass of the loop.
-    fn receive_more(&mut self, out: &mut Vec<Bytes>) -> Result<(), Break> {
+    fn receive_more(&mut self, out: &mut Vec<Bytes>) -> Result<(), ReceiveEnd> {
         let mut left = CHUNK_BYTES.saturating_sub(out.iter().map(Bytes::len).sum());
         while left >= MORE_BYTES_MIN && self.inbox.was_filled() {
             let mut operation = self.inbox.receive(self.descriptor.clone());
@@ -280,15 +292,15 @@ impl Stream {
         self.is_sending = false;
         let total = self.outbox.on_sent();
         match &completion.result {
-            Ok(_) => Ok(self.tunnel.as_mut().map_or(total, |tunnel| tunnel.on_sent(total))),
+            Ok(_) => Ok(self.tls_session.as_mut().map_or(total, |tls_session| tls_session.on_sent(total))),
             Err(error) => Err(error.to_string()),
         }
     }
 
     fn shut_down(&mut self, ring: &mut Ring) {
-        self.life = Life::Ended;
+        self.state = StreamState::Ended;
         self.outbox.clear();
-        self.tunnel.iter_mut().for_each(|tunnel| tunnel.outbox.clear());
+        self.tls_session.iter_mut().for_each(|tls_session| tls_session.outbox.clear());
         // The shutdown wakes the operations in flight. It never blocks, so it is done synchronously if the ring is
         // full.
         let operation = Operation::Shutdown { socket: self.descriptor.clone(), how: Shutdown::Both };
@@ -300,12 +312,12 @@ impl Stream {
     }
 }
 
-/// Submits an accept on a listener. With `is_late`, submits a pause instead, for an error that would recur immediately,
+/// Submits an accept on a listener. With `after_pause`, submits a pause instead, for an error that would recur immediately,
 /// such as running out of descriptors. Either completes with `tag`. Returns false if the ring is full, and the caller
 /// must retry.
 #[must_use]
-pub(super) fn accept(listener: &Descriptor, is_late: bool, tag: Tag, ring: &mut Ring) -> bool {
-    let operation = match is_late {
+pub(super) fn accept(listener: &Descriptor, after_pause: bool, tag: Tag, ring: &mut Ring) -> bool {
+    let operation = match after_pause {
         false => Operation::Accept { listener: listener.clone() },
         true => Operation::Timeout { after: ACCEPT_PAUSE },
     };
@@ -347,6 +359,6 @@ mod tests {
         };
         let sizes = [16, 16, QUIET_BYTES_MAX + 1, 16, 16];
         assert_eq!(sizes.map(|bytes| is_quiet(bytes, Duration::ZERO, false)), [false, true, false, false, true]);
-        assert!(!is_quiet(16, QUIET_PATIENCE, false) && !is_quiet(16, Duration::ZERO, true));
+        assert!(!is_quiet(16, QUIET_CHECK_INTERVAL, false) && !is_quiet(16, Duration::ZERO, true));
     }
 }

@@ -5,7 +5,7 @@ use crate::replica::{LostCopy, TenureFacts};
 
 /// An event from a resource to the cluster manager.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum TenureWord {
+pub enum ManagerEvent {
     /// The resource's state has changed.
     Facts {
         /// The resource name.
@@ -39,36 +39,40 @@ pub enum TenureWord {
 
 impl ResourceLoop {
     /// Sends the resource's facts to the manager if they have changed since the last pass.
-    pub(super) fn tell_manager(&mut self) {
+    pub(super) fn report_facts(&mut self) {
         let Some(manager) = &self.spec.manager else { return };
         let facts = self.resource.tenure_facts();
-        if self.told_manager.as_ref() != Some(&facts) {
+        if self.reported_facts.as_ref() != Some(&facts) {
             // If the manager has stopped, it renews nothing, and the lease expires by itself.
-            let _ = manager.send(TenureWord::Facts { resource: self.spec.settings.name.clone(), facts: facts.clone() });
-            self.told_manager = Some(facts);
+            let _ =
+                manager.send(ManagerEvent::Facts { resource: self.spec.settings.name.clone(), facts: facts.clone() });
+            self.reported_facts = Some(facts);
         }
     }
 
-    fn tell(&self, word: impl FnOnce(String) -> TenureWord) {
+    fn notify_manager(&self, event: impl FnOnce(String) -> ManagerEvent) {
         if let Some(manager) = &self.spec.manager {
-            let _ = manager.send(word(self.spec.settings.name.clone()));
+            let _ = manager.send(event(self.spec.settings.name.clone()));
         }
     }
 
-    pub(super) fn tell_overtaken(&self, floor: u64) {
-        self.tell(|resource| TenureWord::Overtaken { resource, floor });
+    pub(super) fn report_overtaken(&self, floor: u64) {
+        self.notify_manager(|resource| ManagerEvent::Overtaken { resource, floor });
     }
 
-    pub(super) fn tell_return(&self, peer: usize) {
-        self.tell(|resource| TenureWord::Back { resource, node: self.spec.settings.peers[peer].name.clone() });
+    pub(super) fn report_peer_return(&self, peer: usize) {
+        self.notify_manager(|resource| ManagerEvent::Back {
+            resource,
+            node: self.spec.settings.peers[peer].name.clone(),
+        });
     }
 
-    pub(super) fn tell_loss(&self, lost: LostCopy) {
+    pub(super) fn report_lost_copy(&self, lost: LostCopy) {
         let settings = &self.spec.settings;
         let node = match lost {
             LostCopy::Own => settings.node_name.clone(),
             LostCopy::Peer(peer) => settings.peers[peer].name.clone(),
         };
-        self.tell(|resource| TenureWord::Lost { resource, node });
+        self.notify_manager(|resource| ManagerEvent::Lost { resource, node });
     }
 }

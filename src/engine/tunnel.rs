@@ -15,17 +15,17 @@ use rustls::server::ParsedCertificate;
 use super::outbox::Outbox;
 
 /// The amount of data that is encrypted ahead of the socket: the batch in flight and the next one.
-const AHEAD_BYTES: usize = 2 << 20;
+const ENCRYPT_AHEAD_BYTES: usize = 2 << 20;
 
 #[derive(Debug)]
-pub(super) struct Tunnel {
+pub(super) struct TlsSession {
     connection: Connection,
     /// The outgoing data that is not encrypted yet.
     pub(super) outbox: Outbox,
     /// Whether the other end has sent `close_notify`.
-    pub(super) has_heard_all: bool,
+    pub(super) has_received_close: bool,
     /// For each unsent batch, its end offset in the encrypted stream and in the plaintext.
-    ends: VecDeque<(u64, u64)>,
+    batch_ends: VecDeque<(u64, u64)>,
     plain_sent: u64,
 }
 
@@ -34,11 +34,17 @@ pub(super) fn is_valid_for(certificate: &CertificateDer<'_>, name: &ServerName<'
     ParsedCertificate::try_from(certificate).and_then(|parsed| verify_server_name(&parsed, name)).is_ok()
 }
 
-impl Tunnel {
+impl TlsSession {
     pub(super) fn new(mut connection: Connection) -> Self {
         // No limit is needed, because the buffer is emptied after each batch.
         connection.set_buffer_limit(None);
-        Self { connection, outbox: Outbox::default(), has_heard_all: false, ends: VecDeque::new(), plain_sent: 0 }
+        Self {
+            connection,
+            outbox: Outbox::default(),
+            has_received_close: false,
+            batch_ends: VecDeque::new(),
+            plain_sent: 0,
+        }
     }
 
     pub(super) fn is_handshaking(&self) -> bool {
@@ -50,7 +56,8 @@ impl Tunnel {
     pub(super) fn decrypt(&mut self, mut received: &[u8]) -> io::Result<Bytes> {
         let mut plain = Vec::with_capacity(received.len());
         while !received.is_empty() && self.connection.read_tls(&mut received)? > 0 {
-            self.has_heard_all = self.connection.process_new_packets().map_err(io::Error::other)?.peer_has_closed();
+            self.has_received_close =
+                self.connection.process_new_packets().map_err(io::Error::other)?.peer_has_closed();
             let mut reader = self.connection.reader();
             while let Ok(part @ [_, ..]) = reader.fill_buf() {
                 plain.extend_from_slice(part);
@@ -62,16 +69,16 @@ impl Tunnel {
         Ok(plain.into_boxed_slice().into())
     }
 
-    /// Encrypts queued data into `socket`, up to `AHEAD_BYTES`, along with any handshake messages. With `is_last`,
+    /// Encrypts queued data into `socket`, up to `ENCRYPT_AHEAD_BYTES`, along with any handshake messages. With `is_last`,
     /// sends `close_notify` after the final data.
     pub(super) fn encrypt(&mut self, socket: &mut Outbox, is_last: bool) -> io::Result<()> {
-        while socket.waiting_bytes() < AHEAD_BYTES
+        while socket.waiting_bytes() < ENCRYPT_AHEAD_BYTES
             && let Some(batch) = self.outbox.take_batch()
         {
             // Concatenate the batch, or each header would become a separate TLS record.
             self.connection.writer().write_all(&batch.concat())?;
             self.move_records(socket)?;
-            self.ends.push_back((socket.total(), self.outbox.on_sent()));
+            self.batch_ends.push_back((socket.total(), self.outbox.on_sent()));
         }
         if is_last && self.outbox.is_empty() {
             self.connection.send_close_notify();
@@ -81,13 +88,13 @@ impl Tunnel {
 
     /// Converts the total of encrypted bytes sent into the total of plaintext bytes sent.
     pub(super) fn on_sent(&mut self, total: u64) -> u64 {
-        let left = self.ends.partition_point(|(end, _)| *end <= total);
-        self.plain_sent = self.ends.drain(..left).next_back().map_or(self.plain_sent, |(_, plain)| plain);
+        let left = self.batch_ends.partition_point(|(end, _)| *end <= total);
+        self.plain_sent = self.batch_ends.drain(..left).next_back().map_or(self.plain_sent, |(_, plain)| plain);
         self.plain_sent
     }
 
     /// Whether the other end has presented a certificate that is valid for this name.
-    pub(super) fn is_from(&self, name: &ServerName<'_>) -> bool {
+    pub(super) fn has_certificate_for(&self, name: &ServerName<'_>) -> bool {
         self.certificate().is_some_and(|certificate| is_valid_for(certificate, name))
     }
 

@@ -23,7 +23,7 @@ type Outcome = Result<Vec<Bytes>, RequestError>;
 
 /// The new bytes for part of one sector, at the start or end of a write.
 #[derive(Debug)]
-pub(super) struct Edge {
+pub(super) struct PartialSector {
     offset: u64,
     bytes: Bytes,
     fua: bool,
@@ -31,39 +31,41 @@ pub(super) struct Edge {
 
 /// The extra work that an unaligned command needs besides its request for whole sectors.
 #[derive(Debug)]
-pub(super) enum Remainder {
+pub(super) enum UnalignedWork {
     /// Return only this byte range of the data read.
-    Cut(Range<usize>),
-    Edges(Vec<Edge>),
+    TrimRead(Range<usize>),
+    PartialSectors(Vec<PartialSector>),
 }
 
 /// Rewrites a command to cover whole sectors, possibly none. Returns the extra work if it was unaligned.
-pub(super) fn align(command: &mut CommandKind) -> Option<Remainder> {
+pub(super) fn align(command: &mut CommandKind) -> Option<UnalignedWork> {
     let bytes = span(command).filter(|bytes| !(bytes.start | bytes.end).is_multiple_of(SECTOR_BYTES))?;
     let start = bytes.start.next_multiple_of(SECTOR_BYTES);
     let end = (bytes.end - bytes.end % SECTOR_BYTES).max(start);
     let within = |part: Range<u64>| {
         (part.start.min(bytes.end) - bytes.start) as usize..(part.end.min(bytes.end) - bytes.start) as usize
     };
-    let edges = |fua, content: &dyn Fn(Range<usize>) -> Bytes| {
+    let partial_sectors = |fua, content: &dyn Fn(Range<usize>) -> Bytes| {
         let parts = [bytes.start..start, end..bytes.end].into_iter().filter(|part| !part.is_empty());
-        Remainder::Edges(parts.map(|part| Edge { offset: part.start, bytes: content(within(part)), fua }).collect())
+        UnalignedWork::PartialSectors(
+            parts.map(|part| PartialSector { offset: part.start, bytes: content(within(part)), fua }).collect(),
+        )
     };
     match command {
         CommandKind::Read { offset, bytes } => {
             let before = (*offset % SECTOR_BYTES) as usize;
             let wanted = before..before + *bytes as usize;
             (*offset, *bytes) = (*offset - before as u64, wanted.end.next_multiple_of(SECTOR_BYTES as usize) as u32);
-            Some(Remainder::Cut(wanted))
+            Some(UnalignedWork::TrimRead(wanted))
         }
         CommandKind::Write { offset, payload, fua } => {
-            let edges = edges(*fua, &|part| payload.slice(part));
+            let partial_sectors = partial_sectors(*fua, &|part| payload.slice(part));
             (*offset, *payload) = (start, payload.slice(within(start..end)));
-            Some(edges)
+            Some(partial_sectors)
         }
         CommandKind::Trim { offset, bytes, fua } | CommandKind::WriteZeroes { offset, bytes, fua, .. } => {
             (*offset, *bytes) = (start, end - start);
-            Some(edges(*fua, &|part| vec![0; part.len()].into()))
+            Some(partial_sectors(*fua, &|part| vec![0; part.len()].into()))
         }
         _ => None,
     }
@@ -82,14 +84,14 @@ fn span(command: &CommandKind) -> Option<Range<u64>> {
 
 /// Serializes sub-sector writes with a volume's other writes. All of the volume's requests and replies pass through it.
 #[derive(Debug, Default)]
-pub(super) struct Gate {
+pub(super) struct WriteSerializer {
     /// The number of requests in the replica, other than reads.
     running: usize,
     /// The held requests with their edges, in order. The first one has edges.
-    waiting: VecDeque<(Request, Vec<Edge>)>,
+    waiting: VecDeque<(Request, Vec<PartialSector>)>,
     /// The replica operation in flight for the first waiting request's last edge.
     step: Option<Step>,
-    cuts: BTreeMap<RequestId, Range<usize>>,
+    read_trims: BTreeMap<RequestId, Range<usize>>,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -99,14 +101,14 @@ enum Step {
     Abandoned,
 }
 
-impl Gate {
-    pub(super) fn submit(&mut self, request: Request, remainder: Option<Remainder>, events: &mut VecDeque<Event>) {
+impl WriteSerializer {
+    pub(super) fn submit(&mut self, request: Request, remainder: Option<UnalignedWork>, events: &mut VecDeque<Event>) {
         match remainder {
-            Some(Remainder::Cut(wanted)) => {
-                self.cuts.insert(request.id, wanted);
+            Some(UnalignedWork::TrimRead(wanted)) => {
+                self.read_trims.insert(request.id, wanted);
                 events.push_back(Event::Request(request));
             }
-            Some(Remainder::Edges(edges)) => self.waiting.push_back((request, edges)),
+            Some(UnalignedWork::PartialSectors(partial_sectors)) => self.waiting.push_back((request, partial_sectors)),
             None if matches!(request.kind, RequestKind::Read(_)) => events.push_back(Event::Request(request)),
             None => self.waiting.push_back((request, Vec::new())),
         }
@@ -122,10 +124,10 @@ impl Gate {
         events: &mut VecDeque<Event>,
     ) -> Option<Outcome> {
         if is_read {
-            let Some(wanted) = self.cuts.remove(&id) else { return Some(result) };
-            return Some(result.map(|pieces| cut(pieces, wanted)));
+            let Some(wanted) = self.read_trims.remove(&id) else { return Some(result) };
+            return Some(result.map(|pieces| trim_read(pieces, wanted)));
         }
-        let answer = match (self.step.take(), result) {
+        let reply = match (self.step.take(), result) {
             (None, result) => {
                 self.running -= 1;
                 Some(result)
@@ -133,8 +135,9 @@ impl Gate {
             (Some(_), Err(error)) => self.waiting.pop_front().map(|_| Err(error)),
             (Some(Step::Abandoned), Ok(_)) => self.waiting.pop_front().map(|_| Err(RequestError::NotPrimary)),
             (Some(Step::Read), Ok(pieces)) => {
-                let (request, edges) = &mut self.waiting[0];
-                let (Edge { offset, bytes, fua }, mut sector) = (edges.pop().expect("it was read"), pieces.concat());
+                let (request, partial_sectors) = &mut self.waiting[0];
+                let (PartialSector { offset, bytes, fua }, mut sector) =
+                    (partial_sectors.pop().expect("it was read"), pieces.concat());
                 sector[(offset % SECTOR_BYTES) as usize..][..bytes.len()].copy_from_slice(&bytes);
                 let kind = RequestKind::Write { start: Sector(offset / SECTOR_BYTES), payload: sector.into(), fua };
                 events.push_back(Event::Request(Request { kind, ..*request }));
@@ -144,7 +147,7 @@ impl Gate {
             (Some(Step::Write), Ok(_)) => None,
         };
         self.advance(events);
-        answer
+        reply
     }
 
     /// Cancels the held requests at the end of a tenure, so that none runs in the next one. Returns the ids of those
@@ -155,11 +158,12 @@ impl Gate {
     }
 
     fn advance(&mut self, events: &mut VecDeque<Event>) {
-        while let Some((request, edges)) = self.waiting.front().filter(|_| self.step.is_none()) {
-            match edges.last() {
+        while let Some((request, partial_sectors)) = self.waiting.front().filter(|_| self.step.is_none()) {
+            match partial_sectors.last() {
                 Some(_) if self.running > 0 => return,
-                Some(edge) => {
-                    let kind = RequestKind::Read(SectorRange { start: Sector(edge.offset / SECTOR_BYTES), sectors: 1 });
+                Some(partial) => {
+                    let kind =
+                        RequestKind::Read(SectorRange { start: Sector(partial.offset / SECTOR_BYTES), sectors: 1 });
                     events.push_back(Event::Request(Request { kind, ..*request }));
                     self.step = Some(Step::Read);
                 }
@@ -174,7 +178,7 @@ impl Gate {
 
 /// Trims the data of a widened read to `wanted`. Less than a sector is removed at each end, and every piece has at
 /// least one sector.
-fn cut(mut pieces: Vec<Bytes>, wanted: Range<usize>) -> Vec<Bytes> {
+fn trim_read(mut pieces: Vec<Bytes>, wanted: Range<usize>) -> Vec<Bytes> {
     let excess = pieces.iter().map(Bytes::len).sum::<usize>() - wanted.end;
     let last = pieces.last_mut().expect("no read is empty");
     last.truncate(last.len() - excess);
@@ -192,40 +196,40 @@ mod tests {
     /// Submits all commands at once to a fake disk that completes them in the order given by `picks`. Returns the
     /// replies.
     fn perform(disk: &mut [u8], commands: Vec<CommandKind>, picks: &[usize], fails: bool) -> Vec<Outcome> {
-        let (mut gate, mut events, mut answers) = (Gate::default(), VecDeque::new(), Vec::new());
+        let (mut serializer, mut events, mut replies) = (WriteSerializer::default(), VecDeque::new(), Vec::new());
         let is_read = matches!(commands[0], CommandKind::Read { .. });
         for (id, mut command) in (0..).map(RequestId).zip(commands) {
             let remainder = align(&mut command);
-            gate.submit(Request { id, volume: 0, kind: request_kind(command).unwrap() }, remainder, &mut events);
+            serializer.submit(Request { id, volume: 0, kind: request_kind(command).unwrap() }, remainder, &mut events);
         }
         for pick in picks.iter().cycle() {
             let Some(Event::Request(Request { id, kind, .. })) = events.remove(pick % events.len().max(1)) else {
                 break;
             };
             let range = kind.range().unwrap();
-            let (place, mut read) = (&mut disk[range.start.byte() as usize..range.end().byte() as usize], Vec::new());
+            let (target, mut read) = (&mut disk[range.start.byte() as usize..range.end().byte() as usize], Vec::new());
             match kind {
-                RequestKind::Read(_) => read.extend(place.chunks(512).map(Bytes::copy_from_slice)),
-                RequestKind::Write { payload, .. } => place.copy_from_slice(&payload),
-                _ => place.fill(0),
+                RequestKind::Read(_) => read.extend(target.chunks(512).map(Bytes::copy_from_slice)),
+                RequestKind::Write { payload, .. } => target.copy_from_slice(&payload),
+                _ => target.fill(0),
             }
             let result = if fails && pick % 3 == 0 { Err(RequestError::Disk) } else { Ok(read) };
-            answers.extend(gate.on_reply(id, is_read, result, &mut events));
+            replies.extend(serializer.on_reply(id, is_read, result, &mut events));
         }
-        answers
+        replies
     }
 
     #[test]
     fn nothing_is_written_for_a_tenure_that_is_over() {
-        let (mut gate, mut events) = (Gate::default(), VecDeque::new());
+        let (mut serializer, mut events) = (WriteSerializer::default(), VecDeque::new());
         for id in [RequestId(1), RequestId(2)] {
             let mut command = CommandKind::Trim { offset: 1, bytes: 1, fua: false };
             let remainder = align(&mut command);
-            gate.submit(Request { id, volume: 0, kind: request_kind(command).unwrap() }, remainder, &mut events);
+            serializer.submit(Request { id, volume: 0, kind: request_kind(command).unwrap() }, remainder, &mut events);
         }
-        assert_eq!(gate.abandon(), [RequestId(2)]);
-        let answer = gate.on_reply(RequestId(1), false, Ok(vec![vec![0; 512].into()]), &mut events);
-        assert_eq!((answer, events.len()), (Some(Err(RequestError::NotPrimary)), 1));
+        assert_eq!(serializer.abandon(), [RequestId(2)]);
+        let reply = serializer.on_reply(RequestId(1), false, Ok(vec![vec![0; 512].into()]), &mut events);
+        assert_eq!((reply, events.len()), (Some(Err(RequestError::NotPrimary)), 1));
     }
 
     fn spans() -> impl Strategy<Value = Range<usize>> {

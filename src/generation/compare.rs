@@ -36,14 +36,14 @@ pub fn compare(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
     }
 }
 
-fn plain(strategy: Strategy, rule: Rule) -> Verdict {
+fn simple_verdict(strategy: Strategy, rule: Rule) -> Verdict {
     Verdict { strategy, rule, repair: None }
 }
 
 /// Builds the verdict of a lost-packet rule, or `NeedsProtocol` if the agreed version is too old for such rules.
-fn repaired(context: &Context, strategy: Strategy, rule: Rule, repair: Option<Repair>) -> Verdict {
+fn repair_verdict(context: &Context, strategy: Strategy, rule: Rule, repair: Option<Repair>) -> Verdict {
     if context.version < LOST_PACKETS_VERSION {
-        return plain(Strategy::NeedsProtocol(LOST_PACKETS_VERSION), rule);
+        return simple_verdict(Strategy::NeedsProtocol(LOST_PACKETS_VERSION), rule);
     }
     Verdict { strategy, rule, repair }
 }
@@ -54,34 +54,36 @@ fn compare_fresh(own: &Tuple, peer: &Tuple) -> Option<Verdict> {
     let both = own.current.same_as(peer.current) && is_fresh(own.current);
     match (is_fresh(own.current), is_fresh(peer.current)) {
         (false, false) => None,
-        _ if both => Some(plain(Strategy::NoSync, Rule::JustCreatedBoth)),
-        (true, _) if !peer.current.is_just_created() => Some(plain(Strategy::TargetFull, Rule::JustCreatedSelf)),
-        _ => Some(plain(Strategy::SourceFull, Rule::JustCreatedPeer)),
+        _ if both => Some(simple_verdict(Strategy::NoSync, Rule::JustCreatedBoth)),
+        (true, _) if !peer.current.is_just_created() => {
+            Some(simple_verdict(Strategy::TargetFull, Rule::JustCreatedSelf))
+        }
+        _ => Some(simple_verdict(Strategy::SourceFull, Rule::JustCreatedPeer)),
     }
 }
 
 fn compare_equal(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
     match (own.bitmap.is_none(), peer.bitmap.is_none()) {
-        (false, true) if missed_finish(own, peer) => {
-            repaired(context, Strategy::SourceBitmap, Rule::SourceMissedFinish, Some(Repair::OwnFinish))
+        (false, true) if has_missed_finish(own, peer) => {
+            repair_verdict(context, Strategy::SourceBitmap, Rule::SourceMissedFinish, Some(Repair::OwnFinish))
         }
-        (false, true) => repaired(context, Strategy::SourceBitmap, Rule::TargetLostSyncId, None),
-        (true, false) if missed_finish(peer, own) => {
-            repaired(context, Strategy::TargetBitmap, Rule::PeerMissedFinish, Some(Repair::PeerFinish))
+        (false, true) => repair_verdict(context, Strategy::SourceBitmap, Rule::TargetLostSyncId, None),
+        (true, false) if has_missed_finish(peer, own) => {
+            repair_verdict(context, Strategy::TargetBitmap, Rule::PeerMissedFinish, Some(Repair::PeerFinish))
         }
-        (true, false) => repaired(context, Strategy::TargetBitmap, Rule::SelfLostSyncId, None),
+        (true, false) => repair_verdict(context, Strategy::TargetBitmap, Rule::SelfLostSyncId, None),
         _ => compare_crashes(own, peer, context),
     }
 }
 
 /// Whether the target's history shows that the resync with this source came to its end.
-fn missed_finish(source: &Tuple, target: &Tuple) -> bool {
+fn has_missed_finish(source: &Tuple, target: &Tuple) -> bool {
     source.bitmap.same_as(target.history[0]) && source.history[0].same_as(target.history[1])
 }
 
 fn compare_crashes(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
     if !own.crashed_primary && !peer.crashed_primary {
-        return plain(Strategy::NoSync, Rule::EqualClean);
+        return simple_verdict(Strategy::NoSync, Rule::EqualClean);
     }
     if context.primaries() > 0 {
         let strategy = match (context.wsame, context.role, context.peer_role) {
@@ -90,37 +92,42 @@ fn compare_crashes(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
             (_, Role::Primary, _) => Strategy::SourceBitmap,
             _ => Strategy::TargetBitmap,
         };
-        return plain(strategy, Rule::PresentPrimary);
+        return simple_verdict(strategy, Rule::PresentPrimary);
     }
     let is_source = match (own.crashed_primary, peer.crashed_primary) {
         (true, true) => !context.resolve,
         (own_crashed, _) => own_crashed,
     };
-    plain(if is_source { Strategy::SourceBitmap } else { Strategy::TargetBitmap }, Rule::CrashedPrimary)
+    simple_verdict(if is_source { Strategy::SourceBitmap } else { Strategy::TargetBitmap }, Rule::CrashedPrimary)
 }
 
 fn compare_different(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
     match (descent(own, peer, context), descent(peer, own, context)) {
-        (Some(_), Some(_)) => plain(Strategy::SplitBrain, Rule::Contradiction),
-        (Some(Descent::Bitmap), _) => plain(Strategy::TargetBitmap, Rule::BitmapPeer),
+        (Some(_), Some(_)) => simple_verdict(Strategy::SplitBrain, Rule::Contradiction),
+        (Some(Descent::Bitmap), _) => simple_verdict(Strategy::TargetBitmap, Rule::BitmapPeer),
         (Some(Descent::LostStart), _) => {
-            repaired(context, Strategy::TargetBitmap, Rule::PeerStartedSync, Some(Repair::PeerStart(own.current)))
+            repair_verdict(context, Strategy::TargetBitmap, Rule::PeerStartedSync, Some(Repair::PeerStart(own.current)))
         }
-        (Some(Descent::Finished), _) => plain(Strategy::TargetBitmap, Rule::PeerWentOn),
-        (Some(Descent::History), _) => plain(Strategy::TargetFull, Rule::HistoryPeer),
-        (_, Some(Descent::Bitmap)) => plain(Strategy::SourceBitmap, Rule::BitmapSelf),
+        (Some(Descent::Finished), _) => simple_verdict(Strategy::TargetBitmap, Rule::PeerWentOn),
+        (Some(Descent::History), _) => simple_verdict(Strategy::TargetFull, Rule::HistoryPeer),
+        (_, Some(Descent::Bitmap)) => simple_verdict(Strategy::SourceBitmap, Rule::BitmapSelf),
         (_, Some(Descent::LostStart)) => {
-            repaired(context, Strategy::SourceBitmap, Rule::SelfStartedSync, Some(Repair::OwnStart(peer.current)))
+            repair_verdict(context, Strategy::SourceBitmap, Rule::SelfStartedSync, Some(Repair::OwnStart(peer.current)))
         }
-        (_, Some(Descent::Finished)) => plain(Strategy::SourceBitmap, Rule::SelfWentOn),
-        (_, Some(Descent::History)) => plain(Strategy::SourceFull, Rule::HistorySelf),
-        (None, None) if rests_at_unheard_end(own, peer) => plain(Strategy::TargetBitmap, Rule::PeerWentOn),
-        (None, None) if rests_at_unheard_end(peer, own) => plain(Strategy::SourceBitmap, Rule::SelfWentOn),
-        (None, None) if went_on_as_source(peer, own) => plain(Strategy::TargetFull, Rule::HistoryPeer),
-        (None, None) if went_on_as_source(own, peer) => plain(Strategy::SourceFull, Rule::HistorySelf),
-        (None, None) if Mutant::SyncUnknownGeneration.active() => {
-            plain(if context.resolve { Strategy::SourceBitmap } else { Strategy::TargetBitmap }, Rule::NothingInCommon)
+        (_, Some(Descent::Finished)) => simple_verdict(Strategy::SourceBitmap, Rule::SelfWentOn),
+        (_, Some(Descent::History)) => simple_verdict(Strategy::SourceFull, Rule::HistorySelf),
+        (None, None) if is_unchanged_since_unacked_finish(own, peer) => {
+            simple_verdict(Strategy::TargetBitmap, Rule::PeerWentOn)
         }
+        (None, None) if is_unchanged_since_unacked_finish(peer, own) => {
+            simple_verdict(Strategy::SourceBitmap, Rule::SelfWentOn)
+        }
+        (None, None) if rotated_during_resync(peer, own) => simple_verdict(Strategy::TargetFull, Rule::HistoryPeer),
+        (None, None) if rotated_during_resync(own, peer) => simple_verdict(Strategy::SourceFull, Rule::HistorySelf),
+        (None, None) if Mutant::SyncUnknownGeneration.active() => simple_verdict(
+            if context.resolve { Strategy::SourceBitmap } else { Strategy::TargetBitmap },
+            Rule::NothingInCommon,
+        ),
         (None, None) => compare_unordered(own, peer),
     }
 }
@@ -137,14 +144,14 @@ enum Descent {
     History,
 }
 
-/// Whether `younger` descends from `older`'s current generation, by the first rule that says so.
-fn descent(older: &Tuple, younger: &Tuple, context: &Context) -> Option<Descent> {
-    if older.current.same_as(younger.bitmap) {
+/// Whether `newer` descends from `older`'s current generation, by the first rule that says so.
+fn descent(older: &Tuple, newer: &Tuple, context: &Context) -> Option<Descent> {
+    if older.current.same_as(newer.bitmap) {
         Some(Descent::Bitmap)
-    } else if lost_start(older, younger, context) {
+    } else if has_lost_start(older, newer, context) {
         Some(Descent::LostStart)
-    } else if younger.history.iter().any(|id| id.same_as(older.current)) {
-        let finished = !younger.bitmap.is_none() && younger.bitmap.same_as(older.history[0]);
+    } else if newer.history.iter().any(|id| id.same_as(older.current)) {
+        let finished = !newer.bitmap.is_none() && newer.bitmap.same_as(older.history[0]);
         Some(if finished { Descent::Finished } else { Descent::History })
     } else {
         None
@@ -154,7 +161,7 @@ fn descent(older: &Tuple, younger: &Tuple, context: &Context) -> Option<Descent>
 /// Whether `target` is unchanged since it finished a resync whose UUID, or one derived from it, is still `source`'s
 /// bitmap UUID. The source's history may have lost the target's generation, because it starts a new one each time it
 /// goes Ahead.
-fn rests_at_unheard_end(target: &Tuple, source: &Tuple) -> bool {
+fn is_unchanged_since_unacked_finish(target: &Tuple, source: &Tuple) -> bool {
     let resync = target.history[0];
     let is_counted_from = resync.same_as(source.bitmap) || has_named_resync(source, resync);
     let is_named = !resync.is_none() && !resync.is_just_created() && !source.bitmap.is_none();
@@ -167,16 +174,16 @@ fn rests_at_unheard_end(target: &Tuple, source: &Tuple) -> bool {
 /// Whether `source` started a resync under `target`'s current generation, and created its next generation during that
 /// resync. The history should show this, but v09 stores it in other sectors, which a torn write may have left
 /// unchanged.
-fn went_on_as_source(source: &Tuple, target: &Tuple) -> bool {
+fn rotated_during_resync(source: &Tuple, target: &Tuple) -> bool {
     let resync = orphan_sync_id(target.current);
     target.bitmap.is_none() && source.bitmap.same_as(resync) && was_begun_during(source.current, resync)
 }
 
-fn lost_start(older: &Tuple, younger: &Tuple, context: &Context) -> bool {
+fn has_lost_start(older: &Tuple, newer: &Tuple, context: &Context) -> bool {
     let random = context.version < DERIVED_SYNC_ID_VERSION
-        && older.current.same_as(younger.history[0])
-        && older.history[0].same_as(younger.history[1]);
-    random || has_named_resync(younger, older.current)
+        && older.current.same_as(newer.history[0])
+        && older.history[0].same_as(newer.history[1]);
+    random || has_named_resync(newer, older.current)
 }
 
 /// Whether `source`'s bitmap UUID is a resync UUID derived from `parent`. The history may have lost `parent` if the
@@ -188,36 +195,36 @@ fn has_named_resync(source: &Tuple, parent: GenerationId) -> bool {
 
 fn compare_unordered(own: &Tuple, peer: &Tuple) -> Verdict {
     if own.bitmap.same_as(peer.bitmap) && !own.bitmap.is_none() {
-        return plain(Strategy::SplitBrainRecoverable, Rule::BitmapBoth);
+        return simple_verdict(Strategy::SplitBrainRecoverable, Rule::BitmapBoth);
     }
     // A resync that resolves a split brain changes nothing until its target has started: it is still the same split
     // brain.
-    let started_unheard =
+    let missed_start =
         |source: &Tuple, target: &Tuple| !target.bitmap.is_none() && has_named_resync(source, target.bitmap);
     for (started, rule, repair) in [
-        (started_unheard(peer, own), Rule::PeerStartedSolving, Repair::PeerStart(own.bitmap)),
-        (started_unheard(own, peer), Rule::SelfStartedSolving, Repair::OwnStart(peer.bitmap)),
+        (missed_start(peer, own), Rule::PeerStartedSolving, Repair::PeerStart(own.bitmap)),
+        (missed_start(own, peer), Rule::SelfStartedSolving, Repair::OwnStart(peer.bitmap)),
     ] {
         if started {
             return Verdict { strategy: Strategy::SplitBrainRecoverable, rule, repair: Some(repair) };
         }
     }
     if own.history.iter().any(|id| peer.history.iter().any(|other| other.same_as(*id))) {
-        return plain(Strategy::SplitBrain, Rule::HistoryBoth);
+        return simple_verdict(Strategy::SplitBrain, Rule::HistoryBoth);
     }
     if have_common_ancestor(own, peer) {
-        return plain(Strategy::SplitBrain, Rule::AncestorBoth);
+        return simple_verdict(Strategy::SplitBrain, Rule::AncestorBoth);
     }
-    plain(Strategy::Unrelated, Rule::NothingInCommon)
+    simple_verdict(Strategy::Unrelated, Rule::NothingInCommon)
 }
 
 /// Whether both sides know a common generation, or resync UUIDs derived from it. Each attempt to resolve a split brain
 /// pushes an entry out of the history.
 fn have_common_ancestor(own: &Tuple, peer: &Tuple) -> bool {
-    let stems = |tuple: &Tuple| {
+    let ancestors = |tuple: &Tuple| {
         let ids = [tuple.current, tuple.bitmap, tuple.history[0], tuple.history[1]];
-        let meant = ids.into_iter().filter(|id| !id.is_none() && !id.is_just_created());
-        meant.map(|id| id.masked() % GenerationId::SYNC_OFFSET)
+        let valid = ids.into_iter().filter(|id| !id.is_none() && !id.is_just_created());
+        valid.map(|id| id.masked() % GenerationId::SYNC_OFFSET)
     };
-    stems(own).any(|stem| stems(peer).any(|other| other == stem))
+    ancestors(own).any(|ancestor| ancestors(peer).any(|other| other == ancestor))
 }

@@ -172,7 +172,7 @@ impl Decision {
 }
 
 /// A tentative resync direction, before the checks for refusal. `source` is `None` for no resync.
-struct Course {
+struct Direction {
     source: Option<Side>,
     full: bool,
     reason: Reason,
@@ -192,7 +192,7 @@ pub fn decide(
     let settled = (own.0.settled(own.1), peer.0.settled(peer.1));
     let overridden = by_disk_states(verdict, settled);
     let is_split_brain = matches!(verdict.strategy, Strategy::SplitBrain | Strategy::SplitBrainRecoverable);
-    let course = match refused_outright(verdict) {
+    let direction = match immediate_refusal(verdict) {
         Some(reason) => Err(reason),
         None => overridden
             .or_else(|| by_identifiers(verdict))
@@ -200,18 +200,18 @@ pub fn decide(
             .or_else(|| by_discarding(verdict, own.0, peer.0))
             .ok_or(RefuseReason::SplitBrain),
     };
-    let split_brain = is_split_brain && !matches!(&course, Ok(course) if course.reason == Reason::DiskStates);
-    let (outcome, reason, demote_first) = match course {
+    let split_brain = is_split_brain && !matches!(&direction, Ok(direction) if direction.reason == Reason::DiskStates);
+    let (outcome, reason, demote_first) = match direction {
         Err(reason) => (Outcome::Refuse(reason), Reason::Rule, false),
-        Ok(course) => {
-            let outcome = outcome_of(&course, own.1, settled.0, context, policies);
-            (outcome, course.reason, course.demote_first)
+        Ok(direction) => {
+            let outcome = outcome_of(&direction, own.1, settled.0, context, policies);
+            (outcome, direction.reason, direction.demote_first)
         }
     };
     Decision { outcome, verdict, split_brain, demote_first, reason }
 }
 
-fn refused_outright(verdict: Verdict) -> Option<RefuseReason> {
+fn immediate_refusal(verdict: Verdict) -> Option<RefuseReason> {
     match verdict.strategy {
         Strategy::Unrelated => Some(RefuseReason::UnrelatedData),
         Strategy::NeedsProtocol(version) => Some(RefuseReason::NeedsProtocol(version)),
@@ -221,17 +221,17 @@ fn refused_outright(verdict: Verdict) -> Option<RefuseReason> {
 }
 
 /// An Inconsistent disk cannot be source while the other can, whatever the identifiers say.
-fn by_disk_states(verdict: Verdict, (own, peer): (DiskState, DiskState)) -> Option<Course> {
+fn by_disk_states(verdict: Verdict, (own, peer): (DiskState, DiskState)) -> Option<Direction> {
     let source = match (own, peer) {
         (DiskState::Inconsistent, peer) if peer > DiskState::Inconsistent => Side::Peer,
         (own, DiskState::Inconsistent) if own > DiskState::Inconsistent => Side::Own,
         _ => return None,
     };
     let full = matches!(verdict.strategy, Strategy::SplitBrain | Strategy::SourceFull | Strategy::TargetFull);
-    Some(Course { source: Some(source), full, reason: Reason::DiskStates, demote_first: false })
+    Some(Direction { source: Some(source), full, reason: Reason::DiskStates, demote_first: false })
 }
 
-fn by_identifiers(verdict: Verdict) -> Option<Course> {
+fn by_identifiers(verdict: Verdict) -> Option<Direction> {
     let (source, full) = match verdict.strategy {
         Strategy::NoSync => (None, false),
         Strategy::SourceBitmap => (Some(Side::Own), false),
@@ -240,43 +240,49 @@ fn by_identifiers(verdict: Verdict) -> Option<Course> {
         Strategy::TargetFull => (Some(Side::Peer), true),
         _ => return None,
     };
-    Some(Course { source, full, reason: Reason::Rule, demote_first: false })
+    Some(Direction { source, full, reason: Reason::Rule, demote_first: false })
 }
 
-fn by_policies(verdict: Verdict, own: &Tuple, peer: &Tuple, context: &Context, policies: &Policies) -> Option<Course> {
+fn by_policies(
+    verdict: Verdict,
+    own: &Tuple,
+    peer: &Tuple,
+    context: &Context,
+    policies: &Policies,
+) -> Option<Direction> {
     let full = verdict.strategy == Strategy::SplitBrain;
     if full && !policies.always {
         return None;
     }
     let solved = policies.solve(own, peer, context)?;
     let reason = Reason::Policy(context.primaries());
-    Some(Course { source: Some(solved.source), full, reason, demote_first: solved.demote_first })
+    Some(Direction { source: Some(solved.source), full, reason, demote_first: solved.demote_first })
 }
 
 /// Resolves a split brain if exactly one side has `discard-my-data`. The resync uses the bitmaps if both start from the
 /// same generation. Otherwise it is full, as in DRBD 9 (8.4 trusts the bitmaps).
-fn by_discarding(verdict: Verdict, own: &Tuple, peer: &Tuple) -> Option<Course> {
+fn by_discarding(verdict: Verdict, own: &Tuple, peer: &Tuple) -> Option<Direction> {
     let source = match (own.discard_my_data, peer.discard_my_data) {
         (true, false) => Side::Peer,
         (false, true) => Side::Own,
         _ => return None,
     };
     let full = verdict.strategy == Strategy::SplitBrain;
-    Some(Course { source: Some(source), full, reason: Reason::DiscardMyData, demote_first: false })
+    Some(Direction { source: Some(source), full, reason: Reason::DiscardMyData, demote_first: false })
 }
 
 /// Turns a direction into an outcome, or refuses it because of the local disk or role. `announced` is the current disk
 /// state, `settled` the state after attaching.
 fn outcome_of(
-    course: &Course,
+    direction: &Direction,
     announced: DiskState,
     settled: DiskState,
     context: &Context,
     policies: &Policies,
 ) -> Outcome {
-    let full = course.full;
-    let has_users = context.role == Role::Primary && announced >= DiskState::Consistent && !course.demote_first;
-    match course.source {
+    let full = direction.full;
+    let has_users = context.role == Role::Primary && announced >= DiskState::Consistent && !direction.demote_first;
+    match direction.source {
         None => Outcome::NoSync,
         Some(Side::Own) if settled <= DiskState::Inconsistent => Outcome::Refuse(RefuseReason::SourceInconsistent),
         Some(Side::Own) => Outcome::Source { full },

@@ -95,18 +95,18 @@ mod tests {
     fn freshness_follows_the_generations_and_the_quality_of_the_record() {
         use Freshness::{Current, Diverged, Stale, Unproven};
         use LastDisk::{Exact, NothingNewer, Recorded, Unknown};
-        let (common, newer, rival) = (tuple(0x1000, 0), tuple(0x2000, 0x1000), tuple(0x3000, 0x1000));
-        let stranger = Tuple { current: GenerationId(0x7000), history: [GenerationId(0x6000); 2], ..common };
+        let (common, newer, diverged) = (tuple(0x1000, 0), tuple(0x2000, 0x1000), tuple(0x3000, 0x1000));
+        let unrelated = Tuple { current: GenerationId(0x7000), history: [GenerationId(0x6000); 2], ..common };
         for (disk, detached, expected) in [
             (common, Exact(common), Current),
             (common, Exact(Tuple { crashed_primary: true, ..common }), Current),
             (newer, Exact(common), Current),
             (common, Exact(newer), Stale),
-            (rival, Exact(newer), Diverged),
-            (common, Exact(stranger), Unproven),
+            (diverged, Exact(newer), Diverged),
+            (common, Exact(unrelated), Unproven),
             (common, Recorded(newer), Stale),
             (common, Recorded(common), Unproven),
-            (rival, Recorded(newer), Current),
+            (diverged, Recorded(newer), Current),
             (common, Unknown, Unproven),
             (newer, Unknown, Current),
             (common, NothingNewer, Current),

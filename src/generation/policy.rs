@@ -84,7 +84,7 @@ pub struct Policies {
 
 /// A split-brain resolution chosen by a policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Solved {
+pub(super) struct Resolution {
     /// The node whose data survives.
     pub(super) source: Side,
     /// This node is the losing Primary and must be demoted first. If that fails, the split brain stays unresolved.
@@ -93,9 +93,10 @@ pub(super) struct Solved {
 
 impl Policies {
     /// Applies the policy for the current number of Primaries. `None` if it does not resolve the split brain.
-    pub(super) fn solve(&self, own: &Tuple, peer: &Tuple, context: &Context) -> Option<Solved> {
-        let plain = |source| Solved { source, demote_first: false };
-        let polite = |source| Solved { source, demote_first: source == Side::Peer && context.role == Role::Primary };
+    pub(super) fn solve(&self, own: &Tuple, peer: &Tuple, context: &Context) -> Option<Resolution> {
+        let plain = |source| Resolution { source, demote_first: false };
+        let with_demotion =
+            |source| Resolution { source, demote_first: source == Side::Peer && context.role == Role::Primary };
         let as_none = || self.none.source(own, peer, context.resolve);
         let primary = if context.role == Role::Primary { Side::Own } else { Side::Peer };
         match context.primaries() {
@@ -104,12 +105,12 @@ impl Policies {
                 AfterSplitBrain1::Disconnect => None,
                 AfterSplitBrain1::Consensus => as_none().filter(|&source| source == primary).map(plain),
                 AfterSplitBrain1::DiscardSecondary => Some(plain(primary)),
-                AfterSplitBrain1::CallPriLost => as_none().map(polite),
+                AfterSplitBrain1::CallPriLost => as_none().map(with_demotion),
                 AfterSplitBrain1::Violently => as_none().map(plain),
             },
             _ => match self.two {
                 AfterSplitBrain2::Disconnect => None,
-                AfterSplitBrain2::CallPriLost => as_none().map(polite),
+                AfterSplitBrain2::CallPriLost => as_none().map(with_demotion),
                 AfterSplitBrain2::Violently => as_none().map(plain),
             },
         }

@@ -91,21 +91,21 @@ pub fn new_current(set: &mut GenerationSet, peer: usize, random: u64, primary: b
     let parent = match rules {
         _ if !ended.is_just_created() && !ended.is_none() => ended,
         HistoryRules::V08 => GenerationId::JUST_CREATED,
-        HistoryRules::V09 { .. } => fresh(mix(random)),
+        HistoryRules::V09 { .. } => new_id(mix(random)),
     };
-    set.current = fresh(random).with_primary_flag(primary);
+    set.current = new_id(random).with_primary_flag(primary);
     if set.bitmap[peer].is_none() {
         set.bitmap[peer] = parent;
     } else if !set.bitmap[peer].same_as(ended) {
         push(set, ended.with_primary_flag(false), rules);
     }
-    mark_others(set, peer, parent, rules);
+    set_bitmap_of_others(set, peer, parent, rules);
 }
 
 /// Replaces the current UUID before a write, when no other disk has that generation but applications elsewhere may know
 /// it. The old UUID is not added to the history, which so keeps the generations that other disks may have.
 pub fn rename_current(set: &mut GenerationSet, random: u64) {
-    set.current = fresh(random).with_primary_flag(set.current.primary_flag());
+    set.current = new_id(random).with_primary_flag(set.current.primary_flag());
 }
 
 /// Starts a new generation on the operator's command while StandAlone: moves the bitmap UUID to the history, then calls
@@ -143,7 +143,7 @@ pub fn resync_started_source(
     // After a resolved split brain, the target's generation is not in the history. Keep 8.4's behaviour then, so that
     // the split brain is detected again if the target misses the start.
     let known = set.history[..2].iter().any(|id| id.same_as(target));
-    if known && counts_from_another(set.bitmap[peer], set.current, target) {
+    if known && is_bitmap_of_other_generation(set.bitmap[peer], set.current, target) {
         retire_bitmap(set, peer, rules);
         set.bitmap[peer] = target.with_primary_flag(false);
     }
@@ -157,7 +157,7 @@ pub fn resync_started_source(
 
 /// Whether the bitmap UUID differs from the resync target's generation. False if the target is fresh or has the
 /// `current` generation.
-fn counts_from_another(bitmap: GenerationId, current: GenerationId, target: GenerationId) -> bool {
+fn is_bitmap_of_other_generation(bitmap: GenerationId, current: GenerationId, target: GenerationId) -> bool {
     let known = target.is_none() || target.is_just_created() || target.same_as(current);
     !known && !bitmap.same_as(target)
 }
@@ -166,7 +166,7 @@ fn counts_from_another(bitmap: GenerationId, current: GenerationId, target: Gene
 /// source. `target` is the local generation. Does nothing for a DRBD 8.4 source, which derives `sync_id` from its old
 /// bitmap UUID.
 pub fn follow_source_start(source: &mut Tuple, target: GenerationId, sync_id: GenerationId) {
-    if counts_from_another(source.bitmap, source.current, target) && sync_id.same_as(derived(target)) {
+    if is_bitmap_of_other_generation(source.bitmap, source.current, target) && sync_id.same_as(derived(target)) {
         push_unchecked(&mut source.history, source.bitmap);
         source.bitmap = target.with_primary_flag(false);
     }
@@ -188,7 +188,7 @@ pub(super) fn is_derived(id: GenerationId, parent: GenerationId) -> bool {
 /// than repeated `derived` steps reach.
 pub(super) fn orphan_sync_id(current: GenerationId) -> GenerationId {
     let id = GenerationId(current.masked().wrapping_add(GenerationId::SYNC_OFFSET << 14));
-    if id.is_none() || id.is_just_created() { fresh(id.0) } else { id }
+    if id.is_none() || id.is_just_created() { new_id(id.0) } else { id }
 }
 
 /// Whether this node started a resync as source under the current generation. The target may then have finished and
@@ -200,16 +200,16 @@ pub fn resync_may_have_ended(set: &GenerationSet, peer: usize) -> bool {
     // UUID that the other fields still hold.
     let is_ahead = set.history[0].same_as(bitmap) || set.history[0].same_as(set.current);
     let orphan = orphan_sync_id(set.current);
-    let begun = [derived(set.history[0]), derived(set.history[usize::from(is_ahead)]), orphan];
+    let started = [derived(set.history[0]), derived(set.history[usize::from(is_ahead)]), orphan];
     // Or the torn write of a later attempt updated everything except the history.
     let is_tried_again = is_derived(bitmap, orphan);
     let is_followed = to_be_followed(set, peer, set.current.0) == set.current.0;
-    !bitmap.is_none() && (is_followed || is_tried_again || begun.into_iter().any(|id| id.same_as(bitmap)))
+    !bitmap.is_none() && (is_followed || is_tried_again || started.into_iter().any(|id| id.same_as(bitmap)))
 }
 
 /// The UUID bits that [`to_be_followed`] sets. One in 16 million other UUIDs also matches, which causes one unnecessary
 /// new generation.
-const FOLLOWED_BITS: u64 = 0x01ff_fffe;
+const RESYNC_HASH_BITS: u64 = 0x01ff_fffe;
 
 /// Adjusts `random` for a new generation that a resync target will adopt. If the resync already has a UUID, the history
 /// will no longer show its origin, so a hash of it is embedded in the result for [`resync_may_have_ended`].
@@ -217,14 +217,14 @@ const FOLLOWED_BITS: u64 = 0x01ff_fffe;
 pub fn to_be_followed(set: &GenerationSet, peer: usize, random: u64) -> u64 {
     match set.bitmap[peer] {
         id if id.is_none() => random,
-        id => random & !FOLLOWED_BITS | mix(id.masked()) & FOLLOWED_BITS,
+        id => random & !RESYNC_HASH_BITS | mix(id.masked()) & RESYNC_HASH_BITS,
     }
 }
 
 /// Whether `generation` contains the hash of `resync`, which shows that the source created it during that resync.
 #[must_use]
 pub fn was_begun_during(generation: GenerationId, resync: GenerationId) -> bool {
-    (generation.0 ^ mix(resync.masked())) & FOLLOWED_BITS == 0
+    (generation.0 ^ mix(resync.masked())) & RESYNC_HASH_BITS == 0
 }
 
 /// Returns an identifier for a *continuation* of `parent`: a generation that a Secondary begins for the writes of a Primary
@@ -245,7 +245,7 @@ pub(crate) fn is_continuation_of(generation: GenerationId, parent: GenerationId)
 pub fn resync_started_target(set: &mut GenerationSet, peer: usize, sync_id: GenerationId, rules: HistoryRules) {
     let ended = set.current;
     if !ended.is_just_created() && !ended.is_none() && !ended.same_as(sync_id) {
-        mark_others(set, peer, ended, rules);
+        set_bitmap_of_others(set, peer, ended, rules);
     }
     set.current = sync_id.with_primary_flag(ended.primary_flag());
     set.bitmap[peer] = GenerationId::NONE;
@@ -296,7 +296,7 @@ fn retire_bitmap(set: &mut GenerationSet, peer: usize, rules: HistoryRules) {
 /// On v09, sets `parent` as the bitmap UUID of every other node that has none and misses the writes. For unconfigured
 /// node ids this is "day 0": all get the same UUID at the first change, and a new peer may later inherit such a slot,
 /// which records every write since.
-fn mark_others(set: &mut GenerationSet, peer: usize, parent: GenerationId, rules: HistoryRules) {
+fn set_bitmap_of_others(set: &mut GenerationSet, peer: usize, parent: GenerationId, rules: HistoryRules) {
     let HistoryRules::V09 { own, in_step } = rules else { return };
     for (index, entry) in set.bitmap.iter_mut().enumerate() {
         let is_concerned = index != peer && index != own.index() && in_step >> index & 1 == 0;
@@ -307,7 +307,7 @@ fn mark_others(set: &mut GenerationSet, peer: usize, parent: GenerationId, rules
 }
 
 /// An id from random bits that cannot be taken for "none" or "just created".
-fn fresh(random: u64) -> GenerationId {
+fn new_id(random: u64) -> GenerationId {
     let id = GenerationId(random & !1);
     if id.is_none() || id.is_just_created() { GenerationId(mix(random) & !1 | 1 << 63) } else { id }
 }

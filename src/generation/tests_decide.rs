@@ -4,10 +4,16 @@ use super::tests_compare::{CONTEXT, tuple};
 use super::*;
 use crate::model::state::{DiskState, Role};
 
-const GOOD: DiskState = DiskState::UpToDate;
-const BAD: DiskState = DiskState::Inconsistent;
+const UP_TO_DATE: DiskState = DiskState::UpToDate;
+const INCONSISTENT: DiskState = DiskState::Inconsistent;
 
-fn decided(own: Tuple, disks: (DiskState, DiskState), peer: Tuple, context: Context, policies: Policies) -> Decision {
+fn decide_for(
+    own: Tuple,
+    disks: (DiskState, DiskState),
+    peer: Tuple,
+    context: Context,
+    policies: Policies,
+) -> Decision {
     decide(compare(&own, &peer, &context), (&own, disks.0), (&peer, disks.1), &context, &policies)
 }
 
@@ -30,89 +36,92 @@ fn primary() -> Context {
 
 #[test]
 fn the_verdict_alone_decides_between_good_disks() {
-    let decision = decided(newer(), (GOOD, GOOD), older(), CONTEXT, Policies::default());
+    let decision = decide_for(newer(), (UP_TO_DATE, UP_TO_DATE), older(), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Source { full: false });
     assert_eq!(decision.sentence(), "Becoming sync source (BitmapSelf (70))");
-    let decision = decided(older(), (GOOD, GOOD), tuple([0xa0, 0, 0xb0, 0]), CONTEXT, Policies::default());
+    let decision =
+        decide_for(older(), (UP_TO_DATE, UP_TO_DATE), tuple([0xa0, 0, 0xb0, 0]), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Target { full: true });
-    let decision = decided(newer(), (GOOD, GOOD), tuple([0xd0, 0, 0xe0, 0]), CONTEXT, Policies::default());
+    let decision =
+        decide_for(newer(), (UP_TO_DATE, UP_TO_DATE), tuple([0xd0, 0, 0xe0, 0]), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::SplitBrain), "empty history entries count as common");
     let own = tuple([0xa0, 0, 0x10, 0x20]);
-    let decision = decided(own, (GOOD, GOOD), tuple([0xb0, 0, 0x30, 0x40]), CONTEXT, Policies::default());
+    let decision =
+        decide_for(own, (UP_TO_DATE, UP_TO_DATE), tuple([0xb0, 0, 0x30, 0x40]), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::UnrelatedData));
     assert_eq!(decision.sentence(), "Unrelated data, aborting!");
 }
 
 #[test]
 fn an_inconsistent_disk_becomes_target_whatever_the_identifiers_say() {
-    let decision = decided(newer(), (BAD, GOOD), older(), CONTEXT, Policies::default());
+    let decision = decide_for(newer(), (INCONSISTENT, UP_TO_DATE), older(), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Target { full: false });
     assert_eq!(decision.sentence(), "Becoming sync target due to disk states.");
     let equal = tuple([0xa0, 0, 0, 0]);
-    let decision = decided(equal, (GOOD, BAD), equal, CONTEXT, Policies::default());
+    let decision = decide_for(equal, (UP_TO_DATE, INCONSISTENT), equal, CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Source { full: false });
     let (own, peer) = split();
-    let decision = decided(own, (GOOD, BAD), peer, CONTEXT, Policies::default());
+    let decision = decide_for(own, (UP_TO_DATE, INCONSISTENT), peer, CONTEXT, Policies::default());
     assert_eq!((decision.outcome, decision.split_brain), (Outcome::Source { full: false }, false));
     let attaching = Tuple { inconsistent: true, ..newer() };
-    let decision = decided(attaching, (DiskState::Negotiating, GOOD), older(), CONTEXT, Policies::default());
+    let decision = decide_for(attaching, (DiskState::Negotiating, UP_TO_DATE), older(), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Target { full: false });
 }
 
 #[test]
 fn resync_between_two_inconsistent_disks_is_refused() {
-    let decision = decided(newer(), (BAD, BAD), older(), CONTEXT, Policies::default());
+    let decision = decide_for(newer(), (INCONSISTENT, INCONSISTENT), older(), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::SourceInconsistent));
-    let decision = decided(older(), (BAD, BAD), newer(), CONTEXT, Policies::default());
+    let decision = decide_for(older(), (INCONSISTENT, INCONSISTENT), newer(), CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Target { full: false }, "the peer refuses");
 }
 
 #[test]
 fn a_primary_with_usable_data_does_not_become_target() {
-    let decision = decided(older(), (GOOD, GOOD), newer(), primary(), Policies::default());
+    let decision = decide_for(older(), (UP_TO_DATE, UP_TO_DATE), newer(), primary(), Policies::default());
     assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::PrimaryWouldBecomeTarget));
     assert_eq!(decision.sentence(), "I shall become SyncTarget, but I am primary!");
-    let decision = decided(older(), (BAD, GOOD), newer(), primary(), Policies::default());
+    let decision = decide_for(older(), (INCONSISTENT, UP_TO_DATE), newer(), primary(), Policies::default());
     assert_eq!(decision.outcome, Outcome::Target { full: false });
     let violently = Policies { role_conflict: RoleConflict::Violently, ..Policies::default() };
-    let decision = decided(older(), (GOOD, GOOD), newer(), primary(), violently);
+    let decision = decide_for(older(), (UP_TO_DATE, UP_TO_DATE), newer(), primary(), violently);
     assert_eq!(decision.outcome, Outcome::Target { full: false });
 }
 
 #[test]
 fn discard_my_data_on_one_node_resolves_a_split_brain() {
     let (own, peer) = split();
-    let decision = decided(own, (GOOD, GOOD), peer, CONTEXT, Policies::default());
+    let decision = decide_for(own, (UP_TO_DATE, UP_TO_DATE), peer, CONTEXT, Policies::default());
     assert_eq!((decision.outcome, decision.split_brain), (Outcome::Refuse(RefuseReason::SplitBrain), true));
     let given_up = Tuple { discard_my_data: true, ..peer };
-    let decision = decided(own, (GOOD, GOOD), given_up, CONTEXT, Policies::default());
+    let decision = decide_for(own, (UP_TO_DATE, UP_TO_DATE), given_up, CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Source { full: false });
     let both = Tuple { discard_my_data: true, ..own };
-    let decision = decided(both, (GOOD, GOOD), given_up, CONTEXT, Policies::default());
+    let decision = decide_for(both, (UP_TO_DATE, UP_TO_DATE), given_up, CONTEXT, Policies::default());
     assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::SplitBrain), "both gave up: nothing is left to keep");
 }
 
 #[test]
 fn policies_solve_a_split_brain_without_primaries() {
     let (own, peer) = split();
-    let (busy, calm) = (Tuple { changed_blocks: 9, ..own }, Tuple { changed_blocks: 2, ..peer });
+    let (changed, unchanged) = (Tuple { changed_blocks: 9, ..own }, Tuple { changed_blocks: 2, ..peer });
     let early = Tuple { bitmap: peer.bitmap.with_primary_flag(true), ..peer };
     let (source, target) = (Outcome::Source { full: false }, Outcome::Target { full: false });
     let refused = Outcome::Refuse(RefuseReason::SplitBrain);
     for (policy, own, peer, outcome) in [
-        (AfterSplitBrain0::DiscardLeastChanges, busy, calm, source),
+        (AfterSplitBrain0::DiscardLeastChanges, changed, unchanged, source),
         (AfterSplitBrain0::DiscardLeastChanges, own, peer, target),
-        (AfterSplitBrain0::DiscardZeroChanges, busy, calm, refused),
-        (AfterSplitBrain0::DiscardZeroChanges, busy, peer, source),
+        (AfterSplitBrain0::DiscardZeroChanges, changed, unchanged, refused),
+        (AfterSplitBrain0::DiscardZeroChanges, changed, peer, source),
         (AfterSplitBrain0::DiscardZeroChanges, own, peer, target),
-        (AfterSplitBrain0::DiscardYoungerPrimary, busy, early, target),
+        (AfterSplitBrain0::DiscardYoungerPrimary, changed, early, target),
         (AfterSplitBrain0::DiscardOlderPrimary, own, early, source),
-        (AfterSplitBrain0::DiscardYoungerPrimary, busy, calm, source),
-        (AfterSplitBrain0::DiscardLocal, busy, calm, target),
-        (AfterSplitBrain0::DiscardRemote, own, calm, source),
+        (AfterSplitBrain0::DiscardYoungerPrimary, changed, unchanged, source),
+        (AfterSplitBrain0::DiscardLocal, changed, unchanged, target),
+        (AfterSplitBrain0::DiscardRemote, own, unchanged, source),
     ] {
         let policies = Policies { none: policy, ..Policies::default() };
-        assert_eq!(decided(own, (GOOD, GOOD), peer, CONTEXT, policies).outcome, outcome, "{policy:?}");
+        assert_eq!(decide_for(own, (UP_TO_DATE, UP_TO_DATE), peer, CONTEXT, policies).outcome, outcome, "{policy:?}");
     }
 }
 
@@ -120,8 +129,9 @@ fn policies_solve_a_split_brain_without_primaries() {
 fn policies_respect_the_primary() {
     let (own, peer) = split();
     let secondary = Context { peer_role: Role::Primary, ..CONTEXT };
-    let decide_with =
-        |context, one, none| decided(own, (GOOD, GOOD), peer, context, Policies { one, none, ..Policies::default() });
+    let decide_with = |context, one, none| {
+        decide_for(own, (UP_TO_DATE, UP_TO_DATE), peer, context, Policies { one, none, ..Policies::default() })
+    };
     let (source, target) = (Outcome::Source { full: false }, Outcome::Target { full: false });
     let refused = Outcome::Refuse(RefuseReason::SplitBrain);
     let (local, remote) = (AfterSplitBrain0::DiscardLocal, AfterSplitBrain0::DiscardRemote);
@@ -140,9 +150,9 @@ fn policies_respect_the_primary() {
 fn always_asbp_solves_by_full_resync_what_bitmaps_do_not_cover() {
     let (own, peer) = (tuple([0xa0, 0xd0, 0xe0, 0]), tuple([0xb0, 0xf0, 0xe0, 0]));
     let policies = Policies { none: AfterSplitBrain0::DiscardRemote, ..Policies::default() };
-    let decision = decided(own, (GOOD, GOOD), peer, CONTEXT, policies);
+    let decision = decide_for(own, (UP_TO_DATE, UP_TO_DATE), peer, CONTEXT, policies);
     assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::SplitBrain));
-    let decision = decided(own, (GOOD, GOOD), peer, CONTEXT, Policies { always: true, ..policies });
+    let decision = decide_for(own, (UP_TO_DATE, UP_TO_DATE), peer, CONTEXT, Policies { always: true, ..policies });
     assert_eq!(decision.outcome, Outcome::Source { full: true });
     assert_eq!(decision.sentence(), "Split-Brain detected, 0 primaries, automatically solved. Sync from this node");
 }
@@ -171,7 +181,13 @@ fn both_sides_decide_the_opposite() {
             tuples.push(Tuple { crashed_primary, discard_my_data, changed_blocks, ..tuple(ids) });
         }
     }
-    let disks = [(BAD, BAD), (BAD, GOOD), (GOOD, BAD), (DiskState::Outdated, GOOD), (GOOD, DiskState::Consistent)];
+    let disks = [
+        (INCONSISTENT, INCONSISTENT),
+        (INCONSISTENT, UP_TO_DATE),
+        (UP_TO_DATE, INCONSISTENT),
+        (DiskState::Outdated, UP_TO_DATE),
+        (UP_TO_DATE, DiskState::Consistent),
+    ];
     for context in contexts() {
         for policies in policies() {
             for own in &tuples {

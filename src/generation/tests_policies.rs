@@ -5,7 +5,7 @@ use super::*;
 use crate::model::state::{DiskState, Role};
 
 const TABLE: &str = include_str!("../../tests/golden/data/after-split-brain.txt");
-const GOOD: DiskState = DiskState::UpToDate;
+const UP_TO_DATE: DiskState = DiskState::UpToDate;
 /// Changed blocks of ours and of the peer's, for each column.
 const COLUMNS: [(u64, u64); 5] = [(0, 9), (2, 9), (5, 5), (9, 2), (0, 0)];
 
@@ -62,7 +62,7 @@ fn mirrored(policies: Policies) -> Policies {
 
 /// One node's decision, as a word of the table. Checks that the resync is full exactly when the bitmap ids differ.
 fn survivor(own: &Tuple, peer: &Tuple, context: &Context, policies: &Policies) -> &'static str {
-    let decision = decide(compare(own, peer, context), (own, GOOD), (peer, GOOD), context, policies);
+    let decision = decide(compare(own, peer, context), (own, UP_TO_DATE), (peer, UP_TO_DATE), context, policies);
     assert!(decision.split_brain, "{own} {peer}");
     let all = !own.bitmap.same_as(peer.bitmap);
     match decision.outcome {
@@ -75,7 +75,7 @@ fn survivor(own: &Tuple, peer: &Tuple, context: &Context, policies: &Policies) -
 }
 
 /// Combines both nodes' decisions into one table cell. A refusal by either node ends the connection for both.
-fn together(here: &str, there: &str) -> &'static str {
+fn combine_decisions(here: &str, there: &str) -> &'static str {
     match (here, there) {
         ("nobody", _) | (_, "nobody") => "nobody",
         ("ours", "theirs!") => "ours!",
@@ -112,7 +112,11 @@ fn check_table(parents: [u64; 2], always: bool, kept: fn(&str) -> &str) {
                 let context = Context { role: role(we), peer_role: role(they), resolve, ..CONTEXT };
                 let here = survivor(&own, &peer, &context, &policies);
                 let there = survivor(&peer, &own, &context.mirrored(), &mirrored(policies));
-                assert_eq!(together(here, there), kept(expected), "{ours} against {theirs}, flag {resolve}: {line}");
+                assert_eq!(
+                    combine_decisions(here, there),
+                    kept(expected),
+                    "{ours} against {theirs}, flag {resolve}: {line}"
+                );
             }
         }
         rows += 1;

@@ -62,12 +62,12 @@ fn a_resync_ends_with_equal_sets_on_both_sides() {
         source.lose_peer(0x2000);
         source.expect(0x2001, 0x1000, [0, 0]);
         assert_eq!(strategy(&source, &target), (Strategy::SourceBitmap, Rule::BitmapSelf));
-        let told = source.tuple();
+        let sent = source.tuple();
         start_resync(&mut source, &mut target);
         source.expect(0x2001, 0x1000 + OFFSET, [0x1000, 0]);
         target.expect(0x1000 + OFFSET, 0, [0, 0]);
         assert_eq!(strategy(&source, &target), (Strategy::SourceBitmap, Rule::BitmapSelf), "interrupted, it resumes");
-        resync_finished_target(&mut target.set, target.peer, &told, false, target.rules);
+        resync_finished_target(&mut target.set, target.peer, &sent, false, target.rules);
         resync_finished_source(&mut source.set, source.peer, source.rules);
         source.expect(0x2001, 0, [0x1000 + OFFSET, 0x1000]);
         target.expect(0x2000, 0, [0x1000 + OFFSET, 0x1000]);
@@ -80,9 +80,9 @@ fn a_resync_that_resumed_ends_with_equal_sets_too() {
     for (mut source, mut target) in pairs() {
         source.lose_peer(0x2000);
         start_resync(&mut source, &mut target);
-        let told = source.tuple();
+        let sent = source.tuple();
         start_resync(&mut source, &mut target);
-        resync_finished_target(&mut target.set, target.peer, &told, false, target.rules);
+        resync_finished_target(&mut target.set, target.peer, &sent, false, target.rules);
         resync_finished_source(&mut source.set, source.peer, source.rules);
         source.expect(0x2001, 0, [0x1000 + 2 * OFFSET, 0x1000 + OFFSET]);
         target.expect(0x2000, 0, [0x1000 + 2 * OFFSET, 0x1000 + OFFSET]);
@@ -93,12 +93,12 @@ fn a_resync_that_resumed_ends_with_equal_sets_too() {
 fn whichever_packet_of_a_resync_is_lost_the_direction_stays() {
     for (mut source, mut target) in pairs() {
         source.lose_peer(0x2000);
-        let told = source.tuple();
+        let sent = source.tuple();
         let before = target.clone();
         start_resync(&mut source, &mut target);
         assert_eq!(strategy(&source, &before), (Strategy::SourceBitmap, Rule::SelfStartedSync));
         assert_eq!(strategy(&before, &source), (Strategy::TargetBitmap, Rule::PeerStartedSync));
-        resync_finished_target(&mut target.set, target.peer, &told, false, target.rules);
+        resync_finished_target(&mut target.set, target.peer, &sent, false, target.rules);
         assert_eq!(strategy(&source, &target), (Strategy::SourceBitmap, Rule::SourceMissedFinish));
         assert_eq!(strategy(&target, &source), (Strategy::TargetBitmap, Rule::PeerMissedFinish));
     }
@@ -137,10 +137,10 @@ fn a_resync_to_an_older_generation_ends_with_equal_sets() {
         source.lose_peer(0x2000);
         start_resync(&mut source, &mut target.clone());
         new_current(&mut source.set, source.peer, 0x3000, true, source.rules);
-        let (mut told, ended) = (source.tuple(), target.set.current);
+        let (mut sent, ended) = (source.tuple(), target.set.current);
         start_resync(&mut source, &mut target);
-        follow_source_start(&mut told, ended, target.set.current);
-        resync_finished_target(&mut target.set, target.peer, &told, false, target.rules);
+        follow_source_start(&mut sent, ended, target.set.current);
+        resync_finished_target(&mut target.set, target.peer, &sent, false, target.rules);
         assert_eq!(strategy(&source, &target), (Strategy::SourceBitmap, Rule::SourceMissedFinish));
         resync_finished_source(&mut source.set, source.peer, source.rules);
         source.expect(0x3001, 0, [0x1000 + OFFSET, 0x1000]);
@@ -155,10 +155,10 @@ fn a_fresh_node_takes_over_everything() {
         target.set = source.set.clone();
         source.lose_peer(0x2000);
         assert_eq!(strategy(&source, &target), (Strategy::SourceFull, Rule::JustCreatedPeer));
-        let told = source.tuple();
+        let sent = source.tuple();
         start_resync(&mut source, &mut target);
         assert_eq!(strategy(&source, &target), (Strategy::SourceBitmap, Rule::BitmapSelf));
-        resync_finished_target(&mut target.set, target.peer, &told, false, target.rules);
+        resync_finished_target(&mut target.set, target.peer, &sent, false, target.rules);
         resync_finished_source(&mut source.set, source.peer, source.rules);
         assert_eq!(strategy(&source, &target), (Strategy::NoSync, Rule::EqualClean));
         assert_eq!(source.tuple().history[0].masked(), target.tuple().history[0].masked());
@@ -266,14 +266,14 @@ fn no_random_value_makes_a_reserved_id() {
 #[test]
 fn resync_start_is_detected_when_a_torn_write_updated_only_the_history() {
     let rules = HistoryRules::V09 { own: NodeId::new(0).expect("a small number"), in_step: 0 };
-    let mut begun = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
-    new_current(&mut begun, 1, 0x2000, true, rules);
-    resync_started_source(&mut begun, 1, GenerationId(0x1000), rules);
-    let (mut finished, mut gone_on) = (begun.clone(), begun.clone());
+    let mut started = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
+    new_current(&mut started, 1, 0x2000, true, rules);
+    resync_started_source(&mut started, 1, GenerationId(0x1000), rules);
+    let (mut finished, mut gone_on) = (started.clone(), started.clone());
     resync_finished_source(&mut finished, 1, rules);
     new_current(&mut gone_on, 1, 0x3000, true, rules);
-    for later in [&begun, &finished, &gone_on] {
-        assert!(resync_may_have_ended(&GenerationSet { history: later.history, ..begun.clone() }, 1));
+    for later in [&started, &finished, &gone_on] {
+        assert!(resync_may_have_ended(&GenerationSet { history: later.history, ..started.clone() }, 1));
     }
     assert!(!resync_may_have_ended(&gone_on, 1));
 }
@@ -282,9 +282,9 @@ fn resync_start_is_detected_when_a_torn_write_updated_only_the_history() {
 fn retried_resync_start_is_detected_when_a_torn_write_lost_the_history() {
     let rules = HistoryRules::V09 { own: NodeId::new(0).expect("a small number"), in_step: 0 };
     let equal = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
-    let mut begun = equal.clone();
+    let mut started = equal.clone();
     for _ in 0..3 {
-        resync_started_source(&mut begun, 1, equal.current, rules);
-        assert!(resync_may_have_ended(&GenerationSet { history: equal.history, ..begun.clone() }, 1));
+        resync_started_source(&mut started, 1, equal.current, rules);
+        assert!(resync_may_have_ended(&GenerationSet { history: equal.history, ..started.clone() }, 1));
     }
 }

@@ -18,7 +18,7 @@ use bytes::{Buf, BufMut};
 
 use super::METADATA_BLOCK_BYTES;
 
-const PLACE: Range<usize> = 0xE00..0xE40;
+const RECORD_RANGE: Range<usize> = 0xE00..0xE40;
 const MAGIC: u32 = u32::from_be_bytes(*b"SHDR");
 const CHECKSUM_AT: usize = 0x3C;
 const PEER_WAS_PRIMARY: u8 = 1;
@@ -57,7 +57,7 @@ pub(crate) struct DiskRecord {
 impl DiskRecord {
     /// Reads the record from a superblock's bytes. `None` if there is none or it is damaged.
     pub(crate) fn decode(superblock: &[u8]) -> Option<Self> {
-        let (mut fields, mut checksum) = superblock.get(PLACE)?.split_at(CHECKSUM_AT);
+        let (mut fields, mut checksum) = superblock.get(RECORD_RANGE)?.split_at(CHECKSUM_AT);
         if crc32c::crc32c(fields) != checksum.get_u32() || fields.get_u32() != MAGIC {
             return None;
         }
@@ -75,7 +75,7 @@ impl DiskRecord {
 
     /// Writes the record into an encoded superblock.
     pub(crate) fn stamp(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
-        let (fields, mut checksum) = superblock[PLACE].split_at_mut(CHECKSUM_AT);
+        let (fields, mut checksum) = superblock[RECORD_RANGE].split_at_mut(CHECKSUM_AT);
         fields.fill(0);
         let mut out = &mut *fields;
         out.put_u32(MAGIC);
@@ -128,8 +128,8 @@ mod tests {
             let mut block = [0xaa; METADATA_BLOCK_BYTES];
             record.stamp(&mut block);
             assert_eq!(DiskRecord::decode(&block), Some(record));
-            assert!(block[..PLACE.start].iter().chain(&block[PLACE.end..]).all(|byte| *byte == 0xaa));
-            block[random.usize(PLACE)] ^= 1 << random.u8(..8);
+            assert!(block[..RECORD_RANGE.start].iter().chain(&block[RECORD_RANGE.end..]).all(|byte| *byte == 0xaa));
+            block[random.usize(RECORD_RANGE)] ^= 1 << random.u8(..8);
             assert_eq!(DiskRecord::decode(&block), None);
         }
     }

@@ -102,9 +102,9 @@ impl fmt::Display for Placement {
 }
 
 /// Displays a placement as a phrase for error messages.
-struct Described(Placement);
+struct PlacementText(Placement);
 
-impl fmt::Display for Described {
+impl fmt::Display for PlacementText {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.0 {
             Placement::Indexed(index) => write!(f, "metadata in slot {index}"),
@@ -165,7 +165,7 @@ impl Striping {
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum LayoutError {
     /// Too small for any metadata, or for a slot with that index.
-    #[error("a device of {bytes} bytes is too small for {}: at least {minimum} bytes are needed", Described(*.placement))]
+    #[error("a device of {bytes} bytes is too small for {}: at least {minimum} bytes are needed", PlacementText(*.placement))]
     DeviceTooSmall {
         /// The requested placement.
         placement: Placement,
@@ -283,7 +283,7 @@ impl Layout {
         if device_bytes < minimum {
             return Err(LayoutError::DeviceTooSmall { placement, bytes: device_bytes, minimum });
         }
-        let parts = Parts { format, placement, device_bytes, max_peers, striping, bytes_per_bit };
+        let parts = LayoutInputs { format, placement, device_bytes, max_peers, striping, bytes_per_bit };
         match placement {
             Placement::Internal => parts.internal(),
             Placement::FlexibleExternal => parts.external(0, device_bytes / SECTOR_BYTES),
@@ -369,7 +369,7 @@ fn check_shape(
 }
 
 /// The validated inputs of a layout computation.
-struct Parts {
+struct LayoutInputs {
     format: Format,
     placement: Placement,
     device_bytes: u64,
@@ -378,7 +378,7 @@ struct Parts {
     bytes_per_bit: u32,
 }
 
-impl Parts {
+impl LayoutInputs {
     fn ring_sectors(&self) -> u64 {
         u64::from(self.striping.ring_blocks()) * UNIT_SECTORS
     }

@@ -18,7 +18,7 @@
 //! [unverified](UnverifiedSuperblock) until its fields have been checked against the device and each other. No check
 //! can detect a stale but valid history.
 //!
-//! Invariants: a [`Superblock`] returned by `judge` agrees with its [`Layout`]; re-encoding a decoded block gives the
+//! Invariants: a [`Superblock`] returned by `validate` agrees with its [`Layout`]; re-encoding a decoded block gives the
 //! same bytes if the reserved ones were zero.
 //!
 //! Other modules decide when flags and generations change. [`Superblock::check_node`] checks the configured node id.
@@ -225,7 +225,7 @@ impl Superblock {
     /// What create-md writes: data unrelated to anything, clean, no agreed size.
     #[must_use]
     pub fn fresh(layout: &Layout) -> Self {
-        let mut superblock = Self::unplaced(layout.format);
+        let mut superblock = Self::without_layout(layout.format);
         superblock.generations.current = GenerationId::JUST_CREATED;
         superblock.flags = DeviceFlags::AL_CLEAN;
         superblock.move_to(layout);
@@ -234,7 +234,7 @@ impl Superblock {
 
     /// Creates a blank superblock without layout fields.
     #[must_use]
-    pub(super) fn unplaced(format: Format) -> Self {
+    pub(super) fn without_layout(format: Format) -> Self {
         let mut peers = [PeerEntry::default(); PEER_ENTRIES];
         // v08's only slot always belongs to its only peer.
         peers[0].bitmap_index = (format == Format::V08).then_some(0);
@@ -277,7 +277,7 @@ impl Superblock {
     pub fn convert(&mut self, layout: &Layout) {
         let is_clean = self.is_clean();
         let owner = self.peers.iter().position(|entry| entry.bitmap_index == Some(0)).unwrap_or(0);
-        let mut converted = Self::unplaced(layout.format);
+        let mut converted = Self::without_layout(layout.format);
         converted.effective_size_sectors = self.effective_size_sectors;
         converted.generations.current = self.generations.current;
         converted.generations.history[..2].copy_from_slice(&self.generations.history[..2]);
@@ -445,7 +445,7 @@ mod tests {
         Superblock::fresh(&layout.expect("64 MiB is enough"))
     }
 
-    fn judge(superblock: &Superblock) -> Result<Superblock, SuperblockError> {
+    fn validate(superblock: &Superblock) -> Result<Superblock, SuperblockError> {
         let unverified = UnverifiedSuperblock::decode(&superblock.encode())?;
         unverified.judge(Placement::Internal, DEVICE).map(|(superblock, _)| superblock)
     }
@@ -453,7 +453,7 @@ mod tests {
     fn refusal(change: impl FnOnce(&mut Superblock)) -> String {
         let mut superblock = fresh(Format::V09, 3);
         change(&mut superblock);
-        judge(&superblock).expect_err("not acceptable").to_string()
+        validate(&superblock).expect_err("not acceptable").to_string()
     }
 
     #[test]
@@ -479,8 +479,8 @@ mod tests {
         let mut block = fresh(Format::V09, 1).encode();
         block[0x5F] = 32;
         block[0x5C..0x5F].fill(0);
-        let judged = UnverifiedSuperblock::decode(&block).and_then(|it| it.judge(Placement::Internal, DEVICE));
-        assert_eq!(judged.expect_err("too large").to_string(), "v09 node_id: expected -1 to 31, found 32");
+        let validated = UnverifiedSuperblock::decode(&block).and_then(|it| it.judge(Placement::Internal, DEVICE));
+        assert_eq!(validated.expect_err("too large").to_string(), "v09 node_id: expected -1 to 31, found 32");
     }
 
     #[test]
@@ -495,21 +495,22 @@ mod tests {
     fn v08_without_stripes_has_the_default_log() {
         let mut block = fresh(Format::V08, 1).encode();
         block[0x58..0x60].fill(0);
-        let judged = UnverifiedSuperblock::decode(&block).and_then(|it| it.judge(Placement::Internal, DEVICE));
-        assert_eq!(judged.map(|(superblock, _)| superblock), Ok(fresh(Format::V08, 1)));
+        let validated = UnverifiedSuperblock::decode(&block).and_then(|it| it.judge(Placement::Internal, DEVICE));
+        assert_eq!(validated.map(|(superblock, _)| superblock), Ok(fresh(Format::V08, 1)));
     }
 
     #[test]
     fn a_metadata_device_may_grow() {
-        let place = |bytes| Layout::compute(Format::V09, Placement::FlexibleExternal, bytes, 2, Striping::default());
-        let made = place(4 << 20).expect("large enough");
-        let block = Superblock::fresh(&made).encode();
-        let judge = |bytes| {
-            let judged = UnverifiedSuperblock::decode(&block)?.judge(Placement::FlexibleExternal, bytes);
-            judged.map(|(_, layout)| layout)
+        let layout_for =
+            |bytes| Layout::compute(Format::V09, Placement::FlexibleExternal, bytes, 2, Striping::default());
+        let computed = layout_for(4 << 20).expect("large enough");
+        let block = Superblock::fresh(&computed).encode();
+        let validate = |bytes| {
+            let validated = UnverifiedSuperblock::decode(&block)?.judge(Placement::FlexibleExternal, bytes);
+            validated.map(|(_, layout)| layout)
         };
-        assert_eq!(judge(8 << 20), Ok(made));
-        assert!(matches!(judge(2 << 20), Err(SuperblockError::Field { field: "md_size_sect", .. })));
+        assert_eq!(validate(8 << 20), Ok(computed));
+        assert!(matches!(validate(2 << 20), Err(SuperblockError::Field { field: "md_size_sect", .. })));
     }
 
     #[test]
@@ -560,7 +561,7 @@ mod tests {
             assert!(superblock.is_clean());
             superblock.set_clean(false);
             assert_eq!((superblock.is_clean(), superblock.unclean_magic), (false, format == Format::V08));
-            assert_eq!(judge(&superblock), Ok(superblock));
+            assert_eq!(validate(&superblock), Ok(superblock));
         }
     }
 
@@ -600,7 +601,7 @@ mod tests {
 
         #[test]
         fn superblocks_survive_the_round_trip(superblock in any_superblock()) {
-            prop_assert_eq!(judge(&superblock), Ok(superblock));
+            prop_assert_eq!(validate(&superblock), Ok(superblock));
         }
 
         #[test]

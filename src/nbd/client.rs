@@ -102,7 +102,7 @@ pub enum ClientError {
 
 /// One request in flight.
 #[derive(Debug, Default)]
-struct Pending {
+struct PendingRequest {
     /// What is being read; `bytes` is 0 for other commands.
     offset: u64,
     bytes: u32,
@@ -140,9 +140,9 @@ pub enum Replies<'a> {
 pub struct Client {
     input: Rope,
     expect: Expect,
-    wants_structure: bool,
+    wants_structured_replies: bool,
     wants_context: bool,
-    pending: BTreeMap<u64, Pending>,
+    pending: BTreeMap<u64, PendingRequest>,
 }
 
 impl Client {
@@ -161,8 +161,8 @@ impl Client {
         assert!(export.len() <= STRING_BYTES_MAX, "a name has {STRING_BYTES_MAX} bytes at most");
         let mut out = BytesMut::new();
         out.put_u32(ClientFlags::FIXED_NEWSTYLE.0);
-        let wants_structure = matches!(replies, Replies::Structured(_));
-        if wants_structure {
+        let wants_structured_replies = matches!(replies, Replies::Structured(_));
+        if wants_structured_replies {
             OptionHeader { kind: OptionKind::STRUCTURED_REPLY, bytes: 0 }.encode(&mut out);
         }
         if let Replies::Structured(Some(context)) = replies {
@@ -185,7 +185,7 @@ impl Client {
         let client = Self {
             input: Rope::default(),
             expect: Expect::Greeting,
-            wants_structure,
+            wants_structured_replies,
             wants_context: matches!(replies, Replies::Structured(Some(_))),
             pending: BTreeMap::new(),
         };
@@ -213,8 +213,8 @@ impl Client {
             Expect::SimpleData { bytes, .. } | Expect::Chunk(ChunkHeader { bytes, .. }) => bytes as usize,
             _ => return None,
         };
-        let come = self.input.len();
-        (whole >= bytes_min && come < whole).then(|| (self.input.take(come).unwrap_or_default(), whole))
+        let received = self.input.len();
+        (whole >= bytes_min && received < whole).then(|| (self.input.take(received).unwrap_or_default(), whole))
     }
 
     /// How many requests await a reply.
@@ -278,7 +278,7 @@ impl Client {
     ) {
         let read_bytes = if command == CommandNumber::READ { bytes } else { 0 };
         let extents = (command == CommandNumber::BLOCK_STATUS).then(Bytes::new);
-        let pending = Pending { offset, bytes: read_bytes, extents, ..Pending::default() };
+        let pending = PendingRequest { offset, bytes: read_bytes, extents, ..PendingRequest::default() };
         let before = self.pending.insert(cookie, pending);
         assert!(before.is_none(), "the caller chooses cookies that are not in use");
         RequestHeader { flags, command, cookie, offset, bytes: bytes.into() }.encode(out);
@@ -313,7 +313,7 @@ impl Client {
         if !greeting.flags.contains(HandshakeFlags::FIXED_NEWSTYLE) {
             return Err(ClientError::NotFixedNewstyle);
         }
-        self.expect = if self.wants_structure { Expect::StructuredReply } else { Expect::Go { info: None } };
+        self.expect = if self.wants_structured_replies { Expect::StructuredReply } else { Expect::Go { info: None } };
         Ok(true)
     }
 
@@ -421,13 +421,13 @@ impl Client {
             ChunkKind::NONE => {}
             ChunkKind::OFFSET_DATA => {
                 let offset = data.try_get_u64().map_err(|_| short())?;
-                pending.put(cookie, offset, data)?;
+                pending.add_piece(cookie, offset, data)?;
             }
             ChunkKind::OFFSET_HOLE => {
                 let offset = data.try_get_u64().map_err(|_| short())?;
                 let bytes = data.try_get_u32().map_err(|_| short())?;
-                pending.check_place(cookie, offset, bytes.into())?;
-                pending.put(cookie, offset, BytesMut::zeroed(bytes as usize).freeze())?;
+                pending.check_range(cookie, offset, bytes.into())?;
+                pending.add_piece(cookie, offset, BytesMut::zeroed(bytes as usize).freeze())?;
             }
             ChunkKind::BLOCK_STATUS if pending.extents.is_some() => {
                 let _context = data.try_get_u32().map_err(|_| short())?;
@@ -444,17 +444,17 @@ impl Client {
     }
 }
 
-impl Pending {
-    fn check_place(&self, cookie: u64, offset: u64, bytes: u64) -> Result<(), ClientError> {
+impl PendingRequest {
+    fn check_range(&self, cookie: u64, offset: u64, bytes: u64) -> Result<(), ClientError> {
         let left = u64::from(self.bytes).checked_sub(self.received);
-        let place = offset.checked_sub(self.offset).and_then(|before| before.checked_add(bytes));
-        let inside = place.is_some_and(|end| end <= u64::from(self.bytes));
+        let position = offset.checked_sub(self.offset).and_then(|before| before.checked_add(bytes));
+        let inside = position.is_some_and(|end| end <= u64::from(self.bytes));
         let fits = left.is_some_and(|left| bytes <= left);
         if inside && fits && bytes > 0 { Ok(()) } else { Err(ClientError::UnwantedData(cookie)) }
     }
 
-    fn put(&mut self, cookie: u64, offset: u64, piece: Bytes) -> Result<(), ClientError> {
-        self.check_place(cookie, offset, piece.len() as u64)?;
+    fn add_piece(&mut self, cookie: u64, offset: u64, piece: Bytes) -> Result<(), ClientError> {
+        self.check_range(cookie, offset, piece.len() as u64)?;
         self.received += piece.len() as u64;
         match self.pieces.insert(offset, piece) {
             None => Ok(()),

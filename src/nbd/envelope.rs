@@ -8,13 +8,13 @@ use super::wire::{ChunkFlags, ChunkHeader, ChunkKind, NbdErrno, RequestHeader, S
 
 /// The request's fields that a reply repeats, and the negotiated reply format.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Envelope {
+pub(super) struct ReplyContext {
     headers: Headers,
     cookie: u64,
     offset: u64,
 }
 
-impl Envelope {
+impl ReplyContext {
     pub(super) fn of(request: &RequestHeader, headers: Headers) -> Self {
         Self { headers, cookie: request.cookie, offset: request.offset }
     }

@@ -57,13 +57,16 @@ impl Export {
 }
 
 /// Where a session looks exports up.
-pub trait Catalogue {
+pub trait ExportLookup {
     /// All exports, in the order to list them.
     fn exports(&self) -> Vec<Export>;
 
     /// The export of that name; the empty name asks for the default export, if there is one.
     fn find(&self, name: &str) -> Option<Export>;
 }
+
+#[doc(hidden)]
+pub use self::ExportLookup as Catalogue;
 
 #[cfg(test)]
 mod tests {

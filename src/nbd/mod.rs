@@ -32,8 +32,10 @@ pub mod uri;
 pub mod validate;
 pub mod wire;
 
+#[doc(hidden)]
+pub use self::ExportLookup as Catalogue;
 pub use client::{Client, ClientError, ClientEvent};
-pub use export::{Catalogue, Export};
+pub use export::{Export, ExportLookup};
 pub use session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls, Wants};
 pub use status::Context;
 pub use wire::NbdErrno;

@@ -13,7 +13,7 @@
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
-use super::export::{BLOCK_BYTES_PREFERRED, Catalogue, Export};
+use super::export::{BLOCK_BYTES_PREFERRED, Export, ExportLookup};
 use super::rope::Rope;
 use super::session::{CloseReason, Limits, Output, Tls};
 use super::status::Context;
@@ -54,7 +54,7 @@ pub(super) enum Step {
     /// Something was consumed; try again.
     Progress,
     /// More bytes are needed.
-    Starved,
+    NeedsInput,
     /// The client opened this export; requests follow.
     Opened {
         /// The export that was opened.
@@ -82,7 +82,7 @@ pub(super) struct Negotiation {
     tls: Tls,
     headers: Headers,
     /// The export name and the contexts selected by the last `SET_META_CONTEXT`.
-    chosen: Option<(String, Vec<Context>)>,
+    selected_contexts: Option<(String, Vec<Context>)>,
     options: u32,
 }
 
@@ -94,7 +94,7 @@ impl Negotiation {
             client: ClientFlags::NONE,
             tls,
             headers: Headers::Simple,
-            chosen: None,
+            selected_contexts: None,
             options: 0,
         }
     }
@@ -114,27 +114,27 @@ impl Negotiation {
         &mut self,
         limits: &Limits,
         input: &mut Rope,
-        catalogue: &dyn Catalogue,
+        exports: &dyn ExportLookup,
         out: &mut Vec<Output>,
     ) -> Step {
         match self.expect {
             Expect::ClientFlags => match input.take_array::<CLIENT_FLAGS_BYTES>() {
                 Some(bytes) => self.on_client_flags(ClientFlags(u32::from_be_bytes(bytes))),
-                None => Step::Starved,
+                None => Step::NeedsInput,
             },
             Expect::Header => match input.take_array::<{ OptionHeader::BYTES }>() {
                 Some(bytes) => self.on_header(limits, OptionHeader::decode(&mut &bytes[..])),
-                None => Step::Starved,
+                None => Step::NeedsInput,
             },
             Expect::Data(header) => match input.take(header.bytes as usize) {
                 Some(data) => {
                     self.expect = Expect::Header;
                     match header.kind {
                         OptionKind::STARTTLS => self.on_start_tls(&data, input, out),
-                        kind => self.on_option(limits, kind, data, catalogue, out),
+                        kind => self.on_option(limits, kind, data, exports, out),
                     }
                 }
-                None => Step::Starved,
+                None => Step::NeedsInput,
             },
             Expect::Skip { kind, left } => {
                 let left = left - input.skip(left);
@@ -161,7 +161,7 @@ impl Negotiation {
         self.options += 1;
         if kind == OptionKind::SET_META_CONTEXT {
             // Even a failed `SET_META_CONTEXT` clears the earlier selection.
-            self.chosen = None;
+            self.selected_contexts = None;
         }
         if self.options > limits.options_max {
             return Step::Closed(CloseReason::TooManyOptions { limit: limits.options_max });
@@ -182,7 +182,7 @@ impl Negotiation {
     fn on_skipped(&mut self, limits: &Limits, kind: OptionKind, left: u64, out: &mut Vec<Output>) -> Step {
         if left > 0 {
             self.expect = Expect::Skip { kind, left };
-            return Step::Starved;
+            return Step::NeedsInput;
         }
         self.expect = Expect::Header;
         let message = format!("an option has at most {} bytes", limits.option_bytes_max);
@@ -194,7 +194,7 @@ impl Negotiation {
         limits: &Limits,
         kind: OptionKind,
         data: Bytes,
-        catalogue: &dyn Catalogue,
+        exports: &dyn ExportLookup,
         out: &mut Vec<Output>,
     ) -> Step {
         match kind {
@@ -203,27 +203,25 @@ impl Negotiation {
             _ if self.tls == Tls::Required => {
                 refuse(kind, OptionReplyKind::ERR_TLS_REQD, "TLS is required; connect with nbds://", out)
             }
-            OptionKind::EXPORT_NAME => self.on_export_name(&data, catalogue, out),
-            OptionKind::LIST => on_list(&data, catalogue, out),
-            OptionKind::INFO | OptionKind::GO => self.on_info_or_go(limits, kind, data, catalogue, out),
+            OptionKind::EXPORT_NAME => self.on_export_name(&data, exports, out),
+            OptionKind::LIST => on_list(&data, exports, out),
+            OptionKind::INFO | OptionKind::GO => self.on_info_or_go(limits, kind, data, exports, out),
             OptionKind::STRUCTURED_REPLY => self.on_headers(kind, Headers::Structured, &data, out),
             OptionKind::EXTENDED_HEADERS => self.on_headers(kind, Headers::Extended, &data, out),
-            OptionKind::LIST_META_CONTEXT | OptionKind::SET_META_CONTEXT => {
-                self.on_contexts(kind, data, catalogue, out)
-            }
+            OptionKind::LIST_META_CONTEXT | OptionKind::SET_META_CONTEXT => self.on_contexts(kind, data, exports, out),
             _ => refuse(kind, OptionReplyKind::ERR_UNSUP, "this server does not support the option", out),
         }
     }
 
-    fn on_start_tls(&mut self, data: &[u8], behind: &Rope, out: &mut Vec<Output>) -> Step {
+    fn on_start_tls(&mut self, data: &[u8], remaining: &Rope, out: &mut Vec<Output>) -> Step {
         let kind = OptionKind::STARTTLS;
         match self.tls {
             Tls::Off => refuse(kind, OptionReplyKind::ERR_POLICY, "TLS needs TCP and --nbd-tls-certificates", out),
             Tls::Started => refuse(kind, OptionReplyKind::ERR_INVALID, "TLS is already active", out),
             _ if !data.is_empty() => refuse(kind, OptionReplyKind::ERR_INVALID, "the option takes no data", out),
-            _ if behind.len() > 0 => Step::Closed(CloseReason::PlainTextBehindStartTls),
+            _ if remaining.len() > 0 => Step::Closed(CloseReason::PlainTextBehindStartTls),
             Tls::Optional | Tls::Required => {
-                (self.tls, self.headers, self.chosen) = (Tls::Started, Headers::Simple, None);
+                (self.tls, self.headers, self.selected_contexts) = (Tls::Started, Headers::Simple, None);
                 acknowledge(kind, BytesMut::new(), out);
                 out.push(Output::StartTls);
                 Step::Progress
@@ -231,24 +229,24 @@ impl Negotiation {
         }
     }
 
-    fn on_export_name(&self, data: &[u8], catalogue: &dyn Catalogue, out: &mut Vec<Output>) -> Step {
+    fn on_export_name(&self, data: &[u8], exports: &dyn ExportLookup, out: &mut Vec<Output>) -> Step {
         let name = match parse_name(data) {
             Ok(name) => name,
             Err(error) => return Step::Closed(CloseReason::BadName(error)),
         };
-        let Some(export) = find(catalogue, name) else {
+        let Some(export) = find(exports, name) else {
             return Step::Closed(CloseReason::UnknownExport(name.to_owned()));
         };
         if let Some(refusal) = export.refusal {
             return Step::Closed(CloseReason::Refused { name: export.name, refusal });
         }
-        let mut answer = BytesMut::new();
-        answer.put_u64(export.bytes);
-        answer.put_u16(self.terms(&export).flags(&export).0);
+        let mut response = BytesMut::new();
+        response.put_u64(export.bytes);
+        response.put_u16(self.terms(&export).flags(&export).0);
         if !self.client.contains(ClientFlags::NO_ZEROES) {
-            answer.put_bytes(0, EXPORT_NAME_PADDING_BYTES);
+            response.put_bytes(0, EXPORT_NAME_PADDING_BYTES);
         }
-        self.open(name, export, answer, out)
+        self.open(name, export, response, out)
     }
 
     fn on_info_or_go(
@@ -256,27 +254,27 @@ impl Negotiation {
         limits: &Limits,
         kind: OptionKind,
         mut data: Bytes,
-        catalogue: &dyn Catalogue,
+        exports: &dyn ExportLookup,
         out: &mut Vec<Output>,
     ) -> Step {
         let (name, wanted) = match parse_info_request(&mut data) {
             Ok(request) => request,
             Err(error) => return refuse(kind, OptionReplyKind::ERR_INVALID, &error.to_string(), out),
         };
-        let Some(export) = find(catalogue, &name) else {
+        let Some(export) = find(exports, &name) else {
             return refuse_unknown(kind, &name, out);
         };
         let is_go = kind == OptionKind::GO;
         if let Some(refusal) = export.refusal.as_deref().filter(|_| is_go) {
             return refuse(kind, OptionReplyKind::ERR_POLICY, refusal, out);
         }
-        let mut answer = BytesMut::new();
-        self.put_infos(limits, kind, &export, &wanted, &mut answer);
-        put_reply(kind, OptionReplyKind::ACK, &[], &mut answer);
+        let mut response = BytesMut::new();
+        self.put_infos(limits, kind, &export, &wanted, &mut response);
+        put_reply(kind, OptionReplyKind::ACK, &[], &mut response);
         if is_go {
-            return self.open(&name, export, answer, out);
+            return self.open(&name, export, response, out);
         }
-        out.push(Output::Send(answer.freeze()));
+        out.push(Output::Send(response.freeze()));
         Step::Progress
     }
 
@@ -288,10 +286,10 @@ impl Negotiation {
         kind: OptionKind,
         export: &Export,
         wanted: &[InfoKind],
-        answer: &mut BytesMut,
+        response: &mut BytesMut,
     ) {
         let mut put = |info: InfoKind, fact: &[u8]| {
-            put_reply(kind, OptionReplyKind::INFO, &[&info.0.to_be_bytes(), fact], answer);
+            put_reply(kind, OptionReplyKind::INFO, &[&info.0.to_be_bytes(), fact], response);
         };
         let mut terms = self.terms(export);
         if kind == OptionKind::INFO {
@@ -327,7 +325,7 @@ impl Negotiation {
         &mut self,
         kind: OptionKind,
         mut data: Bytes,
-        catalogue: &dyn Catalogue,
+        exports: &dyn ExportLookup,
         out: &mut Vec<Output>,
     ) -> Step {
         let chooses = kind == OptionKind::SET_META_CONTEXT;
@@ -338,7 +336,7 @@ impl Negotiation {
             Ok(request) => request,
             Err(error) => return refuse(kind, OptionReplyKind::ERR_INVALID, &error.to_string(), out),
         };
-        let Some(Export { name, mut contexts, .. }) = find(catalogue, &name) else {
+        let Some(Export { name, mut contexts, .. }) = find(exports, &name) else {
             return refuse_unknown(kind, &name, out);
         };
         contexts.retain(|context| {
@@ -346,42 +344,42 @@ impl Negotiation {
             let is_listed = queries.is_empty() || queries.iter().any(is_namespace);
             queries.contains(&context.name()) || (is_listed && !chooses)
         });
-        let mut answer = BytesMut::new();
+        let mut response = BytesMut::new();
         for context in &contexts {
             let id = if chooses { context.id() } else { 0 };
             put_reply(
                 kind,
                 OptionReplyKind::META_CONTEXT,
                 &[&id.to_be_bytes(), context.name().as_bytes()],
-                &mut answer,
+                &mut response,
             );
         }
         if chooses {
-            self.chosen = Some((name, contexts));
+            self.selected_contexts = Some((name, contexts));
         }
-        acknowledge(kind, answer, out)
+        acknowledge(kind, response, out)
     }
 
     /// The negotiated parameters for `export`. Selected contexts apply only to the export that they were selected for.
     fn terms(&self, export: &Export) -> Terms {
-        let chosen = self.chosen.as_ref().filter(|(name, _)| *name == export.name);
+        let selected_contexts = self.selected_contexts.as_ref().filter(|(name, _)| *name == export.name);
         Terms {
             headers: self.headers,
-            contexts: chosen.map(|(_, contexts)| contexts.clone()).unwrap_or_default(),
+            contexts: selected_contexts.map(|(_, contexts)| contexts.clone()).unwrap_or_default(),
             ..Terms::default()
         }
     }
 
     /// Opens the export. `Opened` precedes the reply bytes, so that the caller learns of it before the client does.
-    fn open(&self, name: &str, export: Export, answer: BytesMut, out: &mut Vec<Output>) -> Step {
+    fn open(&self, name: &str, export: Export, response: BytesMut, out: &mut Vec<Output>) -> Step {
         out.push(Output::Opened(export.clone()));
-        out.push(Output::Send(answer.freeze()));
+        out.push(Output::Send(response.freeze()));
         Step::Opened { terms: Terms { suffix: Suffix::split(name).1, ..self.terms(&export) }, export }
     }
 }
 
-fn find(catalogue: &dyn Catalogue, name: &str) -> Option<Export> {
-    catalogue.find(Suffix::split(name).0)
+fn find(exports: &dyn ExportLookup, name: &str) -> Option<Export> {
+    exports.find(Suffix::split(name).0)
 }
 
 fn on_abort(out: &mut Vec<Output>) -> Step {
@@ -389,25 +387,25 @@ fn on_abort(out: &mut Vec<Output>) -> Step {
     Step::Closed(CloseReason::Aborted)
 }
 
-fn on_list(data: &[u8], catalogue: &dyn Catalogue, out: &mut Vec<Output>) -> Step {
+fn on_list(data: &[u8], exports: &dyn ExportLookup, out: &mut Vec<Output>) -> Step {
     let kind = OptionKind::LIST;
     if !data.is_empty() {
         return refuse(kind, OptionReplyKind::ERR_INVALID, "the option takes no data", out);
     }
-    let mut answer = BytesMut::new();
-    for export in catalogue.exports() {
+    let mut response = BytesMut::new();
+    for export in exports.exports() {
         let name = clip(&export.name).as_bytes();
         let name_bytes = (name.len() as u32).to_be_bytes();
         let description = clip(&export.description).as_bytes();
-        put_reply(kind, OptionReplyKind::SERVER, &[&name_bytes, name, description], &mut answer);
+        put_reply(kind, OptionReplyKind::SERVER, &[&name_bytes, name, description], &mut response);
     }
-    acknowledge(kind, answer, out)
+    acknowledge(kind, response, out)
 }
 
-/// Appends the final `ACK` to `answer` and sends it.
-fn acknowledge(kind: OptionKind, mut answer: BytesMut, out: &mut Vec<Output>) -> Step {
-    put_reply(kind, OptionReplyKind::ACK, &[], &mut answer);
-    out.push(Output::Send(answer.freeze()));
+/// Appends the final `ACK` to `response` and sends it.
+fn acknowledge(kind: OptionKind, mut response: BytesMut, out: &mut Vec<Output>) -> Step {
+    put_reply(kind, OptionReplyKind::ACK, &[], &mut response);
+    out.push(Output::Send(response.freeze()));
     Step::Progress
 }
 
@@ -421,9 +419,9 @@ fn refuse_unknown(kind: OptionKind, name: &str, out: &mut Vec<Output>) -> Step {
 }
 
 fn refuse(kind: OptionKind, reply: OptionReplyKind, message: &str, out: &mut Vec<Output>) -> Step {
-    let mut answer = BytesMut::new();
-    put_reply(kind, reply, &[clip(message).as_bytes()], &mut answer);
-    out.push(Output::Send(answer.freeze()));
+    let mut response = BytesMut::new();
+    put_reply(kind, reply, &[clip(message).as_bytes()], &mut response);
+    out.push(Output::Send(response.freeze()));
     Step::Progress
 }
 

@@ -8,10 +8,10 @@ use std::collections::VecDeque;
 use bytes::{Buf, Bytes, BytesMut};
 
 /// Chunks shorter than this are crumbs, which may be merged. A payload has at least a sector, so it never is one.
-const CRUMB_BYTES: usize = 512;
+const SMALL_CHUNK_BYTES: usize = 512;
 
 /// The queue length from which crumbs are merged. It exceeds what a client with many requests in flight causes.
-const CHUNKS_MANY: usize = 256;
+const MERGE_THRESHOLD: usize = 256;
 
 /// A queue of bytes. No chunk in it is empty.
 #[derive(Debug, Default)]
@@ -27,8 +27,8 @@ impl Rope {
             return;
         }
         self.bytes += chunk.len();
-        let has_many = self.chunks.len() >= CHUNKS_MANY;
-        match self.chunks.back_mut().filter(|last| has_many && last.len().max(chunk.len()) < CRUMB_BYTES) {
+        let has_many = self.chunks.len() >= MERGE_THRESHOLD;
+        match self.chunks.back_mut().filter(|last| has_many && last.len().max(chunk.len()) < SMALL_CHUNK_BYTES) {
             Some(last) => *last = [&last[..], &chunk].concat().into(),
             None => self.chunks.push_back(chunk),
         }
@@ -43,8 +43,8 @@ impl Rope {
     pub(super) fn peek_array<const N: usize>(&self) -> Option<[u8; N]> {
         let mut array = [0; N];
         let mut bytes = self.chunks.iter().flat_map(|chunk| chunk.iter());
-        for place in &mut array {
-            *place = *bytes.next()?;
+        for slot in &mut array {
+            *slot = *bytes.next()?;
         }
         Some(array)
     }
@@ -161,21 +161,25 @@ mod tests {
         let stream: Vec<u8> = (0..100_000_u32).map(|at| (at % 251) as u8).collect();
         let mut rope = Rope::default();
         stream.iter().for_each(|byte| rope.push(Bytes::copy_from_slice(&[*byte])));
-        assert!(rope.chunks.len() <= CHUNKS_MANY + stream.len() / CRUMB_BYTES + 1, "{} chunks", rope.chunks.len());
+        assert!(
+            rope.chunks.len() <= MERGE_THRESHOLD + stream.len() / SMALL_CHUNK_BYTES + 1,
+            "{} chunks",
+            rope.chunks.len()
+        );
         assert_eq!(rope.take(stream.len()).as_deref(), Some(&stream[..]));
     }
 
     #[test]
     fn a_payload_is_not_copied_however_many_chunks_wait() {
         let mut rope = Rope::default();
-        let (head, payload) = (Bytes::from(vec![1; 28]), Bytes::from(vec![2; CRUMB_BYTES]));
-        for _ in 0..CHUNKS_MANY {
+        let (head, payload) = (Bytes::from(vec![1; 28]), Bytes::from(vec![2; SMALL_CHUNK_BYTES]));
+        for _ in 0..MERGE_THRESHOLD {
             rope.push(head.clone());
             rope.push(payload.clone());
         }
-        for _ in 0..CHUNKS_MANY {
+        for _ in 0..MERGE_THRESHOLD {
             assert_eq!(rope.take(28).as_deref(), Some(&head[..]));
-            assert_eq!(rope.take(CRUMB_BYTES).map(|taken| taken.as_ptr()), Some(payload.as_ptr()));
+            assert_eq!(rope.take(SMALL_CHUNK_BYTES).map(|taken| taken.as_ptr()), Some(payload.as_ptr()));
         }
     }
 

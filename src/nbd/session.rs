@@ -16,12 +16,12 @@
 
 use bytes::{Bytes, BytesMut};
 
-use super::export::{Catalogue, Export};
+use super::export::{Export, ExportLookup};
 use super::negotiation::{NameError, Negotiation, Step};
 use super::rope::Rope;
 use super::terms::Headers;
-use super::transmission::{Allowed, Transmission};
 pub use super::transmission::{Command, CommandKind, Reply};
+use super::transmission::{MemoryAllowance, Transmission};
 use super::wire::{ClientFlags, DecodeError, Greeting, HandshakeFlags, OptionKind};
 
 /// The resource limits for one client.
@@ -177,7 +177,7 @@ pub struct Wants {
 #[derive(Debug)]
 pub struct Session {
     limits: Limits,
-    allowed: Allowed,
+    allowed: MemoryAllowance,
     input: Rope,
     phase: Phase,
 }
@@ -199,7 +199,7 @@ impl Session {
     /// Creates a session with the given TLS policy.
     #[must_use]
     pub fn with_tls(limits: Limits, tls: Tls) -> Self {
-        let allowed = Allowed { below: u64::MAX, at_most: 0 };
+        let allowed = MemoryAllowance { below: u64::MAX, at_most: 0 };
         Self { limits, allowed, input: Rope::default(), phase: Phase::Negotiating(Negotiation::new(tls)) }
     }
 
@@ -218,18 +218,18 @@ impl Session {
     }
 
     /// Parses all buffered bytes into `out`, up to the limit of commands in flight.
-    pub fn handle(&mut self, catalogue: &dyn Catalogue, out: &mut Vec<Output>) {
+    pub fn handle(&mut self, exports: &dyn ExportLookup, out: &mut Vec<Output>) {
         loop {
             let step = match &mut self.phase {
-                Phase::Negotiating(negotiation) => negotiation.step(&self.limits, &mut self.input, catalogue, out),
+                Phase::Negotiating(negotiation) => negotiation.step(&self.limits, &mut self.input, exports, out),
                 Phase::Transmitting(transmission) => {
                     transmission.step(&self.limits, self.allowed, &mut self.input, out)
                 }
-                Phase::Closed => Step::Starved,
+                Phase::Closed => Step::NeedsInput,
             };
             match step {
                 Step::Progress => {}
-                Step::Starved => return,
+                Step::NeedsInput => return,
                 Step::Opened { export, terms } => {
                     self.phase = Phase::Transmitting(Transmission::new(export, terms));
                 }
@@ -254,7 +254,7 @@ impl Session {
     /// Sets the memory allowance. A read or write is admitted only if the payload in flight is less than `below` bytes
     /// without it, or no more than `at_most` with it.
     pub fn allow(&mut self, below: u64, at_most: u64) {
-        self.allowed = Allowed { below, at_most };
+        self.allowed = MemoryAllowance { below, at_most };
     }
 
     /// Whether a read or write is waiting for a larger allowance from `allow`.

@@ -13,14 +13,14 @@
 use bytes::{Bytes, BytesMut};
 use slab::Slab;
 
-use super::envelope::Envelope;
+use super::envelope::ReplyContext;
 use super::export::Export;
 use super::negotiation::Step;
 use super::rope::Rope;
 use super::session::{CloseReason, Limits, Output};
 use super::status::{Query, Status};
 use super::terms::{Headers, Terms};
-use super::validate::{Admitted, Refused, complete, has_payload, validate};
+use super::validate::{Refused, ValidRequest, complete, has_payload, validate};
 use super::wire::{CommandNumber, DecodeError, NbdErrno, RequestHeader};
 
 /// The slot of a command that gets no reply. Replying to it encodes nothing.
@@ -123,7 +123,7 @@ pub enum Reply {
 /// The details of a command in flight that are needed to encode its reply.
 #[derive(Clone, Copy, Debug)]
 struct InFlight {
-    envelope: Envelope,
+    reply_context: ReplyContext,
     command: CommandNumber,
     payload_bytes: u64,
 }
@@ -144,7 +144,7 @@ enum Expect {
 
 /// See [`super::session::Session::allow`].
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Allowed {
+pub(super) struct MemoryAllowance {
     pub(super) below: u64,
     pub(super) at_most: u64,
 }
@@ -169,11 +169,11 @@ impl Transmission {
         self.terms.suffix.client.as_deref()
     }
 
-    pub(super) fn waits_for_memory(&self, allowed: Allowed) -> bool {
+    pub(super) fn waits_for_memory(&self, allowed: MemoryAllowance) -> bool {
         matches!(&self.expect, Expect::Memory(request) if !self.has_room(request, allowed))
     }
 
-    fn has_room(&self, request: &RequestHeader, Allowed { below, at_most }: Allowed) -> bool {
+    fn has_room(&self, request: &RequestHeader, MemoryAllowance { below, at_most }: MemoryAllowance) -> bool {
         let bytes = if request.command == CommandNumber::READ || has_payload(request, self.terms.headers) {
             request.bytes
         } else {
@@ -239,28 +239,40 @@ impl Transmission {
     }
 
     /// Takes one step with the bytes that are there.
-    pub(super) fn step(&mut self, limits: &Limits, allowed: Allowed, input: &mut Rope, out: &mut Vec<Output>) -> Step {
+    pub(super) fn step(
+        &mut self,
+        limits: &Limits,
+        allowed: MemoryAllowance,
+        input: &mut Rope,
+        out: &mut Vec<Output>,
+    ) -> Step {
         match &mut self.expect {
             Expect::Header => self.on_header(limits, allowed, input, out),
             &mut Expect::Memory(request) => self.on_request(limits, allowed, request, out),
             Expect::Payload(request) => match input.take(request.bytes as usize) {
                 Some(payload) => self.on_payload(payload, out),
-                None => Step::Starved,
+                None => Step::NeedsInput,
             },
             Expect::Discard { left, .. } => {
                 *left -= input.skip(*left);
-                if *left > 0 { Step::Starved } else { self.on_discarded(out) }
+                if *left > 0 { Step::NeedsInput } else { self.on_discarded(out) }
             }
-            Expect::Ended => Step::Starved,
+            Expect::Ended => Step::NeedsInput,
         }
     }
 
-    fn on_header(&mut self, limits: &Limits, allowed: Allowed, input: &mut Rope, out: &mut Vec<Output>) -> Step {
+    fn on_header(
+        &mut self,
+        limits: &Limits,
+        allowed: MemoryAllowance,
+        input: &mut Rope,
+        out: &mut Vec<Output>,
+    ) -> Step {
         if self.is_full(limits) {
-            return Step::Starved;
+            return Step::NeedsInput;
         }
         let request = match take_header(self.terms.headers, input) {
-            None => return Step::Starved,
+            None => return Step::NeedsInput,
             Some(Ok(request)) => request,
             Some(Err(error)) => return Step::Closed(CloseReason::Malformed(error)),
         };
@@ -272,7 +284,13 @@ impl Transmission {
         self.on_request(limits, allowed, request, out)
     }
 
-    fn on_request(&mut self, limits: &Limits, allowed: Allowed, request: RequestHeader, out: &mut Vec<Output>) -> Step {
+    fn on_request(
+        &mut self,
+        limits: &Limits,
+        allowed: MemoryAllowance,
+        request: RequestHeader,
+        out: &mut Vec<Output>,
+    ) -> Step {
         self.expect = Expect::Header;
         match validate(&request, &self.export, &self.terms, limits) {
             Err(refused) if !has_payload(&request, self.terms.headers) => self.send_error(&request, &refused, out),
@@ -281,10 +299,10 @@ impl Transmission {
             }
             _ if !self.has_room(&request, allowed) => {
                 self.expect = Expect::Memory(request);
-                return Step::Starved;
+                return Step::NeedsInput;
             }
-            Ok(Admitted::Command(kind)) => self.begin(&request, kind, out),
-            Ok(Admitted::Payload) => self.expect = Expect::Payload(request),
+            Ok(ValidRequest::Command(kind)) => self.begin(&request, kind, out),
+            Ok(ValidRequest::Payload) => self.expect = Expect::Payload(request),
             Err(refused) => self.expect = Expect::Discard { request, left: request.bytes, refused },
         }
         Step::Progress
@@ -312,8 +330,8 @@ impl Transmission {
     fn begin(&mut self, request: &RequestHeader, kind: CommandKind, out: &mut Vec<Output>) {
         let payload_bytes = kind.payload_bytes();
         self.payload_bytes_in_flight += payload_bytes;
-        let envelope = Envelope::of(request, self.terms.headers);
-        let slot = self.in_flight.insert(InFlight { envelope, command: request.command, payload_bytes });
+        let reply_context = ReplyContext::of(request, self.terms.headers);
+        let slot = self.in_flight.insert(InFlight { reply_context, command: request.command, payload_bytes });
         let slot = u32::try_from(slot).expect("slots are as few as commands in flight");
         out.push(Output::Command(Command { cookie: request.cookie, slot, kind }));
     }
@@ -323,31 +341,31 @@ impl Transmission {
         if slot == NO_SLOT {
             return Vec::new();
         }
-        let InFlight { envelope, command, payload_bytes } =
+        let InFlight { reply_context, command, payload_bytes } =
             self.in_flight.try_remove(slot as usize).expect("a reply is for a command in flight");
         self.payload_bytes_in_flight -= payload_bytes;
         match (reply, command) {
-            (Reply::Error(errno, message), _) => envelope.put_error(errno, &message, header_out),
+            (Reply::Error(errno, message), _) => reply_context.put_error(errno, &message, header_out),
             (Reply::Data(pieces), CommandNumber::READ) => {
                 let bytes: usize = pieces.iter().map(Bytes::len).sum();
                 assert_eq!(bytes as u64, payload_bytes, "a read returns what was asked for");
-                envelope.put_data_header(bytes, header_out);
+                reply_context.put_data_header(bytes, header_out);
                 return pieces;
             }
-            (Reply::Status(statuses), CommandNumber::BLOCK_STATUS) => envelope.put_statuses(&statuses, header_out),
+            (Reply::Status(statuses), CommandNumber::BLOCK_STATUS) => reply_context.put_statuses(&statuses, header_out),
             (Reply::Done, CommandNumber::READ | CommandNumber::BLOCK_STATUS)
             | (Reply::Data(_) | Reply::Status(_), _) => {
                 panic!("{command} was given the reply of another command")
             }
-            (Reply::Done, _) => envelope.put_done(header_out),
+            (Reply::Done, _) => reply_context.put_done(header_out),
         }
         Vec::new()
     }
 
     fn send_error(&self, request: &RequestHeader, refused: &Refused, out: &mut Vec<Output>) {
-        let mut answer = BytesMut::new();
-        Envelope::of(request, self.terms.headers).put_error(refused.errno, &refused.message, &mut answer);
-        out.push(Output::Send(answer.freeze()));
+        let mut reply = BytesMut::new();
+        ReplyContext::of(request, self.terms.headers).put_error(refused.errno, &refused.message, &mut reply);
+        out.push(Output::Send(reply.freeze()));
     }
 
     /// Asserts all invariants.

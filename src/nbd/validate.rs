@@ -14,12 +14,15 @@ use super::wire::{CommandFlags, CommandNumber, NbdErrno, RequestHeader, Transmis
 
 /// A request that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Admitted {
+pub enum ValidRequest {
     /// A command, complete.
     Command(CommandKind),
     /// The request has a payload of acceptable length still to come. [`complete`] then builds the command.
     Payload,
 }
+
+#[doc(hidden)]
+pub use self::ValidRequest as Admitted;
 
 /// A request that failed validation, with the error to send.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
@@ -35,9 +38,14 @@ pub struct Refused {
 ///
 /// # Errors
 /// The error reply to send instead of passing the request to the replica.
-pub fn validate(request: &RequestHeader, export: &Export, terms: &Terms, limits: &Limits) -> Result<Admitted, Refused> {
+pub fn validate(
+    request: &RequestHeader,
+    export: &Export,
+    terms: &Terms,
+    limits: &Limits,
+) -> Result<ValidRequest, Refused> {
     let offered = terms.flags(export);
-    let rule = Rule::of(request.command).ok_or_else(|| unknown_command(request))?;
+    let rule = CommandRule::of(request.command).ok_or_else(|| unknown_command(request))?;
     if rule.writes && export.read_only {
         return refuse(NbdErrno::EPERM, format!("\"{}\" is read-only", export.name));
     }
@@ -46,15 +54,19 @@ pub fn validate(request: &RequestHeader, export: &Export, terms: &Terms, limits:
     }
     check_flags(request, terms.headers, &rule)?;
     match rule.extent {
-        Extent::None => check_no_extent(request)?,
-        Extent::Payload => check_extent(request, export, limits.payload_bytes_max.into())?,
-        Extent::Status if terms.contexts.is_empty() => {
+        LengthRule::None => check_no_extent(request)?,
+        LengthRule::Payload => check_extent(request, export, limits.payload_bytes_max.into())?,
+        LengthRule::Status if terms.contexts.is_empty() => {
             return refuse(NbdErrno::EINVAL, "no context was chosen by SET_META_CONTEXT for this export".to_owned());
         }
-        Extent::Status if has_payload(request, terms.headers) => check_filter_length(request, terms)?,
-        Extent::Range | Extent::Status => check_extent(request, export, u64::MAX)?,
+        LengthRule::Status if has_payload(request, terms.headers) => check_filter_length(request, terms)?,
+        LengthRule::Range | LengthRule::Status => check_extent(request, export, u64::MAX)?,
     }
-    Ok(if has_payload(request, terms.headers) { Admitted::Payload } else { Admitted::Command(admit(request, terms)) })
+    Ok(if has_payload(request, terms.headers) {
+        ValidRequest::Payload
+    } else {
+        ValidRequest::Command(command_kind(request, terms))
+    })
 }
 
 /// Whether a payload of `request.bytes` follows the header on the wire, even if the request is invalid.
@@ -64,7 +76,7 @@ pub fn has_payload(request: &RequestHeader, headers: Headers) -> bool {
         || (headers == Headers::Extended && request.flags.contains(CommandFlags::PAYLOAD_LEN))
 }
 
-/// Builds the command for an [`Admitted::Payload`] request once its payload has arrived.
+/// Builds the command for an [`ValidRequest::Payload`] request once its payload has arrived.
 ///
 /// # Errors
 /// A `BLOCK_STATUS` payload has an invalid length field, an unselected context, or a duplicate context.
@@ -90,7 +102,7 @@ pub fn complete(
     Ok(block_status(&request, contexts))
 }
 
-enum Extent {
+enum LengthRule {
     /// Offset and length must be zero.
     None,
     /// The length is that of the data in the request or its reply.
@@ -102,32 +114,34 @@ enum Extent {
 }
 
 /// The validation rules for one command.
-struct Rule {
+struct CommandRule {
     needs: TransmissionFlags,
     flags: CommandFlags,
     writes: bool,
-    extent: Extent,
+    extent: LengthRule,
 }
 
-impl Rule {
+impl CommandRule {
     fn of(command: CommandNumber) -> Option<Self> {
         use {CommandFlags as C, TransmissionFlags as T};
         let rule = |needs, flags, writes, extent| Some(Self { needs, flags, writes, extent });
         match command {
-            CommandNumber::READ => rule(T::NONE, C::DF, false, Extent::Payload),
-            CommandNumber::WRITE => rule(T::NONE, C::PAYLOAD_LEN, true, Extent::Payload),
-            CommandNumber::FLUSH => rule(T::SEND_FLUSH, C::NONE, false, Extent::None),
-            CommandNumber::TRIM => rule(T::SEND_TRIM, C::NONE, true, Extent::Range),
-            CommandNumber::WRITE_ZEROES => rule(T::SEND_WRITE_ZEROES, C::NO_HOLE | C::FAST_ZERO, true, Extent::Range),
-            CommandNumber::CACHE => rule(T::SEND_CACHE, C::NONE, false, Extent::Range),
-            CommandNumber::BLOCK_STATUS => rule(T::NONE, C::REQ_ONE | C::PAYLOAD_LEN, false, Extent::Status),
+            CommandNumber::READ => rule(T::NONE, C::DF, false, LengthRule::Payload),
+            CommandNumber::WRITE => rule(T::NONE, C::PAYLOAD_LEN, true, LengthRule::Payload),
+            CommandNumber::FLUSH => rule(T::SEND_FLUSH, C::NONE, false, LengthRule::None),
+            CommandNumber::TRIM => rule(T::SEND_TRIM, C::NONE, true, LengthRule::Range),
+            CommandNumber::WRITE_ZEROES => {
+                rule(T::SEND_WRITE_ZEROES, C::NO_HOLE | C::FAST_ZERO, true, LengthRule::Range)
+            }
+            CommandNumber::CACHE => rule(T::SEND_CACHE, C::NONE, false, LengthRule::Range),
+            CommandNumber::BLOCK_STATUS => rule(T::NONE, C::REQ_ONE | C::PAYLOAD_LEN, false, LengthRule::Status),
             _ => None,
         }
     }
 }
 
 /// `FUA` is legal on every command; where nothing is written it changes nothing.
-fn check_flags(request: &RequestHeader, headers: Headers, rule: &Rule) -> Result<(), Refused> {
+fn check_flags(request: &RequestHeader, headers: Headers, rule: &CommandRule) -> Result<(), Refused> {
     let not_agreed = CommandFlags::DF.when(headers < Headers::Structured)
         | CommandFlags::PAYLOAD_LEN.when(headers < Headers::Extended);
     let allowed = CommandFlags::FUA | rule.flags.without(not_agreed);
@@ -172,7 +186,7 @@ fn check_extent(request: &RequestHeader, export: &Export, bytes_max: u64) -> Res
     Ok(())
 }
 
-fn admit(request: &RequestHeader, terms: &Terms) -> CommandKind {
+fn command_kind(request: &RequestHeader, terms: &Terms) -> CommandKind {
     let RequestHeader { flags, command, offset, bytes, .. } = *request;
     let fua = flags.contains(CommandFlags::FUA) || terms.suffix.writes_through;
     match command {
@@ -227,7 +241,14 @@ mod tests {
         }
     }
 
-    fn judge(export: &Export, structured: bool, command: u16, flags: u16, offset: u64, bytes: u64) -> Option<NbdErrno> {
+    fn validation_error(
+        export: &Export,
+        structured: bool,
+        command: u16,
+        flags: u16,
+        offset: u64,
+        bytes: u64,
+    ) -> Option<NbdErrno> {
         let headers = if structured { Headers::Structured } else { Headers::Simple };
         let terms = Terms { headers, ..Terms::default() };
         let (command, flags) = (CommandNumber(command), CommandFlags(flags));
@@ -299,33 +320,33 @@ mod tests {
             (0xffff, 0xffff, u64::MAX, 512, invalid),
         ];
         for &(command, flags, offset, bytes, expected) in table {
-            let actual = judge(&disk(), false, command, flags, offset, bytes);
+            let actual = validation_error(&disk(), false, command, flags, offset, bytes);
             assert_eq!(actual, expected, "{} flags {flags:#x} {offset} +{bytes}", CommandNumber(command));
         }
     }
 
     #[test]
     fn df_flag_is_valid_only_on_reads_with_structured_replies() {
-        assert_eq!(judge(&disk(), true, 0, 4, 0, 512), None);
-        assert_eq!(judge(&disk(), true, 1, 4, 0, 512), Some(NbdErrno::EINVAL), "only of reads");
+        assert_eq!(validation_error(&disk(), true, 0, 4, 0, 512), None);
+        assert_eq!(validation_error(&disk(), true, 1, 4, 0, 512), Some(NbdErrno::EINVAL), "only of reads");
     }
 
     #[test]
     fn a_read_only_export_permits_no_write_of_any_kind() {
         let export = Export { read_only: true, ..disk() };
         for command in [1, 4, 6] {
-            assert_eq!(judge(&export, false, command, 0, 0, 512), Some(NbdErrno::EPERM));
+            assert_eq!(validation_error(&export, false, command, 0, 0, 512), Some(NbdErrno::EPERM));
         }
         for (command, bytes) in [(0, 512), (3, 0), (5, 512)] {
-            assert_eq!(judge(&export, false, command, 0, 0, bytes), None);
+            assert_eq!(validation_error(&export, false, command, 0, 0, bytes), None);
         }
     }
 
     #[test]
     fn what_an_export_does_not_offer_is_invalid() {
         let export = Export { may_trim: false, may_write_zeroes: false, ..disk() };
-        assert_eq!(judge(&export, false, 4, 0, 0, 512), Some(NbdErrno::EINVAL));
-        assert_eq!(judge(&export, false, 6, 0, 0, 512), Some(NbdErrno::EINVAL));
+        assert_eq!(validation_error(&export, false, 4, 0, 0, 512), Some(NbdErrno::EINVAL));
+        assert_eq!(validation_error(&export, false, 6, 0, 0, 512), Some(NbdErrno::EINVAL));
     }
 
     #[test]
@@ -335,7 +356,7 @@ mod tests {
         let admitted =
             |flags| validate(&request(flags), &disk(), &Terms::default(), &Limits::default()).expect("it is in range");
         let zeroes = |may_unmap, fua, fast| {
-            Admitted::Command(CommandKind::WriteZeroes { offset: 512, bytes: 1024, fua, may_unmap, fast })
+            ValidRequest::Command(CommandKind::WriteZeroes { offset: 512, bytes: 1024, fua, may_unmap, fast })
         };
         assert_eq!(admitted(CommandFlags::NONE), zeroes(true, false, false));
         assert_eq!(admitted(CommandFlags::NO_HOLE | CommandFlags::FUA), zeroes(false, true, false));

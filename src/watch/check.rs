@@ -44,12 +44,15 @@ impl Check {
 
 /// The resource and the lag limit that a check applies to.
 #[derive(Clone, Copy, Debug, Default)]
-pub struct Scope<'a> {
+pub struct CheckScope<'a> {
     /// The resource to check. `None` means all resources configured for this node.
     pub resource: Option<&'a str>,
     /// The maximum amount that a replica may be out of sync.
     pub lag_bytes: Option<u64>,
 }
+
+#[doc(hidden)]
+pub use self::CheckScope as Scope;
 
 /// The error for a `lag` value that is not a valid size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -70,21 +73,26 @@ pub fn lag_bytes(text: &str) -> Result<u64, LagError> {
 
 /// Evaluates a health check. Returns the reason why it fails, or `None` if it passes.
 #[must_use]
-pub fn objection(report: &Report, check: Check, scope: Scope<'_>) -> Option<String> {
-    let is_meant = |name: &&String| scope.resource.is_none_or(|only| only == *name);
-    let no_quorum = || unless(report.has_quorum(), "this node has no quorum");
-    let silent = || report.silent.iter().find(is_meant).map(|name| format!("{name}: its thread is not responding"));
+pub fn failure_reason(report: &Report, check: Check, scope: CheckScope<'_>) -> Option<String> {
+    let is_selected = |name: &&String| scope.resource.is_none_or(|only| only == *name);
+    let no_quorum = || fail_unless(report.has_quorum(), "this node has no quorum");
+    let unresponsive =
+        || report.silent.iter().find(is_selected).map(|name| format!("{name}: its thread is not responding"));
     let resources = || {
-        let mut meant = report.resources.iter().filter(|it| is_meant(&&it.status.name)).peekable();
-        let down = || report.down.iter().find(is_meant).map(|name| format!("{name}: not up"));
-        silent().or_else(down).or_else(|| unless(meant.peek().is_some(), "there is no such resource")).or_else(|| {
-            meant.find_map(|it| Some(format!("{}: {}", it.status.name, of_resource(it, check, scope.lag_bytes)?)))
-        })
+        let mut selected = report.resources.iter().filter(|it| is_selected(&&it.status.name)).peekable();
+        let down = || report.down.iter().find(is_selected).map(|name| format!("{name}: not up"));
+        unresponsive()
+            .or_else(down)
+            .or_else(|| fail_unless(selected.peek().is_some(), "there is no such resource"))
+            .or_else(|| {
+                selected
+                    .find_map(|it| Some(format!("{}: {}", it.status.name, check_resource(it, check, scope.lag_bytes)?)))
+            })
     };
     let only_votes = report.cluster.iter().flat_map(|it| &it.members).any(|it| it.name == report.node && it.is_arbiter);
     match check {
         Check::Quorum => no_quorum(),
-        Check::Liveness => silent(),
+        Check::Liveness => unresponsive(),
         Check::Readiness if report.is_ending => Some("the daemon is shutting down".into()),
         Check::Readiness if only_votes => no_quorum(),
         Check::Health => resources().or_else(no_quorum).or_else(|| missing_service(report, scope.resource)),
@@ -92,32 +100,35 @@ pub fn objection(report: &Report, check: Check, scope: Scope<'_>) -> Option<Stri
     }
 }
 
-fn of_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) -> Option<String> {
+#[doc(hidden)]
+pub use self::failure_reason as objection;
+
+fn check_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) -> Option<String> {
     let ResourceReport { status, vitals } = resource;
-    let also = |check| of_resource(resource, check, lag_bytes);
+    let also = |check| check_resource(resource, check, lag_bytes);
     let is_primary = status.role == Role::Primary;
     match check {
         Check::Primary => {
-            unless(is_primary, "Secondary").or_else(|| unless(!vitals.lacks_lease, "the lease has expired"))
+            fail_unless(is_primary, "Secondary").or_else(|| fail_unless(!vitals.lacks_lease, "the lease has expired"))
         }
         Check::Health | Check::ReadWrite => also(Check::Primary)
-            .or_else(|| unless(resource.copies() > 0, "no UpToDate data is reachable"))
-            .or_else(|| unless(!status.suspended.any(), "I/O is suspended")),
-        Check::Replica => unless(!is_primary, "Primary").or_else(|| behind(resource, lag_bytes)),
+            .or_else(|| fail_unless(resource.copies() > 0, "no UpToDate data is reachable"))
+            .or_else(|| fail_unless(!status.suspended.any(), "I/O is suspended")),
+        Check::Replica => fail_unless(!is_primary, "Primary").or_else(|| lag_failure(resource, lag_bytes)),
         Check::UpToDate => (resource.disk() != DiskState::UpToDate).then(|| resource.disk().to_string()),
         Check::Readiness => also(if is_primary { Check::ReadWrite } else { Check::Replica }),
         Check::Promotable if is_primary => also(Check::Primary),
-        Check::Promotable => unless(!status.is_granted, "the cluster chooses the Primary")
+        Check::Promotable => fail_unless(!status.is_granted, "the cluster chooses the Primary")
             .or_else(|| {
-                unless(vitals.has_fencing, "without a `fencing` policy, a disconnected node can be promoted too")
+                fail_unless(vitals.has_fencing, "without a `fencing` policy, a disconnected node can be promoted too")
             })
-            .or_else(|| unless(status.peers.iter().all(|peer| peer.role != Role::Primary), "the peer is Primary"))
+            .or_else(|| fail_unless(status.peers.iter().all(|peer| peer.role != Role::Primary), "the peer is Primary"))
             .or_else(|| also(Check::UpToDate)),
         Check::Quorum | Check::Liveness => None,
     }
 }
 
-fn behind(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
+fn lag_failure(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
     use ConnectionState as C;
     if resource.links().map(|link| link.replication).min().is_none_or(|state| state < C::Connected) {
         return Some("not connected".into());
@@ -127,7 +138,7 @@ fn behind(resource: &ResourceReport, lag_bytes: Option<u64>) -> Option<String> {
         && resource.links().all(|link| !matches!(link.replication, C::WfBitMapT | C::StartingSyncT));
     match (lag_bytes, resource.out_of_sync_kib()) {
         (Some(most), kib @ 1..) if is_known => (kib > most / 1024).then(|| format!("{kib} KiB behind")),
-        _ => of_resource(resource, Check::UpToDate, None),
+        _ => check_resource(resource, Check::UpToDate, None),
     }
 }
 
@@ -142,8 +153,8 @@ fn missing_service(report: &Report, resource: Option<&str>) -> Option<String> {
     })
 }
 
-fn unless(holds: bool, words: &str) -> Option<String> {
-    (!holds).then(|| words.to_owned())
+fn fail_unless(holds: bool, message: &str) -> Option<String> {
+    (!holds).then(|| message.to_owned())
 }
 
 /// Returns the reply line for HAProxy's `agent-check`.
@@ -152,10 +163,10 @@ fn unless(holds: bool, words: &str) -> Option<String> {
 /// healthy Secondary is reported as in maintenance, not as down.
 #[must_use]
 pub fn agent_line(report: &Report, resource: Option<&str>) -> String {
-    let ask = |check| objection(report, check, Scope { resource, lag_bytes: None });
+    let evaluate = |check| failure_reason(report, check, CheckScope { resource, lag_bytes: None });
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
     let is_leaving = report.is_ending || nodes.any(|node| node.name == report.node && node.state == "standby");
-    match (ask(Check::Health), ask(Check::Replica)) {
+    match (evaluate(Check::Health), evaluate(Check::Replica)) {
         (None, _) if is_leaving => "up drain\n".into(),
         (None, _) => "up ready 100%\n".into(),
         (Some(_), None) => "up maint\n".into(),

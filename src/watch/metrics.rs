@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::check::{Check, Scope, objection};
+use super::check::{Check, CheckScope, failure_reason};
 use super::{Report, ResourceReport};
 use crate::cluster::isolation::UNKNOWN;
 use crate::cluster::overview::Overview;
@@ -101,7 +101,7 @@ impl Samples<'_> {
 /// Returns the name, help text and encoded samples of each metric that has samples.
 fn families<T>(report: &Report, encode: impl Fn(Labels<'_>, f64) -> T) -> Vec<(&'static str, &'static str, Vec<T>)> {
     let mut found: BTreeMap<&str, Vec<T>> = BTreeMap::new();
-    of_node(
+    add_node_samples(
         &mut Samples(&mut |name, labels, value| found.entry(name).or_default().push(encode(labels, value))),
         report,
     );
@@ -155,7 +155,7 @@ pub fn export(report: &Report, now: Duration) -> String {
         .to_string()
 }
 
-fn of_node(samples: &mut Samples<'_>, report: &Report) {
+fn add_node_samples(samples: &mut Samples<'_>, report: &Report) {
     samples.put("shimai_build_info", &[("node", &report.node), ("version", &report.version)], true);
     samples.put("shimai_warnings", &[], report.warnings.len() as u64);
     samples.put("drbd_resource_resources", &[], report.resources.len() as u64);
@@ -164,23 +164,23 @@ fn of_node(samples: &mut Samples<'_>, report: &Report) {
     }
     for resource in &report.resources {
         let labels = [("name", resource.status.name.as_str())];
-        of_resource(samples, &labels, report, resource);
-        of_volumes(samples, &labels, report, resource);
-        resource.status.peers.iter().for_each(|peer| of_peer(samples, &labels, &resource.status, peer));
+        add_resource_samples(samples, &labels, report, resource);
+        add_volume_samples(samples, &labels, report, resource);
+        resource.status.peers.iter().for_each(|peer| add_peer_samples(samples, &labels, &resource.status, peer));
     }
-    report.cluster.iter().for_each(|cluster| of_cluster(samples, report, cluster));
+    report.cluster.iter().for_each(|cluster| add_cluster_samples(samples, report, cluster));
 }
 
-fn of_resource(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {
+fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {
     let ResourceReport { status, vitals } = resource;
-    let (promotion, scope) = (Promotion::of(status), Scope { resource: Some(&status.name), lag_bytes: None });
+    let (promotion, scope) = (Promotion::of(status), CheckScope { resource: Some(&status.name), lag_bytes: None });
     samples.state("drbd_resource_role", labels, Role::ALL.iter().map(|it| it.name()), status.role.name());
     let rows = [
         ("drbd_resource_suspended", status.suspended.any().into()),
         ("drbd_resource_maypromote", promotion.may_promote.into()),
         ("drbd_resource_promotionscore", promotion.score as u64),
         ("shimai_resource_up", 1),
-        ("shimai_resource_ready", objection(report, Check::Readiness, scope).is_none().into()),
+        ("shimai_resource_ready", failure_reason(report, Check::Readiness, scope).is_none().into()),
         ("shimai_resource_copies", resource.copies() as u64),
         ("shimai_resource_split_brain", resource.is_split_brain().into()),
     ];
@@ -194,7 +194,7 @@ fn of_resource(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, r
     }
 }
 
-fn of_volumes(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {
+fn add_volume_samples(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {
     for volume in &resource.status.volumes {
         let (number, minor) = (volume.number.to_string(), volume.minor.to_string());
         let labels = [labels, &[("volume", &number), ("minor", &minor)]].concat();
@@ -217,11 +217,17 @@ fn of_volumes(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, re
     }
 }
 
-fn of_peer(samples: &mut Samples<'_>, labels: Labels<'_>, status: &ResourceStatus, peer: &PeerStatus) {
+fn add_peer_samples(samples: &mut Samples<'_>, labels: Labels<'_>, status: &ResourceStatus, peer: &PeerStatus) {
     let id = peer.node_id.to_string();
     let labels = [labels, &[("conn_name", &peer.name), ("peer_node_id", &id)]].concat();
-    let apart = ConnectionState::ALL.iter().filter(|it| **it < ConnectionState::WfConnection).map(|it| it.name());
-    samples.state("drbd_connection_state", &labels, apart.chain(["Connecting", "Connected"]), peer.connection_name());
+    let disconnected =
+        ConnectionState::ALL.iter().filter(|it| **it < ConnectionState::WfConnection).map(|it| it.name());
+    samples.state(
+        "drbd_connection_state",
+        &labels,
+        disconnected.chain(["Connecting", "Connected"]),
+        peer.connection_name(),
+    );
     samples.put("drbd_connection_congested", &labels, peer.congested);
     samples.put("drbd_connection_apinflight_bytes", &labels, peer.ap_in_flight * SECTOR_BYTES);
     samples.put("drbd_connection_rsinflight_bytes", &labels, peer.rs_in_flight * SECTOR_BYTES);
@@ -239,7 +245,7 @@ fn of_peer(samples: &mut Samples<'_>, labels: Labels<'_>, status: &ResourceStatu
     }
 }
 
-fn of_cluster(samples: &mut Samples<'_>, report: &Report, cluster: &Overview) {
+fn add_cluster_samples(samples: &mut Samples<'_>, report: &Report, cluster: &Overview) {
     let labels = [("cluster_name", cluster.cluster.as_str())];
     samples.put("shimai_cluster_quorum", &labels, cluster.has_quorum);
     samples.put("shimai_cluster_survives_any_loss", &labels, cluster.survives_any_loss);

@@ -18,7 +18,7 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::health::{self, Finding};
+use crate::cluster::health::{self, HealthWarning};
 use crate::cluster::overview::Overview;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
@@ -45,11 +45,11 @@ pub struct Report {
     /// quorum and a failure.
     pub cluster: Option<Overview>,
     /// The latest events of the cluster timeline, oldest first.
-    pub timeline: Vec<Told>,
+    pub timeline: Vec<TimelineEntry>,
     /// The current problems, most urgent first.
     pub warnings: Vec<Warning>,
     /// The times of the last drill and verifies.
-    pub proofs: Proofs,
+    pub proofs: LastChecks,
 }
 
 /// The monitoring data of a resource that is up.
@@ -63,7 +63,7 @@ pub struct ResourceReport {
 
 /// A cluster timeline event, rendered as text.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct TimelineEntry {
     /// The event's number, as in `shimai timeline --causes`.
     pub number: u64,
     /// The number of the event that caused this one.
@@ -71,8 +71,12 @@ pub struct Told {
     /// The time of the event, in seconds since 1970.
     pub at_s: u64,
     /// The description of the event.
-    pub sentence: String,
+    #[serde(rename = "sentence")]
+    pub message: String,
 }
+
+#[doc(hidden)]
+pub use self::TimelineEntry as Told;
 
 /// One problem, with the explanation that `shimai why` gives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -88,7 +92,7 @@ pub struct Warning {
 }
 
 impl Warning {
-    pub(crate) fn of_finding(Finding { subject, fact, rule, command, .. }: Finding) -> Self {
+    pub(crate) fn of_finding(HealthWarning { subject, fact, rule, command, .. }: HealthWarning) -> Self {
         Self { subject, fact, rule, command: Some(command) }
     }
 }
@@ -96,12 +100,15 @@ impl Warning {
 /// The times of the last successful drill and complete verifies, which persist across restarts.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-pub struct Proofs {
+pub struct LastChecks {
     /// The time when a complete drill run from this node last passed.
     pub drilled_s: Option<u64>,
     /// The time of the last verify that compared all blocks, by `RESOURCE/VOLUME`.
     pub verified_s: BTreeMap<String, u64>,
 }
+
+#[doc(hidden)]
+pub use self::LastChecks as Proofs;
 
 impl Report {
     /// Whether this node has quorum. Always true if it is not in a cluster.
@@ -145,9 +152,9 @@ impl ResourceReport {
     #[must_use]
     pub fn copies(&self) -> usize {
         let counts = self.status.volumes.iter().map(|volume| {
-            let there =
+            let peer_volume =
                 self.links().filter(|it| it.number == volume.number && it.replication >= ConnectionState::Connected);
-            there.map(|it| it.peer_disk).chain([volume.disk]).filter(|disk| *disk == DiskState::UpToDate).count()
+            peer_volume.map(|it| it.peer_disk).chain([volume.disk]).filter(|disk| *disk == DiskState::UpToDate).count()
         });
         counts.min().unwrap_or(0)
     }

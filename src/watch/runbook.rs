@@ -3,7 +3,7 @@
 
 use super::{Report, ResourceReport};
 
-const OF_A_CLUSTER: &str = "
+const CLUSTER_SECTION: &str = "
 ## Maintenance on {node}
 
 Check that the cluster is healthy, put the node in standby, and wait until no service runs on {node}:
@@ -37,7 +37,7 @@ Save the output of this command, and run `shimai drill` on the arbiter:
     shimai config save
 ";
 
-const BY_HAND: &str = "
+const MANUAL_SECTION: &str = "
 ## Move {resource} from {node} to {peer}
 
 If Pacemaker or keepalived manages it, move it with them. Otherwise stop its applications, run
@@ -48,7 +48,7 @@ If Pacemaker or keepalived manages it, move it with them. Otherwise stop its app
 Make sure that {peer} is off. Only then run `shimai primary {resource}` on {node}.
 ";
 
-const OF_A_RESOURCE: &str = "
+const RESOURCE_SECTION: &str = "
 ## {resource} has only one UpToDate copy, or a resync does not finish
 
 This command names the next step. Do not use `invalidate-remote`, which discards the data of {peer} even if it is newer.
@@ -79,18 +79,18 @@ Compare both disks with `shimai verify {resource}`, and test a restore from back
 pub fn render(report: &Report) -> String {
     let mut text = "# Runbook of {node}\n\nIn any incident, check the status first:\n\n    shimai top -1\n".to_owned();
     let mut nodes = report.cluster.iter().flat_map(|cluster| &cluster.nodes);
-    text.extend(nodes.any(|node| node.name == report.node).then_some(OF_A_CLUSTER));
-    text.extend(report.resources.iter().map(of_resource));
+    text.extend(nodes.any(|node| node.name == report.node).then_some(CLUSTER_SECTION));
+    text.extend(report.resources.iter().map(resource_section));
     text.replace("{node}", &report.node)
 }
 
-fn of_resource(resource: &ResourceReport) -> String {
+fn resource_section(resource: &ResourceReport) -> String {
     let status = &resource.status;
     let disks = status
         .volumes
         .iter()
         .map(|it| format!("{} (volume {})", it.backing_dev.as_deref().unwrap_or("the disk"), it.number));
-    [if status.is_granted { "" } else { BY_HAND }, OF_A_RESOURCE]
+    [if status.is_granted { "" } else { MANUAL_SECTION }, RESOURCE_SECTION]
         .concat()
         .replace("{resource}", &status.name)
         .replace("{peer}", status.peers.first().map_or("the peer", |peer| &peer.name))

@@ -9,16 +9,16 @@ use crate::control::status::SyncStatus;
 use crate::control::vitals::Traffic;
 
 /// The number of samples in a plot.
-const HISTORY: usize = 16;
+const PLOT_SAMPLES: usize = 16;
 /// The number of timeline events shown.
-const TIMELINE: usize = 10;
+const TIMELINE_EVENTS: usize = 10;
 const BARS: [char; 8] = ['▁', '▂', '▃', '▄', '▅', '▆', '▇', '█'];
 
 /// The renderer of `shimai top`. It keeps the counters of recent reports in order to compute rates.
 #[derive(Debug, Default)]
 pub struct Screen {
     /// The recent samples of each resource: the time, and the read and write counters.
-    looks: BTreeMap<String, VecDeque<(u64, [Traffic; 2])>>,
+    samples: BTreeMap<String, VecDeque<(u64, [Traffic; 2])>>,
 }
 
 impl Screen {
@@ -35,17 +35,17 @@ impl Screen {
             lines.extend(warning.command.iter().map(|command| format!("    next: {command}")));
         }
         for resource in &report.resources {
-            let looks = self.looks.entry(resource.status.name.clone()).or_default();
-            looks.push_back((report.at_ms, [resource.vitals.reads, resource.vitals.writes]));
-            looks.drain(..looks.len().saturating_sub(HISTORY + 1));
+            let samples = self.samples.entry(resource.status.name.clone()).or_default();
+            samples.push_back((report.at_ms, [resource.vitals.reads, resource.vitals.writes]));
+            samples.drain(..samples.len().saturating_sub(PLOT_SAMPLES + 1));
             lines.push(String::new());
             lines.extend(replication(resource));
-            lines.extend((0..2).filter_map(|direction| traffic(looks.make_contiguous(), direction)));
+            lines.extend((0..2).filter_map(|direction| traffic(samples.make_contiguous(), direction)));
         }
         lines.push(String::new());
-        for told in report.timeline.iter().rev().take(TIMELINE) {
-            let cause = told.cause.map(|cause| format!(" <- #{cause}")).unwrap_or_default();
-            lines.push(format!("{}  #{}{cause}  {}", time(told.at_s), told.number, told.sentence));
+        for event in report.timeline.iter().rev().take(TIMELINE_EVENTS) {
+            let cause = event.cause.map(|cause| format!(" <- #{cause}")).unwrap_or_default();
+            lines.push(format!("{}  #{}{cause}  {}", time(event.at_s), event.number, event.message));
         }
         // This text partly comes from agents and peers, which must not be able to send terminal escape sequences.
         lines.iter().map(|line| line.replace(char::is_control, " ")).collect()
@@ -69,12 +69,19 @@ fn cluster(report: &Report) -> Vec<String> {
 fn replication(resource: &ResourceReport) -> Vec<String> {
     let status = &resource.status;
     let peer = status.peers.first();
-    let there = peer.map(|peer| format!(" ── {} ── {} {}", peer.connection_name(), peer.name, peer.role));
-    let mut lines = vec![format!("{}: {} {}{}", status.name, status.node_name, status.role, there.unwrap_or_default())];
+    let peer_volume = peer.map(|peer| format!(" ── {} ── {} {}", peer.connection_name(), peer.name, peer.role));
+    let mut lines =
+        vec![format!("{}: {} {}{}", status.name, status.node_name, status.role, peer_volume.unwrap_or_default())];
     for (volume, vitals) in status.volumes.iter().zip(&resource.vitals.volumes) {
         let link = peer.and_then(|peer| peer.volume(volume.number));
-        let there = link.map(|link| format!("/{} {}", link.peer_disk, link.replication_name())).unwrap_or_default();
-        lines.push(format!("  volume {}: {} {}{there}", volume.number, size(volume.size_sectors << 9), volume.disk));
+        let peer_volume =
+            link.map(|link| format!("/{} {}", link.peer_disk, link.replication_name())).unwrap_or_default();
+        lines.push(format!(
+            "  volume {}: {} {}{peer_volume}",
+            volume.number,
+            size(volume.size_sectors << 9),
+            volume.disk
+        ));
         lines.extend(link.and_then(|link| link.sync).map(progress));
         if let Some(link) = link.filter(|_| !vitals.map.is_empty()) {
             let cell = |cells: &[u8]| bar(cells.iter().max().map_or(0, |it| (*it).into()), 100);
@@ -90,15 +97,15 @@ fn progress(sync: SyncStatus) -> String {
     format!("    {:.1} % done at {}/s{}", sync.done_percent, size(sync.rate_kib_per_s << 10), left.unwrap_or_default())
 }
 
-fn traffic(looks: &[(u64, [Traffic; 2])], direction: usize) -> Option<String> {
+fn traffic(samples: &[(u64, [Traffic; 2])], direction: usize) -> Option<String> {
     let (mut speeds, mut latencies) = (Vec::new(), Vec::new());
-    for pair in looks.windows(2) {
+    for pair in samples.windows(2) {
         let grown = |of: fn(Traffic) -> u64| of(pair[1].1[direction]).saturating_sub(of(pair[0].1[direction]));
         speeds.push(grown(|it| it.bytes) * 1000 / pair[1].0.saturating_sub(pair[0].0).max(1));
         latencies.push(grown(|it| it.waited_us) / grown(|it| it.requests).max(1));
     }
     let (name, speed, latency) = (["reads", "writes"][direction], size(*speeds.last()?), latencies.last()?);
-    Some(format!("  {name:6} {speed:>10}/s {:HISTORY$} {latency:>8} µs {}", plot(&speeds), plot(&latencies)))
+    Some(format!("  {name:6} {speed:>10}/s {:PLOT_SAMPLES$} {latency:>8} µs {}", plot(&speeds), plot(&latencies)))
 }
 
 fn plot(values: &[u64]) -> String {

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::Report;
-use super::check::{Check, Scope, objection};
+use super::check::{Check, CheckScope, failure_reason};
 
 /// The OID of `shimaiObjects`.
 const ROOT: [u32; 11] = [1, 3, 6, 1, 4, 1, 8072, 9999, 9999, 7789, 1];
@@ -17,21 +17,25 @@ const NAME_BYTES_MAX: usize = 100;
 /// Returns the reply lines for a `get` or `getnext` of `identifier`. Without a report, the only object says that the
 /// daemon is not responding.
 #[must_use]
-pub fn answer(report: Option<&Report>, wants_next: bool, identifier: &str) -> String {
+pub fn reply(report: Option<&Report>, wants_next: bool, identifier: &str) -> String {
     let objects = objects(report);
-    let asked: Option<Vec<u32>> = identifier.trim_matches('.').split('.').map(|number| number.parse().ok()).collect();
-    let found = asked.and_then(|asked| match wants_next {
-        true => objects.range((Bound::Excluded(asked), Bound::Unbounded)).next(),
-        false => objects.get_key_value(&asked),
+    let requested: Option<Vec<u32>> =
+        identifier.trim_matches('.').split('.').map(|number| number.parse().ok()).collect();
+    let found = requested.and_then(|requested| match wants_next {
+        true => objects.range((Bound::Excluded(requested), Bound::Unbounded)).next(),
+        false => objects.get_key_value(&requested),
     });
     let Some((identifier, value)) = found else { return "NONE".into() };
     format!(".{}\n{value}", identifier.iter().map(u32::to_string).collect::<Vec<_>>().join("."))
 }
 
+#[doc(hidden)]
+pub use self::reply as answer;
+
 fn objects(report: Option<&Report>) -> BTreeMap<Vec<u32>, String> {
     let truth = |holds: bool| format!("integer\n{}", if holds { 1 } else { 2 });
     let gauge = |number: u64| format!("gauge\n{}", number.min(u32::MAX.into()));
-    let text = |words: &str| format!("string\n{}", crate::model::text::single_line(words));
+    let text = |string_value: &str| format!("string\n{}", crate::model::text::single_line(string_value));
     let scalar = |number: u32| [&ROOT[..], &[number, 0]].concat();
     let mut all = BTreeMap::from([(scalar(1), truth(report.is_some()))]);
     let Some(report) = report else { return all };
@@ -44,7 +48,9 @@ fn objects(report: Option<&Report>) -> BTreeMap<Vec<u32>, String> {
     report.down.iter().chain(&report.silent).for_each(|name| row(name, &[truth(false)]));
     for resource in &report.resources {
         let status = &resource.status;
-        let holds = |check| objection(report, check, Scope { resource: Some(&status.name), lag_bytes: None }).is_none();
+        let holds = |check| {
+            failure_reason(report, check, CheckScope { resource: Some(&status.name), lag_bytes: None }).is_none()
+        };
         let values = [
             truth(holds(Check::Readiness)),
             truth(holds(Check::Primary)),

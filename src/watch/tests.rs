@@ -1,6 +1,6 @@
 //! Tests of the health checks, metrics and `top` for various node states.
 
-use super::check::{Check, NAMES, Scope, agent_line, lag_bytes, objection};
+use super::check::{Check, CheckScope, NAMES, agent_line, failure_reason, lag_bytes};
 use super::*;
 use crate::cluster::overview::{ServiceLine, VolumeLine};
 use crate::control::status::samples;
@@ -24,22 +24,22 @@ fn secondary(state: ConnectionState, disk: DiskState, out_of_sync_kib: u64) -> R
 
 #[test]
 fn each_node_state_passes_the_expected_checks() {
-    let well = || report(|_| ());
+    let healthy = || report(|_| ());
     let volume = VolumeLine { dependents: vec!["web".into()], ..VolumeLine::default() };
     let member = |has_quorum, services| Report {
         cluster: Some(Overview { has_quorum, services, volumes: vec![volume.clone()], ..Overview::default() }),
-        ..well()
+        ..healthy()
     };
     let (service, role, next_nodes) = ("web".into(), "Stopped".into(), vec!["alpha".into()]);
     let starts = ServiceLine { service, role, nodes: Vec::new(), next_role: None, next_nodes, reason: None };
     let unrelated = member(true, vec![ServiceLine { service: "mail".into(), ..starts.clone() }]);
-    assert_eq!(objection(&unrelated, Check::Health, Scope::default()), None);
+    assert_eq!(failure_reason(&unrelated, Check::Health, CheckScope::default()), None);
     let fenced = report(|it| (it.status.role, it.vitals.has_fencing) = (Role::Secondary, true));
     let away = secondary(ConnectionState::WfConnection, DiskState::UpToDate, 0);
     for (report, line, holding) in [
-        (well(), "up ready", "health primary read-write uptodate promotable quorum liveness readiness"),
+        (healthy(), "up ready", "health primary read-write uptodate promotable quorum liveness readiness"),
         (
-            Report { is_ending: true, ..well() },
+            Report { is_ending: true, ..healthy() },
             "up drain",
             "health primary read-write uptodate promotable quorum liveness",
         ),
@@ -54,11 +54,11 @@ fn each_node_state_passes_the_expected_checks() {
         (report(|it| it.status.role = Role::Secondary), "up maint", "replica uptodate quorum liveness readiness"),
         (fenced, "up maint", "replica uptodate promotable quorum liveness readiness"),
         (away, "ready down", "uptodate quorum liveness"),
-        (Report { down: vec!["other".into()], ..well() }, "ready down #other", "quorum liveness"),
-        (Report { silent: vec!["other".into()], ..well() }, "ready down #other", "quorum"),
+        (Report { down: vec!["other".into()], ..healthy() }, "ready down #other", "quorum liveness"),
+        (Report { silent: vec!["other".into()], ..healthy() }, "ready down #other", "quorum"),
         (Report::default(), "ready down", "quorum liveness"),
     ] {
-        let held = NAMES.iter().filter(|(check, ..)| objection(&report, *check, Scope::default()).is_none());
+        let held = NAMES.iter().filter(|(check, ..)| failure_reason(&report, *check, CheckScope::default()).is_none());
         assert_eq!(held.map(|(_, name, _)| *name).collect::<Vec<_>>().join(" "), holding);
         assert!(agent_line(&report, None).starts_with(line), "{holding}: {}", agent_line(&report, None));
     }
@@ -74,8 +74,12 @@ fn replica_check_passes_only_with_a_known_lag_within_the_limit() {
         (C::Connected, D::Diskless, 0, "1GiB", false),
         (C::Connected, D::UpToDate, 0, "0", true),
     ] {
-        let scope = Scope { resource: Some("data"), lag_bytes: Some(lag_bytes(lag).unwrap()) };
-        assert_eq!(objection(&secondary(state, disk, kib), Check::Replica, scope).is_none(), holds, "{state} {lag}");
+        let scope = CheckScope { resource: Some("data"), lag_bytes: Some(lag_bytes(lag).unwrap()) };
+        assert_eq!(
+            failure_reason(&secondary(state, disk, kib), Check::Replica, scope).is_none(),
+            holds,
+            "{state} {lag}"
+        );
     }
     assert!(["", "MB", "-1", "1 MB", "1XB", "99999999999TB"].iter().all(|text| lag_bytes(text).is_err()));
 }

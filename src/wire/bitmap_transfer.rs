@@ -83,7 +83,7 @@ impl Cursor {
     }
 
     /// Words of the next plain piece.
-    fn words_due(&self) -> u64 {
+    fn next_piece_words(&self) -> u64 {
         (self.bits.div_ceil(WORD_BITS) - self.word).min(self.words_in_piece_max)
     }
 
@@ -149,7 +149,7 @@ impl BitmapSender {
     }
 
     fn next_words(&mut self, source: &(impl WordSource + ?Sized)) -> Bytes {
-        let count = self.cursor.words_due();
+        let count = self.cursor.next_piece_words();
         let first = self.cursor.word;
         let mut words = BytesMut::with_capacity(count as usize * WORD_BYTES);
         for index in first..first + count {
@@ -192,7 +192,7 @@ impl BitmapReceiver {
     }
 
     fn merge_words(&mut self, words: &[u8], bitmap: &mut impl BitSink) -> Result<(), BitmapError> {
-        let due = self.cursor.words_due();
+        let due = self.cursor.next_piece_words();
         let want = due as usize * WORD_BYTES;
         if words.len() != want {
             return Err(BitmapError::PlainSize { want, size: words.len() });

@@ -46,7 +46,7 @@ impl CheckpointWord {
 
     pub(super) fn decode(fields: &mut Fields) -> Result<Self, WireError> {
         let (id, kind, round, number) = (CheckpointId(fields.u64()?), fields.u32()?, fields.u32()?, fields.u64()?);
-        let says = match kind {
+        let content = match kind {
             0 => Says::Has,
             1 => Says::Forgot,
             2 => Says::Wants(number),
@@ -55,7 +55,7 @@ impl CheckpointWord {
             5 => Says::Lacks,
             value => return Err(WireError::UnknownValue { command: fields.command(), field: "kind", value }),
         };
-        Ok(Self { id, round, says })
+        Ok(Self { id, round, says: content })
     }
 
     pub(super) fn encode(&self, out: &mut impl BufMut) {

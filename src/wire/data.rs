@@ -122,7 +122,7 @@ impl DataFlags {
 }
 
 /// Validates a range: whole sectors, a length in `min..=max`, and a start that cannot overflow.
-fn judge_range(command: Command, sector: u64, bytes: u64, min: u64, max: u64) -> Result<Sector, WireError> {
+fn check_range(command: Command, sector: u64, bytes: u64, min: u64, max: u64) -> Result<Sector, WireError> {
     let fits = sector <= SECTOR_MAX && (min..=max).contains(&bytes) && bytes.is_multiple_of(SECTOR_BYTES);
     if fits { Ok(Sector(sector)) } else { Err(WireError::BadRange { command, sector, bytes }) }
 }
@@ -147,7 +147,7 @@ pub struct Data {
 impl Data {
     pub(super) fn decode(fields: &mut Fields, payload: Bytes) -> Result<Self, WireError> {
         let sector = fields.u64()?;
-        let sector = judge_range(fields.command(), sector, payload.len() as u64, 1, u64::MAX)?;
+        let sector = check_range(fields.command(), sector, payload.len() as u64, 1, u64::MAX)?;
         Ok(Self {
             sector,
             block_id: BlockId(fields.array()?),
@@ -189,7 +189,7 @@ impl Trim {
         let sequence = fields.u32()?;
         let flags = DataFlags(fields.u32()?);
         let bytes = fields.u32()?;
-        let sector = judge_range(fields.command(), sector, bytes.into(), 1, TRIM_BYTES_MAX.into())?;
+        let sector = check_range(fields.command(), sector, bytes.into(), 1, TRIM_BYTES_MAX.into())?;
         Ok(Self { sector, block_id, sequence, flags, bytes })
     }
 
@@ -217,7 +217,7 @@ impl Pattern {
     pub(super) fn decode(fields: &mut Fields, block: Bytes) -> Result<Self, WireError> {
         let range = Trim::decode(fields)?;
         let bytes = block.len() as u64;
-        judge_range(fields.command(), range.sector.0, bytes, 1, PATTERN_BYTES_MAX.into())?;
+        check_range(fields.command(), range.sector.0, bytes, 1, PATTERN_BYTES_MAX.into())?;
         if !u64::from(range.bytes).is_multiple_of(bytes) {
             return Err(WireError::BadRange {
                 command: fields.command(),
@@ -295,7 +295,7 @@ impl BlockRequest {
         let block_id = BlockId(fields.array()?);
         let bytes = fields.u32()?;
         let _pad = fields.u32()?;
-        let sector = judge_range(fields.command(), sector, bytes.into(), 1, REQUEST_BYTES_MAX.into())?;
+        let sector = check_range(fields.command(), sector, bytes.into(), 1, REQUEST_BYTES_MAX.into())?;
         Ok(Self { sector, block_id, bytes })
     }
 
@@ -326,7 +326,7 @@ impl BlockAck {
         let block_id = BlockId(fields.array()?);
         let bytes = fields.u32()?;
         let sequence = fields.u32()?;
-        let sector = judge_range(fields.command(), sector, bytes.into(), 0, u64::MAX)?;
+        let sector = check_range(fields.command(), sector, bytes.into(), 0, u64::MAX)?;
         Ok(Self { sector, block_id, bytes, sequence })
     }
 
@@ -339,14 +339,14 @@ impl BlockAck {
 }
 
 /// Decodes a packet that holds only a range: `ResyncDeallocated` or `OutOfSync`.
-pub(super) fn decode_description(fields: &mut Fields) -> Result<(Sector, u32), WireError> {
+pub(super) fn decode_range(fields: &mut Fields) -> Result<(Sector, u32), WireError> {
     let sector = fields.u64()?;
     let bytes = fields.u32()?;
-    let sector = judge_range(fields.command(), sector, bytes.into(), 1, u64::MAX)?;
+    let sector = check_range(fields.command(), sector, bytes.into(), 1, u64::MAX)?;
     Ok((sector, bytes))
 }
 
-pub(super) fn encode_description(sector: Sector, bytes: u32, out: &mut impl BufMut) {
+pub(super) fn encode_range(sector: Sector, bytes: u32, out: &mut impl BufMut) {
     out.put_u64(sector.0);
     out.put_u32(bytes);
     out.put_u32(0);

@@ -150,22 +150,22 @@ impl Header {
     /// # Panics
     /// Below version 95, when the length does not fit 16 bits: a truncated length would break the stream. The sizes
     /// agreed with such a peer never reach it.
-    pub(super) fn encode(&self, version: u32, mut place: &mut [u8]) {
+    pub(super) fn encode(&self, version: u32, mut buffer: &mut [u8]) {
         let Self { volume, command, length } = *self;
         if version >= 100 {
-            place.put_u32(MAGIC_100);
-            place.put_u16(volume.0);
-            place.put_u16(command.0);
-            place.put_u32(length);
-            place.put_u32(0);
+            buffer.put_u32(MAGIC_100);
+            buffer.put_u16(volume.0);
+            buffer.put_u16(command.0);
+            buffer.put_u32(length);
+            buffer.put_u32(0);
         } else if version >= 95 && length > LENGTH_80_MAX_FROM_95 {
-            place.put_u16(MAGIC_95);
-            place.put_u16(command.0);
-            place.put_u32(length);
+            buffer.put_u16(MAGIC_95);
+            buffer.put_u16(command.0);
+            buffer.put_u32(length);
         } else {
-            place.put_u32(MAGIC_80);
-            place.put_u16(command.0);
-            place.put_u16(u16::try_from(length).expect("below version 95 packets are at most 32 KiB and their head"));
+            buffer.put_u32(MAGIC_80);
+            buffer.put_u16(command.0);
+            buffer.put_u16(u16::try_from(length).expect("below version 95 packets are at most 32 KiB and their head"));
         }
     }
 }

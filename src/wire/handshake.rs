@@ -218,8 +218,8 @@ impl Protocol {
     const DISCARD_MY_DATA: u32 = 1;
     const DRY_RUN: u32 = 2;
     /// The bit position of the split-brain resolution field in the flags.
-    const WORD_SHIFT: u32 = 24;
-    const WORD_MASK: u32 = 0xf;
+    const RESOLUTION_SHIFT: u32 = 24;
+    const RESOLUTION_MASK: u32 = 0xf;
 
     pub(super) fn decode(fields: &mut Fields) -> Result<Self, WireError> {
         let number = fields.u32()?;
@@ -241,7 +241,7 @@ impl Protocol {
             after_sb_2pri,
             discard_my_data: flags & Self::DISCARD_MY_DATA != 0,
             dry_run: flags & Self::DRY_RUN != 0,
-            word: Word::from_number(flags >> Self::WORD_SHIFT & Self::WORD_MASK),
+            word: Word::from_number(flags >> Self::RESOLUTION_SHIFT & Self::RESOLUTION_MASK),
             allow_two_primaries,
             integrity_alg,
         })
@@ -254,7 +254,7 @@ impl Protocol {
         out.put_u32(self.after_sb_2pri.number());
         let discard = if self.discard_my_data { Self::DISCARD_MY_DATA } else { 0 };
         let dry_run = if self.dry_run { Self::DRY_RUN } else { 0 };
-        let word = self.word.map_or(0, Word::number) << Self::WORD_SHIFT;
+        let word = self.word.map_or(0, Word::number) << Self::RESOLUTION_SHIFT;
         out.put_u32(discard | dry_run | word);
         out.put_u32(self.allow_two_primaries.into());
         if version >= 87 {

@@ -12,7 +12,7 @@ use crate::model::state::StateWord;
 use crate::model::units::Sector;
 
 use super::command::{Command, CommandNumber, data_bytes_max};
-use super::data::{decode_description, encode_description, unpack};
+use super::data::{decode_range, encode_range, unpack};
 use super::error::WireError;
 use super::fields::Fields;
 use super::framing::{Features, Header, PROTOCOL_BEFORE_AGREEMENT, header_bytes};
@@ -166,7 +166,7 @@ pub enum Packet {
 
 /// The parameters needed to decode a stream: agreed version and features, and the sender's digest size.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Dialect {
+pub(super) struct StreamParameters {
     pub(super) version: u32,
     pub(super) features: Features,
     /// Size of the sender's integrity digest.
@@ -353,7 +353,7 @@ impl Packet {
                 out.put_slice(digest);
             }
             Self::ResyncDeallocated { sector, bytes } | Self::OutOfSync { sector, bytes } => {
-                encode_description(*sector, *bytes, out);
+                encode_range(*sector, *bytes, out);
             }
             Self::RecvAck(ack)
             | Self::WriteAck(ack)
@@ -371,9 +371,14 @@ impl Packet {
     }
 
     /// Decodes a packet whose length has been validated. `head` is the body without the payload.
-    pub(super) fn decode(command: Command, dialect: Dialect, head: Bytes, payload: Bytes) -> Result<Self, WireError> {
+    pub(super) fn decode(
+        command: Command,
+        parameters: StreamParameters,
+        head: Bytes,
+        payload: Bytes,
+    ) -> Result<Self, WireError> {
         let fields = &mut Fields::new(command, head);
-        let Dialect { version, features, .. } = dialect;
+        let StreamParameters { version, features, .. } = parameters;
         Ok(match command {
             Command::InitialMeta => Self::InitialMeta,
             Command::InitialData => Self::InitialData,
@@ -414,11 +419,11 @@ impl Packet {
                 Self::ChecksumResyncRequest { request: BlockRequest::decode(fields)?, digest: fields.rest() }
             }
             Command::ResyncDeallocated => {
-                let (sector, bytes) = decode_description(fields)?;
+                let (sector, bytes) = decode_range(fields)?;
                 Self::ResyncDeallocated { sector, bytes }
             }
             Command::OutOfSync => {
-                let (sector, bytes) = decode_description(fields)?;
+                let (sector, bytes) = decode_range(fields)?;
                 Self::OutOfSync { sector, bytes }
             }
             Command::Bitmap => Self::Bitmap(payload),

@@ -25,7 +25,7 @@ use super::command::{Body, Command, CommandNumber, SKIPPED_BYTES_MAX, Streams};
 use super::error::WireError;
 use super::extension::EXTENSION;
 use super::framing::{Features, Header, PROTOCOL_BEFORE_AGREEMENT, Stream, header_bytes, is_any_magic};
-use super::packet::{Dialect, Packet};
+use super::packet::{Packet, StreamParameters};
 
 /// What the packet being received still needs. Meaningful after [`PacketReader::next`] returned `None`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -41,7 +41,7 @@ pub struct Wants {
 
 /// A validated header whose body has not been read yet.
 #[derive(Clone, Copy, Debug)]
-struct Announced {
+struct ValidHeader {
     volume: VolumeNumber,
     /// `None`: to be skipped.
     command: Option<Command>,
@@ -68,10 +68,10 @@ enum Phase {
 pub struct PacketReader {
     stream: Stream,
     phase: Phase,
-    dialect: Dialect,
+    parameters: StreamParameters,
     rope: VecDeque<Bytes>,
     buffered: usize,
-    announced: Option<Announced>,
+    pending_header: Option<ValidHeader>,
     failed: Option<WireError>,
     /// The body of the extension packet that was returned last.
     extension: Option<Bytes>,
@@ -87,10 +87,14 @@ impl PacketReader {
         Self {
             stream,
             phase: Phase::First,
-            dialect: Dialect { version: PROTOCOL_BEFORE_AGREEMENT, features: Features::NONE, digest_bytes: 0 },
+            parameters: StreamParameters {
+                version: PROTOCOL_BEFORE_AGREEMENT,
+                features: Features::NONE,
+                digest_bytes: 0,
+            },
             rope: VecDeque::new(),
             buffered: 0,
-            announced: None,
+            pending_header: None,
             failed: None,
             extension: None,
         }
@@ -105,14 +109,14 @@ impl PacketReader {
     /// From the next packet on, `version` and `features` are in force. On a stream that we accepted, to be called after
     /// its first packet has been read.
     pub fn agree(&mut self, version: u32, features: Features) {
-        self.dialect.version = version;
-        self.dialect.features = features;
+        self.parameters.version = version;
+        self.parameters.features = features;
         self.phase = Phase::Agreed;
     }
 
     /// From the next packet on, the peer's data packets carry a digest of that size (0: none).
     pub fn set_digest_bytes(&mut self, bytes: usize) {
-        self.dialect.digest_bytes = bytes;
+        self.parameters.digest_bytes = bytes;
     }
 
     /// Appends what was received.
@@ -146,13 +150,13 @@ impl PacketReader {
     /// What to receive next. Ask after `next` returned `None`.
     #[must_use]
     pub fn wants(&self) -> Wants {
-        match self.announced {
+        match self.pending_header {
             None if self.phase == Phase::HeldBack => Wants::default(),
             None => {
-                let head = header_bytes(self.dialect.version).saturating_sub(self.buffered);
+                let head = header_bytes(self.parameters.version).saturating_sub(self.buffered);
                 Wants { head, payload: 0, payload_arrived: 0 }
             }
-            Some(Announced { head_bytes, payload_bytes, .. }) => Wants {
+            Some(ValidHeader { head_bytes, payload_bytes, .. }) => Wants {
                 head: head_bytes.saturating_sub(self.buffered),
                 payload: payload_bytes,
                 payload_arrived: self.buffered.saturating_sub(head_bytes).min(payload_bytes),
@@ -161,39 +165,39 @@ impl PacketReader {
     }
 
     fn advance(&mut self) -> Result<Option<(VolumeNumber, Packet)>, WireError> {
-        let announced = match self.announced {
-            Some(announced) => announced,
+        let pending_header = match self.pending_header {
+            Some(pending_header) => pending_header,
             None => match self.read_header()? {
-                Some(announced) => announced,
+                Some(pending_header) => pending_header,
                 None => return Ok(None),
             },
         };
-        if self.buffered < announced.head_bytes + announced.payload_bytes {
-            self.announced = Some(announced);
+        if self.buffered < pending_header.head_bytes + pending_header.payload_bytes {
+            self.pending_header = Some(pending_header);
             return Ok(None);
         }
-        self.announced = None;
-        let packet = match announced.command {
+        self.pending_header = None;
+        let packet = match pending_header.command {
             Some(command) => {
-                let head = self.take(announced.head_bytes);
-                let payload = self.take(announced.payload_bytes);
-                self.note_phase(command);
-                Packet::decode(command, self.dialect, head, payload)?
+                let head = self.take(pending_header.head_bytes);
+                let payload = self.take(pending_header.payload_bytes);
+                self.update_phase(command);
+                Packet::decode(command, self.parameters, head, payload)?
             }
-            None if announced.number == EXTENSION && self.dialect.features.contains(Features::REPAIR) => {
-                self.extension = Some(self.take(announced.payload_bytes));
+            None if pending_header.number == EXTENSION && self.parameters.features.contains(Features::REPAIR) => {
+                self.extension = Some(self.take(pending_header.payload_bytes));
                 Packet::Ignored(EXTENSION)
             }
             None => {
-                self.skip(announced.payload_bytes);
-                Packet::Ignored(announced.number)
+                self.skip(pending_header.payload_bytes);
+                Packet::Ignored(pending_header.number)
             }
         };
-        Ok(Some((announced.volume, packet)))
+        Ok(Some((pending_header.volume, packet)))
     }
 
-    fn read_header(&mut self) -> Result<Option<Announced>, WireError> {
-        let size = header_bytes(self.dialect.version);
+    fn read_header(&mut self) -> Result<Option<ValidHeader>, WireError> {
+        let size = header_bytes(self.parameters.version);
         if self.phase == Phase::HeldBack || self.buffered < size {
             return Ok(None);
         }
@@ -205,32 +209,32 @@ impl PacketReader {
             self.hold_back_if_plausible(bytes)?;
             return Ok(None);
         }
-        let header = Header::decode(bytes, self.dialect.version)?;
-        let announced = self.judge(header)?;
+        let header = Header::decode(bytes, self.parameters.version)?;
+        let pending_header = self.validate_header(header)?;
         self.skip(size);
-        Ok(Some(announced))
+        Ok(Some(pending_header))
     }
 
     fn hold_back_if_plausible(&mut self, bytes: &[u8]) -> Result<(), WireError> {
         let magic = [bytes[0], bytes[1], bytes[2], bytes[3]];
         if !is_any_magic(magic) {
             let magic = u32::from_be_bytes(magic);
-            return Err(WireError::WrongMagic { magic, version: self.dialect.version });
+            return Err(WireError::WrongMagic { magic, version: self.parameters.version });
         }
         self.phase = Phase::HeldBack;
         Ok(())
     }
 
     /// Validates a header's command and length for this stream and phase, and splits the length into head and payload.
-    fn judge(&self, header: Header) -> Result<Announced, WireError> {
+    fn validate_header(&self, header: Header) -> Result<ValidHeader, WireError> {
         let Header { volume, command: number, length } = header;
         let Some(command) = Command::from_number(number.0) else {
-            return self.judge_unknown(header);
+            return self.validate_unknown(header);
         };
-        if !self.may_come(command) {
+        if !self.is_allowed_now(command) {
             return Err(WireError::Unexpected { stream: self.stream, command: number });
         }
-        let Dialect { version, features, digest_bytes } = self.dialect;
+        let StreamParameters { version, features, digest_bytes } = self.parameters;
         let rule = command.length_rule(version, features, digest_bytes as u32);
         if !(rule.min..=rule.max).contains(&length) {
             return Err(self.length_error(command, length, rule.min, rule.max));
@@ -241,11 +245,11 @@ impl PacketReader {
             _ => length as usize,
         };
         let payload_bytes = length as usize - head_bytes;
-        Ok(Announced { volume, command: Some(command), number: number.0, head_bytes, payload_bytes })
+        Ok(ValidHeader { volume, command: Some(command), number: number.0, head_bytes, payload_bytes })
     }
 
     /// Commands above 0x100 may be skipped by their length; anything else that we do not know ends the connection.
-    fn judge_unknown(&self, header: Header) -> Result<Announced, WireError> {
+    fn validate_unknown(&self, header: Header) -> Result<ValidHeader, WireError> {
         let Header { volume, command: number, length } = header;
         if number.0 <= Command::MAY_IGNORE || self.phase != Phase::Agreed {
             return Err(WireError::Unexpected { stream: self.stream, command: number });
@@ -253,10 +257,10 @@ impl PacketReader {
         if length > SKIPPED_BYTES_MAX {
             return Err(WireError::TooLong { command: number, max: SKIPPED_BYTES_MAX, received: length });
         }
-        Ok(Announced { volume, command: None, number: number.0, head_bytes: 0, payload_bytes: length as usize })
+        Ok(ValidHeader { volume, command: None, number: number.0, head_bytes: 0, payload_bytes: length as usize })
     }
 
-    fn may_come(&self, command: Command) -> bool {
+    fn is_allowed_now(&self, command: Command) -> bool {
         match command {
             Command::InitialMeta | Command::InitialData => self.phase == Phase::First,
             Command::ConnectionFeatures => self.phase != Phase::Agreed && self.stream == Stream::Data,
@@ -278,7 +282,7 @@ impl PacketReader {
         }
     }
 
-    fn note_phase(&mut self, command: Command) {
+    fn update_phase(&mut self, command: Command) {
         match command {
             Command::InitialMeta => {
                 self.stream = Stream::Meta;

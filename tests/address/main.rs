@@ -22,21 +22,21 @@ use std::process::ExitCode;
 use std::time::Instant;
 
 fn main() -> ExitCode {
-    if let Some(name) = std::env::var_os(node::VARIABLE) {
-        node::obey(&name.to_string_lossy());
+    if let Some(name) = std::env::var_os(node::NODE_VAR) {
+        node::run_node(&name.to_string_lossy());
         return ExitCode::SUCCESS;
     }
-    let words: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let is_chosen = |name: &str| words.is_empty() || words.iter().any(|word| name.contains(word.as_str()));
-    let chosen: Vec<_> = stories::TABLE.iter().filter(|(name, _)| is_chosen(name)).collect();
-    if std::env::args().any(|word| word == "--list") {
+    let filters: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
+    let is_chosen = |name: &str| filters.is_empty() || filters.iter().any(|argument| name.contains(argument.as_str()));
+    let chosen: Vec<_> = stories::SCENARIOS.iter().filter(|(name, _)| is_chosen(name)).collect();
+    if std::env::args().any(|argument| argument == "--list") {
         chosen.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;
     }
     let mut failed = 0;
-    for (name, story) in &chosen {
+    for (name, scenario) in &chosen {
         let begin = Instant::now();
-        let is_good = catch_unwind(story).is_ok();
+        let is_good = catch_unwind(scenario).is_ok();
         failed += usize::from(!is_good);
         println!("{name} ... {} ({:.1} s)", if is_good { "ok" } else { "FAILED" }, begin.elapsed().as_secs_f32());
     }

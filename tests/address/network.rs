@@ -31,8 +31,8 @@ pub(crate) struct Network {
 
 impl Network {
     pub(crate) fn new() -> Self {
-        static SWEPT: Once = Once::new();
-        SWEPT.call_once(|| sweep(PREFIX));
+        static CLEANUP: Once = Once::new();
+        CLEANUP.call_once(|| sweep(PREFIX));
         let network = Self { name: format!("{PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed)) };
         let switch = network.namespace("switch");
         ip(&["netns", "add", &switch]);
@@ -43,11 +43,11 @@ impl Network {
             ip(&["netns", "add", &namespace]);
             ip(&["link", "add", "eth0", "netns", &namespace, "type", "veth", "peer", "name", &port, "netns", &switch]);
             ip(&["-n", &switch, "link", "set", &port, "master", "switch0", "up"]);
-            ip(&["-n", &namespace, "link", "set", "eth0", "address", &card(host)]);
+            ip(&["-n", &namespace, "link", "set", "eth0", "address", &mac_address(host)]);
             ip(&["-n", &namespace, "link", "set", "lo", "up"]);
             ip(&["-n", &namespace, "link", "set", "eth0", "up"]);
             ip(&["-n", &namespace, "address", "add", &format!("10.78.0.{}/24", index + 1), "dev", "eth0"]);
-            network.give(host, &format!("2001:db8:78::{}/64", index + 1));
+            network.add_address(host, &format!("2001:db8:78::{}/64", index + 1));
         }
         network
     }
@@ -57,7 +57,7 @@ impl Network {
     }
 
     /// Adds an address to `host` directly, as another program would.
-    pub(crate) fn give(&self, host: &str, address: &str) {
+    pub(crate) fn add_address(&self, host: &str, address: &str) {
         let how: &[&str] = if address.contains(':') { &["nodad"] } else { &[] };
         self.ip(host, &[&["address", "add", address, "dev", "eth0"], how].concat());
     }
@@ -72,37 +72,37 @@ impl Network {
     }
 
     /// Returns the neighbour table entry of `host` for `address`.
-    pub(crate) fn sends_to(&self, host: &str, address: &str) -> String {
+    pub(crate) fn neighbour_entry(&self, host: &str, address: &str) -> String {
         self.ip(host, &["neighbour", "show", "to", address, "dev", "eth0"])
     }
 
     /// Waits until `host` resolves `address` to the MAC address of host `of`.
-    pub(crate) fn wait_for_card(&self, host: &str, address: &str, of: &str, limit: Duration) {
+    pub(crate) fn wait_for_mac(&self, host: &str, address: &str, of: &str, limit: Duration) {
         wait::until(&format!("{host} sends what is meant for {address} to {of}"), limit, || {
-            let seen = self.sends_to(host, address);
-            if seen.contains(&card(of)) { Ok(()) } else { Err(format!("{seen:?}")) }
+            let entry = self.neighbour_entry(host, address);
+            if entry.contains(&mac_address(of)) { Ok(()) } else { Err(format!("{entry:?}")) }
         });
     }
 }
 
 impl Drop for Network {
     fn drop(&mut self) {
-        let mut words = String::new();
+        let mut error_output = String::new();
         for host in HOSTS.into_iter().chain(["switch"]) {
             // Setup may have failed before creating this namespace.
             let deleted = output(tool("ip").args(["netns", "del", &self.namespace(host)]));
             if !deleted.status.success() {
-                let _ = write!(words, "{host}: {}", String::from_utf8_lossy(&deleted.stderr));
+                let _ = write!(error_output, "{host}: {}", String::from_utf8_lossy(&deleted.stderr));
             }
         }
-        if !words.is_empty() {
-            println!("not all of {} could be removed: {words}", self.name);
+        if !error_output.is_empty() {
+            println!("not all of {} could be removed: {error_output}", self.name);
         }
     }
 }
 
 /// The hardware address of a host.
-pub(crate) fn card(host: &str) -> String {
+pub(crate) fn mac_address(host: &str) -> String {
     format!("02:00:00:78:00:0{host}")
 }
 

@@ -21,8 +21,8 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use shimai::cluster::address::Lease;
-use shimai::cluster::address::finding::Report;
-use shimai::cluster::address::parameters::Parameters;
+use shimai::cluster::address::finding::OcfResult;
+use shimai::cluster::address::parameters::VipParameters;
 use shimai::io::{clock, tcp};
 use shimai::manager::address::Addresses;
 use tokio::task::JoinHandle;
@@ -31,48 +31,48 @@ use super::network::Network;
 use super::tools::tool;
 
 /// The environment variable that makes this program run as a node. Its value is the node's name.
-pub(crate) const VARIABLE: &str = "SHIMAI_ADDRESS_NODE";
+pub(crate) const NODE_VAR: &str = "SHIMAI_ADDRESS_NODE";
 
 /// The port on which a node sends its name. `SILENT_PORT` sends nothing and keeps connections open.
 const PORT: u16 = 7878;
 const SILENT_PORT: u16 = 7879;
 
-/// The duration of an address lease. `RENEWAL` is the renewal interval.
+/// The duration of an address lease. `RENEWAL_INTERVAL` is the renewal interval.
 const LEASE: Duration = Duration::from_secs(3);
-const RENEWAL: Duration = Duration::from_millis(200);
+const RENEWAL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The connect and read timeout of test clients.
-const PATIENCE: Duration = Duration::from_secs(5);
+const CLIENT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The test's handle to a node process. Dropping it kills the process.
 pub(crate) struct Node {
     child: Child,
-    orders: ChildStdin,
-    answers: BufReader<ChildStdout>,
+    commands: ChildStdin,
+    replies: BufReader<ChildStdout>,
 }
 
 impl Node {
-    pub(crate) fn begin(network: &Network, host: &str) -> Self {
+    pub(crate) fn start(network: &Network, host: &str) -> Self {
         let mut command = tool("nsenter");
         command.arg(format!("--net=/run/netns/{}", network.namespace(host)));
-        command.arg(std::env::current_exe().expect("this program has a file")).env(VARIABLE, host);
+        command.arg(std::env::current_exe().expect("this program has a file")).env(NODE_VAR, host);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a node can be started");
-        let orders = child.stdin.take().expect("it has a pipe");
-        let answers = BufReader::new(child.stdout.take().expect("it has a pipe"));
-        Self { child, orders, answers }
+        let commands = child.stdin.take().expect("it has a pipe");
+        let replies = BufReader::new(child.stdout.take().expect("it has a pipe"));
+        Self { child, commands, replies }
     }
 
     /// Sends a command to the node and returns its reply.
-    pub(crate) fn ask(&mut self, order: &str) -> String {
-        writeln!(self.orders, "{order}").expect("the node lives");
-        let mut answer = String::new();
-        self.answers.read_line(&mut answer).expect("the node answers");
-        answer.trim_end().to_owned()
+    pub(crate) fn request(&mut self, command: &str) -> String {
+        writeln!(self.commands, "{command}").expect("the node lives");
+        let mut reply = String::new();
+        self.replies.read_line(&mut reply).expect("the node answers");
+        reply.trim_end().to_owned()
     }
 
     /// Sends a command to the node and asserts that it succeeds.
-    pub(crate) fn order(&mut self, order: &str) {
-        assert_eq!(self.ask(order), "0", "{order}");
+    pub(crate) fn request_ok(&mut self, command: &str) {
+        assert_eq!(self.request(command), "0", "{command}");
     }
 
     pub(crate) fn signal(&self, signal: Signal) {
@@ -88,7 +88,7 @@ impl Drop for Node {
 }
 
 /// Runs as node `name` until standard input closes.
-pub(crate) fn obey(name: &str) {
+pub(crate) fn run_node(name: &str) {
     for address in ["0.0.0.0", "::"] {
         let address = SocketAddr::new(address.parse().expect("it is an address"), PORT);
         let socket =
@@ -108,36 +108,38 @@ pub(crate) fn obey(name: &str) {
     let (mut renewals, mut kept) = (BTreeMap::new(), None);
     for line in std::io::stdin().lines() {
         let line = line.expect("orders are text");
-        let answer = match line.split_once(' ') {
+        let reply = match line.split_once(' ') {
             Some(("cling", address)) => {
                 kept = TcpStream::connect((address, SILENT_PORT)).ok();
                 i32::from(kept.is_none()).to_string()
             }
-            None if line == "part" => kept.take().map_or_else(|| "there is none".into(), |stream| end_of(&stream)),
-            _ => runtime.block_on(answer(&line, &addresses, &mut renewals)),
+            None if line == "part" => {
+                kept.take().map_or_else(|| "there is none".into(), |stream| wait_for_close(&stream))
+            }
+            _ => runtime.block_on(handle_command(&line, &addresses, &mut renewals)),
         };
-        println!("{answer}");
+        println!("{reply}");
     }
 }
 
-fn end_of(mut stream: &TcpStream) -> String {
-    stream.set_read_timeout(Some(PATIENCE)).expect("it is more than nothing");
+fn wait_for_close(mut stream: &TcpStream) -> String {
+    stream.set_read_timeout(Some(CLIENT_TIMEOUT)).expect("it is more than nothing");
     let ended = stream.read_exact(&mut [0]);
     ended.map_or_else(|error| error.kind().to_string(), |()| "with a word".to_owned())
 }
 
-async fn answer(line: &str, addresses: &Addresses, renewals: &mut BTreeMap<String, JoinHandle<()>>) -> String {
-    let words: Vec<&str> = line.split(' ').collect();
-    let pairs = words.iter().filter_map(|word| word.split_once('='));
-    let said = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
-    let parameters = Parameters::parse(&said);
-    let report = match (words.as_slice(), parameters) {
+async fn handle_command(line: &str, addresses: &Addresses, renewals: &mut BTreeMap<String, JoinHandle<()>>) -> String {
+    let arguments: Vec<&str> = line.split(' ').collect();
+    let pairs = arguments.iter().filter_map(|argument| argument.split_once('='));
+    let values = pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+    let parameters = VipParameters::parse(&values);
+    let report = match (arguments.as_slice(), parameters) {
         (["announce"], _) => {
             addresses.announce().await;
-            Report::good()
+            OcfResult::good()
         }
-        (["visit", address], _) => return visit(address.parse().expect("it is an address")),
-        (_, Err(error)) => Report::from(&error),
+        (["visit", address], _) => return fetch_name(address.parse().expect("it is an address")),
+        (_, Err(error)) => OcfResult::from(&error),
         (["start", service, "permanent", ..], Ok(parameters)) => {
             addresses.start(service, &parameters, Lease::Permanent).await
         }
@@ -152,21 +154,22 @@ async fn answer(line: &str, addresses: &Addresses, renewals: &mut BTreeMap<Strin
         }
         _ => panic!("{line}"),
     };
-    format!("{} {}", report.code, report.words).trim_end().to_owned()
+    format!("{} {}", report.code, report.message).trim_end().to_owned()
 }
 
 async fn renew(addresses: Addresses, service: String) {
     loop {
-        tokio::time::sleep(RENEWAL).await;
+        tokio::time::sleep(RENEWAL_INTERVAL).await;
         addresses.extend(&service, clock::now() + LEASE);
     }
 }
 
-fn visit(address: IpAddr) -> String {
+fn fetch_name(address: IpAddr) -> String {
     let mut name = String::new();
-    let visited = TcpStream::connect_timeout(&SocketAddr::new(address, PORT), PATIENCE).and_then(|mut stream| {
-        stream.set_read_timeout(Some(PATIENCE))?;
-        stream.read_to_string(&mut name)
-    });
-    visited.map_or_else(|error| format!("nobody: {error}"), |_| name)
+    let connection =
+        TcpStream::connect_timeout(&SocketAddr::new(address, PORT), CLIENT_TIMEOUT).and_then(|mut stream| {
+            stream.set_read_timeout(Some(CLIENT_TIMEOUT))?;
+            stream.read_to_string(&mut name)
+        });
+    connection.map_or_else(|error| format!("nobody: {error}"), |_| name)
 }

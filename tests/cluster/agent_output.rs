@@ -1,6 +1,6 @@
 //! The output of agents and their servers reaches the log, and text from outside stays text wherever it is printed.
 
-use crate::site::Site;
+use crate::site::DocCluster;
 
 const PAGE: &str = "
 ## Node
@@ -29,12 +29,12 @@ chmod +x /run/agents/test/Noisy"#;
 
 #[test]
 fn agent_output_is_logged_and_control_characters_are_escaped_everywhere() {
-    let site = Site::build(PAGE, "Node", &["alpha"]);
-    site.script(AGENT);
-    site.script("shimai resource create noisy ocf:test:Noisy --force");
-    site.wait_for("shimai status | grep 'noisy start on alpha returned'");
-    site.wait_for(&format!("grep 'WARN spool nearly full.*noisy' {LOG} && grep 'INFO plain .*noisy' {LOG}"));
-    site.script(r#"shimai node attribute alpha "$(printf 'note=a\033[2J\302\233\nFORGED <&')""#);
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(AGENT);
+    cluster.script("shimai resource create noisy ocf:test:Noisy --force");
+    cluster.wait_for("shimai status | grep 'noisy start on alpha returned'");
+    cluster.wait_for(&format!("grep 'WARN spool nearly full.*noisy' {LOG} && grep 'INFO plain .*noisy' {LOG}"));
+    cluster.script(r#"shimai node attribute alpha "$(printf 'note=a\033[2J\302\233\nFORGED <&')""#);
 
     let log = format!("cat {LOG}");
     let views = [
@@ -51,45 +51,45 @@ fn agent_output_is_logged_and_control_characters_are_escaped_everywhere() {
         &log,
     ];
     for view in views {
-        let text = site.says(view);
+        let text = cluster.output_of(view);
         assert!(!text.contains(|it: char| it.is_control() && !matches!(it, '\n' | '\t')), "{view}: {text:?}");
         assert!(!text.lines().any(|line| line.starts_with("FORGED")), "{view}: {text}");
     }
-    assert!(site.says("shimai status").contains(r"error: \u001b]0;title\u0007\rFORGED"));
-    assert_eq!(site.script("shimai node attribute alpha"), "note=a\\u001b[2J\\u009b\\nFORGED <&\n");
-    let xml = site.script(r#"shimai config show --xml | xmllint --xpath 'string(//nvpair[@name="note"]/@value)' -"#);
+    assert!(cluster.output_of("shimai status").contains(r"error: \u001b]0;title\u0007\rFORGED"));
+    assert_eq!(cluster.script("shimai node attribute alpha"), "note=a\\u001b[2J\\u009b\\nFORGED <&\n");
+    let xml = cluster.script(r#"shimai config show --xml | xmllint --xpath 'string(//nvpair[@name="note"]/@value)' -"#);
     assert_eq!(xml.trim_end(), "a\u{fffd}[2J\u{9b}\nFORGED <&");
-    let shown = site.script("shimai config show | tee /run/saved");
-    site.script("shimai node attribute alpha note=other && shimai config load /run/saved --replace");
-    assert_eq!(site.script("shimai config show"), shown);
+    let shown = cluster.script("shimai config show | tee /run/saved");
+    cluster.script("shimai node attribute alpha note=other && shimai config load /run/saved --replace");
+    assert_eq!(cluster.script("shimai config show"), shown);
 }
 
 #[test]
 fn server_started_by_exec_keeps_printing_through_a_crash_of_the_daemon() {
-    let site = Site::build(PAGE, "Node", &["alpha"]);
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
     // Each round prints more than a pipe holds.
     let server = "while echo tick && head -c 70000 /dev/zero >&2; do echo >>/run/rounds; sleep 0.1; done";
-    site.script(&format!(
+    cluster.script(&format!(
         "shimai resource create server exec start='({server}) & echo $! >>/run/pid' \
          monitor='test -s /run/pid && kill -0 $(cat /run/pid)' stop='kill $(cat /run/pid) && rm /run/pid'"
     ));
-    site.wait_started("server");
+    cluster.wait_started("server");
     let keeps_printing = || {
-        site.script(": >/run/rounds");
-        site.wait_for("[ $(wc -l </run/rounds) -ge 5 ]");
+        cluster.script(": >/run/rounds");
+        cluster.wait_for("[ $(wc -l </run/rounds) -ge 5 ]");
     };
     keeps_printing();
-    site.wait_for(&format!("grep 'INFO tick.*server' {LOG} && grep 'too much output' {LOG}"));
-    let process = site.script("cat /run/pid");
+    cluster.wait_for(&format!("grep 'INFO tick.*server' {LOG} && grep 'too much output' {LOG}"));
+    let process = cluster.script("cat /run/pid");
 
-    site.script("kill -9 $(cat /run/shimai/shimaid.lock)");
-    site.wait_for("flock -n /run/shimai/shimaid.lock true");
+    cluster.script("kill -9 $(cat /run/shimai/shimaid.lock)");
+    cluster.wait_for("flock -n /run/shimai/shimaid.lock true");
     keeps_printing();
-    site.script(&format!("shimaid --state-dir /run/shimai/../state >>{LOG} 2>&1 &"));
-    site.wait_started("server");
+    cluster.script(&format!("shimaid --state-dir /run/shimai/../state >>{LOG} 2>&1 &"));
+    cluster.wait_started("server");
     keeps_printing();
-    assert_eq!(site.script("cat /run/pid"), process);
+    assert_eq!(cluster.script("cat /run/pid"), process);
 
-    site.script("shimai resource disable server");
-    site.wait_for("[ ! -e /run/pid ] && ! pgrep -r R,S -x cat");
+    cluster.script("shimai resource disable server");
+    cluster.wait_for("[ ! -e /run/pid ] && ! pgrep -r R,S -x cat");
 }

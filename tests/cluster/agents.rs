@@ -1,7 +1,7 @@
 //! Runs real servers under the distribution's agents and shimai's built-in checks, on one machine.
 
 use crate::harness::wait::{LONG, until};
-use crate::site::Site;
+use crate::site::DocCluster;
 
 const PAGE: &str = "
 ## Servers
@@ -18,17 +18,17 @@ shimai resource create answer sql os_user=postgres query='SELECT 6 * 7' expect=4
 
 #[test]
 fn nginx_is_recovered_and_a_wrong_sql_result_fails_the_check() {
-    let site = Site::build(PAGE, "Servers", &["alpha"]);
+    let cluster = DocCluster::build(PAGE, "Servers", &["alpha"]);
     let wait = |line: &str, wanted: &str| {
         until(wanted, LONG, || {
-            let said = site.says(line);
-            if said.contains(wanted) { Ok(()) } else { Err(said) }
+            let output = cluster.output_of(line);
+            if output.contains(wanted) { Ok(()) } else { Err(output) }
         })
     };
-    site.wait_started("web");
-    assert_eq!(site.says("nginx -s stop 2>/dev/null && echo stopped"), "stopped\n");
+    cluster.wait_started("web");
+    assert_eq!(cluster.output_of("nginx -s stop 2>/dev/null && echo stopped"), "stopped\n");
     wait("shimai timeline -1", "web failed on alpha");
     wait("curl --silent http://10.77.0.1/", "It works.");
-    site.says("shimai resource update answer expect=43 op start timeout=8s");
+    cluster.output_of("shimai resource update answer expect=43 op start timeout=8s");
     wait("shimai timeline -1", "answer failed on alpha: start");
 }

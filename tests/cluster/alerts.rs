@@ -7,7 +7,7 @@ use std::process::Child;
 use crate::harness::network::inside;
 use crate::harness::tools::{find, kill, spawn};
 use crate::harness::wait::until;
-use crate::lab::{Lab, PATIENCE};
+use crate::lab::{Lab, WAIT_TIMEOUT};
 
 /// The directory of Pacemaker's sample alert agents on Debian.
 const SAMPLES: &str = "/usr/share/pacemaker/alerts";
@@ -47,18 +47,18 @@ fn create(lab: &Lab, sample: &str, options: &[&str], recipient: &str) {
 
 /// Waits until, for each entry of `wanted`, one line of the file contains all its strings. Returns the lines.
 fn wait_for(path: &Path, wanted: &[&[&str]]) -> Vec<String> {
-    until("everything is told", PATIENCE, || {
+    until("everything is told", WAIT_TIMEOUT, || {
         let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
-        let is_told = |words: &&[&str]| text.lines().any(|line| words.iter().all(|word| line.contains(word)));
-        if wanted.iter().all(is_told) { Ok(text.lines().map(str::to_owned).collect()) } else { Err(text) }
+        let has_line = |parts: &&[&str]| text.lines().any(|line| parts.iter().all(|part| line.contains(part)));
+        if wanted.iter().all(has_line) { Ok(text.lines().map(str::to_owned).collect()) } else { Err(text) }
     })
 }
 
 #[test]
 fn failover_calls_alert_agents_and_appears_in_the_timeline() {
     let mut lab = Lab::new();
-    let diary = lab.scratch().join("diary");
-    create(&lab, "alert_file.sh.sample", &["debug_exec_order=false"], &diary.display().to_string());
+    let service = lab.scratch().join("diary");
+    create(&lab, "alert_file.sh.sample", &["debug_exec_order=false"], &service.display().to_string());
     let last = lab.nodes[1].ok(&["timeline", "-1", "--json"]);
     let last: serde_json::Value = serde_json::from_str(last.lines().last().expect("much has happened")).unwrap();
     let after = format!("--after={}", last["number"]);
@@ -67,37 +67,38 @@ fn failover_calls_alert_agents_and_appears_in_the_timeline() {
     lab.wait_served_by(1);
     let wanted: [&[&str]; 2] =
         [&["Node 'alpha' is now 'lost'"], &["Resource operation 'promote' for 'data' on 'bravo': ok"]];
-    wait_for(&diary, &wanted);
+    wait_for(&service, &wanted);
 
-    let story = |side: usize, language: &str| lab.nodes[side].ok(&["timeline", "-1", &after, "--lang", language]);
-    let told = until("the fail-over has an end", PATIENCE, || {
-        let told = story(1, "en");
-        if told.contains("Fail-over from alpha succeeded: data") { Ok(told) } else { Err(told) }
+    let timeline = |side: usize, language: &str| lab.nodes[side].ok(&["timeline", "-1", &after, "--lang", language]);
+    let output = until("the fail-over has an end", WAIT_TIMEOUT, || {
+        let output = timeline(1, "en");
+        if output.contains("Fail-over from alpha succeeded: data") { Ok(output) } else { Err(output) }
     });
-    println!("{told}");
+    println!("{output}");
     let expected = [
         "Node alpha is lost",
         "Start to fail-over from alpha: data",
         "data promoted on bravo",
         "Fail-over from alpha succeeded: data",
     ];
-    let mut lines = told.lines();
-    assert!(expected.iter().all(|words| lines.any(|line| line.ends_with(words))), "{told}");
-    assert!(told.lines().count() <= 15, "{told}");
-    assert!(story(1, "ja").contains("ノード alpha が応答しなくなりました"));
+    let mut lines = output.lines();
+    assert!(expected.iter().all(|parts| lines.any(|line| line.ends_with(parts))), "{output}");
+    assert!(output.lines().count() <= 15, "{output}");
+    assert!(timeline(1, "ja").contains("ノード alpha が応答しなくなりました"));
 
     // The returning node has the same timeline, and sends no alerts for old events.
     lab.start(0);
-    wait_for(&diary, &[&["Node 'alpha' is now 'member'"]]);
-    let story = |side: usize| lab.nodes[side].shimai(&["timeline", "-1", &after, "--lang", "en"]).out;
-    until("both tell the same", PATIENCE, || {
-        let (one, other) = (story(0), story(1));
+    wait_for(&service, &[&["Node 'alpha' is now 'member'"]]);
+    let timeline = |side: usize| lab.nodes[side].shimai(&["timeline", "-1", &after, "--lang", "en"]).out;
+    until("both tell the same", WAIT_TIMEOUT, || {
+        let (one, other) = (timeline(0), timeline(1));
         if one == other && one.contains("Node alpha has joined") { Ok(()) } else { Err(format!("{one}\n{other}")) }
     });
     // On a busy machine alpha may have been lost more than once, and bravo sent an alert each time.
-    let (diary, told) = (fs::read_to_string(diary).unwrap(), lab.nodes[1].ok(&["timeline", "-1", "--lang", "en"]));
-    let late = diary.matches("Node 'alpha' is now 'lost'").count() > told.matches("Node alpha is lost").count();
-    println!("{told}\n{diary}");
+    let (service, output) =
+        (fs::read_to_string(service).unwrap(), lab.nodes[1].ok(&["timeline", "-1", "--lang", "en"]));
+    let late = service.matches("Node 'alpha' is now 'lost'").count() > output.matches("Node alpha is lost").count();
+    println!("{output}\n{service}");
     assert!(!late, "alpha tells of what is long past");
 }
 
@@ -113,25 +114,23 @@ impl Drop for TrapDaemon {
 #[test]
 fn failover_sends_snmp_traps() {
     let mut lab = Lab::new();
-    let (folder, log) = (lab.scratch().join("snmp"), lab.scratch().join("traps"));
-    fs::create_dir(&folder).unwrap();
+    let (dir, log) = (lab.scratch().join("snmp"), lab.scratch().join("traps"));
+    fs::create_dir(&dir).unwrap();
     for (name, text) in MIBS {
-        fs::write(folder.join(name), format!("{name} DEFINITIONS ::= BEGIN\n{text}\nEND\n")).unwrap();
+        fs::write(dir.join(name), format!("{name} DEFINITIONS ::= BEGIN\n{text}\nEND\n")).unwrap();
     }
-    let configuration = folder.join("snmptrapd.conf");
+    let configuration = dir.join("snmptrapd.conf");
     fs::write(&configuration, "disableAuthorization yes\n").unwrap();
     let mut daemon = inside(&lab.network.hub, "snmptrapd");
     // Print numeric OIDs, since no MIBs are loaded, and start each line with the packet type.
     daemon.args(["-f", "-On", "-Lo", "-F", "%P: %v\n", "-C", "-c"]).arg(&configuration).arg(format!("udp:{TRAPS}"));
-    let _daemon = TrapDaemon(spawn(daemon.env("MIBS", "").env("SNMP_PERSISTENT_DIR", &folder), &log));
+    let _daemon = TrapDaemon(spawn(daemon.env("MIBS", "").env("SNMP_PERSISTENT_DIR", &dir), &log));
     wait_for(&log, &[&["NET-SNMP version"]]);
 
     find("snmptrap");
-    let (persistent, folders) = (
-        format!("SNMP_PERSISTENT_DIR={0}", folder.display()),
-        format!("MIBDIRS={}:/usr/share/snmp/mibs", folder.display()),
-    );
-    create(&lab, "alert_snmp.sh.sample", &[&persistent, &folders, "MIBS=PACEMAKER-MIB:HOST-RESOURCES-MIB"], TRAPS);
+    let (persistent, dirs) =
+        (format!("SNMP_PERSISTENT_DIR={0}", dir.display()), format!("MIBDIRS={}:/usr/share/snmp/mibs", dir.display()));
+    create(&lab, "alert_snmp.sh.sample", &[&persistent, &dirs, "MIBS=PACEMAKER-MIB:HOST-RESOURCES-MIB"], TRAPS);
     lab.kill(0);
     // The OIDs come from Pacemaker's MIB: node, resource, operation and description.
     let lost = [
@@ -147,9 +146,9 @@ fn failover_sends_snmp_traps() {
         r#".1.3.6.1.4.1.32723.1.4 = STRING: "ok""#,
     ];
     wait_for(&log, &[&lost, &promoted]);
-    lab.types(1, "alert update sample meta kinds=attributes");
-    let state = folder.join("flag");
-    lab.types(
+    lab.run(1, "alert update sample meta kinds=attributes");
+    let state = dir.join("flag");
+    lab.run(
         1,
         &format!("resource create flag ocf:pacemaker:attribute name=rack active_value=seven state={}", state.display()),
     );

@@ -13,16 +13,16 @@ fn differences_are_in_the_timeline_and_block_a_planned_move() {
     let lab = Lab::new();
     write_at(&lab.nodes[1].disks[0], 1 << 20, &[0xee]);
     lab.nodes[0].refused(&["verify", "--wait", RESOURCE], 10);
-    lab.wait_to_read(2, "timeline -1", "4 KiB differ between the copies");
+    lab.wait_for_output(2, "timeline -1", "4 KiB differ between the copies");
     let to_bravo = ["resource", "move", CLONE, "bravo"];
-    for words in [&to_bravo[..], &["resource", "move", CLONE], &["node", "standby", "alpha"]] {
-        let answer = lab.nodes[2].shimai(words);
-        assert!(answer.exit != Some(0) && answer.err.contains("whose copy differs in 4 KiB"), "{}", answer.err);
+    for args in [&to_bravo[..], &["resource", "move", CLONE], &["node", "standby", "alpha"]] {
+        let result = lab.nodes[2].shimai(args);
+        assert!(result.exit != Some(0) && result.err.contains("whose copy differs in 4 KiB"), "{}", result.err);
     }
     lab.nodes[2].ok(&[&to_bravo[..], &["--force"]].concat());
     lab.wait_served_by(1);
-    lab.types(1, "repair data --from alpha");
-    lab.wait_to_read(2, &format!("resource move {CLONE} alpha"), "will move to alpha");
+    lab.run(1, "repair data --from alpha");
+    lab.wait_for_output(2, &format!("resource move {CLONE} alpha"), "will move to alpha");
     lab.wait_served_by(0);
 }
 
@@ -55,7 +55,7 @@ fn check_revert_while_both_nodes_are_down(reverted: usize) {
     drop(nbd);
     // A revert by more than this is detected.
     crate::pause(Duration::from_secs(10));
-    (0..2).for_each(|side| lab.stand_still(side, true));
+    (0..2).for_each(|side| lab.set_frozen(side, true));
     (0..2).for_each(|side| lab.kill(side));
     wait_until_free(&lab.nodes[reverted].disks[0]);
     fs::write(&lab.nodes[reverted].disks[0], image).expect("the disk is a file");

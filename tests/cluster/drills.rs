@@ -1,9 +1,9 @@
 //! Tests of `shimai drill`: a healthy cluster passes and is restored afterwards, and defects are detected.
 
 use crate::harness::node::SHIMAI;
-use crate::harness::tools::{assert_root, described, output};
+use crate::harness::tools::{assert_root, describe_output, output};
 use crate::harness::wait::until;
-use crate::lab::{ARBITER, Lab, PATIENCE};
+use crate::lab::{ARBITER, Lab, WAIT_TIMEOUT};
 use serde_json::Value;
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
@@ -16,28 +16,28 @@ const SHORT: &str = "60";
 
 /// Runs `shimai demo --cluster` with its files in a temporary directory.
 struct Demo {
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Demo {
     fn new() -> Self {
         assert_root();
-        let folder = TempDir::new().expect("there is room for a folder");
-        fs::create_dir(folder.path().join("files")).expect("the folder is ours");
-        Self { folder }
+        let dir = TempDir::new().expect("there is room for a folder");
+        fs::create_dir(dir.path().join("files")).expect("the folder is ours");
+        Self { dir }
     }
 
     /// Runs the demo and returns its exit code, output and JSON report.
-    fn run(&self, words: &[&str]) -> (Option<i32>, String, Value) {
-        let report = self.folder.path().join("report.json");
+    fn run(&self, args: &[&str]) -> (Option<i32>, String, Value) {
+        let report = self.dir.path().join("report.json");
         // Run without `shimaid` in the same directory, as after `cargo run`.
         let alone = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room for a folder");
         fs::hard_link(SHIMAI, alone.path().join("shimai")).expect("both are in cargo's folder");
         let mut command = Command::new(alone.path().join("shimai"));
-        command.args(["demo", "--cluster", "--report"]).arg(&report).args(words);
-        command.env("TMPDIR", self.folder.path().join("files")).env("NO_COLOR", "1");
+        command.args(["demo", "--cluster", "--report"]).arg(&report).args(args);
+        command.env("TMPDIR", self.dir.path().join("files")).env("NO_COLOR", "1");
         let output = output(&mut command);
-        let text = described(&command, &output);
+        let text = describe_output(&command, &output);
         println!("{text}");
         self.assert_nothing_left();
         let report = fs::read_to_string(&report).unwrap_or_else(|error| panic!("no report: {error}\n{text}"));
@@ -45,9 +45,9 @@ impl Demo {
     }
 
     fn assert_nothing_left(&self) {
-        let files = self.folder.path().join("files");
+        let files = self.dir.path().join("files");
         let name = files.to_string_lossy().into_owned();
-        until("all processes have ended", PATIENCE, || {
+        until("all processes have ended", WAIT_TIMEOUT, || {
             let entries = fs::read_dir("/proc").expect("it is there").flatten();
             // A process may exit while it is being read.
             let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
@@ -79,11 +79,11 @@ fn the_cluster_of_the_demonstration_passes_its_drill() {
 
 #[test]
 fn an_address_whose_agent_does_nothing_is_found() {
-    let words = ["--flaw", "address", "--only", "moved away,arbiter", "--patience", SHORT];
-    let (exit, text, report) = Demo::new().run(&words);
+    let args = ["--flaw", "address", "--only", "moved away,arbiter", "--patience", SHORT];
+    let (exit, text, report) = Demo::new().run(&args);
     assert_eq!(exit, Some(10), "{text}");
-    let (verdict, seen) = row(&report, "the volume is moved away");
-    assert!(verdict == "failed" && seen.contains("gets no replies, although bob serves"), "{text}");
+    let (verdict, observation) = row(&report, "the volume is moved away");
+    assert!(verdict == "failed" && observation.contains("gets no replies, although bob serves"), "{text}");
     assert_eq!(row(&report, "loses its power").0, "passed", "what does not need the address to move is well: {text}");
 }
 
@@ -91,12 +91,12 @@ fn an_address_whose_agent_does_nothing_is_found() {
 fn a_fencing_device_that_lies_is_found() {
     let (exit, text, report) = Demo::new().run(&["--flaw", "fence", "--only", "fenced", "--patience", SHORT]);
     assert_eq!(exit, Some(10), "{text}");
-    let (verdict, seen) = row(&report, "fenced");
-    assert!(verdict == "failed" && seen.contains("is reported as fenced but is alive"), "{text}");
+    let (verdict, observation) = row(&report, "fenced");
+    assert!(verdict == "failed" && observation.contains("is reported as fenced but is alive"), "{text}");
 }
 
 /// A fault injector script that unplugs the nodes of a `Lab`.
-const HANDS: &str = r#"#!/bin/sh
+const FAULT_INJECTOR: &str = r#"#!/bin/sh
 case $1 in
     offers) echo unplug ;;
     cause) case $3 in alpha) port=port0 ;; bravo) port=port1 ;; esac; ip -n HUB link set "$port" down ;;
@@ -116,21 +116,21 @@ fn a_cluster_is_drilled_from_its_arbiter_and_is_as_before_afterwards() {
     );
     assert!(lab.is_primary(0), "a plan changes nothing");
 
-    let hands = lab.scratch().join("hands");
+    let injector = lab.scratch().join("hands");
     // Write from a child process, so that this process has no write descriptor when the script runs (ETXTBSY).
-    let text = HANDS.replace("HUB", &lab.network.hub);
+    let text = FAULT_INJECTOR.replace("HUB", &lab.network.hub);
     let Output { status, .. } = Command::new("sh")
         .args(["-c", "printf %s \"$0\" >\"$1\"", &text])
-        .arg(&hands)
+        .arg(&injector)
         .output()
         .expect("there is a shell");
     assert!(status.success());
-    fs::set_permissions(&hands, fs::Permissions::from_mode(0o755)).expect("the file is ours");
-    let hands = hands.to_string_lossy();
-    let more = ["--hands", &hands, "--only", "moved away,cable", "--patience", LONG, "--confirm", "lab"];
-    let told = lab.nodes[ARBITER].shimai(&[&drill[..], &more].concat());
-    assert_eq!(told.exit, Some(0), "{told:?}");
-    assert!(told.out.contains("2 passed, 0 failed, 0 skipped"), "{told:?}");
+    fs::set_permissions(&injector, fs::Permissions::from_mode(0o755)).expect("the file is ours");
+    let injector = injector.to_string_lossy();
+    let more = ["--hands", &injector, "--only", "moved away,cable", "--patience", LONG, "--confirm", "lab"];
+    let result = lab.nodes[ARBITER].shimai(&[&drill[..], &more].concat());
+    assert_eq!(result.exit, Some(0), "{result:?}");
+    assert!(result.out.contains("2 passed, 0 failed, 0 skipped"), "{result:?}");
     assert!(lab.is_primary(0), "it is served where it was");
     lab.wait_in_sync();
 }

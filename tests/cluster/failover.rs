@@ -9,8 +9,8 @@ use crate::harness::configuration::RESOURCE;
 use crate::harness::manager::Manager;
 use crate::harness::wait::{LONG, until};
 use crate::harness::{Cluster, Options};
-use crate::lab::{Lab, PATIENCE};
-use crate::writer::{Writer, local};
+use crate::lab::{Lab, WAIT_TIMEOUT};
+use crate::writer::{Writer, local_connector};
 use shimai::model::state::Role;
 use std::time::{Duration, Instant};
 
@@ -24,22 +24,22 @@ const GUIDE: &str = "pcs resource create Data ocf:shimai:volume drbd_resource=da
                      role=Promoted promotable promoted-max=1 promoted-node-max=1 clone-max=2 clone-node-max=1 notify=true";
 
 /// A function that runs the given number of failovers and returns their durations.
-type Race = fn(usize) -> Vec<Duration>;
+type Benchmark = fn(usize) -> Vec<Duration>;
 
-/// Calls `lose` and returns the time until the next write is acknowledged.
-fn gap(writer: &Writer, lose: impl FnOnce()) -> Duration {
-    let begun = Instant::now();
-    lose();
+/// Calls `fail_node` and returns the time until the next write is acknowledged.
+fn gap(writer: &Writer, fail_node: impl FnOnce()) -> Duration {
+    let started = Instant::now();
+    fail_node();
     // Let the writer count the acknowledgements that arrived before the loss.
     crate::pause(Duration::from_millis(5));
-    let answered = writer.acknowledged();
-    until("writes are answered again", PATIENCE, || {
-        if writer.acknowledged() > answered { Ok(()) } else { Err("none is") }
+    let acknowledged = writer.acknowledged();
+    until("writes are answered again", WAIT_TIMEOUT, || {
+        if writer.acknowledged() > acknowledged { Ok(()) } else { Err("none is") }
     });
-    begun.elapsed()
+    started.elapsed()
 }
 
-fn ours(mut lab: Lab, runs: usize) -> Vec<Duration> {
+fn measure_shimai(mut lab: Lab, runs: usize) -> Vec<Duration> {
     let writer = lab.writer(80);
     let gaps = (0..runs).map(|_| {
         let primary = lab.serving();
@@ -52,7 +52,7 @@ fn ours(mut lab: Lab, runs: usize) -> Vec<Duration> {
     gaps
 }
 
-fn pacemakers(token: u32, runs: usize) -> Vec<Duration> {
+fn measure_pacemaker(token: u32, runs: usize) -> Vec<Duration> {
     let mut cluster = Cluster::ready(Options { disk_mib: 32, disk: vec!["c-min-rate 0"], ..Options::default() });
     for node in cluster.nodes() {
         node.ok(&["down", RESOURCE]);
@@ -60,8 +60,8 @@ fn pacemakers(token: u32, runs: usize) -> Vec<Duration> {
     let mut managers = cluster.nodes().map(|node| Some(Manager::start_with(node, token)));
     let both = "Online: [ alpha bravo ]";
     managers.iter().flatten().for_each(|manager| manager.wait_for(&[both]));
-    managers[0].as_ref().expect("it has just begun").types(GUIDE);
-    let writer = Writer::start(cluster.nodes().map(|node| local(node.nbd_socket())).into(), 81);
+    managers[0].as_ref().expect("it has just begun").run_line(GUIDE);
+    let writer = Writer::start(cluster.nodes().map(|node| local_connector(node.nbd_socket())).into(), 81);
     let mut gaps = Vec::new();
     for _ in 0..runs {
         let primary = until("both nodes are well, and one serves", LONG, || {
@@ -76,7 +76,7 @@ fn pacemakers(token: u32, runs: usize) -> Vec<Duration> {
         });
         let promoted = format!(" Promoted: [ {} ]", cluster.nodes()[primary].name);
         managers.iter().flatten().for_each(|manager| manager.wait_for(&[both, &promoted]));
-        writer.wait_for(50, PATIENCE);
+        writer.wait_for(50, WAIT_TIMEOUT);
         let node = if primary == 0 { &mut cluster.a } else { &mut cluster.b };
         gaps.push(gap(&writer, || {
             node.kill9();
@@ -92,17 +92,21 @@ fn pacemakers(token: u32, runs: usize) -> Vec<Duration> {
 #[test]
 fn failover_time_is_measured_under_shimai_and_pacemaker() {
     let runs = std::env::var("SHIMAI_FAILOVER_RUNS").map_or(1, |text| text.parse().expect("a number of runs"));
-    let contestants: [(&str, Race); 4] = [
-        ("shimai", |runs| ours(Lab::new(), runs)),
-        ("shimai, --tight", |runs| ours(Lab::tight(), runs)),
-        ("Pacemaker, token 1 s", |runs| pacemakers(TOKEN, runs)),
-        ("Pacemaker, token 0.33 s", |runs| pacemakers(TOKEN_TIGHT, runs)),
+    let candidates: [(&str, Benchmark); 4] = [
+        ("shimai", |runs| measure_shimai(Lab::new(), runs)),
+        ("shimai, --tight", |runs| measure_shimai(Lab::tight(), runs)),
+        ("Pacemaker, token 1 s", |runs| measure_pacemaker(TOKEN, runs)),
+        ("Pacemaker, token 0.33 s", |runs| measure_pacemaker(TOKEN_TIGHT, runs)),
     ];
     let times = std::thread::scope(|scope| {
         // A single run shares the machine with other tests, which is too much load for the shortest token.
-        let running = contestants.into_iter().take(if runs > 1 { 4 } else { 3 });
-        let races: Vec<_> = running.map(|(name, race)| (name, scope.spawn(move || race(runs)))).collect();
-        races.into_iter().map(|(name, race)| (name, race.join().expect("everybody is followed"))).collect::<Vec<_>>()
+        let running = candidates.into_iter().take(if runs > 1 { 4 } else { 3 });
+        let benchmarks: Vec<_> =
+            running.map(|(name, benchmark)| (name, scope.spawn(move || benchmark(runs)))).collect();
+        benchmarks
+            .into_iter()
+            .map(|(name, benchmark)| (name, benchmark.join().expect("everybody is followed")))
+            .collect::<Vec<_>>()
     });
     println!("{:24} {:>6} {:>9} {:>9} {:>9}", "until writes go on", "runs", "median", "9 of 10", "worst");
     for (name, mut gaps) in times {

@@ -4,7 +4,7 @@ use crate::harness::disks::first_difference;
 use crate::harness::network::inside;
 use crate::harness::tools::run;
 use crate::harness::wait::until;
-use crate::lab::{Lab, PATIENCE};
+use crate::lab::{Lab, WAIT_TIMEOUT};
 use shimai::control::Verb;
 use std::fs::File;
 
@@ -32,7 +32,7 @@ fn wait_sync_after_resize_waits_for_the_added_part() {
         ]))
     };
     firewall("-A");
-    lab.nodes[0].ask(Verb::Resize, Some("data")).expect("the daemon answers");
+    lab.nodes[0].request(Verb::Resize, Some("data")).expect("the daemon answers");
     let early = lab.nodes[0].shimai(&["--timeout", "1", "wait-sync", "data"]);
     firewall("-D");
     assert_eq!(early.exit, Some(5), "{early:?}");
@@ -42,15 +42,15 @@ fn wait_sync_after_resize_waits_for_the_added_part() {
 
 #[test]
 fn both_volumes_of_a_resource_grow_whichever_node_is_asked() {
-    let lab = Lab::with_volumes(2).begun();
+    let lab = Lab::with_volumes(2).started();
     for (side, mebibytes) in [(0, 36), (1, 40)] {
-        let generation = || lab.types(0, "get-gi data/0").split(':').next().map(str::to_owned);
+        let generation = || lab.run(0, "get-gi data/0").split(':').next().map(str::to_owned);
         let before = generation();
         for disk in lab.nodes.iter().flat_map(|node| &node.disks) {
             File::options().write(true).open(disk).and_then(|file| file.set_len(mebibytes << 20)).expect("it is ours");
         }
-        lab.types(side, "resize data");
-        until("the record has gone on", PATIENCE, || (generation() != before).then_some(()).ok_or("it has not"));
+        lab.run(side, "resize data");
+        until("the record has gone on", WAIT_TIMEOUT, || (generation() != before).then_some(()).ok_or("it has not"));
         lab.wait_in_sync();
         for volume in 0..2 {
             let [here, there] = [0, 1].map(|side: usize| lab.nodes[side].status().volumes[volume].size_sectors * 512);

@@ -11,14 +11,14 @@ use std::time::{Duration, Instant};
 const MEMORY_BYTES_MAX: u64 = 64 << 20;
 
 /// Returns the CPU time used by all threads of a process.
-fn processor_time(process: u32) -> Duration {
+fn cpu_time(process: u32) -> Duration {
     let clock = nix::time::clock_getcpuclockid(nix::unistd::Pid::from_raw(process.cast_signed()));
     clock.and_then(nix::time::clock_gettime).expect("the daemon is there").into()
 }
 
 /// Measures the baseline: the CPU time of a thread that only exchanges one byte with two peers per heartbeat, for
 /// `length`.
-fn bare_heartbeats(length: Duration) -> Duration {
+fn measure_bare_heartbeats(length: Duration) -> Duration {
     let listener = TcpListener::bind("127.0.0.1:0").expect("there is a loopback");
     let mut peers = [(); 2].map(|()| {
         let ours = listener.local_addr().and_then(TcpStream::connect).expect("it listens");
@@ -27,9 +27,9 @@ fn bare_heartbeats(length: Duration) -> Duration {
         ours
     });
     let own_time = || Duration::from(clock_gettime(ClockId::CLOCK_THREAD_CPUTIME_ID).expect("threads have clocks"));
-    let (begun, before) = (Instant::now(), own_time());
-    while begun.elapsed() < length {
-        pause(shimai::manager::consensus::Timing::default().heartbeat);
+    let (started, before) = (Instant::now(), own_time());
+    while started.elapsed() < length {
+        pause(shimai::manager::consensus::RaftTiming::default().heartbeat);
         peers.iter_mut().for_each(|peer| peer.write_all(&[0]).expect("it reads"));
         peers.iter_mut().for_each(|peer| peer.read_exact(&mut [0]).expect("it answers"));
     }
@@ -40,11 +40,11 @@ fn bare_heartbeats(length: Duration) -> Duration {
 fn an_idle_cluster_is_small() {
     let seconds = std::env::var("SHIMAI_IDLE_SECONDS").map_or(1, |text| text.parse().expect("a number of seconds"));
     let mut lab = Lab::new();
-    lab.types(0, "resource create address vip address=10.77.0.100/24 --with data");
-    lab.wait_to_read(0, "status address", "Started alpha");
-    let times = |lab: &Lab| lab.nodes.each_ref().map(|node| processor_time(node.process()));
+    lab.run(0, "resource create address vip address=10.77.0.100/24 --with data");
+    lab.wait_for_output(0, "status address", "Started alpha");
+    let times = |lab: &Lab| lab.nodes.each_ref().map(|node| cpu_time(node.process()));
     let before = times(&lab);
-    let limit = bare_heartbeats(Duration::from_secs(seconds)).as_secs_f64() * 100.0 / seconds as f64;
+    let limit = measure_bare_heartbeats(Duration::from_secs(seconds)).as_secs_f64() * 100.0 / seconds as f64;
     println!("bare heartbeats take {limit:.2} % of a processor");
     for ((node, before), after) in lab.nodes.iter().zip(before).zip(times(&lab)) {
         let (percent, bytes) = ((after - before).as_secs_f64() * 100.0 / seconds as f64, node.resident_bytes());

@@ -1,9 +1,9 @@
 //! The test cluster: setup, fault injection, recovery and final checks.
 
-use crate::harness::cluster::{is_in_sync, is_quiet};
+use crate::harness::cluster::{is_idle, is_in_sync};
 use crate::harness::configuration::{Files, NODES, RESOURCE};
 use crate::harness::disks::{first_difference, make_sparse, read_at};
-use crate::harness::drbdmeta::Place;
+use crate::harness::drbdmeta::MetadataLocation;
 use crate::harness::load::BLOCK;
 use crate::harness::network::inside;
 use crate::harness::node::{SHIMAI, summary};
@@ -12,8 +12,8 @@ use crate::harness::wait::until;
 use crate::harness::{Format, MetaDisk, Node, Options};
 use crate::network::Network;
 use crate::operations::install;
-use crate::witness::Witnesses;
-use crate::writer::{Writer, local};
+use crate::witness::Observers;
+use crate::writer::{Writer, local_connector};
 use nix::sys::signal::Signal;
 use shimai::model::state::{DiskState, Role};
 use std::fs;
@@ -23,7 +23,7 @@ use std::time::{Duration, Instant};
 use tempfile::TempDir;
 
 /// The timeout for automatic cluster actions. They take seconds, but the machine may be busy.
-pub(crate) const PATIENCE: Duration = Duration::from_secs(60);
+pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 /// The index of the arbiter, which has no disk.
 pub(crate) const ARBITER: usize = 2;
 /// The name of the volume's promotable clone.
@@ -32,7 +32,7 @@ pub(crate) const CLONE: &str = "data-clone";
 pub(crate) const LEASE: Duration = Duration::from_millis(1500);
 
 /// The self-fence script for tests. It records the requested action and kills the daemon.
-const END: &str = "#!/bin/sh\necho \"$1\" >>\"${0%/*}/ended\"\nkill -9 $PPID\n";
+const SELF_FENCE_SCRIPT: &str = "#!/bin/sh\necho \"$1\" >>\"${0%/*}/ended\"\nkill -9 $PPID\n";
 
 /// A test cluster of real daemons: two nodes and an arbiter.
 pub(crate) struct Lab {
@@ -40,28 +40,28 @@ pub(crate) struct Lab {
     pub(crate) network: Network,
     is_running: [bool; 3],
     /// An extra timing option for `cluster init`.
-    pace: Option<&'static str>,
+    timing_option: Option<&'static str>,
     /// Declared last, so that the files are removed after the daemons have stopped.
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Lab {
     /// Starts a cluster that serves the volume on alpha, with bravo in sync.
     pub(crate) fn new() -> Self {
-        Self::apart().begun()
+        Self::unstarted().started()
     }
 
     /// Like `new`, but with the short timeouts of `--tight`.
     pub(crate) fn tight() -> Self {
-        let mut lab = Self::apart();
-        lab.pace = Some("--tight");
-        lab.begun()
+        let mut lab = Self::unstarted();
+        lab.timing_option = Some("--tight");
+        lab.started()
     }
 
     /// Makes self-fencing kill only the daemon, not the machine that runs the test.
-    pub(crate) fn mortal(mut self) -> Self {
+    pub(crate) fn with_fake_self_fence(mut self) -> Self {
         let program = self.scratch().join("end");
-        install(&program, END);
+        install(&program, SELF_FENCE_SCRIPT);
         for node in &mut self.nodes {
             node.daemon_arguments.extend(["--self-fence".into(), program.display().to_string()]);
         }
@@ -69,21 +69,21 @@ impl Lab {
     }
 
     /// Starts all three daemons and forms the cluster, with the volume served on alpha.
-    pub(crate) fn begun(mut self) -> Self {
+    pub(crate) fn started(mut self) -> Self {
         self.nodes.iter_mut().for_each(Node::start);
         self.is_running = [true; 3];
-        self.found();
+        self.form_cluster();
         self
     }
 
     /// Starts alpha and bravo as a cluster without the arbiter. The commands in `lines` run before the volume is added.
-    pub(crate) fn begun_as_two(mut self, lines: &[&str]) -> Self {
+    pub(crate) fn started_as_pair(mut self, lines: &[&str]) -> Self {
         (0..2).for_each(|side| self.start(side));
-        self.types(0, "cluster init pair");
-        told(&self.nodes[1], &["cluster", "join"], &self.types(0, "cluster token"));
+        self.run(0, "cluster init pair");
+        run_with_input(&self.nodes[1], &["cluster", "join"], &self.run(0, "cluster token"));
         // No wait is needed between these commands: `primary --force` waits for the volume.
         for line in lines.iter().chain(&["resource create data volume promotable", "primary --force data"]) {
-            self.types(0, line);
+            self.run(0, line);
         }
         self.wait_served_by(0);
         self.wait_in_sync();
@@ -91,35 +91,35 @@ impl Lab {
     }
 
     /// Runs `shimai` with the arguments in `line` on a node, asserts success, and returns the output.
-    pub(crate) fn types(&self, side: usize, line: &str) -> String {
+    pub(crate) fn run(&self, side: usize, line: &str) -> String {
         self.nodes[side].ok(&line.split(' ').collect::<Vec<_>>())
     }
 
     /// Repeats a `shimai` command until its output or error message contains `expected`.
-    pub(crate) fn wait_to_read(&self, side: usize, line: &str, expected: &str) {
-        until(&format!("`{line}` on {} says {expected:?}", self.nodes[side].name), PATIENCE, || {
-            let answer = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
-            let words = answer.out + &answer.err;
-            if words.contains(expected) { Ok(()) } else { Err(words) }
+    pub(crate) fn wait_for_output(&self, side: usize, line: &str, expected: &str) {
+        until(&format!("`{line}` on {} says {expected:?}", self.nodes[side].name), WAIT_TIMEOUT, || {
+            let result = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
+            let args = result.out + &result.err;
+            if args.contains(expected) { Ok(()) } else { Err(args) }
         });
     }
 
     /// Creates the files and namespaces without starting any daemon.
-    pub(crate) fn apart() -> Self {
+    pub(crate) fn unstarted() -> Self {
         Self::with_volumes(1)
     }
 
-    /// Like `apart`, with `volumes` volumes. Clients use the first.
+    /// Like `unstarted`, with `volumes` volumes. Clients use the first.
     pub(crate) fn with_volumes(volumes: u16) -> Self {
         assert_root();
-        let network = Network::of(3);
-        let folder = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a folder");
+        let network = Network::new(3);
+        let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a folder");
         // Keep the continuous client writes from throttling resyncs.
         let options = Options { volumes, disk_mib: 32, disk: vec!["c-min-rate 0"], ..Options::default() };
         let files = NODES.map(|name| {
-            fs::create_dir_all(folder.path().join(name)).expect("the folder is ours");
+            fs::create_dir_all(dir.path().join(name)).expect("the folder is ours");
             let files = (0..volumes).map(|volume| {
-                let disk = folder.path().join(name).join(format!("disk{volume}.img"));
+                let disk = dir.path().join(name).join(format!("disk{volume}.img"));
                 make_sparse(&disk, options.disk_mib << 20);
                 Files { metadata: disk.clone(), disk }
             });
@@ -129,14 +129,14 @@ impl Lab {
         let node = |side: usize| {
             let name = ["alpha", "bravo", "charlie"][side];
             let disks: Vec<_> = files.get(side).into_iter().flatten().map(|files| files.disk.clone()).collect();
-            let place = |disk: &std::path::PathBuf| Place {
+            let place = |disk: &std::path::PathBuf| MetadataLocation {
                 format: Format::V09,
                 meta_disk: MetaDisk::Internal,
                 file: disk.clone(),
             };
             let metadata = disks.iter().map(place).collect();
             let namespace = network.namespaces[side].clone();
-            let mut node = Node::new(name, namespace, folder.path().join(name), (disks, metadata));
+            let mut node = Node::new(name, namespace, dir.path().join(name), (disks, metadata));
             fs::write(node.config(), &text).expect("the folder is ours");
             if side != ARBITER {
                 node.ok(&["create-md", "--force", RESOURCE]);
@@ -147,42 +147,43 @@ impl Lab {
             node
         };
         let nodes = [0, 1, 2].map(node);
-        Self { nodes, network, is_running: [false; 3], pace: None, folder }
+        Self { nodes, network, is_running: [false; 3], timing_option: None, dir }
     }
 
     /// Forms the cluster and adds the volume as a service.
-    fn found(&self) {
-        let words = ["cluster", "init", "lab"].into_iter().chain(self.pace);
-        self.nodes[0].ok(&words.collect::<Vec<_>>());
-        let words: [&[&str]; 2] = [&["cluster", "join"], &["cluster", "join", "--address", "10.77.0.3"]];
-        for (node, words) in self.nodes[1..].iter().zip(words) {
+    fn form_cluster(&self) {
+        let args = ["cluster", "init", "lab"].into_iter().chain(self.timing_option);
+        self.nodes[0].ok(&args.collect::<Vec<_>>());
+        let args: [&[&str]; 2] = [&["cluster", "join"], &["cluster", "join", "--address", "10.77.0.3"]];
+        for (node, args) in self.nodes[1..].iter().zip(args) {
             let token = self.nodes[0].ok(&["cluster", "token"]);
-            told(node, words, &token);
+            run_with_input(node, args, &token);
         }
         self.nodes[0].ok(&["resource", "create", "data", "volume", "promotable"]);
         for node in &self.nodes[..2] {
-            node.wait("the volume runs", PATIENCE, |_| true);
+            node.wait("the volume runs", WAIT_TIMEOUT, |_| true);
         }
         // No copy is up to date until the operator forces one.
-        until("the first data is declared good", PATIENCE, || {
-            let answer = self.nodes[0].shimai(&["primary", "--force", "--yes", RESOURCE]);
-            if answer.exit == Some(0) { Ok(()) } else { Err(answer.err) }
+        until("the first data is declared good", WAIT_TIMEOUT, || {
+            let result = self.nodes[0].shimai(&["primary", "--force", "--yes", RESOURCE]);
+            if result.exit == Some(0) { Ok(()) } else { Err(result.err) }
         });
         self.wait_served_by(0);
         self.wait_in_sync();
-        self.wait_to_read(ARBITER, "quorum status", "3 of 3");
+        self.wait_for_output(ARBITER, "quorum status", "3 of 3");
     }
 
     /// Starts a writer that tries the nodes' NBD sockets in turn, and waits for its first writes.
     pub(crate) fn writer(&self, seed: u64) -> Writer {
-        let writer = Writer::start(self.nodes[..2].iter().map(|node| local(node.nbd_socket())).collect(), seed);
-        writer.wait_for(50, PATIENCE);
+        let writer =
+            Writer::start(self.nodes[..2].iter().map(|node| local_connector(node.nbd_socket())).collect(), seed);
+        writer.wait_for(50, WAIT_TIMEOUT);
         writer
     }
 
     /// Starts one linearizability-checking client on each node.
-    pub(crate) fn witnesses(&self) -> Witnesses {
-        Witnesses::start([0, 1].map(|side: usize| self.nodes[side].nbd_socket()))
+    pub(crate) fn observers(&self) -> Observers {
+        Observers::start([0, 1].map(|side: usize| self.nodes[side].nbd_socket()))
     }
 
     /// Kills a node's daemon.
@@ -193,7 +194,7 @@ impl Lab {
     }
 
     /// Shuts a node's daemon down gracefully and waits for it to exit.
-    pub(crate) fn end_daemon(&mut self, side: usize) {
+    pub(crate) fn stop_daemon(&mut self, side: usize) {
         println!("{} is to end", self.nodes[side].name);
         assert_eq!(self.nodes[side].stop(), Some(0), "{}", self.nodes[side].log_tail());
         self.is_running[side] = false;
@@ -207,14 +208,14 @@ impl Lab {
     }
 
     /// Freezes (SIGSTOP) or resumes a node's daemon. The lab does not query it while it is frozen.
-    pub(crate) fn stand_still(&mut self, side: usize, is_still: bool) {
-        println!("{} {}", self.nodes[side].name, if is_still { "stands still" } else { "goes on" });
-        self.nodes[side].signal(if is_still { Signal::SIGSTOP } else { Signal::SIGCONT });
-        self.is_running[side] = !is_still;
-        if is_still {
+    pub(crate) fn set_frozen(&mut self, side: usize, is_frozen: bool) {
+        println!("{} {}", self.nodes[side].name, if is_frozen { "stands still" } else { "goes on" });
+        self.nodes[side].signal(if is_frozen { Signal::SIGSTOP } else { Signal::SIGCONT });
+        self.is_running[side] = !is_frozen;
+        if is_frozen {
             // One thread receives the signal, and must be scheduled to stop the others.
-            until("all threads stand still", PATIENCE, || {
-                if stands_still(self.nodes[side].process()) { Ok(()) } else { Err("some still run") }
+            until("all threads stand still", WAIT_TIMEOUT, || {
+                if is_process_frozen(self.nodes[side].process()) { Ok(()) } else { Err("some still run") }
             });
         }
     }
@@ -231,52 +232,52 @@ impl Lab {
 
     /// The node that serves the volume; waits until there is one.
     pub(crate) fn serving(&self) -> usize {
-        until("somebody serves the volume", PATIENCE, || {
+        until("somebody serves the volume", WAIT_TIMEOUT, || {
             (0..2).find(|side| self.is_primary(*side)).ok_or("nobody does")
         })
     }
 
     /// Waits until a node serves the volume.
     pub(crate) fn wait_served_by(&self, side: usize) {
-        let begun = Instant::now();
-        until(&format!("{} serves the volume", self.nodes[side].name), PATIENCE, || {
-            if self.is_primary(side) { Ok(()) } else { Err(self.described()) }
+        let started = Instant::now();
+        until(&format!("{} serves the volume", self.nodes[side].name), WAIT_TIMEOUT, || {
+            if self.is_primary(side) { Ok(()) } else { Err(self.summary()) }
         });
-        println!("{} serves after {:.1} s", self.nodes[side].name, begun.elapsed().as_secs_f32());
+        println!("{} serves after {:.1} s", self.nodes[side].name, started.elapsed().as_secs_f32());
     }
 
     /// Waits until both disks are in sync and in the cluster's in-sync set. Only then may either node be lost.
     pub(crate) fn wait_in_sync(&self) {
-        until("both copies are current", PATIENCE, || self.look_in_sync());
+        until("both copies are current", WAIT_TIMEOUT, || self.check_in_sync());
     }
 
-    fn look_in_sync(&self) -> Result<(), String> {
+    fn check_in_sync(&self) -> Result<(), String> {
         let are_in_sync = self.nodes[..2].iter().all(|node| node.try_status().is_ok_and(|status| is_in_sync(&status)));
-        let told = self.nodes[0].shimai(&["status"]).out;
-        let do_count = told.contains("up to date on [ alpha bravo ]");
-        if are_in_sync && do_count { Ok(()) } else { Err(format!("{}\n{told}", self.described())) }
+        let status_text = self.nodes[0].shimai(&["status"]).out;
+        let do_count = status_text.contains("up to date on [ alpha bravo ]");
+        if are_in_sync && do_count { Ok(()) } else { Err(format!("{}\n{status_text}", self.summary())) }
     }
 
     /// Returns a directory for the test's own files.
     pub(crate) fn scratch(&self) -> &std::path::Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     /// Returns a status summary of the running nodes, for failure messages.
-    pub(crate) fn described(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         let running = self.nodes[..2].iter().zip(self.is_running).filter(|(_, is_running)| *is_running);
-        let words = running.map(|(node, _)| match node.try_status() {
+        let args = running.map(|(node, _)| match node.try_status() {
             Ok(status) => format!("{}: {}", node.name, summary(&status)),
             Err(why) => format!("{}: {why}", node.name),
         });
-        words.collect::<Vec<_>>().join("\n")
+        args.collect::<Vec<_>>().join("\n")
     }
 
     /// Repairs all faults, stops the clients, and checks the invariants: linearizable history, identical disks, and no
     /// lost acknowledged write.
-    pub(crate) fn end(mut self, writer: Writer, witnesses: Witnesses) {
+    pub(crate) fn finish(mut self, writer: Writer, observers: Observers) {
         self.recover(&writer);
-        witnesses.stop();
+        observers.stop();
         let ledger = writer.stop();
         self.check_copies();
         for node in &self.nodes[..2] {
@@ -285,9 +286,9 @@ impl Lab {
     }
 
     /// Restarts stopped daemons and reattaches detached disks. This includes a node that its peer has only just fenced.
-    pub(crate) fn revive(&mut self) {
+    pub(crate) fn restart_stopped(&mut self) {
         for side in 0..3 {
-            if self.is_running[side] && has_ended(self.nodes[side].process()) {
+            if self.is_running[side] && has_exited(self.nodes[side].process()) {
                 println!("{} has lost its power", self.nodes[side].name);
                 self.kill(side);
             }
@@ -303,9 +304,9 @@ impl Lab {
 
     /// Asserts that both disks are identical and all daemons are alive. Clients must have stopped writing.
     pub(crate) fn check_copies(&mut self) {
-        until("nothing is under way", PATIENCE, || {
-            let is_done = |node: &Node| node.try_status().is_ok_and(|status| is_in_sync(&status) && is_quiet(&status));
-            if self.nodes[..2].iter().all(is_done) { Ok(()) } else { Err(self.described()) }
+        until("nothing is under way", WAIT_TIMEOUT, || {
+            let is_done = |node: &Node| node.try_status().is_ok_and(|status| is_in_sync(&status) && is_idle(&status));
+            if self.nodes[..2].iter().all(is_done) { Ok(()) } else { Err(self.summary()) }
         });
         let bytes = self.nodes[0].status().volumes[0].size_sectors * 512;
         assert!(bytes > 0, "the size is known");
@@ -323,65 +324,65 @@ impl Lab {
     pub(crate) fn recover_while(&mut self, acknowledged: impl Fn() -> u64) {
         println!("everything is mended");
         self.network.heal();
-        let begun = Instant::now();
-        self.revive();
+        let started = Instant::now();
+        self.restart_stopped();
         let goal = acknowledged() + 100;
-        until("writes are answered", PATIENCE, || {
-            self.revive();
-            if acknowledged() >= goal { Ok(()) } else { Err(self.described()) }
+        until("writes are answered", WAIT_TIMEOUT, || {
+            self.restart_stopped();
+            if acknowledged() >= goal { Ok(()) } else { Err(self.summary()) }
         });
-        println!("writes are answered after {:.1} s", begun.elapsed().as_secs_f32());
-        until("both copies are current", PATIENCE, || {
-            self.revive();
-            self.look_in_sync()
+        println!("writes are answered after {:.1} s", started.elapsed().as_secs_f32());
+        until("both copies are current", WAIT_TIMEOUT, || {
+            self.restart_stopped();
+            self.check_in_sync()
         });
-        println!("both copies are current after {:.1} s", begun.elapsed().as_secs_f32());
+        println!("both copies are current after {:.1} s", started.elapsed().as_secs_f32());
     }
 }
 
 impl Drop for Lab {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", self.described());
+            eprintln!("{}", self.summary());
         }
         if let Some(keep) = std::env::var_os("SHIMAI_CLUSTER_LOGS").map(std::path::PathBuf::from) {
             for node in &self.nodes {
-                let story = std::thread::current().name().unwrap_or("story").replace(':', "-");
+                let test_name = std::thread::current().name().unwrap_or("story").replace(':', "-");
                 // Ignore errors: a missing log is obvious to its reader.
-                let _ = fs::copy(node.log(), keep.join(format!("{story}-{}.log", node.name)));
+                let _ = fs::copy(node.log(), keep.join(format!("{test_name}-{}.log", node.name)));
             }
         }
     }
 }
 
 /// True if a child process has exited, even if it has not been reaped yet.
-fn has_ended(process: u32) -> bool {
+fn has_exited(process: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_none_or(|rest| rest.trim_start().starts_with('Z'))
 }
 
 /// Whether every thread of a process was stopped by a signal.
-fn stands_still(process: u32) -> bool {
+fn is_process_frozen(process: u32) -> bool {
     let tasks = fs::read_dir(format!("/proc/{process}/task")).expect("the daemon is there");
-    let is_still = |task: std::io::Result<fs::DirEntry>| {
+    let is_frozen = |task: std::io::Result<fs::DirEntry>| {
         let stat = fs::read_to_string(task.expect("the daemon is there").path().join("stat")).unwrap_or_default();
         // The thread name may contain spaces, and ends at the last parenthesis.
         stat.rsplit(')').next().is_some_and(|rest| rest.trim_start().starts_with('T'))
     };
-    tasks.into_iter().all(is_still)
+    tasks.into_iter().all(is_frozen)
 }
 
 /// Runs `shimai` with `input` on its standard input, and asserts success.
-pub(crate) fn told(node: &Node, words: &[&str], input: &str) {
-    let output = telling(node, words, input).wait_with_output().expect("it is our child");
-    assert!(output.status.success(), "{}: {words:?}: {output:?}", node.name);
+pub(crate) fn run_with_input(node: &Node, args: &[&str], input: &str) {
+    let output = spawn_with_input(node, args, input).wait_with_output().expect("it is our child");
+    assert!(output.status.success(), "{}: {args:?}: {output:?}", node.name);
 }
 
 /// Starts `shimai` with `input` on its standard input, without waiting for it.
-pub(crate) fn telling(node: &Node, words: &[&str], input: &str) -> std::process::Child {
+pub(crate) fn spawn_with_input(node: &Node, args: &[&str], input: &str) -> std::process::Child {
     let mut command = inside(&node.namespace, SHIMAI);
     command.arg("--config").arg(node.config()).args(["--node", node.name, "--run-dir"]).arg(node.run_dir());
-    command.args(words).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
+    command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("shimai can be run");
     child.stdin.take().expect("it was piped").write_all(input.as_bytes()).expect("it reads what it is told");
     child

@@ -1,6 +1,6 @@
 //! Mistakes in the configuration of a cluster that has fencing: none of them gets a node fenced.
 
-use crate::harness::node::Answer;
+use crate::harness::node::CommandResult;
 use crate::lab::{ARBITER, Lab};
 use crate::operations::install;
 use std::fs;
@@ -35,17 +35,17 @@ struct Fenced {
 
 impl Fenced {
     fn new() -> Self {
-        let mut lab = Lab::apart();
+        let mut lab = Lab::unstarted();
         let scratch = lab.scratch().to_owned();
         install(&scratch.join("fence_note"), FENCE_AGENT);
         for (side, node) in lab.nodes.iter_mut().enumerate() {
             node.environment.push(("SHIMAI_FENCE_AGENTS", scratch.display().to_string()));
             node.environment.push(("OCF_ROOT", scratch.join(format!("ocf{side}")).display().to_string()));
         }
-        let cluster = Self { lab: lab.begun() };
+        let cluster = Self { lab: lab.started() };
         (0..2).for_each(|side| install(&cluster.agent(side), AGENT));
-        cluster.lab.types(0, "stonith create power fence_note pcmk_host_list=alpha,bravo --wait");
-        cluster.lab.types(0, "property set stonith-enabled=true");
+        cluster.lab.run(0, "stonith create power fence_note pcmk_host_list=alpha,bravo --wait");
+        cluster.lab.run(0, "property set stonith-enabled=true");
         cluster
     }
 
@@ -57,13 +57,13 @@ impl Fenced {
         self.lab.scratch().join(format!("ocf{side}/runs-{service}")).exists()
     }
 
-    fn run(&self, line: &str) -> Answer {
+    fn run(&self, line: &str) -> CommandResult {
         self.lab.nodes[ARBITER].shimai(&line.split(' ').collect::<Vec<_>>())
     }
 
     fn fails(&self, line: &str, expected: &str) {
-        let answer = self.run(line);
-        assert!(answer.exit != Some(0) && answer.err.contains(expected), "{line}: {answer:?}");
+        let result = self.run(line);
+        assert!(result.exit != Some(0) && result.err.contains(expected), "{line}: {result:?}");
     }
 
     /// A plan that fences a node never ends here, so an idle cluster has none.
@@ -85,19 +85,19 @@ fn volume_runs_only_on_nodes_that_define_it() {
     fs::write(&file, "resource create dta volume promotable\n").expect("the directory is ours");
     cluster.fails(&format!("config load {}", file.display()), "no node can run the volume dta");
     cluster.fails("resource create dta volume promotable --force --wait", "dta: Stopped");
-    assert!(lab.types(0, "why dta").contains("dta-is-not-defined-on-bravo"));
-    lab.types(0, "resource delete dta-clone --wait");
+    assert!(lab.run(0, "why dta").contains("dta-is-not-defined-on-bravo"));
+    lab.run(0, "resource delete dta-clone --wait");
 
     // The definition disappears while the volume runs: it can be stopped, and after a probe it is not tried there.
     lab.nodes[1].edit_config("resource data", "resource gone");
-    lab.types(0, "node standby bravo --wait");
-    lab.types(0, "resource refresh data");
-    lab.types(0, "node unstandby bravo --wait");
-    let status = lab.types(0, "status");
+    lab.run(0, "node standby bravo --wait");
+    lab.run(0, "resource refresh data");
+    lab.run(0, "node unstandby bravo --wait");
+    let status = lab.run(0, "status");
     assert!(status.contains("Stopped: [ bravo ]") && !status.contains("Failed Resource Actions"), "{status}");
-    assert!(lab.types(0, "node").contains("the volume data is not defined for bravo"));
+    assert!(lab.run(0, "node").contains("the volume data is not defined for bravo"));
     lab.nodes[1].edit_config("resource gone", "resource data");
-    lab.wait_to_read(0, "status", "Unpromoted: [ bravo ]");
+    lab.wait_for_output(0, "status", "Unpromoted: [ bravo ]");
     cluster.assert_idle_and_not_fenced("all commands");
 }
 
@@ -105,19 +105,19 @@ fn volume_runs_only_on_nodes_that_define_it() {
 fn resource_is_blocked_only_if_it_may_run_where_its_agent_is_missing() {
     let cluster = Fenced::new();
     fs::remove_file(cluster.agent(0)).expect("it was installed");
-    cluster.lab.types(0, "resource create web ocf:lab:strict op monitor interval=1s --disabled");
-    cluster.lab.types(0, "constraint location web prefers alpha=10");
-    assert!(cluster.lab.types(0, "resource enable web --wait").contains("web: Started on bravo"));
+    cluster.lab.run(0, "resource create web ocf:lab:strict op monitor interval=1s --disabled");
+    cluster.lab.run(0, "constraint location web prefers alpha=10");
+    assert!(cluster.lab.run(0, "resource enable web --wait").contains("web: Started on bravo"));
     fs::remove_file(cluster.agent(1)).expect("it was installed");
-    cluster.lab.wait_to_read(0, "status", "the resource may still be running on this node");
-    cluster.lab.wait_to_read(0, "status", "WARNING: web: it is blocked on bravo");
-    cluster.lab.wait_to_read(0, "why web", "web: Started on bravo: it is blocked");
-    cluster.lab.wait_to_read(0, "why web", "next: shimai resource cleanup web");
+    cluster.lab.wait_for_output(0, "status", "the resource may still be running on this node");
+    cluster.lab.wait_for_output(0, "status", "WARNING: web: it is blocked on bravo");
+    cluster.lab.wait_for_output(0, "why web", "web: Started on bravo: it is blocked");
+    cluster.lab.wait_for_output(0, "why web", "next: shimai resource cleanup web");
     install(&cluster.agent(0), AGENT);
-    cluster.lab.types(0, "resource cleanup web");
+    cluster.lab.run(0, "resource cleanup web");
     cluster.fails("resource disable web --wait", "stop of web failed on bravo");
     install(&cluster.agent(1), AGENT);
-    cluster.lab.types(0, "resource cleanup web");
+    cluster.lab.run(0, "resource cleanup web");
     cluster.assert_idle_and_not_fenced("the cleanup");
     assert!(!cluster.runs(0, "web") && !cluster.runs(1, "web"));
 }
@@ -146,7 +146,7 @@ fn generated_commands_get_no_node_fenced() {
     };
     for (count, agent) in AGENTS.iter().enumerate() {
         let create = format!("resource create r{count} {agent} --force");
-        cluster.lab.types(ARBITER, &create);
+        cluster.lab.run(ARBITER, &create);
         cluster.assert_idle_and_not_fenced(&create);
         for _ in 0..2 {
             let (id, node) = (format!("r{}", below(count + 1)), ["alpha", "bravo"][below(2)]);
@@ -167,5 +167,5 @@ fn generated_commands_get_no_node_fenced() {
             cluster.assert_idle_and_not_fenced(&line);
         }
     }
-    assert!(cluster.lab.is_primary(0), "{}", cluster.lab.described());
+    assert!(cluster.lab.is_primary(0), "{}", cluster.lab.summary());
 }

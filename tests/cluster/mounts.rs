@@ -1,6 +1,6 @@
 //! The agent `mount` and the local block devices, on real file systems and loop devices.
 
-use crate::site::Site;
+use crate::site::DocCluster;
 
 const PAGE: &str = "
 ## Node
@@ -20,72 +20,72 @@ const STANDALONE_PRIMARY: &str = "shimai create-md data && shimai up data && shi
 
 #[test]
 fn shut_down_file_system_fails_the_monitor_and_is_mounted_again() {
-    let site = Site::build(PAGE, "Node", &["alpha"]);
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
     for kind in ["ext4", "xfs"] {
-        site.script(&format!(
+        cluster.script(&format!(
             "image=/run/shimai/{kind}.img; truncate -s 320M $image; mkfs.{kind} -q $image
             shimai resource create {kind} mount device=$(losetup --find --show $image) directory=/srv/{kind} op monitor interval=1s"
         ));
-        site.wait_started(kind);
+        cluster.wait_started(kind);
         // This process blocks the unmount, and `stat` cannot find it on a file system that has shut down.
-        site.script(&format!(
+        cluster.script(&format!(
             "cd /srv/{kind}; echo kept >file; sync file .; sleep 999 >&- 2>&- & xfs_io -x -c shutdown ."
         ));
-        site.wait_for(&format!("shimai timeline -1 | grep '{kind} failed on alpha'"));
-        site.wait_for(&format!("touch /srv/{kind}/other && grep kept /srv/{kind}/file"));
+        cluster.wait_for(&format!("shimai timeline -1 | grep '{kind} failed on alpha'"));
+        cluster.wait_for(&format!("touch /srv/{kind}/other && grep kept /srv/{kind}/file"));
     }
 }
 
 #[test]
 fn full_or_frozen_file_system_is_healthy_and_a_blocked_write_probe_times_out() {
-    let site = Site::build(PAGE, "Node", &["alpha"]);
-    site.script(
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(
         "image=/run/shimai/image; truncate -s 8M $image; mkfs.ext4 -q $image
         shimai resource create files mount device=$(losetup --find --show $image) directory=/srv/files",
     );
-    site.wait_started("files");
-    site.script("cat /dev/zero >/srv/files/full || fsfreeze --freeze /srv/files");
-    let frozen = site.says("shimai resource debug-monitor files");
-    site.says("shimai resource op add files monitor interval=2s depth=20 timeout=2s on-fail=ignore");
+    cluster.wait_started("files");
+    cluster.script("cat /dev/zero >/srv/files/full || fsfreeze --freeze /srv/files");
+    let frozen = cluster.output_of("shimai resource debug-monitor files");
+    cluster.output_of("shimai resource op add files monitor interval=2s depth=20 timeout=2s on-fail=ignore");
     let timed_out = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| {
-        site.wait_for("shimai status | grep 'at /srv/files has not responded'");
+        cluster.wait_for("shimai status | grep 'at /srv/files has not responded'");
     }));
     // A process that waits for a frozen file system would outlive the machine.
-    site.script("fsfreeze --unfreeze /srv/files");
+    cluster.script("fsfreeze --unfreeze /srv/files");
     assert!(timed_out.is_ok() && frozen.contains("0 (ok)"), "{frozen}");
 }
 
 #[test]
 fn stop_spares_a_process_that_has_another_file_system_at_the_same_path() {
-    let site = Site::build(PAGE, "Node", &["alpha"]);
-    site.script(
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(
         "mkdir /srv/files
         unshare --mount sh -c 'mount -t tmpfs other /srv/files; cp /bin/sleep /srv/files/stranger; exec /srv/files/stranger 999' >&- 2>&- &
         until pgrep -x stranger; do sleep 0.1; done
         shimai resource create files mount device=own directory=/srv/files fstype=tmpfs",
     );
-    site.wait_started("files");
-    site.script(
+    cluster.wait_started("files");
+    cluster.script(
         "cp /bin/sleep /srv/files/user; /srv/files/user 999 >&- 2>&- & until pgrep -x user; do sleep 0.1; done",
     );
-    site.script("shimai resource disable files");
-    site.wait_for("! findmnt /srv/files");
-    site.script("pgrep -r S -x stranger && ! pgrep -r S -x user");
+    cluster.script("shimai resource disable files");
+    cluster.wait_for("! findmnt /srv/files");
+    cluster.script("pgrep -r S -x stranger && ! pgrep -r S -x user");
 }
 
 #[test]
 fn file_system_that_was_already_on_the_directory_stays_mounted_with_its_users() {
-    let site = Site::build(PAGE, "Node", &["alpha"]);
-    site.script(
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(
         "mkdir -p /srv/home /srv/parent/inner && mount -t tmpfs home /srv/home && mount -t tmpfs inner /srv/parent/inner
         cp /bin/sleep /srv/home/user; /srv/home/user 999 >&- 2>&- & until pgrep -x user; do sleep 0.1; done
         shimai resource create files mount device=own directory=/srv/home fstype=tmpfs",
     );
-    site.wait_for("shimai status | grep 'home is mounted at /srv/home'");
-    site.script("shimai resource debug-stop files");
-    site.script("shimai resource create parent mount device=own directory=/srv/parent --disabled");
-    site.script("shimai resource debug-stop parent");
-    site.script("findmnt /srv/home && findmnt /srv/parent/inner && pgrep -r S -x user");
+    cluster.wait_for("shimai status | grep 'home is mounted at /srv/home'");
+    cluster.script("shimai resource debug-stop files");
+    cluster.script("shimai resource create parent mount device=own directory=/srv/parent --disabled");
+    cluster.script("shimai resource debug-stop parent");
+    cluster.script("findmnt /srv/home && findmnt /srv/parent/inner && pgrep -r S -x user");
 }
 
 /// In another mount namespace, sets up a loop device for another file with the path of ours.
@@ -96,14 +96,14 @@ const OTHER_CONTAINER: &str = r#"folder=$(realpath /run/shimai)/devices/disks; m
 
 #[test]
 fn loop_device_of_another_container_is_left_alone() {
-    let site = Site::build(PAGE, "Node", &["alpha"]);
-    site.script(STANDALONE_PRIMARY);
-    site.script(OTHER_CONTAINER);
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(STANDALONE_PRIMARY);
+    cluster.script(OTHER_CONTAINER);
     // Without the record, as after an upgrade, device and inode decide. The record also finds the device of a dead nbdfuse.
     let forget = "rm /run/shimai/devices/disks/data.0.loop; shimai check-device data";
     let kill = "pkill -9 -x nbdfuse; while pgrep -r R,S -x nbdfuse; do sleep 0.1; done";
     for accident in [":", forget, kill] {
-        site.script(&format!(
+        cluster.script(&format!(
             "shimai attach-device data; own=$(readlink /dev/drbd0); [ $own != $(cat /run/other) ]
             number=/sys/block/${{own#/dev/}}/diskseq; before=$(cat $number)
             {accident}
@@ -116,16 +116,16 @@ fn loop_device_of_another_container_is_left_alone() {
 /// The sizes are odd multiples of 4 KiB, so read-ahead crosses the end of the volume.
 #[test]
 fn loop_device_grows_while_it_is_mounted_and_is_usable_to_its_last_sector() {
-    let site = Site::build(PAGE, "Node", &["alpha"]);
-    site.script(STANDALONE_PRIMARY);
-    site.script("shimai resize data --size 32776s && shimai attach-device data");
-    site.script("mkfs.ext4 -q /dev/drbd0 && mount /dev/drbd0 /srv && echo kept >/srv/file");
+    let cluster = DocCluster::build(PAGE, "Node", &["alpha"]);
+    cluster.script(STANDALONE_PRIMARY);
+    cluster.script("shimai resize data --size 32776s && shimai attach-device data");
+    cluster.script("mkfs.ext4 -q /dev/drbd0 && mount /dev/drbd0 /srv && echo kept >/srv/file");
     for sectors in [32776, 65544] {
         let last = sectors - 1;
-        let warning = site.script(&format!("shimai resize data --assume-peer-has-space --size {sectors}s"));
-        assert_eq!(site.script("blockdev --getsz /dev/drbd0").trim(), sectors.to_string(), "{warning}");
+        let warning = cluster.script(&format!("shimai resize data --assume-peer-has-space --size {sectors}s"));
+        assert_eq!(cluster.script("blockdev --getsz /dev/drbd0").trim(), sectors.to_string(), "{warning}");
         // Some kernels refuse writes to a mounted device.
-        site.script(&format!(
+        cluster.script(&format!(
             "umount /srv
             head -c 512 /dev/urandom >/run/sector
             dd if=/run/sector of=/dev/drbd0 seek={last} oflag=direct conv=fsync
@@ -137,8 +137,9 @@ fn loop_device_grows_while_it_is_mounted_and_is_usable_to_its_last_sector() {
     }
     let read = "data = h.pread(1024, 65543 * 512); assert data == open('/run/sector', 'rb').read() + bytes(512)";
     let uri = "nbd+unix:///data/growable?socket=/run/shimai/data.nbd";
-    site.script(&format!(r#"/usr/bin/python3 -m nbd -u '{uri}' -c "{read}""#));
-    let refusal = site.says(&format!("/usr/bin/python3 -m nbd -u '{uri}' -c 'h.pwrite(bytes(1024), 65543 * 512)'"));
+    cluster.script(&format!(r#"/usr/bin/python3 -m nbd -u '{uri}' -c "{read}""#));
+    let refusal =
+        cluster.output_of(&format!("/usr/bin/python3 -m nbd -u '{uri}' -c 'h.pwrite(bytes(1024), 65543 * 512)'"));
     assert!(refusal.contains("Invalid argument"), "{refusal}");
-    site.script("grep kept /srv/file && umount /srv && shimai detach-device data");
+    cluster.script("grep kept /srv/file && umount /srv && shimai detach-device data");
 }

@@ -6,8 +6,8 @@ use crate::harness::nbd::Nbd;
 use crate::harness::network::inside;
 use crate::harness::tools::{kill, output, run, spawn, tool};
 use crate::harness::wait::until;
-use crate::lab::{CLONE, Lab, PATIENCE};
-use crate::writer::{Door, Writer};
+use crate::lab::{CLONE, Lab, WAIT_TIMEOUT};
+use crate::writer::{Connector, Writer};
 use std::os::unix::net::UnixStream;
 use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
@@ -17,7 +17,7 @@ use std::time::Duration;
 const ADDRESS: &str = "10.77.0.100";
 
 /// The client's reply timeout, after which it reconnects.
-const STALENESS: Duration = Duration::from_secs(3);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The number of moves, in alternating directions.
 const MOVES: usize = 10;
@@ -27,7 +27,7 @@ const MOVES: usize = 10;
 const RELAY: &str = "exec 3<>/dev/tcp/$0/10809 || exit; cat <&3 & exec >&-; cat >&3; kill $!";
 
 /// Returns a connector that opens the volume through the virtual IP, from the switch's namespace.
-fn through_the_address(hub: &str) -> Door {
+fn virtual_ip_connector(hub: &str) -> Connector {
     let hub = hub.to_owned();
     Box::new(move || {
         let (ours, theirs) = UnixStream::pair().map_err(|error| error.to_string())?;
@@ -41,7 +41,7 @@ fn through_the_address(hub: &str) -> Door {
         std::thread::spawn(move || child.wait());
         let mut nbd = Nbd::over(ours, RESOURCE)?;
         // A host that has lost the address cannot close the connection, so set a timeout.
-        nbd.set_patience(STALENESS)?;
+        nbd.set_timeout(REPLY_TIMEOUT)?;
         Ok(nbd)
     })
 }
@@ -55,7 +55,7 @@ fn lab() -> Lab {
 }
 
 /// Moves the volume to the other node. Every fifth move uses `node standby`.
-fn go(lab: &Lab, number: usize) {
+fn move_volume(lab: &Lab, number: usize) {
     let (from, to) = (number % 2, (number + 1) % 2);
     if number % 5 == 4 {
         lab.nodes[to].ok(&["node", "standby", NODES[from]]);
@@ -70,51 +70,51 @@ fn go(lab: &Lab, number: usize) {
 #[test]
 fn ten_moves_lose_nothing_and_a_client_follows_the_address() {
     let lab = lab();
-    let writer = Writer::start(vec![through_the_address(&lab.network.hub)], 30);
-    writer.wait_for(50, PATIENCE);
-    let witnesses = lab.witnesses();
+    let writer = Writer::start(vec![virtual_ip_connector(&lab.network.hub)], 30);
+    writer.wait_for(50, WAIT_TIMEOUT);
+    let observers = lab.observers();
     for number in 0..MOVES {
-        go(&lab, number);
-        writer.wait_for(50, PATIENCE);
+        move_volume(&lab, number);
+        writer.wait_for(50, WAIT_TIMEOUT);
         lab.wait_in_sync();
     }
     println!("the client has connected {} times", writer.sessions());
-    lab.end(writer, witnesses);
+    lab.finish(writer, observers);
 }
 
 /// QEMU's NBD client, as virtual machines use it, re-exported by qemu-nbd. It reconnects to the virtual IP and retries
 /// unacknowledged requests.
-struct Follower {
+struct QemuClient {
     child: Child,
     /// The URI of the re-export, for programs that cannot reconnect.
     uri: String,
 }
 
-impl Follower {
+impl QemuClient {
     fn start(lab: &Lab) -> Self {
         // A host that has lost the address cannot close the connection. A keepalive makes the new owner reset it.
-        let impatient = "cd /proc/sys/net/ipv4; for name in time intvl; do echo 1 >tcp_keepalive_$name; done";
-        run(inside(&lab.network.hub, "sh").args(["-c", impatient]));
+        let short_keepalive = "cd /proc/sys/net/ipv4; for name in time intvl; do echo 1 >tcp_keepalive_$name; done";
+        run(inside(&lab.network.hub, "sh").args(["-c", short_keepalive]));
         let socket = lab.scratch().join("follower.nbd");
         let image = format!(
             "driver=raw,file.driver=nbd,file.export={RESOURCE},file.open-timeout={0},file.reconnect-delay={0},\
              file.server.type=inet,file.server.host={ADDRESS},file.server.port=10809,file.server.keep-alive=on",
-            PATIENCE.as_secs()
+            WAIT_TIMEOUT.as_secs()
         );
         let mut command = inside(&lab.network.hub, "qemu-nbd");
         command.args(["--persistent", "--shared=8", "--export-name", RESOURCE, "--socket"]).arg(&socket);
         let log = lab.scratch().join("follower.log");
         let child = spawn(command.args(["--image-opts", &image]), &log);
-        let follower = Self { child, uri: format!("nbd+unix:///{RESOURCE}?socket={}", socket.display()) };
-        until("the client has the volume", PATIENCE, || {
-            let answer = output(tool("nbdinfo").args(["--size", &follower.uri]));
-            if answer.status.success() { Ok(()) } else { Err(std::fs::read_to_string(&log).unwrap_or_default()) }
+        let qemu_client = Self { child, uri: format!("nbd+unix:///{RESOURCE}?socket={}", socket.display()) };
+        until("the client has the volume", WAIT_TIMEOUT, || {
+            let result = output(tool("nbdinfo").args(["--size", &qemu_client.uri]));
+            if result.status.success() { Ok(()) } else { Err(std::fs::read_to_string(&log).unwrap_or_default()) }
         });
-        follower
+        qemu_client
     }
 }
 
-impl Drop for Follower {
+impl Drop for QemuClient {
     fn drop(&mut self) {
         kill(&mut self.child);
     }
@@ -125,20 +125,20 @@ impl Drop for Follower {
 fn planned_moves_are_no_error_for_a_client_that_verifies_what_it_writes() {
     let moves = std::env::var("SHIMAI_CLUSTER_MOVES").map_or(5, |text| text.parse().expect("a number of moves"));
     let mut lab = lab();
-    let follower = Follower::start(&lab);
+    let qemu_client = QemuClient::start(&lab);
     let (is_over, passes) = (AtomicBool::new(false), AtomicU32::new(0));
     std::thread::scope(|scope| {
         let client = scope.spawn(|| {
             while !is_over.load(Ordering::Relaxed) {
-                fio_verify(&follower.uri, lab.scratch(), 2, 4 << 20, None);
+                fio_verify(&qemu_client.uri, lab.scratch(), 2, 4 << 20, None);
                 passes.fetch_add(1, Ordering::Relaxed);
             }
         });
         for number in 0..moves {
             let before = passes.load(Ordering::Relaxed);
-            go(&lab, number);
+            move_volume(&lab, number);
             lab.wait_in_sync();
-            until("fio has written and verified", PATIENCE, || {
+            until("fio has written and verified", WAIT_TIMEOUT, || {
                 assert!(!client.is_finished(), "fio has met an error after {number} moves");
                 if passes.load(Ordering::Relaxed) > before { Ok(()) } else { Err("it is at it") }
             });
@@ -146,6 +146,6 @@ fn planned_moves_are_no_error_for_a_client_that_verifies_what_it_writes() {
         is_over.store(true, Ordering::Relaxed);
     });
     println!("{moves} moves, {} passes of fio, no error", passes.into_inner());
-    drop(follower);
+    drop(qemu_client);
     lab.check_copies();
 }

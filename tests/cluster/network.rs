@@ -25,7 +25,7 @@ pub(crate) struct Network {
 
 impl Network {
     /// Makes nodes with the addresses 10.77.0.1 and so on, and clients at 10.77.0.254.
-    pub(crate) fn of(nodes: usize) -> Self {
+    pub(crate) fn new(nodes: usize) -> Self {
         static SWEPT: Once = Once::new();
         SWEPT.call_once(|| sweep(PREFIX));
         let (process, number) = (std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
@@ -51,18 +51,18 @@ impl Network {
     }
 
     /// Drops all packets from node `from` to node `to`.
-    pub(crate) fn lose(&self, from: usize, to: usize) {
+    pub(crate) fn drop_packets(&self, from: usize, to: usize) {
         self.drop_at(to, &["-s", &address(from)]);
     }
 
     /// Drops all packets between two nodes, in both directions.
-    pub(crate) fn part(&self, one: usize, other: usize) {
-        self.lose(one, other);
-        self.lose(other, one);
+    pub(crate) fn partition(&self, one: usize, other: usize) {
+        self.drop_packets(one, other);
+        self.drop_packets(other, one);
     }
 
     /// Drops only the replication traffic between the two data nodes.
-    pub(crate) fn lose_replication(&self) {
+    pub(crate) fn drop_replication(&self) {
         let port = PORT.to_string();
         for side in 0..2 {
             self.drop_at(side, &["-p", "tcp", "--dport", &port]);

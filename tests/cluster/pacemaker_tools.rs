@@ -2,7 +2,7 @@
 
 use crate::harness::tools::find;
 use crate::harness::wait::{LONG, until};
-use crate::site::Site;
+use crate::site::DocCluster;
 
 const PAGE: &str = "
 ## Tools
@@ -18,9 +18,9 @@ shimai resource create web Dummy --group site
 ";
 
 /// Runs a shell line with our tools first in `PATH`, until its output contains `wanted`.
-fn expect(site: &Site, line: &str, wanted: &str) {
+fn expect(cluster: &DocCluster, line: &str, wanted: &str) {
     until(&format!("{line} prints {wanted}"), LONG, || {
-        let output = site.says(&format!("PATH=/run/shimai/tools:$PATH; {line}"));
+        let output = cluster.output_of(&format!("PATH=/run/shimai/tools:$PATH; {line}"));
         if output.contains(wanted) { Ok(()) } else { Err(output) }
     });
 }
@@ -28,29 +28,29 @@ fn expect(site: &Site, line: &str, wanted: &str) {
 #[test]
 fn agents_read_and_change_the_cluster_through_the_tools() {
     let (crm_mon, _) = (find("crm_mon"), find("xmllint"));
-    let site = Site::build(PAGE, "Tools", &["alpha"]);
+    let cluster = DocCluster::build(PAGE, "Tools", &["alpha"]);
 
     // The patterns and expressions are those of the galera, pgsql and rabbitmq-cluster agents.
     let promoted = r#"'resource.*id="db".*role="Promoted".*active="true".*orphaned="false".*failed="false"'"#;
-    expect(&site, &format!("crm_mon -1 --output-as=xml | grep -c {promoted}"), "1");
-    expect(&site, r#"crm_mon -1X | grep -c '<node name="alpha" .* online="true"'"#, "1");
-    site.says("/run/shimai/tools/attrd_updater -n cookie -U 'a<b\"'");
+    expect(&cluster, &format!("crm_mon -1 --output-as=xml | grep -c {promoted}"), "1");
+    expect(&cluster, r#"crm_mon -1X | grep -c '<node name="alpha" .* online="true"'"#, "1");
+    cluster.output_of("/run/shimai/tools/attrd_updater -n cookie -U 'a<b\"'");
     let cookie = r#"cibadmin -Q --xpath "//node_state[@crmd='online']//nvpair[@name='cookie']""#;
-    expect(&site, cookie, r#"name="cookie" value="a&lt;b&quot;"/>"#);
+    expect(&cluster, cookie, r#"name="cookie" value="a&lt;b&quot;"/>"#);
 
     let schema = "/usr/share/pacemaker/api/api-result.rng";
-    expect(&site, &format!("crm_mon --output-as=xml | xmllint --noout --relaxng {schema} -"), "- validates");
+    expect(&cluster, &format!("crm_mon --output-as=xml | xmllint --noout --relaxng {schema} -"), "- validates");
     // The real crm_mon derives the same resources from our CIB.
     let resources = "--output-as=xml | sed -n '/<resources>/,/<.resources>/p'";
     let real = format!("cibadmin -Q >/run/cib.xml && CIB_file=/run/cib.xml {} {resources}", crm_mon.display());
-    expect(&site, &format!("{real} >/run/real; crm_mon {resources} | diff /run/real - && echo same"), "same\n");
+    expect(&cluster, &format!("{real} >/run/real; crm_mon {resources} | diff /run/real - && echo same"), "same\n");
 
-    expect(&site, "crm_attribute -z -n cpu -G", "scope=nodes  name=cpu value=");
-    expect(&site, "crm_resource -r web -z -p cpu -v 3 && crm_resource -Q -r web -z -g cpu", "3\n");
-    expect(&site, "crm_resource -r web -z -d cpu && echo =$(crm_resource -Q -r web -z -g cpu)=", "==");
-    expect(&site, "crm_resource --list-operations -N alpha", "web_start_0 (node=alpha");
-    expect(&site, "crm_simulate -Ls | tr '\\n' =; echo =", "Transition Summary:==");
+    expect(&cluster, "crm_attribute -z -n cpu -G", "scope=nodes  name=cpu value=");
+    expect(&cluster, "crm_resource -r web -z -p cpu -v 3 && crm_resource -Q -r web -z -g cpu", "3\n");
+    expect(&cluster, "crm_resource -r web -z -d cpu && echo =$(crm_resource -Q -r web -z -g cpu)=", "==");
+    expect(&cluster, "crm_resource --list-operations -N alpha", "web_start_0 (node=alpha");
+    expect(&cluster, "crm_simulate -Ls | tr '\\n' =; echo =", "Transition Summary:==");
 
-    site.says("shimai resource create later Dummy");
-    expect(&site, "cat /srv/status.html", "later");
+    cluster.output_of("shimai resource create later Dummy");
+    expect(&cluster, "cat /srv/status.html", "later");
 }

@@ -1,36 +1,36 @@
 //! Tests in which a daemon is frozen with SIGSTOP for more or less than its lease.
 
-use crate::lab::{Lab, PATIENCE};
+use crate::lab::{Lab, WAIT_TIMEOUT};
 use std::time::Instant;
 
 #[test]
 fn primary_frozen_past_its_lease_serves_nothing_and_demotes() {
     let mut lab = Lab::new();
-    let (writer, witnesses) = (lab.writer(10), lab.witnesses());
-    lab.stand_still(0, true);
+    let (writer, observers) = (lab.writer(10), lab.observers());
+    lab.set_frozen(0, true);
     let stopped = Instant::now();
     // The writer is stuck on the frozen node, so use the witness to see that bravo serves.
     lab.wait_served_by(1);
-    crate::harness::wait::until("the other node answers", PATIENCE, || {
-        if witnesses.has_answered_since(1, stopped) { Ok(()) } else { Err("not yet") }
+    crate::harness::wait::until("the other node answers", WAIT_TIMEOUT, || {
+        if observers.has_served_since(1, stopped) { Ok(()) } else { Err("not yet") }
     });
-    lab.stand_still(0, false);
-    lab.nodes[0].wait("it steps down", PATIENCE, |status| status.role == shimai::model::state::Role::Secondary);
-    writer.wait_for(100, PATIENCE);
-    assert!(!witnesses.has_answered_since(0, stopped), "nothing was answered that came after the end");
+    lab.set_frozen(0, false);
+    lab.nodes[0].wait("it steps down", WAIT_TIMEOUT, |status| status.role == shimai::model::state::Role::Secondary);
+    writer.wait_for(100, WAIT_TIMEOUT);
+    assert!(!observers.has_served_since(0, stopped), "nothing was answered that came after the end");
     assert!(lab.is_primary(1), "the new one stays");
-    lab.end(writer, witnesses);
+    lab.finish(writer, observers);
 }
 
 #[test]
 fn primary_frozen_for_less_than_its_lease_keeps_serving() {
     let mut lab = Lab::new();
-    let (writer, witnesses) = (lab.writer(11), lab.witnesses());
+    let (writer, observers) = (lab.writer(11), lab.observers());
     for _ in 0..5 {
-        lab.stand_still(0, true);
+        lab.set_frozen(0, true);
         crate::pause(crate::lab::LEASE / 5);
-        lab.stand_still(0, false);
-        writer.wait_for(20, PATIENCE);
+        lab.set_frozen(0, false);
+        writer.wait_for(20, WAIT_TIMEOUT);
     }
-    lab.end(writer, witnesses);
+    lab.finish(writer, observers);
 }

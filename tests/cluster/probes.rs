@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::operations::{Shop, install};
+use crate::operations::{ShopCluster, install};
 
 /// Reports "not installed" on alpha until the file `installed` exists.
 const AGENT: &str = r#"#!/bin/sh
@@ -20,14 +20,14 @@ esac
 
 #[test]
 fn node_whose_probe_says_not_installed_is_avoided_until_cleanup() {
-    let shop = Shop::open();
+    let shop = ShopCluster::start();
     install(&shop.lab.scratch().join("resource.d/lab/late"), AGENT);
-    shop.types("resource create late ocf:lab:late --disabled");
-    shop.types("constraint location late prefers alpha");
-    shop.types("resource enable late");
-    shop.does(&["start bravo"]);
-    shop.says("why late", "its probe returned 'not installed'");
+    shop.run("resource create late ocf:lab:late --disabled");
+    shop.run("constraint location late prefers alpha");
+    shop.run("resource enable late");
+    shop.wait_for_actions(&["start bravo"]);
+    shop.wait_for_output("why late", "its probe returned 'not installed'");
     fs::write(shop.lab.scratch().join("installed"), "").expect("the directory is writable");
-    shop.types("resource cleanup late");
-    shop.does(&["stop bravo", "start alpha"]);
+    shop.run("resource cleanup late");
+    shop.wait_for_actions(&["stop bravo", "start alpha"]);
 }

@@ -2,41 +2,41 @@
 //! a client uses the service.
 
 use crate::harness::wait::{LONG, until};
-use crate::site::{ADDRESSES, Site, commands, section};
+use crate::site::{ADDRESSES, DocCluster, commands, section};
 use std::collections::BTreeSet;
 
 const PAGE: &str = include_str!("../../docs/guide/examples.md");
 
-fn build(title: &str) -> Site {
-    Site::build(PAGE, title, &["alpha", "bravo", "charlie"])
+fn build(title: &str) -> DocCluster {
+    DocCluster::build(PAGE, title, &["alpha", "bravo", "charlie"])
 }
 
-fn query(site: &Site, query: &str) -> Result<String, String> {
+fn query(cluster: &DocCluster, query: &str) -> Result<String, String> {
     let address = format!("host={}100 user=postgres dbname=postgres connect_timeout=3", ADDRESSES[1]);
     // A host that has lost the address cannot close the connection, so use keepalives.
-    let patience = " keepalives_idle=1 keepalives_interval=1 keepalives_count=3 tcp_user_timeout=4000";
-    site.client("psql", &["-X", "-A", "-t", "-q", "-c", query, &(address + patience)])
+    let timeouts = " keepalives_idle=1 keepalives_interval=1 keepalives_count=3 tcp_user_timeout=4000";
+    cluster.client("psql", &["-X", "-A", "-t", "-q", "-c", query, &(address + timeouts)])
 }
 
 /// Inserts rows before and after the server is lost, and asserts that every committed row survives.
-fn lose_no_row(mut site: Site, lose_the_server: impl FnOnce(&mut Site)) {
-    until("the database answers", LONG, || query(&site, "CREATE TABLE IF NOT EXISTS book (number int PRIMARY KEY)"));
+fn assert_no_row_lost(mut cluster: DocCluster, fail_server: impl FnOnce(&mut DocCluster)) {
+    until("the database answers", LONG, || query(&cluster, "CREATE TABLE IF NOT EXISTS book (number int PRIMARY KEY)"));
     let (mut next, mut committed) = (0, BTreeSet::new());
-    let mut write = |site: &Site, more: usize| {
+    let mut write = |cluster: &DocCluster, more: usize| {
         let goal = committed.len() + more;
         until(&format!("{more} more rows are committed"), LONG, || {
             // A failed insert may still have been committed, so never reuse a number.
             next += 1;
             let number = next;
-            query(site, &format!("INSERT INTO book VALUES ({number})"))?;
+            query(cluster, &format!("INSERT INTO book VALUES ({number})"))?;
             committed.insert(number.to_string());
             if committed.len() >= goal { Ok(()) } else { Err("not yet".to_owned()) }
         });
     };
-    write(&site, 20);
-    lose_the_server(&mut site);
-    write(&site, 20);
-    let found = query(&site, "SELECT number FROM book").expect("the database answers");
+    write(&cluster, 20);
+    fail_server(&mut cluster);
+    write(&cluster, 20);
+    let found = query(&cluster, "SELECT number FROM book").expect("the database answers");
     let found: BTreeSet<String> = found.lines().map(str::to_owned).collect();
     let lost: Vec<&String> = committed.difference(&found).collect();
     assert!(lost.is_empty(), "these rows were committed, and are lost: {lost:?}");
@@ -46,39 +46,39 @@ fn lose_no_row(mut site: Site, lose_the_server: impl FnOnce(&mut Site)) {
 fn postgresql_in_ten_commands_survives_its_machine() {
     const TITLE: &str = "PostgreSQL in ten commands";
     assert_eq!(commands(section(PAGE, TITLE)).len(), 10, "as the title says");
-    lose_no_row(build(TITLE), Site::lose_the_one_that_serves);
+    assert_no_row_lost(build(TITLE), DocCluster::power_off_primary);
 }
 
 #[test]
 fn the_web_cluster_of_guides_survives_its_machine() {
-    let mut site = build("Web server");
+    let mut cluster = build("Web server");
     let url = format!("http://{}100/", ADDRESSES[1]);
-    let get = |site: &Site| {
+    let get = |cluster: &DocCluster| {
         until("the page is there", LONG, || {
-            site.client("curl", &["--silent", "--show-error", "--fail", "--max-time", "3", &url])
+            cluster.client("curl", &["--silent", "--show-error", "--fail", "--max-time", "3", &url])
         })
     };
-    assert_eq!(get(&site), "It works.");
-    site.lose_the_one_that_serves();
-    assert_eq!(get(&site), "It works.");
+    assert_eq!(get(&cluster), "It works.");
+    cluster.power_off_primary();
+    assert_eq!(get(&cluster), "It works.");
 }
 
 #[test]
 fn the_postgresql_cluster_of_guides_survives_its_machine() {
-    lose_no_row(build("PostgreSQL with OCF agents"), Site::lose_the_one_that_serves);
+    assert_no_row_lost(build("PostgreSQL with OCF agents"), DocCluster::power_off_primary);
 }
 
 #[test]
 fn the_pgsql_agent_promotes_the_synchronous_standby_and_loses_no_row() {
-    let site = build("PostgreSQL with streaming replication");
+    let cluster = build("PostgreSQL with streaming replication");
     let primary = until("one node is a synchronous standby", LONG, || {
         let attribute =
-            |node| site.says(&format!("/run/shimai/tools/crm_attribute -N {node} -n server-data-status -Gq"));
+            |node| cluster.output_of(&format!("/run/shimai/tools/crm_attribute -N {node} -n server-data-status -Gq"));
         match ["alpha", "bravo"].map(attribute).each_ref().map(|value| value.trim()) {
             ["LATEST", "STREAMING|SYNC"] => Ok("alpha"),
             ["STREAMING|SYNC", "LATEST"] => Ok("bravo"),
             other => Err(format!("{other:?}")),
         }
     });
-    lose_no_row(site, |site| site.lose(primary));
+    assert_no_row_lost(cluster, |cluster| cluster.power_off(primary));
 }

@@ -7,17 +7,17 @@ use serde_json::Value;
 use crate::harness::network::inside;
 use crate::harness::tools::run;
 use crate::harness::wait::until;
-use crate::lab::{ARBITER, Lab, PATIENCE};
-use crate::operations::{Shop, install};
+use crate::lab::{ARBITER, Lab, WAIT_TIMEOUT};
+use crate::operations::{ShopCluster, install};
 
 /// The lines of `status` before the first empty one.
 fn health(lab: &Lab, side: usize) -> String {
-    lab.types(side, "status").split("\n\n").next().unwrap_or_default().to_owned()
+    lab.run(side, "status").split("\n\n").next().unwrap_or_default().to_owned()
 }
 
 /// Waits until all three members print the same health, and it contains `expected`.
 fn wait_for_health(lab: &Lab, expected: &str) {
-    until(&format!("every member reports {expected:?}"), PATIENCE, || {
+    until(&format!("every member reports {expected:?}"), WAIT_TIMEOUT, || {
         let all = [0, 1, ARBITER].map(|side| health(lab, side));
         // On a busy machine a lease can lapse, and the failed monitor stays a warning until it is cleaned up.
         if expected == "Health: OK" && all[0].contains("monitor has failed") {
@@ -29,7 +29,7 @@ fn wait_for_health(lab: &Lab, expected: &str) {
 
 /// The kinds of the storage events in a member's timeline.
 fn storage_events(lab: &Lab, side: usize) -> Vec<String> {
-    let lines = lab.types(side, "timeline -1 --json");
+    let lines = lab.run(side, "timeline -1 --json");
     let events = lines.lines().map(|line| serde_json::from_str::<Value>(line).unwrap());
     events.filter_map(|event| event["storage"].as_str().map(str::to_owned)).collect()
 }
@@ -37,11 +37,11 @@ fn storage_events(lab: &Lab, side: usize) -> Vec<String> {
 /// Runs a command, and waits until the timeline has gained these events.
 fn expect_events(lab: &Lab, side: usize, line: &str, expected: &[&str]) {
     let before = storage_events(lab, ARBITER).len();
-    lab.types(side, line);
-    until(&format!("`{line}` adds {expected:?}"), PATIENCE, || {
+    lab.run(side, line);
+    until(&format!("`{line}` adds {expected:?}"), WAIT_TIMEOUT, || {
         let found = storage_events(lab, ARBITER).split_off(before);
         let is_complete = expected.iter().all(|kind| found.iter().any(|it| it == kind));
-        is_complete.then_some(()).ok_or_else(|| lab.types(ARBITER, "timeline -1"))
+        is_complete.then_some(()).ok_or_else(|| lab.run(ARBITER, "timeline -1"))
     });
 }
 
@@ -59,9 +59,9 @@ fn storage_events_reach_every_timeline_and_alert_once() {
     let (program, alerts) = (lab.scratch().join("alert"), lab.scratch().join("alerts"));
     // The parent process tells the members apart.
     install(&program, &format!("#!/bin/sh\necho \"$PPID $CRM_alert_task $CRM_alert_rc\" >>{}\n", alerts.display()));
-    lab.types(0, &format!("alert create path={}", program.display()));
+    lab.run(0, &format!("alert create path={}", program.display()));
     wait_for_health(&lab, "Health: OK");
-    lab.wait_to_read(ARBITER, "timeline -1", "resync of data/0 from alpha to bravo finished");
+    lab.wait_for_output(ARBITER, "timeline -1", "resync of data/0 from alpha to bravo finished");
 
     expect_events(&lab, 1, "detach data", &["disk-detached"]);
     wait_for_health(&lab, "WARNING: data: volume 0 has no disk on bravo");
@@ -77,7 +77,7 @@ fn storage_events_reach_every_timeline_and_alert_once() {
     expect_events(&lab, 0, "verify --wait --start 0 --stop 64k data", &["verify-passed"]);
     let backups = lab.scratch().join("backups");
     fs::create_dir(&backups).unwrap();
-    lab.types(0, &format!("backup data {}", backups.display()));
+    lab.run(0, &format!("backup data {}", backups.display()));
     expect_events(&lab, 0, &format!("restore --yes data {}/data", backups.display()), &["restored"]);
     for disk in lab.nodes.iter().flat_map(|node| &node.disks) {
         File::options().write(true).open(disk).and_then(|file| file.set_len(40 << 20)).unwrap();
@@ -85,10 +85,10 @@ fn storage_events_reach_every_timeline_and_alert_once() {
     expect_events(&lab, 0, "resize data", &["resized"]);
     wait_for_health(&lab, "Health: OK");
 
-    until("all timelines agree, and every member has raised each alert once", PATIENCE, || {
+    until("all timelines agree, and every member has raised each alert once", WAIT_TIMEOUT, || {
         let (timelines, raised) =
             ([0, 1, ARBITER].map(|side| storage_events(&lab, side)), fs::read_to_string(&alerts).unwrap());
-        let timeline = lab.types(ARBITER, "timeline -1");
+        let timeline = lab.run(ARBITER, "timeline -1");
         let is_once = |alert: &str| {
             let count = |process: u32| raised.lines().filter(|line| *line == format!("{process} {alert}")).count();
             // A node raises no alerts for the time in which it counts as lost.
@@ -106,78 +106,76 @@ fn storage_events_reach_every_timeline_and_alert_once() {
 
 #[test]
 fn node_without_quorum_shows_only_what_it_knows_of_itself() {
-    let mut lab = Lab::apart();
+    let mut lab = Lab::unstarted();
     lab.nodes[0].daemon_arguments.extend(["--http-listen".into(), "127.0.0.1:9942".into()]);
-    let lab = lab.begun();
-    lab.types(0, "resource create address vip address=10.77.0.100/24 --with data");
-    lab.wait_to_read(0, "status address", "Started alpha");
+    let lab = lab.started();
+    lab.run(0, "resource create address vip address=10.77.0.100/24 --with data");
+    lab.wait_for_output(0, "status address", "Started alpha");
     let get = |path: &str| {
         run(inside(&lab.nodes[0].namespace, "curl").args(["-sf", &format!("http://127.0.0.1:9942/{path}")]))
     };
-    until("the metrics count services", PATIENCE, || {
+    until("the metrics count services", WAIT_TIMEOUT, || {
         get("metrics").contains("shimai_service_instances").then_some(()).ok_or("no")
     });
 
     lab.network.unplug(0);
     lab.wait_served_by(1);
-    lab.wait_to_read(0, "status", "address:\t Stopped on this node");
-    lab.wait_to_read(0, "status", "data:\t Unpromoted on this node");
-    let status = lab.types(0, "status --full");
+    lab.wait_for_output(0, "status", "address:\t Stopped on this node");
+    lab.wait_for_output(0, "status", "data:\t Unpromoted on this node");
+    let status = lab.run(0, "status --full");
     assert!(status.starts_with("Health: NO QUORUM") && status.contains("unknown: no quorum for "), "{status}");
-    for text in [status, lab.nodes[0].shimai(&["top", "-1"]).out, lab.types(0, "why data")] {
+    for text in [status, lab.nodes[0].shimai(&["top", "-1"]).out, lab.run(0, "why data")] {
         let stale = ["Online", "Promoted", "Started", "granted to", "led by alpha", "DC: alpha"];
         assert!(text.contains("unknown") && !stale.iter().any(|words| text.contains(words)), "{text}");
     }
     let json = |text: String| serde_json::from_str::<Value>(&text).unwrap();
-    let overview = json(lab.types(0, "cluster status --json"));
+    let overview = json(lab.run(0, "cluster status --json"));
     assert!(overview["is_stale"] == true && overview["stale_for_s"].as_f64() > Some(1.0), "{overview}");
     for overview in [&overview, &json(get("report"))["cluster"]] {
         let roles: Vec<&Value> = overview["services"].as_array().unwrap().iter().map(|it| &it["role"]).collect();
         assert_eq!(roles, ["Unpromoted", "Unknown", "Unknown"], "{overview}");
         assert!(overview["volumes"][0]["granted_to"].is_null() && overview["nodes"][1]["state"] == "unknown");
     }
-    assert_eq!(json(lab.types(0, "status --json"))[0]["devices"][0]["quorum"], false);
+    assert_eq!(json(lab.run(0, "status --json"))[0]["devices"][0]["quorum"], false);
     let metrics = get("metrics");
     assert!(!metrics.contains("shimai_service_instances") && metrics.contains("member_silent_seconds{"), "{metrics}");
 
     // Long enough for monitors to report, which makes the node plan its stops again.
-    until("alpha has been cut off for a while", PATIENCE, || {
-        (json(lab.types(0, "cluster status --json"))["stale_for_s"].as_f64() > Some(13.0))
-            .then_some(())
-            .ok_or("not yet")
+    until("alpha has been cut off for a while", WAIT_TIMEOUT, || {
+        (json(lab.run(0, "cluster status --json"))["stale_for_s"].as_f64() > Some(13.0)).then_some(()).ok_or("not yet")
     });
     let log = fs::read_to_string(lab.nodes[0].log()).unwrap();
     assert_eq!(log.matches("this node has no quorum: stop address").count(), 1, "{log}");
     lab.network.heal();
     wait_for_health(&lab, "Health: OK");
-    let full = lab.types(0, "status --full");
+    let full = lab.run(0, "status --full");
     assert!(["Node Attributes:", "Migration Summary:", "Members:"].iter().all(|it| full.contains(it)), "{full}");
 }
 
 /// Waits until `why` gives this advice, and runs it; every command of it must be accepted.
 fn follow_advice(lab: &Lab, side: usize, subject: &str, expected: &str) {
-    let advice = until(&format!("`why {subject}` advises {expected}"), PATIENCE, || {
-        let text = lab.types(side, &format!("why {subject}"));
+    let advice = until(&format!("`why {subject}` advises {expected}"), WAIT_TIMEOUT, || {
+        let text = lab.run(side, &format!("why {subject}"));
         let advice = text.lines().find_map(|line| line.trim().strip_prefix("next: ")).map(str::to_owned);
         advice.filter(|advice| advice.contains(expected)).ok_or(text)
     });
     for command in advice.split("    ").next().unwrap().split(" && ") {
-        lab.types(side, command.strip_prefix("shimai ").unwrap());
+        lab.run(side, command.strip_prefix("shimai ").unwrap());
     }
 }
 
 #[test]
 fn advice_for_a_stopped_copy_is_accepted_on_every_member_and_starts_it() {
     let lab = Lab::new();
-    for (side, obstacle, cure) in [
+    for (side, obstacle, remedy) in [
         (0, "node standby bravo", "node unstandby bravo"),
         (1, "node standby bravo", "node unstandby bravo"),
         (ARBITER, "resource ban data-clone bravo", "constraint remove"),
     ] {
-        lab.types(0, obstacle);
-        wait_for_health(&lab, cure);
-        lab.wait_to_read(1, "role data", "Unconfigured");
-        follow_advice(&lab, side, "data", cure);
+        lab.run(0, obstacle);
+        wait_for_health(&lab, remedy);
+        lab.wait_for_output(1, "role data", "Unconfigured");
+        follow_advice(&lab, side, "data", remedy);
         wait_for_health(&lab, "Health: OK");
     }
     let events = storage_events(&lab, ARBITER);
@@ -186,27 +184,27 @@ fn advice_for_a_stopped_copy_is_accepted_on_every_member_and_starts_it() {
 
 #[test]
 fn advice_for_a_stopped_or_blocked_service_is_accepted_and_starts_it() {
-    let shop = Shop::open();
+    let shop = ShopCluster::start();
     let lab = &shop.lab;
     let rule = "constraint location rule shop score=-INFINITY id=no-rack not_defined rack";
-    for (obstacles, cure) in [
+    for (obstacles, remedy) in [
         (
             &["resource disable shop", "property set maintenance-mode=true"][..],
             "maintenance-mode && shimai resource enable",
         ),
         (&[rule], "constraint remove no-rack"),
     ] {
-        lab.types(0, obstacles[0]);
-        lab.wait_to_read(0, "status shop", "Stopped (");
-        obstacles[1..].iter().for_each(|line| drop(lab.types(0, line)));
-        follow_advice(lab, ARBITER, "shop", cure);
-        lab.wait_to_read(0, "status shop", "Started ");
+        lab.run(0, obstacles[0]);
+        lab.wait_for_output(0, "status shop", "Stopped (");
+        obstacles[1..].iter().for_each(|line| drop(lab.run(0, line)));
+        follow_advice(lab, ARBITER, "shop", remedy);
+        lab.wait_for_output(0, "status shop", "Started ");
     }
 
     let stuck = ["alpha", "bravo"].map(|node| lab.scratch().join(format!("stuck-{node}")));
     stuck.iter().for_each(|file| fs::write(file, "").unwrap());
-    lab.types(0, "resource disable shop");
-    lab.wait_to_read(ARBITER, "status shop", "(blocked)");
+    lab.run(0, "resource disable shop");
+    lab.wait_for_output(ARBITER, "status shop", "(blocked)");
     wait_for_health(lab, "WARNING: shop: it is blocked on");
     stuck.iter().for_each(|file| fs::remove_file(file).unwrap());
     follow_advice(lab, ARBITER, "shop", "resource cleanup shop");
@@ -215,17 +213,17 @@ fn advice_for_a_stopped_or_blocked_service_is_accepted_and_starts_it() {
 
 #[test]
 fn lint_and_the_log_warn_about_an_open_nbd_port_and_link() {
-    let mut lab = Lab::apart();
+    let mut lab = Lab::unstarted();
     lab.nodes[1].daemon_arguments = vec!["--nbd-listen".into(), "127.0.0.1:10809".into()];
     lab.nodes[1].edit_config("net {", "net { cram-hmac-alg sha256; shared-secret sesame;");
     for (side, is_open) in [(0, true), (1, false)] {
         lab.start(side);
-        lab.types(side, "up data");
-        let log = until("the log is written", PATIENCE, || {
+        lab.run(side, "up data");
+        let log = until("the log is written", WAIT_TIMEOUT, || {
             let log = fs::read_to_string(lab.nodes[side].log()).unwrap();
             if log.contains("Inconsistent") { Ok(log) } else { Err(log) }
         });
-        for text in [lab.types(side, "lint"), log] {
+        for text in [lab.run(side, "lint"), log] {
             assert_eq!([text.contains("NBD-NO-TLS"), text.contains("LINK-NO-AUTH")], [is_open; 2], "{text}");
         }
     }

@@ -20,14 +20,14 @@ const DISKS: &str = "/dev/vg/";
 const DISK_BYTES: u64 = 192 << 20;
 
 /// The machines of a cluster.
-pub(crate) struct Site {
+pub(crate) struct DocCluster {
     machines: Vec<Option<Machine>>,
     network: Network,
     /// Declared last, so that the files are removed after the machines have stopped.
-    _folder: TempDir,
+    _dir: TempDir,
 }
 
-impl Site {
+impl DocCluster {
     /// Boots the machines in `names` and runs the commands of section `title`. The configuration file comes from that
     /// section, or else from the top of the page.
     pub(crate) fn build(page: &str, title: &str, names: &[&'static str]) -> Self {
@@ -39,33 +39,33 @@ impl Site {
         let head = page.split("\n## ").next().unwrap_or_default();
         let configuration = block(text, "").or_else(|| block(head, "")).unwrap_or_default();
         let configuration = configuration.replace(ADDRESSES[0], ADDRESSES[1]);
-        let network = Network::of(names.len());
-        let folder = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a folder");
+        let network = Network::new(names.len());
+        let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a folder");
         let machines = names.iter().zip(&network.namespaces).map(|(name, namespace)| {
-            let folder = folder.path().join(name);
-            fs::create_dir_all(folder.join("disks")).expect("the folder is ours");
-            fs::write(folder.join("drbd.conf"), &configuration).expect("the folder is ours");
+            let dir = dir.path().join(name);
+            fs::create_dir_all(dir.join("disks")).expect("the folder is ours");
+            fs::write(dir.join("drbd.conf"), &configuration).expect("the folder is ours");
             for disk in configuration.split(DISKS).skip(1).filter_map(|rest| rest.split(';').next()) {
-                make_sparse(&folder.join("disks").join(disk), DISK_BYTES);
+                make_sparse(&dir.join("disks").join(disk), DISK_BYTES);
             }
-            Some(Machine::boot(name, namespace, folder))
+            Some(Machine::boot(name, namespace, dir))
         });
-        let site = Self { machines: machines.collect(), network, _folder: folder };
+        let cluster = Self { machines: machines.collect(), network, _dir: dir };
         let mut last_service = None;
         for line in commands(text) {
-            site.follow(&line, last_service.as_deref());
+            cluster.run_documented(&line, last_service.as_deref());
             if line.starts_with("shimai cluster init ") {
-                site.follow("shimai resource op defaults timeout=2min", None);
+                cluster.run_documented("shimai resource op defaults timeout=2min", None);
             }
-            let mut words = line.split_whitespace().skip_while(|word| *word != "create").skip(1);
-            last_service = words.next().map(str::to_owned).or(last_service);
+            let mut args = line.split_whitespace().skip_while(|arg| *arg != "create").skip(1);
+            last_service = args.next().map(str::to_owned).or(last_service);
         }
-        site.wait_started(&last_service.expect("the page makes services"));
-        site
+        cluster.wait_started(&last_service.expect("the page makes services"));
+        cluster
     }
 
     /// Runs a command on the machines that its comment names, by default the first.
-    fn follow(&self, line: &str, last_service: Option<&str>) {
+    fn run_documented(&self, line: &str, last_service: Option<&str>) {
         println!("{line}");
         let (command, comment) = line.split_once(" # ").unwrap_or((line, ""));
         match last_service {
@@ -81,10 +81,10 @@ impl Site {
             _ => comment.contains(machine.name),
         });
         for machine in machines {
-            let said = good(machine, command, &machine.types(command, &[]));
+            let stdout = assert_success(machine, command, &machine.run(command, &[]));
             if let Some((name, command)) = remote.and_then(|remote| remote.trim().split_once(' ')) {
                 let other = self.machines().find(|machine| machine.name == name).expect("it is one of them");
-                good(other, command, &other.types(command, said.as_bytes()));
+                assert_success(other, command, &other.run(command, stdout.as_bytes()));
             }
         }
     }
@@ -101,37 +101,37 @@ impl Site {
             line.starts_with(service) && line.contains("Started ")
         };
         until(&format!("{service} runs"), LONG, || {
-            let status = self.says("shimai status");
+            let status = self.output_of("shimai status");
             if status.lines().any(runs) { Ok(()) } else { Err(status) }
         });
     }
 
     /// Runs a command on the first running machine, and returns its standard output and error.
-    pub(crate) fn says(&self, line: &str) -> String {
-        let answer = self.machines().next().expect("one is left").types(line, &[]);
-        String::from_utf8_lossy(&answer.stdout).into_owned() + &String::from_utf8_lossy(&answer.stderr)
+    pub(crate) fn output_of(&self, line: &str) -> String {
+        let result = self.machines().next().expect("one is left").run(line, &[]);
+        String::from_utf8_lossy(&result.stdout).into_owned() + &String::from_utf8_lossy(&result.stderr)
     }
 
     /// Runs a script on the first machine, and returns its standard output. Every command in it must succeed.
     pub(crate) fn script(&self, script: &str) -> String {
         let machine = self.machines().next().expect("one is left");
-        good(machine, script, &machine.types(&format!("set -ex\n{script}"), &[]))
+        assert_success(machine, script, &machine.run(&format!("set -ex\n{script}"), &[]))
     }
 
     /// Repeats a command on the first machine until it succeeds.
     pub(crate) fn wait_for(&self, command: &str) {
         until(command, LONG, || {
-            let answer = self.machines().next().expect("one is left").types(command, &[]);
-            if answer.status.success() {
+            let result = self.machines().next().expect("one is left").run(command, &[]);
+            if result.status.success() {
                 return Ok(());
             }
             crate::pause(std::time::Duration::from_millis(200));
-            Err(format!("{answer:?}"))
+            Err(format!("{result:?}"))
         });
     }
 
     /// Pulls the plug of a machine.
-    pub(crate) fn lose(&mut self, name: &str) {
+    pub(crate) fn power_off(&mut self, name: &str) {
         println!("{name} loses its power");
         let is_it = |machine: &Option<Machine>| machine.as_ref().is_some_and(|machine| machine.name == name);
         let side = self.machines.iter().position(is_it).expect("it has power");
@@ -141,27 +141,27 @@ impl Site {
     }
 
     /// Waits until both copies of `data` are in sync, then powers off the node that serves it.
-    pub(crate) fn lose_the_one_that_serves(&mut self) {
+    pub(crate) fn power_off_primary(&mut self) {
         let serving = until("both copies are current", LONG, || {
-            let status = self.says("shimai status");
+            let status = self.output_of("shimai status");
             let granted = |name: &&str| status.contains(&format!("granted to {name}, up to date on [ alpha bravo ]"));
             ["alpha", "bravo"].into_iter().find(granted).ok_or(status)
         });
-        self.lose(serving);
+        self.power_off(serving);
     }
 
     /// Runs a client program in the switch's namespace.
     pub(crate) fn client(&self, program: &str, arguments: &[&str]) -> Result<String, String> {
-        let answer = output(inside(&self.network.hub, program).args(arguments));
+        let result = output(inside(&self.network.hub, program).args(arguments));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).trim().to_owned();
-        if answer.status.success() { Ok(text(&answer.stdout)) } else { Err(text(&answer.stderr)) }
+        if result.status.success() { Ok(text(&result.stdout)) } else { Err(text(&result.stderr)) }
     }
 }
 
-impl Drop for Site {
+impl Drop for DocCluster {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", self.says("shimai status"));
+            eprintln!("{}", self.output_of("shimai status"));
             for machine in self.machines() {
                 eprintln!("--- the end of {}'s log\n{}\n---", machine.name, machine.log_tail());
             }
@@ -170,9 +170,9 @@ impl Drop for Site {
 }
 
 /// Asserts that a command succeeded, and returns its standard output.
-fn good(machine: &Machine, command: &str, answer: &Output) -> String {
-    assert!(answer.status.success(), "{}: {command}: {answer:?}\n{}", machine.name, machine.log_tail());
-    String::from_utf8_lossy(&answer.stdout).into_owned()
+fn assert_success(machine: &Machine, command: &str, result: &Output) -> String {
+    assert!(result.status.success(), "{}: {command}: {result:?}\n{}", machine.name, machine.log_tail());
+    String::from_utf8_lossy(&result.stdout).into_owned()
 }
 
 /// The first section of a page whose title starts with `title`, or else the first such subsection.
@@ -189,7 +189,7 @@ pub(crate) fn block<'a>(text: &'a str, language: &str) -> Option<&'a str> {
 }
 
 /// What follows a section's first block of commands.
-pub(crate) fn further(section: &str) -> &str {
+pub(crate) fn after_first_block(section: &str) -> &str {
     section.split_once("```sh").and_then(|(_, rest)| rest.split_once("```")).expect("it has commands").1
 }
 

@@ -1,9 +1,9 @@
 //! Faults of a member's state directory, for the tests of the store and for the random-fault tests.
 
-use crate::harness::load::Dice;
+use crate::harness::load::Rng;
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
-use crate::lab::{Lab, PATIENCE};
+use crate::lab::{Lab, WAIT_TIMEOUT};
 use std::fs;
 use std::path::PathBuf;
 
@@ -26,23 +26,23 @@ pub(crate) const FILES: [&str; 9] = [
 /// What happens to one file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Damage {
-    CutShort,
+    Truncated,
     Removed,
     FlippedBit,
 }
 
 impl Damage {
-    pub(crate) const ALL: [Self; 3] = [Self::CutShort, Self::Removed, Self::FlippedBit];
+    pub(crate) const ALL: [Self; 3] = [Self::Truncated, Self::Removed, Self::FlippedBit];
 
     /// Damages a file in place, if it exists.
-    pub(crate) fn apply(self, path: &std::path::Path, dice: &mut Dice) {
+    pub(crate) fn apply(self, path: &std::path::Path, rng: &mut Rng) {
         use std::os::unix::fs::FileExt;
         let Ok(file) = fs::File::options().read(true).write(true).open(path) else { return };
-        let offset = dice.below(file.metadata().expect("the file is open").len().max(1));
+        let offset = rng.below(file.metadata().expect("the file is open").len().max(1));
         println!("{}: {self:?} at byte {offset}", path.display());
         let mut byte = [0];
         let damaged = match self {
-            Self::CutShort => file.set_len(offset),
+            Self::Truncated => file.set_len(offset),
             Self::Removed => fs::remove_file(path),
             Self::FlippedBit => {
                 file.read_at(&mut byte, offset).and_then(|_| file.write_all_at(&[byte[0] ^ 0x80], offset))
@@ -58,7 +58,7 @@ pub(crate) struct StateDirectories([PathBuf; 3]);
 impl StateDirectories {
     /// Mounts them. No daemon may run yet.
     pub(crate) fn mount(lab: &Lab) -> Self {
-        let paths = lab.nodes.each_ref().map(|node| node.folder.join("state"));
+        let paths = lab.nodes.each_ref().map(|node| node.dir.join("state"));
         for path in &paths {
             // `create-md` has already written there.
             let before = path.with_extension("before");
@@ -97,7 +97,7 @@ impl Drop for StateDirectories {
 
 /// The directory of a member's store and credentials.
 pub(crate) fn store_of(lab: &Lab, side: usize) -> PathBuf {
-    lab.nodes[side].folder.join("state/cluster")
+    lab.nodes[side].dir.join("state/cluster")
 }
 
 /// Writes more to the log than a member has reserved, through the daemon of `side`. Changes may be refused meanwhile.
@@ -111,8 +111,8 @@ pub(crate) fn exhaust_reserve(lab: &Lab, side: usize) {
 /// Waits until every member has its vote, and its files would survive a restart. Restarts a node that is fenced meanwhile.
 pub(crate) fn wait_for_votes(lab: &mut Lab, members: usize) {
     for side in 0..members {
-        until("the member has its vote and all its files", PATIENCE, || {
-            lab.revive();
+        until("the member has its vote and all its files", WAIT_TIMEOUT, || {
+            lab.restart_stopped();
             let votes = lab.nodes[side].shimai(&["quorum", "status"]);
             if !votes.out.contains(&format!("{members} of {members}")) {
                 return Err(votes.out + &votes.err);
@@ -134,16 +134,16 @@ pub(crate) fn wait_for_votes(lab: &mut Lab, members: usize) {
 }
 
 /// A fault of one member's store that needs no file system of its own.
-pub(crate) fn damage_store(lab: &mut Lab, side: usize, is_at_start: bool, dice: &mut Dice) {
+pub(crate) fn damage_store(lab: &mut Lab, side: usize, is_at_start: bool, rng: &mut Rng) {
     if is_at_start {
         lab.kill(side);
     }
-    let name = if dice.below(2) == 0 { "log" } else { FILES[dice.below(FILES.len() as u64) as usize] };
-    if !is_at_start && dice.below(4) == 0 {
+    let name = if rng.below(2) == 0 { "log" } else { FILES[rng.below(FILES.len() as u64) as usize] };
+    if !is_at_start && rng.below(4) == 0 {
         println!("the store of {} is removed", lab.nodes[side].name);
         // The daemon may recreate a file before the directory is empty.
         let _ = fs::remove_dir_all(store_of(lab, side));
     } else {
-        Damage::ALL[dice.below(3) as usize].apply(&store_of(lab, side).join(name), dice);
+        Damage::ALL[rng.below(3) as usize].apply(&store_of(lab, side).join(name), rng);
     }
 }

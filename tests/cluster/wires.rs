@@ -2,7 +2,7 @@
 
 use shimai::io::namespace::Namespace;
 use shimai::io::netlink::{Address, Netlink};
-use shimai::io::wires::End;
+use shimai::io::wires::NewInterface;
 use std::net::{IpAddr, Ipv4Addr, UdpSocket};
 use std::time::Duration;
 
@@ -31,10 +31,10 @@ fn passes(from: &UdpSocket, to: &UdpSocket, tries: u32) -> bool {
 /// Runs in its own thread, so that its namespaces disappear with it.
 #[test]
 fn a_cable_carries_in_both_directions_until_one_is_misdirected() {
-    let story = || {
+    let scenario = || {
         let (far, mut there) = (Namespace::begin().expect("we are root"), Netlink::open().expect("the kernel talks"));
         let (near, mut here) = (Namespace::begin().expect("we are root"), Netlink::open().expect("the kernel talks"));
-        let ends = [End { index: NEAR.0, name: "near0" }, End { index: FAR.0, name: "far0" }];
+        let ends = [NewInterface { index: NEAR.0, name: "near0" }, NewInterface { index: FAR.0, name: "far0" }];
         here.add_cable(ends[0], ends[1], &far).expect("there are cables");
         for (link, end) in [(&mut here, NEAR), (&mut there, FAR)] {
             link.put(&address(end), true).expect("it is free");
@@ -54,5 +54,5 @@ fn a_cable_carries_in_both_directions_until_one_is_misdirected() {
         }
         assert!(passes(&one, &other, 100));
     };
-    std::thread::spawn(story).join().expect("it ends well");
+    std::thread::spawn(scenario).join().expect("it ends well");
 }

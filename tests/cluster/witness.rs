@@ -5,7 +5,7 @@
 //! further request in that session may succeed.
 
 use crate::harness::configuration::RESOURCE;
-use crate::harness::load::{BLOCK, Dice};
+use crate::harness::load::{BLOCK, Rng};
 use crate::harness::nbd::Nbd;
 use crate::history::{History, Kind};
 use crate::pause;
@@ -18,43 +18,43 @@ use std::time::{Duration, Instant};
 /// The first block that the witnesses use, past the writer's blocks. `BLOCKS` is their number.
 const FIRST_BLOCK: u64 = 600;
 const BLOCKS: usize = 4;
-const REST: Duration = Duration::from_millis(3);
+const PAUSE: Duration = Duration::from_millis(3);
 
 /// The observations of both witnesses.
 #[derive(Default)]
-struct Book {
+struct Observations {
     /// A logical clock that ticks on every request and reply. Its values are also the request ids.
     order: u64,
     history: History,
     /// For each node, the id and send time of the last request that it served.
-    answered: [Option<(u64, Instant)>; 2],
+    last_served: [Option<(u64, Instant)>; 2],
     /// A description of the first reply in a session whose tenure had ended.
-    late: Option<String>,
+    stale_reply: Option<String>,
 }
 
 #[derive(Default)]
 struct Shared {
-    book: Mutex<Book>,
-    shall_stop: AtomicBool,
+    observations: Mutex<Observations>,
+    should_stop: AtomicBool,
 }
 
 /// The running witness clients.
-pub(crate) struct Witnesses {
+pub(crate) struct Observers {
     threads: Vec<JoinHandle<()>>,
     shared: Arc<Shared>,
 }
 
-impl Witnesses {
+impl Observers {
     /// Starts one witness on each node's NBD socket.
     pub(crate) fn start(sockets: [PathBuf; 2]) -> Self {
         let shared = Arc::<Shared>::default();
         let begin = |(node, socket): (usize, PathBuf)| {
-            let (shared, mut dice) = (Arc::clone(&shared), Dice::new(1 + node as u64));
+            let (shared, mut rng) = (Arc::clone(&shared), Rng::new(1 + node as u64));
             std::thread::spawn(move || {
-                while !shared.shall_stop.load(Ordering::Relaxed) {
+                while !shared.should_stop.load(Ordering::Relaxed) {
                     // An error means that this node is not serving.
-                    let _ = shared.watch(node, &socket, &mut dice);
-                    pause(2 * REST);
+                    let _ = shared.watch(node, &socket, &mut rng);
+                    pause(2 * PAUSE);
                 }
             })
         };
@@ -62,61 +62,62 @@ impl Witnesses {
     }
 
     /// True if `node` has served a request that was sent after `moment`.
-    pub(crate) fn has_answered_since(&self, node: usize, moment: Instant) -> bool {
-        self.shared.book().answered[node].is_some_and(|(_, sent)| sent > moment)
+    pub(crate) fn has_served_since(&self, node: usize, moment: Instant) -> bool {
+        self.shared.observations().last_served[node].is_some_and(|(_, sent)| sent > moment)
     }
 
     /// Stops the witnesses, and asserts that the history is linearizable and has no reply from an ended tenure.
     pub(crate) fn stop(mut self) {
-        self.shared.shall_stop.store(true, Ordering::Relaxed);
+        self.shared.should_stop.store(true, Ordering::Relaxed);
         self.threads.drain(..).for_each(|thread| thread.join().expect("no witness panics"));
-        let book = self.shared.book();
-        assert_eq!(book.late, None);
-        (0..BLOCKS).for_each(|block| book.history.judge(block).expect("the history is linearizable"));
+        let observations = self.shared.observations();
+        assert_eq!(observations.stale_reply, None);
+        (0..BLOCKS).for_each(|block| observations.history.judge(block).expect("the history is linearizable"));
     }
 }
 
-impl Drop for Witnesses {
+impl Drop for Observers {
     fn drop(&mut self) {
-        self.shared.shall_stop.store(true, Ordering::Relaxed);
+        self.shared.should_stop.store(true, Ordering::Relaxed);
     }
 }
 
 impl Shared {
     /// Locks the observations and advances the logical clock.
-    fn book(&self) -> MutexGuard<'_, Book> {
-        let mut book = self.book.lock().expect("no witness panics");
-        book.order += 1;
-        book
+    fn observations(&self) -> MutexGuard<'_, Observations> {
+        let mut observations = self.observations.lock().expect("no witness panics");
+        observations.order += 1;
+        observations
     }
 
     /// Runs one NBD session until it fails or the witnesses stop.
-    fn watch(&self, node: usize, socket: &Path, dice: &mut Dice) -> Result<(), String> {
+    fn watch(&self, node: usize, socket: &Path, rng: &mut Rng) -> Result<(), String> {
         let mut nbd = Nbd::open(socket, RESOURCE)?;
-        let mut first_answer = None;
-        while !self.shall_stop.load(Ordering::Relaxed) {
+        let mut first_reply = None;
+        while !self.should_stop.load(Ordering::Relaxed) {
             // Start each session with a read, to see which data the new tenure has.
-            let (block, is_read) = (dice.below(BLOCKS as u64), first_answer.is_none() || dice.below(3) > 0);
-            let mut book = self.book();
-            let (id, sent, elsewhere) = (book.order, Instant::now(), book.answered[1 - node]);
-            book.history.begin(id, if is_read { Kind::Read } else { Kind::Write(id) }, block as usize, id);
-            drop(book);
+            let (block, is_read) = (rng.below(BLOCKS as u64), first_reply.is_none() || rng.below(3) > 0);
+            let mut observations = self.observations();
+            let (id, sent, elsewhere) = (observations.order, Instant::now(), observations.last_served[1 - node]);
+            observations.history.begin(id, if is_read { Kind::Read } else { Kind::Write(id) }, block as usize, id);
+            drop(observations);
             let offset = (FIRST_BLOCK + block) * BLOCK;
             let value = match is_read {
                 true => u64::from_le_bytes(nbd.read(offset, 512)?[..8].try_into().expect("a sector has eight bytes")),
                 false => nbd.write(offset, &id.to_le_bytes().repeat(BLOCK as usize / 8)).map(|()| id)?,
             };
-            let mut book = self.book();
-            let heard = book.order;
-            book.history.end(id, value, heard, true);
-            book.answered[node] = Some((id, sent));
-            let first = *first_answer.get_or_insert(heard);
+            let mut observations = self.observations();
+            let replied_at = observations.order;
+            observations.history.end(id, value, replied_at, true);
+            observations.last_served[node] = Some((id, sent));
+            let first = *first_reply.get_or_insert(replied_at);
             if let Some((other, _)) = elsewhere.filter(|(other, _)| *other > first) {
-                book.late
+                observations
+                    .stale_reply
                     .get_or_insert(format!("node {node} answers {id} in a session of {first}, the other one {other}"));
             }
-            drop(book);
-            pause(REST);
+            drop(observations);
+            pause(PAUSE);
         }
         Ok(())
     }

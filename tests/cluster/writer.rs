@@ -4,7 +4,7 @@
 //! each block's legal contents across any number of moves.
 
 use crate::harness::configuration::RESOURCE;
-use crate::harness::load::{BLOCK, Dice, Ledger};
+use crate::harness::load::{BLOCK, Ledger, Rng};
 use crate::harness::nbd::Nbd;
 use crate::harness::wait::until;
 use crate::pause;
@@ -21,43 +21,43 @@ const BLOCKS: u64 = 500;
 /// Every Nth write has the FUA flag.
 const WRITES_PER_FUA: u64 = 50;
 /// The client pauses after this many writes, to keep a steady load without saturating the machine.
-const WRITES_PER_REST: u64 = 32;
-const REST: Duration = Duration::from_millis(10);
+const WRITES_PER_PAUSE: u64 = 32;
+const PAUSE: Duration = Duration::from_millis(10);
 
 /// A connector: opens the export, or returns why it cannot.
-pub(crate) type Door = Box<dyn FnMut() -> Result<Nbd, String> + Send>;
+pub(crate) type Connector = Box<dyn FnMut() -> Result<Nbd, String> + Send>;
 
 /// A handle to the writing client's thread.
 pub(crate) struct Writer {
     thread: Option<JoinHandle<Ledger>>,
-    shall_stop: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
     sessions: Arc<AtomicU64>,
 }
 
 impl Writer {
-    /// Starts writing. The connectors in `doors` are tried in turn.
-    pub(crate) fn start(mut doors: Vec<Door>, seed: u64) -> Self {
-        let (shall_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+    /// Starts writing. The connectors in `connectors` are tried in turn.
+    pub(crate) fn start(mut connectors: Vec<Connector>, seed: u64) -> Self {
+        let (should_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let sessions = Arc::new(AtomicU64::new(0));
-        let (is_over, count, opened) = (shall_stop.clone(), acknowledged.clone(), sessions.clone());
+        let (is_stopping, count, opened) = (should_stop.clone(), acknowledged.clone(), sessions.clone());
         let thread = std::thread::spawn(move || {
-            let (mut ledger, mut dice) = (Ledger::default(), Dice::new(seed));
-            while !is_over.load(Ordering::Relaxed) {
-                for door in &mut doors {
-                    let Ok(nbd) = door() else {
-                        pause(REST);
+            let (mut ledger, mut rng) = (Ledger::default(), Rng::new(seed));
+            while !is_stopping.load(Ordering::Relaxed) {
+                for connector in &mut connectors {
+                    let Ok(nbd) = connector() else {
+                        pause(PAUSE);
                         continue;
                     };
                     opened.fetch_add(1, Ordering::Relaxed);
-                    let mut session = Session { nbd, ledger: &mut ledger, flying: BTreeMap::new(), count: &count };
+                    let mut session = Session { nbd, ledger: &mut ledger, in_flight: BTreeMap::new(), count: &count };
                     // After any error, continue with the next connector.
-                    let _ = session.run(&mut dice, &is_over);
+                    let _ = session.run(&mut rng, &is_stopping);
                 }
             }
             ledger
         });
-        Self { thread: Some(thread), shall_stop, acknowledged, sessions }
+        Self { thread: Some(thread), should_stop, acknowledged, sessions }
     }
 
     /// How many writes were acknowledged so far.
@@ -81,7 +81,7 @@ impl Writer {
 
     /// Stops the writer and returns its ledger of what the disks must contain.
     pub(crate) fn stop(mut self) -> Ledger {
-        self.shall_stop.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         self.thread.take().expect("it is stopped once").join().expect("the writer does not panic")
     }
 }
@@ -90,7 +90,7 @@ impl Drop for Writer {
     /// Signals the thread without joining it, so that a failed test does not hang. The thread exits when the daemons
     /// do.
     fn drop(&mut self) {
-        self.shall_stop.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
     }
 }
 
@@ -98,28 +98,28 @@ struct Session<'a> {
     nbd: Nbd,
     ledger: &'a mut Ledger,
     /// The block and write number of each write in flight, by NBD cookie.
-    flying: BTreeMap<u64, (u64, u64)>,
+    in_flight: BTreeMap<u64, (u64, u64)>,
     count: &'a AtomicU64,
 }
 
 impl Session<'_> {
-    fn run(&mut self, dice: &mut Dice, is_over: &AtomicBool) -> Result<(), String> {
-        while !is_over.load(Ordering::Relaxed) {
-            while self.flying.len() < DEPTH {
-                self.begin(dice)?;
+    fn run(&mut self, rng: &mut Rng, is_stopping: &AtomicBool) -> Result<(), String> {
+        while !is_stopping.load(Ordering::Relaxed) {
+            while self.in_flight.len() < DEPTH {
+                self.begin(rng)?;
             }
             self.complete()?;
         }
-        while !self.flying.is_empty() {
+        while !self.in_flight.is_empty() {
             self.complete()?;
         }
         self.nbd.flush()
     }
 
-    fn begin(&mut self, dice: &mut Dice) -> Result<(), String> {
-        let busy: BTreeSet<u64> = self.flying.values().map(|(block, _)| *block).collect();
+    fn begin(&mut self, rng: &mut Rng) -> Result<(), String> {
+        let busy: BTreeSet<u64> = self.in_flight.values().map(|(block, _)| *block).collect();
         let block = loop {
-            let block = dice.below(BLOCKS);
+            let block = rng.below(BLOCKS);
             if !busy.contains(&block) {
                 break block;
             }
@@ -127,17 +127,17 @@ impl Session<'_> {
         let payload = self.ledger.begin(block);
         let number = self.ledger.writes();
         let cookie = self.nbd.begin_write(block * BLOCK, &payload, number.is_multiple_of(WRITES_PER_FUA))?;
-        self.flying.insert(cookie, (block, number));
-        if number.is_multiple_of(WRITES_PER_REST) {
-            pause(REST);
+        self.in_flight.insert(cookie, (block, number));
+        if number.is_multiple_of(WRITES_PER_PAUSE) {
+            pause(PAUSE);
         }
         Ok(())
     }
 
     fn complete(&mut self) -> Result<(), String> {
         let (cookie, result) = self.nbd.reply()?;
-        let (block, number) = self.flying.remove(&cookie).expect("the client knows its cookies");
-        result.map_err(|(number, words)| format!("error {number}: {words}"))?;
+        let (block, number) = self.in_flight.remove(&cookie).expect("the client knows its cookies");
+        result.map_err(|(number, message)| format!("error {number}: {message}"))?;
         self.ledger.settle(block, number);
         self.count.fetch_add(1, Ordering::Relaxed);
         Ok(())
@@ -145,6 +145,6 @@ impl Session<'_> {
 }
 
 /// Returns a connector for a node's unix socket.
-pub(crate) fn local(socket: std::path::PathBuf) -> Door {
+pub(crate) fn local_connector(socket: std::path::PathBuf) -> Connector {
     Box::new(move || Nbd::open(&socket, RESOURCE))
 }

@@ -109,11 +109,11 @@ fn relocate_store(site: &Site, member: &str) {
 
     let (mut records, file) = (relocated(&log), fs::metadata(site.path(&log)).unwrap());
     let mut head: Value = serde_json::from_str(&records[0]).unwrap();
-    let born = file.created().ok().map(|born| born.duration_since(UNIX_EPOCH).unwrap());
+    let created = file.created().ok().map(|created| created.duration_since(UNIX_EPOCH).unwrap());
     head["binding"] = json!({
         "machine": fs::read_to_string("/etc/machine-id").unwrap_or_default().trim(),
         "inode": file.ino(),
-        "born": born.map(|born| (born.as_secs(), born.subsec_nanos())),
+        "born": created.map(|created| (created.as_secs(), created.subsec_nanos())),
     });
     records[0] = head.to_string();
     write_records(&site.path(&log), &records);

@@ -16,9 +16,10 @@ fn released_commands_and_flags_are_still_accepted() {
         program.build();
         add_command(program.get_name(), &program, &mut current);
     }
-    for verb in shimai::cluster::words::VERBS {
-        let words = verb.grammar.split([' ', '[', ']', '|']);
-        current.extend(words.filter(|word| word.starts_with('-')).map(|flag| format!("shimai {} {flag}", verb.path)));
+    for verb in shimai::cluster::words::COMMANDS {
+        let tokens = verb.grammar.split([' ', '[', ']', '|']);
+        current
+            .extend(tokens.filter(|token| token.starts_with('-')).map(|flag| format!("shimai {} {flag}", verb.path)));
         current.insert(format!("shimai {}", verb.path));
     }
     let golden = golden_or_record("commands.txt", || current.iter().flat_map(|fact| [fact, "\n"]).collect());

@@ -26,8 +26,8 @@ fn control_requests_and_responses_keep_their_exact_encoding() {
 
 #[test]
 fn documents_inside_control_messages_keep_every_field() {
-    assert_samples_survive::<tools::Request>("control/agent-request");
-    assert_samples_survive::<tools::Reply>("control/agent-reply");
+    assert_samples_survive::<tools::ToolRequest>("control/agent-request");
+    assert_samples_survive::<tools::ToolReply>("control/agent-reply");
     assert_samples_survive::<checkpoint::CheckpointStatus>("control/checkpoint");
     assert_samples_survive::<split_brain::SplitBrainReport>("control/split-brain");
     assert_samples_survive::<overview::Overview>("control/overview");
@@ -51,12 +51,12 @@ fn log_entries_and_snapshots_keep_every_field() {
 #[test]
 fn calls_between_members_keep_every_field() {
     assert_samples_survive::<grants::Renewal>("members/renewal");
-    assert_samples_survive::<grants::Answer>("members/renewal-answer");
-    assert_samples_survive::<execution::Demand>("members/demand");
+    assert_samples_survive::<grants::RenewalReply>("members/renewal-answer");
+    assert_samples_survive::<execution::NodeRequest>("members/demand");
     assert_samples_survive::<execution::inquiry::InFlight>("members/in-flight");
-    assert_samples_survive::<controller::Declined>("members/declined");
-    assert_samples_survive::<controller::Force>("members/force");
-    assert_samples_survive::<overview::Work>("members/work");
+    assert_samples_survive::<controller::DeclinedStep>("members/declined");
+    assert_samples_survive::<controller::ForceRequest>("members/force");
+    assert_samples_survive::<overview::LeaderActivity>("members/work");
     assert_samples_survive::<catalogue::Description>("members/survey-description");
 }
 

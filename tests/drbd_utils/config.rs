@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-use crate::config_samples::{NODE, data, files, load, words};
+use crate::config_samples::{NODE, data, files, load, normalized_statements};
 
 fn drbdadm(path: &Path, version: &str) -> Output {
     Command::new("drbdadm")
@@ -63,7 +63,7 @@ fn files_accepted_by_drbdadm_produce_the_same_dump() {
             }
         };
         let ours = config.dump(NODE);
-        let (left, right) = (words(&theirs, false), words(&ours, false));
+        let (left, right) = (normalized_statements(&theirs, false), normalized_statements(&ours, false));
         if left != right {
             differences.push(format!("{name}:\n--- drbdadm\n{}\n--- ours\n{}", left.join("\n"), right.join("\n")));
         }

@@ -2,10 +2,10 @@
 
 use std::process::{Command, Stdio};
 
-use shimai::config::{Config, MemoryFiles, Served};
+use shimai::config::{Config, MemoryFiles, SupportedLimits};
 
-const EIGHT: &str = "8.4.11";
-const NINE: &str = "9.2.0";
+const VERSION_8: &str = "8.4.11";
+const VERSION_9: &str = "9.2.0";
 
 /// A pair with more statements in the resource and in alice's section.
 fn pair(resource: &str, host: &str) -> String {
@@ -34,26 +34,26 @@ fn accepted(version: &str, text: &str, remark: &str) -> Config {
         load(&config.dump("alice")).resolve("r", "alice").unwrap().peers,
         config.resolve("r", "alice").unwrap().peers
     );
-    let lints = config.lint(Some("r"), &Served { peers_max: 1, macs: Vec::new(), digests: vec!["crct10dif"] });
-    let said: String = lints.iter().map(|lint| lint.sentence.as_str()).collect();
-    assert!(said.contains(remark) && said.is_empty() == remark.is_empty(), "{text}\n{said}");
+    let lints = config.lint(Some("r"), &SupportedLimits { peers_max: 1, macs: Vec::new(), digests: vec!["crct10dif"] });
+    let messages: String = lints.iter().map(|lint| lint.message.as_str()).collect();
+    assert!(messages.contains(remark) && messages.is_empty() == remark.is_empty(), "{text}\n{messages}");
     config
 }
 
 #[test]
 fn obsolete_options_are_ignored_with_a_remark() {
-    accepted(EIGHT, &pair("disk { use-bmbv; }", ""), "use-bmbv in section disk has no effect");
+    accepted(VERSION_8, &pair("disk { use-bmbv; }", ""), "use-bmbv in section disk has no effect");
     for section in ["disk", "net", "startup", "handlers", "options", "proxy"] {
         for option in ["delay-probe-volume", "delay-probe-interval", "throttle-threshold", "hold-off-threshold"] {
-            accepted(EIGHT, &pair(&format!("{section} {{ {option} 4; }}"), ""), "is obsolete");
+            accepted(VERSION_8, &pair(&format!("{section} {{ {option} 4; }}"), ""), "is obsolete");
         }
     }
-    accepted(EIGHT, &pair("", "alternate-link-address 10.1.0.1:7789;"), "alternate-link-address is ignored");
+    accepted(VERSION_8, &pair("", "alternate-link-address 10.1.0.1:7789;"), "alternate-link-address is ignored");
 }
 
 #[test]
 fn values_that_drbdadm_does_not_check_are_clamped() {
-    for version in [EIGHT, NINE] {
+    for version in [VERSION_8, VERSION_9] {
         let config = accepted(version, &pair("disk { al-extents 65536; }", ""), "65534 is used instead");
         assert_eq!(config.resolve("r", "alice").unwrap().volumes[0].options.al_extents, 65_534);
     }
@@ -65,13 +65,13 @@ fn values_that_drbdadm_does_not_check_are_clamped() {
         ("net { socket-check-timeout 600; }", 300),
         ("net { unplug-watermark 0; }", 1),
     ] {
-        accepted(EIGHT, &pair(options, ""), &format!("{limit} is used instead"));
+        accepted(VERSION_8, &pair(options, ""), &format!("{limit} is used instead"));
     }
 }
 
 #[test]
 fn unusual_placements_are_accepted() {
-    for version in [EIGHT, NINE] {
+    for version in [VERSION_8, VERSION_9] {
         let config = accepted(version, &pair("", "disk { al-extents 3389; }"), "");
         let extents = |node| config.resolve("r", node).unwrap().volumes[0].options.al_extents;
         assert_eq!([extents("alice"), extents("bob")], [3389, 1237]);
@@ -80,7 +80,7 @@ fn unusual_placements_are_accepted() {
         accepted(version, pair("", "").trim_end_matches('}'), "no closing brace");
     }
     let text = pair("connection { address 10.0.0.1:7789; address 10.0.0.2:7789; }", "node-id 0;");
-    let config = accepted(NINE, &text.replace("on bob {", "on bob { node-id 1;"), "");
+    let config = accepted(VERSION_9, &text.replace("on bob {", "on bob { node-id 1;"), "");
     assert_eq!(config.resolve("r", "alice").unwrap().peers[0].name, "bob");
 }
 
@@ -95,5 +95,5 @@ fn resources_written_by_linstor_share_the_placeholder_disk() {
                connection {{ host \"alice\" address ipv4 10.0.0.1:{minor}; host \"bob\" address ipv4 10.0.0.2:{minor}; }} }}"
         )
     };
-    accepted(NINE, &(resource("r", 7000) + &resource("s", 7001)), "");
+    accepted(VERSION_9, &(resource("r", 7000) + &resource("s", 7001)), "");
 }

@@ -14,18 +14,18 @@ struct Links(tempfile::TempDir);
 
 impl Links {
     fn new() -> Self {
-        let folder = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a directory");
         for name in ["drbdadm", "drbdsetup"] {
-            symlink(env!("CARGO_BIN_EXE_shimai"), folder.path().join(name)).expect("the folder is ours");
+            symlink(env!("CARGO_BIN_EXE_shimai"), dir.path().join(name)).expect("the folder is ours");
         }
-        Self(folder)
+        Self(dir)
     }
 
     /// Exit code, standard output and standard error of our tool.
-    fn ours(&self, tool: &str, node: &str, words: &[&str]) -> (Option<i32>, String, String) {
+    fn run_shimai(&self, tool: &str, node: &str, args: &[&str]) -> (Option<i32>, String, String) {
         let mut command = Command::new(self.0.path().join(tool));
-        command.args(words).env("SHIMAI_NODE", node).env("SHIMAI_RUN_DIR", self.0.path());
-        told(command.env_remove("SHIMAI_CONFIG").stdin(Stdio::null()).output().expect("the program is built"))
+        command.args(args).env("SHIMAI_NODE", node).env("SHIMAI_RUN_DIR", self.0.path());
+        decode_output(command.env_remove("SHIMAI_CONFIG").stdin(Stdio::null()).output().expect("the program is built"))
     }
 
     fn write(&self, text: &str) -> String {
@@ -35,21 +35,21 @@ impl Links {
     }
 }
 
-fn theirs(node: &str, words: &[&str]) -> (Option<i32>, String, String) {
+fn run_drbdadm(node: &str, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = Command::new("drbdadm");
-    command.args(words).env("__DRBD_NODE__", node).env("DRBD_DRIVER_VERSION_OVERRIDE", "9.2.0").stdin(Stdio::null());
-    told(command.output().unwrap_or_else(|error| panic!("drbdadm (package drbd-utils): {error}")))
+    command.args(args).env("__DRBD_NODE__", node).env("DRBD_DRIVER_VERSION_OVERRIDE", "9.2.0").stdin(Stdio::null());
+    decode_output(command.output().unwrap_or_else(|error| panic!("drbdadm (package drbd-utils): {error}")))
 }
 
-fn told(output: Output) -> (Option<i32>, String, String) {
+fn decode_output(output: Output) -> (Option<i32>, String, String) {
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     (output.status.code(), text(output.stdout), text(output.stderr))
 }
 
 /// Returns the configuration files that both tools accept.
 fn files() -> Vec<PathBuf> {
-    let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/config/accepted/9");
-    let entries = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+    let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/config/accepted/9");
+    let entries = std::fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
     let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable folder").path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "res"));
     paths.sort();
@@ -59,8 +59,8 @@ fn files() -> Vec<PathBuf> {
 /// Returns the host names that follow `on` in a file.
 fn hosts(path: &Path) -> BTreeSet<String> {
     let text = std::fs::read_to_string(path).expect("the file is ours");
-    let words: Vec<&str> = text.split_whitespace().collect();
-    let hosts = words.windows(2).filter(|pair| pair[0] == "on").map(|pair| pair[1].trim_matches(['"', '{']).to_owned());
+    let args: Vec<&str> = text.split_whitespace().collect();
+    let hosts = args.windows(2).filter(|pair| pair[0] == "on").map(|pair| pair[1].trim_matches(['"', '{']).to_owned());
     hosts.filter(|host| !host.is_empty()).collect()
 }
 
@@ -71,13 +71,14 @@ fn sh_queries_match_drbdadm() {
     for path in files() {
         for host in hosts(&path) {
             let file = path.to_string_lossy();
-            let questions = QUERIES.iter().map(|query| vec!["-c", &file, query, "all"]);
-            for words in questions.chain([vec!["-c", &file, "sh-resources"], vec!["-c", &file, "sh-nop"]]) {
-                let ((exit, out, err), theirs) = (links.ours("drbdadm", &host, &words), theirs(&host, &words));
-                compared += usize::from(!theirs.1.is_empty());
-                if (exit, &out) != (theirs.0, &theirs.1) {
+            let queries_to_run = QUERIES.iter().map(|query| vec!["-c", &file, query, "all"]);
+            for args in queries_to_run.chain([vec!["-c", &file, "sh-resources"], vec!["-c", &file, "sh-nop"]]) {
+                let ((exit, out, err), expected) =
+                    (links.run_shimai("drbdadm", &host, &args), run_drbdadm(&host, &args));
+                compared += usize::from(!expected.1.is_empty());
+                if (exit, &out) != (expected.0, &expected.1) {
                     differences
-                        .push(format!("{host}: {words:?}\n--- theirs\n{theirs:?}\n--- ours\n{exit:?} {out}{err}"));
+                        .push(format!("{host}: {args:?}\n--- theirs\n{expected:?}\n--- ours\n{exit:?} {out}{err}"));
                 }
             }
         }
@@ -88,9 +89,9 @@ fn sh_queries_match_drbdadm() {
 
 /// Copies the configuration files and adds `disable-ip-verification`. Otherwise drbdadm checks the local addresses
 /// before it prints.
-fn copies(folder: &Path) -> Vec<PathBuf> {
+fn copies(dir: &Path) -> Vec<PathBuf> {
     const UNVERIFIED: &str = "global { disable-ip-verification; ";
-    let includes = folder.join("drbd.d");
+    let includes = dir.join("drbd.d");
     std::fs::create_dir(&includes).expect("the folder is ours");
     let source = files()[0].with_file_name("drbd.d");
     for entry in std::fs::read_dir(&source).expect("a readable folder") {
@@ -104,7 +105,7 @@ fn copies(folder: &Path) -> Vec<PathBuf> {
             false if text.contains("global {") => text.replacen("global {", UNVERIFIED, 1),
             false => format!("{UNVERIFIED}}} {text}"),
         };
-        let copy = folder.join(path.file_name().expect("a file"));
+        let copy = dir.join(path.file_name().expect("a file"));
         std::fs::write(&copy, text).expect("room");
         copy
     };
@@ -112,7 +113,7 @@ fn copies(folder: &Path) -> Vec<PathBuf> {
 }
 
 /// Closes the `<template>` elements, which drbdadm leaves open.
-fn closed(xml: &str) -> String {
+fn close_templates(xml: &str) -> String {
     let close = |line: &str| match line.trim_start().starts_with("<template ") {
         true => line.replace("\">", "\"/>") + "\n",
         false => format!("{line}\n"),
@@ -130,16 +131,17 @@ fn the_xml_of_a_configuration_is_that_of_drbdadm() {
         // Floating hosts have no name, so use one that matches no host.
         let names = if named.is_empty() { BTreeSet::from(["stranger".to_owned()]) } else { named };
         for host in names {
-            let resources = theirs(&host, &["-c", &file, "sh-resources"]).1;
+            let resources = run_drbdadm(&host, &["-c", &file, "sh-resources"]).1;
             let resources = resources.split_whitespace().filter(|_| host != "stranger");
             for target in ["all"].into_iter().chain(resources) {
-                let words = ["-c", &file, "dump-xml", target];
-                let ((exit, out, err), theirs) = (links.ours("drbdadm", &host, &words), theirs(&host, &words));
+                let args = ["-c", &file, "dump-xml", target];
+                let ((exit, out, err), expected) =
+                    (links.run_shimai("drbdadm", &host, &args), run_drbdadm(&host, &args));
                 compared += 1;
-                if (exit, out.clone()) != (theirs.0, closed(&theirs.1)) {
+                if (exit, out.clone()) != (expected.0, close_templates(&expected.1)) {
                     differences.push(format!(
-                        "{host}: {words:?}\n--- theirs {:?} {}\n{}\n--- ours {exit:?} {err}\n{out}",
-                        theirs.0, theirs.2, theirs.1
+                        "{host}: {args:?}\n--- theirs {:?} {}\n{}\n--- ours {exit:?} {err}\n{out}",
+                        expected.0, expected.2, expected.1
                     ));
                 }
             }
@@ -187,33 +189,33 @@ fn sh_queries_resolve_targets_like_drbdadm() {
         "nosuch:bravo",
         "all",
     ];
-    let mut questions: Vec<Vec<&str>> = Vec::new();
+    let mut queries_to_run: Vec<Vec<&str>> = Vec::new();
     for query in QUERIES.iter().chain(&["sh-nop", "sh-resources", "sh-udev", "sh-mod-parms", "sh-lr-of"]) {
-        questions.push(vec![query]);
+        queries_to_run.push(vec![query]);
         // For these queries drbdadm repeats its output for each target.
         let is_about_all = ["sh-resources", "sh-mod-parms"].contains(query);
         if !is_about_all {
-            questions.push(vec![query, "one", "data/2"]);
+            queries_to_run.push(vec![query, "one", "data/2"]);
         }
         let targets = targets.iter().filter(|target| **target != "all" || !is_about_all);
-        questions.extend(targets.map(|target| vec![*query, *target]));
+        queries_to_run.extend(targets.map(|target| vec![*query, *target]));
     }
-    questions.extend([
+    queries_to_run.extend([
         vec!["nosuch"],
         vec!["role"],
         vec!["-x"],
         vec!["sh-dev", "-v", "data"],
         vec!["-d", "sh-dev", "one"],
     ]);
-    questions.extend([vec!["sh-dev", "-n", "x", "data"], vec!["-S", "sh-dev", "all"]]);
+    queries_to_run.extend([vec!["sh-dev", "-n", "x", "data"], vec!["-S", "sh-dev", "all"]]);
     let mut differences = Vec::new();
-    for question in questions {
-        let words = [&["-c", &file], &question[..]].concat();
-        let (ours, theirs) = (links.ours("drbdadm", "alpha", &words), theirs("alpha", &words));
+    for query_args in queries_to_run {
+        let args = [&["-c", &file], &query_args[..]].concat();
+        let (ours, expected) = (links.run_shimai("drbdadm", "alpha", &args), run_drbdadm("alpha", &args));
         // The usage texts differ.
-        let is_usage = theirs.1.contains("USAGE");
-        if ours.0 != theirs.0 || ours.1 != theirs.1 && !is_usage {
-            differences.push(format!("{question:?}\n--- theirs\n{theirs:?}\n--- ours\n{ours:?}"));
+        let is_usage = expected.1.contains("USAGE");
+        if ours.0 != expected.0 || ours.1 != expected.1 && !is_usage {
+            differences.push(format!("{query_args:?}\n--- theirs\n{expected:?}\n--- ours\n{ours:?}"));
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));

@@ -1,6 +1,6 @@
 //! Tests of inspection commands and rarely used commands. They check each command's effect, not only its exit code.
 
-use crate::harness::cluster::{moved_kib, peer};
+use crate::harness::cluster::{peer, transferred_kib};
 use crate::harness::configuration::{PORT, RESOURCE};
 use crate::harness::disks::{read_at, write_at};
 use crate::harness::nbd::Nbd;
@@ -26,30 +26,30 @@ fn wiped_metadata_is_gone_and_restored_metadata_is_as_before() {
         write_mib(&cluster, 4);
         cluster.wait_in_sync();
         cluster.b.ok(&["down", RESOURCE]);
-        let (text, place) = (cluster.scratch().join("bravo.md"), &cluster.b.metadata[0]);
+        let (text, location) = (cluster.scratch().join("bravo.md"), &cluster.b.metadata[0]);
         fs::write(&text, cluster.b.ok(&["dump-md", RESOURCE])).expect("the folder is ours");
-        let before = without_remarks(&place.drbdmeta(&["dump-md"]));
+        let before = without_comments(&location.drbdmeta(&["dump-md"]));
         let data = read_at(&cluster.b.disks[0], 0, 4 << 20);
 
-        let sentence = cluster.b.refused(&["wipe-md", RESOURCE], 1);
-        assert!(sentence.contains("nothing was changed"), "{sentence}");
-        assert_eq!(without_remarks(&place.drbdmeta(&["dump-md"])), before, "without --force nothing is wiped");
+        let message = cluster.b.refused(&["wipe-md", RESOURCE], 1);
+        assert!(message.contains("nothing was changed"), "{message}");
+        assert_eq!(without_comments(&location.drbdmeta(&["dump-md"])), before, "without --force nothing is wiped");
         cluster.b.ok(&["wipe-md", "--force", RESOURCE]);
-        let sentence = cluster.b.refused(&["up", RESOURCE], 10);
-        assert!(sentence.contains("(119)"), "{sentence}");
+        let message = cluster.b.refused(&["up", RESOURCE], 10);
+        assert!(message.contains("(119)"), "{message}");
         cluster.b.ok(&["down", RESOURCE]);
 
         cluster.b.ok(&["restore-md", "--force", RESOURCE, &text.to_string_lossy()]);
-        assert_eq!(without_remarks(&place.drbdmeta(&["dump-md"])), before);
+        assert_eq!(without_comments(&location.drbdmeta(&["dump-md"])), before);
         assert_eq!(read_at(&cluster.b.disks[0], 0, 4 << 20), data, "the data are nobody's business here");
         cluster.b.up();
         cluster.assert_in_sync_and_identical();
-        assert_eq!(moved_kib(&cluster.b), 0, "nothing had to be resynced");
+        assert_eq!(transferred_kib(&cluster.b), 0, "nothing had to be resynced");
     }
 }
 
 /// Removes drbdmeta's comment lines, such as the timestamp, from a dump.
-fn without_remarks(dump: &str) -> String {
+fn without_comments(dump: &str) -> String {
     dump.lines().filter(|line| !line.starts_with('#')).collect::<Vec<_>>().join("\n")
 }
 
@@ -62,7 +62,7 @@ fn invalidate_remote_causes_a_full_resync() {
     for mib in [1, 3, 40] {
         write_at(&cluster.b.disks[0], (mib << 20) + 512, &[0xee; 512]);
     }
-    let before = moved_kib(&cluster.b);
+    let before = transferred_kib(&cluster.b);
     cluster.a.ok(&["invalidate-remote", RESOURCE]);
     cluster.b.wait("all of it has arrived", LONG, |status| {
         peer(status).volumes[0].received_kib - before >= status.volumes[0].size_sectors / 2
@@ -92,7 +92,7 @@ fn a_dumped_configuration_brings_the_pair_up() {
         assert!(text.contains(&format!(":{PORT}")) && text.contains("resync-rate"), "{text}");
         fs::write(node.config(), &text).expect("the folder is ours");
         let again = node.ok(&["dump", RESOURCE]);
-        assert_eq!(without_remarks(&again), without_remarks(&text), "it is dumped as it stands");
+        assert_eq!(without_comments(&again), without_comments(&text), "it is dumped as it stands");
     }
     cluster.create_md();
     cluster.start();
@@ -140,7 +140,7 @@ fn show_gi_explains_the_generations_that_get_gi_prints() {
 fn shutdown_exits_cleanly_and_needs_no_resync() {
     let mut cluster = Cluster::with_primary(Options::default());
     write_mib(&cluster, 2);
-    let mut daemon = cluster.a.taken();
+    let mut daemon = cluster.a.take_daemon();
     cluster.a.ok(&["shutdown"]);
     assert_eq!(ended("shimaid after shutdown", &mut daemon, SHORT), Some(0));
     assert!(
@@ -150,7 +150,7 @@ fn shutdown_exits_cleanly_and_needs_no_resync() {
     cluster.a.start();
     cluster.a.up();
     cluster.assert_in_sync_and_identical();
-    assert_eq!(moved_kib(&cluster.a), 0, "nothing had to be resynced");
+    assert_eq!(transferred_kib(&cluster.a), 0, "nothing had to be resynced");
 }
 
 #[test]
@@ -204,30 +204,30 @@ fn status_verbose_and_statistics_show_details_and_counters() {
         );
     }
     let counters = cluster.a.ok(&["status", "--statistics", RESOURCE]);
-    let words: Vec<&str> = counters.split_whitespace().collect();
+    let args: Vec<&str> = counters.split_whitespace().collect();
     let size = format!("size:{}", status.volumes[0].size_sectors / 2);
     for counter in [size.as_str(), "written:3072", "sent:3072", "received:0", "out-of-sync:0", "upper-pending:0"] {
-        assert!(words.contains(&counter), "{counter} is not in\n{counters}");
+        assert!(args.contains(&counter), "{counter} is not in\n{counters}");
     }
     let there = cluster.b.ok(&["status", "--statistics", RESOURCE]);
-    assert!(there.split_whitespace().any(|word| word == "received:3072"), "{there}");
+    assert!(there.split_whitespace().any(|field| field == "received:3072"), "{there}");
 }
 
 #[test]
 fn a_configuration_on_standard_input_serves_the_whole_command() {
     let cluster = Cluster::new(Options::default());
-    let shimai = |words: &[&str]| {
+    let shimai = |args: &[&str]| {
         let config = fs::File::open(cluster.a.config()).expect("the harness wrote it");
         let mut command = Command::new(SHIMAI);
-        command.args(["--config", "-", "--node", cluster.a.name]).args(words).stdin(config);
+        command.args(["--config", "-", "--node", cluster.a.name]).args(args).stdin(config);
         let output = command.output().expect("shimai can be run");
         (output.status.code(), String::from_utf8_lossy(&output.stderr).into_owned())
     };
     // The configuration is needed twice: to look up the minor, and then the disk.
     assert_eq!(shimai(&["create-md", "minor-0"]), (Some(0), String::new()));
     assert_eq!(shimai(&["dump-md", "minor-0"]), (Some(0), String::new()));
-    for words in [&["restore-md", RESOURCE][..], &["restore-md", "minor-0", "-"]] {
-        let (exit, told) = shimai(words);
-        assert!(exit == Some(1) && told.starts_with("standard input cannot be both"), "{told}");
+    for args in [&["restore-md", RESOURCE][..], &["restore-md", "minor-0", "-"]] {
+        let (exit, result) = shimai(args);
+        assert!(exit == Some(1) && result.starts_with("standard input cannot be both"), "{result}");
     }
 }

@@ -3,7 +3,7 @@
 use crate::harness::cluster::{is_connected, wait_disk};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::network::inside;
-use crate::harness::node::{Answer, SHIMAI};
+use crate::harness::node::{CommandResult, SHIMAI};
 use crate::harness::tools::{find, output, run, tool};
 use crate::harness::wait::SHORT;
 use crate::harness::{Cluster, Node, Options};
@@ -42,12 +42,12 @@ impl Agent {
         Self { programs }
     }
 
-    /// Wraps `shimai` so that the shell code `words` runs before each `shimai VERB data` from the agent.
-    fn before(&self, verb: &str, words: &str) {
+    /// Wraps `shimai` so that the shell code `code` runs before each `shimai VERB data` from the agent.
+    fn run_before(&self, verb: &str, code: &str) {
         let (text, program) = (self.programs.join("text"), self.programs.join("shimai"));
         fs::write(
             &text,
-            format!("#!/bin/sh\ncase $* in *' {verb} {RESOURCE}') {words} ;; esac\nexec '{SHIMAI}' \"$@\"\n"),
+            format!("#!/bin/sh\ncase $* in *' {verb} {RESOURCE}') {code} ;; esac\nexec '{SHIMAI}' \"$@\"\n"),
         )
         .unwrap();
         fs::remove_file(&program).unwrap();
@@ -55,7 +55,7 @@ impl Agent {
     }
 
     /// Runs an action with extra parameters. The action gets at least five seconds.
-    fn call(&self, node: &Node, action: &str, parameters: &[(&str, &str)]) -> Answer {
+    fn call(&self, node: &Node, action: &str, parameters: &[(&str, &str)]) -> CommandResult {
         let agent = Path::new(env!("CARGO_MANIFEST_DIR")).join("ra/volume");
         let mut command = inside(&node.namespace, &agent.to_string_lossy());
         command.arg(action).env("PATH", format!("{}:/usr/sbin:/usr/bin:/sbin:/bin", self.programs.display()));
@@ -69,39 +69,39 @@ impl Agent {
         }
         let output = output(&mut command);
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        Answer { exit: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+        CommandResult { exit: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
     }
 
     /// Runs an action and asserts its exit code. If `reason` is not empty, the last `ocf-exit-reason` line must contain
     /// it.
-    fn ends(&self, node: &Node, action: &str, parameters: &[(&str, &str)], (exit, reason): (i32, &str)) {
-        let answer = self.call(node, action, parameters);
-        let mut reasons = answer.err.lines().filter_map(|line| line.strip_prefix("ocf-exit-reason:"));
-        let is_told = reason.is_empty() || reasons.next_back().is_some_and(|line| line.contains(reason));
+    fn assert_result(&self, node: &Node, action: &str, parameters: &[(&str, &str)], (exit, reason): (i32, &str)) {
+        let result = self.call(node, action, parameters);
+        let mut reasons = result.err.lines().filter_map(|line| line.strip_prefix("ocf-exit-reason:"));
+        let is_reported = reason.is_empty() || reasons.next_back().is_some_and(|line| line.contains(reason));
         assert!(
-            answer.exit == Some(exit) && is_told,
-            "{}: {action} {parameters:?} should end with {exit} and {reason:?}: {answer:?}\n{}",
+            result.exit == Some(exit) && is_reported,
+            "{}: {action} {parameters:?} should end with {exit} and {reason:?}: {result:?}\n{}",
             node.name,
             node.log_tail()
         );
     }
 
     /// Runs an action without extra parameters and asserts its exit code.
-    fn does(&self, node: &Node, action: &str, exit: i32) {
-        self.ends(node, action, &[], (exit, ""));
+    fn assert_exit(&self, node: &Node, action: &str, exit: i32) {
+        self.assert_result(node, action, &[], (exit, ""));
     }
 
     /// Runs `monitor` and asserts its exit code and promotion score. `None` means that the score is deleted.
-    fn scores(&self, node: &Node, parameters: &[(&str, &str)], exit: i32, score: Option<u32>) {
-        self.ends(node, "monitor", parameters, (exit, ""));
-        let told = fs::read_to_string(score_file(node)).expect("the agent has told a score");
+    fn assert_score(&self, node: &Node, parameters: &[(&str, &str)], exit: i32, score: Option<u32>) {
+        self.assert_result(node, "monitor", parameters, (exit, ""));
+        let reported = fs::read_to_string(score_file(node)).expect("the agent has told a score");
         let expected = score.map_or("--delete".into(), |score| format!("--update {score}"));
-        assert_eq!(told.trim(), format!("--promotion {expected}"), "{} {parameters:?}", node.name);
+        assert_eq!(reported.trim(), format!("--promotion {expected}"), "{} {parameters:?}", node.name);
     }
 }
 
 fn score_file(node: &Node) -> PathBuf {
-    node.folder.join("score")
+    node.dir.join("score")
 }
 
 #[test]
@@ -116,7 +116,7 @@ fn the_scripts_are_plain_sh() {
 fn agent_exit_codes_distinguish_call_parameter_and_node_errors() {
     let cluster = Cluster::new(Options::default());
     let (agent, a) = (Agent::new(&cluster), &cluster.a);
-    agent.does(a, "dance", UNIMPLEMENTED);
+    agent.assert_exit(a, "dance", UNIMPLEMENTED);
     let described = agent.call(a, "meta-data", &[("drbd_resource", "")]);
     assert!(described.exit == Some(SUCCESS) && described.out.contains("<resource-agent name=\"volume\""));
     for (parameters, expected) in [
@@ -128,16 +128,16 @@ fn agent_exit_codes_distinguish_call_parameter_and_node_errors() {
         (&[("drbd_resource", "elsewhere")], (ARGUMENTS, "there is no resource elsewhere")),
         (&[("drbdconf", "/no/such/file")], (INSTALLED, "/no/such/file")),
     ] {
-        agent.ends(a, "validate-all", parameters, expected);
+        agent.assert_result(a, "validate-all", parameters, expected);
     }
     // A probe must report "not running", even with bad parameters.
     for parameters in [&[][..], &[("drbd_resource", "elsewhere")], &[("drbdconf", "/no/such/file")]] {
-        agent.ends(a, "monitor", parameters, (NOT_RUNNING, ""));
-        agent.ends(a, "stop", parameters, (SUCCESS, ""));
+        agent.assert_result(a, "monitor", parameters, (NOT_RUNNING, ""));
+        agent.assert_result(a, "stop", parameters, (SUCCESS, ""));
     }
-    agent.ends(a, "start", &[], (GENERIC, "start this service"));
+    agent.assert_result(a, "start", &[], (GENERIC, "start this service"));
     fs::remove_file(agent.programs.join("shimai")).expect("the folder is ours");
-    agent.ends(a, "monitor", &[], (INSTALLED, "install it"));
+    agent.assert_result(a, "monitor", &[], (INSTALLED, "install it"));
 }
 
 /// Runs the life cycle of a clone. Actions are repeated, because a manager may retry them.
@@ -147,42 +147,42 @@ fn the_agent_starts_promotes_demotes_and_stops() {
     let agent = Agent::new(&cluster);
     cluster.start();
     let (a, b) = (&cluster.a, &cluster.b);
-    agent.ends(a, "start", &[], (GENERIC, "next: shimai create-md"));
-    agent.does(a, "stop", SUCCESS);
+    agent.assert_result(a, "start", &[], (GENERIC, "next: shimai create-md"));
+    agent.assert_exit(a, "stop", SUCCESS);
     cluster.create_md();
-    agent.ends(a, "promote", &[], (NOT_RUNNING, "data is not up"));
-    agent.ends(a, "monitor", &[("CRM_meta_interval", "10000")], (NOT_RUNNING, "data is not up"));
-    agent.does(a, "demote", SUCCESS);
-    agent.ends(a, "start", &[("wfc_timeout", "0")], (SUCCESS, ""));
+    agent.assert_result(a, "promote", &[], (NOT_RUNNING, "data is not up"));
+    agent.assert_result(a, "monitor", &[("CRM_meta_interval", "10000")], (NOT_RUNNING, "data is not up"));
+    agent.assert_exit(a, "demote", SUCCESS);
+    agent.assert_result(a, "start", &[("wfc_timeout", "0")], (SUCCESS, ""));
     for node in [a, b] {
-        agent.does(node, "start", SUCCESS);
+        agent.assert_exit(node, "start", SUCCESS);
     }
     cluster.wait_both("connected", is_connected);
-    agent.scores(a, &[], SUCCESS, None);
-    agent.ends(a, "promote", &[], (GENERIC, "next: "));
+    agent.assert_score(a, &[], SUCCESS, None);
+    agent.assert_result(a, "promote", &[], (GENERIC, "next: "));
     a.ok(&["new-current-uuid", "--clear-bitmap", RESOURCE]);
     cluster.wait_in_sync();
     for action in ["promote", "promote"] {
-        agent.does(a, action, SUCCESS);
+        agent.assert_exit(a, action, SUCCESS);
     }
-    agent.scores(a, &[], PROMOTED, Some(10000));
+    agent.assert_score(a, &[], PROMOTED, Some(10000));
     // The wrapper lets a second attempt succeed, so a retry would be detected.
-    agent.before("primary", r#"[ -e "$SCORE.tried" ] && exit 0; touch "$SCORE.tried""#);
-    agent.ends(b, "promote", &[("fail_promote_early_if_peer_primary", "true")], (GENERIC, "data"));
-    agent.before("primary", ":");
-    agent.ends(b, "promote", &[("CRM_meta_timeout", "7000")], (GENERIC, "data"));
+    agent.run_before("primary", r#"[ -e "$SCORE.tried" ] && exit 0; touch "$SCORE.tried""#);
+    agent.assert_result(b, "promote", &[("fail_promote_early_if_peer_primary", "true")], (GENERIC, "data"));
+    agent.run_before("primary", ":");
+    agent.assert_result(b, "promote", &[("CRM_meta_timeout", "7000")], (GENERIC, "data"));
     for action in ["demote", "demote", "stop", "stop"] {
-        agent.does(a, action, SUCCESS);
+        agent.assert_exit(a, action, SUCCESS);
     }
-    agent.does(a, "monitor", NOT_RUNNING);
-    agent.does(b, "promote", SUCCESS);
+    agent.assert_exit(a, "monitor", NOT_RUNNING);
+    agent.assert_exit(b, "promote", SUCCESS);
     // With a broken or missing configuration, the resource counts as stopped and `stop` succeeds.
     a.edit_config("resource data", "resource {");
-    agent.does(a, "monitor", NOT_RUNNING);
-    agent.does(a, "stop", SUCCESS);
+    agent.assert_exit(a, "monitor", NOT_RUNNING);
+    agent.assert_exit(a, "stop", SUCCESS);
     fs::remove_file(a.config()).expect("the harness wrote it");
-    agent.does(a, "monitor", NOT_RUNNING);
-    agent.does(a, "stop", SUCCESS);
+    agent.assert_exit(a, "monitor", NOT_RUNNING);
+    agent.assert_exit(a, "stop", SUCCESS);
 }
 
 /// A failed stop would get the node fenced.
@@ -195,12 +195,12 @@ fn daemon_exit_during_an_action_passes_stop_and_fails_promote() {
     for (action, verb, exit) in
         [("stop", "down", SUCCESS), ("demote", "secondary", SUCCESS), ("promote", "primary", GENERIC)]
     {
-        for patience in [":", &until_gone] {
+        for timeout in [":", &until_gone] {
             cluster.a.ok(&[if action == "promote" { "secondary" } else { "primary" }, RESOURCE]);
-            agent.before(verb, &format!("'{SHIMAI}' shutdown; {patience}"));
-            agent.does(&cluster.a, action, exit);
+            agent.run_before(verb, &format!("'{SHIMAI}' shutdown; {timeout}"));
+            agent.assert_exit(&cluster.a, action, exit);
             cluster.a.stop();
-            agent.does(&cluster.a, "monitor", NOT_RUNNING);
+            agent.assert_exit(&cluster.a, "monitor", NOT_RUNNING);
             cluster.a.start();
             cluster.a.up();
             cluster.wait_in_sync();
@@ -214,12 +214,12 @@ fn the_agent_scores_data_and_tells_failures_apart() {
     let cluster = Cluster::ready(Options::default());
     let (agent, a, b) = (Agent::new(&cluster), &cluster.a, &cluster.b);
     let other_scores = [("adjust_master_score", "1 2 3 4")];
-    agent.scores(b, &[], SUCCESS, Some(10000));
-    agent.does(a, "promote", SUCCESS);
-    agent.scores(b, &other_scores, SUCCESS, Some(4));
-    agent.scores(b, &[("remove_master_score_if_peer_primary", "true")], SUCCESS, None);
+    agent.assert_score(b, &[], SUCCESS, Some(10000));
+    agent.assert_exit(a, "promote", SUCCESS);
+    agent.assert_score(b, &other_scores, SUCCESS, Some(4));
+    agent.assert_score(b, &[("remove_master_score_if_peer_primary", "true")], SUCCESS, None);
     b.ok(&["detach", RESOURCE]);
-    agent.scores(b, &[], SUCCESS, Some(10));
+    agent.assert_score(b, &[], SUCCESS, Some(10));
     b.ok(&["attach", RESOURCE]);
     cluster.wait_in_sync();
     // The peer is disconnected.
@@ -227,31 +227,31 @@ fn the_agent_scores_data_and_tells_failures_apart() {
     b.wait("the peer has gone", SHORT, |status| {
         status.peers.iter().all(|peer| peer.connection < ConnectionState::Connected)
     });
-    agent.scores(a, &[], PROMOTED, Some(10000));
-    agent.scores(b, &[], SUCCESS, Some(1000));
+    agent.assert_score(a, &[], PROMOTED, Some(10000));
+    agent.assert_score(b, &[], SUCCESS, Some(1000));
     b.ok(&["outdate", RESOURCE]);
-    agent.scores(b, &other_scores, SUCCESS, None);
+    agent.assert_score(b, &other_scores, SUCCESS, None);
     a.ok(&["connect", RESOURCE]);
     cluster.wait_in_sync();
     // A Secondary that is stopped while its peer is Primary is Outdated afterwards.
-    agent.ends(b, "stop", &[("stop_outdates_secondary", "true")], (SUCCESS, ""));
+    agent.assert_result(b, "stop", &[("stop_outdates_secondary", "true")], (SUCCESS, ""));
     a.ok(&["disconnect", RESOURCE]);
     b.up();
     wait_disk(b, DiskState::Outdated);
     // First a Primary without usable data, then a frozen daemon.
     a.ok(&["detach", "--force", RESOURCE]);
-    agent.ends(a, "monitor", &[], (FAILED_PROMOTED, "shimai why data"));
+    agent.assert_result(a, "monitor", &[], (FAILED_PROMOTED, "shimai why data"));
     b.signal(Signal::SIGSTOP);
-    agent.ends(b, "monitor", &[("CRM_meta_timeout", "7000")], (GENERIC, "role data"));
+    agent.assert_result(b, "monitor", &[("CRM_meta_timeout", "7000")], (GENERIC, "role data"));
     b.signal(Signal::SIGCONT);
-    agent.does(b, "monitor", SUCCESS);
+    agent.assert_exit(b, "monitor", SUCCESS);
     // A daemon that is only unreachable still has its resources up.
     let socket = b.run_dir().join("control.sock");
     let elsewhere = socket.with_extension("away");
     fs::rename(&socket, &elsewhere).expect("it is there");
     for action in ["monitor", "stop"] {
-        agent.ends(b, action, &[], (GENERIC, "shimaid is running"));
+        agent.assert_result(b, action, &[], (GENERIC, "shimaid is running"));
     }
     fs::rename(&elsewhere, &socket).expect("it was there");
-    agent.does(b, "monitor", SUCCESS);
+    agent.assert_exit(b, "monitor", SUCCESS);
 }

@@ -74,7 +74,7 @@ fn a_loop_device_whose_file_is_truncated_fails() {
     let cluster = Cluster::new(Options { disk_mib: 16, ..Options::default() });
     let device = LoopDevice::attach(&cluster.b.disks[0], 512);
     cluster.b.edit_config(&cluster.b.disks[0].display().to_string(), device.path());
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     set_length(&cluster.b.disks[0], 8 * MIB);
     wait_disk(&cluster.b, DiskState::Diskless);
     drop(cluster);
@@ -87,7 +87,7 @@ fn unplugged_device_with_external_metadata_returns_with_its_data() {
     let (file, saved) = (cluster.b.disks[0].clone(), cluster.scratch().join("saved"));
     let device = LoopDevice::attach(&file, 512);
     cluster.b.edit_config(&file.display().to_string(), device.path());
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["down", RESOURCE]);
     fs::copy(&file, &saved).expect("there is room");
     let update_size = || run(tool("losetup").args(["--set-capacity", device.path()]));
@@ -121,9 +121,9 @@ fn a_truncated_metadata_file_fails_the_disk() {
 fn a_removed_or_replaced_file_is_a_warning_until_it_is_back() {
     let cluster = Cluster::with_primary(Options { disk_mib: 8, ..Options::default() });
     let (disk, elsewhere) = (&cluster.b.disks[0], cluster.scratch().join("elsewhere"));
-    let wait_for = |command: &str, words: &str| {
-        until(words, SHORT, || match cluster.b.ok(&[command, RESOURCE]) {
-            text if text.contains(words) => Ok(()),
+    let wait_for = |command: &str, needle: &str| {
+        until(needle, SHORT, || match cluster.b.ok(&[command, RESOURCE]) {
+            text if text.contains(needle) => Ok(()),
             text => Err(text),
         });
     };

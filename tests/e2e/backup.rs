@@ -31,17 +31,17 @@ fn wait_until_shared(node: &Node) {
 
 /// Takes a backup, asserts that it is of `kind`, and returns the KiB read.
 fn backup(cluster: &Cluster, node: &Node, kind: &str) -> u64 {
-    let said = node.ok(&["backup", RESOURCE, cluster.scratch().to_str().unwrap()]);
-    let kib = said.split_once(&format!(": {kind}, ")).and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
-    kib.unwrap_or_else(|| panic!("not {kind}: {said}"))
+    let output = node.ok(&["backup", RESOURCE, cluster.scratch().to_str().unwrap()]);
+    let kib = output.split_once(&format!(": {kind}, ")).and_then(|(_, rest)| rest.split(' ').next()?.parse().ok());
+    kib.unwrap_or_else(|| panic!("not {kind}: {output}"))
 }
 
-fn folder(cluster: &Cluster, number: usize) -> String {
+fn backup_dir(cluster: &Cluster, number: usize) -> String {
     format!("{}/{RESOURCE}/{number:06}", cluster.scratch().display())
 }
 
 fn file(cluster: &Cluster, number: usize, volume: u64) -> PathBuf {
-    format!("{}/volume-{volume}.qcow2", folder(cluster, number)).into()
+    format!("{}/volume-{volume}.qcow2", backup_dir(cluster, number)).into()
 }
 
 fn read_by_qemu(cluster: &Cluster, number: usize, volume: u64) -> Vec<u8> {
@@ -92,7 +92,7 @@ fn a_chain_taken_over_two_failovers_restores_to_the_same_bytes() {
         assert!(read_by_qemu(&cluster, number, 0) == expected, "QEMU reads {number}");
         qemu_io(&cluster.a.nbd_uri(0), &["write -P 9 0 4M", "write -P 9 48M 8M"]);
         cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);
-        cluster.a.ok(&["restore", "--yes", RESOURCE, &folder(&cluster, number)]);
+        cluster.a.ok(&["restore", "--yes", RESOURCE, &backup_dir(&cluster, number)]);
         assert!(cluster.nodes().iter().all(|node| contents(node) == expected), "{number} is restored");
     }
 }
@@ -100,30 +100,35 @@ fn a_chain_taken_over_two_failovers_restores_to_the_same_bytes() {
 /// Numbered, strictly sequential writes cycle through 512 offsets on two volumes.
 #[test]
 fn a_backup_among_writes_is_of_one_instant_on_all_volumes() {
-    const PLACES: u64 = 512;
-    let place = |number: u64| (number % 2, ((number % PLACES / 2 * 37 % 256) << 16) as usize);
+    const POSITIONS: u64 = 512;
+    let position = |number: u64| (number % 2, ((number % POSITIONS / 2 * 37 % 256) << 16) as usize);
     let payload = |number: u64| number.to_le_bytes().repeat(512);
     let mut cluster = Cluster::with_primary(Options { volumes: 2, disk_mib: 20, ..Options::default() });
     let open = |volume| Nbd::open(&cluster.a.nbd_socket(), &format!("{RESOURCE}/{volume}")).unwrap();
     let (mut clients, done) = ([0, 1].map(open), std::sync::Arc::new(AtomicU64::new(0)));
     let written = done.clone();
     let writer = std::thread::spawn(move || {
-        for (number, (volume, at)) in (1..).map(|number| (number, place(number))) {
+        for (number, (volume, at)) in (1..).map(|number| (number, position(number))) {
             if clients[volume as usize].write(at as u64, &payload(number)).is_err() {
                 return;
             }
             written.store(number, Ordering::SeqCst);
         }
     });
-    until("a round is written", LONG, || if done.load(Ordering::SeqCst) > PLACES { Ok(()) } else { Err("not yet") });
+    until("a round is written", LONG, || if done.load(Ordering::SeqCst) > POSITIONS { Ok(()) } else { Err("not yet") });
     for (number, node) in (1..=4).zip(cluster.nodes().into_iter().cycle()) {
         let before = done.load(Ordering::SeqCst);
         backup(&cluster, node, if number == 1 { "full" } else { "incremental" });
         let images = [0, 1].map(|volume| read_by_qemu(&cluster, number, volume));
         let found = |(volume, at): (u64, usize)| &images[volume as usize][at..at + 4096];
-        let last = (0..PLACES).map(|it| u64::from_le_bytes(*found(place(it)).first_chunk().unwrap())).max().unwrap();
+        let last =
+            (0..POSITIONS).map(|it| u64::from_le_bytes(*found(position(it)).first_chunk().unwrap())).max().unwrap();
         assert!(last >= before, "backup {number} ends with {last}, and {before} was acknowledged");
-        assert_eq!((last + 1 - PLACES..=last).find(|it| found(place(*it)) != payload(*it)), None, "before {last}");
+        assert_eq!(
+            (last + 1 - POSITIONS..=last).find(|it| found(position(*it)) != payload(*it)),
+            None,
+            "before {last}"
+        );
         wait_until_shared(node);
     }
     assert!(!writer.is_finished(), "no write has failed");
@@ -137,14 +142,14 @@ fn chain_survives_restart_and_resize_but_not_a_crash_of_both_nodes() {
         Cluster::with_primary(Options { meta_disk: MetaDisk::Flexible, disk_mib: 16, ..Options::default() });
     backup(&cluster, &cluster.a, "full");
     qemu_io(&cluster.a.nbd_uri(0), &["write -P 1 1M 4k"]);
-    let come_back = |cluster: &mut Cluster| {
+    let restart = |cluster: &mut Cluster| {
         cluster.start();
         cluster.up();
         cluster.wait_in_sync();
         cluster.a.ok(&["primary", RESOURCE]);
     };
     assert_eq!([cluster.a.stop(), cluster.b.stop()], [Some(0); 2]);
-    come_back(&mut cluster);
+    restart(&mut cluster);
     assert_eq!(backup(&cluster, &cluster.a, "incremental"), 64);
 
     cluster.nodes().iter().for_each(|node| write_at(&node.disks[0], (20 << 20) - 4096, &[7; 4096]));
@@ -156,7 +161,7 @@ fn chain_survives_restart_and_resize_but_not_a_crash_of_both_nodes() {
 
     cluster.a.kill9();
     cluster.b.kill9();
-    come_back(&mut cluster);
+    restart(&mut cluster);
     backup(&cluster, &cluster.b, "full");
 }
 
@@ -198,17 +203,17 @@ fn restore_is_refused_without_yes_while_in_use_or_from_a_damaged_chain() {
     let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap();
     for byte in [1, 2] {
         client.write(u64::from(byte) << 20, &[byte; 4096]).unwrap();
-        let words = ["backup", "--if-preferred", RESOURCE, cluster.scratch().to_str().unwrap()];
+        let args = ["backup", "--if-preferred", RESOURCE, cluster.scratch().to_str().unwrap()];
         assert_eq!(
-            cluster.nodes().map(|node| node.ok(&words).contains("skipping the backup on this node")),
+            cluster.nodes().map(|node| node.ok(&args).contains("skipping the backup on this node")),
             [true, false]
         );
     }
     client.write(0, &[3; 4096]).unwrap();
-    let (before, last) = (contents(&cluster.a), folder(&cluster, 2));
+    let (before, last) = (contents(&cluster.a), backup_dir(&cluster, 2));
     let refused = |node: &Node, why: &str| {
-        let said = node.refused(&["restore", "--yes", RESOURCE, &last], 20);
-        assert!(said.contains(why), "{said}");
+        let output = node.refused(&["restore", "--yes", RESOURCE, &last], 20);
+        assert!(output.contains(why), "{output}");
     };
     refused(&cluster.b, "restore it on the Primary");
     refused(&cluster.a, "is in use");
@@ -244,12 +249,12 @@ fn a_disk_that_is_put_back_to_an_earlier_state_has_no_checkpoints() {
     let earlier = fs::read(&cluster.b.disks[0]).unwrap();
     cluster.b.ok(&["attach", RESOURCE]);
     checkpoints(&cluster.b, "create");
-    for is_put_back in [false, true] {
+    for is_restored in [false, true] {
         cluster.b.ok(&["detach", RESOURCE]);
-        if is_put_back {
+        if is_restored {
             write_at(&cluster.b.disks[0], 0, &earlier);
         }
         cluster.b.ok(&["attach", RESOURCE]);
-        assert_eq!(checkpoints(&cluster.b, "list").is_empty(), is_put_back);
+        assert_eq!(checkpoints(&cluster.b, "list").is_empty(), is_restored);
     }
 }

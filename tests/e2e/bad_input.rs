@@ -93,13 +93,13 @@ fn unrelated_data_is_refused() {
     assert!(why.to_lowercase().contains("unrelated") && why.contains("create-md"), "{why}");
 }
 
-/// Returns `file:line:column` of the last word of `words` in a node's configuration.
-fn place(node: &Node, words: &str) -> String {
+/// Returns `file:line:column` of the last word of `needle` in a node's configuration.
+fn location(node: &Node, needle: &str) -> String {
     let text = fs::read_to_string(node.config()).expect("the harness wrote it");
     let mut lines = text.lines().enumerate();
-    let last = words.rfind(' ').map_or(0, |space| space + 1);
-    let found = lines.find_map(|(number, line)| Some((number + 1, line.find(words)? + last + 1)));
-    let (line, column) = found.unwrap_or_else(|| panic!("{words:?} is not in\n{text}"));
+    let last = needle.rfind(' ').map_or(0, |space| space + 1);
+    let found = lines.find_map(|(number, line)| Some((number + 1, line.find(needle)? + last + 1)));
+    let (line, column) = found.unwrap_or_else(|| panic!("{needle:?} is not in\n{text}"));
     format!("{}:{line}:{column}", node.config().display())
 }
 
@@ -108,29 +108,29 @@ fn a_typo_is_found_with_line_and_column_and_the_nearest_option() {
     let mut cluster = Cluster::new(Options::default());
     cluster.a.start();
     cluster.a.edit_config("protocol C", "protocl C");
-    let answer = cluster.a.shimai(&["up", RESOURCE]);
-    assert!(answer.exit != Some(0), "{answer:?}");
-    let place = place(&cluster.a, "protocl");
-    assert!(answer.err.contains(&place), "{place} is not in {}", answer.err);
-    assert!(answer.err.contains("protocol"), "the nearest option is named: {}", answer.err);
+    let result = cluster.a.shimai(&["up", RESOURCE]);
+    assert!(result.exit != Some(0), "{result:?}");
+    let location = location(&cluster.a, "protocl");
+    assert!(result.err.contains(&location), "{location} is not in {}", result.err);
+    assert!(result.err.contains("protocol"), "the nearest option is named: {}", result.err);
 }
 
 #[test]
 fn a_value_out_of_range_is_refused_with_the_range() {
     let mut cluster = Cluster::new(Options { net: vec!["max-buffers 1"], ..Options::default() });
     cluster.a.start();
-    let answer = cluster.a.shimai(&["up", RESOURCE]);
-    let sentence = "max-buffers 1 is out of range; it takes a number from 32 to 131072 (pages of 4 KiB)";
-    let place = place(&cluster.a, "max-buffers 1");
-    assert!(answer.exit != Some(0) && answer.err.contains(&format!("{place}: {sentence}")), "{place}: {answer:?}");
+    let result = cluster.a.shimai(&["up", RESOURCE]);
+    let message = "max-buffers 1 is out of range; it takes a number from 32 to 131072 (pages of 4 KiB)";
+    let location = location(&cluster.a, "max-buffers 1");
+    assert!(result.exit != Some(0) && result.err.contains(&format!("{location}: {message}")), "{location}: {result:?}");
 }
 
 #[test]
 fn a_disk_without_metadata_is_not_attached() {
     let mut cluster = Cluster::new(Options::default());
     cluster.a.start();
-    let sentence = cluster.a.refused(&["up", RESOURCE], 10);
-    assert!(sentence.contains("(119)") && sentence.contains("create-md"), "{sentence}");
+    let message = cluster.a.refused(&["up", RESOURCE], 10);
+    assert!(message.contains("(119)") && message.contains("create-md"), "{message}");
 }
 
 /// The superblock of v08 metadata is in the last 4 KiB of the disk.
@@ -143,8 +143,8 @@ fn a_torn_superblock_is_not_attached() {
     let whole = read_at(disk, offset, 4096);
     // Overwrite half of the magic number at 0x3c, like a torn sector.
     write_at(disk, offset + 0x3c, &[0xff, 0xff]);
-    let sentence = cluster.b.refused(&["up", RESOURCE], 10);
-    assert!(sentence.contains("(119) no metadata found (magic 0xffff026b)"), "{sentence}");
+    let message = cluster.b.refused(&["up", RESOURCE], 10);
+    assert!(message.contains("(119) no metadata found (magic 0xffff026b)"), "{message}");
     write_at(disk, offset, &whole);
     cluster.b.up();
     cluster.assert_in_sync_and_identical();
@@ -160,8 +160,8 @@ fn a_corrupt_superblock_of_v09_is_not_attached() {
     // offset.
     let whole = read_at(disk, offset, 4096);
     write_at(disk, offset + 0x44, &[0x12, 0x34]);
-    let sentence = cluster.b.refused(&["up", RESOURCE], 10);
-    assert!(sentence.contains("(119) v09 al_offset: expected -64, found 305463232"), "{sentence}");
+    let message = cluster.b.refused(&["up", RESOURCE], 10);
+    assert!(message.contains("(119) v09 al_offset: expected -64, found 305463232"), "{message}");
     write_at(disk, offset, &whole);
     cluster.b.up();
     cluster.assert_in_sync_and_identical();
@@ -175,8 +175,8 @@ fn another_nodes_disk_is_not_attached() {
     cluster.a.ok(&["secondary", RESOURCE]);
     cluster.a.ok(&["down", RESOURCE]);
     fs::copy(&cluster.a.disks[0], &cluster.b.disks[0]).expect("there is room");
-    let sentence = cluster.b.refused(&["up", RESOURCE], 10);
-    assert!(sentence.contains("node"), "{sentence}");
+    let message = cluster.b.refused(&["up", RESOURCE], 10);
+    assert!(message.contains("node"), "{message}");
 }
 
 #[test]
@@ -186,8 +186,8 @@ fn a_lone_node_is_not_promoted_without_up_to_date_data() {
     cluster.a.start();
     cluster.a.up();
     wait_disk(&cluster.a, DiskState::Inconsistent);
-    let sentence = cluster.a.refused(&["primary", RESOURCE], 17);
-    assert!(sentence.contains("(-2) Need access to UpToDate data: volume 0 is Inconsistent here"), "{sentence}");
+    let message = cluster.a.refused(&["primary", RESOURCE], 17);
+    assert!(message.contains("(-2) Need access to UpToDate data: volume 0 is Inconsistent here"), "{message}");
 }
 
 #[test]
@@ -195,15 +195,15 @@ fn an_outdated_node_is_not_promoted() {
     let cluster = Cluster::with_primary(Options::default());
     cluster.b.ok(&["disconnect", RESOURCE]);
     cluster.b.ok(&["outdate", RESOURCE]);
-    let sentence = cluster.b.refused(&["primary", RESOURCE], 17);
-    assert!(sentence.contains("(-2) Need access to UpToDate data: volume 0 is Outdated here"), "{sentence}");
+    let message = cluster.b.refused(&["primary", RESOURCE], 17);
+    assert!(message.contains("(-2) Need access to UpToDate data: volume 0 is Outdated here"), "{message}");
 }
 
 #[test]
 fn there_is_no_second_primary() {
     let cluster = Cluster::with_primary(Options::default());
-    let sentence = cluster.b.refused(&["primary", RESOURCE], 11);
-    assert!(sentence.contains("(-1) Multiple primaries not allowed by config"), "{sentence}");
+    let message = cluster.b.refused(&["primary", RESOURCE], 11);
+    assert!(message.contains("(-1) Multiple primaries not allowed by config"), "{message}");
     assert_eq!(cluster.b.ok(&["role", RESOURCE]), "Secondary/Primary\n");
 }
 
@@ -214,8 +214,8 @@ fn a_second_daemon_in_the_same_run_directory_ends() {
     let mut second = spawn(&mut cluster.a.daemon_command(), &log);
     let code = ended("the second daemon", &mut second, SHORT);
     assert_ne!(code, Some(0));
-    let words = fs::read_to_string(log).expect("it complained");
-    assert!(words.contains(&cluster.a.process().to_string()), "the first is named: {words}");
+    let needle = fs::read_to_string(log).expect("it complained");
+    assert!(needle.contains(&cluster.a.process().to_string()), "the first is named: {needle}");
     cluster.a.assert_alive();
 }
 
@@ -223,12 +223,12 @@ fn a_second_daemon_in_the_same_run_directory_ends() {
 fn a_second_daemon_does_not_get_the_disk() {
     let cluster = Cluster::with_primary(Options::default());
     // A node of a second pair, configured with the disk that is in use.
-    let mut thief = Cluster::new(Options::default());
-    let (own, others) = (thief.a.disks[0].display().to_string(), cluster.a.disks[0].display().to_string());
-    thief.a.edit_config(&own, &others);
-    thief.a.start();
-    let sentence = thief.a.refused(&["up", RESOURCE], 10);
-    assert!(sentence.contains("(114)") || sentence.contains("in use"), "{sentence}");
+    let mut second_cluster = Cluster::new(Options::default());
+    let (own, others) = (second_cluster.a.disks[0].display().to_string(), cluster.a.disks[0].display().to_string());
+    second_cluster.a.edit_config(&own, &others);
+    second_cluster.a.start();
+    let message = second_cluster.a.refused(&["up", RESOURCE], 10);
+    assert!(message.contains("(114)") || message.contains("in use"), "{message}");
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     nbd.write(0, &[1; 4096]).expect("the owner goes on");
 }

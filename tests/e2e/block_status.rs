@@ -18,12 +18,12 @@ const MIB: u64 = 1 << 20;
 /// Returns the offset and length of each extent that has exactly `flags` in `context`.
 fn map(uri: &str, context: &str, flags: u64) -> Vec<[u64; 2]> {
     let extents = nbdinfo_all(&[&format!("--map={context}"), "--json", uri]);
-    places(&extents, "offset", |extent| extent["type"] == flags)
+    matching_ranges(&extents, "offset", |extent| extent["type"] == flags)
 }
 
-fn places(extents: &Value, offset: &str, is_meant: impl Fn(&&Value) -> bool) -> Vec<[u64; 2]> {
-    let meant = extents.as_array().expect("a list").iter().filter(is_meant);
-    meant.map(|extent| [offset, "length"].map(|key| extent[key].as_u64().expect("a number"))).collect()
+fn matching_ranges(extents: &Value, offset: &str, is_selected: impl Fn(&&Value) -> bool) -> Vec<[u64; 2]> {
+    let selected = extents.as_array().expect("a list").iter().filter(is_selected);
+    selected.map(|extent| [offset, "length"].map(|key| extent[key].as_u64().expect("a number"))).collect()
 }
 
 #[test]
@@ -37,7 +37,7 @@ fn holes_are_where_nothing_was_written() {
     // QEMU asks for one extent at a time.
     let extents = run(tool("qemu-img").args(["map", "-f", "raw", "--output=json", &uri]));
     let extents = serde_json::from_str(&extents).expect("it prints JSON");
-    assert_eq!(places(&extents, "start", |extent| extent["zero"] == false), data);
+    assert_eq!(matching_ranges(&extents, "start", |extent| extent["zero"] == false), data);
 }
 
 #[test]
@@ -89,9 +89,12 @@ fn one_command_zeroes_nine_gibibytes_on_both_disks() {
     // A following DISC must not abort the command.
     socket.write_all(&[&b"\x21\xe4\x1c\x71\0\0\0\x02"[..], &[0; 24]].concat()).expect("it reads");
     // Greeting, ACK, two info replies, ACK, and the command's reply.
-    let mut said = [0; 18 + 20 + 32 + 34 + 20 + 32];
-    socket.read_exact(&mut said).expect("it answers");
-    assert!(said.ends_with(&[&b"\x6e\x8a\x27\x8c\0\x01\0\0a cookie"[..], &offset, &[0; 8]].concat()), "{said:x?}");
+    let mut received = [0; 18 + 20 + 32 + 34 + 20 + 32];
+    socket.read_exact(&mut received).expect("it answers");
+    assert!(
+        received.ends_with(&[&b"\x6e\x8a\x27\x8c\0\x01\0\0a cookie"[..], &offset, &[0; 8]].concat()),
+        "{received:x?}"
+    );
     for (node, place) in cluster.nodes().into_iter().flat_map(|node| [4 << 30, 8 << 30].map(|place| (node, place))) {
         assert!(read_at(&node.disks[0], place, 4 << 20).iter().all(|byte| *byte == 0), "{} at {place}", node.name);
         assert_eq!(read_at(&node.disks[0], END - 512, 1024), [[0; 512], [5; 512]].concat());

@@ -36,7 +36,7 @@ fn a_pair_comes_up_as_in_the_guide() {
             "after-sb-2pri disconnect",
         ],
         disk: vec!["on-io-error detach"],
-        is_plain: true,
+        uses_default_timing: true,
         ..Options::default()
     });
     let expected =

@@ -14,10 +14,10 @@ use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Node, Options};
 
 /// Waits until `why` says these words; all that it says.
-fn why_says(node: &Node, words: &str) -> String {
-    until(&format!("why says {words:?}"), LONG, || {
+fn wait_for_why(node: &Node, text: &str) -> String {
+    until(&format!("why says {text:?}"), LONG, || {
         let why = node.ok(&["why", RESOURCE]);
-        if why.contains(words) { Ok(why) } else { Err(why) }
+        if why.contains(text) { Ok(why) } else { Err(why) }
     })
 }
 
@@ -29,9 +29,9 @@ fn attach_that_the_handshake_refuses_fails_with_the_reason() {
         .set_generations("1234567890ABCDEE:0000000000000000:1111111111111110:2222222222222220:1:1:0:0:0:0:0");
     let refused = cluster.b.refused(&["attach", RESOURCE], 10);
     assert!(refused.contains("nrelated") && refused.contains("disk0.img"), "{refused}");
-    let why = why_says(&cluster.b, "nrelated");
+    let why = wait_for_why(&cluster.b, "nrelated");
     assert!(why.contains("create-md destroys"), "{why}");
-    assert!(why_says(&cluster.a, "bravo tried to attach a disk for volume 0").contains("nrelated"));
+    assert!(wait_for_why(&cluster.a, "bravo tried to attach a disk for volume 0").contains("nrelated"));
 }
 
 #[test]
@@ -40,18 +40,18 @@ fn why_names_what_a_resync_that_does_not_begin_waits_for() {
     let cluster = Cluster::new(Options { disk_mib: 8, handlers, ..Options::default() });
     let hold = cluster.scratch().join("hold");
     cluster.b.edit_config("$HOLD", &hold.display().to_string());
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     fs::write(&hold, "").expect("the directory is ours");
     cluster.b.ok(&["disconnect", RESOURCE]);
     let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary");
     client.write(0, &[1; 4096]).expect("the disk is good");
     cluster.nodes().into_iter().for_each(|node| drop(node.shimai(&["connect", RESOURCE])));
-    why_says(&cluster.b, "the before-resync handler on this node is still running");
-    why_says(&cluster.a, "bravo does not reply; check its disk");
+    wait_for_why(&cluster.b, "the before-resync handler on this node is still running");
+    wait_for_why(&cluster.a, "bravo does not reply; check its disk");
     fs::remove_file(&hold).expect("the directory is ours");
     cluster.wait_in_sync();
-    why_says(&cluster.a, "all is well");
+    wait_for_why(&cluster.a, "all is well");
 }
 
 #[test]
@@ -61,8 +61,8 @@ fn wait_connect_gives_the_reason_why_the_handshake_failed() {
     cluster.b.edit_config("protocol C", "protocol A");
     cluster.b.up();
     cluster.b.wait("the handshake fails", LONG, is_stand_alone);
-    let answer = cluster.b.shimai(&["wait-connect", RESOURCE]);
-    assert!(answer.exit != Some(0) && answer.err.contains("incompatible protocol"), "{answer:?}");
+    let result = cluster.b.shimai(&["wait-connect", RESOURCE]);
+    assert!(result.exit != Some(0) && result.err.contains("incompatible protocol"), "{result:?}");
 }
 
 #[test]
@@ -72,7 +72,7 @@ fn why_names_the_address_from_which_the_peer_really_connects() {
     cluster.create_md();
     cluster.start();
     cluster.up();
-    let why = why_says(&cluster.a, "a connection from 10.77.0.2 was rejected");
+    let why = wait_for_why(&cluster.a, "a connection from 10.77.0.2 was rejected");
     assert!(why.contains("10.77.0.9:7789"), "{why}");
 }
 
@@ -87,7 +87,7 @@ fn why_explains_a_resync_that_an_mtu_mismatch_stalls() {
     run(inside(&cluster.b.namespace, "iptables").args(drop_large));
     cluster.a.ok(&["primary", "--force", RESOURCE]);
     for node in cluster.nodes() {
-        let why = why_says(node, "has stalled");
+        let why = wait_for_why(node, "has stalled");
         assert!(why.contains("MTU"), "{why}");
     }
 }
@@ -100,7 +100,7 @@ fn grown_disk_under_another_path_is_recognised_and_recovered() {
         cluster.wait_in_sync();
         let node = &cluster.b;
         node.ok(&["down", RESOURCE]);
-        let (larger, state) = (node.folder.join("larger.img"), node.folder.join("state"));
+        let (larger, state) = (node.dir.join("larger.img"), node.dir.join("state"));
         // Without holes, as on a block device.
         let mut bytes = fs::read(&node.disks[0]).unwrap();
         bytes.resize(40 << 20, 0);
@@ -109,10 +109,12 @@ fn grown_disk_under_another_path_is_recognised_and_recovered() {
         if !keeps_state {
             fs::remove_file(state.join("drbd-minor-0.lkbd")).unwrap();
         }
-        for said in
-            [node.refused(&["up", RESOURCE], 10), node.refused(&["dump-md", RESOURCE], 1), why_says(node, "has grown")]
-        {
-            assert!(said.contains("check-resize data/0") && !said.contains("create-md"), "{said}");
+        for expected in [
+            node.refused(&["up", RESOURCE], 10),
+            node.refused(&["dump-md", RESOURCE], 1),
+            wait_for_why(node, "has grown"),
+        ] {
+            assert!(expected.contains("check-resize data/0") && !expected.contains("create-md"), "{expected}");
         }
         node.ok(&["check-resize", "--state-dir", state.to_str().unwrap(), RESOURCE]);
         node.up();
@@ -125,7 +127,7 @@ fn grown_disk_under_another_path_is_recognised_and_recovered() {
 fn image_that_ended_for_lack_of_room_is_refused_with_that_reason() {
     let cluster = Cluster::new(Options::default());
     cluster.b.edit_config("resource data {", "resource data { options { split-brain-undo-reserve 1000000G; }");
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap();
     nbd.write(0, &[1; 4096]).unwrap();
@@ -136,15 +138,15 @@ fn image_that_ended_for_lack_of_room_is_refused_with_that_reason() {
     assert!(refused.contains("has no space left"), "{refused}");
 
     // A backup fails as soon as a write meets it.
-    let folder = cluster.scratch().to_str().unwrap();
+    let dir = cluster.scratch().to_str().unwrap();
     (0..48).for_each(|mib| nbd.write(mib << 20, &vec![3; 1 << 20]).unwrap());
     let failed = until("a write meets a backup", LONG, || {
         std::thread::scope(|scope| {
-            let backup = scope.spawn(|| cluster.b.shimai(&["backup", "--full", RESOURCE, folder]));
+            let backup = scope.spawn(|| cluster.b.shimai(&["backup", "--full", RESOURCE, dir]));
             while !backup.is_finished() {
                 nbd.write(47 << 20, &[4; 4096]).unwrap();
             }
-            Some(backup.join().unwrap()).filter(|answer| answer.exit != Some(0)).ok_or("the backup succeeded")
+            Some(backup.join().unwrap()).filter(|result| result.exit != Some(0)).ok_or("the backup succeeded")
         })
     });
     assert!(failed.err.contains("no backup was made") && failed.err.contains("has no space left"), "{failed:?}");

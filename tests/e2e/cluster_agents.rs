@@ -32,30 +32,30 @@ esac
 "#;
 
 /// A one-node cluster with its own agent directory.
-struct Single {
-    folder: tempfile::TempDir,
+struct SingleNode {
+    dir: tempfile::TempDir,
     daemon: Child,
 }
 
-impl Drop for Single {
+impl Drop for SingleNode {
     fn drop(&mut self) {
         kill(&mut self.daemon);
     }
 }
 
-impl Single {
-    fn begin() -> Self {
-        let folder = tempfile::tempdir().expect("there is room");
-        let agent = folder.path().join("ocf/resource.d/test/stateful");
+impl SingleNode {
+    fn start() -> Self {
+        let dir = tempfile::tempdir().expect("there is room");
+        let agent = dir.path().join("ocf/resource.d/test/stateful");
         fs::create_dir_all(agent.parent().expect("it has one")).expect("the folder is ours");
         fs::write(&agent, STATEFUL).expect("the folder is ours");
         fs::set_permissions(&agent, fs::Permissions::from_mode(0o755)).expect("the file is ours");
         let mut command = Command::new(SHIMAID);
-        command.args(["--node", "alice", "--run-dir"]).arg(folder.path().join("run"));
-        command.arg("--state-dir").arg(folder.path().join("state"));
-        command.args(["--parent", &std::process::id().to_string()]).env("OCF_ROOT", folder.path().join("ocf"));
-        let daemon = spawn(&mut command, &folder.path().join("log"));
-        let single = Self { folder, daemon };
+        command.args(["--node", "alice", "--run-dir"]).arg(dir.path().join("run"));
+        command.arg("--state-dir").arg(dir.path().join("state"));
+        command.args(["--parent", &std::process::id().to_string()]).env("OCF_ROOT", dir.path().join("ocf"));
+        let daemon = spawn(&mut command, &dir.path().join("log"));
+        let single = Self { dir, daemon };
         until("the daemon begins a cluster", SHORT, || {
             single.try_shimai(&["cluster", "init", "lab", "--address", &format!("127.0.0.1:{}", free_port())])
         });
@@ -63,23 +63,23 @@ impl Single {
     }
 
     fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.dir.path().join(name)
     }
 
-    fn try_shimai(&self, words: &[&str]) -> Result<String, String> {
-        let ended = output(Command::new(SHIMAI).arg("--run-dir").arg(self.path("run")).args(words));
+    fn try_shimai(&self, args: &[&str]) -> Result<String, String> {
+        let ended = output(Command::new(SHIMAI).arg("--run-dir").arg(self.path("run")).args(args));
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
         if ended.status.success() { Ok(text(&ended.stdout)) } else { Err(text(&ended.stderr)) }
     }
 
-    fn shimai(&self, words: &[&str]) -> String {
-        self.try_shimai(words).unwrap_or_else(|error| panic!("{words:?}: {error}"))
+    fn shimai(&self, args: &[&str]) -> String {
+        self.try_shimai(args).unwrap_or_else(|error| panic!("{args:?}: {error}"))
     }
 
     /// Returns the role of `service` in `cluster status --json`.
     fn role(&self, service: &str) -> String {
-        let told: Value = serde_json::from_str(&self.shimai(&["cluster", "status", "--json"])).expect("it is JSON");
-        let services = told["services"].as_array().expect("there is a list").iter();
+        let status: Value = serde_json::from_str(&self.shimai(&["cluster", "status", "--json"])).expect("it is JSON");
+        let services = status["services"].as_array().expect("there is a list").iter();
         let found = services.filter(|line| line["service"] == service).find_map(|line| line["role"].as_str());
         found.unwrap_or("none").to_owned()
     }
@@ -97,27 +97,27 @@ fn free_port() -> u16 {
     listener.local_addr().expect("it has one").port()
 }
 
-fn tool(folder: &Path, words: &[&str]) -> String {
-    let mut command = Command::new(folder.join("run/tools").join(words[0]));
-    run(command.args(&words[1..]).env("SHIMAI_RUN_DIR", folder.join("run"))).trim().to_owned()
+fn tool(dir: &Path, args: &[&str]) -> String {
+    let mut command = Command::new(dir.join("run/tools").join(args[0]));
+    run(command.args(&args[1..]).env("SHIMAI_RUN_DIR", dir.join("run"))).trim().to_owned()
 }
 
 #[test]
 fn only_an_agent_that_sets_a_promotion_score_is_promoted() {
-    let single = Single::begin();
+    let single = SingleNode::start();
     let monitors = ["op", "monitor", "interval=1s", "op", "monitor", "interval=2s", "role=Promoted", "promotable"];
-    let create = |words: &[&str]| single.shimai(&[&["resource", "create"], words, &monitors].concat());
+    let create = |args: &[&str]| single.shimai(&[&["resource", "create"], args, &monitors].concat());
     create(&["fit", "ocf:test:stateful", "score=10"]);
     create(&["silent", "ocf:test:stateful"]);
     single.wait_for("fit", "Promoted");
     single.wait_for("silent", "Unpromoted");
-    let ask = |words: &[&str]| tool(single.folder.path(), words);
-    assert_eq!(ask(&["crm_attribute", "--promotion=fit", "-N", "alice", "-l", "reboot", "-G", "-q"]), "10");
-    assert_eq!((ask(&["crm_node", "-n"]), ask(&["crm_node", "-q"])), ("alice".into(), "1".into()));
-    assert_eq!(ask(&["crm_resource", "-W", "-r", "fit"]), "resource fit is running on: alice Promoted");
+    let run_tool = |args: &[&str]| tool(single.dir.path(), args);
+    assert_eq!(run_tool(&["crm_attribute", "--promotion=fit", "-N", "alice", "-l", "reboot", "-G", "-q"]), "10");
+    assert_eq!((run_tool(&["crm_node", "-n"]), run_tool(&["crm_node", "-q"])), ("alice".into(), "1".into()));
+    assert_eq!(run_tool(&["crm_resource", "-W", "-r", "fit"]), "resource fit is running on: alice Promoted");
     // An agent can store its own cluster-wide attribute, which is not a known cluster option.
-    ask(&["crm_attribute", "--type", "crm_config", "--name", "fit_REPL", "-v", "alice"]);
-    assert_eq!(ask(&["crm_attribute", "--type", "crm_config", "--name", "fit_REPL", "-G", "-q"]), "alice");
+    run_tool(&["crm_attribute", "--type", "crm_config", "--name", "fit_REPL", "-v", "alice"]);
+    assert_eq!(run_tool(&["crm_attribute", "--type", "crm_config", "--name", "fit_REPL", "-G", "-q"]), "alice");
     // An instance with a negative score is not promoted again.
     single.shimai(&["resource", "update", "fit", "score=-1000000"]);
     single.shimai(&["resource", "restart", "fit-clone"]);

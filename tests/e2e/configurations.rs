@@ -21,8 +21,8 @@ fn write(node: &Node, offset: u64, byte: u8) {
     node.wait("the client has left", LONG, |status| !status.volumes[0].open);
 }
 
-fn add_address(node: &Node, words: &[&str]) {
-    run(inside(&node.namespace, "ip").args(["addr", "add"]).args(words).args(["dev", "wire0"]));
+fn add_address(node: &Node, args: &[&str]) {
+    run(inside(&node.namespace, "ip").args(["addr", "add"]).args(args).args(["dev", "wire0"]));
 }
 
 /// Gives each node another IPv4 address, in both configurations. The derived node ids change places.
@@ -83,7 +83,7 @@ fn link_local_addresses_connect_with_and_without_an_interface() {
             let address = format!("ipv6 [{host}{}]:", zones[side]);
             cluster.nodes().iter().for_each(|node| node.edit_config(OLD_ADDRESSES[side], &address));
         }
-        let cluster = cluster.made_ready();
+        let cluster = cluster.into_ready();
         assert!(peer(&cluster.a.status()).path.unwrap().remote_host.is_ipv6());
     }
 }

@@ -4,10 +4,10 @@
 //! turn may cover only what the writer touched. The disks must be identical, and every write acknowledged under
 //! protocol C must be present on whichever node continues.
 
-use crate::harness::cluster::{is_connected, moved_kib, out_of_sync_kib};
+use crate::harness::cluster::{is_connected, out_of_sync_kib, transferred_kib};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::read_at;
-use crate::harness::load::{BLOCK, Dice, Ledger, Load};
+use crate::harness::load::{BLOCK, Ledger, Load, Rng};
 use crate::harness::{Cluster, Format, LONG, Node, Options, rounds, seed};
 use std::collections::BTreeSet;
 
@@ -20,16 +20,16 @@ fn options(protocol: char, formats: [Format; 2]) -> Options {
 }
 
 /// Picks 400 random blocks in five random extents.
-fn blocks(dice: &mut Dice) -> Vec<u64> {
+fn blocks(rng: &mut Rng) -> Vec<u64> {
     let mut extents = BTreeSet::new();
     while extents.len() < 5 {
         // 256 MiB minus the metadata, so the last extent is partial.
-        extents.insert(dice.below(62));
+        extents.insert(rng.below(62));
     }
     let mut blocks = BTreeSet::new();
     while blocks.len() < 400 {
-        let extent = *extents.iter().nth(dice.below(5) as usize).expect("there are five");
-        blocks.insert(extent * EXTENT_BLOCKS + dice.below(EXTENT_BLOCKS));
+        let extent = *extents.iter().nth(rng.below(5) as usize).expect("there are five");
+        blocks.insert(extent * EXTENT_BLOCKS + rng.below(EXTENT_BLOCKS));
     }
     blocks.into_iter().collect()
 }
@@ -42,21 +42,21 @@ fn extents_kib(blocks: &[u64]) -> u64 {
 
 /// Returns the KiB that a dead node's bitmap and activity log mark. Asserts that this is at most the extents of
 /// `blocks`, the writes since its attach.
-fn named_kib(cluster: &Cluster, dead: &Node, blocks: &[u64]) -> u64 {
-    let (named, bound) = (cluster.named_kib(dead), extents_kib(blocks));
-    assert!(named <= bound, "{}'s disk names {named} KiB, the writer touched extents of {bound}", dead.name);
-    named
+fn marked_kib(cluster: &Cluster, dead: &Node, blocks: &[u64]) -> u64 {
+    let (marked, bound) = (cluster.marked_kib(dead), extents_kib(blocks));
+    assert!(marked <= bound, "{}'s disk names {marked} KiB, the writer touched extents of {bound}", dead.name);
+    marked
 }
 
-/// Asserts that a restarted node received at most `named` KiB plus the `writes_since` blocks written afterwards.
-fn assert_moved(node: &Node, named: u64, writes_since: u64) {
-    let (moved, bound) = (moved_kib(node), named + writes_since * BLOCK / 1024);
+/// Asserts that a restarted node received at most `marked` KiB plus the `writes_since` blocks written afterwards.
+fn assert_resync_bounded(node: &Node, marked: u64, writes_since: u64) {
+    let (moved, bound) = (transferred_kib(node), marked + writes_since * BLOCK / 1024);
     println!("{}: {moved} KiB of {bound}", node.name);
-    assert!(moved <= bound, "{moved} KiB came; {named} were named, {writes_since} blocks written meanwhile");
+    assert!(moved <= bound, "{moved} KiB came; {marked} were named, {writes_since} blocks written meanwhile");
 }
 
-fn load(node: &Node, blocks: &[u64], dice: &mut Dice, ledger: Ledger) -> Load {
-    Load::start(&node.nbd_socket(), RESOURCE, blocks.to_vec(), dice.below(1 << 32), ledger)
+fn load(node: &Node, blocks: &[u64], rng: &mut Rng, ledger: Ledger) -> Load {
+    Load::start(&node.nbd_socket(), RESOURCE, blocks.to_vec(), rng.below(1 << 32), ledger)
 }
 
 fn check_disk(node: &Node, ledger: &Ledger) {
@@ -66,21 +66,21 @@ fn check_disk(node: &Node, ledger: &Ledger) {
 /// Kills the Primary, restarts it, and promotes it again.
 fn primary_returns(protocol: char, formats: [Format; 2]) {
     let mut cluster = Cluster::with_primary(options(protocol, formats));
-    let mut dice = Dice::new(seed(1));
+    let mut rng = Rng::new(seed(1));
     let mut ledger = Ledger::default();
     for _ in 0..rounds(1) {
         cluster.wait_written_back();
-        let blocks = blocks(&mut dice);
-        let load = load(&cluster.a, &blocks, &mut dice, ledger);
-        load.wait_for(200 + dice.below(2000));
+        let blocks = blocks(&mut rng);
+        let load = load(&cluster.a, &blocks, &mut rng, ledger);
+        load.wait_for(200 + rng.below(2000));
         cluster.a.kill9();
-        ledger = load.died();
+        ledger = load.wait_for_failure();
         cluster.b.wait("the Primary is missed", LONG, |status| !is_connected(status));
-        let named = named_kib(&cluster, &cluster.a, &blocks) + out_of_sync_kib(&cluster.b);
+        let marked = marked_kib(&cluster, &cluster.a, &blocks) + out_of_sync_kib(&cluster.b);
         cluster.a.start();
         cluster.a.up();
         cluster.assert_in_sync_and_identical();
-        assert_moved(&cluster.a, named, 0);
+        assert_resync_bounded(&cluster.a, marked, 0);
         check_disk(&cluster.a, &ledger);
         cluster.a.ok(&["primary", RESOURCE]);
     }
@@ -89,32 +89,32 @@ fn primary_returns(protocol: char, formats: [Format; 2]) {
 /// Kills the Primary, promotes and writes to the peer, then restarts and resyncs the old Primary.
 fn failover(protocol: char, formats: [Format; 2]) {
     let mut cluster = Cluster::with_primary(options(protocol, formats));
-    let mut dice = Dice::new(seed(100));
+    let mut rng = Rng::new(seed(100));
     // The previous round's blocks, which were also written since the victim's last attach.
     let mut earlier: Vec<u64> = Vec::new();
     for _ in 0..rounds(1) {
         cluster.wait_written_back();
-        let blocks = blocks(&mut dice);
-        let load_before = load(&cluster.a, &blocks, &mut dice, Ledger::default());
-        load_before.wait_for(200 + dice.below(2000));
+        let blocks = blocks(&mut rng);
+        let load_before = load(&cluster.a, &blocks, &mut rng, Ledger::default());
+        load_before.wait_for(200 + rng.below(2000));
         cluster.a.kill9();
-        let ledger = load_before.died();
+        let ledger = load_before.wait_for_failure();
         cluster.b.wait("the Primary is missed", LONG, |status| !is_connected(status));
         cluster.b.ok(&["primary", RESOURCE]);
         if protocol == 'C' {
             // Check before any new write that no acknowledged write is lost.
             check_disk(&cluster.b, &ledger);
         }
-        let load_after = load(&cluster.b, &blocks, &mut dice, Ledger::default());
-        load_after.wait_for(100 + dice.below(500));
+        let load_after = load(&cluster.b, &blocks, &mut rng, Ledger::default());
+        load_after.wait_for(100 + rng.below(500));
         let acknowledged = load_after.acknowledged();
-        let named = named_kib(&cluster, &cluster.a, &[&earlier[..], &blocks].concat()) + out_of_sync_kib(&cluster.b);
+        let marked = marked_kib(&cluster, &cluster.a, &[&earlier[..], &blocks].concat()) + out_of_sync_kib(&cluster.b);
         cluster.a.start();
         cluster.a.up();
-        load_after.wait_for(100 + dice.below(500));
+        load_after.wait_for(100 + rng.below(500));
         let newer = load_after.stop();
         cluster.assert_in_sync_and_identical();
-        assert_moved(&cluster.a, named, newer.writes() - acknowledged);
+        assert_resync_bounded(&cluster.a, marked, newer.writes() - acknowledged);
         check_disk(&cluster.a, &newer);
         cluster.b.wait("the client has left", LONG, |status| !status.volumes[0].open);
         cluster.b.ok(&["secondary", RESOURCE]);
@@ -136,50 +136,50 @@ fn zero(cluster: &Cluster, blocks: &[u64]) {
 /// Kills and restarts the Secondary while the writer continues.
 fn secondary_returns(protocol: char, formats: [Format; 2]) {
     let mut cluster = Cluster::with_primary(options(protocol, formats));
-    let mut dice = Dice::new(seed(200));
+    let mut rng = Rng::new(seed(200));
     let mut ledger = Ledger::default();
     // The previous round's blocks, which were also written since the victim's last attach.
     let mut earlier: Vec<u64> = Vec::new();
     for _ in 0..rounds(1) {
         cluster.wait_written_back();
-        let blocks = blocks(&mut dice);
+        let blocks = blocks(&mut rng);
         let writes_before = ledger.writes();
-        let load = load(&cluster.a, &blocks, &mut dice, ledger);
-        load.wait_for(200 + dice.below(1000));
+        let load = load(&cluster.a, &blocks, &mut rng, ledger);
+        load.wait_for(200 + rng.below(1000));
         cluster.b.kill9();
         cluster.a.wait("the Secondary is missed", LONG, |status| !is_connected(status));
-        load.wait_for(200 + dice.below(1000));
+        load.wait_for(200 + rng.below(1000));
         let acknowledged = load.acknowledged();
-        let named = named_kib(&cluster, &cluster.b, &[&earlier[..], &blocks].concat()) + out_of_sync_kib(&cluster.a);
+        let marked = marked_kib(&cluster, &cluster.b, &[&earlier[..], &blocks].concat()) + out_of_sync_kib(&cluster.a);
         cluster.b.start();
         cluster.b.up();
-        load.wait_for(200 + dice.below(1000));
+        load.wait_for(200 + rng.below(1000));
         ledger = load.stop();
         cluster.assert_in_sync_and_identical();
-        assert_moved(&cluster.b, named, ledger.writes() - writes_before - acknowledged);
+        assert_resync_bounded(&cluster.b, marked, ledger.writes() - writes_before - acknowledged);
         check_disk(&cluster.b, &ledger);
         earlier = blocks;
     }
 }
 
 /// Kills both daemons at once, like a site-wide power failure.
-fn both_die(protocol: char, formats: [Format; 2]) {
+fn both_crash(protocol: char, formats: [Format; 2]) {
     let mut cluster = Cluster::with_primary(options(protocol, formats));
-    let mut dice = Dice::new(seed(300));
+    let mut rng = Rng::new(seed(300));
     let mut ledger = Ledger::default();
     for _ in 0..rounds(1) {
         cluster.wait_written_back();
-        let blocks = blocks(&mut dice);
-        let load = load(&cluster.a, &blocks, &mut dice, ledger);
-        load.wait_for(200 + dice.below(1000));
+        let blocks = blocks(&mut rng);
+        let load = load(&cluster.a, &blocks, &mut rng, ledger);
+        load.wait_for(200 + rng.below(1000));
         cluster.a.kill9();
         cluster.b.kill9();
-        ledger = load.died();
-        let named = named_kib(&cluster, &cluster.a, &blocks) + named_kib(&cluster, &cluster.b, &blocks);
+        ledger = load.wait_for_failure();
+        let marked = marked_kib(&cluster, &cluster.a, &blocks) + marked_kib(&cluster, &cluster.b, &blocks);
         cluster.start();
         cluster.up();
         cluster.assert_in_sync_and_identical();
-        assert_moved(&cluster.a, named, 0);
+        assert_resync_bounded(&cluster.a, marked, 0);
         check_disk(&cluster.a, &ledger);
         cluster.a.ok(&["primary", RESOURCE]);
     }
@@ -206,7 +206,7 @@ in_all_protocols! {
     a_killed_secondary_returns_in_protocol_a secondary_returns 'A' BOTH_V09;
     a_killed_secondary_returns_in_protocol_b secondary_returns 'B' MIXED;
     a_killed_secondary_returns_in_protocol_c secondary_returns 'C' BOTH_V08;
-    both_are_killed_in_protocol_a both_die 'A' BOTH_V09;
-    both_are_killed_in_protocol_b both_die 'B' MIXED;
-    both_are_killed_in_protocol_c both_die 'C' BOTH_V08;
+    both_are_killed_in_protocol_a both_crash 'A' BOTH_V09;
+    both_are_killed_in_protocol_b both_crash 'B' MIXED;
+    both_are_killed_in_protocol_c both_crash 'C' BOTH_V08;
 }

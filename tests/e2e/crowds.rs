@@ -12,7 +12,7 @@ use crate::harness::{Cluster, LONG, Options, SHORT};
 pub(crate) fn primary_with(options: &[&str]) -> Cluster {
     let mut cluster = Cluster::new(Options::default());
     cluster.a.daemon_arguments = options.iter().map(ToString::to_string).collect();
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     cluster
 }
@@ -56,8 +56,8 @@ fn idle_client_is_disconnected_and_a_busy_one_is_not() {
 #[test]
 fn client_holding_memory_that_another_needs_is_disconnected() {
     let cluster = primary_with(&["--nbd-memory=256"]);
-    let mut deaf = [(); 4].map(|()| open(&cluster));
-    for client in &mut deaf {
+    let mut stalled_client = [(); 4].map(|()| open(&cluster));
+    for client in &mut stalled_client {
         client.begin_read(0, 40 << 20).unwrap();
     }
     cluster.a.wait("it is read", LONG, |status| status.volumes[0].read_kib >= 160 << 10);
@@ -65,7 +65,7 @@ fn client_holding_memory_that_another_needs_is_disconnected() {
     other.read(0, 1 << 20).expect("a small request does not wait");
     assert!(!cluster.a.log_tail().contains("memory that other clients need"));
     other.read(0, 32 << 20).expect("a large one has its turn");
-    assert!(deaf.iter_mut().any(|client| client.reply().is_err()));
+    assert!(stalled_client.iter_mut().any(|client| client.reply().is_err()));
 }
 
 #[test]

@@ -11,17 +11,17 @@ use std::fs;
 #[test]
 fn a_database_survives_the_death_of_the_primary() {
     let mut cluster = Cluster::with_primary(Options { disk_mib: 512, formats: Format::MIXED, ..Options::default() });
-    let folder = cluster.scratch().to_owned();
+    let dir = cluster.scratch().to_owned();
     let disk = Disk::attach(&cluster.a);
     disk.format();
     let mount = disk.mount();
     Postgres::create(mount);
-    let postgres = Postgres::start(mount, &folder.join("postgres-a.log"));
+    let postgres = Postgres::start(mount, &dir.join("postgres-a.log"));
     run(&mut postgres.client("pgbench", &["-i", "-q", "-s", "1"]));
     let time = seconds(5, 60).to_string();
     run(&mut postgres.client("pgbench", &["-c", "4", "-j", "2", "-T", &time]));
     // Kill the Primary's daemon while pgbench is running.
-    let log = folder.join("transactions");
+    let log = dir.join("transactions");
     let mut client = postgres.client("pgbench", &["-c", "4", "-T", "600", "-n", "--progress=1"]);
     let mut pgbench = spawn(&mut client, &log);
     let before: u64 = postgres.query("SELECT count(*) FROM pgbench_history").parse().expect("a number");
@@ -41,7 +41,7 @@ fn a_database_survives_the_death_of_the_primary() {
     let mount = disk.mount();
     // Another process may have reused the dead server's PID.
     let _ = fs::remove_file(mount.join("postgres/postmaster.pid"));
-    let postgres = Postgres::start(mount, &folder.join("postgres-b.log"));
+    let postgres = Postgres::start(mount, &dir.join("postgres-b.log"));
     let found: u64 = postgres.query("SELECT count(*) FROM pgbench_history").parse().expect("a number");
     assert!(found >= acknowledged, "{found} transactions are there, {acknowledged} were seen committed");
     postgres.assert_balanced();

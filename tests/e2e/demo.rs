@@ -2,7 +2,7 @@
 
 use crate::harness::LONG;
 use crate::harness::node::SHIMAI;
-use crate::harness::tools::{described, ended, kill as kill_child, output, run, spawn, tool};
+use crate::harness::tools::{describe_output, ended, kill as kill_child, output, run, spawn, tool};
 use crate::harness::wait::until;
 use nix::sys::signal::{Signal, kill, killpg};
 use nix::unistd::Pid;
@@ -13,22 +13,22 @@ use std::process::{Child, Command};
 use tempfile::TempDir;
 
 /// Returns a `shimai demo` command that keeps its files in `folder`.
-fn demo(folder: &Path, words: &[&str]) -> Command {
+fn demo(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(SHIMAI);
-    command.arg("demo").args(words).env("TMPDIR", folder).env("NO_COLOR", "1");
+    command.arg("demo").args(args).env("TMPDIR", dir).env("NO_COLOR", "1");
     command
 }
 
 /// Creates a directory for the demo's files, separate from the test's own.
-fn folder(test: &TempDir) -> std::path::PathBuf {
-    let folder = test.path().join("files");
-    fs::create_dir(&folder).expect("the folder is ours");
-    folder
+fn demo_dir(test: &TempDir) -> std::path::PathBuf {
+    let dir = test.path().join("files");
+    fs::create_dir(&dir).expect("the folder is ours");
+    dir
 }
 
 /// Returns the command lines of all processes that mention `folder`.
-fn processes_in(folder: &Path) -> Vec<String> {
-    let name = folder.to_string_lossy().into_owned();
+fn processes_in(dir: &Path) -> Vec<String> {
+    let name = dir.to_string_lossy().into_owned();
     let processes = fs::read_dir("/proc").expect("/proc is there").flatten();
     // A process may exit while it is being read.
     let lines = processes.filter_map(|process| fs::read(process.path().join("cmdline")).ok());
@@ -36,9 +36,9 @@ fn processes_in(folder: &Path) -> Vec<String> {
     lines.filter(|line| line.contains(&name)).collect()
 }
 
-fn assert_nothing_left(folder: &Path) {
-    assert_eq!(processes_in(folder), Vec::<String>::new(), "daemons run on");
-    let files: Vec<_> = fs::read_dir(folder).expect("the folder is ours").flatten().map(|entry| entry.path()).collect();
+fn assert_nothing_left(dir: &Path) {
+    assert_eq!(processes_in(dir), Vec::<String>::new(), "daemons run on");
+    let files: Vec<_> = fs::read_dir(dir).expect("the folder is ours").flatten().map(|entry| entry.path()).collect();
     assert!(files.is_empty(), "files are left: {files:?}");
 }
 
@@ -52,10 +52,10 @@ fn summary(text: &str, name: &str) -> u64 {
 #[test]
 fn the_demonstration_ends_with_nothing_lost_and_nothing_left() {
     let test = TempDir::new().expect("there is room for a folder");
-    let folder = folder(&test);
-    let mut command = demo(&folder, &["--seconds", "1"]);
+    let dir = demo_dir(&test);
+    let mut command = demo(&dir, &["--seconds", "1"]);
     let output = output(&mut command);
-    assert!(output.status.success(), "{}", described(&command, &output));
+    assert!(output.status.success(), "{}", describe_output(&command, &output));
     let text = String::from_utf8_lossy(&output.stdout);
     assert_eq!(summary(&text, "of which lost"), 0, "{text}");
     assert!(summary(&text, "writes acknowledged") > 100, "{text}");
@@ -63,38 +63,38 @@ fn the_demonstration_ends_with_nothing_lost_and_nothing_left() {
     for fact in ["killed (SIGKILL)", "Primary, serves nbd://127.0.0.1:", "in sync again", "blocks (", "alice Primary"] {
         assert!(text.contains(fact), "{fact:?} is not told in\n{text}");
     }
-    let place = |words: &str| text.find(words).unwrap_or_else(|| panic!("{words} is not in {text}"));
+    let place = |args: &str| text.find(args).unwrap_or_else(|| panic!("{args} is not in {text}"));
     assert!(place("killed (SIGKILL)") < place("first write acknowledged"), "{text}");
     assert!(place("first write acknowledged") < place("restarted"), "{text}");
-    assert_nothing_left(&folder);
+    assert_nothing_left(&dir);
 }
 
-/// Starts the demo with its output in `log`, and waits until it prints `moment`.
-fn begin(folder: &Path, words: &[&str], log: &Path, moment: &str) -> Child {
+/// Starts the demo with its output in `log`, and waits until it prints `marker`.
+fn start_demo(dir: &Path, args: &[&str], log: &Path, marker: &str) -> Child {
     // Long enough that it is still running when interrupted.
-    let mut demo = spawn(demo(folder, words).args(["--seconds", "60"]).process_group(0), log);
-    let told = || fs::read_to_string(log).unwrap_or_default();
-    until(&format!("{moment:?} is told"), LONG, || {
+    let mut demo = spawn(demo(dir, args).args(["--seconds", "60"]).process_group(0), log);
+    let read_log = || fs::read_to_string(log).unwrap_or_default();
+    until(&format!("{marker:?} is told"), LONG, || {
         if let Some(status) = demo.try_wait().expect("it is our child") {
-            panic!("it ended with {status}:\n{}", told());
+            panic!("it ended with {status}:\n{}", read_log());
         }
-        if told().contains(moment) { Ok(()) } else { Err(told()) }
+        if read_log().contains(marker) { Ok(()) } else { Err(read_log()) }
     });
-    assert!(!processes_in(folder).is_empty(), "there is something to be cleaned up");
+    assert!(!processes_in(dir).is_empty(), "there is something to be cleaned up");
     demo
 }
 
-/// Interrupts the demo once it prints `moment`, and asserts the exit code and that nothing is left behind.
-fn interrupted(words: &[&str], moment: &str, exit: i32, interrupt: fn(&Child)) {
+/// Interrupts the demo once it prints `marker`, and asserts the exit code and that nothing is left behind.
+fn check_interrupt(args: &[&str], marker: &str, exit: i32, interrupt: fn(&Child)) {
     let test = TempDir::new().expect("there is room for a folder");
-    let (folder, log) = (folder(&test), test.path().join("log"));
-    let mut demo = begin(&folder, words, &log, moment);
+    let (dir, log) = (demo_dir(&test), test.path().join("log"));
+    let mut demo = start_demo(&dir, args, &log, marker);
     interrupt(&demo);
     let code = ended("the demonstration", &mut demo, LONG);
-    let told = fs::read_to_string(&log).unwrap_or_default();
-    assert_eq!(code, Some(exit), "{told}");
-    assert!(told.contains("interrupted"), "{told}");
-    assert_nothing_left(&folder);
+    let read_log = fs::read_to_string(&log).unwrap_or_default();
+    assert_eq!(code, Some(exit), "{read_log}");
+    assert!(read_log.contains("interrupted"), "{read_log}");
+    assert_nothing_left(&dir);
 }
 
 fn process(child: &Child) -> Pid {
@@ -103,33 +103,33 @@ fn process(child: &Child) -> Pid {
 
 #[test]
 fn an_interrupted_demonstration_leaves_nothing_behind() {
-    interrupted(&[], "4 KiB writes", 130, |demo| kill(process(demo), Signal::SIGINT).expect("it runs"));
+    check_interrupt(&[], "4 KiB writes", 130, |demo| kill(process(demo), Signal::SIGINT).expect("it runs"));
 }
 
 /// A terminal sends the signal to the daemons, too.
 #[test]
 fn a_demonstration_interrupted_from_a_terminal_leaves_nothing_behind() {
-    interrupted(&[], "killed (SIGKILL)", 130, |demo| killpg(process(demo), Signal::SIGINT).expect("it runs"));
+    check_interrupt(&[], "killed (SIGKILL)", 130, |demo| killpg(process(demo), Signal::SIGINT).expect("it runs"));
 }
 
 #[test]
 fn a_terminated_demonstration_leaves_nothing_behind() {
-    interrupted(&[], "two daemons", 143, |demo| kill(process(demo), Signal::SIGTERM).expect("it runs"));
+    check_interrupt(&[], "two daemons", 143, |demo| kill(process(demo), Signal::SIGTERM).expect("it runs"));
 }
 
 #[test]
 fn a_demonstration_that_would_be_kept_leaves_nothing_behind_if_it_does_not_come_to_its_end() {
-    interrupted(&["--keep"], "4 KiB writes", 130, |demo| kill(process(demo), Signal::SIGINT).expect("it runs"));
+    check_interrupt(&["--keep"], "4 KiB writes", 130, |demo| kill(process(demo), Signal::SIGINT).expect("it runs"));
 }
 
 #[test]
 fn the_daemons_of_a_killed_demonstration_end_too() {
     let test = TempDir::new().expect("there is room for a folder");
-    let (folder, log) = (folder(&test), test.path().join("log"));
-    let mut demo = begin(&folder, &[], &log, "4 KiB writes");
+    let (dir, log) = (demo_dir(&test), test.path().join("log"));
+    let mut demo = start_demo(&dir, &[], &log, "4 KiB writes");
     kill_child(&mut demo);
     until("the daemons have ended", LONG, || {
-        let left = processes_in(&folder);
+        let left = processes_in(&dir);
         if left.is_empty() { Ok(()) } else { Err(left.join(", ")) }
     });
 }
@@ -137,7 +137,7 @@ fn the_daemons_of_a_killed_demonstration_end_too() {
 #[test]
 fn a_demonstration_without_room_does_not_begin() {
     let test = TempDir::new().expect("there is room for a folder");
-    let small = folder(&test);
+    let small = demo_dir(&test);
     run(tool("mount").args(["-t", "tmpfs", "-o", "size=16M", "none"]).arg(&small));
     let output = output(&mut demo(&small, &[]));
     run(tool("umount").arg(&small));

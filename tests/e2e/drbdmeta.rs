@@ -23,10 +23,10 @@ fn options(format: Format, meta_disk: MetaDisk) -> Options {
 /// Asserts that both tools produce the same dump for each node.
 fn assert_same_dumps(cluster: &Cluster) {
     for node in cluster.nodes() {
-        let place = &node.metadata[0];
+        let location = &node.metadata[0];
         let ours = node.ok(&["dump-md", "--force", RESOURCE]);
-        let theirs = place.drbdmeta(&["dump-md"]);
-        assert_eq!(values(&ours, place.format), values(&theirs, place.format), "{}", node.name);
+        let theirs = location.drbdmeta(&["dump-md"]);
+        assert_eq!(values(&ours, location.format), values(&theirs, location.format), "{}", node.name);
     }
 }
 
@@ -62,18 +62,18 @@ fn after_a_crash(format: Format, meta_disk: MetaDisk) {
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, blocks, 6, Ledger::default());
     load.wait_for(800);
     cluster.a.kill9();
-    let ledger = load.died();
+    let ledger = load.wait_for_failure();
     cluster.b.kill9();
-    cluster.nodes().iter().for_each(|node| node.wait_until_buried());
+    cluster.nodes().iter().for_each(|node| node.wait_for_disk_release());
     assert_same_dumps(&cluster);
-    let place = cluster.a.metadata[0].clone();
-    let copy = place.copied_to(&cluster.scratch().join("copy.img"));
+    let location = cluster.a.metadata[0].clone();
+    let copy = location.copied_to(&cluster.scratch().join("copy.img"));
     copy.drbdmeta(&["apply-al"]);
     let theirs = copy.drbdmeta(&["dump-md"]);
     cluster.a.ok(&["apply-al", RESOURCE]);
-    let ours = place.drbdmeta(&["dump-md"]);
+    let ours = location.drbdmeta(&["dump-md"]);
     assert_eq!(values(&ours, format), values(&theirs, format), "the same bits are set");
-    fs::copy(&copy.file, &place.file).expect("there is room");
+    fs::copy(&copy.file, &location.file).expect("there is room");
     cluster.start();
     cluster.up();
     cluster.assert_in_sync_and_identical();
@@ -135,7 +135,7 @@ fn generations_read_alike() {
         assert_ne!(before[0], before[1], "a Primary's flags differ from a Secondary's");
         cluster.a.kill9();
         cluster.b.kill9();
-        cluster.nodes().iter().for_each(|node| node.wait_until_buried());
+        cluster.nodes().iter().for_each(|node| node.wait_for_disk_release());
         // The daemons are gone, so `get-gi` reads the disk.
         assert_same_generations(&cluster);
     }
@@ -152,10 +152,10 @@ fn create_md_protects_an_existing_file_system_like_drbdmeta() {
             run(tool("mkfs.ext4").args(["-q", "-F", "-b", "1024"]).arg(disk).arg(kib.to_string()));
             let before = fs::read(disk).expect("there is memory");
             let found = if tool_is_ours {
-                let answer = cluster.a.shimai(&["create-md", "--force", RESOURCE]);
-                let advises = answer.err.contains("131032 KiB or less") && answer.err.contains("meta-disk");
-                assert_eq!(advises, exit != 0, "{answer:?}");
-                answer.exit
+                let result = cluster.a.shimai(&["create-md", "--force", RESOURCE]);
+                let advises = result.err.contains("131032 KiB or less") && result.err.contains("meta-disk");
+                assert_eq!(advises, exit != 0, "{result:?}");
+                result.exit
             } else {
                 let mut command = tool("drbdmeta");
                 command.args(["--force", "-", "v09"]).arg(disk).args(["internal", "create-md", "1"]);

@@ -5,11 +5,11 @@
 //! kills the Primary, kills the Secondary, or drops packets. Afterwards the resync must have moved only what drbdmeta
 //! finds marked, the data must be identical, the file system clean, and pgbench's sums consistent.
 
-use crate::harness::cluster::{is_connected, moved_kib, out_of_sync_kib};
+use crate::harness::cluster::{is_connected, out_of_sync_kib, transferred_kib};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::read_at;
 use crate::harness::filesystem::{Disk, Postgres};
-use crate::harness::load::{BLOCK, Dice, Ledger, Load};
+use crate::harness::load::{BLOCK, Ledger, Load, Rng};
 use crate::harness::nbd::Nbd;
 use crate::harness::tools::{kill, run, spawn};
 use crate::harness::wait::until;
@@ -27,20 +27,20 @@ const FIO_JOBS: u64 = 2;
 
 /// The fault injected in a round.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Fate {
+enum Fault {
     PrimaryDies,
     SecondaryDies,
     Outage,
 }
 
 /// The running database, with its disk and pgbench.
-struct Work {
+struct Database {
     disk: Disk,
     postgres: Postgres,
     pgbench: Child,
 }
 
-impl Work {
+impl Database {
     /// Returns the number of committed transactions.
     fn commits(&self) -> u64 {
         self.postgres.query("SELECT count(*) FROM pgbench_history").parse().expect("a number")
@@ -56,7 +56,7 @@ impl Work {
     }
 
     /// Kills PostgreSQL, then unmounts and checks the file system.
-    fn end(mut self) {
+    fn stop(mut self) {
         kill(&mut self.pgbench);
         self.postgres.kill();
         self.disk.unmount();
@@ -64,40 +64,40 @@ impl Work {
     }
 
     /// Cleans up after the volume's daemon was killed.
-    fn died(mut self) {
+    fn clean_up_after_crash(mut self) {
         kill(&mut self.pgbench);
         self.postgres.kill();
     }
 }
 
-struct Story {
+struct Scenario {
     cluster: Cluster,
     protocol: char,
-    dice: Dice,
+    dice: Rng,
     is_alpha_primary: bool,
     /// The number of committed transactions that must survive.
     commits: u64,
 }
 
-impl Story {
-    fn begin(protocol: char, formats: [Format; 2]) -> Self {
+impl Scenario {
+    fn start(protocol: char, formats: [Format; 2]) -> Self {
         let options = Options { protocol, formats, volumes: VOLUMES, disk_mib: 256, ..Options::default() };
-        let story = Self {
+        let scenario = Self {
             cluster: Cluster::with_primary(options),
             protocol,
-            dice: Dice::new(seed(protocol.into())),
+            dice: Rng::new(seed(protocol.into())),
             is_alpha_primary: true,
             commits: 0,
         };
-        let disk = Disk::attach(story.primary());
+        let disk = Disk::attach(scenario.primary());
         disk.format();
         Postgres::create(disk.mount());
-        let postgres = Postgres::start(&mount(story.primary()), &story.log("create"));
+        let postgres = Postgres::start(&mount(scenario.primary()), &scenario.log("create"));
         run(&mut postgres.client("pgbench", &["-i", "-q", "-s", "1"]));
         run(&mut postgres.client("psql", &["-c", "CHECKPOINT"]));
         postgres.kill();
         disk.unmount();
-        story
+        scenario
     }
 
     fn primary(&self) -> &Node {
@@ -117,7 +117,7 @@ impl Story {
     }
 
     /// Checks and mounts the Primary's file system, and starts PostgreSQL and pgbench.
-    fn open(&self) -> Work {
+    fn open(&self) -> Database {
         let disk = Disk::attach(self.primary());
         disk.check();
         disk.mount();
@@ -127,11 +127,11 @@ impl Story {
         let postgres = Postgres::start(&mount, &self.log("postgres"));
         let mut client = postgres.client("pgbench", &["-c", "4", "-T", "3600", "-n"]);
         let pgbench = spawn(&mut client, &self.log("pgbench"));
-        Work { disk, postgres, pgbench }
+        Database { disk, postgres, pgbench }
     }
 
     /// Like [`Self::open`], and asserts that no committed transaction is lost.
-    fn reopen(&self) -> Work {
+    fn reopen(&self) -> Database {
         let work = self.open();
         let found = work.commits();
         assert!(found >= self.commits, "{found} transactions are there, {} were seen committed", self.commits);
@@ -139,16 +139,16 @@ impl Story {
         work
     }
 
-    fn round(&mut self, fate: Fate) {
-        println!("protocol {}: {fate:?}, {} is Primary", self.protocol, self.primary().name);
-        match fate {
-            Fate::PrimaryDies => self.primary_dies(),
-            Fate::SecondaryDies => self.secondary_dies(),
-            Fate::Outage => self.outage(),
+    fn round(&mut self, fault: Fault) {
+        println!("protocol {}: {fault:?}, {} is Primary", self.protocol, self.primary().name);
+        match fault {
+            Fault::PrimaryDies => self.crash_primary(),
+            Fault::SecondaryDies => self.crash_secondary(),
+            Fault::Outage => self.outage(),
         }
     }
 
-    fn primary_dies(&mut self) {
+    fn crash_primary(&mut self) {
         let blocks: Vec<u64> = (0..400).map(|_| self.dice.below(40_000)).collect();
         zero(self.primary(), &blocks);
         let work = self.reopen();
@@ -158,8 +158,8 @@ impl Story {
         let commits = work.wait_for(20 + self.dice.below(100));
         let was_alpha = self.is_alpha_primary;
         self.node_mut(was_alpha).kill9();
-        let ledger = load.died();
-        work.died();
+        let ledger = load.wait_for_failure();
+        work.clean_up_after_crash();
         self.secondary().wait("the Primary is missed", LONG, |status| !is_connected(status));
         let takes_over = self.dice.below(2) == 0;
         if takes_over {
@@ -171,53 +171,53 @@ impl Story {
             }
             let work = self.reopen();
             self.commits = work.wait_for(20);
-            work.end();
+            work.stop();
         }
         let survivor = if was_alpha { &self.cluster.b } else { &self.cluster.a };
         let dead = self.cluster.other(survivor);
-        let named = self.cluster.named_kib(dead) + out_of_sync_kib(survivor);
+        let marked = self.cluster.marked_kib(dead) + out_of_sync_kib(survivor);
         self.node_mut(was_alpha).start();
         let dead = if was_alpha { &self.cluster.a } else { &self.cluster.b };
         dead.up();
         self.cluster.assert_in_sync_and_identical();
-        let moved = moved_kib(dead);
-        assert!(moved <= named, "{moved} KiB were resynced, the disks name {named}");
+        let moved = transferred_kib(dead);
+        assert!(moved <= marked, "{moved} KiB were resynced, the disks name {marked}");
         if !takes_over {
             self.primary().ok(&["primary", RESOURCE]);
             self.commits = commits;
             check_raw(self.primary(), &ledger);
-            self.reopen().end();
+            self.reopen().stop();
         }
     }
 
-    fn secondary_dies(&mut self) {
+    fn crash_secondary(&mut self) {
         let work = self.reopen();
         let was_alpha = !self.is_alpha_primary;
-        let (uri, folder) = (self.primary().nbd_uri(RAW), self.cluster.scratch().to_owned());
+        let (uri, dir) = (self.primary().nbd_uri(RAW), self.cluster.scratch().to_owned());
         let goal = written_kib(&self.primary().status()) + FIO_BYTES / 1024 / 8 + self.dice.below(FIO_BYTES / 1024);
         std::thread::scope(|scope| {
-            let fio = scope.spawn(|| clients::fio_verify(&uri, &folder, FIO_JOBS, FIO_BYTES, None));
+            let fio = scope.spawn(|| clients::fio_verify(&uri, &dir, FIO_JOBS, FIO_BYTES, None));
             wait_written(self.primary(), goal);
             self.node_mut(was_alpha).kill9();
             fio.join().expect("fio finds what it wrote");
         });
         self.primary().wait("the Secondary is missed", LONG, |status| !is_connected(status));
         self.commits = work.wait_for(20);
-        work.end();
-        let named = self.cluster.named_kib(self.secondary()) + out_of_sync_kib(self.primary());
+        work.stop();
+        let marked = self.cluster.marked_kib(self.secondary()) + out_of_sync_kib(self.primary());
         self.node_mut(was_alpha).start();
         self.secondary().up();
         self.cluster.assert_in_sync_and_identical();
-        let moved = moved_kib(self.secondary());
-        assert!(moved <= named, "{moved} KiB were resynced, the disks name {named}");
+        let moved = transferred_kib(self.secondary());
+        assert!(moved <= marked, "{moved} KiB were resynced, the disks name {marked}");
     }
 
     fn outage(&mut self) {
         let work = self.reopen();
-        let (uri, folder) = (self.primary().nbd_uri(RAW), self.cluster.scratch().to_owned());
+        let (uri, dir) = (self.primary().nbd_uri(RAW), self.cluster.scratch().to_owned());
         let goal = written_kib(&self.primary().status()) + FIO_BYTES / 1024 / 8 + self.dice.below(FIO_BYTES / 1024);
         std::thread::scope(|scope| {
-            let fio = scope.spawn(|| clients::fio_verify(&uri, &folder, FIO_JOBS, FIO_BYTES, None));
+            let fio = scope.spawn(|| clients::fio_verify(&uri, &dir, FIO_JOBS, FIO_BYTES, None));
             wait_written(self.primary(), goal);
             self.cluster.cut(self.primary());
             work.wait_for(20 + self.dice.below(50));
@@ -226,13 +226,13 @@ impl Story {
             fio.join().expect("fio finds what it wrote");
         });
         self.commits = work.wait_for(20);
-        work.end();
+        work.stop();
         self.cluster.assert_in_sync_and_identical();
     }
 }
 
 fn mount(node: &Node) -> std::path::PathBuf {
-    node.folder.join("mount")
+    node.dir.join("mount")
 }
 
 /// Zeroes the blocks, so that an empty ledger describes them.
@@ -258,26 +258,26 @@ fn wait_written(node: &Node, goal: u64) {
     node.wait("fio is at work", LONG, |status| written_kib(status) >= goal);
 }
 
-fn tell(protocol: char, formats: [Format; 2]) {
-    let mut story = Story::begin(protocol, formats);
+fn run_scenario(protocol: char, formats: [Format; 2]) {
+    let mut scenario = Scenario::start(protocol, formats);
     for _ in 0..rounds(1) {
-        for fate in [Fate::PrimaryDies, Fate::SecondaryDies, Fate::Outage] {
-            story.round(fate);
+        for fault in [Fault::PrimaryDies, Fault::SecondaryDies, Fault::Outage] {
+            scenario.round(fault);
         }
     }
 }
 
 #[test]
 fn a_database_and_a_verifying_writer_endure_in_protocol_a() {
-    tell('A', Format::BOTH_V08);
+    run_scenario('A', Format::BOTH_V08);
 }
 
 #[test]
 fn a_database_and_a_verifying_writer_endure_in_protocol_b() {
-    tell('B', Format::BOTH_V09);
+    run_scenario('B', Format::BOTH_V09);
 }
 
 #[test]
 fn a_database_and_a_verifying_writer_endure_in_protocol_c() {
-    tell('C', Format::MIXED);
+    run_scenario('C', Format::MIXED);
 }

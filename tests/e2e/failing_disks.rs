@@ -22,7 +22,7 @@ pub(super) fn pair_with(options: Options, side: usize, volume: &Path, contents: 
     let node = if side == ALPHA { &mut cluster.a } else { &mut cluster.b };
     let own = std::mem::replace(&mut node.disks[0], contents.to_owned());
     cluster.nodes()[side].edit_config(&format!("disk {};", own.display()), &format!("disk {};", volume.display()));
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     cluster
 }
@@ -60,7 +60,7 @@ fn a_primary_whose_disk_fails_goes_on_with_the_peers() {
     let ledger = load.stop();
     check_disk(&cluster, BRAVO, &ledger);
     check_reads(&cluster, &ledger);
-    disk.mend();
+    disk.repair();
     cluster.a.ok(&["attach", RESOURCE]);
     cluster.assert_in_sync_and_identical();
     check_disk(&cluster, ALPHA, &ledger);
@@ -77,7 +77,7 @@ fn secondary_disk_failure_does_not_block_writes() {
     load.wait_for(300);
     let ledger = load.stop();
     check_disk(&cluster, ALPHA, &ledger);
-    disk.mend();
+    disk.repair();
     cluster.b.ok(&["attach", RESOURCE]);
     cluster.assert_in_sync_and_identical();
     check_disk(&cluster, BRAVO, &ledger);
@@ -96,7 +96,7 @@ fn a_failing_disk_that_is_kept_is_inconsistent_and_is_mended_by_a_resync() {
     let ledger = load.stop();
     check_disk(&cluster, BRAVO, &ledger);
     check_reads(&cluster, &ledger);
-    disk.mend();
+    disk.repair();
     cluster.b.ok(&["disconnect", RESOURCE]);
     cluster.a.wait("the peer has left", LONG, |status| !is_connected(status));
     cluster.b.ok(&["connect", RESOURCE]);
@@ -109,9 +109,9 @@ pub(super) struct FullDisk(tempfile::TempDir);
 
 impl FullDisk {
     pub(super) fn new() -> Self {
-        let folder = tempfile::TempDir::new().expect("there is room for a folder");
-        run(tool("mount").args(["-t", "tmpfs", "-o", "size=16M", "tmpfs"]).arg(folder.path()));
-        let disk = Self(folder);
+        let dir = tempfile::TempDir::new().expect("there is room for a folder");
+        run(tool("mount").args(["-t", "tmpfs", "-o", "size=16M", "tmpfs"]).arg(dir.path()));
+        let disk = Self(dir);
         make_sparse(&disk.file(), DISK_MIB << 20);
         disk
     }
@@ -149,26 +149,26 @@ fn check_filled(nbd: &mut Nbd, disk: &Path) {
     }
 }
 
-fn full(side: usize) {
+fn check_full_disk(side: usize) {
     let disk = FullDisk::new();
     let cluster = pair_with(options("on-io-error detach"), side, &disk.file(), &disk.file());
-    let (poor, rich) = (cluster.nodes()[side], cluster.nodes()[1 - side]);
+    let (full_node, healthy_node) = (cluster.nodes()[side], cluster.nodes()[1 - side]);
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     fill(&mut nbd);
-    poor.wait("the disk is let go", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);
-    check_filled(&mut nbd, &rich.disks[0]);
+    full_node.wait("the disk is let go", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);
+    check_filled(&mut nbd, &healthy_node.disks[0]);
     disk.grow();
-    poor.ok(&["attach", RESOURCE]);
+    full_node.ok(&["attach", RESOURCE]);
     cluster.assert_in_sync_and_identical();
-    check_filled(&mut nbd, &poor.disks[0]);
+    check_filled(&mut nbd, &full_node.disks[0]);
 }
 
 #[test]
 fn a_primary_whose_disk_is_full_goes_on_with_the_peers() {
-    full(ALPHA);
+    check_full_disk(ALPHA);
 }
 
 #[test]
 fn full_secondary_disk_does_not_block_writes() {
-    full(BRAVO);
+    check_full_disk(BRAVO);
 }

@@ -21,17 +21,17 @@ exit "$(cat "$here/$1.exit" 2>/dev/null || echo 0)"
 "#;
 
 /// Returns the directory of the node's configuration.
-fn folder(node: &Node) -> PathBuf {
+fn config_dir(node: &Node) -> PathBuf {
     node.config().parent().expect("a file is in a folder").to_owned()
 }
 
 fn set_exit(node: &Node, handler: &str, code: u8) {
-    fs::write(folder(node).join(format!("{handler}.exit")), code.to_string()).expect("the folder is ours");
+    fs::write(config_dir(node).join(format!("{handler}.exit")), code.to_string()).expect("the folder is ours");
 }
 
 /// Waits until `handler` has run, and returns its environment.
-fn told(node: &Node, handler: &str) -> Vec<String> {
-    let path = folder(node).join(format!("{handler}.env"));
+fn handler_environment(node: &Node, handler: &str) -> Vec<String> {
+    let path = config_dir(node).join(format!("{handler}.env"));
     let text = until(&format!("{handler} runs"), LONG, || fs::read_to_string(&path).map_err(|_| "it has not run"));
     text.lines().map(str::to_owned).collect()
 }
@@ -46,9 +46,9 @@ fn cluster(mut options: Options) -> Cluster {
     ];
     let cluster = Cluster::new(options);
     for node in cluster.nodes() {
-        fs::write(folder(node).join("handler.sh"), SCRIPT).expect("the folder is ours");
+        fs::write(config_dir(node).join("handler.sh"), SCRIPT).expect("the folder is ours");
     }
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     cluster
 }
@@ -58,9 +58,9 @@ fn writes_freeze_until_the_lost_peer_is_fenced() {
     let cluster = cluster(Options { disk: vec!["fencing resource-and-stonith"], ..Options::default() });
     let a = &cluster.a;
     set_exit(a, "fence-peer", 7);
-    fs::write(folder(a).join("hold"), "").expect("the folder is ours");
+    fs::write(config_dir(a).join("hold"), "").expect("the folder is ours");
     cluster.cut(a);
-    let environment = told(a, "fence-peer");
+    let environment = handler_environment(a, "fence-peer");
     for expected in [
         "DRBD_RESOURCE=data",
         "DRBD_MINOR=0",
@@ -92,7 +92,7 @@ fn writes_freeze_until_the_lost_peer_is_fenced() {
     a.wait("the write waits", LONG, |status| status.volumes[0].upper_pending == 1);
     assert_eq!(read_at(&a.disks[0], 4096, 4096), [0; 4096], "it has not begun");
 
-    fs::remove_file(folder(a).join("hold")).expect("it is there");
+    fs::remove_file(config_dir(a).join("hold")).expect("it is there");
     nbd.reply().expect("there is an answer").1.expect("the write is done");
     let status = a.status();
     assert!(!status.suspended.any());
@@ -101,8 +101,8 @@ fn writes_freeze_until_the_lost_peer_is_fenced() {
 
     cluster.network.heal();
     cluster.assert_in_sync_and_identical();
-    assert!(told(a, "unfence-peer").iter().any(|line| line == "DRBD_PEER=bravo"));
-    assert!(told(&cluster.b, "after-resync-target").iter().any(|line| line == "DRBD_RESOURCE=data"));
+    assert!(handler_environment(a, "unfence-peer").iter().any(|line| line == "DRBD_PEER=bravo"));
+    assert!(handler_environment(&cluster.b, "after-resync-target").iter().any(|line| line == "DRBD_RESOURCE=data"));
     let log = fs::read_to_string(a.log()).expect("there is a log");
     assert!(log.contains("handler fence-peer: this is fence-peer"), "what it says is in the log");
 }
@@ -118,9 +118,9 @@ fn a_node_alone_is_promoted_when_its_peer_is_fenced() {
     let b = &cluster.b;
     cluster.cut(b);
     set_exit(b, "fence-peer", 1);
-    let sentence = b.refused(&["primary", RESOURCE], 11);
-    assert!(sentence.contains("(-7)") && sentence.contains("returned 1"), "{sentence}");
-    let environment = told(b, "fence-peer");
+    let message = b.refused(&["primary", RESOURCE], 11);
+    assert!(message.contains("(-7)") && message.contains("returned 1"), "{message}");
+    let environment = handler_environment(b, "fence-peer");
     assert!(environment.iter().any(|line| line == "UP_TO_DATE_NODES=0x00000002"), "only itself: {environment:#?}");
     set_exit(b, "fence-peer", 4);
     b.ok(&["primary", RESOURCE]);

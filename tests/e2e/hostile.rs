@@ -2,10 +2,10 @@
 
 use crate::harness::cluster::is_connected;
 use crate::harness::configuration::{PORT, RESOURCE};
-use crate::harness::load::{Dice, Ledger, Load};
+use crate::harness::load::{Ledger, Load, Rng};
 use crate::harness::nbd::Nbd;
 use crate::harness::network::{address, inside};
-use crate::harness::tools::{described, kill, nbd_script, output, run, spawn, tool};
+use crate::harness::tools::{describe_output, kill, nbd_script, output, run, spawn, tool};
 use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Options, SHORT};
 use bytes::BytesMut;
@@ -15,23 +15,23 @@ use std::os::unix::net::UnixStream;
 use std::path::Path;
 use std::time::Duration;
 
-/// Returns random bytes, usually after one of the plausible prefixes in `beginnings`.
-fn garbage(dice: &mut Dice, beginnings: &[&[u8]]) -> Vec<u8> {
-    let choice = dice.below(beginnings.len() as u64 + 1) as usize;
-    let mut bytes = beginnings.get(choice).map_or_else(Vec::new, |beginning| beginning.to_vec());
-    let length = dice.below(5000);
-    bytes.extend((0..length).map(|_| dice.below(256) as u8));
+/// Returns random bytes, usually after one of the plausible prefixes in `prefixes`.
+fn garbage(rng: &mut Rng, prefixes: &[&[u8]]) -> Vec<u8> {
+    let choice = rng.below(prefixes.len() as u64 + 1) as usize;
+    let mut bytes = prefixes.get(choice).map_or_else(Vec::new, |prefix| prefix.to_vec());
+    let length = rng.below(5000);
+    bytes.extend((0..length).map(|_| rng.below(256) as u8));
     bytes
 }
 
 /// Sends garbage on 100 connections to a unix socket, and reads any reply.
-fn throw_at(socket: &Path, seed: u64, beginnings: &[&[u8]]) {
-    let mut dice = Dice::new(seed);
+fn send_garbage(socket: &Path, seed: u64, prefixes: &[&[u8]]) {
+    let mut rng = Rng::new(seed);
     for _ in 0..100 {
         let mut stream = UnixStream::connect(socket).expect("the daemon listens");
         stream.set_read_timeout(Some(Duration::from_millis(20))).expect("a timeout can be set");
         // Both calls may fail, because the daemon closes the connection on invalid input.
-        let _ = stream.write_all(&garbage(&mut dice, beginnings));
+        let _ = stream.write_all(&garbage(&mut rng, prefixes));
         let _ = stream.read(&mut [0; 4096]);
     }
 }
@@ -41,7 +41,7 @@ fn daemon_survives_garbage_on_the_nbd_socket() {
     let mut cluster = Cluster::with_primary(Options::default());
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 1, Ledger::default());
     let hello = [&[0, 0, 0, 3][..], b"IHAVEOPT", &[0, 0, 0, 7]].concat();
-    throw_at(&cluster.a.nbd_socket(), 2, &[&hello, &[0, 0, 0, 1], &[0xff; 64]]);
+    send_garbage(&cluster.a.nbd_socket(), 2, &[&hello, &[0, 0, 0, 1], &[0xff; 64]]);
     load.wait_for(200);
     load.stop();
     cluster.a.assert_alive();
@@ -52,7 +52,7 @@ fn daemon_survives_garbage_on_the_nbd_socket() {
 fn daemon_survives_garbage_on_the_admin_socket() {
     let mut cluster = Cluster::with_primary(Options::default());
     let deep = [&b"{\"verb\":"[..], &[b'['; 4000]].concat();
-    throw_at(
+    send_garbage(
         &cluster.a.run_dir().join("control.sock"),
         3,
         &[&deep, b"{\"verb\":\"down\",\"resource\":\"../x\"}\n", b"\n\n"],
@@ -64,7 +64,7 @@ fn daemon_survives_garbage_on_the_admin_socket() {
 /// A script that connects to the replication port and sends a file. With `as-peer` it first opens both streams, sends
 /// their initial packets, and waits for the daemon's 80-byte features packet. The daemon may close before the end of
 /// the file.
-const THROW: &str = r#"
+const SEND_SCRIPT: &str = r#"
 set -e
 trap '' PIPE
 exec 3<>"$2"
@@ -79,29 +79,29 @@ cat "$1" >&3 || true
 
 /// Sends `bytes` to alpha's replication port with bash sockets, from bravo's namespace, where the port is reachable.
 /// Fails if the daemon did not accept the connection.
-fn throw_at_port(cluster: &Cluster, bytes: &[u8], manner: &str) -> Result<(), String> {
+fn send_to_port(cluster: &Cluster, bytes: &[u8], mode: &str) -> Result<(), String> {
     let file = cluster.scratch().join("garbage");
     std::fs::write(&file, bytes).expect("the folder is ours");
     let port = format!("/dev/tcp/{}/{PORT}", address(0));
     let mut bash = inside(&cluster.b.namespace, "/bin/bash");
-    let thrown = output(bash.args(["-c", THROW, "throw"]).arg(&file).args([&port, manner]));
-    if thrown.status.success() { Ok(()) } else { Err(described(&bash, &thrown)) }
+    let sent = output(bash.args(["-c", SEND_SCRIPT, "throw"]).arg(&file).args([&port, mode]));
+    if sent.status.success() { Ok(()) } else { Err(describe_output(&bash, &sent)) }
 }
 
 #[test]
 fn daemon_survives_garbage_on_the_replication_port() {
     let mut cluster = Cluster::with_primary(Options::default());
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 4, Ledger::default());
-    let mut dice = Dice::new(5);
+    let mut rng = Rng::new(5);
     // The magic numbers of the three header formats, with valid and invalid commands and lengths.
-    let beginnings: [&[u8]; 4] = [
+    let prefixes: [&[u8]; 4] = [
         &[0x83, 0x74, 0x02, 0x67, 0x00, 0x0f, 0x00, 0x00],
         &[0x86, 0x20, 0xec, 0x20, 0x00, 0x00, 0xff, 0xf2, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00, 0x00],
         &[0x83, 0x5a, 0x00, 0x00, 0xff, 0xff, 0xff, 0xff],
         &[0x83, 0x74, 0x02, 0x67, 0xff, 0xf1, 0x00, 0x00, 0x86, 0x20, 0xec, 0x20],
     ];
     for _ in 0..50 {
-        throw_at_port(&cluster, &garbage(&mut dice, &beginnings), "as-stranger").expect("the daemon listens");
+        send_to_port(&cluster, &garbage(&mut rng, &prefixes), "as-stranger").expect("the daemon listens");
     }
     load.wait_for(200);
     load.stop();
@@ -125,10 +125,10 @@ fn daemon_survives_garbage_after_a_valid_handshake_start() {
         &[0x86, 0x20, 0xec, 0x20, 0xff, 0xff, 0x00, 0x00, 0xff, 0xff, 0xff, 0xff, 0x00, 0x00, 0x00, 0x00],
         &[0x83, 0x5a, 0x00, 0x00, 0xff, 0xff, 0xff, 0xff],
     ];
-    let mut dice = Dice::new(6);
+    let mut rng = Rng::new(6);
     for _ in 0..10 {
-        let bytes = [features(), garbage(&mut dice, &packets)].concat();
-        until("the daemon takes a peer", LONG, || throw_at_port(&cluster, &bytes, "as-peer"));
+        let bytes = [features(), garbage(&mut rng, &packets)].concat();
+        until("the daemon takes a peer", LONG, || send_to_port(&cluster, &bytes, "as-peer"));
     }
     load.wait_for(200);
     load.stop();
@@ -158,8 +158,8 @@ fn illegal_requests_are_refused_one_by_one() {
 fn clients_that_do_not_read_replies_share_one_memory_budget() {
     let mut cluster = Cluster::with_primary(Options::default());
     let open = || Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary");
-    let mut deaf: Vec<Nbd> = (0..24).map(|_| open()).collect();
-    for client in &mut deaf {
+    let mut stalled_client: Vec<Nbd> = (0..24).map(|_| open()).collect();
+    for client in &mut stalled_client {
         for _ in 0..16 {
             client.begin_read(0, 8 << 20).expect("the daemon lives");
         }
@@ -173,7 +173,7 @@ fn clients_that_do_not_read_replies_share_one_memory_budget() {
     // Allow for the half of the budget reserved for large requests, pooled buffers, and the daemon itself.
     assert!(resident < (512 + 256) << 20, "{} MiB", resident >> 20);
     std::thread::scope(|scope| {
-        for client in &mut deaf {
+        for client in &mut stalled_client {
             scope.spawn(|| {
                 for _ in 0..16 {
                     let (_, result) = client.reply().expect("everyone is served in the end");
@@ -182,7 +182,7 @@ fn clients_that_do_not_read_replies_share_one_memory_budget() {
             });
         }
     });
-    drop((deaf, other));
+    drop((stalled_client, other));
     cluster.a.assert_alive();
     cluster.assert_in_sync_and_identical();
 }

@@ -18,7 +18,7 @@ fn fifteen_tebibytes(format: Format) {
     cluster.a.up();
     let status = wait_disk(&cluster.a, DiskState::Inconsistent);
     // Measure CPU time, so that a slow disk does not count.
-    let took = cluster.a.processor_seconds();
+    let took = cluster.a.cpu_seconds();
     assert!(took < 10, "{took} s of a processor");
     cluster.a.ok(&["primary", "--force", RESOURCE]);
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");

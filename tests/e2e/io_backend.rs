@@ -14,7 +14,7 @@ use crate::harness::cluster::{Cluster, is_connected};
 use crate::harness::configuration::{Options, RESOURCE};
 use crate::harness::failing::FailingDisk;
 use crate::harness::node::{Node, SHIMAI, SHIMAID};
-use crate::harness::tools::{described, output, run, tool};
+use crate::harness::tools::{describe_output, output, run, tool};
 
 const VARIABLE: &str = "SHIMAI_IO_BACKEND";
 const WARNING: &str = "io_uring is unavailable";
@@ -31,7 +31,7 @@ fn with_failing_call(call: &str, errno: &str, program: &str) -> Command {
 /// Runs the demo, which must lose nothing, and returns its standard error.
 fn passing_demo(command: &mut Command, directory: &Path) -> String {
     let output = output(command.args(["demo", "--seconds", "1"]).env("TMPDIR", directory).env("NO_COLOR", "1"));
-    assert!(output.status.success(), "{}", described(command, &output));
+    assert!(output.status.success(), "{}", describe_output(command, &output));
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -96,7 +96,7 @@ fn forced_io_uring_that_is_refused_stops_the_daemon_with_the_remedy() {
     command.args(["--io-backend", "uring", "--run-dir"]).arg(directory.path()).arg("--state-dir").arg(directory.path());
     let output = output(&mut command);
     let error = String::from_utf8_lossy(&output.stderr);
-    assert_eq!(output.status.code(), Some(1), "{}", described(&command, &output));
+    assert_eq!(output.status.code(), Some(1), "{}", describe_output(&command, &output));
     assert!(error.contains("memlock") && error.contains("--io-backend auto"), "{error}");
 }
 
@@ -107,7 +107,7 @@ fn nodes_on_different_back_ends_replicate_and_show_theirs_in_the_status() {
     cluster.a.daemon_arguments.extend(["--io-backend".into(), "threads".into()]);
     let library = old_kernel(cluster.scratch()).display().to_string();
     cluster.b.environment.extend([(VARIABLE, "auto".into()), ("LD_PRELOAD", library)]);
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     assert_eq!(cluster.nodes().map(backend_of), ["threads", "uring"]);
     for (node, pattern) in cluster.nodes().into_iter().zip(1..) {
         node.ok(&["primary", RESOURCE]);
@@ -131,13 +131,13 @@ fn hung_disk_blocks_only_disk_threads_and_is_detached_after_its_timeout() {
     cluster.a.environment.push((VARIABLE, "threads".into()));
     let own = format!("disk {};", cluster.a.disks[0].display());
     cluster.a.edit_config(&own, &format!("disk {};", disk.volume().display()));
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     disk.hang();
     // The write can complete only after the event loop has run the timer and has given the disk up.
     run(tool("qemu-io").args(["-f", "raw", "-c", "write -P 7 0 64k", "-c", "read -P 7 0 64k", &cluster.a.nbd_uri(0)]));
     let status = cluster.a.status();
-    disk.wake();
+    disk.resume();
     assert!(matches!(status.volumes[0].disk, DiskState::Failed | DiskState::Diskless), "{status:?}");
     assert!(is_connected(&status), "{status:?}");
 }

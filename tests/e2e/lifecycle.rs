@@ -43,8 +43,8 @@ fn up_is_idempotent() {
         node.ok(&["up", "all"]);
     }
     assert_eq!(cluster.a.ok(&["status", RESOURCE]), before);
-    let news = std::fs::read_to_string(cluster.a.log()).expect("a log").split_off(log.len());
-    assert!(!news.contains("->"), "nothing has changed its state: {news}");
+    let new_lines = std::fs::read_to_string(cluster.a.log()).expect("a log").split_off(log.len());
+    assert!(!new_lines.contains("->"), "nothing has changed its state: {new_lines}");
     assert_eq!(export.read(0, 4096).expect("the client is still there")[..], [7; 4096]);
 }
 
@@ -54,7 +54,7 @@ fn a_primary_terminated_under_load_loses_nothing() {
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..1000).collect(), 2, Ledger::default());
     load.wait_for(500);
     assert_eq!(cluster.a.stop(), Some(0));
-    let ledger = load.died();
+    let ledger = load.wait_for_failure();
     cluster.b.wait("the Primary is missed", LONG, |status| !is_connected(status));
     cluster.b.ok(&["primary", RESOURCE]);
     ledger.check("bravo's disk", |block| read_at(&cluster.b.disks[0], block * BLOCK, BLOCK as usize));
@@ -171,8 +171,8 @@ fn trial_adjust_is_rolled_back_unless_the_peer_reconnects() {
     let cluster = Cluster::ready(Options::default());
     let (before, after) = (format!(":{PORT}"), format!(":{}", PORT + 1));
     cluster.a.edit_config(&before, &after);
-    let answer = cluster.a.shimai(&["adjust", "--trial", "2", RESOURCE]);
-    assert!(answer.exit != Some(0) && answer.err.contains("the previous settings were restored"), "{answer:?}");
+    let result = cluster.a.shimai(&["adjust", "--trial", "2", RESOURCE]);
+    assert!(result.exit != Some(0) && result.err.contains("the previous settings were restored"), "{result:?}");
     cluster.wait_both("connected as before", is_connected);
     assert!(cluster.a.ok(&["adjust", "--dry-run", RESOURCE]).contains("# addresses"));
 
@@ -227,8 +227,8 @@ fn adjust_lists_deferred_options_until_the_next_attach() {
     node.ok(&["attach", RESOURCE]);
     assert_eq!(node.ok(&["adjust", RESOURCE]), "");
     node.edit_config("al-extents 200", "al-extents 200; size 8M");
-    let sentence = node.refused(&["adjust", RESOURCE], 10);
-    assert!(sentence.contains("the size of data/0 cannot change while its disk is attached"), "{sentence}");
+    let message = node.refused(&["adjust", RESOURCE], 10);
+    assert!(message.contains("the size of data/0 cannot change while its disk is attached"), "{message}");
 }
 
 /// Each volume locks only its own slot of the metadata device.
@@ -291,8 +291,8 @@ fn a_wait_for_a_resync_ends_when_both_disks_are_good_and_not_before() {
     cluster.create_md();
     cluster.start();
     cluster.a.up();
-    let unanswered = cluster.a.refused(&["--timeout", "2", "wait-connect", RESOURCE], 5);
-    assert!(unanswered.contains("waiting for the connection"), "{unanswered}");
+    let without_reply = cluster.a.refused(&["--timeout", "2", "wait-connect", RESOURCE], 5);
+    assert!(without_reply.contains("waiting for the connection"), "{without_reply}");
     cluster.b.up();
     cluster.a.ok(&["wait-connect", RESOURCE]);
     // The nodes are connected, but both disks are still Inconsistent.
@@ -376,10 +376,10 @@ fn shutdown_completes_after_its_client_times_out() {
     assert!(given_up.contains("all resources to go down"), "{given_up}");
     assert_eq!(cluster.a.ok(&["role", RESOURCE]), "Primary/Secondary\n");
     cluster.a.ok(&["resume-io", RESOURCE]);
-    assert_eq!(cluster.a.wait_for_end(), Some(0));
+    assert_eq!(cluster.a.wait_for_exit(), Some(0));
     let log = std::fs::read_to_string(cluster.a.log()).expect("the daemon wrote it");
     assert!(!log.contains("did not stop within"), "{log}");
-    let ledger = load.died();
+    let ledger = load.wait_for_failure();
     ledger.check("alpha's disk", |block| read_at(&cluster.a.disks[0], block * BLOCK, BLOCK as usize));
 }
 
@@ -391,7 +391,7 @@ fn relative_config_path_is_resolved_in_the_clients_directory() {
     let name = cluster.a.config().file_name().expect("it is a file").to_string_lossy().into_owned();
     let command = [SHIMAI, "--config", &name, "--node", "alpha", "--run-dir", "run", "up", RESOURCE];
     let mut shimai = std::process::Command::new(command[0]);
-    run(shimai.args(&command[1..]).current_dir(&cluster.a.folder));
+    run(shimai.args(&command[1..]).current_dir(&cluster.a.dir));
     assert_eq!(cluster.a.ok(&["role", RESOURCE]), "Secondary/Unknown\n");
 }
 
@@ -412,8 +412,8 @@ fn timeout_message_shows_the_given_timeout() {
     cluster.create_md();
     cluster.a.start();
     cluster.a.up();
-    let told = cluster.a.refused(&["--timeout", "1", "wait-connect", RESOURCE], 5);
-    assert!(told.contains("timed out after 1 s"), "{told}");
+    let error = cluster.a.refused(&["--timeout", "1", "wait-connect", RESOURCE], 5);
+    assert!(error.contains("timed out after 1 s"), "{error}");
     cluster.a.refused(&["--timeout", "0", "wait-connect", RESOURCE], 5);
 }
 
@@ -433,9 +433,9 @@ fn hung_disk_is_named_in_errors_and_can_be_detached() {
     assert_eq!(node.stop(), Some(0));
     node.daemon_arguments.pop();
     node.start();
-    let refused = |words: &[&str], exit, part: &str| {
-        let told = node.refused(&[&["--timeout", "1"], words].concat(), exit);
-        assert!(told.contains(part), "{told}");
+    let refused = |args: &[&str], exit, part: &str| {
+        let error = node.refused(&[&["--timeout", "1"], args].concat(), exit);
+        assert!(error.contains(part), "{error}");
     };
     refused(&["up", RESOURCE], 20, "waited for: the disk of data/0 to be attached");
     refused(&["down", RESOURCE], 20, "waited for: the running command `up data` to finish");
@@ -443,7 +443,7 @@ fn hung_disk_is_named_in_errors_and_can_be_detached() {
     refused(&["show-gi", RESOURCE], 20, "waited for: the metadata of data/0 to be read");
     node.ok(&["detach", RESOURCE]);
     node.ok(&["down", RESOURCE]);
-    disk.wake();
+    disk.resume();
     node.up();
     assert!(!node.ok(&["dstate", RESOURCE]).contains("Diskless"));
     assert_eq!(node.stop(), Some(0));

@@ -7,31 +7,31 @@ use nix::sys::signal::Signal;
 use crate::harness::clients::{nbdcopy, qemu_io};
 use crate::harness::cluster::{is_connected, peer};
 use crate::harness::configuration::RESOURCE;
-use crate::harness::load::{Dice, Ledger, Load};
+use crate::harness::load::{Ledger, Load, Rng};
 use crate::harness::nbd::Nbd;
 use crate::harness::node::Node;
 use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Options};
 use crate::nbd_clients::sample_file;
-use crate::tls::{Authority, FAR};
+use crate::tls::{Authority, VALID_UNTIL_YEAR};
 
 fn with_tls(authority: &Authority) -> Cluster {
     let mut cluster = Cluster::new(Options { net: vec!["tls yes"], ..Options::default() });
     let scratch = cluster.scratch().to_owned();
     for node in [&mut cluster.a, &mut cluster.b] {
-        let folder = scratch.join("tls").join(node.name);
-        authority.issue(&folder, "server", node.name, FAR);
-        node.daemon_arguments = vec![format!("--link-tls-certificates={}", folder.display())];
+        let dir = scratch.join("tls").join(node.name);
+        authority.issue(&dir, "server", node.name, VALID_UNTIL_YEAR);
+        node.daemon_arguments = vec![format!("--link-tls-certificates={}", dir.display())];
     }
-    cluster.made_ready()
+    cluster.into_ready()
 }
 
-/// Runs `act` and waits until the node logs `words` one more time.
-fn provoke(node: &Node, words: &str, act: impl FnOnce()) {
-    let count = || fs::read_to_string(node.log()).unwrap().matches(words).count();
+/// Runs `act` and waits until the node logs `text` one more time.
+fn wait_for_log_after(node: &Node, text: &str, act: impl FnOnce()) {
+    let count = || fs::read_to_string(node.log()).unwrap().matches(text).count();
     let before = count();
     act();
-    until(words, LONG, || if count() > before { Ok(()) } else { Err(node.log_tail()) });
+    until(text, LONG, || if count() > before { Ok(()) } else { Err(node.log_tail()) });
 }
 
 #[test]
@@ -52,30 +52,30 @@ fn writes_and_a_resync_go_through_tls() {
 
 #[test]
 fn a_peer_with_anothers_name_an_expired_or_forged_certificate_or_without_tls_is_refused() {
-    let (authority, forger) = (Authority::new(), Authority::new());
+    let (authority, untrusted_authority) = (Authority::new(), Authority::new());
     let mut cluster = with_tls(&authority);
-    let folder = cluster.scratch().join("tls/bravo");
-    let trusted = fs::read(folder.join("ca-cert.pem")).unwrap();
-    let come_as = |issuer: &Authority, name, last_year| {
+    let dir = cluster.scratch().join("tls/bravo");
+    let trusted = fs::read(dir.join("ca-cert.pem")).unwrap();
+    let connect_as = |issuer: &Authority, name, expiry_year| {
         cluster.b.ok(&["disconnect", RESOURCE]);
-        issuer.issue(&folder, "server", name, last_year);
-        fs::write(folder.join("ca-cert.pem"), &trusted).unwrap();
-        provoke(&cluster.b, "reloaded the certificates", || cluster.b.signal(Signal::SIGHUP));
+        issuer.issue(&dir, "server", name, expiry_year);
+        fs::write(dir.join("ca-cert.pem"), &trusted).unwrap();
+        wait_for_log_after(&cluster.b, "reloaded the certificates", || cluster.b.signal(Signal::SIGHUP));
         cluster.b.ok(&["adjust", RESOURCE]);
     };
-    for (issuer, name, last_year, why) in [
-        (&authority, "mallory", FAR, "is not for bravo"),
+    for (issuer, name, expiry_year, why) in [
+        (&authority, "mallory", VALID_UNTIL_YEAR, "is not for bravo"),
         (&authority, "bravo", 2001, "expired"),
-        (&forger, "bravo", FAR, "BadSignature"),
+        (&untrusted_authority, "bravo", VALID_UNTIL_YEAR, "BadSignature"),
     ] {
-        provoke(&cluster.a, why, || come_as(issuer, name, last_year));
+        wait_for_log_after(&cluster.a, why, || connect_as(issuer, name, expiry_year));
         assert!(!is_connected(&cluster.a.status()), "{why}");
     }
     cluster.b.edit_config("tls yes", "tls no");
-    provoke(&cluster.a, "corrupt message", || come_as(&authority, "bravo", FAR));
+    wait_for_log_after(&cluster.a, "corrupt message", || connect_as(&authority, "bravo", VALID_UNTIL_YEAR));
     assert!(!is_connected(&cluster.a.status()));
     cluster.b.edit_config("tls no", "tls yes");
-    come_as(&authority, "bravo", FAR);
+    connect_as(&authority, "bravo", VALID_UNTIL_YEAR);
     cluster.wait_in_sync();
 
     cluster.b.stop();
@@ -91,12 +91,12 @@ fn a_resync_is_compressed_where_both_ask_for_it_and_it_gains() {
         let table = fs::read_to_string(format!("/proc/{}/net/dev", cluster.a.process())).unwrap();
         table.lines().filter_map(|line| line.split_once(':')?.1.split_whitespace().nth(8)?.parse::<u64>().ok()).sum()
     };
-    let (mut client, mut dice) = (Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap(), Dice::new(3));
+    let (mut client, mut rng) = (Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap(), Rng::new(3));
     for (theirs, mib) in [("lz4", 4..6), ("none", 20..24)] {
         cluster.b.ok(&["disconnect", RESOURCE]);
         cluster.a.wait("the peer has left", LONG, |status| !is_connected(status));
         cluster.b.edit_config("compression lz4", &format!("compression {theirs}"));
-        let noise: Vec<u8> = (0..4 << 20).map(|_| dice.below(256) as u8).collect();
+        let noise: Vec<u8> = (0..4 << 20).map(|_| rng.below(256) as u8).collect();
         client.write(0, &[noise[..16].repeat(1 << 20), noise].concat()).unwrap();
         let before = sent();
         cluster.b.ok(&["adjust", RESOURCE]);

@@ -3,7 +3,7 @@
 use crate::harness::configuration::RESOURCE;
 use crate::harness::nbd::Nbd;
 use crate::harness::network::inside;
-use crate::harness::node::{Answer, SHIMAI};
+use crate::harness::node::{CommandResult, SHIMAI};
 use crate::harness::tools::find;
 use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Node, Options, SHORT, Style};
@@ -15,7 +15,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 
 /// Returns a command that runs shimai through a symlink `name`, with the paths of `node` in its environment.
 fn tool(node: &Node, name: &str) -> Command {
-    let link = node.folder.join(name);
+    let link = node.dir.join(name);
     if !link.exists() {
         symlink(SHIMAI, &link).expect("the folder is ours");
     }
@@ -26,25 +26,25 @@ fn tool(node: &Node, name: &str) -> Command {
 }
 
 /// Runs a command line such as `drbdadm role data` on a node.
-fn call(node: &Node, line: &str) -> Answer {
-    let mut words = line.split(' ');
-    let output = tool(node, words.next().expect("a name")).args(words).output().expect("it can be run");
+fn call(node: &Node, line: &str) -> CommandResult {
+    let mut args = line.split(' ');
+    let output = tool(node, args.next().expect("a name")).args(args).output().expect("it can be run");
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-    Answer { exit: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+    CommandResult { exit: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
 }
 
 #[track_caller]
 fn ok(node: &Node, line: &str) -> String {
-    let answer = call(node, line);
-    assert_eq!(answer.exit, Some(0), "{line}: {answer:?}");
-    answer.out
+    let result = call(node, line);
+    assert_eq!(result.exit, Some(0), "{line}: {result:?}");
+    result.out
 }
 
 #[track_caller]
 fn refused(node: &Node, line: &str, exit: i32) -> String {
-    let answer = call(node, line);
-    assert_eq!(answer.exit, Some(exit), "{line}: {answer:?}");
-    answer.err
+    let result = call(node, line);
+    assert_eq!(result.exit, Some(exit), "{line}: {result:?}");
+    result.err
 }
 
 /// A background process that reads events into a file. Dropping it kills the process.
@@ -56,15 +56,15 @@ struct Watcher {
 
 impl Watcher {
     fn new(cluster: &Cluster, node: &Node, line: &str) -> Self {
-        let mut words = line.split(' ');
-        let mut command = tool(node, words.next().expect("a name"));
+        let mut args = line.split(' ');
+        let mut command = tool(node, args.next().expect("a name"));
         let lines = format!("{}_{}", node.name, line.replace(' ', "_"));
-        let watcher = Self::of(command.args(words), cluster.scratch().join(lines));
+        let watcher = Self::spawn(command.args(args), cluster.scratch().join(lines));
         watcher.wait_for("exists -");
         watcher
     }
 
-    fn of(command: &mut Command, lines: PathBuf) -> Self {
+    fn spawn(command: &mut Command, lines: PathBuf) -> Self {
         let out = File::create(&lines).expect("the folder is ours");
         let mut child = command.stdin(Stdio::piped()).stdout(out).spawn().expect("it can be run");
         Self { input: child.stdin.take(), child, lines }
@@ -96,9 +96,9 @@ fn pair() -> Cluster {
     Cluster::with_primary(Options { style: Style::Nine, ..Options::default() })
 }
 
-/// Replaces the test's temporary path with `FOLDER`.
-fn without_folder(text: &str, folder: &Path) -> String {
-    text.replace(&*folder.to_string_lossy(), "FOLDER")
+/// Replaces the test's temporary path with `LINK_DIRECTORY`.
+fn without_temp_dir(text: &str, dir: &Path) -> String {
+    text.replace(&*dir.to_string_lossy(), "FOLDER")
 }
 
 #[test]
@@ -115,10 +115,10 @@ exists path name:data peer-node-id:1 conn-name:bravo local:ipv4:10.77.0.1:7789 p
 exists -
 ";
     for line in ["drbdsetup events2 --now", "drbdsetup events2 data --now", "drbdsetup events2 all --now --color=no"] {
-        assert_eq!(without_folder(&ok(&cluster.a, line), &cluster.a.disks[0]), expected, "{line}");
+        assert_eq!(without_temp_dir(&ok(&cluster.a, line), &cluster.a.disks[0]), expected, "{line}");
     }
     for arguments in [["events2", "--now"], ["events", "--now"]] {
-        assert_eq!(without_folder(&cluster.a.ok(&arguments), &cluster.a.disks[0]), expected);
+        assert_eq!(without_temp_dir(&cluster.a.ok(&arguments), &cluster.a.disks[0]), expected);
     }
     let statistics = ok(&cluster.a, "drbdsetup events2 --now --statistics --timestamps");
     for (line, plain) in statistics.lines().zip(expected.lines()) {
@@ -173,7 +173,7 @@ fn events2_reports_split_brain_handlers_on_both_nodes() {
     let handlers = vec!["split-brain \"exit 3\""];
     let cluster = Cluster::with_primary(Options { style: Style::Nine, handlers, ..Options::default() });
     let watchers = cluster.nodes().map(|node| Watcher::new(&cluster, node, "drbdsetup events2 data"));
-    crate::split_brain::write_apart(&cluster, false);
+    crate::split_brain::write_disconnected(&cluster, false);
     for (watcher, peer) in watchers.iter().zip(["peer-node-id:1 conn-name:bravo", "peer-node-id:0 conn-name:alpha"]) {
         for (handler, status) in [("initial-split-brain", 0), ("split-brain", 3 << 8)] {
             let helper = format!("helper name:data {peer} volume:0 minor:0 helper:{handler}");
@@ -191,14 +191,15 @@ fn events2_poll_reports_changed_counters_on_request() {
     let changes = |watcher: &Watcher, of: &str| {
         watcher.text().lines().filter(|line| line.starts_with(&format!("change {of} "))).count()
     };
-    let ask = |watcher: &mut Watcher| watcher.input.as_mut().expect("it is piped").write_all(b"n\n").expect("it reads");
-    ask(&mut watcher);
+    let request =
+        |watcher: &mut Watcher| watcher.input.as_mut().expect("it is piped").write_all(b"n\n").expect("it reads");
+    request(&mut watcher);
     until("all of it is told", SHORT, || if changes(&watcher, "path") == 1 { Ok(()) } else { Err(watcher.text()) });
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     nbd.write(0, &[7; 4096]).expect("the write is done");
     drop(nbd);
     until("the write is counted", SHORT, || {
-        ask(&mut watcher);
+        request(&mut watcher);
         let text = watcher.text();
         let last = text.lines().rfind(|line| line.starts_with("change device ")).map(str::to_owned);
         if last.is_some_and(|line| line.contains(" written:4 ")) { Ok(()) } else { Err(text) }
@@ -212,15 +213,15 @@ fn drbdmon_shows_the_pair() {
     let cluster = pair();
     let node = &cluster.a;
     drop(tool(node, "drbdsetup"));
-    let path = format!("{}:{}", node.folder.display(), std::env::var("PATH").unwrap_or_default());
+    let path = format!("{}:{}", node.dir.display(), std::env::var("PATH").unwrap_or_default());
     let mut command = inside(&node.namespace, "script");
     command.args(["-qfc", &format!("stty rows 40 cols 120; exec {}", find("drbdmon").display()), "/dev/null"]);
     command.env("PATH", path).env("TERM", "xterm").env("SHIMAI_RUN_DIR", node.run_dir());
-    let mut screen = Watcher::of(&mut command, cluster.scratch().join("screen"));
-    let shows = |screen: &Watcher, words: &[&str]| {
-        until(&format!("the screen shows {words:?}"), SHORT, || {
+    let mut screen = Watcher::spawn(&mut command, cluster.scratch().join("screen"));
+    let shows = |screen: &Watcher, args: &[&str]| {
+        until(&format!("the screen shows {args:?}"), SHORT, || {
             let text = screen.text();
-            if words.iter().all(|word| text.contains(word)) { Ok(()) } else { Err(text) }
+            if args.iter().all(|word| text.contains(word)) { Ok(()) } else { Err(text) }
         });
     };
     shows(&screen, &[RESOURCE, "Primary", "bravo", "Resources:"]);
@@ -266,8 +267,8 @@ fn drbdadm_and_drbdsetup_aliases_match_output_and_exit_codes() {
     );
     refused(a, "drbdadm nosuch", 1);
     refused(a, "drbdadm -d up data", 1);
-    let sentence = refused(a, "drbdsetup cstate data 5", 10);
-    assert_eq!(sentence, "drbdsetup: data has no peer with node id 5; it has 1\n");
+    let message = refused(a, "drbdsetup cstate data 5", 10);
+    assert_eq!(message, "drbdsetup: data has no peer with node id 5; it has 1\n");
     refused(a, "drbdsetup attach 0 /dev/x /dev/x internal", 20);
 
     assert_eq!(ok(b, "drbdadm primary data"), "");
@@ -287,7 +288,7 @@ fn temporary_options_last_until_the_next_adjust() {
     let cluster = pair();
     let node = &cluster.a;
     let differs = || ok(node, "drbdadm -d adjust data");
-    for (set, take_back, what) in [
+    for (set, revert, what) in [
         ("drbdadm disk-options --c-max-rate=4M data", "drbdadm disk-options data", "resync"),
         ("drbdadm peer-device-options --c-max-rate 4M data:bravo/0", "drbdadm peer-device-options data", "resync"),
         ("drbdsetup disk-options 0 --on-io-error=pass_on", "drbdadm adjust data", "disk"),
@@ -297,8 +298,8 @@ fn temporary_options_last_until_the_next_adjust() {
     ] {
         ok(node, set);
         assert_eq!(differs(), format!("adjust data    # {what}\n"), "{set}");
-        ok(node, take_back);
-        assert_eq!(differs(), "", "{take_back}");
+        ok(node, revert);
+        assert_eq!(differs(), "", "{revert}");
     }
     refused(node, "drbdadm net-options --ping-int=3000 data", 1);
     assert_eq!(differs(), "");
@@ -311,9 +312,9 @@ fn force_that_discards_writes_needs_yes_except_as_drbdadm() {
     let node = &cluster.b;
     node.ok(&["disconnect", RESOURCE]);
     node.ok(&["outdate", RESOURCE]);
-    let sentence = node.refused(&["primary", "--force", RESOURCE], 1);
-    assert!(sentence.contains("data/0: the data of bravo is Outdated: alpha continued without bravo"), "{sentence}");
-    assert!(sentence.contains("has written since 20") && sentence.contains("primary --force --yes"), "{sentence}");
+    let message = node.refused(&["primary", "--force", RESOURCE], 1);
+    assert!(message.contains("data/0: the data of bravo is Outdated: alpha continued without bravo"), "{message}");
+    assert!(message.contains("has written since 20") && message.contains("primary --force --yes"), "{message}");
     assert_eq!(ok(node, "drbdadm role data:alpha"), "Secondary/Unknown\n");
     ok(node, "drbdadm primary --force data");
     node.ok(&["secondary", RESOURCE]);

@@ -4,7 +4,7 @@ use crate::crowds::primary_with;
 use crate::harness::clients::{fio_verify, nbdcopy, nbdinfo, nbdinfo_all, qemu_io, try_qemu_io};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::{first_difference, read_at};
-use crate::harness::load::Dice;
+use crate::harness::load::Rng;
 use crate::harness::nbd::Nbd;
 use crate::harness::network::{address, inside};
 use crate::harness::tools::{nbd_script, run, tool};
@@ -17,12 +17,12 @@ use std::path::PathBuf;
 /// Creates a file of `mib` MiB with random data and zero ranges.
 pub(crate) fn sample_file(cluster: &Cluster, mib: u64) -> PathBuf {
     let path = cluster.scratch().join("sample.img");
-    let mut dice = Dice::new(11);
+    let mut rng = Rng::new(11);
     let mut bytes = vec![0; (mib << 20) as usize];
     for _ in 0..mib * 8 {
-        let at = (dice.below(mib << 8) * 4096) as usize;
-        let byte = dice.below(255) as u8 + 1;
-        let end = (at + 4096 * dice.below(16) as usize).min(bytes.len());
+        let at = (rng.below(mib << 8) * 4096) as usize;
+        let byte = rng.below(255) as u8 + 1;
+        let end = (at + 4096 * rng.below(16) as usize).min(bytes.len());
         bytes[at..end].fill(byte);
     }
     fs::write(&path, bytes).expect("there is room");
@@ -67,7 +67,7 @@ fn a_volume_is_served_over_tcp() {
     let address = format!("{}:10809", address(0));
     let mut cluster = Cluster::new(Options::default());
     cluster.a.daemon_arguments = vec!["--nbd-listen".into(), address.clone()];
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     let (sample, copy) = (sample_file(&cluster, 32), cluster.scratch().join("copy.img"));
     let uri = format!("nbd://{address}/{RESOURCE}");
@@ -84,8 +84,8 @@ fn a_volume_is_served_over_tcp() {
 fn requests_of_64_mib_are_served() {
     const LARGEST: usize = 64 << 20;
     let cluster = Cluster::with_primary(Options { disk_mib: 128, ..Options::default() });
-    let mut dice = Dice::new(31);
-    let block: Vec<u8> = (0..1 << 16).map(|_| dice.below(256) as u8).collect();
+    let mut rng = Rng::new(31);
+    let block: Vec<u8> = (0..1 << 16).map(|_| rng.below(256) as u8).collect();
     let payload = block.repeat(LARGEST / block.len());
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     // Not aligned to an activity log extent.
@@ -129,18 +129,18 @@ fn qemu_io_gets_the_same_from_a_volume_and_from_a_file() {
     let file = cluster.scratch().join("plain.img");
     let bytes = cluster.a.status().volumes[0].size_sectors * 512;
     crate::harness::disks::make_sparse(&file, bytes);
-    let mut dice = Dice::new(21);
+    let mut rng = Rng::new(21);
     let mut lines = Vec::new();
     for _ in 0..150 {
-        let unit = [512, 512, 1, 99][dice.below(4) as usize];
-        let (offset, length) = (dice.below(8 << 11) * unit, (dice.below(256) + 1) * unit);
-        lines.push(match dice.below(8) {
+        let unit = [512, 512, 1, 99][rng.below(4) as usize];
+        let (offset, length) = (rng.below(8 << 11) * unit, (rng.below(256) + 1) * unit);
+        lines.push(match rng.below(8) {
             0 => format!("write -z {offset} {length}"),
             1 => format!("write -z -u {offset} {length}"),
             2 => "flush".to_owned(),
             4 if unit == 512 => format!("write -z -u -n {offset} {length}"),
-            3 => format!("write -f -P {} {offset} {length}", dice.below(256)),
-            _ => format!("write -P {} {offset} {length}", dice.below(256)),
+            3 => format!("write -f -P {} {offset} {length}", rng.below(256)),
+            _ => format!("write -P {} {offset} {length}", rng.below(256)),
         });
     }
     let lines: Vec<&str> = lines.iter().map(String::as_str).collect();
@@ -200,16 +200,16 @@ fn a_secondary_refuses_clients_and_names_the_primary() {
     assert!(refusal.contains("alpha"), "{refusal}");
     let output = try_qemu_io(&cluster.b.nbd_uri(0), "read 0 512");
     assert!(!output.status.success());
-    let words = String::from_utf8_lossy(&output.stderr);
-    assert!(words.contains("alpha"), "QEMU shows the server's sentence: {words}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(stderr.contains("alpha"), "QEMU shows the server's sentence: {stderr}");
 }
 
 #[test]
 fn demotion_is_refused_while_a_client_is_there() {
     let cluster = Cluster::with_primary(Options::default());
     let nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
-    let sentence = cluster.a.refused(&["secondary", RESOURCE], 11);
-    assert!(sentence.contains("(-12)"), "{sentence}");
+    let message = cluster.a.refused(&["secondary", RESOURCE], 11);
+    assert!(message.contains("(-12)"), "{message}");
     drop(nbd);
     cluster.a.wait("the client has left", LONG, |status| !status.volumes[0].open);
     cluster.a.ok(&["secondary", RESOURCE]);
@@ -219,8 +219,8 @@ fn demotion_is_refused_while_a_client_is_there() {
 fn the_longest_requests_go_through_and_reach_the_peer() {
     let cluster = Cluster::with_primary(Options { disk_mib: 128, ..Options::default() });
     let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary");
-    let mut dice = Dice::new(12);
-    let block: Vec<u8> = (0..1 << 20).map(|_| dice.below(256) as u8).collect();
+    let mut rng = Rng::new(12);
+    let block: Vec<u8> = (0..1 << 20).map(|_| rng.below(256) as u8).collect();
     for (round, offset) in [512, (64 << 20) - 512, 32 << 20].into_iter().enumerate() {
         let payload: Vec<u8> = (0..32).flat_map(|_| block.iter().map(|byte| byte.wrapping_add(round as u8))).collect();
         client.write(offset, &payload).expect("32 MiB are what every client may send");
@@ -234,9 +234,9 @@ fn the_longest_requests_go_through_and_reach_the_peer() {
 #[test]
 fn a_bench_counts_the_time_that_its_last_answers_take() {
     let cluster = Cluster::with_primary(Options::default());
-    let words =
+    let stderr =
         ["bench", RESOURCE, "--load", "randwrite", "--block-bytes", "1048576", "--depth", "64", "--seconds", "1"];
-    let printed = cluster.a.ok(&[&words[..], &["--json"]].concat());
+    let printed = cluster.a.ok(&[&stderr[..], &["--json"]].concat());
     let report: serde_json::Value = serde_json::from_str(&printed).expect("it prints JSON");
     let (seconds, write) = (report["seconds"].as_f64().expect("a number"), &report["kinds"]["write"]);
     assert!(seconds > 1.0, "64 MiB are in flight when the second is over: {report}");
@@ -247,8 +247,8 @@ fn a_bench_counts_the_time_that_its_last_answers_take() {
 #[test]
 fn a_bench_with_more_connections_than_there_are_places_says_so() {
     let cluster = primary_with(&["--nbd-max-clients=128"]);
-    let words = cluster.a.refused(&["bench", RESOURCE, "--connections", "130", "--seconds", "1"], 20);
-    assert!(words.contains("connection 129 of 130") && words.contains("--nbd-max-clients"), "{words}");
+    let stderr = cluster.a.refused(&["bench", RESOURCE, "--connections", "130", "--seconds", "1"], 20);
+    assert!(stderr.contains("connection 129 of 130") && stderr.contains("--nbd-max-clients"), "{stderr}");
 }
 
 #[test]

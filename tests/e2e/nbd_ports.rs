@@ -12,7 +12,7 @@ use crate::nbd_clients::sample_file;
 
 /// Puts a resource whose peer is absent in front of the others, and makes it Primary. Its volume has just under `mib` MiB.
 fn add_resource(node: &Node, name: &str, mib: u64) {
-    let disk = node.folder.join(name);
+    let disk = node.dir.join(name);
     make_sparse(&disk, mib << 20);
     let volume = format!("device minor {mib}; disk {}; meta-disk internal;", disk.display());
     let host = |name: &str, port: u64| format!("on {name} {{ address 127.0.0.1:{}; }}", port + mib);
@@ -28,8 +28,8 @@ fn nbdinfo(node: &Node, arguments: &[&str]) -> Output {
 }
 
 /// The size of what opens there, rounded up to MiB. It tells the volumes apart.
-fn mib_at(node: &Node, place: &str) -> Option<u64> {
-    let size = nbdinfo(node, &["--size", &format!("nbd://127.0.0.1:{place}")]).stdout;
+fn mib_at(node: &Node, address: &str) -> Option<u64> {
+    let size = nbdinfo(node, &["--size", &format!("nbd://127.0.0.1:{address}")]).stdout;
     String::from_utf8_lossy(&size).trim().parse().ok().map(|bytes: u64| bytes.div_ceil(1 << 20))
 }
 
@@ -58,7 +58,7 @@ fn port_stays_with_its_resource_when_others_are_added_and_removed() {
 #[test]
 fn damaged_port_table_keeps_the_resource_down() {
     let mut cluster = primary_with(&["--nbd-listen=127.0.0.1:10809"]);
-    fs::write(cluster.a.folder.join("state/nbd-ports.json"), "{").unwrap();
+    fs::write(cluster.a.dir.join("state/nbd-ports.json"), "{").unwrap();
     restart(&mut cluster);
     let refused = cluster.a.refused(&["up", "data"], 20);
     assert!(refused.contains("nbd-ports.json"), "{refused}");
@@ -101,12 +101,12 @@ fn pair_without_a_cluster_reports_ports_that_differ() {
     for node in [&mut cluster.a, &mut cluster.b] {
         node.daemon_arguments = vec!["--nbd-listen=127.0.0.1:10809".to_owned()];
     }
-    let mut cluster = cluster.made_ready();
+    let mut cluster = cluster.into_ready();
     assert!(cluster.a.ok(&["why", "data"]).contains("offset 0 here and 1 on bravo"));
     assert!(cluster.b.ok(&["status", "data"]).contains("offset 1 here and 0 on alpha"));
 
     assert_eq!(cluster.b.stop(), Some(0));
-    let [from, to] = [&cluster.a, &cluster.b].map(|node| node.folder.join("state/nbd-ports.json"));
+    let [from, to] = [&cluster.a, &cluster.b].map(|node| node.dir.join("state/nbd-ports.json"));
     fs::copy(from, to).unwrap();
     cluster.b.start();
     cluster.b.up();

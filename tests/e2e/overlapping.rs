@@ -4,12 +4,12 @@ use crate::harness::configuration::RESOURCE;
 use crate::harness::tools::{nbd_script, run};
 use crate::harness::{Cluster, Format, Options, rounds};
 
-fn storm(protocol: char, daemon_arguments: &[&str], default_rounds: u32) {
+fn run_overlapping_writes(protocol: char, daemon_arguments: &[&str], default_rounds: u32) {
     let mut cluster = Cluster::new(Options { protocol, formats: Format::MIXED, ..Options::default() });
     for node in [&mut cluster.a, &mut cluster.b] {
         node.daemon_arguments = daemon_arguments.iter().map(ToString::to_string).collect();
     }
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     for seed in 0..rounds(default_rounds) {
         let mut script = nbd_script("overlapping_writes.py");
@@ -21,15 +21,15 @@ fn storm(protocol: char, daemon_arguments: &[&str], default_rounds: u32) {
 
 #[test]
 fn overlapping_writes_end_equal_on_both_nodes_in_protocol_c() {
-    storm('C', &[], 3);
+    run_overlapping_writes('C', &[], 3);
 }
 
 #[test]
 fn overlapping_writes_end_equal_on_both_nodes_in_protocol_a() {
-    storm('A', &[], 1);
+    run_overlapping_writes('A', &[], 1);
 }
 
 #[test]
 fn overlapping_writes_end_equal_on_both_nodes_through_the_page_cache() {
-    storm('C', &["--buffered"], 1);
+    run_overlapping_writes('C', &["--buffered"], 1);
 }

@@ -23,9 +23,9 @@ pcs constraint order promote WebData-clone then start WebGroup
 /// Repeats the agent's monitor on `node` until the cluster has `score`. An empty string means no score.
 fn assert_score(node: &Node, manager: &Manager, score: &str) {
     until(&format!("{} has the score {score:?}", node.name), LONG, || {
-        manager.says(&["crm_resource", "--force-check", "--resource", "WebData"]);
+        manager.output_of(&["crm_resource", "--force-check", "--resource", "WebData"]);
         let query = ["crm_attribute", "--promotion=WebData", "--node", node.name, "--query", "--quiet"];
-        let found = manager.says(&query);
+        let found = manager.output_of(&query);
         if found.trim() == score { Ok(()) } else { Err(found) }
     });
 }
@@ -76,11 +76,11 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     manager_a.wait_for(&["Online: [ alpha bravo ]"]);
     // `pcs` sends a diff, which is rejected if a joining node has changed the CIB meanwhile.
     until("the nodes have joined", LONG, || {
-        let states = ["alpha", "bravo"].map(|node| manager_a.says(&["crmadmin", "--status", node])).concat();
+        let states = ["alpha", "bravo"].map(|node| manager_a.output_of(&["crmadmin", "--status", node])).concat();
         if states.contains("S_IDLE") && states.contains("S_NOT_DC") { Ok(()) } else { Err(states) }
     });
     for line in GUIDE.lines().filter(|line| !line.is_empty()) {
-        manager_a.types(line);
+        manager_a.run_line(line);
     }
     let Cluster { a, b, network, .. } = &mut cluster;
     let pair = promoted_first([(a, manager_a), (b, manager_b)]);
@@ -105,7 +105,7 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     let [(first, first_manager), second] = pair;
     let load_before = load(first, Ledger::default());
     first.kill9();
-    let ledger = load_before.died();
+    let ledger = load_before.wait_for_failure();
     first.start();
     let [(first, first_manager), (second, second_manager)] = promoted_first([(first, first_manager), second]);
     second.ok(&["wait-sync", RESOURCE]);
@@ -116,7 +116,7 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     network.cut();
     drop(first_manager);
     first.kill9();
-    let ledger = load_before.died();
+    let ledger = load_before.wait_for_failure();
     second_manager.wait_for(&[&promotion(second), &service(second)]);
     assert_eq!(second.status().role, Role::Primary);
     check_disk(second, &ledger);

@@ -3,7 +3,7 @@
 use crate::harness::cluster::{is_connected, out_of_sync_kib, peer};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::read_at;
-use crate::harness::load::{BLOCK, Dice, Ledger, Load};
+use crate::harness::load::{BLOCK, Ledger, Load, Rng};
 use crate::harness::network::Network;
 use crate::harness::{Cluster, Format, LONG, Options, rounds, seed};
 
@@ -11,16 +11,16 @@ use crate::harness::{Cluster, Format, LONG, Options, rounds, seed};
 /// reconnect, and the amount must be exact.
 fn outage(protocol: char, formats: [Format; 2], begin: fn(&Network)) {
     let cluster = Cluster::with_primary(Options { protocol, formats, disk_mib: 256, ..Options::default() });
-    let mut dice = Dice::new(seed(400));
+    let mut rng = Rng::new(seed(400));
     let mut ledger = Ledger::default();
     for round in 0..rounds(2) {
-        let blocks: Vec<u64> = (0..300).map(|_| dice.below(60_000)).collect();
+        let blocks: Vec<u64> = (0..300).map(|_| rng.below(60_000)).collect();
         let writes_before = ledger.writes();
-        let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, blocks, dice.below(1 << 32), ledger);
-        load.wait_for(200 + dice.below(1000));
+        let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, blocks, rng.below(1 << 32), ledger);
+        load.wait_for(200 + rng.below(1000));
         begin(&cluster.network);
         cluster.a.wait("the outage is noticed", LONG, |status| !is_connected(status));
-        load.wait_for(200 + dice.below(1000));
+        load.wait_for(200 + rng.below(1000));
         let (least, most, sent_before);
         if round % 2 == 1 {
             ledger = load.stop();

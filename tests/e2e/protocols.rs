@@ -15,7 +15,7 @@ use crate::harness::{Options, SHORT};
 use nix::sys::signal::Signal;
 
 /// Timeouts long enough that neither node disconnects during the test.
-const PATIENT: [&str; 4] = ["timeout 600", "ping-int 120", "connect-int 120", "ping-timeout 300"];
+const LONG_TIMEOUTS: [&str; 4] = ["timeout 600", "ping-int 120", "connect-int 120", "ping-timeout 300"];
 
 fn filled(byte: u8) -> Vec<u8> {
     vec![byte; BLOCK as usize]
@@ -23,9 +23,9 @@ fn filled(byte: u8) -> Vec<u8> {
 
 /// Crashes both nodes with two writes in flight: one stuck at bravo's disk, and one that never reaches bravo.
 /// `is_acknowledged` says which of them the client must see acknowledged.
-fn dies(protocol: char, is_acknowledged: [bool; 2]) {
+fn crash_with_writes_in_flight(protocol: char, is_acknowledged: [bool; 2]) {
     let mut disk = FailingDisk::new(DISK_MIB << 20);
-    let options = Options { protocol, disk_mib: DISK_MIB, net: PATIENT.to_vec(), ..Options::default() };
+    let options = Options { protocol, disk_mib: DISK_MIB, net: LONG_TIMEOUTS.to_vec(), ..Options::default() };
     let mut cluster = pair_with(options, BRAVO, &disk.volume(), &disk.contents());
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     for block in 0..3 {
@@ -55,7 +55,7 @@ fn dies(protocol: char, is_acknowledged: [bool; 2]) {
     cluster.b.signal(Signal::SIGKILL);
     disk.lose_power();
     cluster.b.kill9();
-    cluster.b.wait_until_buried();
+    cluster.b.wait_for_disk_release();
     cluster.b.start();
     cluster.b.up();
     cluster.b.ok(&["primary", RESOURCE]);
@@ -67,15 +67,15 @@ fn dies(protocol: char, is_acknowledged: [bool; 2]) {
 
 #[test]
 fn protocol_a_loses_what_is_on_its_way() {
-    dies('A', [true, true]);
+    crash_with_writes_in_flight('A', [true, true]);
 }
 
 #[test]
 fn protocol_b_loses_what_only_the_peers_memory_has() {
-    dies('B', [true, false]);
+    crash_with_writes_in_flight('B', [true, false]);
 }
 
 #[test]
 fn protocol_c_loses_nothing_that_was_acknowledged() {
-    dies('C', [false, false]);
+    crash_with_writes_in_flight('C', [false, false]);
 }

@@ -70,8 +70,8 @@ fn primary_is_repaired_from_its_secondary_under_load() {
     damage(&cluster, &cluster.a);
     let load = Load::start(&cluster.a.nbd_socket(), RESOURCE, (0..200).collect(), 7, Ledger::default());
     load.wait_for(50);
-    let told = cluster.a.ok(&["repair", RESOURCE, "--from", "bravo"]);
-    assert!(told.contains("copied 4 KiB from bravo to alpha"), "{told}");
+    let output = cluster.a.ok(&["repair", RESOURCE, "--from", "bravo"]);
+    assert!(output.contains("copied 4 KiB from bravo to alpha"), "{output}");
     load.wait_for(50);
     let ledger = load.stop();
     assert_eq!(cluster.a.status().role, Role::Primary);
@@ -88,8 +88,8 @@ fn repair_covers_every_volume_and_works_on_the_source() {
     damage(&cluster, &cluster.b);
     let refusal = cluster.a.shimai(&["repair", RESOURCE, "--from", "charlie"]);
     assert!(refusal.exit != Some(0) && refusal.err.contains("--from takes alpha or bravo"), "{}", refusal.err);
-    let told = cluster.a.ok(&["repair", RESOURCE, "--from", "alpha", "--no-undo"]);
-    assert!(told.contains("data/0: copied 4 KiB") && told.contains("data/1: copied 8 KiB"), "{told}");
+    let output = cluster.a.ok(&["repair", RESOURCE, "--from", "alpha", "--no-undo"]);
+    assert!(output.contains("data/0: copied 4 KiB") && output.contains("data/1: copied 8 KiB"), "{output}");
     cluster.assert_in_sync_and_identical();
     assert_eq!(read_at(&cluster.b.disks[0], DAMAGED, 1), [GOOD]);
     cluster.b.refused(&["split-brain", "undo", RESOURCE], 10);

@@ -43,8 +43,8 @@ fn a_larger_disk_takes_the_place_of_one_under_load() {
 fn a_disk_that_is_too_small_is_refused_and_the_other_node_serves_on() {
     let cluster = Cluster::with_primary(Options { disk_mib: MIB, ..Options::default() });
     let (sectors, load) = replace(&cluster, MIB / 2);
-    let sentence = cluster.b.refused(&["attach", RESOURCE], 10);
-    assert!(sentence.contains("(111)") && sentence.contains("has room for"), "{sentence}");
+    let message = cluster.b.refused(&["attach", RESOURCE], 10);
+    assert!(message.contains("(111)") && message.contains("has room for"), "{message}");
     load.wait_for(300);
     load.stop();
     let status = cluster.a.status();

@@ -5,7 +5,7 @@ use std::fs;
 use crate::harness::cluster::is_connected;
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::read_at;
-use crate::harness::load::{BLOCK, Dice, Ledger, Load};
+use crate::harness::load::{BLOCK, Ledger, Load, Rng};
 use crate::harness::nbd::Nbd;
 use crate::harness::{Cluster, Format, LONG, Node, Options, rounds, seed};
 
@@ -41,11 +41,11 @@ fn assert_readable(cluster: &mut Cluster, sectors: u64) {
         let dump = node.metadata[0].drbdmeta(&["dump-md"]);
         let size = dump.lines().find_map(|line| line.strip_prefix("la-size-sect ")).expect("it is told");
         assert_eq!(size.trim_end_matches(';'), sectors.to_string(), "{}", node.name);
-        assert_eq!(node.metadata[0].marked_kib(), 0, "{}", node.name);
+        assert_eq!(node.metadata[0].bitmap_kib(), 0, "{}", node.name);
     }
 }
 
-fn grows(format: Format) {
+fn check_grow(format: Format) {
     let mut cluster = Cluster::with_primary(options(format));
     let before = sectors(&cluster.a);
     let writer = load(&cluster, 3, Ledger::default());
@@ -76,37 +76,37 @@ fn grows(format: Format) {
 
 #[test]
 fn a_v08_volume_grows_under_load_and_shrinks() {
-    grows(Format::V08);
+    check_grow(Format::V08);
 }
 
 #[test]
 fn a_v09_volume_grows_under_load_and_shrinks() {
-    grows(Format::V09);
+    check_grow(Format::V09);
 }
 
 /// Kills either daemon at a random point of a resize. No acknowledged write may be lost, and the next resize must
 /// complete.
-fn dies(format: Format) {
+fn check_crash_during_resize(format: Format) {
     let mut cluster = Cluster::with_primary(options(format));
-    let mut dice = Dice::new(seed(4));
+    let mut rng = Rng::new(seed(4));
     let mut ledger = Ledger::default();
     for round in 1..=u64::from(rounds(8)) {
-        let writer = load(&cluster, dice.below(1 << 32), ledger);
+        let writer = load(&cluster, rng.below(1 << 32), ledger);
         writer.wait_for(50);
         cluster.nodes().iter().for_each(|node| set_disk(node, 64 + 8 * round));
-        let (kills_primary, asks_primary) = (dice.below(2) == 0, dice.below(2) == 0);
+        let (kills_primary, is_on_primary) = (rng.below(2) == 0, rng.below(2) == 0);
         std::thread::scope(|scope| {
-            let asked = if asks_primary { &cluster.a } else { &cluster.b };
-            let asking = scope.spawn(|| asked.shimai(&["resize", RESOURCE]));
-            writer.wait_for(1 + dice.below(60));
+            let requester = if is_on_primary { &cluster.a } else { &cluster.b };
+            let resize_thread = scope.spawn(|| requester.shimai(&["resize", RESOURCE]));
+            writer.wait_for(1 + rng.below(60));
             let victim = if kills_primary { &cluster.a } else { &cluster.b };
             victim.signal(nix::sys::signal::Signal::SIGKILL);
-            let _ = asking.join().expect("the command ends");
+            let _ = resize_thread.join().expect("the command ends");
         });
         let victim = if kills_primary { &mut cluster.a } else { &mut cluster.b };
-        let _ = victim.wait_for_end();
-        ledger = if kills_primary { writer.died() } else { writer.stop() };
-        victim.wait_until_buried();
+        let _ = victim.wait_for_exit();
+        ledger = if kills_primary { writer.wait_for_failure() } else { writer.stop() };
+        victim.wait_for_disk_release();
         victim.start();
         victim.up();
         if kills_primary {
@@ -125,12 +125,12 @@ fn dies(format: Format) {
 
 #[test]
 fn a_daemon_that_is_killed_while_a_v08_volume_grows_loses_nothing() {
-    dies(Format::V08);
+    check_crash_during_resize(Format::V08);
 }
 
 #[test]
 fn a_daemon_that_is_killed_while_a_v09_volume_grows_loses_nothing() {
-    dies(Format::V09);
+    check_crash_during_resize(Format::V09);
 }
 
 /// `up` moves the metadata on one node, and `check-resize` on the other.
@@ -144,11 +144,11 @@ fn disks_that_grow_while_the_daemons_are_down_are_found_again() {
     assert_eq!([cluster.a.stop(), cluster.b.stop()], [Some(0); 2]);
     cluster.nodes().iter().for_each(|node| set_disk(node, 100));
     let state = cluster.b.run_dir().parent().expect("a folder").join("state");
-    let words = ["check-resize", "--state-dir", &state.display().to_string(), RESOURCE].map(str::to_owned);
-    let words = words.each_ref().map(String::as_str);
-    let told = cluster.b.ok(&words);
-    assert!(told.contains("metadata was moved"), "{told}");
-    assert!(cluster.b.ok(&words).contains("at the end of the disk"));
+    let args = ["check-resize", "--state-dir", &state.display().to_string(), RESOURCE].map(str::to_owned);
+    let args = args.each_ref().map(String::as_str);
+    let output = cluster.b.ok(&args);
+    assert!(output.contains("metadata was moved"), "{output}");
+    assert!(cluster.b.ok(&args).contains("at the end of the disk"));
     cluster.b.metadata[0].drbdmeta(&["dump-md"]);
     cluster.start();
     cluster.up();

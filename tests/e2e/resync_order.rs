@@ -26,7 +26,7 @@ fn cluster(first_after: &str) -> Cluster {
 
 #[test]
 fn the_second_volume_waits_for_the_first_on_both_nodes() {
-    let cluster = cluster("").made_ready();
+    let cluster = cluster("").into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     cluster.b.ok(&["disconnect", RESOURCE]);
     for (volume, mib) in [(0, 16_u64), (1, 1)] {
@@ -56,8 +56,8 @@ fn resync_after_cycle_is_refused() {
     let mut cluster = cluster(&format!("disk {{ resync-after {RESOURCE}/1; }}"));
     cluster.create_md();
     cluster.start();
-    let told = cluster.a.refused(&["up", RESOURCE], 10);
-    assert!(told.contains("(133)") && told.contains("data/0 after data/1 after data/0"), "{told}");
+    let error = cluster.a.refused(&["up", RESOURCE], 10);
+    assert!(error.contains("(133)") && error.contains("data/0 after data/1 after data/0"), "{error}");
 }
 
 #[test]
@@ -65,6 +65,6 @@ fn to_pull_ahead_with_protocol_c_is_refused() {
     let mut cluster = Cluster::new(Options { net: vec!["on-congestion pull-ahead"], ..Options::default() });
     cluster.create_md();
     cluster.start();
-    let told = cluster.a.refused(&["up", RESOURCE], 10);
-    assert!(told.contains("(155)") && told.contains("only works with protocol A"), "{told}");
+    let error = cluster.a.refused(&["up", RESOURCE], 10);
+    assert!(error.contains("(155)") && error.contains("only works with protocol A"), "{error}");
 }

@@ -59,8 +59,8 @@ fn a_resize_that_cuts_the_contents_is_refused_on_either_node() {
         write_head(&cluster, &head);
         for node in cluster.nodes() {
             let refusal = node.refused(&["resize", "--size", "40M", RESOURCE], 10);
-            for words in ["from 63.96 MiB", "to 40 MiB", name, "next: shimai resize --force --size 81920 data/0"] {
-                assert!(refusal.contains(words), "{words}: {refusal}");
+            for text in ["from 63.96 MiB", "to 40 MiB", name, "next: shimai resize --force --size 81920 data/0"] {
+                assert!(refusal.contains(text), "{text}: {refusal}");
             }
         }
     }
@@ -117,8 +117,8 @@ fn pair_with_smaller_peer() -> Cluster {
 fn a_smaller_peer_blocks_the_first_promotion_until_its_disk_has_grown() {
     let cluster = pair_with_smaller_peer();
     let refusal = cluster.a.refused(&["primary", "--force", "--yes", RESOURCE], 10);
-    for words in ["47.96 MiB", "an ext4 file system of 62 MiB", "next: shimai resize --force data/0"] {
-        assert!(refusal.contains(words), "{words}: {refusal}");
+    for text in ["47.96 MiB", "an ext4 file system of 62 MiB", "next: shimai resize --force data/0"] {
+        assert!(refusal.contains(text), "{text}: {refusal}");
     }
     cluster.b.ok(&["down", RESOURCE]);
     let disk = File::options().write(true).open(&cluster.b.disks[0]);

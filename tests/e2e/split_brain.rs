@@ -15,12 +15,12 @@ fn write(node: &Node, block: u64, byte: u8) {
 /// Returns a pair in split brain, with the link restored.
 fn diverge(options: Options, demote: bool) -> Cluster {
     let cluster = Cluster::with_primary(options);
-    write_apart(&cluster, demote);
+    write_disconnected(&cluster, demote);
     cluster
 }
 
 /// Cuts the link, writes on both nodes as Primaries, demotes both if `demote`, and restores the link.
-pub(crate) fn write_apart(cluster: &Cluster, demote: bool) {
+pub(crate) fn write_disconnected(cluster: &Cluster, demote: bool) {
     write(&cluster.a, 0, 0x01);
     cluster.cut(&cluster.a);
     cluster.b.wait("the loss of the peer is noticed", LONG, |status| !is_connected(status));
@@ -38,7 +38,7 @@ pub(crate) fn write_apart(cluster: &Cluster, demote: bool) {
 }
 
 /// Waits until a node detects the split brain and goes StandAlone. The other may keep trying to connect.
-fn wait_for_verdict(cluster: &Cluster) {
+fn wait_for_detection(cluster: &Cluster) {
     let found = crate::harness::wait::until("somebody is StandAlone", LONG, || {
         let found = cluster.nodes().into_iter().find(|node| is_stand_alone(&node.status()));
         found.ok_or("both look for the other")
@@ -52,7 +52,7 @@ fn wait_for_verdict(cluster: &Cluster) {
 #[test]
 fn a_split_brain_ends_the_connection_and_the_operator_chooses() {
     let cluster = diverge(Options::default(), false);
-    wait_for_verdict(&cluster);
+    wait_for_detection(&cluster);
     for (node, own, others) in [(&cluster.a, 1, 2), (&cluster.b, 2, 1)] {
         let mut nbd = Nbd::open(&node.nbd_socket(), RESOURCE).expect("it still serves");
         assert_ne!(nbd.read(own * 4096, 4096).expect("a read")[0], 0, "{} kept its own write", node.name);
@@ -75,10 +75,10 @@ fn a_split_brain_ends_the_connection_and_the_operator_chooses() {
 #[test]
 fn a_primary_cannot_discard_its_data() {
     let cluster = diverge(Options { formats: Format::MIXED, ..Options::default() }, false);
-    wait_for_verdict(&cluster);
+    wait_for_detection(&cluster);
     cluster.b.shimai(&["disconnect", RESOURCE]);
-    let sentence = cluster.b.refused(&["connect", "--discard-my-data", RESOURCE], 10);
-    assert!(sentence.contains("(123)"), "{sentence}");
+    let message = cluster.b.refused(&["connect", "--discard-my-data", RESOURCE], 10);
+    assert!(message.contains("(123)"), "{message}");
 }
 
 #[test]

@@ -6,7 +6,7 @@ use std::os::unix::fs::OpenOptionsExt;
 use crate::harness::clients::nbdinfo;
 use crate::harness::cluster::is_connected;
 use crate::harness::configuration::RESOURCE;
-use crate::harness::disks::{LoopDevice, RamFolder, make_sparse};
+use crate::harness::disks::{LoopDevice, Ramfs, make_sparse};
 use crate::harness::nbd::Nbd;
 use crate::harness::{Cluster, Options};
 
@@ -67,8 +67,8 @@ fn a_device_that_can_unmap_offers_trim() {
 #[test]
 fn a_store_that_cannot_unmap_offers_no_trim_and_writes_zeroes() {
     let mut cluster = Cluster::new(Options::default());
-    let folder = RamFolder::mount(&cluster.scratch().join("ram"));
-    let disk = folder.path().join("disk");
+    let dir = Ramfs::mount(&cluster.scratch().join("ram"));
+    let disk = dir.path().join("disk");
     make_sparse(&disk, 16 << 20);
     let other = cluster.b.disks[0].display().to_string();
     bring_up_on(&mut cluster, [&disk.display().to_string(), &other]);
@@ -84,7 +84,7 @@ fn a_store_that_cannot_unmap_offers_no_trim_and_writes_zeroes() {
     drop(client);
     assert_eq!([cluster.a.stop(), cluster.b.stop()], [Some(0); 2]);
     // Unmount first, so that the cluster's directory can be removed.
-    drop(folder);
+    drop(dir);
     drop(cluster);
 }
 
@@ -103,8 +103,8 @@ fn shared_metadata_device_is_held_exclusively_and_refused_when_in_use() {
     let taken = || fs::File::options().read(true).custom_flags(O_EXCL).open(device.path());
 
     let other = taken().expect("nobody has the device");
-    let sentence = cluster.a.refused(&["create-md", "--force", RESOURCE], 20);
-    assert!(sentence.contains("in use"), "{sentence}");
+    let message = cluster.a.refused(&["create-md", "--force", RESOURCE], 20);
+    assert!(message.contains("in use"), "{message}");
     drop(other);
 
     cluster.create_md();

@@ -21,7 +21,7 @@ fn written_pair(options: Options) -> Cluster {
     cluster.a.ok(&["secondary", RESOURCE]);
     cluster.wait_in_sync();
     for node in cluster.nodes() {
-        let record = node.folder.join(format!("state/drbd-minor-{}.label", cluster.options.volumes - 1));
+        let record = node.dir.join(format!("state/drbd-minor-{}.label", cluster.options.volumes - 1));
         until("the owner is recorded", SHORT, || fs::metadata(&record));
     }
     cluster
@@ -54,7 +54,7 @@ fn first_byte(node: &Node, resource: &str) -> u8 {
 fn swapped_disks_are_refused_untouched_and_work_when_swapped_back() {
     let mut cluster = two_volumes(MetaDisk::Internal);
     cluster.b.kill9();
-    cluster.b.wait_until_buried();
+    cluster.b.wait_for_disk_release();
     // An offline command rewrites the superblock, and keeps the label.
     cluster.b.ok(&["apply-al", RESOURCE]);
     swap(&cluster.b.disks[0], &cluster.b.disks[1]);
@@ -103,9 +103,9 @@ fn swapped_disks_without_labels_are_not_promoted_once_the_peer_is_unrelated() {
     let mut cluster = two_volumes(MetaDisk::Internal);
     cluster.a.ok(&["primary", RESOURCE]);
     cluster.b.ok(&["down", RESOURCE]);
-    for place in &cluster.b.metadata {
+    for location in &cluster.b.metadata {
         // drbdmeta rewrites the superblock without the label, as the kernel and older releases do.
-        place.set_generations(place.generations().trim());
+        location.set_generations(location.generations().trim());
     }
     swap(&cluster.b.disks[0], &cluster.b.disks[1]);
     cluster.b.up();

@@ -21,7 +21,7 @@ use crate::nbd_clients::sample_file;
 
 const HOST: &str = "127.0.0.1";
 /// The expiry year of valid certificates.
-pub(crate) const FAR: i32 = 2200;
+pub(crate) const VALID_UNTIL_YEAR: i32 = 2200;
 
 pub(crate) struct Authority(CertifiedIssuer<'static, KeyPair>);
 
@@ -32,24 +32,24 @@ impl Authority {
         Self(CertifiedIssuer::self_signed(parameters, KeyPair::generate().unwrap()).unwrap())
     }
 
-    /// Writes a certificate, its key and the CA certificate to `folder`. `side` is `server` or `client`, and `name` is
+    /// Writes a certificate, its key and the CA certificate to `dir`. `side` is `server` or `client`, and `name` is
     /// also the serial number.
-    pub(crate) fn issue(&self, folder: &Path, side: &str, name: &str, last_year: i32) {
+    pub(crate) fn issue(&self, dir: &Path, side: &str, name: &str, expiry_year: i32) {
         let (mut parameters, key) = (CertificateParams::new([name.to_owned()]).unwrap(), KeyPair::generate().unwrap());
         parameters.distinguished_name.push(DnType::CommonName, name);
         parameters.serial_number = Some(name.as_bytes().to_vec().into());
-        parameters.not_after = date_time_ymd(last_year, 1, 1);
-        fs::create_dir_all(folder).unwrap();
-        fs::write(folder.join(format!("{side}-cert.pem")), parameters.signed_by(&key, &self.0).unwrap().pem()).unwrap();
-        fs::write(folder.join(format!("{side}-key.pem")), key.serialize_pem()).unwrap();
-        fs::write(folder.join("ca-cert.pem"), self.0.pem()).unwrap();
+        parameters.not_after = date_time_ymd(expiry_year, 1, 1);
+        fs::create_dir_all(dir).unwrap();
+        fs::write(dir.join(format!("{side}-cert.pem")), parameters.signed_by(&key, &self.0).unwrap().pem()).unwrap();
+        fs::write(dir.join(format!("{side}-key.pem")), key.serialize_pem()).unwrap();
+        fs::write(dir.join("ca-cert.pem"), self.0.pem()).unwrap();
     }
 
     fn revocation_of(&self, name: &str) -> String {
         let (serial_number, revocation_time) = (name.as_bytes().to_vec().into(), date_time_ymd(2020, 1, 1));
         let list = CertificateRevocationListParams {
             this_update: revocation_time,
-            next_update: date_time_ymd(FAR, 1, 1),
+            next_update: date_time_ymd(VALID_UNTIL_YEAR, 1, 1),
             crl_number: 1.into(),
             issuing_distribution_point: None,
             revoked_certs: vec![RevokedCertParams {
@@ -66,63 +66,63 @@ impl Authority {
 
 /// A Primary with two volumes and a TLS port. The clients `db` and `web` have valid certificates, and `nobody` has
 /// none.
-struct Site {
+struct TlsServer {
     cluster: Cluster,
     authority: Authority,
 }
 
-impl Site {
+impl TlsServer {
     fn prepared(options: &[&str]) -> Self {
         let cluster = Cluster::new(Options { volumes: 2, ..Options::default() });
-        let mut site = Self { cluster, authority: Authority::new() };
-        for (folder, side, name) in
+        let mut server = Self { cluster, authority: Authority::new() };
+        for (dir, side, name) in
             [("server", "server", HOST), ("nobody", "unused", "x"), ("db", "client", "db"), ("web", "client", "web")]
         {
-            site.authority.issue(&site.folder(folder), side, name, FAR);
+            server.authority.issue(&server.dir(dir), side, name, VALID_UNTIL_YEAR);
         }
         let own = [
             format!("--nbd-listen={HOST}:10809"),
-            format!("--nbd-tls-certificates={}", site.folder("server").display()),
+            format!("--nbd-tls-certificates={}", server.dir("server").display()),
         ];
-        site.cluster.a.daemon_arguments = options.iter().map(ToString::to_string).chain(own).collect();
-        site
+        server.cluster.a.daemon_arguments = options.iter().map(ToString::to_string).chain(own).collect();
+        server
     }
 
     fn serving(options: &[&str]) -> Self {
         let Self { cluster, authority } = Self::prepared(options);
-        let cluster = cluster.made_ready();
+        let cluster = cluster.into_ready();
         cluster.a.ok(&["primary", RESOURCE]);
         Self { cluster, authority }
     }
 
-    fn folder(&self, name: &str) -> PathBuf {
+    fn dir(&self, name: &str) -> PathBuf {
         self.cluster.scratch().join(name)
     }
 
     fn uri(&self, client: &str, export: &str) -> String {
-        format!("nbds://{HOST}/{export}?tls-certificates={}", self.folder(client).display())
+        format!("nbds://{HOST}/{export}?tls-certificates={}", self.dir(client).display())
     }
 
     fn opens(&self, uri: &str) -> bool {
         output(inside(&self.cluster.a.namespace, "nbdinfo").args(["--map", uri])).status.success()
     }
 
-    fn wait_for_log(&self, words: &str) {
-        until(words, SHORT, || {
+    fn wait_for_log(&self, text: &str) {
+        until(text, SHORT, || {
             let log = fs::read_to_string(self.cluster.a.log()).unwrap();
-            if log.contains(words) { Ok(()) } else { Err(log) }
+            if log.contains(text) { Ok(()) } else { Err(log) }
         });
     }
 }
 
 #[test]
 fn libnbd_and_qemu_copy_through_tls() {
-    let site = Site::serving(&[]);
-    let (cluster, uri) = (&site.cluster, site.uri("db", RESOURCE));
+    let server = TlsServer::serving(&[]);
+    let (cluster, uri) = (&server.cluster, server.uri("db", RESOURCE));
     assert!(cluster.a.status().volumes[0].nbd.contains(&format!("nbds://{HOST}:10809/data")));
-    let (sample, copy) = (sample_file(cluster, 32), site.folder("copy.img"));
+    let (sample, copy) = (sample_file(cluster, 32), server.dir("copy.img"));
     run(inside(&cluster.a.namespace, "nbdcopy").arg("--flush").arg(&sample).arg(&uri));
-    let credentials = format!("tls-creds-x509,id=tls,endpoint=client,dir={}", site.folder("web").display());
+    let credentials = format!("tls-creds-x509,id=tls,endpoint=client,dir={}", server.dir("web").display());
     let image = format!("driver=nbd,host={HOST},export={RESOURCE},tls-creds=tls");
     let source = ["--object", &credentials, "--image-opts", &image];
     run(inside(&cluster.a.namespace, "qemu-img").arg("convert").args(source).arg(&copy));
@@ -134,16 +134,16 @@ fn libnbd_and_qemu_copy_through_tls() {
 
 #[test]
 fn tls_client_with_unread_replies_does_not_block_shutdown() {
-    let mut site = Site::serving(&[]);
+    let mut server = TlsServer::serving(&[]);
     let script = nbd_script("leave_unread.py");
-    let mut command = inside(&site.cluster.a.namespace, script.get_program().to_str().unwrap());
-    command.args(script.get_args()).arg(site.uri("db", ""));
+    let mut command = inside(&server.cluster.a.namespace, script.get_program().to_str().unwrap());
+    command.args(script.get_args()).arg(server.uri("db", ""));
     let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     client.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("it has asked");
-    site.cluster.a.wait("it is read", SHORT, |status| status.volumes[0].read_kib >= 32 << 10);
+    server.cluster.a.wait("it is read", SHORT, |status| status.volumes[0].read_kib >= 32 << 10);
     // Time out before the kernel would drop the connection, after a minute.
-    site.cluster.a.ok(&["--timeout=50", "shutdown"]);
-    assert_eq!(site.cluster.a.wait_for_end(), Some(0));
+    server.cluster.a.ok(&["--timeout=50", "shutdown"]);
+    assert_eq!(server.cluster.a.wait_for_exit(), Some(0));
     assert!(client.wait().unwrap().success());
 }
 
@@ -151,68 +151,71 @@ fn tls_client_with_unread_replies_does_not_block_shutdown() {
 fn each_tls_mode_admits_the_expected_clients() {
     for (mode, expected) in [("on", [true; 3]), ("require", [false, true, true]), ("verify-peer", [false, false, true])]
     {
-        let site = Site::serving(&["--nbd-tls", mode]);
-        let uris = [format!("nbd://{HOST}/"), site.uri("nobody", ""), site.uri("db", "")];
-        assert_eq!(uris.map(|uri| site.opens(&uri)), expected, "{mode}");
+        let server = TlsServer::serving(&["--nbd-tls", mode]);
+        let uris = [format!("nbd://{HOST}/"), server.uri("nobody", ""), server.uri("db", "")];
+        assert_eq!(uris.map(|uri| server.opens(&uri)), expected, "{mode}");
     }
 }
 
 #[test]
 fn a_missing_expired_or_forged_certificate_is_refused() {
-    let site = Site::serving(&[]);
-    site.authority.issue(&site.folder("old"), "client", "db", 2020);
-    Authority::new().issue(&site.folder("forged"), "client", "db", FAR);
-    fs::write(site.folder("forged/ca-cert.pem"), site.authority.0.pem()).unwrap();
+    let server = TlsServer::serving(&[]);
+    server.authority.issue(&server.dir("old"), "client", "db", 2020);
+    Authority::new().issue(&server.dir("forged"), "client", "db", VALID_UNTIL_YEAR);
+    fs::write(server.dir("forged/ca-cert.pem"), server.authority.0.pem()).unwrap();
     for (client, reason) in [("nobody", "no certificates"), ("old", "expired"), ("forged", "BadSignature")] {
-        assert!(!site.opens(&site.uri(client, "")), "{client}");
-        site.wait_for_log(reason);
+        assert!(!server.opens(&server.uri(client, "")), "{client}");
+        server.wait_for_log(reason);
     }
 }
 
 #[test]
 fn a_client_opens_what_its_name_is_allowed() {
-    let site = Site::serving(&["--nbd-allow=data=db", "--nbd-allow=data/1=web", "--nbd-allow=other=web"]);
-    let opened = |client| ["", "data", "data/0", "data/1"].map(|export| site.opens(&site.uri(client, export)));
+    let server = TlsServer::serving(&["--nbd-allow=data=db", "--nbd-allow=data/1=web", "--nbd-allow=other=web"]);
+    let opened = |client| ["", "data", "data/0", "data/1"].map(|export| server.opens(&server.uri(client, export)));
     assert_eq!([opened("db"), opened("web")], [[true; 4], [false, false, false, true]]);
-    assert!(site.opens(&site.cluster.a.nbd_uri(0)), "the unix socket is guarded by its mode");
+    assert!(server.opens(&server.cluster.a.nbd_uri(0)), "the unix socket is guarded by its mode");
 }
 
 #[test]
 fn shared_port_applies_tls_and_the_allow_list() {
     let shared = format!("{HOST}:10900");
-    let site =
-        Site::serving(&[&format!("--nbd-shared-listen={shared}"), "--nbd-allow=data=db", "--nbd-allow=data/1=web"]);
-    let uri = |client, export| site.uri(client, export).replace(HOST, &shared);
-    let opened = |client| ["", "data", "data/1"].map(|export| site.opens(&uri(client, export)));
+    let server = TlsServer::serving(&[
+        &format!("--nbd-shared-listen={shared}"),
+        "--nbd-allow=data=db",
+        "--nbd-allow=data/1=web",
+    ]);
+    let uri = |client, export| server.uri(client, export).replace(HOST, &shared);
+    let opened = |client| ["", "data", "data/1"].map(|export| server.opens(&uri(client, export)));
     assert_eq!(["db", "web", "nobody"].map(opened), [[false, true, true], [false, false, true], [false; 3]]);
-    assert!(!site.opens(&format!("nbd://{shared}/data")), "plain text is refused");
-    let sample = sample_file(&site.cluster, 8);
-    run(inside(&site.cluster.a.namespace, "nbdcopy").arg("--flush").arg(&sample).arg(uri("db", RESOURCE)));
-    assert_eq!(first_difference(&sample, &site.cluster.b.disks[0], 8 << 20), None);
+    assert!(!server.opens(&format!("nbd://{shared}/data")), "plain text is refused");
+    let sample = sample_file(&server.cluster, 8);
+    run(inside(&server.cluster.a.namespace, "nbdcopy").arg("--flush").arg(&sample).arg(uri("db", RESOURCE)));
+    assert_eq!(first_difference(&sample, &server.cluster.b.disks[0], 8 << 20), None);
 }
 
 #[test]
 fn sighup_reloads_certificates_and_revocations_unless_invalid() {
-    let site = Site::serving(&[]);
-    let uris = [site.uri("db", ""), site.uri("db", "").replace(HOST, "localhost"), site.uri("web", "")];
-    site.authority.issue(&site.folder("server/localhost"), "server", "localhost", FAR);
-    for (list, words, expected) in [
+    let server = TlsServer::serving(&[]);
+    let uris = [server.uri("db", ""), server.uri("db", "").replace(HOST, "localhost"), server.uri("web", "")];
+    server.authority.issue(&server.dir("server/localhost"), "server", "localhost", VALID_UNTIL_YEAR);
+    for (list, text, expected) in [
         (String::new(), "the old ones stay in use", [true, false, true]),
-        (site.authority.revocation_of("web"), "reloaded the certificates", [true, true, false]),
+        (server.authority.revocation_of("web"), "reloaded the certificates", [true, true, false]),
     ] {
-        fs::write(site.folder("server/ca-crl.pem"), list).unwrap();
-        site.cluster.a.signal(Signal::SIGHUP);
-        site.wait_for_log(words);
-        assert_eq!(uris.each_ref().map(|uri| site.opens(uri)), expected, "{words}");
+        fs::write(server.dir("server/ca-crl.pem"), list).unwrap();
+        server.cluster.a.signal(Signal::SIGHUP);
+        server.wait_for_log(text);
+        assert_eq!(uris.each_ref().map(|uri| server.opens(uri)), expected, "{text}");
     }
 }
 
 #[test]
 fn daemon_refuses_to_start_with_unusable_tls_settings() {
-    let site = Site::prepared(&[]);
-    fs::copy(site.folder("db/client-key.pem"), site.folder("server/server-key.pem")).unwrap();
-    for (options, words) in [(&[][..], "server-cert.pem"), (&["--nbd-tls=on", "--nbd-allow=data=db"], "verify-peer")] {
-        let ended = output(site.cluster.a.daemon_command().args(options));
-        assert!(!ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains(words), "{ended:?}");
+    let server = TlsServer::prepared(&[]);
+    fs::copy(server.dir("db/client-key.pem"), server.dir("server/server-key.pem")).unwrap();
+    for (options, text) in [(&[][..], "server-cert.pem"), (&["--nbd-tls=on", "--nbd-allow=data=db"], "verify-peer")] {
+        let ended = output(server.cluster.a.daemon_command().args(options));
+        assert!(!ended.status.success() && String::from_utf8_lossy(&ended.stderr).contains(text), "{ended:?}");
     }
 }

@@ -60,8 +60,8 @@ fn assert_same(found: &[u8], expected: &[u8]) {
 
 /// Resolves the split brain on bravo, discarding bravo's writes.
 fn resolve(cluster: &Cluster) {
-    let told = cluster.b.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
-    assert!(told.contains("alpha keeps its writes"), "{told}");
+    let output = cluster.b.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
+    assert!(output.contains("alpha keeps its writes"), "{output}");
 }
 
 #[test]
@@ -100,8 +100,8 @@ fn split_brain_show_lists_both_sides_and_undo_exports_the_loser() {
     assert_eq!(disk(&cluster.b)[6 * MIB as usize], 0xcc);
 
     assert!(Nbd::open(&cluster.b.nbd_socket(), IMAGE).is_err(), "nothing is shown unasked");
-    let told = cluster.b.ok(&["split-brain", "undo", RESOURCE]);
-    assert!(told.contains(IMAGE), "{told}");
+    let output = cluster.b.ok(&["split-brain", "undo", RESOURCE]);
+    assert!(output.contains(IMAGE), "{output}");
     assert_same(&image(&cluster.b), &before);
     let mut nbd = Nbd::open(&cluster.b.nbd_socket(), IMAGE).expect("it is exported");
     assert!(nbd.write(0, &[0; 4096]).is_err(), "and read-only");
@@ -109,11 +109,11 @@ fn split_brain_show_lists_both_sides_and_undo_exports_the_loser() {
     assert!(text.contains("with the 5 MiB that it lost to alpha") && text.contains("exported: nbd"), "{text}");
     cluster.b.ok(&["split-brain", "undo", "--stop", RESOURCE]);
     assert!(Nbd::open(&cluster.b.nbd_socket(), IMAGE).is_err());
-    let folder = cluster.b.folder.join("state/snapshots");
-    assert_eq!(fs::read_dir(&folder).expect("it is there").count(), 1);
+    let dir = cluster.b.dir.join("state/snapshots");
+    assert_eq!(fs::read_dir(&dir).expect("it is there").count(), 1);
     cluster.b.ok(&["split-brain", "forget", RESOURCE]);
     crate::harness::wait::until("the file is gone", LONG, || {
-        let left = fs::read_dir(&folder).expect("it is there").count();
+        let left = fs::read_dir(&dir).expect("it is there").count();
         if left == 0 { Ok(()) } else { Err("it is there") }
     });
     cluster.b.refused(&["split-brain", "undo", RESOURCE], 10);
@@ -134,8 +134,8 @@ fn split_brain_resolve_on_the_survivor_resolves_both_nodes() {
     assert_same(&disk(&cluster.b), &before);
     drop(held);
     cluster.b.wait("the client has left", LONG, |status| !status.volumes[0].open);
-    let told = cluster.a.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
-    assert!(told.contains("alpha keeps its writes; those of bravo"), "{told}");
+    let output = cluster.a.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
+    assert!(output.contains("alpha keeps its writes; those of bravo"), "{output}");
     cluster.wait_both("in sync", is_in_sync);
     cluster.assert_in_sync_and_identical();
     cluster.b.ok(&["split-brain", "undo", RESOURCE]);
@@ -146,8 +146,8 @@ fn split_brain_resolve_on_the_survivor_resolves_both_nodes() {
 fn split_brain_resolve_does_not_discard_an_absent_peers_data() {
     let mut cluster = diverged(Options::default());
     cluster.b.kill9();
-    let told = cluster.a.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
-    assert!(told.contains("on bravo: shimai split-brain resolve --keep alpha data"), "{told}");
+    let output = cluster.a.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
+    assert!(output.contains("on bravo: shimai split-brain resolve --keep alpha data"), "{output}");
     cluster.b.start();
     cluster.b.up();
     let alone = || cluster.nodes().into_iter().any(|node| is_stand_alone(&node.status()));
@@ -189,7 +189,7 @@ fn a_loser_that_is_killed_in_the_midst_of_the_resync_has_its_image_still() {
 fn data_is_not_discarded_if_the_undo_snapshot_fails() {
     let cluster = diverged(Options::default());
     // Block the snapshot directory with a file.
-    fs::write(cluster.b.folder.join("state/snapshots"), "").expect("the folder is ours");
+    fs::write(cluster.b.dir.join("state/snapshots"), "").expect("the folder is ours");
     let before = disk(&cluster.b);
     let refused = cluster.b.shimai(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
     assert!(refused.exit != Some(0) && refused.err.contains("cannot save the writes"), "{refused:?}");

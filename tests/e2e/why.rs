@@ -11,13 +11,13 @@ use shimai::control::status::ResourceStatus;
 use shimai::model::state::{ConnectionState, Role};
 
 /// One test case: a broken state and its expected explanation.
-struct Row {
+struct Case {
     /// The name of the case, for failure messages.
     name: &'static str,
     /// Breaks a healthy pair in which alpha is Primary.
-    begin: fn(&mut Cluster),
+    break_pair: fn(&mut Cluster),
     /// The node on which `why` runs.
-    asked: Side,
+    queried: Side,
     /// Text that the explanation must contain.
     fact: &'static str,
     /// The expected start of the suggested command, without `shimai`.
@@ -59,32 +59,32 @@ fn why(node: &Node) -> Vec<Explanation> {
     found
 }
 
-fn tell(row: &Row, cluster: &mut Cluster) {
-    (row.begin)(cluster);
-    let explanation = crate::harness::wait::until(&format!("{}: why explains it", row.name), LONG, || {
-        let asked = if row.asked == Alpha { &cluster.a } else { &cluster.b };
-        let found = why(asked);
-        let words = format!("{found:?}");
-        let fits = |one: &Explanation| one.fact.contains(row.fact) && one.command.starts_with(row.command);
-        found.into_iter().find(fits).ok_or(words)
+fn run_case(case: &Case, cluster: &mut Cluster) {
+    (case.break_pair)(cluster);
+    let explanation = crate::harness::wait::until(&format!("{}: why explains it", case.name), LONG, || {
+        let queried = if case.queried == Alpha { &cluster.a } else { &cluster.b };
+        let found = why(queried);
+        let description = format!("{found:?}");
+        let fits = |one: &Explanation| one.fact.contains(case.fact) && one.command.starts_with(case.command);
+        found.into_iter().find(fits).ok_or(description)
     });
-    (row.before)(cluster);
-    let asked = if row.asked == Alpha { &cluster.a } else { &cluster.b };
+    (case.before)(cluster);
+    let queried = if case.queried == Alpha { &cluster.a } else { &cluster.b };
     let is_elsewhere =
         crate::harness::configuration::NODES.iter().any(|name| explanation.note.starts_with(&format!("on {name}")));
-    let node = if is_elsewhere { cluster.other(asked) } else { asked };
+    let node = if is_elsewhere { cluster.other(queried) } else { queried };
     for command in explanation.command.split(" && ") {
-        let words = command.strip_prefix("shimai ").unwrap_or(command);
-        node.ok(&words.split(' ').collect::<Vec<_>>());
+        let description = command.strip_prefix("shimai ").unwrap_or(command);
+        node.ok(&description.split(' ').collect::<Vec<_>>());
     }
-    (row.after)(cluster);
+    (case.after)(cluster);
     if cluster.a.status().role != Role::Primary {
         cluster.a.ok(&["primary", RESOURCE]);
     }
     cluster.assert_in_sync_and_identical();
     for node in cluster.nodes() {
         let found = why(node);
-        assert!(found.len() == 1 && found[0].fact == "all is well", "{}: {found:?} on {}", row.name, node.name);
+        assert!(found.len() == 1 && found[0].fact == "all is well", "{}: {found:?} on {}", case.name, node.name);
     }
 }
 
@@ -97,17 +97,17 @@ fn wait_no_client(node: &Node) {
     node.wait("the client has left", LONG, |status| !status.volumes[0].open);
 }
 
-fn leave(node: &Node) {
+fn disconnect(node: &Node) {
     node.ok(&["disconnect", RESOURCE]);
 }
 
-fn miss_bravo(cluster: &Cluster) {
+fn wait_for_bravo_lost(cluster: &Cluster) {
     cluster.a.wait("bravo is missed", LONG, |status| peer(status).connection == ConnectionState::WfConnection);
 }
 
 fn paused_resync(cluster: &mut Cluster) {
-    leave(&cluster.b);
-    miss_bravo(cluster);
+    disconnect(&cluster.b);
+    wait_for_bravo_lost(cluster);
     write_some(&cluster.a);
     cluster.a.ok(&["pause-sync", RESOURCE]);
     cluster.b.ok(&["connect", RESOURCE]);
@@ -117,8 +117,8 @@ fn paused_resync(cluster: &mut Cluster) {
 }
 
 fn split_brain(cluster: &mut Cluster) {
-    leave(&cluster.b);
-    miss_bravo(cluster);
+    disconnect(&cluster.b);
+    wait_for_bravo_lost(cluster);
     cluster.b.ok(&["primary", "--force", RESOURCE]);
     write_some(&cluster.a);
     write_some(&cluster.b);
@@ -129,10 +129,10 @@ fn split_brain(cluster: &mut Cluster) {
 }
 
 /// Makes bravo Inconsistent and trying to connect, while alpha is StandAlone.
-fn inconsistent_and_looking(cluster: &mut Cluster) {
-    leave(&cluster.b);
+fn inconsistent_and_connecting(cluster: &mut Cluster) {
+    disconnect(&cluster.b);
     cluster.b.ok(&["invalidate", RESOURCE]);
-    leave(&cluster.a);
+    disconnect(&cluster.a);
     cluster.b.ok(&["connect", RESOURCE]);
     for (verb, exit) in [("primary", 17), ("invalidate", 11)] {
         let refused = cluster.b.refused(&[verb, RESOURCE], exit);
@@ -141,8 +141,8 @@ fn inconsistent_and_looking(cluster: &mut Cluster) {
 }
 
 /// Makes bravo Outdated, with the newer data on alpha's detached disk.
-fn outdated_beside_a_detached_disk(cluster: &mut Cluster) {
-    leave(&cluster.b);
+fn outdated_with_detached_peer(cluster: &mut Cluster) {
+    disconnect(&cluster.b);
     cluster.b.ok(&["outdate", RESOURCE]);
     write_some(&cluster.a);
     wait_no_client(&cluster.a);
@@ -178,14 +178,14 @@ fn blank_both(cluster: &mut Cluster) {
 }
 
 /// Edits bravo's configuration and restarts its resource, because a mismatch is detected only on a new connection.
-fn bravo_comes_with(cluster: &mut Cluster, from: &str, to: &str) {
+fn restart_bravo_with(cluster: &mut Cluster, from: &str, to: &str) {
     cluster.b.edit_config(from, to);
     cluster.b.ok(&["down", RESOURCE]);
     cluster.b.up();
 }
 
 /// Adjusts bravo and forces a reconnect. Both nodes keep retrying, because the other node may get the same change.
-fn adjusted_bravo_meets_anew(cluster: &mut Cluster, from: &str, to: &str) {
+fn adjust_and_reconnect_bravo(cluster: &mut Cluster, from: &str, to: &str) {
     cluster.b.edit_config(from, to);
     cluster.b.ok(&["adjust", RESOURCE]);
     cluster.cut(&cluster.b);
@@ -193,90 +193,90 @@ fn adjusted_bravo_meets_anew(cluster: &mut Cluster, from: &str, to: &str) {
 }
 
 /// Reconnects alpha if it is StandAlone. The node that did not detect the problem may or may not have given up.
-fn connect_alpha_if_alone(cluster: &mut Cluster) {
+fn reconnect_alpha(cluster: &mut Cluster) {
     if peer(&cluster.a.status()).connection == ConnectionState::StandAlone {
         cluster.a.ok(&["connect", RESOURCE]);
     }
 }
 
 #[rustfmt::skip]
-const ROWS: &[Row] = &[
-    Row { name: "bravo was told to disconnect", begin: |c| leave(&c.b),
-        asked: Bravo, fact: "not trying to connect", command: "connect data", before: nothing, after: nothing },
-    Row { name: "bravo was told to disconnect, seen from alpha", begin: |c| { leave(&c.b); miss_bravo(c); },
-        asked: Alpha, fact: "bravo does not answer", command: "up data", before: nothing, after: nothing },
-    Row { name: "bravo is down", begin: |c| { c.b.ok(&["down", RESOURCE]); },
-        asked: Bravo, fact: "not up", command: "up data", before: nothing, after: nothing },
-    Row { name: "bravo is down, seen from alpha", begin: |c| { c.b.ok(&["down", RESOURCE]); },
-        asked: Alpha, fact: "bravo does not answer", command: "up data", before: nothing, after: nothing },
-    Row { name: "bravo's daemon was restarted", begin: restarted_bravo,
-        asked: Bravo, fact: "not up", command: "up data", before: nothing, after: nothing },
-    Row { name: "bravo's disk was detached", begin: |c| { c.b.ok(&["detach", RESOURCE]); },
-        asked: Bravo, fact: "no disk here", command: "attach data/0", before: nothing, after: nothing },
-    Row { name: "bravo's disk was detached, seen from alpha", begin: |c| { c.b.ok(&["detach", RESOURCE]); },
-        asked: Alpha, fact: "bravo has no disk", command: "attach data/0", before: nothing, after: nothing },
-    Row { name: "the Primary's disk was detached", begin: |c| { c.a.ok(&["detach", RESOURCE]); },
-        asked: Alpha, fact: "no disk here", command: "attach data/0", before: nothing, after: nothing },
-    Row { name: "requests are suspended", begin: |c| { c.a.ok(&["suspend-io", RESOURCE]); },
-        asked: Alpha, fact: "an operator suspended it", command: "resume-io data", before: nothing, after: nothing },
-    Row { name: "nobody is Primary", begin: |c| { c.a.ok(&["secondary", RESOURCE]); },
-        asked: Alpha, fact: "no reachable node is Primary", command: "primary data", before: nothing, after: nothing },
-    Row { name: "bravo is Outdated", begin: |c| { leave(&c.b); c.b.ok(&["outdate", RESOURCE]); },
-        asked: Bravo, fact: "older than the peer's", command: "connect data", before: nothing, after: nothing },
-    Row { name: "bravo is Inconsistent", begin: |c| { leave(&c.b); c.b.ok(&["invalidate", RESOURCE]); },
-        asked: Bravo, fact: "no UpToDate copy is reachable", command: "connect data", before: nothing, after: nothing },
-    Row { name: "a resync is held here", begin: paused_resync,
-        asked: Alpha, fact: "paused by an operator", command: "resume-sync data/0", before: nothing, after: nothing },
-    Row { name: "a resync is held there", begin: paused_resync,
-        asked: Bravo, fact: "paused by the peer", command: "resume-sync data/0", before: nothing, after: nothing },
-    Row { name: "split brain", begin: split_brain,
-        asked: Bravo, fact: "plit", command: "connect --discard-my-data data", before: nothing, after: connect_alpha_if_alone },
-    Row { name: "the secrets differ", begin: |c| bravo_comes_with(c, "sesame", "mustard"),
-        asked: Bravo, fact: "is reachable, but the connection is dropped", command: "adjust data",
-        before: |c| c.b.edit_config("mustard", "sesame"), after: connect_alpha_if_alone },
-    Row { name: "the protocols differ", begin: |c| bravo_comes_with(c, "protocol C", "protocol A"),
-        asked: Bravo, fact: "not trying to connect", command: "adjust data",
-        before: |c| c.b.edit_config("protocol A", "protocol C"), after: connect_alpha_if_alone },
-    Row { name: "the protocols differ since an adjustment", begin: |c| adjusted_bravo_meets_anew(c, "protocol C", "protocol A"),
-        asked: Bravo, fact: "make `protocol` the same on both nodes", command: "adjust data",
-        before: |c| c.b.edit_config("protocol A", "protocol C"), after: connect_alpha_if_alone },
-    Row { name: "the algorithms differ", begin: |c| bravo_comes_with(c, "cram-hmac-alg sha1", "cram-hmac-alg sha256"),
-        asked: Bravo, fact: "is reachable, but the connection is dropped", command: "adjust data",
-        before: |c| c.b.edit_config("cram-hmac-alg sha256", "cram-hmac-alg sha1"), after: connect_alpha_if_alone },
-    Row { name: "bravo is Inconsistent and alpha does not look for it", begin: inconsistent_and_looking,
-        asked: Bravo, fact: "no UpToDate copy is reachable", command: "up data", before: nothing, after: nothing },
-    Row { name: "bravo is Outdated and alpha's disk was detached", begin: outdated_beside_a_detached_disk,
-        asked: Bravo, fact: "older than the peer's", command: "attach data/0", before: nothing, after: nothing },
-    Row { name: "bravo's disk was detached in the middle of a resync", begin: |c| { paused_resync(c); c.b.ok(&["detach", RESOURCE]); },
-        asked: Alpha, fact: "bravo has no disk", command: "attach data/0",
+const CASES: &[Case] = &[
+    Case { name: "bravo was told to disconnect", break_pair: |c| disconnect(&c.b),
+        queried: Bravo, fact: "not trying to connect", command: "connect data", before: nothing, after: nothing },
+    Case { name: "bravo was told to disconnect, seen from alpha", break_pair: |c| { disconnect(&c.b); wait_for_bravo_lost(c); },
+        queried: Alpha, fact: "bravo does not answer", command: "up data", before: nothing, after: nothing },
+    Case { name: "bravo is down", break_pair: |c| { c.b.ok(&["down", RESOURCE]); },
+        queried: Bravo, fact: "not up", command: "up data", before: nothing, after: nothing },
+    Case { name: "bravo is down, seen from alpha", break_pair: |c| { c.b.ok(&["down", RESOURCE]); },
+        queried: Alpha, fact: "bravo does not answer", command: "up data", before: nothing, after: nothing },
+    Case { name: "bravo's daemon was restarted", break_pair: restarted_bravo,
+        queried: Bravo, fact: "not up", command: "up data", before: nothing, after: nothing },
+    Case { name: "bravo's disk was detached", break_pair: |c| { c.b.ok(&["detach", RESOURCE]); },
+        queried: Bravo, fact: "no disk here", command: "attach data/0", before: nothing, after: nothing },
+    Case { name: "bravo's disk was detached, seen from alpha", break_pair: |c| { c.b.ok(&["detach", RESOURCE]); },
+        queried: Alpha, fact: "bravo has no disk", command: "attach data/0", before: nothing, after: nothing },
+    Case { name: "the Primary's disk was detached", break_pair: |c| { c.a.ok(&["detach", RESOURCE]); },
+        queried: Alpha, fact: "no disk here", command: "attach data/0", before: nothing, after: nothing },
+    Case { name: "requests are suspended", break_pair: |c| { c.a.ok(&["suspend-io", RESOURCE]); },
+        queried: Alpha, fact: "an operator suspended it", command: "resume-io data", before: nothing, after: nothing },
+    Case { name: "nobody is Primary", break_pair: |c| { c.a.ok(&["secondary", RESOURCE]); },
+        queried: Alpha, fact: "no reachable node is Primary", command: "primary data", before: nothing, after: nothing },
+    Case { name: "bravo is Outdated", break_pair: |c| { disconnect(&c.b); c.b.ok(&["outdate", RESOURCE]); },
+        queried: Bravo, fact: "older than the peer's", command: "connect data", before: nothing, after: nothing },
+    Case { name: "bravo is Inconsistent", break_pair: |c| { disconnect(&c.b); c.b.ok(&["invalidate", RESOURCE]); },
+        queried: Bravo, fact: "no UpToDate copy is reachable", command: "connect data", before: nothing, after: nothing },
+    Case { name: "a resync is held here", break_pair: paused_resync,
+        queried: Alpha, fact: "paused by an operator", command: "resume-sync data/0", before: nothing, after: nothing },
+    Case { name: "a resync is held there", break_pair: paused_resync,
+        queried: Bravo, fact: "paused by the peer", command: "resume-sync data/0", before: nothing, after: nothing },
+    Case { name: "split brain", break_pair: split_brain,
+        queried: Bravo, fact: "plit", command: "connect --discard-my-data data", before: nothing, after: reconnect_alpha },
+    Case { name: "the secrets differ", break_pair: |c| restart_bravo_with(c, "sesame", "mustard"),
+        queried: Bravo, fact: "is reachable, but the connection is dropped", command: "adjust data",
+        before: |c| c.b.edit_config("mustard", "sesame"), after: reconnect_alpha },
+    Case { name: "the protocols differ", break_pair: |c| restart_bravo_with(c, "protocol C", "protocol A"),
+        queried: Bravo, fact: "not trying to connect", command: "adjust data",
+        before: |c| c.b.edit_config("protocol A", "protocol C"), after: reconnect_alpha },
+    Case { name: "the protocols differ since an adjustment", break_pair: |c| adjust_and_reconnect_bravo(c, "protocol C", "protocol A"),
+        queried: Bravo, fact: "make `protocol` the same on both nodes", command: "adjust data",
+        before: |c| c.b.edit_config("protocol A", "protocol C"), after: reconnect_alpha },
+    Case { name: "the algorithms differ", break_pair: |c| restart_bravo_with(c, "cram-hmac-alg sha1", "cram-hmac-alg sha256"),
+        queried: Bravo, fact: "is reachable, but the connection is dropped", command: "adjust data",
+        before: |c| c.b.edit_config("cram-hmac-alg sha256", "cram-hmac-alg sha1"), after: reconnect_alpha },
+    Case { name: "bravo is Inconsistent and alpha does not look for it", break_pair: inconsistent_and_connecting,
+        queried: Bravo, fact: "no UpToDate copy is reachable", command: "up data", before: nothing, after: nothing },
+    Case { name: "bravo is Outdated and alpha's disk was detached", break_pair: outdated_with_detached_peer,
+        queried: Bravo, fact: "older than the peer's", command: "attach data/0", before: nothing, after: nothing },
+    Case { name: "bravo's disk was detached in the middle of a resync", break_pair: |c| { paused_resync(c); c.b.ok(&["detach", RESOURCE]); },
+        queried: Alpha, fact: "bravo has no disk", command: "attach data/0",
         before: |c| assert!(!c.a.ok(&["why", RESOURCE]).contains("verify")),
         after: |c| { c.a.ok(&["resume-sync", RESOURCE]); } },
-    Row { name: "unrelated data", begin: unrelated,
-        asked: Bravo, fact: "nrelated", command: "create-md --force data",
+    Case { name: "unrelated data", break_pair: unrelated,
+        queried: Bravo, fact: "nrelated", command: "create-md --force data",
         before: |c| { c.b.ok(&["down", RESOURCE]); },
-        after: |c| { c.b.up(); connect_alpha_if_alone(c); } },
-    Row { name: "blank disks", begin: blank_both,
-        asked: Alpha, fact: "Inconsistent on both nodes", command: "primary --force data", before: nothing, after: nothing },
+        after: |c| { c.b.up(); reconnect_alpha(c); } },
+    Case { name: "blank disks", break_pair: blank_both,
+        queried: Alpha, fact: "Inconsistent on both nodes", command: "primary --force data", before: nothing, after: nothing },
 ];
 
 /// Runs every second row starting at `first`, or all rows in a long run.
-fn tell_rows(formats: [Format; 2], first: usize) {
+fn run_cases(formats: [Format; 2], first: usize) {
     let net = vec!["cram-hmac-alg sha1", "shared-secret \"sesame\""];
     let mut cluster = Cluster::with_primary(Options { formats, net, ..Options::default() });
-    for (_, row) in ROWS.iter().enumerate().filter(|(number, _)| is_full() || number % 2 == first) {
-        println!("{}", row.name);
-        tell(row, &mut cluster);
+    for (_, case) in CASES.iter().enumerate().filter(|(number, _)| is_full() || number % 2 == first) {
+        println!("{}", case.name);
+        run_case(case, &mut cluster);
     }
 }
 
 #[test]
 fn every_explanation_heals_what_it_explains_on_v08() {
-    tell_rows(Format::BOTH_V08, 0);
+    run_cases(Format::BOTH_V08, 0);
 }
 
 #[test]
 fn every_explanation_heals_what_it_explains_on_v09() {
-    tell_rows(Format::BOTH_V09, 1);
+    run_cases(Format::BOTH_V09, 1);
 }
 
 #[test]
@@ -309,8 +309,8 @@ fn a_refusal_names_what_helps_and_where() {
     cluster.a.wait("alpha knows", SHORT, |status| !is_held(status));
     let running = cluster.a.refused(&["resume-sync", RESOURCE], 10);
     assert!(running.contains("(135)"), "{running}");
-    leave(&cluster.b);
-    miss_bravo(&cluster);
+    disconnect(&cluster.b);
+    wait_for_bravo_lost(&cluster);
     let apart = cluster.a.refused(&["invalidate-remote", RESOURCE], 11);
     assert!(apart.contains("next: shimai up data    (on bravo"), "{apart}");
 }

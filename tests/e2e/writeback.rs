@@ -17,7 +17,7 @@ fn pair_without_flushes(sector_bytes: u32, daemon_arguments: &[&str]) -> (Cluste
         cluster.nodes().iter().for_each(|node| node.edit_config(&owner.disks[0].display().to_string(), device.path()));
     }
     cluster.b.daemon_arguments.extend(daemon_arguments.iter().map(|argument| (*argument).to_owned()));
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
     (cluster, devices)
 }
@@ -85,7 +85,7 @@ fn io_threads_are_io_flushers_if_permitted_and_handlers_are_not() {
     let mut cluster = Cluster::new(Options { disk_mib: 8, handlers, ..Options::default() });
     let stat_file = cluster.scratch().join("handler.stat");
     cluster.b.edit_config("$STAT_FILE", &stat_file.display().to_string());
-    cluster = cluster.made_ready();
+    cluster = cluster.into_ready();
     cluster.b.ok(&["invalidate", RESOURCE]);
     let handler = until("the handler has run", SHORT, || match fs::read_to_string(&stat_file) {
         Ok(stat) if stat.ends_with('\n') => Ok(stat),

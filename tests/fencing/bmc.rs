@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::world::{find, is_alive, until};
+use crate::world::{find, is_alive, wait_until};
 
 /// The BMC's user name.
 pub(crate) const USER: &str = "operator";
@@ -32,7 +32,7 @@ const COMMANDS: &str = "mc_setbmc 0x20\nmc_add 0x20 0 no-device-sdrs 0x23 9 8 0x
 
 /// A running simulated BMC. Its node starts powered on.
 pub(crate) struct Bmc {
-    folder: TempDir,
+    dir: TempDir,
     port: u16,
     simulator: Child,
 }
@@ -40,8 +40,8 @@ pub(crate) struct Bmc {
 impl Bmc {
     pub(crate) fn start() -> Self {
         use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().unwrap();
-        let path = |name: &str| folder.path().join(name);
+        let dir = tempfile::tempdir().unwrap();
+        let path = |name: &str| dir.path().join(name);
         std::fs::write(path("chassis"), CHASSIS).unwrap();
         std::fs::set_permissions(path("chassis"), std::fs::Permissions::from_mode(0o755)).unwrap();
         std::fs::create_dir(path("state")).unwrap();
@@ -54,7 +54,7 @@ impl Bmc {
              allowed_auths_admin none md2 md5 straight\n  guid a123456789abcdefa123456789abcdef\nendlan\n\
              chassis_control \"{} {}\"\nstartnow false\nuser 2 true \"{USER}\" \"{PASSWORD}\" admin 10 none md2 md5 straight\n",
             path("chassis").display(),
-            folder.path().display()
+            dir.path().display()
         );
         std::fs::write(path("lan.conf"), configuration).unwrap();
         let mut simulator = Command::new(find("ipmi_sim", "openipmi"));
@@ -67,17 +67,32 @@ impl Bmc {
             .arg(path("state"))
             .arg("-n");
         let simulator = simulator.stdin(Stdio::null()).stdout(Stdio::null()).stderr(Stdio::null()).spawn().unwrap();
-        let bmc = Self { folder, port, simulator };
-        until("the BMC switches its node on", || bmc.tool("on"));
-        until("the node runs", || bmc.node().is_some_and(is_alive));
+        let bmc = Self { dir, port, simulator };
+        wait_until("the BMC switches its node on", || bmc.ipmitool("on"));
+        wait_until("the node runs", || bmc.node().is_some_and(is_alive));
         bmc
     }
 
     /// Runs `ipmitool chassis power ACTION` and returns whether it succeeded.
-    fn tool(&self, action: &str) -> bool {
-        let mut tool = Command::new(find("ipmitool", "ipmitool"));
-        tool.args(["-I", "lanplus", "-C", "3", "-H", "127.0.0.1", "-U", USER, "-P", PASSWORD, "-N", "1", "-R", "1"]);
-        let output = tool.args(["-p", &self.port.to_string(), "chassis", "power", action]).output().unwrap();
+    fn ipmitool(&self, action: &str) -> bool {
+        let mut ipmitool = Command::new(find("ipmitool", "ipmitool"));
+        ipmitool.args([
+            "-I",
+            "lanplus",
+            "-C",
+            "3",
+            "-H",
+            "127.0.0.1",
+            "-U",
+            USER,
+            "-P",
+            PASSWORD,
+            "-N",
+            "1",
+            "-R",
+            "1",
+        ]);
+        let output = ipmitool.args(["-p", &self.port.to_string(), "chassis", "power", action]).output().unwrap();
         output.status.success()
     }
 
@@ -87,17 +102,17 @@ impl Bmc {
 
     /// The file with the password.
     pub(crate) fn secret(&self) -> PathBuf {
-        self.folder.path().join("password")
+        self.dir.path().join("password")
     }
 
     /// Returns the PID of the process that represents the node.
     pub(crate) fn node(&self) -> Option<u32> {
-        std::fs::read_to_string(self.folder.path().join("node")).ok()?.trim().parse().ok()
+        std::fs::read_to_string(self.dir.path().join("node")).ok()?.trim().parse().ok()
     }
 
     /// How often the node was started.
     pub(crate) fn starts(&self) -> usize {
-        lines(&self.folder.path().join("starts"))
+        lines(&self.dir.path().join("starts"))
     }
 }
 

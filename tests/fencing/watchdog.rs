@@ -15,22 +15,22 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use shimai::io::clock;
 use shimai::io::watchdog::Watchdog;
-use shimai::manager::fencing::keeper::Keeper;
+use shimai::manager::fencing::keeper::WatchdogFeeder;
 
-use crate::world::{LONG, until};
+use crate::world::{LONG_TIMEOUT, wait_until};
 
-/// The environment variable with the victim's watchdog device. `MANNER` holds its behaviour: `hangs`, `dies` or `ends`.
+/// The environment variable with the victim's watchdog device. `BEHAVIOUR` holds its behaviour: `hangs`, `dies` or `ends`.
 const DEVICE: &str = "SHIMAI_TEST_WATCHDOG_DEVICE";
-const MANNER: &str = "SHIMAI_TEST_MANNER";
+const BEHAVIOUR: &str = "SHIMAI_TEST_MANNER";
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The watchdog's polling interval.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// A simulated watchdog, running in a thread, that kills a process on expiry.
 pub(crate) struct SoftDog {
-    has_bitten: Arc<AtomicBool>,
+    has_fired: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
 
@@ -46,83 +46,84 @@ impl SoftDog {
         Self::watch(process, timeout, None)
     }
 
-    fn watch(process: u32, timeout: Duration, mut food: Option<std::fs::File>) -> Self {
-        let has_bitten = Arc::new(AtomicBool::new(false));
-        let bites = Arc::clone(&has_bitten);
+    fn watch(process: u32, timeout: Duration, mut keepalives: Option<std::fs::File>) -> Self {
+        let has_fired = Arc::new(AtomicBool::new(false));
+        let fired = Arc::clone(&has_fired);
         let watch = move || {
-            let begun = clock::now();
+            let started_at = clock::now();
             // The timer starts when the device is first used.
-            let mut fed = food.is_none().then_some(begun);
+            let mut fed = keepalives.is_none().then_some(started_at);
             let mut is_stopped = false;
-            while clock::now().since(begun) < LONG && !(is_stopped && food.is_none()) {
-                clock::pause(LOOK);
+            while clock::now().since(started_at) < LONG_TIMEOUT && !(is_stopped && keepalives.is_none()) {
+                clock::pause(POLL_INTERVAL);
                 let mut bytes = [0; 64];
-                match food.as_mut().map(|food| food.read(&mut bytes)) {
+                match keepalives.as_mut().map(|keepalives| keepalives.read(&mut bytes)) {
                     // The pipe has no writer, before or after use. Only the magic `V` disarms the watchdog.
-                    Some(Ok(0)) if is_stopped => food = None,
+                    Some(Ok(0)) if is_stopped => keepalives = None,
                     Some(Ok(count @ 1..)) => (fed, is_stopped) = (Some(clock::now()), bytes[count - 1] == b'V'),
                     Some(Err(error)) => assert_eq!(error.kind(), ErrorKind::WouldBlock),
                     _ => {}
                 }
                 if !is_stopped && fed.is_some_and(|fed| clock::now().since(fed) > timeout) {
-                    bites.store(true, Ordering::Release);
+                    fired.store(true, Ordering::Release);
                     let _ = kill(Pid::from_raw(process.cast_signed()), Signal::SIGKILL);
                     return;
                 }
             }
         };
-        Self { has_bitten, thread: Some(thread::spawn(watch)) }
+        Self { has_fired, thread: Some(thread::spawn(watch)) }
     }
 
-    pub(crate) fn has_bitten(&self) -> bool {
-        self.has_bitten.load(Ordering::Acquire)
+    pub(crate) fn has_fired(&self) -> bool {
+        self.has_fired.load(Ordering::Acquire)
     }
 
     /// Waits until the watchdog fires or is disarmed, and returns true if it fired.
     fn settle(mut self) -> bool {
         self.thread.take().unwrap().join().unwrap();
-        self.has_bitten()
+        self.has_fired()
     }
 }
 
-/// Feeds the watchdog for a while like a healthy daemon, then behaves as `MANNER` says.
-fn live_as_victim(device: &str) {
+/// Feeds the watchdog for a while like a healthy daemon, then behaves as `BEHAVIOUR` says.
+fn run_as_victim(device: &str) {
     let watchdog = Watchdog::open(Path::new(device), TIMEOUT).unwrap();
-    let keeper = Keeper::start(watchdog, clock::now() + TIMEOUT).unwrap();
+    let feeder = WatchdogFeeder::start(watchdog, clock::now() + TIMEOUT).unwrap();
     for _ in 0..8 {
         clock::pause(TIMEOUT / 4);
-        keeper.feed_until(clock::now() + TIMEOUT);
+        feeder.feed_until(clock::now() + TIMEOUT);
     }
-    match std::env::var(MANNER).unwrap().as_str() {
-        "ends" => keeper.stop().unwrap(),
+    match std::env::var(BEHAVIOUR).unwrap().as_str() {
+        "ends" => feeder.stop().unwrap(),
         "dies" => std::process::exit(1),
         // Simulate a hung main loop. The feeder thread keeps running.
-        _ => clock::pause(LONG),
+        _ => clock::pause(LONG_TIMEOUT),
     }
 }
 
-/// Runs a victim with the behaviour `manner`, and returns true if the watchdog killed it.
-fn is_reset(test: &str, manner: &str) -> bool {
-    let folder = tempfile::tempdir().unwrap();
-    let pipe = folder.path().join("watchdog");
+/// Runs a victim with the behaviour `behaviour`, and returns true if the watchdog killed it.
+fn is_reset(test: &str, behaviour: &str) -> bool {
+    let dir = tempfile::tempdir().unwrap();
+    let pipe = dir.path().join("watchdog");
     nix::unistd::mkfifo(&pipe, nix::sys::stat::Mode::S_IRWXU).unwrap();
     // Hold the pipe's read end open until the watchdog has the victim's PID.
     let listener = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&pipe).unwrap();
     let mut command = Command::new(std::env::current_exe().unwrap());
-    let mut victim: Child = command.args(["--exact", test]).env(DEVICE, &pipe).env(MANNER, manner).spawn().unwrap();
-    let begun = clock::now();
-    let dog = SoftDog::fed(victim.id(), &pipe);
+    let mut victim: Child =
+        command.args(["--exact", test]).env(DEVICE, &pipe).env(BEHAVIOUR, behaviour).spawn().unwrap();
+    let started_at = clock::now();
+    let soft_dog = SoftDog::fed(victim.id(), &pipe);
     drop(listener);
-    let is_reset = dog.settle();
-    until("the victim has ended", || victim.try_wait().unwrap().is_some());
-    assert!(clock::now().since(begun) > TIMEOUT * 2, "it was fed until then");
+    let is_reset = soft_dog.settle();
+    wait_until("the victim has ended", || victim.try_wait().unwrap().is_some());
+    assert!(clock::now().since(started_at) > TIMEOUT * 2, "it was fed until then");
     is_reset
 }
 
 #[test]
 fn a_node_whose_main_loop_hangs_is_reset() {
     match std::env::var(DEVICE) {
-        Ok(device) => live_as_victim(&device),
+        Ok(device) => run_as_victim(&device),
         Err(_) => assert!(is_reset("watchdog::a_node_whose_main_loop_hangs_is_reset", "hangs")),
     }
 }
@@ -131,7 +132,7 @@ fn a_node_whose_main_loop_hangs_is_reset() {
 fn a_node_whose_daemon_dies_is_reset_and_one_that_ends_in_order_is_not() {
     let name = "watchdog::a_node_whose_daemon_dies_is_reset_and_one_that_ends_in_order_is_not";
     match std::env::var(DEVICE) {
-        Ok(device) => live_as_victim(&device),
+        Ok(device) => run_as_victim(&device),
         Err(_) => assert!(is_reset(name, "dies") && !is_reset(name, "ends")),
     }
 }

@@ -97,7 +97,7 @@ pub(crate) fn stream_of(flow: &Flow, flows: &[Flow]) -> Stream {
 }
 
 /// Returns the protocol version and features negotiated in a capture. All its connections negotiate the same.
-pub(crate) fn agreement(flows: &[Flow]) -> (u32, Features) {
+pub(crate) fn negotiated_protocol(flows: &[Flow]) -> (u32, Features) {
     let mut found = Vec::new();
     for flow in flows {
         let mut reader = PacketReader::new(stream_of(flow, flows));

@@ -6,13 +6,13 @@ use std::path::PathBuf;
 use std::process::{Command, Output, Stdio};
 
 /// A temporary directory with a configuration and its disks.
-struct Place(tempfile::TempDir);
+struct Workspace(tempfile::TempDir);
 
-impl Place {
+impl Workspace {
     fn new(config: &str) -> Self {
-        let place = Self(tempfile::tempdir().expect("a directory"));
-        fs::write(place.path("c.res"), config).expect("room");
-        place
+        let workspace = Self(tempfile::tempdir().expect("a directory"));
+        fs::write(workspace.path("c.res"), config).expect("room");
+        workspace
     }
 
     fn path(&self, name: &str) -> PathBuf {
@@ -46,7 +46,7 @@ impl Place {
     #[track_caller]
     fn ok(&self, arguments: &[&str]) -> String {
         let output = self.run(arguments);
-        assert_eq!(output.status.code(), Some(0), "{arguments:?}: {}", said(&output));
+        assert_eq!(output.status.code(), Some(0), "{arguments:?}: {}", stderr_of(&output));
         String::from_utf8(output.stdout).expect("text")
     }
 
@@ -54,12 +54,12 @@ impl Place {
     #[track_caller]
     fn refused(&self, arguments: &[&str], code: i32) -> String {
         let output = self.run(arguments);
-        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {}", said(&output));
-        said(&output)
+        assert_eq!(output.status.code(), Some(code), "{arguments:?}: {}", stderr_of(&output));
+        stderr_of(&output)
     }
 }
 
-fn said(output: &Output) -> String {
+fn stderr_of(output: &Output) -> String {
     String::from_utf8_lossy(&output.stderr).into_owned()
 }
 
@@ -81,87 +81,87 @@ fn stacked(lower: &str) -> String {
 
 #[test]
 fn exit_codes_distinguish_usage_configuration_and_system_errors() {
-    let place = Place::new(&resource("r", 0, "internal"));
-    let missing = place.run_with(&["-c", "absent.res", "dump"], "");
-    assert_eq!((missing.status.code(), said(&missing).trim_end()), (Some(20), MISSING));
-    place.refused(&["dump", "nosuch"], 1);
-    place.refused(&["create-md", "nosuch"], 1);
+    let workspace = Workspace::new(&resource("r", 0, "internal"));
+    let missing = workspace.run_with(&["-c", "absent.res", "dump"], "");
+    assert_eq!((missing.status.code(), stderr_of(&missing).trim_end()), (Some(20), MISSING));
+    workspace.refused(&["dump", "nosuch"], 1);
+    workspace.refused(&["create-md", "nosuch"], 1);
     for faulty in ["resource r { net { ping-itn 3; } }", "resource r {", "include \"absent.res\";"] {
-        fs::write(place.path("c.res"), faulty).expect("room");
+        fs::write(workspace.path("c.res"), faulty).expect("room");
         for verb in ["dump", "lint", "create-md"] {
-            place.refused(&[verb, "all"], 10);
+            workspace.refused(&[verb, "all"], 10);
         }
     }
     let three = resource("r", 0, "internal").replace("on bob", "on carol { node-id 2; address 10.0.0.3:7700; } on bob");
-    fs::write(place.path("c.res"), three).expect("room");
-    assert!(place.refused(&["create-md", "r"], 10).contains("has 3 hosts"));
-    place.refused(&["lint"], 10);
-    place.ok(&["dump"]);
+    fs::write(workspace.path("c.res"), three).expect("room");
+    assert!(workspace.refused(&["create-md", "r"], 10).contains("has 3 hosts"));
+    workspace.refused(&["lint"], 10);
+    workspace.ok(&["dump"]);
 }
 
 const MISSING: &str = "cannot read the configuration absent.res: No such file or directory (os error 2)";
 
 #[test]
 fn a_configuration_comes_from_standard_input() {
-    let place = Place::new("");
+    let workspace = Workspace::new("");
     let text = resource("r", 0, "internal");
-    let output = place.run_with(&["-c", "-", "dump", "r"], &text);
-    assert_eq!(output.status.code(), Some(0), "{}", said(&output));
+    let output = workspace.run_with(&["-c", "-", "dump", "r"], &text);
+    assert_eq!(output.status.code(), Some(0), "{}", stderr_of(&output));
     assert!(String::from_utf8_lossy(&output.stdout).contains("resource r {"));
-    let output = place.run_with(&["-c", "-", "up", "r"], &text);
+    let output = workspace.run_with(&["-c", "-", "up", "r"], &text);
     assert_eq!(output.status.code(), Some(20));
-    assert!(said(&output).contains("the daemon cannot read the configuration"), "{}", said(&output));
+    assert!(stderr_of(&output).contains("the daemon cannot read the configuration"), "{}", stderr_of(&output));
 }
 
 #[test]
 fn the_sample_is_a_configuration() {
-    let place = Place::new("");
-    let sample = place.ok(&["sample-config"]);
+    let workspace = Workspace::new("");
+    let sample = workspace.ok(&["sample-config"]);
     assert!(sample.contains("#timeout 60;"), "{sample}");
-    fs::write(place.path("c.res"), sample).expect("room");
-    place.ok(&["dump"]);
+    fs::write(workspace.path("c.res"), sample).expect("room");
+    workspace.ok(&["dump"]);
 }
 
 #[test]
 fn lint_and_dump_cover_only_the_named_resources() {
     let noisy = |name: &str, minor| resource(name, minor, "internal").replace("device", "net { tcp-cork no; } device");
-    let place = Place::new(&format!("{}{}{}", noisy("r", 0), noisy("s", 1), stacked("r")));
-    assert_eq!(place.ok(&["lint", "s"]).lines().count(), 1);
+    let workspace = Workspace::new(&format!("{}{}{}", noisy("r", 0), noisy("s", 1), stacked("r")));
+    assert_eq!(workspace.ok(&["lint", "s"]).lines().count(), 1);
     // A stacked resource gets a lint remark, and the other resources still get theirs.
-    let all = place.ok(&["lint"]);
+    let all = workspace.ok(&["lint"]);
     assert!(all.lines().count() == 3 && all.contains("resource u is stacked on r"), "{all}");
-    assert!(place.refused(&["dump", "r/7"], 1).contains("whole resources"));
-    assert!(place.refused(&["lint", "nosuch"], 1).contains("there is no resource nosuch"));
+    assert!(workspace.refused(&["dump", "r/7"], 1).contains("whole resources"));
+    assert!(workspace.refused(&["lint", "nosuch"], 1).contains("there is no resource nosuch"));
 }
 
 #[test]
 fn a_resource_that_is_not_served_does_not_keep_the_others_from_their_metadata() {
-    let place =
-        Place::new(&format!("{}{}{}", resource("r", 0, "internal"), stacked("r"), resource("s", 1, "internal")));
-    ["r.img", "s.img"].iter().for_each(|disk| place.disk(disk, 16));
-    let output = place.run(&["create-md", "all"]);
-    assert_eq!(output.status.code(), Some(0), "{}", said(&output));
+    let workspace =
+        Workspace::new(&format!("{}{}{}", resource("r", 0, "internal"), stacked("r"), resource("s", 1, "internal")));
+    ["r.img", "s.img"].iter().for_each(|disk| workspace.disk(disk, 16));
+    let output = workspace.run(&["create-md", "all"]);
+    assert_eq!(output.status.code(), Some(0), "{}", stderr_of(&output));
     assert!(
-        said(&output).contains("resource \"u\" is stacked on \"r\", and stacking is not supported; skipped"),
+        stderr_of(&output).contains("resource \"u\" is stacked on \"r\", and stacking is not supported; skipped"),
         "{}",
-        said(&output)
+        stderr_of(&output)
     );
-    assert_eq!(place.ok(&["get-gi", "all"]).lines().count(), 2);
-    assert!(place.refused(&["create-md", "u"], 10).contains("stacked"));
+    assert_eq!(workspace.ok(&["get-gi", "all"]).lines().count(), 2);
+    assert!(workspace.refused(&["create-md", "u"], 10).contains("stacked"));
 }
 
 #[test]
 fn new_metadata_has_the_shape_that_was_asked_for() {
-    let place = Place::new(&resource("r", 0, "internal"));
-    place.disk("r.img", 16);
-    let sentence = place.refused(&["create-md", "--format", "v08", "--max-peers", "5", "r"], 1);
-    assert_eq!(sentence, "r: v08 metadata has room for 1 peer, not for 5\n");
+    let workspace = Workspace::new(&resource("r", 0, "internal"));
+    workspace.disk("r.img", 16);
+    let message = workspace.refused(&["create-md", "--format", "v08", "--max-peers", "5", "r"], 1);
+    assert_eq!(message, "r: v08 metadata has room for 1 peer, not for 5\n");
     for wrong in [["--al-stripes", "1025"], ["--al-stripe-size-kB", "33"], ["--peer-max-bio-size", "1048577"]] {
-        place.refused(&["create-md", wrong[0], wrong[1], "r"], 1);
+        workspace.refused(&["create-md", wrong[0], wrong[1], "r"], 1);
     }
     let shape = ["--al-stripes", "4", "--al-stripe-size-kB", "64", "--peer-max-bio-size", "131072"];
-    place.ok(&[&["create-md"], &shape[..], &["--max-peers", "3", "r"]].concat());
-    let dump = place.ok(&["dump-md", "r"]);
+    workspace.ok(&[&["create-md"], &shape[..], &["--max-peers", "3", "r"]].concat());
+    let dump = workspace.ok(&["dump-md", "r"]);
     for line in ["max-peers 3;", "al-stripes 4;", "al-stripe-size-4k 16;", "la-peer-max-bio-size 131072;"] {
         assert!(dump.contains(line), "{line}: {dump}");
     }
@@ -169,85 +169,85 @@ fn new_metadata_has_the_shape_that_was_asked_for() {
 
 #[test]
 fn a_dump_is_restored_from_standard_input_and_identifiers_are_set() {
-    let place = Place::new(&resource("r", 0, "internal"));
-    place.disk("r.img", 16);
-    place.ok(&["create-md", "--format", "v08", "r"]);
+    let workspace = Workspace::new(&resource("r", 0, "internal"));
+    workspace.disk("r.img", 16);
+    workspace.ok(&["create-md", "--format", "v08", "r"]);
     let line = "1234567890ABCDEE:00000000000000B0:0000000000000000:0000000000000000:1:1:0:0:0:0:0";
-    assert!(place.ok(&["set-gi", "r", line]).ends_with(&format!("set GI to  {line}\n")));
+    assert!(workspace.ok(&["set-gi", "r", line]).ends_with(&format!("set GI to  {line}\n")));
     // One node's peer has node id 1, but v08 has no node ids.
-    assert_eq!(place.ok(&["get-gi", "r"]), format!("{line}\n"));
-    let dump = place.ok(&["dump-md", "r"]);
-    place.ok(&["wipe-md", "--force", "r"]);
-    let sentence = place.refused(&["dump-md", "r"], 1);
-    assert!(sentence.contains("no metadata found") && sentence.contains("next: shimai create-md r/0"), "{sentence}");
-    let output = place.run_with(&["-c", "c.res", "restore-md", "--force", "r", "-"], &dump);
-    assert_eq!(output.status.code(), Some(0), "{}", said(&output));
-    assert_eq!(place.ok(&["dump-md", "r"]), dump);
-    fs::write(place.path("text"), &dump).expect("room");
-    place.ok(&["restore-md", "--force", "r", "text"]);
-    assert_eq!(place.ok(&["dump-md", "r"]), dump);
-    fs::write(place.path("text"), [0xFF; 9]).expect("room");
-    assert!(place.refused(&["restore-md", "--force", "r", "text"], 20).contains("text is not a text file"));
+    assert_eq!(workspace.ok(&["get-gi", "r"]), format!("{line}\n"));
+    let dump = workspace.ok(&["dump-md", "r"]);
+    workspace.ok(&["wipe-md", "--force", "r"]);
+    let message = workspace.refused(&["dump-md", "r"], 1);
+    assert!(message.contains("no metadata found") && message.contains("next: shimai create-md r/0"), "{message}");
+    let output = workspace.run_with(&["-c", "c.res", "restore-md", "--force", "r", "-"], &dump);
+    assert_eq!(output.status.code(), Some(0), "{}", stderr_of(&output));
+    assert_eq!(workspace.ok(&["dump-md", "r"]), dump);
+    fs::write(workspace.path("text"), &dump).expect("room");
+    workspace.ok(&["restore-md", "--force", "r", "text"]);
+    assert_eq!(workspace.ok(&["dump-md", "r"]), dump);
+    fs::write(workspace.path("text"), [0xFF; 9]).expect("room");
+    assert!(workspace.refused(&["restore-md", "--force", "r", "text"], 20).contains("text is not a text file"));
 }
 
 /// The path must be absolute, because the dump may be read from another directory.
 #[test]
 fn dump_prints_template_files_with_absolute_paths() {
-    let place = Place::new(&resource("r", 0, "internal").replace("device", "template-file sub/common; device"));
-    fs::create_dir(place.path("sub")).expect("the folder is ours");
-    fs::write(place.path("sub/common"), "common { net { ping-int 3; } }").expect("room");
-    let whole = fs::canonicalize(place.path("sub/common")).expect("it is there");
-    assert!(place.ok(&["dump"]).contains(&format!("template-file {};", whole.display())));
+    let workspace = Workspace::new(&resource("r", 0, "internal").replace("device", "template-file sub/common; device"));
+    fs::create_dir(workspace.path("sub")).expect("the folder is ours");
+    fs::write(workspace.path("sub/common"), "common { net { ping-int 3; } }").expect("room");
+    let whole = fs::canonicalize(workspace.path("sub/common")).expect("it is there");
+    assert!(workspace.ok(&["dump"]).contains(&format!("template-file {};", whole.display())));
 }
 
 /// The error must not suggest `create-md` when unreadable metadata exists.
 #[test]
 fn metadata_of_a_newer_version_is_not_to_be_replaced() {
     use std::os::unix::fs::FileExt;
-    let place = Place::new(&resource("r", 0, "internal"));
-    place.disk("r.img", 16);
-    let disk = fs::File::options().write(true).open(place.path("r.img")).expect("the disk");
+    let workspace = Workspace::new(&resource("r", 0, "internal"));
+    workspace.disk("r.img", 16);
+    let disk = fs::File::options().write(true).open(workspace.path("r.img")).expect("the disk");
     disk.write_all_at(&0x8374_026E_u32.to_be_bytes(), (16 << 20) - 4096 + 0x3C).expect("room");
-    let sentence = place.refused(&["dump-md", "r"], 1);
+    let message = workspace.refused(&["dump-md", "r"], 1);
     let expected = "r/0: r.img: metadata of a newer version (magic 0x8374026e); only v08 and v09 are supported\n";
-    assert_eq!(sentence, expected);
-    assert!(place.refused(&["create-md", "r"], 1).contains("found DRBD metadata of another version"));
+    assert_eq!(message, expected);
+    assert!(workspace.refused(&["create-md", "r"], 1).contains("found DRBD metadata of another version"));
 }
 
 #[test]
 fn resources_share_a_metadata_device() {
-    let place = Place::new(&format!("{}{}", resource("p", 0, "meta.img[0]"), resource("q", 1, "meta.img[1]")));
-    place.disk("meta.img", 256);
-    place.ok(&["create-md", "p"]);
-    place.ok(&["create-md", "q"]);
-    assert_eq!(place.ok(&["get-gi", "all"]).lines().count(), 2);
-    place.refused(&["create-md", "q"], 1);
+    let workspace = Workspace::new(&format!("{}{}", resource("p", 0, "meta.img[0]"), resource("q", 1, "meta.img[1]")));
+    workspace.disk("meta.img", 256);
+    workspace.ok(&["create-md", "p"]);
+    workspace.ok(&["create-md", "q"]);
+    assert_eq!(workspace.ok(&["get-gi", "all"]).lines().count(), 2);
+    workspace.refused(&["create-md", "q"], 1);
 }
 
 /// Cluster commands have their own help table. Help neither contacts the daemon nor runs the command.
 #[test]
 fn commands_of_the_cluster_are_explained_without_a_daemon() {
-    let place = Place::new("");
-    let create = place.ok(&["resource", "create", "--help"]);
+    let workspace = Workspace::new("");
+    let create = workspace.ok(&["resource", "create", "--help"]);
     assert!(create.starts_with("shimai resource create ID AGENT|@TEMPLATE [NAME=VALUE]..."), "{create}");
     assert!(create.contains("\nFor example: shimai resource create vip IPaddr2 "), "{create}");
-    assert_eq!(place.ok(&["help", "resource", "create"]), create);
+    assert_eq!(workspace.ok(&["help", "resource", "create"]), create);
     let fence =
         "shimai stonith fence NODE [--off]\n\nFences a node immediately.\n\nFor example: shimai stonith fence c\n";
-    for words in [&["fence", "--help", "c"][..], &["stonith", "fence", "c", "--help"], &["stonith", "help", "fence"]] {
-        let expected = if words[0] == "fence" { place.ok(&["stonith", "--help"]) } else { fence.to_owned() };
-        assert_eq!(place.ok(words), expected, "{words:?}");
+    for args in [&["fence", "--help", "c"][..], &["stonith", "fence", "c", "--help"], &["stonith", "help", "fence"]] {
+        let expected = if args[0] == "fence" { workspace.ok(&["stonith", "--help"]) } else { fence.to_owned() };
+        assert_eq!(workspace.ok(args), expected, "{args:?}");
     }
     for group in
         ["cluster", "quorum", "resource", "constraint", "property", "node", "stonith", "alert", "domain", "config"]
     {
-        let listed = place.ok(&[group, "--help"]);
+        let listed = workspace.ok(&[group, "--help"]);
         assert!(listed.lines().all(|line| line.starts_with(&format!("  {group} "))), "{listed}");
     }
-    assert!(place.ok(&["help", "status"]).contains("Usage: shimai status [OPTIONS] [TARGET]"));
-    assert!(place.ok(&["help"]).contains("  cluster "));
+    assert!(workspace.ok(&["help", "status"]).contains("Usage: shimai status [OPTIONS] [TARGET]"));
+    assert!(workspace.ok(&["help"]).contains("  cluster "));
     assert_eq!(
-        place.refused(&["resource", "creat", "--help"], 1),
+        workspace.refused(&["resource", "creat", "--help"], 1),
         "shimai: \"creat\" is not a valid command; did you mean \"create\"?\nnext: shimai help\n"
     );
 }
@@ -255,7 +255,7 @@ fn commands_of_the_cluster_are_explained_without_a_daemon() {
 /// Without a daemon, every cluster command reports that shimaid does not answer.
 #[test]
 fn commands_of_the_cluster_need_a_daemon_to_be_done() {
-    let place = Place::new("");
-    let sentence = place.refused(&["resource", "enable", "web"], 20);
-    assert!(sentence.starts_with("shimai: shimaid does not answer at "), "{sentence}");
+    let workspace = Workspace::new("");
+    let message = workspace.refused(&["resource", "enable", "web"], 20);
+    assert!(message.starts_with("shimai: shimaid does not answer at "), "{message}");
 }

@@ -2,7 +2,7 @@
 
 use shimai::config::{Config, Files, Unreadable};
 
-use crate::config_samples::{Disk, NODE, data, files, load, words};
+use crate::config_samples::{Disk, NODE, data, files, load, normalized_statements};
 
 #[test]
 fn a_dump_reads_back_as_itself() {
@@ -13,7 +13,12 @@ fn a_dump_reads_back_as_itself() {
         let memory = Redirect { from: copy.to_string_lossy().into_owned(), text: dump.clone() };
         let again = Config::load(&copy.to_string_lossy(), &memory)
             .unwrap_or_else(|errors| panic!("{}: {errors:?}\n{dump}", path.display()));
-        assert_eq!(words(&again.dump(NODE), true), words(&dump, true), "{}", path.display());
+        assert_eq!(
+            normalized_statements(&again.dump(NODE), true),
+            normalized_statements(&dump, true),
+            "{}",
+            path.display()
+        );
     }
 }
 

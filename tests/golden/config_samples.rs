@@ -27,16 +27,16 @@ impl Files for Disk {
 
     /// Supports only a single `*` in the last path component, which is enough for these tests.
     fn glob(&self, pattern: &str) -> Vec<String> {
-        let (folder, name) = pattern.rsplit_once('/').expect("the tests give whole paths");
+        let (dir, name) = pattern.rsplit_once('/').expect("the tests give whole paths");
         let Some((before, after)) = name.split_once('*') else {
             return Path::new(pattern).exists().then(|| pattern.to_owned()).into_iter().collect();
         };
-        let mut found: Vec<String> = std::fs::read_dir(folder)
+        let mut found: Vec<String> = std::fs::read_dir(dir)
             .map(|entries| entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok()).collect())
             .unwrap_or_default();
         found.retain(|name| name.starts_with(before) && name.ends_with(after));
         found.sort();
-        found.into_iter().map(|name| format!("{folder}/{name}")).collect()
+        found.into_iter().map(|name| format!("{dir}/{name}")).collect()
     }
 
     fn canonical(&self, path: &str) -> String {
@@ -52,8 +52,8 @@ pub(crate) fn data() -> PathBuf {
 pub(crate) fn files(kind: &str) -> Vec<(PathBuf, &'static str)> {
     let mut found = Vec::new();
     for (generation, version) in [("8", "8.4.11"), ("9", "9.2.0")] {
-        let folder = data().join(kind).join(generation);
-        let entries = std::fs::read_dir(&folder).unwrap_or_else(|error| panic!("{}: {error}", folder.display()));
+        let dir = data().join(kind).join(generation);
+        let entries = std::fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
         let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable folder").path()).collect();
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "res"));
         paths.sort();
@@ -64,21 +64,21 @@ pub(crate) fn files(kind: &str) -> Vec<(PathBuf, &'static str)> {
 
 pub(crate) fn load(path: &Path) -> Result<Config, String> {
     Config::load(&path.to_string_lossy(), &Disk).map_err(|errors| {
-        let folder = format!("{}/", path.parent().expect("a file has a folder").display());
-        errors.iter().map(|error| error.to_string().replace(&folder, "")).collect::<Vec<_>>().join("\n")
+        let dir = format!("{}/", path.parent().expect("a file has a folder").display());
+        errors.iter().map(|error| error.to_string().replace(&dir, "")).collect::<Vec<_>>().join("\n")
     })
 }
 
 /// Normalizes a dump to one statement or brace per line, without comments, and without node ids unless `with_ids`.
-pub(crate) fn words(dump: &str, with_ids: bool) -> Vec<String> {
+pub(crate) fn normalized_statements(dump: &str, with_ids: bool) -> Vec<String> {
     let lines = dump.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
-    let says_something = |words: &Vec<&str>| {
-        words.first().is_some_and(|first| {
+    let is_significant = |tokens: &Vec<&str>| {
+        tokens.first().is_some_and(|first| {
             let name = first.trim_end_matches(';');
             !first.starts_with('#') && !IGNORED_OPTIONS.contains(&name) && (with_ids || name != "node-id")
         })
     };
-    let kept: Vec<String> = lines.filter(says_something).map(|words| words.join(" ")).collect();
+    let kept: Vec<String> = lines.filter(is_significant).map(|tokens| tokens.join(" ")).collect();
     // Drop sections that contain only ignored lines.
     let mut statements: Vec<String> = Vec::new();
     for line in kept {

@@ -7,15 +7,15 @@ use std::process::Command;
 
 const GUIDES: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/tests/golden/data/guides");
 
-/// Runs `shimai import` with the arguments `line` and an extra file containing `own`. Returns the exit code, the
+/// Runs `shimai import` with the arguments `line` and an extra file containing `extra_file`. Returns the exit code, the
 /// remarks, and the cluster configuration if one was written.
-fn import(line: &str, own: &str) -> (i32, String, Option<String>) {
-    let folder = tempfile::tempdir().unwrap();
-    fs::write(folder.path().join("own"), own).unwrap();
+fn import(line: &str, extra_file: &str) -> (i32, String, Option<String>) {
+    let dir = tempfile::tempdir().unwrap();
+    fs::write(dir.path().join("own"), extra_file).unwrap();
     let mut command = Command::new(env!("CARGO_BIN_EXE_shimai"));
-    command.current_dir(GUIDES).args(["import", "-o"]).arg(folder.path()).args(line.split_whitespace());
-    let output = command.arg(folder.path().join("own")).output().unwrap();
-    let written = fs::read_to_string(folder.path().join("cluster.shimai")).ok();
+    command.current_dir(GUIDES).args(["import", "-o"]).arg(dir.path()).args(line.split_whitespace());
+    let output = command.arg(dir.path().join("own")).output().unwrap();
+    let written = fs::read_to_string(dir.path().join("cluster.shimai")).ok();
     (output.status.code().unwrap(), String::from_utf8(output.stderr).unwrap(), written)
 }
 
@@ -52,10 +52,10 @@ fn every_hazard_of_the_guides_is_named_by_its_code() {
     for (code, fix) in fixes {
         let page = include_str!("../../docs/guide/troubleshooting.md");
         assert!(page.contains(&format!("\n| `{code}` | ")), "{code} is not documented");
-        let (_, said) = remarks.split_once(&format!("{code}: ")).unwrap_or_else(|| panic!("{code}:\n{remarks}"));
+        let (_, remark) = remarks.split_once(&format!("{code}: ")).unwrap_or_else(|| panic!("{code}:\n{remarks}"));
         // A suggested command is on its own indented line.
-        let said = said.replace("\n  ", " ");
-        assert!(said.lines().next().unwrap().contains(fix), "{code} lacks {fix:?}:\n{remarks}");
+        let remark = remark.replace("\n  ", " ");
+        assert!(remark.lines().next().unwrap().contains(fix), "{code} lacks {fix:?}:\n{remarks}");
     }
 }
 
@@ -73,7 +73,7 @@ fn the_web_cluster_keeps_its_order_and_gets_its_device() {
 #[test]
 fn each_kind_of_file_becomes_commands_that_load() {
     let cib = cib::write(&loaded("node add a\nresource create d ocf:linbit:drbd drbd_resource=r promotable"));
-    for (files, own, expected) in [
+    for (files, extra_file, expected) in [
         ("", cib.as_str(), &["create d volume drbd_resource=r"][..]),
         ("corosync.conf", "", &["on ha01-1-heartbeat: shimai cluster init ha", "node add ha02-1-heartbeat"]),
         ("keepalived.conf", "", &["vip address=192.168.1.100/24 interface=eth0"]),
@@ -104,7 +104,7 @@ fn each_kind_of_file_becomes_commands_that_load() {
             ],
         ),
     ] {
-        let (exit, remarks, text) = import(files, own);
+        let (exit, remarks, text) = import(files, extra_file);
         assert_eq!(exit, 0, "{files}: {remarks}");
         let text = text.unwrap();
         loaded(&text);
@@ -114,9 +114,9 @@ fn each_kind_of_file_becomes_commands_that_load() {
 
 #[test]
 fn the_resource_that_is_written_is_the_one_that_was_read() {
-    let (folder, given) = (tempfile::tempdir().unwrap(), format!("{GUIDES}/data.res"));
-    let shimai = |words: &[&str]| {
-        let output = Command::new(env!("CARGO_BIN_EXE_shimai")).current_dir(&folder).args(words).output().unwrap();
+    let (dir, given) = (tempfile::tempdir().unwrap(), format!("{GUIDES}/data.res"));
+    let shimai = |args: &[&str]| {
+        let output = Command::new(env!("CARGO_BIN_EXE_shimai")).current_dir(&dir).args(args).output().unwrap();
         assert!(output.status.success(), "{output:?}");
         String::from_utf8(output.stdout).unwrap().lines().filter(|line| !line.starts_with('#')).collect::<String>()
     };
@@ -127,10 +127,10 @@ fn the_resource_that_is_written_is_the_one_that_was_read() {
 
 #[test]
 fn half_a_configuration_is_not_written() {
-    for (files, own, why) in
+    for (files, extra_file, why) in
         [("web.txt", "", "no resource provides /dev/drbd0"), ("setup.txt", "resource a { protocol C;", "own:1")]
     {
-        let (exit, remarks, text) = import(files, own);
+        let (exit, remarks, text) = import(files, extra_file);
         assert!(exit == 10 && text.is_none() && remarks.contains(why), "{exit}: {remarks}");
     }
 }

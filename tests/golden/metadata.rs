@@ -9,7 +9,7 @@ use std::io::{Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
 
 use serde::Deserialize;
-use shimai::engine::offline::{self, MetadataPlace, NewMetadata};
+use shimai::engine::offline::{self, MetadataLocation, NewMetadata};
 use shimai::metadata::activity_record::{ActivityRecord, RecordKind, Replay, initialised_block, replay};
 use shimai::metadata::apply::{Unusable, Verdict, apply_al};
 use shimai::metadata::bitmap_page::decode_page;
@@ -72,13 +72,13 @@ impl Image {
         let unverified = UnverifiedSuperblock::decode(&bytes[(at - row.blob_device_offset) as usize..]);
         let unverified = unverified.expect("the magic");
         assert_eq!(unverified.format().to_string(), row.format);
-        let judged = unverified.judge(placement, row.device_bytes);
-        let (superblock, layout) = judged.unwrap_or_else(|error| panic!("{}: {error}", row.name));
+        let verified = unverified.judge(placement, row.device_bytes);
+        let (superblock, layout) = verified.unwrap_or_else(|error| panic!("{}: {error}", row.name));
         Self { row, bytes, superblock, layout }
     }
 
     /// Returns `length` bytes of the image at a device offset.
-    fn piece(&self, device_offset: u64, length: usize) -> &[u8] {
+    fn bytes_at(&self, device_offset: u64, length: usize) -> &[u8] {
         let start = (device_offset - self.row.blob_device_offset) as usize;
         &self.bytes[start..start + length]
     }
@@ -92,22 +92,22 @@ impl Image {
         if self.layout.bitmap < self.row.blob_device_offset { 0 } else { (end - self.layout.bitmap) as usize }
     }
 
-    fn words(&self) -> Vec<Vec<u64>> {
+    fn bitmap_words(&self) -> Vec<Vec<u64>> {
         let length = self.layout.slot_words(self.bitmap_bytes() as u64);
-        let mut words = vec![vec![0; length]; self.layout.max_peers as usize];
+        let mut bitmap_words = vec![vec![0; length]; self.layout.max_peers as usize];
         for page in 0..self.bitmap_bytes() / BLOCK {
-            decode_page(page, self.piece(self.layout.bitmap_page_offset(page), BLOCK), &mut words);
+            decode_page(page, self.bytes_at(self.layout.bitmap_page_offset(page), BLOCK), &mut bitmap_words);
         }
-        words
+        bitmap_words
     }
 
     fn ring(&self) -> Vec<&[u8]> {
         let numbers = 0..self.layout.striping.ring_blocks();
-        numbers.map(|number| self.piece(self.layout.activity_log_block_offset(number), BLOCK)).collect()
+        numbers.map(|number| self.bytes_at(self.layout.activity_log_block_offset(number), BLOCK)).collect()
     }
 
     fn print(&self) -> String {
-        print(&self.superblock, &self.layout, &self.words())
+        print(&self.superblock, &self.layout, &self.bitmap_words())
     }
 }
 
@@ -123,7 +123,7 @@ fn every_image_lies_where_the_tool_put_it() {
 #[test]
 fn every_superblock_is_written_as_it_was_read() {
     for image in images() {
-        assert!(image.superblock.encode() == image.piece(image.layout.superblock, BLOCK), "{}", image.row.name);
+        assert!(image.superblock.encode() == image.bytes_at(image.layout.superblock, BLOCK), "{}", image.row.name);
     }
 }
 
@@ -147,20 +147,24 @@ fn every_activity_record_is_written_as_it_was_read() {
 #[test]
 fn every_bitmap_is_written_as_it_was_read_and_has_the_bits_it_should() {
     for image in images() {
-        let words = image.words();
+        let bitmap_words = image.bitmap_words();
         let bytes = image.bitmap_bytes();
         if bytes > 0 {
-            assert!(bitmap_pages(&words, bytes) == image.piece(image.layout.bitmap, bytes), "{}", image.row.name);
+            assert!(
+                bitmap_pages(&bitmap_words, bytes) == image.bytes_at(image.layout.bitmap, bytes),
+                "{}",
+                image.row.name
+            );
         }
-        for (slot, ranges) in image.row.bitmap_set_ranges_per_slot.iter().enumerate().take(words.len()) {
-            assert_eq!(set_ranges(&words[slot]), *ranges, "{} slot {slot}", image.row.name);
+        for (slot, ranges) in image.row.bitmap_set_ranges_per_slot.iter().enumerate().take(bitmap_words.len()) {
+            assert_eq!(set_ranges(&bitmap_words[slot]), *ranges, "{} slot {slot}", image.row.name);
         }
     }
 }
 
-fn set_ranges(words: &[u64]) -> String {
-    let set = |bit: usize| words[bit / 64] >> (bit % 64) & 1 == 1;
-    let (mut ranges, mut bit, bits) = (Vec::new(), 0, words.len() * 64);
+fn set_ranges(bitmap_words: &[u64]) -> String {
+    let set = |bit: usize| bitmap_words[bit / 64] >> (bit % 64) & 1 == 1;
+    let (mut ranges, mut bit, bits) = (Vec::new(), 0, bitmap_words.len() * 64);
     while bit < bits {
         let end = (bit..bits).find(|&bit| !set(bit)).unwrap_or(bits);
         if end > bit {
@@ -215,7 +219,7 @@ fn a_dump_restores_to_the_bytes_it_was_made_from() {
         assert_eq!(superblock, image.superblock, "{}", image.row.name);
         let bytes = image.layout.bitmap_words_bytes_for(superblock.effective_size_sectors) as usize;
         let pages = bitmap_pages(&parsed.bitmap_for(&image.layout), bytes);
-        assert!(pages == image.piece(image.layout.bitmap, bytes), "{}", image.row.name);
+        assert!(pages == image.bytes_at(image.layout.bitmap, bytes), "{}", image.row.name);
     }
 }
 
@@ -231,7 +235,7 @@ fn texts_written_by_hand_give_the_images_restored_from_them() {
         let parsed = parsed.unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(parsed.superblock_for(&image.layout), image.superblock, "{name}");
         let bytes = image.bitmap_bytes();
-        assert!(bitmap_pages(&parsed.bitmap_for(&image.layout), bytes) == image.piece(image.layout.bitmap, bytes));
+        assert!(bitmap_pages(&parsed.bitmap_for(&image.layout), bytes) == image.bytes_at(image.layout.bitmap, bytes));
     }
 }
 
@@ -246,13 +250,13 @@ fn apply_al_on_crashed_images_matches_drbdmeta() {
         ("18-v09-striped-al-2peers", Verdict::Marked, 0),
     ] {
         let (before, after) = (image(&format!("{name}-before")), image(&format!("{name}-after")));
-        let (mut superblock, mut words) = (before.superblock.clone(), before.words());
-        let applied = apply_al(&mut superblock, &before.layout, &before.ring(), &mut words, Unusable::Refuse);
+        let (mut superblock, mut bitmap_words) = (before.superblock.clone(), before.bitmap_words());
+        let applied = apply_al(&mut superblock, &before.layout, &before.ring(), &mut bitmap_words, Unusable::Refuse);
         let applied = applied.expect("a usable log");
         assert_eq!((applied.verdict, applied.corrupt_blocks, applied.log_is_dirty), (verdict, corrupt, true), "{name}");
-        assert!(superblock.encode() == after.piece(after.layout.superblock, BLOCK), "{name}");
+        assert!(superblock.encode() == after.bytes_at(after.layout.superblock, BLOCK), "{name}");
         let bytes = after.bitmap_bytes();
-        assert!(bitmap_pages(&words, bytes) == after.piece(after.layout.bitmap, bytes), "{name}");
+        assert!(bitmap_pages(&bitmap_words, bytes) == after.bytes_at(after.layout.bitmap, bytes), "{name}");
         assert!(after.ring().iter().all(|block| *block == initialised_block()), "{name}");
     }
 }
@@ -272,18 +276,18 @@ fn the_hot_extents_of_the_images_are_known() {
 }
 
 /// Writes the image to a sparse file of its device's size.
-fn unpacked(image: &Image) -> (tempfile::TempDir, MetadataPlace) {
+fn unpacked(image: &Image) -> (tempfile::TempDir, MetadataLocation) {
     let directory = tempfile::tempdir().expect("a directory");
     let path = directory.path().join("device");
     let mut file = fs::File::create(&path).expect("a file");
     file.set_len(image.row.device_bytes).expect("a sparse file");
     file.seek(SeekFrom::Start(image.row.blob_device_offset)).expect("a place in the file");
     file.write_all(&image.bytes).expect("room");
-    (directory, MetadataPlace { path, placement: image.layout.placement })
+    (directory, MetadataLocation { path, placement: image.layout.placement })
 }
 
 /// Reads the image's range back from the file.
-fn packed(place: &MetadataPlace, image: &Image) -> Vec<u8> {
+fn packed(place: &MetadataLocation, image: &Image) -> Vec<u8> {
     let mut file = fs::File::open(&place.path).expect("the file");
     file.seek(SeekFrom::Start(image.row.blob_device_offset)).expect("a place in the file");
     let mut bytes = vec![0; image.bytes.len()];
@@ -348,13 +352,13 @@ fn the_log_of_a_disk_that_is_called_clean_is_applied() {
     let at = (before.layout.superblock - before.row.blob_device_offset) as usize;
     before.bytes[at..at + BLOCK].copy_from_slice(&superblock.encode());
     let (_directory, place) = unpacked(&before);
-    let said = offline::apply_al_md(&place).expect("a usable log");
+    let message = offline::apply_al_md(&place).expect("a usable log");
     assert_eq!(
-        (said.text.as_str(), said.remarks.as_str()),
+        (message.text.as_str(), message.remarks.as_str()),
         ("", "Marked additional 12 MB as out-of-sync based on AL.\n")
     );
     assert!(packed(&place, &after) == after.bytes);
-    assert_eq!(offline::apply_al_md(&place).expect("an empty log"), offline::Said::default());
+    assert_eq!(offline::apply_al_md(&place).expect("an empty log"), offline::CommandOutput::default());
 }
 
 /// A bitmap with 64 KiB per bit keeps that granularity through dump and restore.
@@ -379,8 +383,8 @@ fn dump_that_would_produce_invalid_metadata_is_not_restored() {
     assert!(error.to_string().contains("both claim bitmap slot 0"), "{error}");
     assert!(fs::read(&place.path).expect("the file") == before, "nothing was changed");
     let large = text.replace("la-size-sect 130976;", "la-size-sect 130993;");
-    let said = offline::restore_md(&place, &large, true).expect("the size is cut");
-    assert!(said.remarks.contains("cut from 130993 to 130992 sectors"), "{}", said.remarks);
+    let message = offline::restore_md(&place, &large, true).expect("the size is cut");
+    assert!(message.remarks.contains("cut from 130993 to 130992 sectors"), "{}", message.remarks);
 }
 
 /// v08 has one set of peer fields, regardless of the peer's node id.

@@ -3,7 +3,7 @@
 //! `data/wire/` holds captures between two DRBD 8.4.11 nodes, or one and a test program that speaks an older protocol.
 //! The kernels are 10.99.0.2 and 10.99.0.3.
 
-use crate::capture::{FILES, Flow, agreement, flows, stream_of};
+use crate::capture::{FILES, Flow, flows, negotiated_protocol, stream_of};
 use bytes::{Bytes, BytesMut};
 use shimai::model::ids::VolumeNumber;
 use shimai::model::units::Sector;
@@ -15,7 +15,7 @@ use shimai::wire::framing::{Features, PacketReader, Stream};
 use shimai::wire::packet::{BlockId, DataFlags, Packet, UuidFlags};
 
 /// A decoded packet. `sender` is the last octet of the sender's address.
-struct Seen {
+struct DecodedPacket {
     sender: u8,
     stream: Stream,
     volume: VolumeNumber,
@@ -26,16 +26,16 @@ struct Capture {
     version: u32,
     features: Features,
     /// All packets, grouped by flow.
-    seen: Vec<Seen>,
+    packets: Vec<DecodedPacket>,
 }
 
 impl Capture {
     fn count(&self, command: Command) -> usize {
-        self.seen.iter().filter(|seen| seen.packet.command(self.version) == Some(command)).count()
+        self.packets.iter().filter(|seen| seen.packet.command(self.version) == Some(command)).count()
     }
 
     fn from(&self, sender: u8) -> impl Iterator<Item = &Packet> {
-        self.seen.iter().filter(move |seen| seen.sender == sender).map(|seen| &seen.packet)
+        self.packets.iter().filter(move |seen| seen.sender == sender).map(|seen| &seen.packet)
     }
 }
 
@@ -57,8 +57,8 @@ fn read(file: &str) -> Capture {
 /// Decodes every flow in random chunks, and checks that each packet re-encodes to the same bytes.
 fn read_in_chunks(file: &str, chunks: &mut Chunks) -> Capture {
     let flows = flows(file);
-    let (version, features) = agreement(&flows);
-    let mut capture = Capture { version, features, seen: Vec::new() };
+    let (version, features) = negotiated_protocol(&flows);
+    let mut capture = Capture { version, features, packets: Vec::new() };
     for flow in &flows {
         let mut rest = Bytes::from(flow.bytes.clone());
         let mut reader = PacketReader::new(stream_of(flow, &flows));
@@ -81,7 +81,7 @@ fn read_in_chunks(file: &str, chunks: &mut Chunks) -> Capture {
 }
 
 fn drain(reader: &mut PacketReader, flow: &Flow, written: &mut BytesMut, capture: &mut Capture) {
-    let Capture { version, features, seen } = capture;
+    let Capture { version, features, packets: seen } = capture;
     while let Some((volume, packet)) = reader.next().unwrap() {
         match &packet {
             Packet::InitialMeta | Packet::ConnectionFeatures(_) => reader.agree(*version, *features),
@@ -92,7 +92,7 @@ fn drain(reader: &mut PacketReader, flow: &Flow, written: &mut BytesMut, capture
             _ => {}
         }
         check_bytes(&packet, *version, *features, volume, &flow.bytes, written);
-        seen.push(Seen { sender: flow.from.0 as u8, stream: reader.stream(), volume, packet });
+        seen.push(DecodedPacket { sender: flow.from.0 as u8, stream: reader.stream(), volume, packet });
     }
 }
 
@@ -112,14 +112,14 @@ fn check_bytes(
     let ours = &written[start..];
     let mut theirs = flow[start..written.len()].to_vec();
     let head = if version >= 100 { 16 } else { 8 };
-    if let Some(pad) = pads(packet) {
+    if let Some(pad) = padding(packet) {
         theirs[head + pad.start..head + pad.end].fill(0);
     }
     assert!(ours == theirs, "{packet:?}\nours   {ours:02x?}\ntheirs {theirs:02x?}");
 }
 
 /// Returns the padding bytes of a packet that the kernel leaves uninitialized.
-fn pads(packet: &Packet) -> Option<std::ops::Range<usize>> {
+fn padding(packet: &Packet) -> Option<std::ops::Range<usize>> {
     match packet {
         Packet::Barrier(_) => Some(4..8),
         Packet::DataRequest(_)
@@ -219,7 +219,7 @@ fn every_captured_packet_is_read_in_any_chunks_and_written_back_alike() {
         assert_eq!(capture.version, expected, "{file}");
         // These are all of the kernel's features. It never agrees to shimai's extensions.
         assert_eq!(capture.features, Features(0xf), "{file}");
-        for seen in &capture.seen {
+        for seen in &capture.packets {
             let command = seen.packet.command(capture.version).unwrap();
             assert!(command.streams().contains(seen.stream), "{file}: {command} on {}", seen.stream);
         }
@@ -325,7 +325,7 @@ fn the_protocol_decides_which_acks_are_asked_for() {
         let capture = read(file);
         assert_eq!(capture.count(ack), acks, "{file}");
         let mut acked = 0;
-        for Seen { packet, .. } in &capture.seen {
+        for DecodedPacket { packet, .. } in &capture.packets {
             match packet {
                 Packet::Data(data) => assert_eq!(data.flags.0 & both.0, flag.0, "{file}"),
                 Packet::BarrierAck { writes, .. } => acked += writes,
@@ -408,7 +408,7 @@ fn skipping_the_initial_sync_is_a_flag_of_the_generations() {
 fn epochs_span_volumes_and_are_numbered_on_volume_0() {
     let capture = read("19-two-volumes-sha256.pcap");
     let mut written = Vec::new();
-    for seen in &capture.seen {
+    for seen in &capture.packets {
         match seen.packet {
             Packet::Data(_) => written.push(seen.volume.0),
             Packet::Barrier(_) | Packet::BarrierAck { .. } => assert_eq!(seen.volume.0, 0),

@@ -43,9 +43,9 @@ pub(crate) fn try_qemu_io(target: &str, line: &str) -> Output {
 ///
 /// # Panics
 /// If verification fails, or if less than one pass was verified.
-pub(crate) fn fio_verify(uri: &str, folder: &Path, jobs: u64, bytes_each: u64, seconds: Option<u32>) {
+pub(crate) fn fio_verify(uri: &str, dir: &Path, jobs: u64, bytes_each: u64, seconds: Option<u32>) {
     let mut command = tool("fio");
-    command.current_dir(folder).args(["--name=verify", "--ioengine=nbd", "--rw=randwrite", "--iodepth=16"]);
+    command.current_dir(dir).args(["--name=verify", "--ioengine=nbd", "--rw=randwrite", "--iodepth=16"]);
     command.args(["--bsrange=512-64k", "--blockalign=512", "--fsync=64", "--output-format=json"]);
     command.args(["--verify=crc32c", "--do_verify=1", "--verify_fatal=1"]);
     command.arg(format!("--uri={uri}")).arg(format!("--numjobs={jobs}"));

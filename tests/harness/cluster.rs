@@ -2,7 +2,7 @@
 
 use super::configuration::{Files, MetaDisk, NODES, Options, RESOURCE};
 use super::disks::{first_difference, make_sparse};
-use super::drbdmeta::Place;
+use super::drbdmeta::MetadataLocation;
 use super::network::Network;
 use super::node::Node;
 use super::tools::assert_root;
@@ -21,7 +21,7 @@ pub(crate) struct Cluster {
     pub(crate) network: Network,
     pub(crate) options: Options,
     /// Declared last, so that the files are removed after the daemons have stopped.
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl Cluster {
@@ -29,30 +29,30 @@ impl Cluster {
     pub(crate) fn new(options: Options) -> Self {
         assert_root();
         let network = Network::new();
-        let folder = tempfile::Builder::new()
+        let dir = tempfile::Builder::new()
             .prefix("shimai-e2e-")
-            .permissions(open_to_all())
+            .permissions(world_accessible())
             .tempdir()
             .expect("there is room for a folder");
-        let files = [0, 1].map(|side: usize| files(&folder.path().join(NODES[side]), &options));
+        let files = [0, 1].map(|side: usize| files(&dir.path().join(NODES[side]), &options));
         let text = options.text(&files);
         let [a, b] = [0, 1].map(|side: usize| {
-            let folder = folder.path().join(NODES[side]);
+            let dir = dir.path().join(NODES[side]);
             let node =
-                Node::new(NODES[side], network.namespaces[side].clone(), folder, places(&files[side], &options, side));
+                Node::new(NODES[side], network.namespaces[side].clone(), dir, disk_paths(&files[side], &options, side));
             fs::write(node.config(), &text).expect("the folder is ours");
             node
         });
-        Self { a, b, network, options, folder }
+        Self { a, b, network, options, dir }
     }
 
     /// Returns a running pair that is connected, Secondary and UpToDate. The initial resync is skipped.
     pub(crate) fn ready(options: Options) -> Self {
-        Self::new(options).made_ready()
+        Self::new(options).into_ready()
     }
 
     /// Brings a pair from `new` to the state of `ready`.
-    pub(crate) fn made_ready(mut self) -> Self {
+    pub(crate) fn into_ready(mut self) -> Self {
         self.create_md();
         self.start();
         self.up();
@@ -73,7 +73,7 @@ impl Cluster {
 
     /// Returns a directory for the test's own files.
     pub(crate) fn scratch(&self) -> &Path {
-        self.folder.path()
+        self.dir.path()
     }
 
     /// Both nodes.
@@ -89,10 +89,10 @@ impl Cluster {
     }
 
     /// Returns the KiB that a dead node's bitmaps and activity logs mark as possibly different, as drbdmeta reads them.
-    pub(crate) fn named_kib(&self, dead: &Node) -> u64 {
-        dead.wait_until_buried();
+    pub(crate) fn marked_kib(&self, dead: &Node) -> u64 {
+        dead.wait_for_disk_release();
         let copy = self.scratch().join("copy.img");
-        dead.metadata.iter().map(|place| place.named_kib(&copy)).sum()
+        dead.metadata.iter().map(|location| location.bitmap_and_al_kib(&copy)).sum()
     }
 
     /// Starts both daemons.
@@ -117,7 +117,7 @@ impl Cluster {
 
     /// Waits until both nodes are connected and UpToDate, with no I/O in flight.
     pub(crate) fn wait_in_sync(&self) {
-        self.wait_both("in sync and quiet", |status| is_in_sync(status) && is_quiet(status));
+        self.wait_both("in sync and quiet", |status| is_in_sync(status) && is_idle(status));
     }
 
     /// Compares the data areas of all volumes.
@@ -145,7 +145,7 @@ impl Cluster {
     pub(crate) fn wait_written_back(&self) {
         for node in self.nodes() {
             until(&format!("{}: the bitmap is written back", node.name), SHORT, || {
-                match node.metadata.iter().map(Place::marked_kib).sum() {
+                match node.metadata.iter().map(MetadataLocation::bitmap_kib).sum() {
                     0_u64 => Ok(()),
                     marked => Err(format!("{marked} KiB are marked")),
                 }
@@ -165,15 +165,15 @@ impl Cluster {
     }
 }
 
-fn files(folder: &Path, options: &Options) -> Vec<Files> {
-    fs::create_dir_all(folder).expect("the folder is ours");
+fn files(dir: &Path, options: &Options) -> Vec<Files> {
+    fs::create_dir_all(dir).expect("the folder is ours");
     let files = (0..options.volumes).map(|volume| {
-        let disk = folder.join(format!("disk{volume}.img"));
+        let disk = dir.join(format!("disk{volume}.img"));
         make_sparse(&disk, options.disk_mib << 20);
         let metadata = match options.meta_disk {
             MetaDisk::Internal => disk.clone(),
             MetaDisk::Flexible | MetaDisk::Indexed => {
-                let metadata = folder.join(format!("metadata{volume}.img"));
+                let metadata = dir.join(format!("metadata{volume}.img"));
                 make_sparse(&metadata, options.meta_disk.file_bytes());
                 metadata
             }
@@ -183,13 +183,13 @@ fn files(folder: &Path, options: &Options) -> Vec<Files> {
     files.collect()
 }
 
-fn places(files: &[Files], options: &Options, side: usize) -> (Vec<PathBuf>, Vec<Place>) {
-    let place = |files: &Files| Place {
+fn disk_paths(files: &[Files], options: &Options, side: usize) -> (Vec<PathBuf>, Vec<MetadataLocation>) {
+    let location = |files: &Files| MetadataLocation {
         format: options.formats[side],
         meta_disk: options.meta_disk,
         file: files.metadata.clone(),
     };
-    (files.iter().map(|files| files.disk.clone()).collect(), files.iter().map(place).collect())
+    (files.iter().map(|files| files.disk.clone()).collect(), files.iter().map(location).collect())
 }
 
 /// Returns the status of the only peer.
@@ -203,7 +203,7 @@ pub(crate) fn out_of_sync_kib(node: &Node) -> u64 {
 }
 
 /// Returns the KiB that `node` has sent and received since it started, for both resync and replication.
-pub(crate) fn moved_kib(node: &Node) -> u64 {
+pub(crate) fn transferred_kib(node: &Node) -> u64 {
     peer(&node.status()).volumes.iter().map(|volume| volume.received_kib + volume.sent_kib).sum()
 }
 
@@ -227,7 +227,7 @@ pub(crate) fn is_in_sync(status: &ResourceStatus) -> bool {
 }
 
 /// True if no request is in flight.
-pub(crate) fn is_quiet(status: &ResourceStatus) -> bool {
+pub(crate) fn is_idle(status: &ResourceStatus) -> bool {
     status.volumes.iter().all(|volume| volume.upper_pending == 0 && volume.lower_pending == 0)
         && status.peers.iter().all(|peer| peer.ap_in_flight == 0)
         && status.peers.iter().flat_map(|peer| &peer.volumes).all(|volume| volume.pending == 0 && volume.unacked == 0)
@@ -239,6 +239,6 @@ pub(crate) fn wait_disk(node: &Node, state: DiskState) -> ResourceStatus {
 }
 
 /// Returns directory permissions that admit other users, which PostgreSQL needs.
-fn open_to_all() -> fs::Permissions {
+fn world_accessible() -> fs::Permissions {
     fs::Permissions::from_mode(0o755)
 }

@@ -113,7 +113,7 @@ pub(crate) struct Options {
     /// Statements for `handlers`.
     pub(crate) handlers: Vec<&'static str>,
     /// If true, omit the short timeouts and high rates that speed up tests.
-    pub(crate) is_plain: bool,
+    pub(crate) uses_default_timing: bool,
 }
 
 impl Default for Options {
@@ -128,16 +128,16 @@ impl Default for Options {
             net: Vec::new(),
             disk: Vec::new(),
             handlers: Vec::new(),
-            is_plain: false,
+            uses_default_timing: false,
         }
     }
 }
 
 /// Short network timeouts: a dead peer is detected within four seconds, and reconnects are tried every two. A peer with
 /// a stalled disk is kept for a minute.
-const QUICK_NET: &[&str] = &["timeout 15", "ping-int 2", "connect-int 2", "ping-timeout 10", "ko-count 40"];
+const FAST_NET: &[&str] = &["timeout 15", "ping-int 2", "connect-int 2", "ping-timeout 10", "ko-count 40"];
 /// Disk options that make a resync start at full speed.
-const QUICK_DISK: &[&str] = &["c-plan-ahead 0", "resync-rate 400M"];
+const FAST_DISK: &[&str] = &["c-plan-ahead 0", "resync-rate 400M"];
 
 impl Options {
     /// Returns the configuration text for both nodes. `files` lists each node's files by volume.
@@ -145,9 +145,9 @@ impl Options {
         let protocol = format!("protocol {}", self.protocol);
         let mut net = vec![protocol.as_str()];
         let mut disk = Vec::new();
-        if !self.is_plain {
-            net.extend(QUICK_NET.iter().filter(|quick| !is_overridden(quick, &self.net)));
-            disk.extend(QUICK_DISK.iter().filter(|quick| !is_overridden(quick, &self.disk)));
+        if !self.uses_default_timing {
+            net.extend(FAST_NET.iter().filter(|quick| !is_overridden(quick, &self.net)));
+            disk.extend(FAST_DISK.iter().filter(|quick| !is_overridden(quick, &self.disk)));
         }
         net.extend(&self.net);
         disk.extend(&self.disk);
@@ -170,9 +170,9 @@ impl Options {
     }
 
     fn host(&self, text: &mut String, side: usize, files: &[Files]) {
-        let mut line = |indent: usize, words: String| {
+        let mut line = |indent: usize, content: String| {
             text.extend(std::iter::repeat_n(' ', indent));
-            text.push_str(&words);
+            text.push_str(&content);
             text.push('\n');
         };
         line(4, format!("on {} {{", NODES[side]));

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// Bytes compared at a time.
-const STEP: usize = 1 << 20;
+const CHUNK_BYTES: usize = 1 << 20;
 
 /// Makes a sparse file.
 pub(crate) fn make_sparse(path: &Path, bytes: u64) {
@@ -57,9 +57,9 @@ impl Drop for LoopDevice {
 }
 
 /// A mounted ramfs, which supports neither hole punching nor `O_DIRECT`.
-pub(crate) struct RamFolder(PathBuf);
+pub(crate) struct Ramfs(PathBuf);
 
-impl RamFolder {
+impl Ramfs {
     pub(crate) fn mount(path: &Path) -> Self {
         fs::create_dir_all(path).expect("the folder is ours");
         run(tool("mount").args(["-t", "ramfs", "shimai-e2e"]).arg(path));
@@ -71,7 +71,7 @@ impl RamFolder {
     }
 }
 
-impl Drop for RamFolder {
+impl Drop for Ramfs {
     fn drop(&mut self) {
         // A lazy unmount completes when the last open file is closed.
         let _ = tool("umount").arg("--lazy").arg(&self.0).status();
@@ -81,10 +81,10 @@ impl Drop for RamFolder {
 /// Describes the first difference in the first `bytes` of two files, or returns `None` if they are equal.
 pub(crate) fn first_difference(a: &Path, b: &Path, bytes: u64) -> Option<String> {
     let files = [a, b].map(|path| File::open(path).unwrap_or_else(|error| panic!("{}: {error}", path.display())));
-    let mut blocks = [vec![0; STEP], vec![0; STEP]];
+    let mut blocks = [vec![0; CHUNK_BYTES], vec![0; CHUNK_BYTES]];
     let mut offset = 0;
     while offset < bytes {
-        let length = usize::try_from(bytes - offset).map_or(STEP, |left| left.min(STEP));
+        let length = usize::try_from(bytes - offset).map_or(CHUNK_BYTES, |left| left.min(CHUNK_BYTES));
         for (file, block) in files.iter().zip(&mut blocks) {
             file.read_exact_at(&mut block[..length], offset).expect("the file is as long as the device");
         }

@@ -8,14 +8,14 @@ use std::path::{Path, PathBuf};
 
 /// The location and format of one volume's metadata.
 #[derive(Clone, Debug)]
-pub(crate) struct Place {
+pub(crate) struct MetadataLocation {
     pub(crate) format: Format,
     pub(crate) meta_disk: MetaDisk,
     /// The file that holds the metadata: the backing file if the metadata is internal.
     pub(crate) file: PathBuf,
 }
 
-impl Place {
+impl MetadataLocation {
     /// Runs drbdmeta on this metadata, asserts success, and returns the output.
     pub(crate) fn drbdmeta(&self, arguments: &[&str]) -> String {
         let mut command = tool("drbdmeta");
@@ -23,7 +23,7 @@ impl Place {
         run(command.args(arguments))
     }
 
-    /// Copies the file to `copy` and returns its `Place`, for commands that modify metadata.
+    /// Copies the file to `copy` and returns its `MetadataLocation`, for commands that modify metadata.
     pub(crate) fn copied_to(&self, copy: &Path) -> Self {
         fs::copy(&self.file, copy).expect("there is room");
         Self { file: copy.to_owned(), ..self.clone() }
@@ -53,14 +53,14 @@ impl Place {
     }
 
     /// Returns the KiB that a dead node's bitmap and activity log mark as possibly different. `copy` is a scratch file.
-    pub(crate) fn named_kib(&self, copy: &Path) -> u64 {
+    pub(crate) fn bitmap_and_al_kib(&self, copy: &Path) -> u64 {
         let copy = self.copied_to(copy);
         copy.drbdmeta(&["apply-al"]);
-        copy.marked_kib()
+        copy.bitmap_kib()
     }
 
     /// Returns the KiB marked in the on-disk bitmap alone. It also works while the daemon runs.
-    pub(crate) fn marked_kib(&self) -> u64 {
+    pub(crate) fn bitmap_kib(&self) -> u64 {
         let dump = self.drbdmeta(&["dump-md"]);
         let bits = dump.lines().filter_map(|line| line.trim().strip_prefix("# bits-set ")?.strip_suffix(';'));
         let bits: Vec<u64> = bits.map(|bits| bits.parse().expect("drbdmeta prints a number")).collect();

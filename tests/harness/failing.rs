@@ -18,42 +18,42 @@ use tempfile::TempDir;
 pub(crate) struct FailingDisk {
     server: Child,
     fuse: Child,
-    folder: TempDir,
+    dir: TempDir,
 }
 
 impl FailingDisk {
     /// Creates a healthy disk of `bytes` bytes.
     pub(crate) fn new(bytes: u64) -> Self {
-        let folder = TempDir::new().expect("there is room for a folder");
+        let dir = TempDir::new().expect("there is room for a folder");
         let [file, socket, volume, log] =
-            ["disk.img", "nbdkit.sock", "volume", "log"].map(|name| folder.path().join(name));
+            ["disk.img", "nbdkit.sock", "volume", "log"].map(|name| dir.path().join(name));
         super::disks::make_sparse(&file, bytes);
         fs::write(&volume, "").expect("the folder is ours");
         let mut nbdkit = tool("nbdkit");
         nbdkit.args(["--foreground", "--filter=error", "--unix"]).arg(&socket).arg("file").arg(&file);
-        nbdkit.args(["error=EIO", "error-rate=100%"]).arg(format!("error-file={}", trigger(folder.path()).display()));
+        nbdkit.args(["error=EIO", "error-rate=100%"]).arg(format!("error-file={}", trigger_file(dir.path()).display()));
         let server = spawn(&mut nbdkit, &log);
         until("nbdkit listens", SHORT, || if socket.exists() { Ok(()) } else { Err("no socket") });
-        let fuse = shown(folder.path(), bytes);
-        Self { server, fuse, folder }
+        let fuse = start_nbdfuse(dir.path(), bytes);
+        Self { server, fuse, dir }
     }
 
     /// Returns the path that a node uses as its disk.
     pub(crate) fn volume(&self) -> PathBuf {
-        self.folder.path().join("volume")
+        self.dir.path().join("volume")
     }
 
     /// Returns the underlying file, which stays readable while the disk fails.
     pub(crate) fn contents(&self) -> PathBuf {
-        self.folder.path().join("disk.img")
+        self.dir.path().join("disk.img")
     }
 
-    /// Makes every read and write fail until `mend`.
+    /// Makes every read and write fail until `repair`.
     pub(crate) fn fail(&self) {
-        fs::write(trigger(self.folder.path()), "").expect("the folder is ours");
+        fs::write(trigger_file(self.dir.path()), "").expect("the folder is ours");
     }
 
-    /// Makes every operation hang until `wake`, including open.
+    /// Makes every operation hang until `resume`, including open.
     pub(crate) fn hang(&self) {
         self.signal_fuse(Signal::SIGSTOP);
         let tasks = format!("/proc/{}/task", self.fuse.id());
@@ -66,7 +66,7 @@ impl FailingDisk {
     }
 
     /// Ends a `hang`.
-    pub(crate) fn wake(&self) {
+    pub(crate) fn resume(&self) {
         self.signal_fuse(Signal::SIGCONT);
     }
 
@@ -75,7 +75,7 @@ impl FailingDisk {
         kill(&mut self.fuse);
         run(tool("fusermount3").args(["-u", "-z"]).arg(self.volume()));
         let bytes = fs::metadata(self.contents()).expect("the folder is ours").len();
-        self.fuse = shown(self.folder.path(), bytes);
+        self.fuse = start_nbdfuse(self.dir.path(), bytes);
     }
 
     fn signal_fuse(&self, which: Signal) {
@@ -84,8 +84,8 @@ impl FailingDisk {
     }
 
     /// Ends the errors started by `fail`.
-    pub(crate) fn mend(&self) {
-        fs::remove_file(trigger(self.folder.path())).expect("it failed");
+    pub(crate) fn repair(&self) {
+        fs::remove_file(trigger_file(self.dir.path())).expect("it failed");
     }
 }
 
@@ -99,8 +99,8 @@ impl Drop for FailingDisk {
 }
 
 /// Starts nbdfuse on nbdkit's socket, and waits until the file appears.
-fn shown(folder: &Path, bytes: u64) -> Child {
-    let [socket, volume, log] = ["nbdkit.sock", "volume", "log"].map(|name| folder.join(name));
+fn start_nbdfuse(dir: &Path, bytes: u64) -> Child {
+    let [socket, volume, log] = ["nbdkit.sock", "volume", "log"].map(|name| dir.join(name));
     let fuse = spawn(tool("nbdfuse").arg(&volume).arg("--unix").arg(&socket), &log);
     until("nbdfuse shows the disk", SHORT, || match fs::metadata(&volume) {
         Ok(metadata) if metadata.len() == bytes => Ok(()),
@@ -109,6 +109,6 @@ fn shown(folder: &Path, bytes: u64) -> Child {
     fuse
 }
 
-fn trigger(folder: &Path) -> PathBuf {
-    folder.join("fail")
+fn trigger_file(dir: &Path) -> PathBuf {
+    dir.join("fail")
 }

@@ -30,15 +30,15 @@ pub(crate) struct Disk {
 impl Disk {
     /// Attaches the node's volume 0 as a loop device.
     pub(crate) fn attach(node: &Node) -> Self {
-        let (file, mount) = (node.folder.join("volume"), node.folder.join("mount"));
+        let (file, mount) = (node.dir.join("volume"), node.dir.join("mount"));
         fs::write(&file, "").expect("the folder is ours");
         fs::create_dir_all(&mount).expect("the folder is ours");
         let mut command = tool("nbdfuse");
-        let fuse = spawn(command.arg(&file).arg(node.nbd_uri(0)), &node.folder.join("nbdfuse.log"));
+        let fuse = spawn(command.arg(&file).arg(node.nbd_uri(0)), &node.dir.join("nbdfuse.log"));
         let mut disk = Self { fuse, file, device: String::new(), mount };
         until("nbdfuse shows the volume", SHORT, || {
             if let Some(status) = disk.fuse.try_wait().expect("it is our child") {
-                let log = fs::read_to_string(node.folder.join("nbdfuse.log")).unwrap_or_default();
+                let log = fs::read_to_string(node.dir.join("nbdfuse.log")).unwrap_or_default();
                 panic!("nbdfuse ended with {status}: {log}");
             }
             match fs::metadata(&disk.file) {
@@ -60,11 +60,11 @@ impl Disk {
     pub(crate) fn check(&self) {
         until("the file system is free", SHORT, || {
             let replayed = output(tool("e2fsck").args(["-p", &self.device]));
-            let words = String::from_utf8_lossy(&replayed.stdout).into_owned();
+            let stdout = String::from_utf8_lossy(&replayed.stdout).into_owned();
             match replayed.status.code() {
                 Some(0 | 1) => Ok(()),
-                _ if words.contains("is in use") => Err(words),
-                code => panic!("e2fsck -p ended with {code:?}: {words}"),
+                _ if stdout.contains("is in use") => Err(stdout),
+                code => panic!("e2fsck -p ended with {code:?}: {stdout}"),
             }
         });
         run(tool("e2fsck").args(["-f", "-n", &self.device]));
@@ -79,8 +79,8 @@ impl Disk {
     /// Unmounts the file system, which flushes it. It retries because children of a killed server may still be exiting.
     pub(crate) fn unmount(&self) {
         until("the file system is unmounted", SHORT, || {
-            let answer = output(tool("umount").arg(&self.mount));
-            if answer.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&answer.stderr).into_owned()) }
+            let result = output(tool("umount").arg(&self.mount));
+            if result.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&result.stderr).into_owned()) }
         });
     }
 }
@@ -126,8 +126,8 @@ impl Postgres {
             if let Some(status) = postgres.server.try_wait().expect("it is our child") {
                 panic!("PostgreSQL ended with {status}: {}", fs::read_to_string(log).unwrap_or_default());
             }
-            let answer = output(&mut postgres.client("psql", &["-c", "SELECT 1"]));
-            if answer.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&answer.stderr).into_owned()) }
+            let result = output(&mut postgres.client("psql", &["-c", "SELECT 1"]));
+            if result.status.success() { Ok(()) } else { Err(String::from_utf8_lossy(&result.stderr).into_owned()) }
         });
         postgres
     }

@@ -24,7 +24,7 @@ const WRITES_PER_FLUSH: u64 = 256;
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Ledger {
     /// Number of the last acknowledged write, by block.
-    settled: BTreeMap<u64, u64>,
+    last_acknowledged: BTreeMap<u64, u64>,
     /// Numbers of writes in doubt, by block.
     in_doubt: BTreeMap<u64, BTreeSet<u64>>,
     /// The number of the most recently started write.
@@ -36,7 +36,7 @@ pub(crate) struct Ledger {
 impl Ledger {
     /// Blocks that were written, or may have been.
     pub(crate) fn touched(&self) -> BTreeSet<u64> {
-        self.settled.keys().chain(self.in_doubt.keys()).copied().collect()
+        self.last_acknowledged.keys().chain(self.in_doubt.keys()).copied().collect()
     }
 
     /// How many writes were begun.
@@ -50,7 +50,7 @@ impl Ledger {
     /// If a sector holds neither the last acknowledged write nor one in doubt.
     pub(crate) fn check(&self, what: &str, mut read: impl FnMut(u64) -> Vec<u8>) {
         for block in self.touched() {
-            let settled = self.settled.get(&block).copied().unwrap_or(0);
+            let settled = self.last_acknowledged.get(&block).copied().unwrap_or(0);
             let in_doubt = self.in_doubt.get(&block).cloned().unwrap_or_default();
             for (sector, bytes) in read(block).chunks(512).enumerate() {
                 let found = number_of(bytes, block, sector);
@@ -72,7 +72,7 @@ impl Ledger {
 
     /// Records that write `number` to `block` was acknowledged.
     pub(crate) fn settle(&mut self, block: u64, number: u64) {
-        self.settled.insert(block, number);
+        self.last_acknowledged.insert(block, number);
         self.in_doubt.remove(&block);
     }
 }
@@ -102,9 +102,9 @@ fn number_of(bytes: &[u8], block: u64, sector: usize) -> Option<u64> {
 
 /// A small seeded random number generator. Tests print the seed, so failures can be reproduced.
 #[derive(Clone, Debug)]
-pub(crate) struct Dice(u64);
+pub(crate) struct Rng(u64);
 
-impl Dice {
+impl Rng {
     /// Creates a generator from `seed`.
     pub(crate) fn new(seed: u64) -> Self {
         Self(seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1)
@@ -122,7 +122,7 @@ impl Dice {
 /// A handle to a verifying writer that runs in a thread.
 pub(crate) struct Load {
     thread: JoinHandle<Ledger>,
-    shall_stop: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
 }
 
@@ -131,21 +131,21 @@ impl Load {
     pub(crate) fn start(socket: &Path, export: &str, blocks: Vec<u64>, seed: u64, ledger: Ledger) -> Self {
         assert!(blocks.len() > DEPTH, "fewer blocks than writes in flight");
         let nbd = Nbd::open(socket, export).unwrap_or_else(|error| panic!("the export cannot be opened: {error}"));
-        let (shall_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let (should_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
         let mut writer = Writer {
             nbd,
-            dice: Dice::new(seed),
+            rng: Rng::new(seed),
             blocks,
             ledger,
-            flying: BTreeMap::new(),
-            shall_stop: shall_stop.clone(),
+            in_flight: BTreeMap::new(),
+            should_stop: should_stop.clone(),
             acknowledged: acknowledged.clone(),
         };
         let thread = std::thread::spawn(move || {
             writer.ledger.error = writer.run().err();
             writer.ledger
         });
-        Self { thread, shall_stop, acknowledged }
+        Self { thread, should_stop, acknowledged }
     }
 
     /// How many writes were acknowledged so far.
@@ -166,14 +166,14 @@ impl Load {
     /// Stops the writer after its requests are completed and flushed. Asserts that it had no error, and returns the
     /// ledger.
     pub(crate) fn stop(self) -> Ledger {
-        self.shall_stop.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         let ledger = self.thread.join().expect("the writer does not panic");
         assert_eq!(ledger.error, None, "the writer was not disturbed");
         ledger
     }
 
     /// Waits for the writer to fail after its export died, and returns the ledger.
-    pub(crate) fn died(self) -> Ledger {
+    pub(crate) fn wait_for_failure(self) -> Ledger {
         let ledger = self.thread.join().expect("the writer does not panic");
         assert!(ledger.error.is_some(), "the export died under the writer");
         ledger
@@ -182,18 +182,18 @@ impl Load {
 
 struct Writer {
     nbd: Nbd,
-    dice: Dice,
+    rng: Rng,
     blocks: Vec<u64>,
     ledger: Ledger,
     /// The block and write number of each request in flight, by cookie. `None` is a flush.
-    flying: BTreeMap<u64, Option<(u64, u64)>>,
-    shall_stop: Arc<AtomicBool>,
+    in_flight: BTreeMap<u64, Option<(u64, u64)>>,
+    should_stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
 }
 
 impl Writer {
     fn run(&mut self) -> Result<(), String> {
-        while !self.shall_stop.load(Ordering::Relaxed) {
+        while !self.should_stop.load(Ordering::Relaxed) {
             while self.nbd.in_flight() < DEPTH {
                 self.begin()?;
             }
@@ -207,26 +207,26 @@ impl Writer {
 
     fn begin(&mut self) -> Result<(), String> {
         let block = loop {
-            let block = self.blocks[self.dice.below(self.blocks.len() as u64) as usize];
-            if !self.flying.values().flatten().any(|(flying, _)| *flying == block) {
+            let block = self.blocks[self.rng.below(self.blocks.len() as u64) as usize];
+            if !self.in_flight.values().flatten().any(|(in_flight, _)| *in_flight == block) {
                 break block;
             }
         };
         let payload = self.ledger.begin(block);
         let number = self.ledger.next;
         let cookie = self.nbd.begin_write(block * BLOCK, &payload, number.is_multiple_of(WRITES_PER_FUA))?;
-        self.flying.insert(cookie, Some((block, number)));
+        self.in_flight.insert(cookie, Some((block, number)));
         if number.is_multiple_of(WRITES_PER_FLUSH) {
             let cookie = self.nbd.begin_flush()?;
-            self.flying.insert(cookie, None);
+            self.in_flight.insert(cookie, None);
         }
         Ok(())
     }
 
     fn complete(&mut self) -> Result<(), String> {
         let (cookie, result) = self.nbd.reply()?;
-        let request = self.flying.remove(&cookie).expect("the client knows its cookies");
-        result.map_err(|(number, words)| format!("error {number}: {words}"))?;
+        let request = self.in_flight.remove(&cookie).expect("the client knows its cookies");
+        result.map_err(|(number, message)| format!("error {number}: {message}"))?;
         if let Some((block, number)) = request {
             self.ledger.settle(block, number);
             self.acknowledged.fetch_add(1, Ordering::Relaxed);

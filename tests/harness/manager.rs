@@ -69,7 +69,7 @@ pub(crate) struct Manager {
     first_process: Child,
     process: String,
     name: &'static str,
-    folder: PathBuf,
+    dir: PathBuf,
 }
 
 impl Manager {
@@ -83,80 +83,80 @@ impl Manager {
         for program in ["corosync", "pacemakerd", "crm_resource", "pcs"] {
             find(program);
         }
-        let folder = node.folder.clone();
+        let dir = node.dir.clone();
         for below in ["etc/corosync", "ocf/shimai", "bin"] {
-            fs::create_dir_all(folder.join(below)).expect("the folder is ours");
+            fs::create_dir_all(dir.join(below)).expect("the folder is ours");
         }
-        let write = |name: &str, text: &str| fs::write(folder.join(name), text).expect("the folder is ours");
+        let write = |name: &str, text: &str| fs::write(dir.join(name), text).expect("the folder is ours");
         write("etc/hosts", &format!("127.0.0.1 localhost\n{} {}\n{} {}\n", address(0), NODES[0], address(1), NODES[1]));
         write("etc/corosync/corosync.conf", &corosync_configuration(token));
         write("cib.xml", CIB);
         let repository = Path::new(env!("CARGO_MANIFEST_DIR"));
-        fs::copy(node.config(), folder.join("etc/drbd.conf")).expect("the harness wrote it");
-        fs::copy(repository.join("ra/volume"), folder.join("ocf/shimai/volume")).expect("the agent is there");
+        fs::copy(node.config(), dir.join("etc/drbd.conf")).expect("the harness wrote it");
+        fs::copy(repository.join("ra/volume"), dir.join("ocf/shimai/volume")).expect("the agent is there");
         for former in ["bin/shimai", "process"] {
-            let _ = fs::remove_file(folder.join(former));
+            let _ = fs::remove_file(dir.join(former));
         }
-        symlink(SHIMAI, folder.join("bin/shimai")).expect("the folder is ours");
+        symlink(SHIMAI, dir.join("bin/shimai")).expect("the folder is ours");
 
-        let log = File::create(folder.join("manager.log")).expect("the folder is ours");
+        let log = File::create(dir.join("manager.log")).expect("the folder is ours");
         let errors = log.try_clone().expect("a descriptor can be copied");
         let mut command = inside(&node.namespace, "unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "sh"]);
-        command.arg(repository.join("tests/tools/cluster-node")).arg(node.name).arg(&folder);
+        command.arg(repository.join("tests/tools/cluster-node")).arg(node.name).arg(&dir);
         command.stdin(Stdio::piped()).stdout(log).stderr(errors);
         let first_process = command.spawn().expect("unshare can be run");
-        let mut manager = Self { first_process, process: String::new(), name: node.name, folder };
+        let mut manager = Self { first_process, process: String::new(), name: node.name, dir };
         manager.process = until(&format!("{} is set up", node.name), LONG, || {
             let ended = manager.first_process.try_wait().expect("it is our child");
             assert!(ended.is_none(), "{} ended:\n{}", manager.name, manager.log());
-            fs::read_to_string(manager.folder.join("process")).map_err(|_| "it is not")
+            fs::read_to_string(manager.dir.join("process")).map_err(|_| "it is not")
         });
         manager
     }
 
     /// Runs a program on the node, asserts success, and returns its output.
-    pub(crate) fn ok(&self, words: &[&str]) -> String {
-        run(&mut self.command(words))
+    pub(crate) fn ok(&self, args: &[&str]) -> String {
+        run(&mut self.command(args))
     }
 
     /// Runs a command line from a guide, split at white space, and asserts success.
-    pub(crate) fn types(&self, line: &str) {
+    pub(crate) fn run_line(&self, line: &str) {
         self.ok(&line.split_whitespace().collect::<Vec<_>>());
     }
 
     /// Runs a program on the node and returns its output, ignoring the exit code.
-    pub(crate) fn says(&self, words: &[&str]) -> String {
-        String::from_utf8_lossy(&output(&mut self.command(words)).stdout).into_owned()
+    pub(crate) fn output_of(&self, args: &[&str]) -> String {
+        String::from_utf8_lossy(&output(&mut self.command(args)).stdout).into_owned()
     }
 
-    fn command(&self, words: &[&str]) -> Command {
+    fn command(&self, args: &[&str]) -> Command {
         let mut command = tool("nsenter");
         command.args(["--target", self.process.trim(), "--mount", "--uts", "--ipc", "--net", "--pid", "--"]);
-        let path = format!("PATH={}:/usr/sbin:/usr/bin:/sbin:/bin", self.folder.join("bin").display());
+        let path = format!("PATH={}:/usr/sbin:/usr/bin:/sbin:/bin", self.dir.join("bin").display());
         command.args(["env", "-i", "HOME=/", "LC_ALL=C.UTF-8", &path]);
         command.args(std::env::var("SHIMAI_IO_BACKEND").map(|backend| format!("SHIMAI_IO_BACKEND={backend}")));
-        command.args(words);
+        command.args(args);
         command
     }
 
-    /// Waits until `crm_mon -1` prints all of `words`.
-    pub(crate) fn wait_for(&self, words: &[&str]) {
-        until(&format!("{} shows {words:?}", self.name), LONG, || {
-            let status = self.says(&["crm_mon", "-1"]);
-            if words.iter().all(|word| status.contains(word)) { Ok(()) } else { Err(status) }
+    /// Waits until `crm_mon -1` prints all of `args`.
+    pub(crate) fn wait_for(&self, args: &[&str]) {
+        until(&format!("{} shows {args:?}", self.name), LONG, || {
+            let status = self.output_of(&["crm_mon", "-1"]);
+            if args.iter().all(|word| status.contains(word)) { Ok(()) } else { Err(status) }
         });
     }
 
     fn log(&self) -> String {
-        fs::read_to_string(self.folder.join("manager.log")).unwrap_or_default()
+        fs::read_to_string(self.dir.join("manager.log")).unwrap_or_default()
     }
 }
 
 impl Drop for Manager {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            let log = self.says(&["tail", "-n", "60", "/var/log/pacemaker/pacemaker.log"]);
+            let log = self.output_of(&["tail", "-n", "60", "/var/log/pacemaker/pacemaker.log"]);
             eprintln!("--- {}'s cluster\n{}{log}---", self.name, self.log());
         }
         kill(&mut self.first_process);

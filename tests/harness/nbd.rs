@@ -9,7 +9,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The default read timeout, after which the server is considered hung.
-const PATIENCE: Duration = Duration::from_secs(120);
+const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// An open export.
 pub(crate) struct Nbd {
@@ -32,7 +32,7 @@ impl Nbd {
 
     /// Like `open`, over an existing connection.
     pub(crate) fn over(mut stream: UnixStream, export: &str) -> Result<Self, String> {
-        stream.set_read_timeout(Some(PATIENCE)).map_err(|error| error.to_string())?;
+        stream.set_read_timeout(Some(TIMEOUT)).map_err(|error| error.to_string())?;
         let (client, hello) = Client::connect_bytes(export);
         stream.write_all(&hello).map_err(|error| error.to_string())?;
         let mut nbd = Self { stream, client, arrived: VecDeque::new(), next_cookie: 1, bytes: 0 };
@@ -44,8 +44,8 @@ impl Nbd {
 
     /// Sets the read timeout, after which the server is considered hung.
     #[allow(dead_code, reason = "only clients of clusters wait longer")]
-    pub(crate) fn set_patience(&mut self, patience: Duration) -> Result<(), String> {
-        self.stream.set_read_timeout(Some(patience)).map_err(|error| error.to_string())
+    pub(crate) fn set_timeout(&mut self, timeout: Duration) -> Result<(), String> {
+        self.stream.set_read_timeout(Some(timeout)).map_err(|error| error.to_string())
     }
 
     /// Sends a write, optionally with FUA, and returns its cookie.
@@ -109,9 +109,9 @@ impl Nbd {
     }
 
     fn finish(&mut self, cookie: u64) -> Result<Bytes, String> {
-        let (answered, result) = self.reply()?;
-        assert_eq!(answered, cookie, "one request at a time");
-        result.map_err(|(number, words)| format!("error {number}: {words}"))
+        let (replied, result) = self.reply()?;
+        assert_eq!(replied, cookie, "one request at a time");
+        result.map_err(|(number, message)| format!("error {number}: {message}"))
     }
 
     fn begin(&mut self, encode: impl FnOnce(&mut Client, u64, &mut BytesMut)) -> Result<u64, String> {

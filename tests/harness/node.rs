@@ -2,7 +2,7 @@
 
 use super::configuration::RESOURCE;
 use super::disks::wait_until_free;
-use super::drbdmeta::Place;
+use super::drbdmeta::MetadataLocation;
 use super::network::inside;
 use super::tools::{ended, kill, spawn};
 use super::wait::{LONG, SHORT, until};
@@ -29,11 +29,11 @@ pub(crate) struct Node {
     pub(crate) name: &'static str,
     pub(crate) namespace: String,
     /// The directory that holds all of the node's files.
-    pub(crate) folder: PathBuf,
+    pub(crate) dir: PathBuf,
     /// The backing files, by volume.
     pub(crate) disks: Vec<PathBuf>,
     /// The location of each volume's metadata.
-    pub(crate) metadata: Vec<Place>,
+    pub(crate) metadata: Vec<MetadataLocation>,
     /// Extra command-line arguments for the daemon.
     pub(crate) daemon_arguments: Vec<String>,
     /// Extra environment variables for the daemon.
@@ -43,7 +43,7 @@ pub(crate) struct Node {
 
 /// The exit code and output of a command.
 #[derive(Debug)]
-pub(crate) struct Answer {
+pub(crate) struct CommandResult {
     pub(crate) exit: Option<i32>,
     pub(crate) out: String,
     pub(crate) err: String,
@@ -54,29 +54,29 @@ impl Node {
     pub(crate) fn new(
         name: &'static str,
         namespace: String,
-        folder: PathBuf,
-        (disks, metadata): (Vec<PathBuf>, Vec<Place>),
+        dir: PathBuf,
+        (disks, metadata): (Vec<PathBuf>, Vec<MetadataLocation>),
     ) -> Self {
         for below in ["run", "state"] {
-            fs::create_dir_all(folder.join(below)).expect("the folder is ours");
+            fs::create_dir_all(dir.join(below)).expect("the folder is ours");
         }
         let (daemon_arguments, environment) = (Vec::new(), Vec::new());
-        Self { name, namespace, folder, disks, metadata, daemon_arguments, environment, daemon: None }
+        Self { name, namespace, dir, disks, metadata, daemon_arguments, environment, daemon: None }
     }
 
     /// The node's own configuration file.
     pub(crate) fn config(&self) -> PathBuf {
-        self.folder.join("shimai.conf")
+        self.dir.join("shimai.conf")
     }
 
     /// Where the daemon keeps its sockets.
     pub(crate) fn run_dir(&self) -> PathBuf {
-        self.folder.join("run")
+        self.dir.join("run")
     }
 
     /// Returns the path of the daemon's log.
     pub(crate) fn log(&self) -> PathBuf {
-        self.folder.join("shimaid.log")
+        self.dir.join("shimaid.log")
     }
 
     /// Replaces `from` with `to` in the node's configuration. `from` must occur.
@@ -90,7 +90,7 @@ impl Node {
     pub(crate) fn daemon_command(&self) -> Command {
         let mut command = inside(&self.namespace, SHIMAID);
         command.arg("--config").arg(self.config()).args(["--node", self.name]);
-        command.arg("--run-dir").arg(self.run_dir()).arg("--state-dir").arg(self.folder.join("state"));
+        command.arg("--run-dir").arg(self.run_dir()).arg("--state-dir").arg(self.dir.join("state"));
         // Make the daemon exit with the test process, however that ends.
         command.args(["--parent", &std::process::id().to_string()]);
         command.args(&self.daemon_arguments).env("NO_COLOR", "1").envs(self.environment.iter().cloned());
@@ -110,7 +110,7 @@ impl Node {
             if let Some(status) = child.try_wait().expect("it is our child") {
                 panic!("{}'s daemon exited with {status}:\n{}", self.name, self.log_tail());
             }
-            self.ask(Verb::Version, None).map(|_| ())
+            self.request(Verb::Version, None).map(|_| ())
         });
         self.daemon = Some(child);
     }
@@ -121,7 +121,7 @@ impl Node {
     }
 
     /// Returns the daemon's CPU time in seconds.
-    pub(crate) fn processor_seconds(&self) -> u64 {
+    pub(crate) fn cpu_seconds(&self) -> u64 {
         let stat = fs::read_to_string(format!("/proc/{}/stat", self.process())).expect("the daemon runs");
         let fields: Vec<&str> = stat.rsplit_once(") ").expect("a name in brackets").1.split(' ').collect();
         let ticks = |at: usize| fields[at].parse::<u64>().expect("a number");
@@ -130,7 +130,7 @@ impl Node {
     }
 
     /// Takes ownership of the daemon's process, for a test that stops it itself.
-    pub(crate) fn taken(&mut self) -> Child {
+    pub(crate) fn take_daemon(&mut self) -> Child {
         self.daemon.take().expect("the daemon runs")
     }
 
@@ -140,19 +140,19 @@ impl Node {
     }
 
     /// Waits until the kernel has finished a killed daemon's I/O and released its disks.
-    pub(crate) fn wait_until_buried(&self) {
+    pub(crate) fn wait_for_disk_release(&self) {
         self.disks.iter().for_each(|disk| wait_until_free(disk));
-        self.metadata.iter().for_each(|place| wait_until_free(&place.file));
+        self.metadata.iter().for_each(|location| wait_until_free(&location.file));
     }
 
     /// Stops the daemon with SIGTERM, like an init system, and returns its exit code.
     pub(crate) fn stop(&mut self) -> Option<i32> {
         self.signal(Signal::SIGTERM);
-        self.wait_for_end()
+        self.wait_for_exit()
     }
 
     /// Waits for a daemon that is shutting down, and returns its exit code.
-    pub(crate) fn wait_for_end(&mut self) -> Option<i32> {
+    pub(crate) fn wait_for_exit(&mut self) -> Option<i32> {
         let mut child = self.daemon.take().expect("the daemon runs");
         // A cluster member first moves its services to other nodes, which takes time.
         ended("shimaid", &mut child, LONG)
@@ -175,47 +175,47 @@ impl Node {
     }
 
     /// Runs `shimai` on this node.
-    pub(crate) fn shimai(&self, arguments: &[&str]) -> Answer {
+    pub(crate) fn shimai(&self, arguments: &[&str]) -> CommandResult {
         let mut command = inside(&self.namespace, SHIMAI);
         command.arg("--config").arg(self.config()).args(["--node", self.name, "--run-dir"]).arg(self.run_dir());
         command.args(arguments).env_remove("COLUMNS").stdin(Stdio::null());
         let output = command.output().expect("shimai can be run");
         let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
-        Answer { exit: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
+        CommandResult { exit: output.status.code(), out: text(output.stdout), err: text(output.stderr) }
     }
 
     /// Runs `shimai`, asserts success, and returns its standard output.
     pub(crate) fn ok(&self, arguments: &[&str]) -> String {
-        let answer = self.shimai(arguments);
+        let result = self.shimai(arguments);
         assert_eq!(
-            answer.exit,
+            result.exit,
             Some(0),
-            "{}: shimai {}: {answer:?}\n{}",
+            "{}: shimai {}: {result:?}\n{}",
             self.name,
             arguments.join(" "),
             self.log_tail()
         );
-        answer.out
+        result.out
     }
 
     /// Brings the resource up. It retries while the disk is in use, for longer than shimai does: on a busy machine the
     /// kernel may be slow to close a killed daemon's files.
     pub(crate) fn up(&self) {
         until(&format!("{}: up", self.name), LONG, || {
-            let answer = self.shimai(&["up", RESOURCE]);
-            match answer.exit {
+            let result = self.shimai(&["up", RESOURCE]);
+            match result.exit {
                 Some(0) => Ok(()),
-                _ if answer.err.contains("in use") => Err(answer.err),
-                _ => panic!("{}: shimai up: {answer:?}\n{}", self.name, self.log_tail()),
+                _ if result.err.contains("in use") => Err(result.err),
+                _ => panic!("{}: shimai up: {result:?}\n{}", self.name, self.log_tail()),
             }
         });
     }
 
     /// Runs `shimai`, asserts that it exits with `exit`, and returns its standard error.
     pub(crate) fn refused(&self, arguments: &[&str], exit: i32) -> String {
-        let answer = self.shimai(arguments);
-        assert_eq!(answer.exit, Some(exit), "{}: shimai {}: {answer:?}", self.name, arguments.join(" "));
-        answer.err
+        let result = self.shimai(arguments);
+        assert_eq!(result.exit, Some(exit), "{}: shimai {}: {result:?}", self.name, arguments.join(" "));
+        result.err
     }
 
     /// The resource as the daemon sees it.
@@ -228,7 +228,7 @@ impl Node {
 
     /// Returns the resource's status from the daemon, or the reason why it is unavailable.
     pub(crate) fn try_status(&self) -> Result<ResourceStatus, String> {
-        let responses = self.ask(Verb::Status, Some(RESOURCE))?;
+        let responses = self.request(Verb::Status, Some(RESOURCE))?;
         let found = responses.into_iter().find_map(|response| match response {
             Response::Status(mut resources) => resources.pop(),
             _ => None,
@@ -245,14 +245,14 @@ impl Node {
     }
 
     /// Sends one request directly over the admin socket. This is fast enough to poll 100 times a second.
-    pub(crate) fn ask(&self, verb: Verb, resource: Option<&str>) -> Result<Vec<Response>, String> {
-        let words = |error: std::io::Error| format!("the admin socket: {error}");
-        let mut stream = UnixStream::connect(self.run_dir().join("control.sock")).map_err(words)?;
-        stream.set_read_timeout(Some(SHORT)).map_err(words)?;
-        stream.write_all(&encode(&Request::new(verb, resource))).map_err(words)?;
+    pub(crate) fn request(&self, verb: Verb, resource: Option<&str>) -> Result<Vec<Response>, String> {
+        let describe_error = |error: std::io::Error| format!("the admin socket: {error}");
+        let mut stream = UnixStream::connect(self.run_dir().join("control.sock")).map_err(describe_error)?;
+        stream.set_read_timeout(Some(SHORT)).map_err(describe_error)?;
+        stream.write_all(&encode(&Request::new(verb, resource))).map_err(describe_error)?;
         let mut responses = Vec::new();
         for line in BufReader::new(stream).split(b'\n') {
-            let response = decode_response(&line.map_err(words)?).map_err(|error| error.to_string())?;
+            let response = decode_response(&line.map_err(describe_error)?).map_err(|error| error.to_string())?;
             let is_last = response.ends_answer();
             responses.push(response);
             if is_last {
@@ -305,7 +305,7 @@ impl Drop for Node {
         if let Some(mut daemon) = self.daemon.take() {
             kill(&mut daemon);
         }
-        self.wait_until_buried();
+        self.wait_for_disk_release();
         Cgroup::clear_all_of(&self.run_dir());
         if std::thread::panicking() {
             eprintln!("{}", self.log_tail());

@@ -75,10 +75,10 @@ const PACKAGES: &[(&str, &str)] = &[
 ];
 
 /// Directories to search after `PATH`.
-const FOLDERS: &[&str] = &["/usr/sbin", "/sbin", "/usr/bin", "/bin", "/usr/lib/postgresql/15/bin"];
+const SEARCH_DIRS: &[&str] = &["/usr/sbin", "/sbin", "/usr/bin", "/bin", "/usr/lib/postgresql/15/bin"];
 
 /// The Python that Debian's python3-libnbd is installed for. Another one in `PATH` would not find the module.
-const DEBIANS_PYTHON: &str = "/usr/bin/python3";
+const DEBIAN_PYTHON: &str = "/usr/bin/python3";
 
 /// The program's path.
 ///
@@ -87,8 +87,8 @@ const DEBIANS_PYTHON: &str = "/usr/bin/python3";
 pub(crate) fn find(program: &str) -> PathBuf {
     let paths = std::env::var_os("PATH").unwrap_or_default();
     let found = std::env::split_paths(&paths)
-        .chain(FOLDERS.iter().map(PathBuf::from))
-        .map(|folder| folder.join(program))
+        .chain(SEARCH_DIRS.iter().map(PathBuf::from))
+        .map(|dir| dir.join(program))
         .find(|path| path.is_file());
     found.unwrap_or_else(|| {
         let package = PACKAGES.iter().find(|(name, _)| *name == program).map_or(program, |(_, package)| package);
@@ -105,7 +105,7 @@ pub(crate) fn tool(program: &str) -> Command {
 pub(crate) fn nbd_script(name: &str) -> Command {
     let module = "/usr/lib/python3/dist-packages/nbd.py";
     assert!(Path::new(module).exists(), "python's nbd module is missing; install Debian's package python3-libnbd");
-    let mut command = Command::new(DEBIANS_PYTHON);
+    let mut command = Command::new(DEBIAN_PYTHON);
     command.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools").join(name));
     command
 }
@@ -116,7 +116,7 @@ pub(crate) fn nbd_script(name: &str) -> Command {
 /// If it cannot be run or fails. The message includes all its output.
 pub(crate) fn run(command: &mut Command) -> String {
     let output = output(command);
-    assert!(output.status.success(), "{}", described(command, &output));
+    assert!(output.status.success(), "{}", describe_output(command, &output));
     String::from_utf8_lossy(&output.stdout).into_owned()
 }
 
@@ -126,12 +126,12 @@ pub(crate) fn output(command: &mut Command) -> Output {
 }
 
 /// Formats a command with its exit status and output, for failure messages.
-pub(crate) fn described(command: &Command, output: &Output) -> String {
-    let words: Vec<_> =
+pub(crate) fn describe_output(command: &Command, output: &Output) -> String {
+    let text: Vec<_> =
         std::iter::once(command.get_program()).chain(command.get_args()).map(OsStr::to_string_lossy).collect();
     format!(
         "{}: {}\n--- its output\n{}--- its errors\n{}",
-        words.join(" "),
+        text.join(" "),
         output.status,
         String::from_utf8_lossy(&output.stdout),
         String::from_utf8_lossy(&output.stderr)

@@ -11,18 +11,18 @@ pub(crate) const LONG: Duration = Duration::from_secs(300);
 /// The shortest pause between two polls.
 const PAUSE: Duration = Duration::from_millis(10);
 
-/// Polls `look` until it returns `Ok`, and returns that value.
+/// Polls `check` until it returns `Ok`, and returns that value.
 ///
 /// # Panics
-/// After `limit`, with `what` and the last error of `look`.
-pub(crate) fn until<T, S: Display>(what: &str, limit: Duration, mut look: impl FnMut() -> Result<T, S>) -> T {
+/// After `limit`, with `what` and the last error of `check`.
+pub(crate) fn until<T, S: Display>(what: &str, limit: Duration, mut check: impl FnMut() -> Result<T, S>) -> T {
     let begin = Instant::now();
     loop {
         let since = Instant::now();
-        match look() {
+        match check() {
             Ok(value) => return value,
-            Err(seen) if begin.elapsed() > limit => {
-                panic!("not within {} s: {what}; last seen: {seen}", limit.as_secs())
+            Err(observed) if begin.elapsed() > limit => {
+                panic!("not within {} s: {what}; last seen: {observed}", limit.as_secs())
             }
             // Polling a VM takes CPU time from the awaited work, so pause for as long as the poll took.
             Err(_) => pause(since.elapsed()),
@@ -30,8 +30,8 @@ pub(crate) fn until<T, S: Display>(what: &str, limit: Duration, mut look: impl F
     }
 }
 
-/// Sleeps between two polls for `look`, the duration of the last one, clamped to 10 to 200 ms.
+/// Sleeps between two polls for `check`, the duration of the last one, clamped to 10 to 200 ms.
 #[expect(clippy::disallowed_methods, reason = "the one pause: between two looks at a condition that has a deadline")]
-pub(super) fn pause(look: Duration) {
-    std::thread::sleep(look.clamp(PAUSE, 20 * PAUSE));
+pub(super) fn pause(check: Duration) {
+    std::thread::sleep(check.clamp(PAUSE, 20 * PAUSE));
 }

@@ -14,7 +14,7 @@ use crate::harness::configuration::{Files, Options};
 use crate::harness::wait::{LONG, until};
 use crate::image::Image;
 use crate::machine::Machine;
-use crate::pair::{KERNEL_ALPHA, Lab, OUR_ALPHA, options};
+use crate::pair::{KERNEL_ALPHA, Lab, SHIMAI_ALPHA, options};
 use serde_json::Value;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -26,17 +26,17 @@ const SECONDS: u32 = 4;
 /// A workload. `words` holds its fio options.
 struct Load {
     name: &'static str,
-    words: &'static str,
+    fio_args: &'static str,
     /// The target for the ratio of shimai's speed to the kernel's.
     goal: f64,
 }
 
 static LOADS: &[Load] = &[
-    Load { name: "4 KiB at random, depth 1", words: "--rw=randwrite --bs=4k --iodepth=1", goal: 0.6 },
-    Load { name: "4 KiB at random, depth 32", words: "--rw=randwrite --bs=4k --iodepth=32", goal: 1.0 },
-    Load { name: "128 KiB in sequence, depth 4", words: "--rw=write --bs=128k --iodepth=4", goal: 1.0 },
+    Load { name: "4 KiB at random, depth 1", fio_args: "--rw=randwrite --bs=4k --iodepth=1", goal: 0.6 },
+    Load { name: "4 KiB at random, depth 32", fio_args: "--rw=randwrite --bs=4k --iodepth=32", goal: 1.0 },
+    Load { name: "128 KiB in sequence, depth 4", fio_args: "--rw=write --bs=128k --iodepth=4", goal: 1.0 },
 ];
-static RESYNC: Load = Load { name: "full resync", words: "", goal: 1.0 };
+static RESYNC: Load = Load { name: "full resync", fio_args: "", goal: 1.0 };
 
 /// The device and admin commands of one pair.
 struct Pair {
@@ -60,66 +60,66 @@ const PAIRS: [Pair; 2] = [
 
 /// The daemon's resource use: user and system time in milliseconds, and context switches.
 #[derive(Clone, Copy, Debug, Default)]
-struct Used {
+struct Usage {
     user: f64,
     system: f64,
     switches: f64,
 }
 
 /// The results of one workload over all rounds.
-struct Tally {
+struct Results {
     load: &'static Load,
     /// The speed of the kernel and of shimai in each round.
-    figures: Vec<[f64; 2]>,
+    speeds: Vec<[f64; 2]>,
     /// A description of shimai's cost per write in each round.
     costs: Vec<String>,
 }
 
 pub(crate) fn run() {
-    let rounds = std::env::var("SHIMAI_KERNEL_BENCH_ROUNDS").ok().map_or(ROUNDS, |text| {
-        text.parse().unwrap_or_else(|_| panic!("SHIMAI_KERNEL_BENCH_ROUNDS={text:?} is no number"))
+    let rounds = std::env::var("SHIMAI_KERNEL_BENCH_ROUNDS").ok().map_or(ROUNDS, |config_text| {
+        config_text.parse().unwrap_or_else(|_| panic!("SHIMAI_KERNEL_BENCH_ROUNDS={config_text:?} is no number"))
     });
     let lab = Lab::new(&Arc::new(Image::build()), true);
-    let machines = [lab.twin(), lab.kernel()];
+    let machines = [lab.second_vm(), lab.kernel()];
     bring_up(machines);
     let loads = LOADS.iter().chain([&RESYNC]);
-    let mut tallies: Vec<Tally> = loads.map(|load| Tally { load, figures: Vec::new(), costs: Vec::new() }).collect();
+    let mut results: Vec<Results> = loads.map(|load| Results { load, speeds: Vec::new(), costs: Vec::new() }).collect();
     for round in 0..rounds {
-        for Tally { load, figures, costs } in &mut tallies {
-            let mut figure = [0.0; 2];
-            for turn in 0..2 {
-                let side = (round + turn) % 2;
-                if load.words.is_empty() {
-                    figure[side] = resync(machines, &PAIRS[side]);
+        for Results { load, speeds, costs } in &mut results {
+            let mut speed = [0.0; 2];
+            for position in 0..2 {
+                let side = (round + position) % 2;
+                if load.fio_args.is_empty() {
+                    speed[side] = resync(machines, &PAIRS[side]);
                     continue;
                 }
-                let before = machines.map(used);
-                let (per_second, writes) = fio(machines[1], PAIRS[side].device, load.words);
-                figure[side] = per_second;
+                let before = machines.map(usage);
+                let (per_second, writes) = fio(machines[1], PAIRS[side].device, load.fio_args);
+                speed[side] = per_second;
                 if side == 1 {
-                    let after = machines.map(used);
-                    costs.push([1, 0].map(|node| spent(before[node], after[node], writes)).join("; there "));
+                    let after = machines.map(usage);
+                    costs.push([1, 0].map(|node| cost_per_write(before[node], after[node], writes)).join("; there "));
                 }
             }
-            eprintln!("round {round}, {}: kernel {:.0}, shimai {:.0}", load.name, figure[0], figure[1]);
-            figures.push(figure);
+            eprintln!("round {round}, {}: kernel {:.0}, shimai {:.0}", load.name, speed[0], speed[1]);
+            speeds.push(speed);
         }
     }
-    print(&tallies);
+    print(&results);
 }
 
 fn bring_up(machines: [&Machine; 2]) {
     for machine in machines {
-        machine.put("/etc/drbd.conf", text("/dev/vda", 0).as_bytes());
-        machine.put("/etc/shimai.conf", text("/dev/vdb", 1).as_bytes());
+        machine.put("/etc/drbd.conf", config_text("/dev/vda", 0).as_bytes());
+        machine.put("/etc/shimai.conf", config_text("/dev/vdb", 1).as_bytes());
         machine.sh("cd / && { cpio -id < /dev/vdc 2> /dev/null; [ -x /usr/sbin/shimai ]; }");
         machine.sh("drbdadm --force create-md data && drbdadm up data");
         let ours = PAIRS[1].program;
         machine.sh(&format!("{ours} create-md --force --format v08 data && mkdir -p /run/shimai"));
         machine.sh("SHIMAI_LOG=warn shimai daemon --config /etc/shimai.conf > /run/shimaid.log 2>&1 & echo $! > /run/shimaid.pid");
         until("our daemon answers", LONG, || {
-            let ran = machine.try_sh(&format!("{ours} up data 2>&1"));
-            if ran.exit == 0 { Ok(()) } else { Err(ran.out) }
+            let result = machine.try_sh(&format!("{ours} up data 2>&1"));
+            if result.exit == 0 { Ok(()) } else { Err(result.out) }
         });
     }
     for pair in &PAIRS {
@@ -131,11 +131,11 @@ fn bring_up(machines: [&Machine; 2]) {
     machines[1].sh("nbd-client -unix /run/shimai/data.nbd /dev/nbd0 -N data");
 }
 
-fn text(disk: &str, minor: u16) -> String {
+fn config_text(disk: &str, minor: u16) -> String {
     let files = [0, 1].map(|_| vec![Files { disk: PathBuf::from(disk), metadata: PathBuf::from(disk) }]);
     let options = Options { disk: vec!["c-max-rate 400M", "c-min-rate 0"], ..options() };
-    let text = options.text(&files).replace(OUR_ALPHA, KERNEL_ALPHA);
-    text.replace("drbd0", &format!("drbd{minor}")).replace(":7789", &format!(":{}", 7789 + minor))
+    let config_text = options.text(&files).replace(SHIMAI_ALPHA, KERNEL_ALPHA);
+    config_text.replace("drbd0", &format!("drbd{minor}")).replace(":7789", &format!(":{}", 7789 + minor))
 }
 
 fn wait(machine: &Machine, pair: &Pair, what: &str) {
@@ -146,10 +146,9 @@ fn wait(machine: &Machine, pair: &Pair, what: &str) {
 }
 
 /// Runs fio and returns its IOPS and total number of writes.
-fn fio(machine: &Machine, device: &str, words: &str) -> (f64, f64) {
-    let job = format!(
-        "--name=load --ioengine=libaio --direct=1 --filename={device} {words} --time_based --runtime={SECONDS}"
-    );
+fn fio(machine: &Machine, device: &str, args: &str) -> (f64, f64) {
+    let job =
+        format!("--name=load --ioengine=libaio --direct=1 --filename={device} {args} --time_based --runtime={SECONDS}");
     let printed = machine.sh(&format!("cd /run && fio {job} --output-format=json"));
     let report: Option<Value> = printed.find('{').and_then(|begin| serde_json::from_str(&printed[begin..]).ok());
     let report = report.unwrap_or_else(|| panic!("fio printed no JSON: {printed}"));
@@ -174,17 +173,18 @@ fn resync(machines: [&Machine; 2], pair: &Pair) -> f64 {
     64.0 / (end - begin)
 }
 
-fn used(machine: &Machine) -> Used {
-    let text = machine.sh("p=$(cat /run/shimaid.pid); cat /proc/$p/stat; cat /proc/$p/task/*/status | grep ctxt");
-    let (stat, rest) = text.split_once('\n').expect("lines");
+fn usage(machine: &Machine) -> Usage {
+    let config_text =
+        machine.sh("p=$(cat /run/shimaid.pid); cat /proc/$p/stat; cat /proc/$p/task/*/status | grep ctxt");
+    let (stat, rest) = config_text.split_once('\n').expect("lines");
     let fields: Vec<&str> = stat.rsplit_once(") ").expect("a name in brackets").1.split(' ').collect();
     // proc(5) always reports hundredths of a second.
     let milliseconds = |at: usize| fields[at].parse::<f64>().expect("a number") * 10.0;
     let switches = rest.lines().filter_map(|line| line.split_whitespace().last()?.parse::<f64>().ok()).sum();
-    Used { user: milliseconds(11), system: milliseconds(12), switches }
+    Usage { user: milliseconds(11), system: milliseconds(12), switches }
 }
 
-fn spent(before: Used, after: Used, writes: f64) -> String {
+fn cost_per_write(before: Usage, after: Usage, writes: f64) -> String {
     let each = |amount: f64| amount / writes;
     format!(
         "{:.0} us in the daemon, {:.0} us in the kernel for it, {:.1} switches",
@@ -199,18 +199,18 @@ fn median(mut numbers: Vec<f64>) -> f64 {
     numbers[numbers.len() / 2]
 }
 
-fn print(tallies: &[Tally]) {
+fn print(results: &[Results]) {
     println!("\n{:30} {:>10} {:>10} {:>7} {:>6}", "load", "kernel", "shimai", "ratio", "goal");
-    for Tally { load, figures, .. } in tallies {
-        let of = |side: usize| median(figures.iter().map(|figure| figure[side]).collect());
-        let ratio = median(figures.iter().map(|[kernel, ours]| ours / kernel).collect());
+    for Results { load, speeds, .. } in results {
+        let of = |side: usize| median(speeds.iter().map(|speed| speed[side]).collect());
+        let ratio = median(speeds.iter().map(|[kernel, ours]| ours / kernel).collect());
         let word = if ratio >= load.goal { "" } else { "  below" };
         println!("{:30} {:10.1} {:10.1} {ratio:7.2} {:6.1}{word}", load.name, of(0), of(1), load.goal);
     }
     println!(
         "requests a second, MiB a second of a resync; ratio: the median of each round's\n\nof ours, for each write:"
     );
-    for Tally { load, costs, .. } in tallies {
+    for Results { load, costs, .. } in results {
         if let Some(cost) = costs.last() {
             println!("{:30} here {cost}", load.name);
         }

@@ -35,7 +35,7 @@ const MODULES: &[(&str, &str)] = &[
 ];
 /// Modules that tests may load on demand: RAM disks, device mapper, loopback vsock, a watchdog, and access to the
 /// host's files.
-const FURTHER_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback", "softdog", "9p", "9pnet_virtio", "overlay"];
+const OPTIONAL_MODULES: &[&str] = &["brd", "dm-mod", "vsock_loopback", "softdog", "9p", "9pnet_virtio", "overlay"];
 /// The programs copied into the image, along with their libraries.
 const PROGRAMS: &[&str] = &[
     "drbdadm",
@@ -52,8 +52,8 @@ const PROGRAMS: &[&str] = &[
     "qemu-io",
 ];
 /// The programs that drbdadm and drbdsetup execute on a kernel with DRBD 8.4.
-const EIGHT_FOUR: &[&str] = &["/lib/drbd/drbdadm-84", "/lib/drbd/drbdsetup-84"];
-const FOLDERS: &[&str] = &[
+const DRBD_84_PROGRAMS: &[&str] = &["/lib/drbd/drbdadm-84", "/lib/drbd/drbdsetup-84"];
+const DIRECTORIES: &[&str] = &[
     "bin",
     "sbin",
     "usr/sbin",
@@ -76,9 +76,9 @@ pub(crate) struct Image {
     pub(crate) kernel: PathBuf,
     pub(crate) initrd: PathBuf,
     /// A disk image that holds a cpio archive of shimai and its libraries.
-    pub(crate) ours: PathBuf,
+    pub(crate) shimai_archive: PathBuf,
     /// The directory of these files, removed when the image is dropped.
-    _folder: tempfile::TempDir,
+    _dir: tempfile::TempDir,
 }
 
 impl Image {
@@ -94,9 +94,9 @@ impl Image {
     pub(crate) fn with_modules(additional: &[&str]) -> Self {
         let (kernel, version, root) = installed_kernel();
         let own = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("there is room for a folder");
-        let folder = own.path();
-        let tree = folder.join("image");
-        for below in FOLDERS {
+        let dir = own.path();
+        let tree = dir.join("image");
+        for below in DIRECTORIES {
             fs::create_dir_all(tree.join(below)).expect("the folder is ours");
         }
         let put = |from: &Path, to: &str| {
@@ -104,11 +104,11 @@ impl Image {
             fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the folder is ours");
             fs::copy(from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
         };
-        put_modules(&root, &version, additional, &tree, &put);
+        copy_modules(&root, &version, additional, &tree, &put);
         put(&find("busybox"), "bin/busybox");
         let mut libraries = BTreeSet::new();
         let programs = PROGRAMS.iter().map(|name| (find(name), format!("usr/sbin/{name}")));
-        let others = EIGHT_FOUR.iter().map(|path| (PathBuf::from(path), (*path).to_owned()));
+        let others = DRBD_84_PROGRAMS.iter().map(|path| (PathBuf::from(path), (*path).to_owned()));
         for (from, to) in programs.chain(others) {
             put(&from, &to);
             libraries.extend(libraries_of(&from));
@@ -121,18 +121,18 @@ impl Image {
         }
         let lines: String = MODULES.iter().map(|(name, options)| format!("{name} {options}\n")).collect();
         fs::write(tree.join("etc/modules"), lines).expect("the folder is ours");
-        let initrd = folder.join("initrd");
+        let initrd = dir.join("initrd");
         pack(&tree, &initrd);
         fs::remove_dir_all(&tree).expect("the folder is ours");
-        let ours = pack_ours(folder);
-        Self { kernel, initrd, ours, _folder: own }
+        let shimai_archive = pack_shimai(dir);
+        Self { kernel, initrd, shimai_archive, _dir: own }
     }
 }
 
 /// Packs shimai into its own archive. It is kept out of the initrd because it is large and few scenarios run it in a
 /// VM.
-fn pack_ours(folder: &Path) -> PathBuf {
-    let (tree, archive) = (folder.join("ours"), folder.join("ours.img"));
+fn pack_shimai(dir: &Path) -> PathBuf {
+    let (tree, archive) = (dir.join("ours"), dir.join("ours.img"));
     let libraries = libraries_of(Path::new(SHIMAI)).into_iter().map(|path| (PathBuf::from(&path), path));
     for (from, to) in libraries.chain([(PathBuf::from(SHIMAI), "/usr/sbin/shimai".into())]) {
         let to = tree.join(to.trim_start_matches('/'));
@@ -164,13 +164,13 @@ fn installed_kernel() -> (PathBuf, String, PathBuf) {
     panic!("there is no kernel with DRBD; `cargo xtask test packages` fetches Debian's package linux-image-amd64")
 }
 
-fn put_modules(root: &Path, version: &str, additional: &[&str], tree: &Path, put: &impl Fn(&Path, &str)) {
+fn copy_modules(root: &Path, version: &str, additional: &[&str], tree: &Path, put: &impl Fn(&Path, &str)) {
     let modules = root.join("lib/modules").join(version);
     if !modules.join("modules.dep").is_file() {
         run(tool("depmod").arg("-b").arg(root).arg(version));
     }
     let mut files = BTreeSet::new();
-    for module in MODULES.iter().map(|(name, _)| name).chain(FURTHER_MODULES).chain(additional) {
+    for module in MODULES.iter().map(|(name, _)| name).chain(OPTIONAL_MODULES).chain(additional) {
         let mut command = tool("modprobe");
         command.args(["--show-depends", "--dirname"]).arg(root).args(["--set-version", version, module]);
         let listed = run(&mut command);

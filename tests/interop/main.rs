@@ -30,22 +30,22 @@ use std::time::Instant;
 const ROWS_FOR_TWO_LABS: usize = 8;
 
 fn main() -> ExitCode {
-    let words: Vec<String> = std::env::args().skip(1).filter(|word| !word.starts_with('-')).collect();
-    let is_exact = std::env::args().any(|word| word == "--exact");
-    let matches = |name: String, word: &String| if is_exact { name == *word } else { name.contains(word.as_str()) };
-    let is_chosen = |row: &&Row| words.is_empty() || words.iter().any(|word| matches(row.name(), word));
+    let args: Vec<String> = std::env::args().skip(1).filter(|arg| !arg.starts_with('-')).collect();
+    let is_exact = std::env::args().any(|arg| arg == "--exact");
+    let matches = |name: String, arg: &String| if is_exact { name == *arg } else { name.contains(arg.as_str()) };
+    let is_chosen = |row: &&Row| args.is_empty() || args.iter().any(|arg| matches(row.name(), arg));
     let rows: Vec<&Row> = TABLE.iter().filter(is_chosen).collect();
-    if std::env::args().any(|word| word == "--list") {
+    if std::env::args().any(|arg| arg == "--list") {
         rows.iter().for_each(|row| println!("{}: test", row.name()));
         return ExitCode::SUCCESS;
     }
-    if std::env::args().any(|word| word == "--kernel-bench") {
+    if std::env::args().any(|arg| arg == "--kernel-bench") {
         bench::run();
         return ExitCode::SUCCESS;
     }
     println!("\nrunning {} tests", rows.len());
     let begin = Instant::now();
-    let results = play(&rows);
+    let results = run_rows(&rows);
     println!("\n{:48} {:8} {:>7}  result", "scenario", "actor", "seconds");
     for (row, passed, seconds) in &results {
         println!(
@@ -56,9 +56,9 @@ fn main() -> ExitCode {
         );
     }
     let failed = results.iter().filter(|(_, passed, _)| !passed).count();
-    let word = if failed == 0 { "ok" } else { "FAILED" };
+    let arg = if failed == 0 { "ok" } else { "FAILED" };
     println!(
-        "\ntest result: {word}. {} passed; {failed} failed; 0 ignored; 0 measured; {} filtered out; finished in {:.2}s\n",
+        "\ntest result: {arg}. {} passed; {failed} failed; 0 ignored; 0 measured; {} filtered out; finished in {:.2}s\n",
         results.len() - failed,
         TABLE.len() - results.len(),
         begin.elapsed().as_secs_f32()
@@ -68,7 +68,7 @@ fn main() -> ExitCode {
 }
 
 /// Runs the rows in up to two parallel labs, since a VM mostly waits. Returns the results in row order.
-fn play<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
+fn run_rows<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
     let queue = Mutex::new(VecDeque::from_iter(rows.iter().copied().enumerate()));
     let results = Mutex::new(Vec::new());
     let labs = if rows.len() < ROWS_FOR_TWO_LABS { 1 } else { 2 };
@@ -78,20 +78,20 @@ fn play<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
             let (queue, results, image) = (&queue, &results, &image);
             scope.spawn(move || {
                 // Only the first lab has a second VM, for the rows that need one.
-                let has_twin = number == 0;
+                let has_second_vm = number == 0;
                 let mut lab = None;
-                while let Some((place, row)) = next(queue, has_twin) {
+                while let Some((place, row)) = next(queue, has_second_vm) {
                     let since = Instant::now();
                     let passed = catch_unwind(AssertUnwindSafe(|| {
-                        let lab = lab.get_or_insert_with(|| Lab::new(image, row.wants_twin));
-                        (row.play)(lab, row.actor);
+                        let lab = lab.get_or_insert_with(|| Lab::new(image, row.needs_second_vm));
+                        (row.run)(lab, row.actor);
                     }));
                     if passed.is_err() {
                         // Discard the lab, so that the next row does not inherit its state.
                         lab = None;
                     }
-                    if !queue.lock().expect("nobody panics with it").iter().any(|(_, row)| row.wants_twin) {
-                        lab.iter_mut().for_each(Lab::dismiss_twin);
+                    if !queue.lock().expect("nobody panics with it").iter().any(|(_, row)| row.needs_second_vm) {
+                        lab.iter_mut().for_each(Lab::power_off_second_vm);
                     }
                     println!("test {} ... {}", row.name(), if passed.is_ok() { "ok" } else { "FAILED" });
                     let result = (place, (row, passed.is_ok(), since.elapsed().as_secs_f32()));
@@ -106,9 +106,9 @@ fn play<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
 }
 
 /// Takes the next row for a lab. A lab with two VMs first takes the rows that need both.
-fn next<'a>(queue: &Mutex<VecDeque<(usize, &'a Row)>>, has_twin: bool) -> Option<(usize, &'a Row)> {
+fn next<'a>(queue: &Mutex<VecDeque<(usize, &'a Row)>>, has_second_vm: bool) -> Option<(usize, &'a Row)> {
     let mut queue = queue.lock().expect("nobody panics with it");
-    let index = queue.iter().position(|(_, row)| row.wants_twin && has_twin);
-    let index = index.or_else(|| queue.iter().position(|(_, row)| !row.wants_twin))?;
+    let index = queue.iter().position(|(_, row)| row.needs_second_vm && has_second_vm);
+    let index = index.or_else(|| queue.iter().position(|(_, row)| !row.needs_second_vm))?;
     queue.remove(index)
 }

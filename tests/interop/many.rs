@@ -7,7 +7,7 @@
 use crate::harness::Node;
 use crate::harness::configuration::{Format, MetaDisk, PORT};
 use crate::harness::disks::{make_sparse, read_at};
-use crate::harness::drbdmeta::Place;
+use crate::harness::drbdmeta::MetadataLocation;
 use crate::harness::nbd::Nbd;
 use crate::machine::Machine;
 use crate::pair::bytes;
@@ -25,7 +25,7 @@ const END_BYTES: u64 = 64 << 10;
 /// The initial generation identifiers of all disks: one common generation, UpToDate, no history.
 const GENERATIONS: &str = "420508044B9CD2F4:0:0:0:1:1";
 /// The number of blocks that are checked at each offset.
-pub(crate) const LOOKED_AT: u64 = 2;
+pub(crate) const CHECKED_BLOCKS: u64 = 2;
 
 /// One node of the pair: a kernel VM or a shimai daemon.
 pub(crate) struct Member<'a> {
@@ -37,7 +37,7 @@ pub(crate) struct Member<'a> {
 
 enum Kind<'a> {
     Kernel(&'a Machine),
-    Ours(Box<Node>),
+    Shimai(Box<Node>),
 }
 
 /// A resource as `/proc/drbd` or `shimai proc` shows it.
@@ -64,9 +64,9 @@ impl<'a> Member<'a> {
     }
 
     /// Returns a shimai node whose daemon will run in `namespace`.
-    pub(crate) fn ours(name: &'static str, address: &'static str, namespace: &str, folder: &Path) -> Self {
-        let node = Node::new(name, namespace.to_owned(), folder.join(name), (Vec::new(), Vec::new()));
-        Self { name, address, kind: Kind::Ours(Box::new(node)), count: 0 }
+    pub(crate) fn shimai(name: &'static str, address: &'static str, namespace: &str, dir: &Path) -> Self {
+        let node = Node::new(name, namespace.to_owned(), dir.join(name), (Vec::new(), Vec::new()));
+        Self { name, address, kind: Kind::Shimai(Box::new(node)), count: 0 }
     }
 
     pub(crate) fn is_kernel(&self) -> bool {
@@ -76,7 +76,7 @@ impl<'a> Member<'a> {
     fn disk(&self, number: usize) -> PathBuf {
         match &self.kind {
             Kind::Kernel(_) => PathBuf::from(format!("/dev/ram{number}")),
-            Kind::Ours(node) => node.folder.join(format!("disk{number}.img")),
+            Kind::Shimai(node) => node.dir.join(format!("disk{number}.img")),
         }
     }
 
@@ -91,9 +91,9 @@ impl<'a> Member<'a> {
                 machine.put("/run/blocks", &blocks_of(self.name));
                 machine.put("/run/end", &disk[(DISK_BYTES - END_BYTES) as usize..]);
             }
-            Kind::Ours(node) => {
+            Kind::Shimai(node) => {
                 for number in 0..count {
-                    fs::write(node.folder.join(format!("disk{number}.img")), disk).expect("the folder is ours");
+                    fs::write(node.dir.join(format!("disk{number}.img")), disk).expect("the folder is ours");
                 }
                 fs::write(node.config(), text).expect("the folder is ours");
                 // Start it from this thread: the daemon would exit with a short-lived one.
@@ -114,22 +114,22 @@ impl<'a> Member<'a> {
                     self.count - 1
                 ));
             }
-            Kind::Ours(node) => _ = node.ok(&["up", "all"]),
+            Kind::Shimai(node) => _ = node.ok(&["up", "all"]),
         }
     }
 
     /// Runs an admin command that both implementations know on the resources in `numbers`, and asserts success.
-    pub(crate) fn act(&self, words: &str, numbers: &[usize]) {
+    pub(crate) fn run_admin(&self, args: &str, numbers: &[usize]) {
         let targets = numbers.iter().map(|number| format!("r{number}"));
         match &self.kind {
             Kind::Kernel(_) if numbers.is_empty() => {}
             Kind::Kernel(machine) => {
                 let targets: Vec<String> = targets.collect();
-                machine.sh(&format!("drbdadm {words} {}", targets.join(" ")));
+                machine.sh(&format!("drbdadm {args} {}", targets.join(" ")));
             }
-            Kind::Ours(node) => {
+            Kind::Shimai(node) => {
                 for target in targets {
-                    let arguments: Vec<&str> = words.split(' ').chain([target.as_str()]).collect();
+                    let arguments: Vec<&str> = args.split(' ').chain([target.as_str()]).collect();
                     node.ok(&arguments);
                 }
             }
@@ -142,13 +142,13 @@ impl<'a> Member<'a> {
             Kind::Kernel(machine) => {
                 let mut script = String::new();
                 for (number, blocks) in writes.iter().filter(|(_, blocks)| *blocks > 0) {
-                    let words = format!("bs={BLOCK} count={blocks} seek={} oflag=direct", offset / BLOCK);
-                    writeln!(script, "dd if=/run/blocks of=/dev/drbd{number} {words} 2> /dev/null || exit 1")
+                    let args = format!("bs={BLOCK} count={blocks} seek={} oflag=direct", offset / BLOCK);
+                    writeln!(script, "dd if=/run/blocks of=/dev/drbd{number} {args} 2> /dev/null || exit 1")
                         .expect("a String takes all");
                 }
                 machine.sh(&script);
             }
-            Kind::Ours(node) => {
+            Kind::Shimai(node) => {
                 let contents = blocks_of(self.name);
                 for (number, blocks) in writes.iter().filter(|(_, blocks)| *blocks > 0) {
                     let socket = node.run_dir().join(format!("r{number}.nbd"));
@@ -162,18 +162,18 @@ impl<'a> Member<'a> {
 
     /// Returns the blocks at `offset` on the backing disk of each resource.
     pub(crate) fn stored(&self, offset: u64) -> Vec<Vec<u8>> {
-        let length = (LOOKED_AT * BLOCK) as usize;
+        let length = (CHECKED_BLOCKS * BLOCK) as usize;
         match &self.kind {
             Kind::Kernel(machine) => {
-                let words = format!("bs={BLOCK} count={LOOKED_AT} skip={} iflag=direct", offset / BLOCK);
+                let args = format!("bs={BLOCK} count={CHECKED_BLOCKS} skip={} iflag=direct", offset / BLOCK);
                 let last = self.count - 1;
                 let script =
-                    format!("for n in $(seq 0 {last}); do dd if=/dev/ram$n {words} 2> /dev/null || exit 1; done");
+                    format!("for n in $(seq 0 {last}); do dd if=/dev/ram$n {args} 2> /dev/null || exit 1; done");
                 let all = machine.bytes_of(&script);
                 assert_eq!(all.len(), self.count * length);
                 all.chunks(length).map(<[u8]>::to_vec).collect()
             }
-            Kind::Ours(_) => (0..self.count).map(|number| read_at(&self.disk(number), offset, length)).collect(),
+            Kind::Shimai(_) => (0..self.count).map(|number| read_at(&self.disk(number), offset, length)).collect(),
         }
     }
 
@@ -181,7 +181,7 @@ impl<'a> Member<'a> {
     pub(crate) fn states(&self) -> Vec<State> {
         let text = match &self.kind {
             Kind::Kernel(machine) => machine.sh("cat /proc/drbd"),
-            Kind::Ours(node) => node.ok(&["proc"]),
+            Kind::Shimai(node) => node.ok(&["proc"]),
         };
         let states = states_in(&text);
         assert_eq!(states.len(), self.count, "{}: {text}", self.name);
@@ -192,27 +192,27 @@ impl<'a> Member<'a> {
     pub(crate) fn handlers_called(&self) -> String {
         match &self.kind {
             Kind::Kernel(machine) => machine.try_sh("cat /run/helper.log 2> /dev/null").out,
-            Kind::Ours(_) => String::new(),
+            Kind::Shimai(_) => String::new(),
         }
     }
 }
 
 /// Brings all resources up on both nodes, on new identical disks. `sections` returns a node's extra configuration for
 /// each resource.
-pub(crate) fn begin(members: &mut [Member; 2], folder: &Path, sections: impl Fn(usize) -> Vec<String>) {
-    let file = folder.join("template.img");
+pub(crate) fn bring_up_all(members: &mut [Member; 2], dir: &Path, sections: impl Fn(usize) -> Vec<String>) {
+    let file = dir.join("template.img");
     make_sparse(&file, DISK_BYTES);
-    let place = Place { format: Format::V08, meta_disk: MetaDisk::Internal, file };
-    place.drbdmeta(&["create-md"]);
+    let location = MetadataLocation { format: Format::V08, meta_disk: MetaDisk::Internal, file };
+    location.drbdmeta(&["create-md"]);
     // Record the size. A disk of unknown size would count as grown, with all blocks out of sync.
     let blocks = (DISK_BYTES - METADATA_BYTES) / BLOCK;
-    let dump = place.drbdmeta(&["dump-md"]).replace("la-size-sect 0;", &format!("la-size-sect {};", blocks * 8));
+    let dump = location.drbdmeta(&["dump-md"]).replace("la-size-sect 0;", &format!("la-size-sect {};", blocks * 8));
     let bitmap = format!("bm {{\n    {} times 0x0000000000000000;\n", blocks.div_ceil(64));
-    let text = folder.join("template.txt");
+    let text = dir.join("template.txt");
     fs::write(&text, dump.replace("bm {\n", &bitmap)).expect("the folder is ours");
-    place.drbdmeta(&["restore-md", &text.to_string_lossy()]);
-    place.set_generations(GENERATIONS);
-    let disk = fs::read(&place.file).expect("the folder is ours");
+    location.drbdmeta(&["restore-md", &text.to_string_lossy()]);
+    location.set_generations(GENERATIONS);
+    let disk = fs::read(&location.file).expect("the folder is ours");
 
     let [first, second] = members;
     let texts = [configuration([first, second], &sections(0)), configuration([first, second], &sections(1))];
@@ -247,7 +247,7 @@ impl Drop for Member<'_> {
 
 /// Returns the data pattern that only node `name` writes.
 pub(crate) fn blocks_of(name: &str) -> Vec<u8> {
-    bytes(name.bytes().map(u64::from).sum(), (LOOKED_AT * BLOCK) as usize)
+    bytes(name.bytes().map(u64::from).sum(), (CHECKED_BLOCKS * BLOCK) as usize)
 }
 
 fn configuration(members: [&Member; 2], sections: &[String]) -> String {
@@ -280,8 +280,8 @@ fn configuration(members: [&Member; 2], sections: &[String]) -> String {
 /// followed by counters.
 fn states_in(text: &str) -> Vec<State> {
     let mut states: Vec<State> = Vec::new();
-    for word in text.split_whitespace() {
-        let Some((key, value)) = word.split_once(':') else { continue };
+    for field in text.split_whitespace() {
+        let Some((key, value)) = field.split_once(':') else { continue };
         if key == "cs" {
             states.push(State { connection: value.into(), ..State::default() });
         }

@@ -10,10 +10,10 @@
 //! ```
 
 use crate::harness::Node;
-use crate::harness::cluster::{is_in_sync, is_quiet};
+use crate::harness::cluster::{is_idle, is_in_sync};
 use crate::harness::configuration::{Files, Format, MetaDisk, Options, PORT, RESOURCE};
 use crate::harness::disks::{first_difference, make_sparse};
-use crate::harness::drbdmeta::Place as MetadataPlace;
+use crate::harness::drbdmeta::MetadataLocation as MetadataPlace;
 use crate::harness::nbd::Nbd;
 use crate::harness::network::{inside, sweep};
 use crate::harness::tools::{output, run, tool};
@@ -33,10 +33,10 @@ pub(crate) const DEVICE: &str = "/dev/drbd0";
 const DISK_MIB: u64 = 64;
 const INTERFACE: &str = "wire0";
 /// The address of alpha when it is shimai. The next constants cover the other combinations.
-pub(crate) const OUR_ALPHA: &str = "10.77.0.1";
+pub(crate) const SHIMAI_ALPHA: &str = "10.77.0.1";
 pub(crate) const KERNEL_BRAVO: &str = "10.77.0.2";
 pub(crate) const KERNEL_ALPHA: &str = "10.77.0.3";
-pub(crate) const OUR_BRAVO: &str = "10.77.0.4";
+pub(crate) const SHIMAI_BRAVO: &str = "10.77.0.4";
 /// The prefix of namespace and directory names. In namespace names the process id follows.
 pub(crate) const PREFIX: &str = "shimai-interop-";
 /// A counter that makes namespace names unique within the process.
@@ -45,15 +45,15 @@ static NEXT: AtomicU32 = AtomicU32::new(0);
 /// One node of the mixed pair: shimai or kernel DRBD.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Side {
-    Ours,
-    Kernels,
+    Shimai,
+    Kernel,
 }
 
 impl Side {
     pub(crate) fn other(self) -> Self {
         match self {
-            Self::Ours => Self::Kernels,
-            Self::Kernels => Self::Ours,
+            Self::Shimai => Self::Kernel,
+            Self::Kernel => Self::Shimai,
         }
     }
 }
@@ -61,8 +61,8 @@ impl Side {
 impl fmt::Display for Side {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Self::Ours => "shimai",
-            Self::Kernels => "kernel",
+            Self::Shimai => "shimai",
+            Self::Kernel => "kernel",
         })
     }
 }
@@ -86,60 +86,60 @@ pub(crate) struct KernelState {
 pub(crate) struct Lab {
     machine: Option<Machine>,
     /// The second VM (alpha), present only if a scenario needs it.
-    twin: Option<Machine>,
+    second_vm: Option<Machine>,
     /// An extra disk of bravo that can fail and lose its write cache.
     volatile: Option<Disk>,
     image: Arc<Image>,
     namespace: String,
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 impl Lab {
-    /// Boots bravo's VM, and alpha's too if `with_twin`.
-    pub(crate) fn new(image: &Arc<Image>, with_twin: bool) -> Self {
+    /// Boots bravo's VM, and alpha's too if `with_second_vm`.
+    pub(crate) fn new(image: &Arc<Image>, with_second_vm: bool) -> Self {
         crate::harness::tools::assert_root();
-        let folder = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("there is room for a folder");
+        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("there is room for a folder");
         sweep(PREFIX);
         let namespace = format!("{PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         ip(&["netns", "add", &namespace]);
         ip(&["-n", &namespace, "link", "set", "lo", "up"]);
         ip(&["-n", &namespace, "link", "add", INTERFACE, "type", "bridge"]);
-        for own in [OUR_ALPHA, OUR_BRAVO] {
+        for own in [SHIMAI_ALPHA, SHIMAI_BRAVO] {
             ip(&["-n", &namespace, "addr", "add", &format!("{own}/24"), "dev", INTERFACE]);
         }
         ip(&["-n", &namespace, "link", "set", INTERFACE, "up"]);
-        let file = folder.path().join("bravo").join(VOLATILE_DISK);
-        fs::create_dir(folder.path().join("bravo")).expect("the folder is ours");
+        let file = dir.path().join("bravo").join(VOLATILE_DISK);
+        fs::create_dir(dir.path().join("bravo")).expect("the folder is ours");
         make_sparse(&file, DISK_MIB << 20);
         let volatile = Some(Disk::over(&file, 1));
-        let mut lab = Self { machine: None, twin: None, volatile, image: image.clone(), namespace, folder };
-        let bravo = lab.switched_on("bravo", "tap2", KERNEL_BRAVO);
-        lab.twin = with_twin.then(|| lab.switched_on("alpha", "tap3", KERNEL_ALPHA));
+        let mut lab = Self { machine: None, second_vm: None, volatile, image: image.clone(), namespace, dir };
+        let bravo = lab.power_on("bravo", "tap2", KERNEL_BRAVO);
+        lab.second_vm = with_second_vm.then(|| lab.power_on("alpha", "tap3", KERNEL_ALPHA));
         bravo.wait_until_ready();
         lab.machine = Some(bravo);
-        lab.twin.iter().for_each(Machine::wait_until_ready);
+        lab.second_vm.iter().for_each(Machine::wait_until_ready);
         lab
     }
 
-    fn switched_on(&self, name: &'static str, interface: &str, address: &str) -> Machine {
+    fn power_on(&self, name: &'static str, interface: &str, address: &str) -> Machine {
         ip(&["-n", &self.namespace, "tuntap", "add", interface, "mode", "tap"]);
         ip(&["-n", &self.namespace, "link", "set", interface, "master", INTERFACE, "up"]);
-        let place =
+        let attachment =
             Place { namespace: self.namespace.clone(), interface: interface.into(), address: format!("{address}/24") };
-        let folder = self.folder.path().join(name);
-        fs::create_dir_all(&folder).expect("the folder is ours");
-        ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&folder.join(name), DISK_MIB << 20));
-        Machine::switched_on(name, &self.image, &folder, place)
+        let dir = self.dir.path().join(name);
+        fs::create_dir_all(&dir).expect("the folder is ours");
+        ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.join(name), DISK_MIB << 20));
+        Machine::power_on(name, &self.image, &dir, attachment)
     }
 
     /// Returns the second VM, alpha.
-    pub(crate) fn twin(&self) -> &Machine {
-        self.twin.as_ref().expect("the row has asked for it")
+    pub(crate) fn second_vm(&self) -> &Machine {
+        self.second_vm.as_ref().expect("the row has asked for it")
     }
 
     /// Powers the second VM off to save CPU time, once no row needs it.
-    pub(crate) fn dismiss_twin(&mut self) {
-        self.twin = None;
+    pub(crate) fn power_off_second_vm(&mut self) {
+        self.second_vm = None;
     }
 
     pub(crate) fn volatile_disk(&self) -> &Disk {
@@ -152,8 +152,8 @@ impl Lab {
     }
 
     /// Returns a directory for a scenario's files.
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.path()
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Resets the TCP connections that are sending at this moment.
@@ -170,16 +170,16 @@ impl Lab {
     }
 
     /// Powers bravo's VM off and boots it again with the same disks.
-    pub(crate) fn pull_the_plug(&mut self) {
-        let (folder, place) = self.machine.take().expect("it runs").unplugged();
-        self.machine = Some(Machine::boot("bravo", &self.image, &folder, place));
+    pub(crate) fn power_cycle(&mut self) {
+        let (dir, attachment) = self.machine.take().expect("it runs").power_off();
+        self.machine = Some(Machine::boot("bravo", &self.image, &dir, attachment));
     }
 }
 
 impl Drop for Lab {
     fn drop(&mut self) {
         // Drop the disk first: a VM cannot exit while its disk is stalled.
-        (self.volatile, self.machine, self.twin) = (None, None, None);
+        (self.volatile, self.machine, self.second_vm) = (None, None, None);
         let _ = output(tool("ip").args(["netns", "del", &self.namespace]));
     }
 }
@@ -187,16 +187,16 @@ impl Drop for Lab {
 /// A shimai node and a kernel node, with the metadata and configuration of one scenario.
 pub(crate) struct Pair<'a> {
     pub(crate) lab: &'a mut Lab,
-    pub(crate) ours: Node,
+    pub(crate) shimai: Node,
     text: String,
     /// The backing file of the kernel's disk.
-    kernels_file: PathBuf,
+    kernel_file: PathBuf,
     /// The directory of the shimai node's files, removed with the pair.
-    folder: tempfile::TempDir,
+    dir: tempfile::TempDir,
 }
 
 /// Kernel log messages that indicate a protocol violation by the peer, or an internal error caused by one.
-const COMPLAINTS: [&str; 9] = [
+const PROTOCOL_ERRORS: [&str; 9] = [
     "ProtocolError",
     "but pending",
     "BAD!",
@@ -223,10 +223,10 @@ impl<'a> Pair<'a> {
         pair
     }
 
-    fn on(lab: &'a mut Lab, options: &Options, device: &str, kernels_file: PathBuf) -> Self {
+    fn on(lab: &'a mut Lab, options: &Options, device: &str, kernel_file: PathBuf) -> Self {
         heal(&lab.namespace);
-        let folder = tempfile::Builder::new().prefix("pair-").tempdir_in(lab.folder.path()).expect("there is room");
-        let disk = folder.path().join("disk0.img");
+        let dir = tempfile::Builder::new().prefix("pair-").tempdir_in(lab.dir.path()).expect("there is room");
+        let disk = dir.path().join("disk0.img");
         make_sparse(&disk, DISK_MIB << 20);
         let inside = PathBuf::from(device);
         let files = [&disk, &inside].map(|disk| vec![Files { disk: disk.clone(), metadata: disk.clone() }]);
@@ -234,8 +234,9 @@ impl<'a> Pair<'a> {
         // Use the shortest intervals, so that a lost peer is detected quickly.
         options.net.extend(["ping-int 1", "connect-int 1"]);
         let text = options.text(&files);
-        let place = MetadataPlace { format: options.formats[0], meta_disk: MetaDisk::Internal, file: disk.clone() };
-        let ours = Node::new("alpha", lab.namespace.clone(), folder.path().to_owned(), (vec![disk], vec![place]));
+        let attachment =
+            MetadataPlace { format: options.formats[0], meta_disk: MetaDisk::Internal, file: disk.clone() };
+        let ours = Node::new("alpha", lab.namespace.clone(), dir.path().to_owned(), (vec![disk], vec![attachment]));
         fs::write(ours.config(), &text).expect("the folder is ours");
         let kernel = lab.kernel();
         kernel.take_resource_down();
@@ -248,7 +249,7 @@ impl<'a> Pair<'a> {
             if emptied.exit == 0 { Ok(()) } else { Err(emptied.out) }
         });
         kernel.put("/etc/drbd.conf", text.as_bytes());
-        Self { lab, ours, text, kernels_file, folder }
+        Self { lab, shimai: ours, text, kernel_file, dir }
     }
 
     /// Like `new`, then creates metadata, brings both nodes up, and waits until they connect.
@@ -274,7 +275,7 @@ impl<'a> Pair<'a> {
     /// Skips the initial resync of two blank disks from `primary`, and promotes it.
     pub(crate) fn serve(&self, primary: Side) {
         self.wait_connected();
-        self.act(primary, "new-current-uuid --clear-bitmap data/0");
+        self.run_admin(primary, "new-current-uuid --clear-bitmap data/0");
         self.wait_in_sync();
         self.promote(primary);
     }
@@ -284,24 +285,24 @@ impl<'a> Pair<'a> {
     }
 
     /// Returns a directory for the scenario's files.
-    pub(crate) fn folder(&self) -> &Path {
-        self.folder.path()
+    pub(crate) fn dir(&self) -> &Path {
+        self.dir.path()
     }
 
     /// Power-cycles the kernel's VM. Its resource is down afterwards.
-    pub(crate) fn pull_the_plug(&mut self) {
-        self.lab.pull_the_plug();
+    pub(crate) fn power_cycle(&mut self) {
+        self.lab.power_cycle();
         self.kernel().put("/etc/drbd.conf", self.text.as_bytes());
     }
 
     pub(crate) fn create_md(&self) {
-        self.ours.ok(&["create-md", "--force", "--format", "v08", RESOURCE]);
+        self.shimai.ok(&["create-md", "--force", "--format", "v08", RESOURCE]);
         self.kernel().sh("drbdadm --force create-md data < /dev/null");
     }
 
     pub(crate) fn start(&mut self) {
-        self.ours.start();
-        self.ours.up();
+        self.shimai.start();
+        self.shimai.up();
         self.kernel().sh("drbdadm up data");
     }
 
@@ -320,14 +321,14 @@ impl<'a> Pair<'a> {
     /// Waits until `holds` accepts both states. shimai's is passed as `CONNECTION ROLE DISK/PEER-DISK`.
     pub(crate) fn wait(&self, what: &str, holds: impl Fn(&str, &KernelState) -> bool) {
         until(what, LONG, || {
-            let (ours, theirs) = (self.our_state(), self.kernel_state());
+            let (ours, theirs) = (self.shimai_state(), self.kernel_state());
             if holds(&ours, &theirs) { Ok(()) } else { Err(format!("alpha {ours}; bravo {}", theirs.text)) }
         });
     }
 
     /// `CONNECTION ROLE DISK/PEER-DISK`
-    pub(crate) fn our_state(&self) -> String {
-        match self.ours.try_status() {
+    pub(crate) fn shimai_state(&self) -> String {
+        match self.shimai.try_status() {
             Ok(status) => {
                 let (volume, peer) = (&status.volumes[0], &status.peers[0]);
                 let connection = peer.volumes.first().map_or(peer.connection, |it| it.replication.max(peer.connection));
@@ -340,7 +341,7 @@ impl<'a> Pair<'a> {
 
     /// Waits until both nodes are connected, UpToDate and idle.
     pub(crate) fn wait_in_sync(&self) {
-        self.ours.wait("in sync and quiet", LONG, |status| is_in_sync(status) && is_quiet(status));
+        self.shimai.wait("in sync and quiet", LONG, |status| is_in_sync(status) && is_idle(status));
         self.wait("in sync on both", |_, theirs| {
             theirs.connection == "Connected" && theirs.disks == "UpToDate/UpToDate" && theirs.out_of_sync == 0
         });
@@ -348,7 +349,7 @@ impl<'a> Pair<'a> {
 
     /// Resizes both backing disks while they are in use.
     pub(crate) fn set_disk_sizes(&self, mebibytes: u64) {
-        let file = fs::File::options().write(true).open(&self.ours.disks[0]).expect("our disk");
+        let file = fs::File::options().write(true).open(&self.shimai.disks[0]).expect("our disk");
         file.set_len(mebibytes << 20).expect("a sparse file can have any size");
         self.kernel().set_disk_size(0, mebibytes << 20);
     }
@@ -357,75 +358,75 @@ impl<'a> Pair<'a> {
     pub(crate) fn sizes(&self) -> [u64; 2] {
         // Use sysfs, because a Secondary's device cannot be opened.
         let kernels = self.kernel().sh("cat /sys/block/drbd0/size");
-        [self.ours.status().volumes[0].size_sectors, kernels.trim().parse().expect("a number")]
+        [self.shimai.status().volumes[0].size_sectors, kernels.trim().parse().expect("a number")]
     }
 
     /// Waits until the volume has `sectors` sectors on both nodes.
     pub(crate) fn wait_sizes(&self, sectors: u64) {
         until("both have the new size", LONG, || match self.sizes() {
             sizes if sizes == [sectors; 2] => Ok(()),
-            sizes => Err(format!("{sizes:?}, not {sectors}; {}", self.our_state())),
+            sizes => Err(format!("{sizes:?}, not {sectors}; {}", self.shimai_state())),
         });
     }
 
     /// Returns the backing file of the disk of `side`.
     pub(crate) fn file(&self, side: Side) -> PathBuf {
         match side {
-            Side::Ours => self.ours.disks[0].clone(),
-            Side::Kernels => self.kernels_file.clone(),
+            Side::Shimai => self.shimai.disks[0].clone(),
+            Side::Kernel => self.kernel_file.clone(),
         }
     }
 
     /// Waits until the pair is in sync, then asserts that the data is identical and that the kernel logged none of
-    /// `COMPLAINTS`.
+    /// `PROTOCOL_ERRORS`.
     pub(crate) fn assert_identical(&self) {
-        self.assert_identical_despite(&[]);
+        self.assert_identical_ignoring(&[]);
     }
 
-    /// Like `assert_identical`, but ignores kernel log lines that contain one of `excused`.
-    pub(crate) fn assert_identical_despite(&self, excused: &[&str]) {
+    /// Like `assert_identical`, but ignores kernel log lines that contain one of `ignored`.
+    pub(crate) fn assert_identical_ignoring(&self, ignored: &[&str]) {
         self.wait_in_sync();
         let log = self.kernel().sh("dmesg");
-        let counts = |line: &&str| !excused.iter().any(|excused| line.contains(excused));
+        let counts = |line: &&str| !ignored.iter().any(|ignored| line.contains(ignored));
         let log = log.lines().filter(counts).collect::<Vec<_>>().join("\n");
-        let complaint = COMPLAINTS.iter().find(|complaint| log.contains(**complaint));
-        assert!(complaint.is_none(), "{complaint:?}\n{log}");
-        let bytes = self.ours.status().volumes[0].size_sectors * 512;
+        let error_line = PROTOCOL_ERRORS.iter().find(|error_line| log.contains(**error_line));
+        assert!(error_line.is_none(), "{error_line:?}\n{log}");
+        let bytes = self.shimai.status().volumes[0].size_sectors * 512;
         assert!(bytes > 30 << 20, "{bytes} bytes are no volume of {DISK_MIB} MiB");
-        let difference = first_difference(&self.ours.disks[0], &self.kernels_file, bytes);
+        let difference = first_difference(&self.shimai.disks[0], &self.kernel_file, bytes);
         assert!(difference.is_none(), "{}\n{}", difference.unwrap_or_default(), self.kernel().log_tail());
     }
 
     pub(crate) fn promote(&self, side: Side) {
-        self.act(side, "primary data");
+        self.run_admin(side, "primary data");
     }
 
     pub(crate) fn demote(&self, side: Side) {
-        self.act(side, "secondary data");
+        self.run_admin(side, "secondary data");
     }
 
     /// Runs an admin command on `side` with `shimai` or `drbdadm`, and asserts success.
-    pub(crate) fn act(&self, side: Side, words: &str) {
+    pub(crate) fn run_admin(&self, side: Side, args: &str) {
         match side {
-            Side::Ours => _ = self.ours.ok(&words.split(' ').collect::<Vec<_>>()),
-            Side::Kernels => _ = self.kernel().sh(&format!("drbdadm {words}")),
+            Side::Shimai => _ = self.shimai.ok(&args.split(' ').collect::<Vec<_>>()),
+            Side::Kernel => _ = self.kernel().sh(&format!("drbdadm {args}")),
         }
     }
 
     /// Writes and flushes `bytes` through the device of `side`.
     pub(crate) fn write(&self, side: Side, offset: u64, bytes: &[u8]) {
         match side {
-            Side::Ours => {
+            Side::Shimai => {
                 let mut export = self.export();
                 export.write(offset, bytes).and_then(|()| export.flush()).expect("it is Primary");
             }
-            Side::Kernels => {
+            Side::Kernel => {
                 self.kernel().put("/run/bytes", bytes);
                 // Use a single request if the offset is aligned.
                 let unit = if offset.is_multiple_of(bytes.len() as u64) { bytes.len() } else { 512 };
                 let seek = offset / unit as u64;
-                let words = format!("if=/run/bytes of={DEVICE} bs={unit} seek={seek} oflag=direct conv=notrunc,fsync");
-                self.kernel().sh(&format!("dd {words}"));
+                let args = format!("if=/run/bytes of={DEVICE} bs={unit} seek={seek} oflag=direct conv=notrunc,fsync");
+                self.kernel().sh(&format!("dd {args}"));
             }
         }
     }
@@ -433,26 +434,26 @@ impl<'a> Pair<'a> {
     /// Reads through the device of `side`.
     pub(crate) fn read(&self, side: Side, offset: u64, length: usize) -> Vec<u8> {
         match side {
-            Side::Ours => self.export().read(offset, length as u32).expect("it is Primary").to_vec(),
-            Side::Kernels => {
+            Side::Shimai => self.export().read(offset, length as u32).expect("it is Primary").to_vec(),
+            Side::Kernel => {
                 let (blocks, skip) = (length / 512, offset / 512);
-                let words = format!("if={DEVICE} bs=512 skip={skip} count={blocks} iflag=direct");
-                self.kernel().bytes_of(&format!("dd {words} 2> /dev/null"))
+                let args = format!("if={DEVICE} bs=512 skip={skip} count={blocks} iflag=direct");
+                self.kernel().bytes_of(&format!("dd {args} 2> /dev/null"))
             }
         }
     }
 
     /// Waits until `side` has noticed that its peer is disconnected.
-    pub(crate) fn wait_parted(&self, side: Side) {
+    pub(crate) fn wait_disconnected(&self, side: Side) {
         self.wait(&format!("{side} has noticed the loss"), |ours, theirs| {
-            let state = if side == Side::Ours { ours } else { &theirs.connection };
+            let state = if side == Side::Shimai { ours } else { &theirs.connection };
             ["WFConnection", "Unconnected", "StandAlone"].iter().any(|alone| state.starts_with(alone))
         });
     }
 
     /// Opens shimai's first volume over NBD.
     pub(crate) fn export(&self) -> Nbd {
-        Nbd::open(&self.ours.nbd_socket(), RESOURCE).expect("it is Primary")
+        Nbd::open(&self.shimai.nbd_socket(), RESOURCE).expect("it is Primary")
     }
 
     /// Drops packets in both directions until `heal`.
@@ -464,8 +465,8 @@ impl<'a> Pair<'a> {
     }
 
     /// Drops the replication packets that `side` sends, until `heal`. Client traffic still passes.
-    pub(crate) fn lose_packets_of(&self, side: Side) {
-        let chain = if side == Side::Ours { "OUTPUT" } else { "INPUT" };
+    pub(crate) fn drop_packets_from(&self, side: Side) {
+        let chain = if side == Side::Shimai { "OUTPUT" } else { "INPUT" };
         let rule = format!("-w -A {chain} -p tcp -m multiport --ports {PORT} -j DROP");
         run(inside(&self.lab.namespace, "iptables").args(rule.split(' ')));
     }
@@ -473,8 +474,8 @@ impl<'a> Pair<'a> {
     /// Sends a signal to shimaid or to QEMU.
     pub(crate) fn signal(&self, side: Side, which: Signal) {
         match side {
-            Side::Ours => self.ours.signal(which),
-            Side::Kernels => self.kernel().signal(which),
+            Side::Shimai => self.shimai.signal(which),
+            Side::Kernel => self.kernel().signal(which),
         }
     }
 
@@ -526,6 +527,6 @@ pub(crate) fn options() -> Options {
 
 /// Returns `length` pseudo-random bytes from `seed`.
 pub(crate) fn bytes(seed: u64, length: usize) -> Vec<u8> {
-    let mut dice = crate::harness::load::Dice::new(seed);
-    (0..length.div_ceil(8)).flat_map(|_| dice.below(u64::MAX).to_le_bytes()).take(length).collect()
+    let mut rng = crate::harness::load::Rng::new(seed);
+    (0..length.div_ceil(8)).flat_map(|_| rng.below(u64::MAX).to_le_bytes()).take(length).collect()
 }

@@ -1,8 +1,8 @@
 //! A disk with a volatile write cache, mounted over a file with FUSE. It bypasses the kernel's page cache.
 
-use super::platter::Platter;
+use super::platter::VolatileMedia;
 use crate::harness::disks::wait_until_free;
-use crate::harness::load::Dice;
+use crate::harness::load::Rng;
 use crate::harness::tools::{output, tool};
 use fuser::{
     BackgroundSession, Errno, FileAttr, FileHandle, FileType, Filesystem, FopenFlags, INodeNo, LockOwner, OpenFlags,
@@ -15,7 +15,7 @@ use std::time::{Duration, UNIX_EPOCH};
 /// The current fault mode of a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Health {
-    Well,
+    Healthy,
     /// Every operation fails.
     Dead,
     /// Writes fail with ENOSPC.
@@ -29,9 +29,9 @@ pub(crate) enum Health {
 }
 
 struct State {
-    platter: Platter,
+    media: VolatileMedia,
     health: Health,
-    dice: Dice,
+    rng: Rng,
 }
 
 #[derive(Clone)]
@@ -47,8 +47,8 @@ pub(crate) struct Disk {
 impl Disk {
     /// Mounts the disk over the file `path`, starting with that file's contents.
     pub(crate) fn over(path: &Path, seed: u64) -> Self {
-        let platter = Platter::new(std::fs::read(path).expect("the file is there"));
-        let state = State { platter, health: Health::Well, dice: Dice::new(seed) };
+        let media = VolatileMedia::new(std::fs::read(path).expect("the file is there"));
+        let state = State { media, health: Health::Healthy, rng: Rng::new(seed) };
         let shared = Shared(Arc::new((Mutex::new(state), Condvar::new())));
         let session = fuser::spawn_mount(shared.clone(), path, &fuser::Config::default());
         Self { shared, path: path.to_owned(), _session: session.expect("the kernel has FUSE") }
@@ -73,14 +73,14 @@ impl Disk {
         self.set(Health::Dead);
         wait_until_free(&self.path);
         let state = &mut *self.shared.state();
-        state.health = Health::Well;
-        state.platter.lose_cache(&mut state.dice)
+        state.health = Health::Healthy;
+        state.media.lose_cache(&mut state.rng)
     }
 }
 
 impl Drop for Disk {
     fn drop(&mut self) {
-        self.set(Health::Well);
+        self.set(Health::Healthy);
         // Unmount lazily, so that open files keep working until they are closed.
         let _ = output(tool("fusermount3").args(["-u", "-z"]).arg(&self.path));
     }
@@ -92,17 +92,17 @@ impl Shared {
     }
 
     /// Waits while the disk is stalled, then locks its state. Fails with EIO if the disk is dead.
-    fn working(&self) -> Result<MutexGuard<'_, State>, Errno> {
+    fn wait_until_ready(&self) -> Result<MutexGuard<'_, State>, Errno> {
         let state = self.0.1.wait_while(self.state(), |state| state.health == Health::Stalled);
         state.ok().filter(|state| state.health != Health::Dead).ok_or(Errno::EIO)
     }
 
     fn store(&self, offset: u64, data: &[u8]) -> Result<(), Errno> {
-        let mut state = self.working()?;
-        if state.health == Health::Full || offset as usize + data.len() > state.platter.bytes.len() {
+        let mut state = self.wait_until_ready()?;
+        if state.health == Health::Full || offset as usize + data.len() > state.media.bytes.len() {
             return Err(Errno::ENOSPC);
         }
-        state.platter.write(offset as usize, data);
+        state.media.write(offset as usize, data);
         Ok(())
     }
 
@@ -112,18 +112,18 @@ impl Shared {
             state.health = left.checked_sub(1).map_or(Health::Stalled, Health::StallsAfter);
         }
         drop(state);
-        let state = &mut *self.working()?;
+        let state = &mut *self.wait_until_ready()?;
         if state.health == Health::FailsFlush {
-            state.health = Health::Well;
-            state.platter.lose_cache(&mut state.dice);
+            state.health = Health::Healthy;
+            state.media.lose_cache(&mut state.rng);
             return Err(Errno::EIO);
         }
-        state.platter.flush();
+        state.media.flush();
         Ok(())
     }
 }
 
-fn answer(reply: ReplyEmpty, result: Result<(), Errno>) {
+fn send_reply(reply: ReplyEmpty, result: Result<(), Errno>) {
     match result {
         Ok(()) => reply.ok(),
         Err(error) => reply.error(error),
@@ -132,7 +132,7 @@ fn answer(reply: ReplyEmpty, result: Result<(), Errno>) {
 
 impl Filesystem for Shared {
     fn getattr(&self, _: &Request, ino: INodeNo, _: Option<FileHandle>, reply: ReplyAttr) {
-        let size = self.state().platter.bytes.len() as u64;
+        let size = self.state().media.bytes.len() as u64;
         let [atime, mtime, ctime, crtime] = [UNIX_EPOCH; 4];
         let (kind, perm, blocks) = (FileType::RegularFile, 0o600, size / 512);
         let (nlink, uid, gid, rdev, flags, blksize) = (1, 0, 0, 0, 0, 4096);
@@ -171,9 +171,9 @@ impl Filesystem for Shared {
         _: Option<LockOwner>,
         reply: ReplyData,
     ) {
-        match self.working() {
+        match self.wait_until_ready() {
             Ok(state) => {
-                let rest = state.platter.bytes.get(offset as usize..).unwrap_or_default();
+                let rest = state.media.bytes.get(offset as usize..).unwrap_or_default();
                 reply.data(&rest[..rest.len().min(size as usize)]);
             }
             Err(error) => reply.error(error),
@@ -209,10 +209,10 @@ impl Filesystem for Shared {
         reply: ReplyEmpty,
     ) {
         let zeroes = mode & (libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_ZERO_RANGE) != 0;
-        answer(reply, if zeroes { self.store(offset, &vec![0; length as usize]) } else { Ok(()) });
+        send_reply(reply, if zeroes { self.store(offset, &vec![0; length as usize]) } else { Ok(()) });
     }
 
     fn fsync(&self, _: &Request, _: INodeNo, _: FileHandle, _: bool, reply: ReplyEmpty) {
-        answer(reply, self.flush_cache());
+        send_reply(reply, self.flush_cache());
     }
 }

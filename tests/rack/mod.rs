@@ -23,6 +23,6 @@ pub(crate) fn pause(time: std::time::Duration) {
 }
 
 /// Returns the number in the environment variable `name`, or `default`.
-pub(crate) fn variable(name: &str, default: u64) -> u64 {
+pub(crate) fn env_number(name: &str, default: u64) -> u64 {
     std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is no number")))
 }

@@ -12,7 +12,7 @@ use shimai::wire::command::Command;
 use shimai::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader, Stream};
 use shimai::wire::packet::{AfterSplitBrain, Packet, Protocol, ReplicationProtocol, Uuids};
 
-use crate::capture::{Flow, agreement, flows, stream_of};
+use crate::capture::{Flow, flows, negotiated_protocol, stream_of};
 use crate::disk::Disk;
 use crate::host::settings;
 
@@ -24,7 +24,7 @@ const INITIAL_META: u16 = Command::InitialMeta.number();
 
 /// One captured packet.
 #[derive(Clone)]
-pub(crate) struct Line {
+pub(crate) struct CapturedPacket {
     /// The index of the connection that carried it, from 0.
     pub(crate) link: usize,
     pub(crate) stream: Stream,
@@ -35,22 +35,22 @@ pub(crate) struct Line {
 }
 
 /// Returns the initial packet of a stream.
-fn opening(stream: Stream, link: usize, frame: usize) -> Line {
+fn initial_packet(stream: Stream, link: usize, frame: usize) -> CapturedPacket {
     let (command, packet) = match stream {
         Stream::Data => (INITIAL_DATA, Packet::InitialData),
         Stream::Meta => (INITIAL_META, Packet::InitialMeta),
     };
     let mut bytes = BytesMut::new();
     packet.encode(PROTOCOL_BEFORE_AGREEMENT, Features::NONE, VolumeNumber(0), &mut bytes);
-    Line { link, stream, command, bytes: bytes.freeze(), frame }
+    CapturedPacket { link, stream, command, bytes: bytes.freeze(), frame }
 }
 
 /// All packets that one node sent in a capture.
-pub(crate) struct Conversation {
+pub(crate) struct Recording {
     pub(crate) name: String,
     pub(crate) version: u32,
     pub(crate) features: Features,
-    pub(crate) lines: Vec<Line>,
+    pub(crate) packets: Vec<CapturedPacket>,
     /// The initial UUIDs of the other node's volumes. `disks` has their states.
     uuids: Vec<Uuids>,
     disks: Vec<DiskState>,
@@ -58,18 +58,18 @@ pub(crate) struct Conversation {
     protocol: Protocol,
 }
 
-impl Conversation {
+impl Recording {
     /// Reads the packets of `node` (0 or 1, in order of first appearance). Authentication packets are dropped, because
     /// the challenge differs on every run.
-    pub(crate) fn of(file: &str, node: usize) -> Self {
+    pub(crate) fn load(file: &str, node: usize) -> Self {
         let flows = flows(file);
-        let (version, features) = agreement(&flows);
+        let (version, features) = negotiated_protocol(&flows);
         let sender = if node == 0 { flows[0].from.0 } else { flows[0].to.0 };
-        let mut conversation = Self {
+        let mut recording = Self {
             name: format!("{file}, node {node}"),
             version,
             features,
-            lines: Vec::new(),
+            packets: Vec::new(),
             uuids: Vec::new(),
             disks: Vec::new(),
             protocol: Protocol {
@@ -91,20 +91,21 @@ impl Conversation {
             let link = &mut links[usize::from(is_ours)][usize::from(stream == Stream::Meta)];
             *link += 1;
             let link = *link - 1;
-            conversation.read(flow, stream, link, is_ours);
+            recording.read(flow, stream, link, is_ours);
         }
-        conversation.add_silent_streams();
-        conversation.lines.sort_by_key(|line| line.frame);
-        conversation
+        recording.add_silent_streams();
+        recording.packets.sort_by_key(|captured| captured.frame);
+        recording
     }
 
     /// Adds an initial packet for a meta stream on which this node never sent anything.
     fn add_silent_streams(&mut self) {
-        let lines = |stream| self.lines.iter().filter(move |line| line.stream == stream);
-        let is_silent = |line: &&Line| lines(Stream::Meta).all(|meta| meta.link != line.link);
-        let firsts = lines(Stream::Data).filter(|line| line.command == INITIAL_DATA).filter(is_silent);
-        let openings: Vec<Line> = firsts.map(|line| opening(Stream::Meta, line.link, line.frame)).collect();
-        self.lines.extend(openings);
+        let lines = |stream| self.packets.iter().filter(move |captured| captured.stream == stream);
+        let is_silent = |captured: &&CapturedPacket| lines(Stream::Meta).all(|meta| meta.link != captured.link);
+        let firsts = lines(Stream::Data).filter(|captured| captured.command == INITIAL_DATA).filter(is_silent);
+        let initial_packets: Vec<CapturedPacket> =
+            firsts.map(|captured| initial_packet(Stream::Meta, captured.link, captured.frame)).collect();
+        self.packets.extend(initial_packets);
     }
 
     fn read(&mut self, flow: &Flow, stream: Stream, link: usize, is_ours: bool) {
@@ -137,22 +138,22 @@ impl Conversation {
             start = end;
             let command = packet.command(self.version).expect("captures hold what we know").number();
             if !is_ours {
-                self.note(volume, &packet);
+                self.record_initial_state(volume, &packet);
             } else if !matches!(packet, Packet::AuthChallenge(_) | Packet::AuthResponse(_)) {
-                lines.push(Line { link, stream, command, bytes, frame });
+                lines.push(CapturedPacket { link, stream, command, bytes, frame });
             }
         }
-        let opening = lines.first().map(|line| opening(stream, line.link, line.frame));
-        if let Some(opening) = opening
-            && lines[0].command != opening.command
+        let initial_packet = lines.first().map(|captured| initial_packet(stream, captured.link, captured.frame));
+        if let Some(initial_packet) = initial_packet
+            && lines[0].command != initial_packet.command
         {
-            lines.insert(0, opening);
+            lines.insert(0, initial_packet);
         }
-        self.lines.append(&mut lines);
+        self.packets.append(&mut lines);
     }
 
     /// Records the initial UUIDs and disk states of the node that the test replaces.
-    fn note(&mut self, volume: VolumeNumber, packet: &Packet) {
+    fn record_initial_state(&mut self, volume: VolumeNumber, packet: &Packet) {
         let number = usize::from(volume.0);
         match packet {
             Packet::Uuids(uuids) if self.uuids.len() == number => self.uuids.push(*uuids),

@@ -3,7 +3,7 @@
 use bytes::{Bytes, BytesMut};
 use shimai::wire::framing::Stream;
 
-use crate::conversation::Line;
+use crate::conversation::CapturedPacket;
 use crate::rng::Rng;
 
 /// An unknown command in the optional range. `UNKNOWN_MANDATORY` is one that may not be skipped.
@@ -11,7 +11,7 @@ const UNKNOWN_OPTIONAL: u16 = 0x1f3;
 const UNKNOWN_MANDATORY: u16 = 0x7e;
 
 /// An action that replaces sending a captured packet.
-pub(crate) enum Saying {
+pub(crate) enum Mutation {
     /// Send these bytes on this stream.
     Bytes(Stream, Bytes),
     /// Send the packet after this many others.
@@ -21,76 +21,78 @@ pub(crate) enum Saying {
     /// Close the socket.
     Close,
     /// Close both sockets and restart the replay.
-    Again,
+    Restart,
 }
 
 /// Applies a random mutation to a packet. `others` are packets with the same header format that may be injected.
-pub(crate) fn harm(rng: &mut Rng, line: &Line, others: &[&Line]) -> Vec<Saying> {
-    let say = |bytes| Saying::Bytes(line.stream, bytes);
-    let as_it_is = || Saying::Bytes(line.stream, line.bytes.clone());
+pub(crate) fn mutate(rng: &mut Rng, captured: &CapturedPacket, others: &[&CapturedPacket]) -> Vec<Mutation> {
+    let send = |bytes| Mutation::Bytes(captured.stream, bytes);
+    let unchanged = || Mutation::Bytes(captured.stream, captured.bytes.clone());
     match rng.below(14) {
         0 => Vec::new(),
-        1 => vec![as_it_is(), as_it_is()],
-        2 => vec![Saying::Later(rng.within(1, 8))],
+        1 => vec![unchanged(), unchanged()],
+        2 => vec![Mutation::Later(rng.within(1, 8))],
         3 => {
-            let other = if line.stream == Stream::Data { Stream::Meta } else { Stream::Data };
-            vec![Saying::Bytes(other, line.bytes.clone())]
+            let other = if captured.stream == Stream::Data { Stream::Meta } else { Stream::Data };
+            vec![Mutation::Bytes(other, captured.bytes.clone())]
         }
-        4 => vec![say(with_volume(line, rng.below(4) as u16))],
-        5 | 6 => vec![say(with_noise(rng, line))],
-        7 => vec![say(with_length(rng, line))],
+        4 => vec![send(with_volume(captured, rng.below(4) as u16))],
+        5 | 6 => vec![send(with_noise(rng, captured))],
+        7 => vec![send(with_length(rng, captured))],
         8 | 9 => {
             let other = others[rng.below(others.len() as u64) as usize];
-            let stream = if rng.below(8) == 0 { line.stream } else { other.stream };
-            vec![Saying::Bytes(stream, other.bytes.clone()), as_it_is()]
+            let stream = if rng.below(8) == 0 { captured.stream } else { other.stream };
+            vec![Mutation::Bytes(stream, other.bytes.clone()), unchanged()]
         }
-        10 => vec![say(with_command(line, UNKNOWN_OPTIONAL)), as_it_is()],
-        11 => vec![say(with_command(line, UNKNOWN_MANDATORY)), as_it_is()],
-        12 => vec![Saying::Cut(line.bytes.slice(..rng.below(line.bytes.len() as u64) as usize))],
-        _ if rng.below(2) == 0 => vec![Saying::Close],
-        _ => vec![Saying::Again],
+        10 => vec![send(with_command(captured, UNKNOWN_OPTIONAL)), unchanged()],
+        11 => vec![send(with_command(captured, UNKNOWN_MANDATORY)), unchanged()],
+        12 => vec![Mutation::Cut(captured.bytes.slice(..rng.below(captured.bytes.len() as u64) as usize))],
+        _ if rng.below(2) == 0 => vec![Mutation::Close],
+        _ => vec![Mutation::Restart],
     }
 }
 
 /// The offsets of the volume, command, length and body in a packet, as in `wire::framing`.
-struct Places {
+struct FieldOffsets {
     volume: Option<usize>,
     command: usize,
     length: std::ops::Range<usize>,
     body: usize,
 }
 
-fn places(bytes: &[u8]) -> Places {
+fn field_offsets(bytes: &[u8]) -> FieldOffsets {
     match bytes[..2] {
-        [0x86, 0x20] => Places { volume: Some(4), command: 6, length: 8..12, body: 16 },
-        [0x83, 0x5a] => Places { volume: None, command: 2, length: 4..8, body: 8 },
-        _ => Places { volume: None, command: 4, length: 6..8, body: 8 },
+        [0x86, 0x20] => FieldOffsets { volume: Some(4), command: 6, length: 8..12, body: 16 },
+        [0x83, 0x5a] => FieldOffsets { volume: None, command: 2, length: 4..8, body: 8 },
+        _ => FieldOffsets { volume: None, command: 4, length: 6..8, body: 8 },
     }
 }
 
-fn changed(line: &Line, change: impl FnOnce(&mut [u8], Places)) -> Bytes {
-    let mut bytes = BytesMut::from(&line.bytes[..]);
-    let places = places(&bytes);
-    change(&mut bytes, places);
+fn changed(captured: &CapturedPacket, change: impl FnOnce(&mut [u8], FieldOffsets)) -> Bytes {
+    let mut bytes = BytesMut::from(&captured.bytes[..]);
+    let offsets = field_offsets(&bytes);
+    change(&mut bytes, offsets);
     bytes.freeze()
 }
 
-fn with_volume(line: &Line, volume: u16) -> Bytes {
-    changed(line, |bytes, places| {
-        if let Some(at) = places.volume {
+fn with_volume(captured: &CapturedPacket, volume: u16) -> Bytes {
+    changed(captured, |bytes, offsets| {
+        if let Some(at) = offsets.volume {
             bytes[at..at + 2].copy_from_slice(&volume.to_be_bytes());
         }
     })
 }
 
-pub(crate) fn with_command(line: &Line, command: u16) -> Bytes {
-    changed(line, |bytes, places| bytes[places.command..places.command + 2].copy_from_slice(&command.to_be_bytes()))
+pub(crate) fn with_command(captured: &CapturedPacket, command: u16) -> Bytes {
+    changed(captured, |bytes, offsets| {
+        bytes[offsets.command..offsets.command + 2].copy_from_slice(&command.to_be_bytes())
+    })
 }
 
 /// Corrupts a few bytes, in the first 40 of the body or anywhere in it.
-fn with_noise(rng: &mut Rng, line: &Line) -> Bytes {
-    changed(line, |bytes, places| {
-        let body = &mut bytes[places.body..];
+fn with_noise(rng: &mut Rng, captured: &CapturedPacket) -> Bytes {
+    changed(captured, |bytes, offsets| {
+        let body = &mut bytes[offsets.body..];
         let end = if rng.below(2) == 0 { body.len().min(40) } else { body.len() };
         for _ in 0..rng.within(1, 4) {
             if end > 0 {
@@ -107,11 +109,11 @@ fn with_noise(rng: &mut Rng, line: &Line) -> Bytes {
 }
 
 /// Corrupts the length field: slightly larger or smaller, zero, the maximum, or one flipped bit.
-fn with_length(rng: &mut Rng, line: &Line) -> Bytes {
+fn with_length(rng: &mut Rng, captured: &CapturedPacket) -> Bytes {
     let change = rng.below(5);
     let step = rng.within(1, 16) as u32;
-    changed(line, |bytes, places| {
-        let field = &mut bytes[places.length];
+    changed(captured, |bytes, offsets| {
+        let field = &mut bytes[offsets.length];
         let old = field.iter().fold(0_u32, |length, byte| length << 8 | u32::from(*byte));
         let new = match change {
             0 => old.wrapping_add(step),

@@ -16,14 +16,14 @@ use shimai::replica::event::Command;
 
 use crate::disk::Disk;
 use crate::host::{Host, settings};
-use crate::puppet::Scene;
+use crate::puppet::Fixture;
 
 /// The limit in simulated time for each recovery step.
-const PATIENCE: Duration = Duration::from_secs(240);
+const TIMEOUT: Duration = Duration::from_secs(240);
 
 /// The reasons for which a node may stay StandAlone until an operator acts. After any other disconnect it must
 /// reconnect by itself.
-const FOR_OPERATORS: &[&str] = &[
+const STANDALONE_REASONS: &[&str] = &[
     // The operator's request.
     "disconnected by the operator",
     // Conflicts over which data is valid.
@@ -51,30 +51,30 @@ const FOR_OPERATORS: &[&str] = &[
 ];
 
 /// Asserts that, whatever packets the node has received, it gets in sync with a real peer and has lost no data.
-pub(crate) fn heal(mut scene: Scene) {
-    scene.leave();
-    end_solitude(&mut scene.host);
-    let mut pair = Pair::meet(&mut scene);
-    pair.until(&mut scene, "in sync", Pair::is_whole);
-    pair.is_equal(&scene);
-    pair.promote(&mut scene, false);
+pub(crate) fn check_recovery(mut fixture: Fixture) {
+    fixture.disconnect();
+    reconnect_standalone(&mut fixture.host);
+    let mut pair = Pair::connect(&mut fixture);
+    pair.until(&mut fixture, "in sync", Pair::is_in_sync);
+    pair.assert_identical(&fixture);
+    pair.promote(&mut fixture, false);
     for block in 0..8 {
-        scene.request(block * 7, 4);
+        fixture.request(block * 7, 4);
     }
-    pair.until(&mut scene, "all requests are answered", |_, scene| scene.host.waiting.is_empty());
-    let end = scene.host.now + Duration::from_secs(1);
-    pair.until(&mut scene, "all has arrived", |_, scene| scene.host.now >= end);
-    pair.is_equal(&scene);
+    pair.until(&mut fixture, "all requests are answered", |_, fixture| fixture.host.waiting.is_empty());
+    let end = fixture.host.now + Duration::from_secs(1);
+    pair.until(&mut fixture, "all has arrived", |_, fixture| fixture.host.now >= end);
+    pair.assert_identical(&fixture);
 }
 
-/// Reconnects a StandAlone node as an operator would, and asserts that its reason is in `FOR_OPERATORS`.
-fn end_solitude(host: &mut Host) {
+/// Reconnects a StandAlone node as an operator would, and asserts that its reason is in `STANDALONE_REASONS`.
+fn reconnect_standalone(host: &mut Host) {
     let peer = host.resource.status(host.now).peers.remove(0);
     if peer.connection != ConnectionState::StandAlone {
         return;
     }
     let reason = peer.reason.unwrap_or_default();
-    assert!(FOR_OPERATORS.iter().any(|words| reason.contains(words)), "StandAlone without need: {reason:?}");
+    assert!(STANDALONE_REASONS.iter().any(|text| reason.contains(text)), "StandAlone without need: {reason:?}");
     host.command(Command::Connect { discard_my_data: false, without_undo: false });
 }
 
@@ -82,13 +82,13 @@ fn end_solitude(host: &mut Host) {
 struct Pair {
     peer: Host,
     /// Maps each socket of the tested node to the peer's end.
-    cables: BTreeMap<SocketId, SocketId>,
+    socket_pairs: BTreeMap<SocketId, SocketId>,
     volumes: usize,
 }
 
 impl Pair {
-    fn meet(scene: &mut Scene) -> Self {
-        let host = &mut scene.host;
+    fn connect(fixture: &mut Fixture) -> Self {
+        let host = &mut fixture.host;
         let volumes = host.disks.len();
         host.adjust();
         for volume in 0..volumes {
@@ -97,18 +97,19 @@ impl Pair {
                 host.attach(volume);
             }
         }
-        scene.pass(Duration::from_secs(3));
-        if (0..volumes).any(|volume| scene.host.resource.superblock(volume).is_none()) {
+        fixture.advance_clock(Duration::from_secs(3));
+        if (0..volumes).any(|volume| fixture.host.resource.superblock(volume).is_none()) {
             // While diskless, the node served a generation that the scripted peer invented. It refuses its disk until
             // it restarts.
-            scene.restart();
+            fixture.restart();
         }
-        let host = &mut scene.host;
+        let host = &mut fixture.host;
         let mut disks = Vec::new();
         let mut is_blank = false;
         for volume in 0..volumes {
             let superblock = host.resource.superblock(volume);
-            let superblock = superblock.unwrap_or_else(|| panic!("no disk: {:?}", host.answers.iter().next_back()));
+            let superblock =
+                superblock.unwrap_or_else(|| panic!("no disk: {:?}", host.command_results.iter().next_back()));
             is_blank |= superblock.generations.current.is_just_created();
             let (current, size) = (superblock.generations.current, superblock.effective_size_sectors);
             let metadata = Disk::formatted(host.disks[volume].bytes(), |superblock, _| {
@@ -130,25 +131,25 @@ impl Pair {
         peer.now = host.now;
         peer.is_reachable = true;
         host.is_reachable = true;
-        let mut pair = Self { peer, cables: BTreeMap::new(), volumes };
+        let mut pair = Self { peer, socket_pairs: BTreeMap::new(), volumes };
         if is_blank {
-            pair.until(scene, "connected", |pair, _| {
+            pair.until(fixture, "connected", |pair, _| {
                 pair.peer.resource.volume_facts(0).connection >= ConnectionState::Connected
             });
-            pair.promote(scene, true);
+            pair.promote(fixture, true);
         }
         pair
     }
 
-    fn promote(&mut self, scene: &mut Scene, force: bool) {
-        let command = scene.host.command(Command::Primary { force });
-        self.until(scene, "an answer", |_, scene| scene.host.answers.contains_key(&command));
-        assert_eq!(scene.host.answers[&command], Ok(()), "nothing speaks against a promotion");
+    fn promote(&mut self, fixture: &mut Fixture, force: bool) {
+        let command = fixture.host.command(Command::Primary { force });
+        self.until(fixture, "an answer", |_, fixture| fixture.host.command_results.contains_key(&command));
+        assert_eq!(fixture.host.command_results[&command], Ok(()), "nothing speaks against a promotion");
     }
 
-    fn is_whole(&self, scene: &Scene) -> bool {
+    fn is_in_sync(&self, fixture: &Fixture) -> bool {
         (0..self.volumes).all(|volume| {
-            [&scene.host, &self.peer].into_iter().all(|host| {
+            [&fixture.host, &self.peer].into_iter().all(|host| {
                 let facts = host.resource.volume_facts(volume);
                 facts.connection == ConnectionState::Connected
                     && facts.disk == DiskState::UpToDate
@@ -157,91 +158,91 @@ impl Pair {
         })
     }
 
-    /// Runs both nodes until `is_so` returns true, and panics after `PATIENCE`.
-    fn until(&mut self, scene: &mut Scene, what: &str, is_so: impl Fn(&Self, &Scene) -> bool) {
-        let end = scene.host.now + PATIENCE;
+    /// Runs both nodes until `condition` returns true, and panics after `TIMEOUT`.
+    fn until(&mut self, fixture: &mut Fixture, what: &str, condition: impl Fn(&Self, &Fixture) -> bool) {
+        let end = fixture.host.now + TIMEOUT;
         let mut log = Vec::new();
-        while !is_so(self, scene) {
-            self.carry(scene);
-            log.append(&mut scene.log);
-            if is_so(self, scene) {
+        while !condition(self, fixture) {
+            self.deliver_all(fixture);
+            log.append(&mut fixture.log);
+            if condition(self, fixture) {
                 break;
             }
-            let now = scene.host.now;
+            let now = fixture.host.now;
             if now >= end {
-                let facts = [&scene.host, &self.peer].map(|host| {
+                let facts = [&fixture.host, &self.peer].map(|host| {
                     let facts = host.resource.volume_facts(0);
                     format!("{} {} {}", facts.role, facts.connection, facts.disk)
                 });
                 let ours = &log[log.len().saturating_sub(12)..];
-                panic!("never: {what}; {facts:?}; {ours:#?}; waiting {:?}; {:?}", scene.host.waiting, self.peer.log);
+                panic!("never: {what}; {facts:?}; {ours:#?}; waiting {:?}; {:?}", fixture.host.waiting, self.peer.log);
             }
-            let deadlines = [&scene.host, &self.peer].map(|host| host.resource.next_deadline());
+            let deadlines = [&fixture.host, &self.peer].map(|host| host.resource.next_deadline());
             let next =
                 deadlines.into_iter().flatten().min().unwrap_or(end).min(now + Duration::from_secs(1)).clamp(now, end);
-            scene.host.wait(next.since(now));
+            fixture.host.wait(next.since(now));
             self.peer.wait(next.since(now));
         }
     }
 
     /// Delivers all pending connections, data and closes in both directions.
-    fn carry(&mut self, scene: &mut Scene) {
+    fn deliver_all(&mut self, fixture: &mut Fixture) {
         loop {
-            while scene.host.dials > 0 {
-                let ours = scene.host.dialled();
-                self.cables.insert(ours, self.peer.accept());
+            while fixture.host.pending_connects > 0 {
+                let ours = fixture.host.complete_connect();
+                self.socket_pairs.insert(ours, self.peer.accept());
             }
-            while self.peer.dials > 0 {
-                let theirs = self.peer.dialled();
-                self.cables.insert(scene.host.accept(), theirs);
+            while self.peer.pending_connects > 0 {
+                let theirs = self.peer.complete_connect();
+                self.socket_pairs.insert(fixture.host.accept(), theirs);
             }
-            let said: Vec<(SocketId, Bytes)> = scene.host.said.drain(..).collect();
-            let heard: Vec<(SocketId, Bytes)> = self.peer.said.drain(..).collect();
-            let ours: Vec<SocketId> = scene.host.closed.drain(..).map(|(socket, _)| socket).collect();
+            let sent: Vec<(SocketId, Bytes)> = fixture.host.sent.drain(..).collect();
+            let received: Vec<(SocketId, Bytes)> = self.peer.sent.drain(..).collect();
+            let ours: Vec<SocketId> = fixture.host.closed.drain(..).map(|(socket, _)| socket).collect();
             let theirs: Vec<SocketId> = self.peer.closed.drain(..).map(|(socket, _)| socket).collect();
-            if said.is_empty() && heard.is_empty() && ours.is_empty() && theirs.is_empty() {
+            if sent.is_empty() && received.is_empty() && ours.is_empty() && theirs.is_empty() {
                 break;
             }
-            for (socket, bytes) in said {
-                if let Some(&other) = self.cables.get(&socket) {
+            for (socket, bytes) in sent {
+                if let Some(&other) = self.socket_pairs.get(&socket) {
                     self.peer.receive(other, bytes);
                 }
             }
-            for (socket, bytes) in heard {
-                if let Some(other) = self.ours(socket) {
-                    scene.host.receive(other, bytes);
+            for (socket, bytes) in received {
+                if let Some(other) = self.tested_socket(socket) {
+                    fixture.host.receive(other, bytes);
                 }
             }
             for socket in ours {
-                if let Some(other) = self.cables.remove(&socket) {
+                if let Some(other) = self.socket_pairs.remove(&socket) {
                     self.peer.close(other);
                 }
             }
             for socket in theirs {
-                if let Some(other) = self.ours(socket) {
-                    self.cables.remove(&other);
-                    scene.host.close(other);
+                if let Some(other) = self.tested_socket(socket) {
+                    self.socket_pairs.remove(&other);
+                    fixture.host.close(other);
                 }
             }
         }
-        scene.look();
+        fixture.process_output();
     }
 
-    fn ours(&self, theirs: SocketId) -> Option<SocketId> {
-        self.cables.iter().find(|(_, other)| **other == theirs).map(|(ours, _)| *ours)
+    fn tested_socket(&self, theirs: SocketId) -> Option<SocketId> {
+        self.socket_pairs.iter().find(|(_, other)| **other == theirs).map(|(ours, _)| *ours)
     }
 
     /// Asserts that both disks are identical and hold only data that was legitimately written.
-    fn is_equal(&self, scene: &Scene) {
+    fn assert_identical(&self, fixture: &Fixture) {
         assert_eq!(self.peer.resource.role(), Role::Secondary);
         for volume in 0..self.volumes {
-            let sectors = scene.host.resource.device_sectors(volume);
-            let (ours, theirs) = (&scene.host.disks[volume], &self.peer.disks[volume]);
+            let sectors = fixture.host.resource.device_sectors(volume);
+            let (ours, theirs) = (&fixture.host.disks[volume], &self.peer.disks[volume]);
             let difference = ours.first_difference(theirs, sectors * SECTOR_BYTES);
             assert_eq!(difference, None, "volume {volume} differs");
-            for sector in scene.witness.sectors(volume).filter(|sector| *sector < sectors) {
+            for sector in fixture.oracle.sectors(volume).filter(|sector| *sector < sectors) {
                 let bytes = ours.get(sector * SECTOR_BYTES, SECTOR_BYTES);
-                scene.witness.check(volume, sector, &bytes).unwrap_or_else(|fault| panic!("{fault}"));
+                fixture.oracle.check(volume, sector, &bytes).unwrap_or_else(|fault| panic!("{fault}"));
             }
         }
     }

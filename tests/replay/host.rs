@@ -2,7 +2,7 @@
 //! clock.
 //!
 //! The resource's invariants are checked after each event. The host does not model the peer: the resource's output
-//! waits in [`Host::said`].
+//! waits in [`Host::sent`].
 
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use shimai::replica::settings::{PeerSettings, ResyncSettings, Settings, VolumeSe
 use super::disk::Disk;
 
 /// The most events that one event may cause. More indicate an endless loop.
-const ECHOES_MAX: usize = 100_000;
+const FOLLOW_UP_EVENTS_MAX: usize = 100_000;
 
 /// A resource with its simulated disks, sockets and clock.
 pub struct Host {
@@ -30,21 +30,21 @@ pub struct Host {
     /// The simulated time.
     pub now: Instant,
     /// The bytes that the resource has sent, in order, with their sockets. The caller drains it.
-    pub said: VecDeque<(SocketId, Bytes)>,
+    pub sent: VecDeque<(SocketId, Bytes)>,
     /// Sockets that the resource has closed, and how.
     pub closed: VecDeque<(SocketId, Closing)>,
-    /// If true, the resource's connection attempts wait in `dials` for [`Host::dialled`]. Otherwise they fail.
+    /// If true, the resource's connection attempts wait in `pending_connects` for [`Host::complete_connect`]. Otherwise they fail.
     pub is_reachable: bool,
     /// The number of pending connection attempts.
-    pub dials: u32,
+    pub pending_connects: u32,
     /// The submitted I/O requests, in order. The caller drains it.
-    pub asked: Vec<Request>,
+    pub submitted: Vec<Request>,
     /// The I/O requests that have no reply yet, by id.
     pub waiting: BTreeMap<u64, Request>,
     /// The completed I/O requests with their results, in order.
     pub replies: Vec<(Request, Result<Vec<Bytes>, RequestError>)>,
     /// The results of admin commands, by id.
-    pub answers: BTreeMap<u64, Result<(), String>>,
+    pub command_results: BTreeMap<u64, Result<(), String>>,
     /// The resource's log messages. The caller drains it.
     pub log: Vec<(LogLevel, String)>,
     /// If `Some`, records all disk operations in order.
@@ -54,7 +54,7 @@ pub struct Host {
     actions: Vec<Action>,
     sockets: BTreeMap<SocketId, Socket>,
     next_socket: u64,
-    next_name: u64,
+    next_id: u64,
 }
 
 #[derive(Default)]
@@ -72,14 +72,14 @@ impl Host {
             resource: Resource::new(settings.clone()),
             disks,
             now: Instant::from_nanos(1_000_000_000),
-            said: VecDeque::new(),
+            sent: VecDeque::new(),
             closed: VecDeque::new(),
             is_reachable: false,
-            dials: 0,
-            asked: Vec::new(),
+            pending_connects: 0,
+            submitted: Vec::new(),
             waiting: BTreeMap::new(),
             replies: Vec::new(),
-            answers: BTreeMap::new(),
+            command_results: BTreeMap::new(),
             log: Vec::new(),
             journal: None,
             settings,
@@ -87,7 +87,7 @@ impl Host {
             actions: Vec::new(),
             sockets: BTreeMap::new(),
             next_socket: 0,
-            next_name: 0,
+            next_id: 0,
         };
         host.begin();
         host
@@ -98,8 +98,8 @@ impl Host {
         self.resource = Resource::new(self.settings.clone());
         self.sockets.clear();
         self.waiting.clear();
-        self.said.clear();
-        self.dials = 0;
+        self.sent.clear();
+        self.pending_connects = 0;
         self.begin();
     }
 
@@ -142,8 +142,8 @@ impl Host {
     }
 
     /// Completes a pending connection attempt and returns its socket id.
-    pub fn dialled(&mut self) -> SocketId {
-        self.dials -= 1;
+    pub fn complete_connect(&mut self) -> SocketId {
+        self.pending_connects -= 1;
         let socket = self.open();
         self.handle(Event::Dialled { peer: 0, socket });
         socket
@@ -187,9 +187,9 @@ impl Host {
 
     /// Submits an admin command and returns its id.
     pub fn command(&mut self, command: Command) -> u64 {
-        self.next_name += 1;
-        self.handle(Event::Command { id: CommandId(self.next_name), command });
-        self.next_name
+        self.next_id += 1;
+        self.handle(Event::Command { id: CommandId(self.next_id), command });
+        self.next_id
     }
 
     /// Submits an I/O request for `block`, unless it is beyond the device. `what` selects the kind and FUA. Every write
@@ -197,18 +197,18 @@ impl Host {
     pub fn request(&mut self, block: u64, what: u8) {
         let range = SectorRange { start: Sector(block * 8), sectors: 8 };
         let (start, fua) = (range.start, what & 8 != 0);
-        self.next_name += 1;
+        self.next_id += 1;
         let kind = match what % 8 {
             0 => RequestKind::Read(range),
             1 => RequestKind::Flush,
             2 => RequestKind::Trim { range, fua },
             3 => RequestKind::WriteZeroes { range, may_unmap: fua, fua },
-            _ => RequestKind::Write { start, payload: Bytes::from(self.next_name.to_be_bytes().repeat(512)), fua },
+            _ => RequestKind::Write { start, payload: Bytes::from(self.next_id.to_be_bytes().repeat(512)), fua },
         };
         if range.end().0 <= self.resource.device_sectors(0) {
-            let request = Request { id: RequestId(self.next_name), volume: 0, kind };
-            self.waiting.insert(self.next_name, request.clone());
-            self.asked.push(request.clone());
+            let request = Request { id: RequestId(self.next_id), volume: 0, kind };
+            self.waiting.insert(self.next_id, request.clone());
+            self.submitted.push(request.clone());
             self.handle(Event::Request(request));
         }
     }
@@ -216,10 +216,10 @@ impl Host {
     /// Handles an event and all events that it causes.
     pub fn handle(&mut self, event: Event) {
         self.events.push_back(event);
-        let mut echoes = 0;
+        let mut follow_ups = 0;
         while let Some(event) = self.events.pop_front() {
-            echoes += 1;
-            assert!(echoes < ECHOES_MAX, "the resource does not come to rest");
+            follow_ups += 1;
+            assert!(follow_ups < FOLLOW_UP_EVENTS_MAX, "the resource does not come to rest");
             if self.is_stale(&event) {
                 continue;
             }
@@ -248,7 +248,7 @@ impl Host {
                 self.journal.iter_mut().for_each(|journal| journal.push(operation.clone()));
                 self.events.push_back(Event::Disk { ticket, result });
             }
-            Action::Dial { .. } if self.is_reachable => self.dials += 1,
+            Action::Dial { .. } if self.is_reachable => self.pending_connects += 1,
             Action::Dial { peer } => {
                 self.events.push_back(Event::DialFailed { peer, reason: "nobody is there".to_owned() });
             }
@@ -256,7 +256,7 @@ impl Host {
                 if let Some(state) = self.sockets.get_mut(&socket) {
                     for bytes in [Some(head), payload].into_iter().flatten() {
                         state.sent += bytes.len() as u64;
-                        self.said.push_back((socket, bytes));
+                        self.sent.push_back((socket, bytes));
                     }
                     self.events.push_back(Event::Sent { socket, total: state.sent });
                 }
@@ -274,9 +274,9 @@ impl Host {
                 self.replies.push((request, result));
             }
             Action::Answer { id, result } => {
-                self.answers.insert(id.0, result.map_err(|refusal| format!("{refusal:?}")));
+                self.command_results.insert(id.0, result.map_err(|refusal| format!("{refusal:?}")));
             }
-            Action::Log { level, sentence } => self.log.push((level, sentence)),
+            Action::Log { level, sentence: message } => self.log.push((level, message)),
             Action::Remember { ticket, .. } => self.events.push_back(Event::Disk { ticket, result: Ok(Bytes::new()) }),
             Action::Measure { volume } => {
                 let bytes = self.disks[volume].bytes();

@@ -33,10 +33,10 @@ use std::time::Duration;
 use shimai::replica::event::Command;
 use shimai::wire::framing::Stream;
 
-use conversation::{Conversation, Line};
-use harm::Saying;
+use conversation::{CapturedPacket, Recording};
+use harm::Mutation;
 use host::Host;
-use puppet::Scene;
+use puppet::Fixture;
 use rng::Rng;
 
 /// An unoptimised build is too slow for all cases, so it runs one in this many. `cargo xtask test` runs all of them.
@@ -46,58 +46,58 @@ const SAMPLING: usize = if cfg!(debug_assertions) { 37 } else { 1 };
 const RUNS: u64 = 4_000 / SAMPLING as u64;
 
 /// Returns both sides of every capture.
-fn conversations() -> &'static [Conversation] {
-    static ALL: OnceLock<Vec<Conversation>> = OnceLock::new();
+fn recordings() -> &'static [Recording] {
+    static ALL: OnceLock<Vec<Recording>> = OnceLock::new();
     ALL.get_or_init(|| {
-        let files = capture::FILES.iter().flat_map(|file| [0, 1].map(|node| Conversation::of(file, node)));
-        files.filter(|conversation| !conversation.lines.is_empty()).collect()
+        let files = capture::FILES.iter().flat_map(|file| [0, 1].map(|node| Recording::load(file, node)));
+        files.filter(|recording| !recording.packets.is_empty()).collect()
     })
 }
 
 /// Returns one sample packet per command and stream, in the header format of `version`.
-fn exemplars(version: u32) -> Vec<&'static Line> {
+fn sample_packets(version: u32) -> Vec<&'static CapturedPacket> {
     let kind = |version: u32| (version >= 100, version >= 95);
     let mut found = BTreeMap::new();
-    for conversation in conversations().iter().filter(|other| kind(other.version) == kind(version)) {
-        for line in &conversation.lines {
-            found.entry((line.command, line.stream as usize)).or_insert(line);
+    for recording in recordings().iter().filter(|other| kind(other.version) == kind(version)) {
+        for captured in &recording.packets {
+            found.entry((captured.command, captured.stream as usize)).or_insert(captured);
         }
     }
     found.into_values().collect()
 }
 
-/// Returns a fresh resource that matches the start of `conversation`.
-fn scene(conversation: &Conversation) -> Scene {
-    Scene::new(Host::new(conversation.settings(), conversation.disks()))
+/// Returns a fresh resource that matches the start of `recording`.
+fn fixture_for(recording: &Recording) -> Fixture {
+    Fixture::new(Host::new(recording.settings(), recording.disks()))
 }
 
 /// Sends a captured packet on its stream, opening a new socket if it belongs to a new connection.
-fn say(scene: &mut Scene, links: &mut [Option<usize>; 2], line: &Line) {
-    let link = &mut links[line.stream as usize];
-    if *link != Some(line.link) {
-        *link = Some(line.link);
-        scene.open(line.stream);
+fn send(fixture: &mut Fixture, links: &mut [Option<usize>; 2], captured: &CapturedPacket) {
+    let link = &mut links[captured.stream as usize];
+    if *link != Some(captured.link) {
+        *link = Some(captured.link);
+        fixture.open(captured.stream);
     }
-    scene.say(line.stream, line.bytes.clone());
+    fixture.send(captured.stream, captured.bytes.clone());
 }
 
 /// Applies one random event between packets: I/O, passing time, an admin command, a restart, or toggling replies.
-fn meanwhile(rng: &mut Rng, scene: &mut Scene) {
+fn random_event(rng: &mut Rng, fixture: &mut Fixture) {
     match rng.below(12) {
-        0..=5 => scene.request(rng.below(64), rng.next() as u8),
-        6 | 7 => scene.pass(Duration::from_millis(rng.spread(1, 400))),
-        8 => scene.pass(Duration::from_millis(rng.spread(1, 20_000))),
-        9 => drop(scene.host.command(order(rng))),
-        10 => scene.is_polite = !scene.is_polite,
+        0..=5 => fixture.request(rng.below(64), rng.next() as u8),
+        6 | 7 => fixture.advance_clock(Duration::from_millis(rng.spread(1, 400))),
+        8 => fixture.advance_clock(Duration::from_millis(rng.spread(1, 20_000))),
+        9 => drop(fixture.host.command(random_command(rng))),
+        10 => fixture.sends_replies = !fixture.sends_replies,
         _ if rng.below(20) == 0 => {
-            scene.restart();
+            fixture.restart();
         }
         _ => {}
     }
-    scene.look();
+    fixture.process_output();
 }
 
-fn order(rng: &mut Rng) -> Command {
+fn random_command(rng: &mut Rng) -> Command {
     match rng.below(16) {
         0..=2 => Command::Primary { force: false },
         3 => Command::Primary { force: true },
@@ -115,58 +115,58 @@ fn order(rng: &mut Rng) -> Command {
 }
 
 /// Replays one mutated capture, and checks that the resource recovers.
-fn play(seed: u64) {
+fn replay(seed: u64) {
     let mut rng = Rng::new(seed);
-    let all = conversations();
-    let conversation = &all[rng.below(all.len() as u64) as usize];
-    let others = exemplars(conversation.version);
-    let mut scene = scene(conversation);
-    scene.is_polite = rng.below(2) == 0;
-    let harms = [300, 60, 15][rng.below(3) as usize];
+    let all = recordings();
+    let recording = &all[rng.below(all.len() as u64) as usize];
+    let others = sample_packets(recording.version);
+    let mut fixture = fixture_for(recording);
+    fixture.sends_replies = rng.below(2) == 0;
+    let mutation_count = [300, 60, 15][rng.below(3) as usize];
     let events = [200, 20, 5][rng.below(3) as usize];
     if rng.below(2) == 0 {
-        scene.host.command(Command::Primary { force: false });
+        fixture.host.command(Command::Primary { force: false });
     }
     let mut links = [None; 2];
-    let mut late: Vec<(u64, Line)> = Vec::new();
+    let mut late: Vec<(u64, CapturedPacket)> = Vec::new();
     let (mut at, mut repeats) = (0, 0);
-    while at < conversation.lines.len() {
-        let line = &conversation.lines[at];
+    while at < recording.packets.len() {
+        let captured = &recording.packets[at];
         at += 1;
         late.iter_mut().for_each(|(wait, _)| *wait = wait.saturating_sub(1));
-        while let Some(place) = late.iter().position(|(wait, _)| *wait == 0) {
-            let (_, line) = late.remove(place);
-            say(&mut scene, &mut links, &line);
+        while let Some(position) = late.iter().position(|(wait, _)| *wait == 0) {
+            let (_, captured) = late.remove(position);
+            send(&mut fixture, &mut links, &captured);
         }
         if rng.below(events) == 0 {
-            meanwhile(&mut rng, &mut scene);
+            random_event(&mut rng, &mut fixture);
         }
-        if rng.below(harms) != 0 {
-            say(&mut scene, &mut links, line);
+        if rng.below(mutation_count) != 0 {
+            send(&mut fixture, &mut links, captured);
             continue;
         }
-        for saying in harm::harm(&mut rng, line, &others) {
-            match saying {
-                Saying::Bytes(stream, bytes) => scene.say(stream, bytes),
-                Saying::Later(lines) => late.push((lines, line.clone())),
-                Saying::Cut(bytes) => {
-                    scene.say(line.stream, bytes);
-                    scene.close(line.stream);
+        for mutation in harm::mutate(&mut rng, captured, &others) {
+            match mutation {
+                Mutation::Bytes(stream, bytes) => fixture.send(stream, bytes),
+                Mutation::Later(lines) => late.push((lines, captured.clone())),
+                Mutation::Cut(bytes) => {
+                    fixture.send(captured.stream, bytes);
+                    fixture.close(captured.stream);
                 }
-                Saying::Close => scene.close(line.stream),
-                Saying::Again if repeats < 3 => {
-                    [Stream::Data, Stream::Meta].into_iter().for_each(|stream| scene.close(stream));
+                Mutation::Close => fixture.close(captured.stream),
+                Mutation::Restart if repeats < 3 => {
+                    [Stream::Data, Stream::Meta].into_iter().for_each(|stream| fixture.close(stream));
                     (at, repeats, links) = (0, repeats + 1, [None; 2]);
                 }
-                Saying::Again => {}
+                Mutation::Restart => {}
             }
         }
     }
-    heal::heal(scene);
+    heal::check_recovery(fixture);
 }
 
 fn run(seed: u64) -> Result<(), u64> {
-    catch_unwind(AssertUnwindSafe(|| play(seed))).map_err(|_| {
+    catch_unwind(AssertUnwindSafe(|| replay(seed))).map_err(|_| {
         eprintln!("SHIMAI_REPLAY_SEED={seed} plays it again");
         seed
     })
@@ -176,7 +176,7 @@ fn run(seed: u64) -> Result<(), u64> {
 fn resource_recovers_from_mutated_captures() {
     let number = |name| std::env::var(name).ok().map(|text: String| text.parse::<u64>().expect("a number"));
     if let Some(seed) = number("SHIMAI_REPLAY_SEED") {
-        return play(seed);
+        return replay(seed);
     }
     let runs = number("SHIMAI_REPLAY_RUNS").unwrap_or(RUNS);
     let half = |first: u64| (first..=runs).step_by(2).filter_map(|seed| run(seed).err()).collect::<Vec<_>>();
@@ -192,15 +192,15 @@ fn resource_recovers_from_mutated_captures() {
 #[test]
 fn unmodified_captures_reach_connected_and_resync_states() {
     let mut states = BTreeSet::new();
-    for conversation in conversations() {
-        let mut scene = scene(conversation);
+    for recording in recordings() {
+        let mut fixture = fixture_for(recording);
         let mut links = [None; 2];
-        for line in &conversation.lines {
-            say(&mut scene, &mut links, line);
-            let facts = scene.host.resource.volume_facts(0);
+        for captured in &recording.packets {
+            send(&mut fixture, &mut links, captured);
+            let facts = fixture.host.resource.volume_facts(0);
             states.insert(format!("{} {}", facts.connection, facts.disk));
         }
-        assert!(scene.heard > 5, "{}: {} packets were heard", conversation.name, scene.heard);
+        assert!(fixture.received_packets > 5, "{}: {} packets were heard", recording.name, fixture.received_packets);
     }
     for state in ["Connected UpToDate", "SyncSource UpToDate", "SyncTarget Inconsistent", "WFSyncUUID Inconsistent"] {
         assert!(states.contains(state), "{state} is not among {states:?}");
@@ -212,27 +212,28 @@ fn unmodified_captures_reach_connected_and_resync_states() {
 fn resource_recovers_from_every_packet_in_every_state() {
     let mut seen = BTreeSet::new();
     let mut cases: Vec<(usize, usize)> = Vec::new();
-    for (number, conversation) in conversations().iter().enumerate() {
-        let mut scene = scene(conversation);
+    for (number, recording) in recordings().iter().enumerate() {
+        let mut fixture = fixture_for(recording);
         let mut links = [None; 2];
-        for (at, line) in conversation.lines.iter().enumerate() {
-            say(&mut scene, &mut links, line);
-            let facts = scene.host.resource.volume_facts(0);
-            let open = [Stream::Data, Stream::Meta].map(|stream| scene.is_open(stream));
-            let state = (facts.connection.number(), facts.disk.number(), facts.peer_disk.number(), line.command, open);
-            let dialect = (conversation.version >= 100, conversation.version >= 95);
+        for (at, captured) in recording.packets.iter().enumerate() {
+            send(&mut fixture, &mut links, captured);
+            let facts = fixture.host.resource.volume_facts(0);
+            let open = [Stream::Data, Stream::Meta].map(|stream| fixture.is_open(stream));
+            let state =
+                (facts.connection.number(), facts.disk.number(), facts.peer_disk.number(), captured.command, open);
+            let dialect = (recording.version >= 100, recording.version >= 95);
             if open[0] && seen.insert((state, dialect)) {
                 cases.push((number, at));
             }
         }
     }
     let runs = cases.iter().flat_map(|&(number, at)| {
-        exemplars(conversations()[number].version).into_iter().map(move |line| (number, at, line))
+        sample_packets(recordings()[number].version).into_iter().map(move |captured| (number, at, captured))
     });
     let runs: Vec<_> = runs.step_by(SAMPLING).collect();
     let half = |first: usize| {
-        let failed = |&&(number, at, line): &&(usize, usize, &Line)| {
-            catch_unwind(AssertUnwindSafe(|| interrupt(&conversations()[number], at, line))).is_err()
+        let failed = |&&(number, at, captured): &&(usize, usize, &CapturedPacket)| {
+            catch_unwind(AssertUnwindSafe(|| interrupt(&recordings()[number], at, captured))).is_err()
         };
         runs.iter().skip(first).step_by(2).filter(failed).collect::<Vec<_>>()
     };
@@ -244,48 +245,50 @@ fn resource_recovers_from_every_packet_in_every_state() {
     let failed: Vec<String> = failed
         .into_iter()
         .flatten()
-        .map(|(number, at, line)| {
-            format!("{}, command {:#x} after line {at}", conversations()[*number].name, line.command)
+        .map(|(number, at, captured)| {
+            format!("{}, command {:#x} after line {at}", recordings()[*number].name, captured.command)
         })
         .collect();
     assert!(failed.is_empty(), "{failed:#?}");
 }
 
-fn interrupt(conversation: &Conversation, at: usize, word: &Line) {
-    let mut scene = scene(conversation);
+fn interrupt(recording: &Recording, at: usize, injected: &CapturedPacket) {
+    let mut fixture = fixture_for(recording);
     let mut links = [None; 2];
-    for line in &conversation.lines[..=at] {
-        say(&mut scene, &mut links, line);
+    for captured in &recording.packets[..=at] {
+        send(&mut fixture, &mut links, captured);
     }
-    scene.say(word.stream, word.bytes.clone());
-    for line in conversation.lines[at + 1..].iter().take(6) {
-        say(&mut scene, &mut links, line);
+    fixture.send(injected.stream, injected.bytes.clone());
+    for captured in recording.packets[at + 1..].iter().take(6) {
+        send(&mut fixture, &mut links, captured);
     }
-    heal::heal(scene);
+    heal::check_recovery(fixture);
 }
 
 /// An unknown optional packet is skipped. An unknown mandatory one closes the connection with a logged reason.
 #[test]
 fn unknown_packets_are_skipped_or_refused_with_a_reason() {
-    for conversation in conversations() {
-        let line =
-            conversation.lines.iter().rfind(|line| line.command == shimai::wire::command::Command::State.number());
-        let Some(line) = line else { continue };
+    for recording in recordings() {
+        let captured = recording
+            .packets
+            .iter()
+            .rfind(|captured| captured.command == shimai::wire::command::Command::State.number());
+        let Some(captured) = captured else { continue };
         let of_drbd_9 = (0x2e..=0x30).chain([0x35]).chain(0x40..=0x48).map(|command| (command, false));
         for (command, is_optional) in [(0x1f3, true), (0x7e, false)].into_iter().chain(of_drbd_9) {
-            let mut scene = scene(conversation);
+            let mut fixture = fixture_for(recording);
             let mut links = [None; 2];
-            let before = |other: &&Line| other.link == 0 && !std::ptr::eq(*other, line);
-            let first = conversation.lines.iter().take_while(before).take(12);
-            first.for_each(|line| say(&mut scene, &mut links, line));
-            if !scene.is_open(Stream::Data) || !scene.is_open(Stream::Meta) {
+            let before = |other: &&CapturedPacket| other.link == 0 && !std::ptr::eq(*other, captured);
+            let first = recording.packets.iter().take_while(before).take(12);
+            first.for_each(|captured| send(&mut fixture, &mut links, captured));
+            if !fixture.is_open(Stream::Data) || !fixture.is_open(Stream::Meta) {
                 continue;
             }
-            let log = scene.log.len();
-            scene.say(Stream::Data, harm::with_command(line, command));
-            let said = scene.log[log..].join("\n");
-            assert_eq!(scene.is_open(Stream::Data), is_optional, "{}: {said}", conversation.name);
-            assert!(is_optional || said.contains(&format!("{command:#06x}")), "{}: {said}", conversation.name);
+            let log = fixture.log.len();
+            fixture.send(Stream::Data, harm::with_command(captured, command));
+            let messages = fixture.log[log..].join("\n");
+            assert_eq!(fixture.is_open(Stream::Data), is_optional, "{}: {messages}", recording.name);
+            assert!(is_optional || messages.contains(&format!("{command:#06x}")), "{}: {messages}", recording.name);
         }
     }
 }

@@ -12,26 +12,26 @@ use shimai::wire::framing::{Features, PacketReader, Stream};
 use shimai::wire::packet::{BlockAck, BlockRequest, ConnectionFeatures, Packet, ReadReply};
 
 use crate::host::Host;
-use crate::witness::Witness;
+use crate::witness::Oracle;
 
 /// A resource under test, with a scripted peer and a checker for its data.
-pub(crate) struct Scene {
+pub(crate) struct Fixture {
     pub(crate) host: Host,
-    pub(crate) witness: Witness,
+    pub(crate) oracle: Oracle,
     /// The scripted peer's data and meta sockets.
     pub(crate) ends: [Option<End>; 2],
     /// The negotiated protocol version and features.
     agreed: Option<(u32, Features)>,
     /// If true, the scripted peer replies to the resource's requests.
-    pub(crate) is_polite: bool,
+    pub(crate) sends_replies: bool,
     /// The number of packets decoded from the resource.
-    pub(crate) heard: usize,
+    pub(crate) received_packets: usize,
     /// The resource's log messages.
     pub(crate) log: Vec<String>,
     /// True once a real peer has replaced the scripted one.
-    has_left: bool,
-    /// True if the resource had an established connection at the last `look`.
-    was_linked: bool,
+    is_replaced: bool,
+    /// True if the resource had an established connection at the last `process_output`.
+    was_connected: bool,
     replies: usize,
     /// The number of writes from the resource since its last barrier.
     writes: u32,
@@ -41,28 +41,28 @@ pub(crate) struct Scene {
 pub(crate) struct End {
     socket: SocketId,
     /// Decodes the scripted peer's output, as the resource does.
-    mouth: PacketReader,
+    sent_reader: PacketReader,
     /// Decodes the resource's output.
-    ear: PacketReader,
+    received_reader: PacketReader,
     /// True if the resource's next packet uses the negotiated header format.
     is_past_features: bool,
     /// True once the scripted peer has sent the initial packet of the meta stream.
-    is_named: bool,
+    has_sent_initial: bool,
 }
 
-impl Scene {
+impl Fixture {
     pub(crate) fn new(host: Host) -> Self {
-        let (witness, ends) = (Witness::default(), [None, None]);
+        let (oracle, ends) = (Oracle::default(), [None, None]);
         Self {
             host,
-            witness,
+            oracle,
             ends,
             agreed: None,
-            is_polite: false,
-            heard: 0,
+            sends_replies: false,
+            received_packets: 0,
             log: Vec::new(),
-            has_left: false,
-            was_linked: false,
+            is_replaced: false,
+            was_connected: false,
             replies: 0,
             writes: 0,
         }
@@ -77,102 +77,103 @@ impl Scene {
         self.close(stream);
         if stream == Stream::Data {
             self.agreed = None;
-            self.witness.new_link();
+            self.oracle.new_link();
         }
         let socket = self.host.accept();
-        let (mouth, ear) = (PacketReader::new(stream), PacketReader::new(stream));
+        let (sent_reader, received_reader) = (PacketReader::new(stream), PacketReader::new(stream));
         let is_past_features = stream == Stream::Meta;
-        self.ends[stream as usize] = Some(End { socket, mouth, ear, is_past_features, is_named: false });
-        self.tune();
+        self.ends[stream as usize] =
+            Some(End { socket, sent_reader, received_reader, is_past_features, has_sent_initial: false });
+        self.set_reader_versions();
     }
 
     /// Submits an application request for `block`.
     pub(crate) fn request(&mut self, block: u64, what: u8) {
         self.host.request(block, what);
-        self.look();
+        self.process_output();
     }
 
     /// Simulates a crash and restart of the resource's process.
     pub(crate) fn restart(&mut self) {
         self.ends = [None, None];
         self.host.restart();
-        self.look();
+        self.process_output();
     }
 
     /// Closes the scripted peer's sockets, so that a real peer can replace it.
-    pub(crate) fn leave(&mut self) {
+    pub(crate) fn disconnect(&mut self) {
         [Stream::Data, Stream::Meta].into_iter().for_each(|stream| self.close(stream));
-        self.has_left = true;
+        self.is_replaced = true;
     }
 
     pub(crate) fn close(&mut self, stream: Stream) {
         if let Some(end) = self.ends[stream as usize].take() {
             self.host.close(end.socket);
         }
-        self.look();
+        self.process_output();
     }
 
     /// Sends bytes to the resource on `stream`, if that socket is open.
-    pub(crate) fn say(&mut self, stream: Stream, bytes: Bytes) {
+    pub(crate) fn send(&mut self, stream: Stream, bytes: Bytes) {
         let Some(end) = &mut self.ends[stream as usize] else { return };
         if !self.host.is_open(end.socket) {
             return;
         }
-        end.mouth.push(bytes.clone());
-        let (mut agreed, mut words) = (None, Vec::new());
-        while let Ok(Some((volume, packet))) = end.mouth.next() {
+        end.sent_reader.push(bytes.clone());
+        let (mut agreed, mut packets) = (None, Vec::new());
+        while let Ok(Some((volume, packet))) = end.sent_reader.next() {
             match &packet {
                 Packet::InitialMeta => {
-                    end.is_named = true;
+                    end.has_sent_initial = true;
                     if let Some((version, features)) = self.agreed {
-                        end.mouth.agree(version, features);
+                        end.sent_reader.agree(version, features);
                     }
                 }
                 Packet::ConnectionFeatures(theirs) => {
                     agreed = ConnectionFeatures::OURS.agree(theirs).ok();
                     if let Some((version, features)) = agreed {
-                        end.mouth.agree(version, features);
+                        end.sent_reader.agree(version, features);
                     }
                 }
                 Packet::Protocol(protocol) | Packet::ProtocolUpdate(protocol) => {
-                    end.mouth.set_digest_bytes(digest_bytes(&protocol.integrity_alg));
+                    end.sent_reader.set_digest_bytes(digest_bytes(&protocol.integrity_alg));
                 }
                 _ => {}
             }
-            words.push((volume, packet));
+            packets.push((volume, packet));
         }
         let socket = end.socket;
         if agreed.is_some() {
             self.agreed = agreed;
-            self.tune();
+            self.set_reader_versions();
         }
-        words.iter().for_each(|(volume, packet)| self.witness.hears(usize::from(volume.0), packet));
+        packets.iter().for_each(|(volume, packet)| self.oracle.record_peer_packet(usize::from(volume.0), packet));
         self.host.receive(socket, bytes);
-        self.look();
+        self.process_output();
     }
 
     /// Passes the negotiated version to the readers that are waiting for it.
-    fn tune(&mut self) {
+    fn set_reader_versions(&mut self) {
         let Some((version, features)) = self.agreed else { return };
-        if let Some(meta) = self.ends[Stream::Meta as usize].as_mut().filter(|meta| meta.is_named) {
-            meta.mouth.agree(version, features);
+        if let Some(meta) = self.ends[Stream::Meta as usize].as_mut().filter(|meta| meta.has_sent_initial) {
+            meta.sent_reader.agree(version, features);
         }
         for end in self.ends.iter_mut().flatten().filter(|end| end.is_past_features) {
-            end.ear.agree(version, features);
+            end.received_reader.agree(version, features);
         }
     }
 
     /// Encodes a packet in the negotiated version and sends it.
-    pub(crate) fn say_packet(&mut self, stream: Stream, volume: VolumeNumber, packet: &Packet) {
+    pub(crate) fn send_packet(&mut self, stream: Stream, volume: VolumeNumber, packet: &Packet) {
         let Some((version, features)) = self.agreed else { return };
         let mut bytes = BytesMut::new();
         let payload = packet.encode(version, features, volume, &mut bytes);
         bytes.extend_from_slice(payload.as_deref().unwrap_or_default());
-        self.say(stream, bytes.freeze());
+        self.send(stream, bytes.freeze());
     }
 
     /// Advances the clock by `time`, stopping at each of the resource's deadlines.
-    pub(crate) fn pass(&mut self, time: Duration) {
+    pub(crate) fn advance_clock(&mut self, time: Duration) {
         let until = self.host.now + time;
         for _ in 0..1000 {
             let next = self.host.resource.next_deadline().filter(|deadline| *deadline <= until);
@@ -181,59 +182,61 @@ impl Scene {
                 break;
             }
             self.host.wait(step);
-            self.look();
+            self.process_output();
         }
         self.host.wait(until.max(self.host.now).since(self.host.now));
-        self.look();
+        self.process_output();
     }
 
     /// Processes the resource's output, and checks its replies to application requests.
-    pub(crate) fn look(&mut self) {
+    pub(crate) fn process_output(&mut self) {
         let log = std::mem::take(&mut self.host.log);
-        self.log.extend(log.iter().map(|(_, sentence)| sentence.clone()));
-        self.host.asked.drain(..).for_each(|request| self.witness.asked(&request));
-        self.judge_replies();
-        if self.has_left {
+        self.log.extend(log.iter().map(|(_, message)| message.clone()));
+        self.host.submitted.drain(..).for_each(|request| self.oracle.record_request(&request));
+        self.check_replies();
+        if self.is_replaced {
             return;
         }
         for (socket, _) in std::mem::take(&mut self.host.closed) {
             let was_ours = self.ends.iter().flatten().any(|end| end.socket == socket);
-            let is_said = !log.is_empty() || !self.was_linked;
-            assert!(!was_ours || is_said, "a connection is given up without a word; before: {:?}", self.log.last());
+            let is_sent = !log.is_empty() || !self.was_connected;
+            assert!(!was_ours || is_sent, "a connection is given up without a word; before: {:?}", self.log.last());
         }
-        self.was_linked = self.host.resource.volume_facts(0).connection >= ConnectionState::WfReportParams;
-        let mut words = Vec::new();
-        for (socket, bytes) in std::mem::take(&mut self.host.said) {
+        self.was_connected = self.host.resource.volume_facts(0).connection >= ConnectionState::WfReportParams;
+        let mut packets = Vec::new();
+        for (socket, bytes) in std::mem::take(&mut self.host.sent) {
             let Some(end) = self.ends.iter_mut().flatten().find(|end| end.socket == socket) else { continue };
-            end.ear.push(bytes);
-            while let Some((volume, packet)) = end.ear.next().expect("the machine says what can be understood") {
+            end.received_reader.push(bytes);
+            while let Some((volume, packet)) =
+                end.received_reader.next().expect("the machine says what can be understood")
+            {
                 if let (Packet::ConnectionFeatures(_), agreed) = (&packet, self.agreed) {
                     end.is_past_features = true;
                     if let Some((version, features)) = agreed {
-                        end.ear.agree(version, features);
+                        end.received_reader.agree(version, features);
                     }
                 }
                 if let Packet::Protocol(protocol) | Packet::ProtocolUpdate(protocol) = &packet {
-                    end.ear.set_digest_bytes(digest_bytes(&protocol.integrity_alg));
+                    end.received_reader.set_digest_bytes(digest_bytes(&protocol.integrity_alg));
                 }
-                words.push((volume, packet));
+                packets.push((volume, packet));
             }
         }
-        self.heard += words.len();
-        if self.is_polite {
-            words.into_iter().for_each(|(volume, packet)| self.answer(volume, packet));
+        self.received_packets += packets.len();
+        if self.sends_replies {
+            packets.into_iter().for_each(|(volume, packet)| self.reply_to(volume, packet));
         }
     }
 
-    fn judge_replies(&mut self) {
+    fn check_replies(&mut self) {
         let replies = &self.host.replies[self.replies..];
         for (request, result) in replies {
             match (&request.kind, result) {
                 (RequestKind::Read(range), Ok(pieces)) => {
-                    let verdict = self.witness.check(request.volume, range.start.0, &pieces.concat());
+                    let verdict = self.oracle.check(request.volume, range.start.0, &pieces.concat());
                     verdict.unwrap_or_else(|fault| panic!("a read: {fault}"));
                 }
-                (_, Ok(_)) => self.witness.acknowledged(request, &self.host.waiting),
+                (_, Ok(_)) => self.oracle.acknowledged(request, &self.host.waiting),
                 _ => {}
             }
         }
@@ -241,7 +244,7 @@ impl Scene {
     }
 
     /// Replies to a packet like a cooperative peer with a disk.
-    fn answer(&mut self, volume: VolumeNumber, packet: Packet) {
+    fn reply_to(&mut self, volume: VolumeNumber, packet: Packet) {
         let ack = |sector: Sector, block_id, bytes: usize, sequence| BlockAck {
             sector,
             block_id,
@@ -281,7 +284,7 @@ impl Scene {
             Packet::Ping => (Stream::Meta, Packet::PingAck),
             _ => return,
         };
-        self.say_packet(stream, volume, &packet);
+        self.send_packet(stream, volume, &packet);
     }
 }
 

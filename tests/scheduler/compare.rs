@@ -5,14 +5,14 @@ use std::time::SystemTime;
 
 use shimai::cluster;
 use shimai::cluster::cib::{Cib, Element};
-use shimai::cluster::status::Moment;
+use shimai::cluster::status::Timestamp;
 
-use crate::facts::Facts;
+use crate::facts::PlanFacts;
 use crate::forms;
-use crate::generator::{SCHEMA, World};
+use crate::generator::{RandomCluster, SCHEMA};
 use crate::known::{self, Case};
 use crate::oracle;
-use crate::scribe::Scribe;
+use crate::scribe::HistoryBuilder;
 use crate::shrink;
 
 /// The number of rounds per cluster.
@@ -23,19 +23,19 @@ const FORMS_SEED_MAX: u64 = 300;
 
 /// The results of all rounds of one cluster.
 #[derive(Debug, Default)]
-pub(crate) struct Life {
+pub(crate) struct ClusterResult {
     /// The number of rounds in which the plans were equal.
     pub(crate) equal: usize,
     /// The name of the known difference in each round that had one.
     pub(crate) known: Vec<&'static str>,
     /// True if Pacemaker declared its own plan invalid, which ended the comparison.
-    pub(crate) is_cut_short: bool,
+    pub(crate) ended_early: bool,
     pub(crate) difference: Option<String>,
 }
 
 /// The result of comparing two plans.
 #[derive(Debug)]
-pub(crate) enum Verdict {
+pub(crate) enum Comparison {
     Equal,
     /// The plans show the known difference with this name.
     Known(&'static str),
@@ -44,51 +44,51 @@ pub(crate) enum Verdict {
 }
 
 /// Runs the rounds of cluster `seed`, stopping at the first unknown difference.
-pub(crate) fn live(seed: u64) -> Life {
-    let folder = crate::folder(seed);
-    let mut life = Life::default();
-    let mut world = World::new(seed);
-    let mut scribe = Scribe::default();
+pub(crate) fn run_cluster(seed: u64) -> ClusterResult {
+    let dir = crate::case_directory(seed);
+    let mut result = ClusterResult::default();
+    let mut cluster = RandomCluster::new(seed);
+    let mut history = HistoryBuilder::default();
     let mut status = String::from("<status/>");
     for round in 0..ROUNDS {
-        match live_round(&mut world, &mut scribe, &status, &folder, (seed, round), &mut life) {
+        match run_round(&mut cluster, &mut history, &status, &dir, (seed, round), &mut result) {
             Ok(Some(next)) => status = next,
             Ok(None) => {
-                life.is_cut_short = true;
+                result.ended_early = true;
                 break;
             }
             Err(difference) => {
-                life.difference = Some(format!("round {round}, {}: {difference}", folder.display()));
-                return life;
+                result.difference = Some(format!("round {round}, {}: {difference}", dir.display()));
+                return result;
             }
         }
     }
-    let _ = std::fs::remove_dir_all(&folder);
-    life
+    let _ = std::fs::remove_dir_all(&dir);
+    result
 }
 
 /// Runs one round and returns the resulting CIB status, or `None` if Pacemaker's own plan is invalid.
-fn live_round(
-    world: &mut World,
-    scribe: &mut Scribe,
+fn run_round(
+    cluster: &mut RandomCluster,
+    history: &mut HistoryBuilder,
     status: &str,
-    folder: &Path,
+    dir: &Path,
     (seed, round): (u64, usize),
-    life: &mut Life,
+    result: &mut ClusterResult,
 ) -> Result<Option<String>, String> {
-    let file = |name: &str| folder.join(format!("{round}-{name}.xml"));
+    let file = |name: &str| dir.join(format!("{round}-{name}.xml"));
     let (plain, input, output) = (file("plain"), file("input"), file("output"));
-    let events = if round == 0 { world.begin() } else { world.change() };
-    write(&plain, &world.cib(status, round == 0))?;
+    let events = if round == 0 { cluster.initial_events() } else { cluster.apply_random_changes() };
+    write(&plain, &cluster.cib(status, round == 0))?;
     oracle::inject(&plain, &events, &input)?;
     // Skip further schema validation, which takes longer than scheduling.
-    let known = scribe.correct(world, status, &read(&input)?).replacen(SCHEMA, "none", 1);
+    let known = history.correct(cluster, status, &read(&input)?).replacen(SCHEMA, "none", 1);
     write(&input, &known)?;
-    let Some((theirs, verdict)) = compare(&known, &input, &output)? else { return Ok(None) };
-    match verdict {
-        Verdict::Equal => life.equal += 1,
-        Verdict::Known(name) => life.known.push(name),
-        Verdict::Differs(difference) => {
+    let Some((theirs, comparison)) = compare(&known, &input, &output)? else { return Ok(None) };
+    match comparison {
+        Comparison::Equal => result.equal += 1,
+        Comparison::Known(name) => result.known.push(name),
+        Comparison::Differs(difference) => {
             if std::env::var_os("SHIMAI_SCHEDULER_SHRINK").is_some() {
                 shrink::shrink(&known, &file("small"))?;
             }
@@ -98,12 +98,12 @@ fn live_round(
     if matches!(round, 2 | 4) && seed <= crate::number("SHIMAI_SCHEDULER_FORMS", FORMS_SEED_MAX) {
         compare_forms(&known, seed * 8 + round as u64, &file("forms"))?;
     }
-    let actual = match world.failing(&theirs) {
-        Some(failing) => oracle::decide(&input, Some(&failing), &output)?,
+    let actual = match cluster.pick_failing_action(&theirs) {
+        Some(failing) => oracle::schedule(&input, Some(&failing), &output)?,
         None => Some(theirs),
     };
     let Some(actual) = actual else { return Ok(None) };
-    world.learn(&actual);
+    cluster.record_placement(&actual);
     let after = read(&output)?;
     let begin = after.find("<status").ok_or("there is no status")?;
     let end = after.find("</cib>").ok_or("there is no end")?;
@@ -115,7 +115,7 @@ fn compare_forms(text: &str, seed: u64, input: &Path) -> Result<(), String> {
     let text = forms::rewrite(text, seed)?;
     write(input, &text)?;
     match compare(&text, input, &input.with_extension("out"))? {
-        Some((_, Verdict::Differs(difference))) if difference.starts_with("  after") => {
+        Some((_, Comparison::Differs(difference))) if difference.starts_with("  after") => {
             Err(format!("{}\n{difference}", input.display()))
         }
         _ => Ok(()),
@@ -124,16 +124,16 @@ fn compare_forms(text: &str, seed: u64, input: &Path) -> Result<(), String> {
 
 /// Schedules the CIB `text`, also stored in `input`, with both schedulers. Returns Pacemaker's result and the verdict,
 /// or `None` if its plan is invalid.
-pub(crate) fn compare(text: &str, input: &Path, output: &Path) -> Result<Option<(Facts, Verdict)>, String> {
-    let Some(theirs) = oracle::decide(input, None, output)? else { return Ok(None) };
-    let ours = decide(text)?;
+pub(crate) fn compare(text: &str, input: &Path, output: &Path) -> Result<Option<(PlanFacts, Comparison)>, String> {
+    let Some(theirs) = oracle::schedule(input, None, output)? else { return Ok(None) };
+    let ours = schedule(text)?;
     let difference = ours.difference(&theirs);
     if difference.is_empty() {
-        return Ok(Some((theirs, Verdict::Equal)));
+        return Ok(Some((theirs, Comparison::Equal)));
     }
     let cib = Element::parse(text).map_err(|error| error.to_string())?;
     let name = known::name(&Case { cib: &cib, ours: &ours, theirs: &theirs });
-    Ok(Some((theirs, name.map_or(Verdict::Differs(difference), Verdict::Known))))
+    Ok(Some((theirs, name.map_or(Comparison::Differs(difference), Comparison::Known))))
 }
 
 fn read(path: &Path) -> Result<String, String> {
@@ -144,11 +144,11 @@ pub(crate) fn write(path: &Path, text: &str) -> Result<(), String> {
     std::fs::write(path, text).map_err(|error| format!("{}: {error}", path.display()))
 }
 
-fn decide(text: &str) -> Result<Facts, String> {
-    let now = Moment(now());
+fn schedule(text: &str) -> Result<PlanFacts, String> {
+    let now = Timestamp(now());
     let cib = Cib::read(text, now).map_err(|error| format!("the import refuses it: {error}"))?.cib;
     let now = cib.taken.unwrap_or(now);
-    Ok(Facts::of(&cluster::schedule(&cib.configuration, &cib.status, now)))
+    Ok(PlanFacts::of(&cluster::schedule(&cib.configuration, &cib.status, now)))
 }
 
 /// Returns the real Unix time. `crm_simulate` stamps results with it, so the other inputs must use it too.

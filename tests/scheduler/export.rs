@@ -53,7 +53,7 @@ alert recipient add mail value=ops@example.org
 fn an_exported_cib_is_valid() {
     crate::oracle::ensure_installed();
     let change = words::load(&Configuration::default(), CLUSTER).expect("it makes sense");
-    let path = crate::folder(0).join("exported.xml");
+    let path = crate::case_directory(0).join("exported.xml");
     // crm_verify would warn about nodes that are not online.
     let node = |(place, name): (usize, &str)| {
         let state = "in_ccm=\"true\" crmd=\"online\" join=\"member\" expected=\"member\"";
@@ -65,6 +65,6 @@ fn an_exported_cib_is_valid() {
         cib::write(&change.configuration).replace("<status/>", &status).replace("<cib ", "<cib have-quorum=\"1\" ");
     std::fs::write(&path, text).expect("it can be written");
     let output = Command::new("crm_verify").args(["-V", "-x"]).arg(&path).output().expect("it is installed");
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && said.trim().is_empty(), "{}: {said}", path.display());
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && stderr.trim().is_empty(), "{}: {stderr}", path.display());
 }

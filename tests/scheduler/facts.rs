@@ -11,7 +11,7 @@ pub(crate) type Action = (String, String, String);
 
 /// The comparable result of one scheduler run.
 #[derive(Debug, Default)]
-pub(crate) struct Facts {
+pub(crate) struct PlanFacts {
     /// The (service, role, node) of everything that runs after the plan.
     pub(crate) after: BTreeSet<(String, String, String)>,
     pub(crate) actions: BTreeSet<Action>,
@@ -23,7 +23,7 @@ pub(crate) struct Facts {
     pub(crate) order: BTreeSet<(Action, Action)>,
 }
 
-impl Facts {
+impl PlanFacts {
     /// Extracts the facts from a shimai plan.
     pub(crate) fn of(plan: &Plan) -> Self {
         let name = |task: Task| match task {
@@ -48,9 +48,9 @@ impl Facts {
             .map(|action| (action.service.clone(), name(action.task), action.node.clone()))
             .collect();
         let mut after = BTreeSet::new();
-        for fate in &plan.fates {
-            for node in &fate.after.nodes {
-                after.insert((fate.service.clone(), fate.after.role.to_string(), node.clone()));
+        for result in &plan.fates {
+            for node in &result.after.nodes {
+                after.insert((result.service.clone(), result.after.role.to_string(), node.clone()));
             }
         }
         let mut edges: BTreeMap<usize, Vec<usize>> = BTreeMap::new();
@@ -68,7 +68,7 @@ impl Facts {
         Self { after, actions: actions.into_iter().collect(), offline, report: Element::default(), order }
     }
 
-    pub(crate) fn does(&self, service: &str, task: &str, node: &str) -> bool {
+    pub(crate) fn has_action(&self, service: &str, task: &str, node: &str) -> bool {
         self.actions.contains(&(service.into(), task.into(), node.into()))
     }
 
@@ -90,8 +90,8 @@ impl Facts {
         let mut text = String::new();
         let mut after = [self.as_simulated(), theirs.after.clone()];
         after.iter_mut().for_each(|after| after.retain(|(_, _, node)| !self.offline.contains(node)));
-        tell(&mut text, "after", &after[0], &after[1]);
-        tell(&mut text, "action", &self.actions, &theirs.actions);
+        append_difference(&mut text, "after", &after[0], &after[1]);
+        append_difference(&mut text, "action", &self.actions, &theirs.actions);
         if text.is_empty() {
             // Report cycles, which would trivially satisfy every ordering.
             for (first, _) in self.order.iter().filter(|(first, then)| first == then) {
@@ -125,7 +125,12 @@ impl Facts {
     }
 }
 
-fn tell<T: std::fmt::Debug + Ord>(text: &mut String, what: &str, ours: &BTreeSet<T>, theirs: &BTreeSet<T>) {
+fn append_difference<T: std::fmt::Debug + Ord>(
+    text: &mut String,
+    what: &str,
+    ours: &BTreeSet<T>,
+    theirs: &BTreeSet<T>,
+) {
     for fact in theirs.difference(ours) {
         let _ = writeln!(text, "  {what} missing: {fact:?}");
     }

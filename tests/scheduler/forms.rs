@@ -15,7 +15,7 @@ const FORMS: [Form; 9] = [
     pending_starts,
     old_fail_counts,
     numbered_instances,
-    loose_values,
+    lenient_values,
     special_rules,
     rules_in_defaults,
     node_health,
@@ -38,7 +38,7 @@ pub(crate) fn rewrite(text: &str, seed: u64) -> Result<String, String> {
 
 /// Some probes report a missing agent, a missing program or an invalid parameter.
 fn failed_probes(cib: &mut Element, random: &mut Random) {
-    each(cib, "lrm_resource", &mut |history| {
+    for_each_element(cib, "lrm_resource", &mut |history| {
         if let [probe] = &mut history.children[..]
             && probe.attribute("rc-code") == Some("7")
             && probe.attribute("interval") == Some("0")
@@ -52,7 +52,7 @@ fn failed_probes(cib: &mut Element, random: &mut Random) {
 
 /// Some resources are still starting.
 fn pending_starts(cib: &mut Element, random: &mut Random) {
-    each(cib, "lrm_resource", &mut |history| {
+    for_each_element(cib, "lrm_resource", &mut |history| {
         let is_start = |record: &Element| record.attribute("operation") == Some("start");
         let is_healthy = history.children.iter().all(|record| record.attribute("rc-code") == Some("0"));
         if is_healthy && history.children.iter().any(is_start) && random.percent(40) {
@@ -68,9 +68,9 @@ fn pending_starts(cib: &mut Element, random: &mut Random) {
 fn old_fail_counts(cib: &mut Element, random: &mut Random) {
     set(cib, &[("crm_feature_set", "3.0.10")]);
     let victim = random.pick(&ids(cib, "primitive")).clone();
-    each(cib, "node_state", &mut |state| {
+    for_each_element(cib, "node_state", &mut |state| {
         let mut seen = BTreeSet::new();
-        each(state, "instance_attributes", &mut |attributes| {
+        for_each_element(state, "instance_attributes", &mut |attributes| {
             attributes.children.retain_mut(|pair| {
                 let name = pair.attribute("name").unwrap_or_default().split('#').next().unwrap_or_default().to_owned();
                 set(pair, &[("name", &name)]);
@@ -89,7 +89,7 @@ fn old_fail_counts(cib: &mut Element, random: &mut Random) {
 fn numbered_instances(cib: &mut Element, random: &mut Random) {
     let cloned = cib.descendants("clone").into_iter().flat_map(|clone| ids(clone, "primitive"));
     let anonymous: Vec<String> = cloned.filter(|id| !id.ends_with(UNIQUE)).collect();
-    each(cib, "lrm_resources", &mut |all| {
+    for_each_element(cib, "lrm_resources", &mut |all| {
         let mut probes = Vec::new();
         for history in &mut all.children {
             let Some(id) = anonymous.iter().find(|id| history.attribute("id") == Some(id)) else { continue };
@@ -112,13 +112,13 @@ fn numbered_instances(cib: &mut Element, random: &mut Random) {
 }
 
 /// Values and options that Pacemaker reinterprets or ignores.
-fn loose_values(cib: &mut Element, random: &mut Random) {
-    each(cib, "op", &mut |operation| {
+fn lenient_values(cib: &mut Element, random: &mut Random) {
+    for_each_element(cib, "op", &mut |operation| {
         if operation.attribute("interval") == Some("10s") {
             set(operation, &[("interval", *random.pick(&["PT10S", "P10S", "10.5 Seconds"]))]);
         }
     });
-    each(cib, "meta_attributes", &mut |options| {
+    for_each_element(cib, "meta_attributes", &mut |options| {
         for pair in &mut options.children {
             if let Some(number) = pair.attribute("value").and_then(|value| value.parse::<u32>().ok()) {
                 set(pair, &[("value", &format!("{number}.9"))]);
@@ -185,7 +185,7 @@ fn node_health(cib: &mut Element, random: &mut Random) {
 }
 
 fn device_without_quorum(cib: &mut Element, _: &mut Random) {
-    each(cib, "primitive", &mut |primitive| {
+    for_each_element(cib, "primitive", &mut |primitive| {
         if primitive.attribute("class") == Some("stonith") {
             child(primitive, "meta_attributes")
                 .children
@@ -200,7 +200,7 @@ fn add_property(cib: &mut Element, name: &str, value: &str) {
 }
 
 fn add_node_attribute(cib: &mut Element, name: &str, values: &[&str], random: &mut Random) {
-    each(cib, "node", &mut |node| {
+    for_each_element(cib, "node", &mut |node| {
         let pair = format!("<nvpair id='added' name='{name}' value='{}'/>", random.pick(values));
         child(node, "instance_attributes").children.push(element(&pair));
     });
@@ -226,9 +226,9 @@ fn child<'a>(parent: &'a mut Element, tag: &str) -> &'a mut Element {
     parent.children.iter_mut().find(|child| child.name == tag).expect("it is there")
 }
 
-fn each(parent: &mut Element, tag: &str, change: &mut impl FnMut(&mut Element)) {
+fn for_each_element(parent: &mut Element, tag: &str, change: &mut impl FnMut(&mut Element)) {
     for child in &mut parent.children {
-        if child.name == tag { change(child) } else { each(child, tag, change) }
+        if child.name == tag { change(child) } else { for_each_element(child, tag, change) }
     }
 }
 

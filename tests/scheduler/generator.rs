@@ -4,10 +4,10 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use shimai::cluster::date::Date;
-use shimai::cluster::status::Moment;
+use shimai::cluster::status::Timestamp;
 
 use crate::compare::now;
-use crate::facts::Facts;
+use crate::facts::PlanFacts;
 use crate::random::Random;
 
 /// The agent's parameters. Only the second is reloadable.
@@ -21,7 +21,7 @@ pub(crate) const UNIQUE: char = 'u';
 
 /// A scheduler feature that a generated cluster may use. Each cluster gets a random subset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Topic {
+pub(crate) enum Feature {
     Locations,
     Groups,
     Clones,
@@ -32,7 +32,7 @@ pub(crate) enum Topic {
     Unmanaged,
     Quorum,
     Fencing,
-    Departures,
+    Shutdowns,
     Changes,
     Migration,
     Sets,
@@ -43,43 +43,43 @@ pub(crate) enum Topic {
     Unique,
     LooseGroups,
     Sites,
-    Absence,
+    StoppedMonitors,
     Options,
     Escalation,
     Members,
 }
 
-const TOPICS: &[Topic] = &[
-    Topic::Locations,
-    Topic::Groups,
-    Topic::Clones,
-    Topic::Promotable,
-    Topic::Colocations,
-    Topic::Orders,
-    Topic::Failures,
-    Topic::Unmanaged,
-    Topic::Quorum,
-    Topic::Fencing,
-    Topic::Departures,
-    Topic::Changes,
-    Topic::Migration,
-    Topic::Sets,
-    Topic::Rules,
-    Topic::Expiry,
-    Topic::Special,
-    Topic::Capacity,
+const FEATURES: &[Feature] = &[
+    Feature::Locations,
+    Feature::Groups,
+    Feature::Clones,
+    Feature::Promotable,
+    Feature::Colocations,
+    Feature::Orders,
+    Feature::Failures,
+    Feature::Unmanaged,
+    Feature::Quorum,
+    Feature::Fencing,
+    Feature::Shutdowns,
+    Feature::Changes,
+    Feature::Migration,
+    Feature::Sets,
+    Feature::Rules,
+    Feature::Expiry,
+    Feature::Special,
+    Feature::Capacity,
 ];
 
 /// Topics that few clusters use. They have their own random generator, so adding one leaves the other clusters
 /// unchanged.
-const TOPICS_RARE: &[Topic] = &[
-    Topic::Unique,
-    Topic::LooseGroups,
-    Topic::Sites,
-    Topic::Absence,
-    Topic::Options,
-    Topic::Escalation,
-    Topic::Members,
+const RARE_FEATURES: &[Feature] = &[
+    Feature::Unique,
+    Feature::LooseGroups,
+    Feature::Sites,
+    Feature::StoppedMonitors,
+    Feature::Options,
+    Feature::Escalation,
+    Feature::Members,
 ];
 
 /// Cluster options that are toggled between rounds.
@@ -93,16 +93,16 @@ const SWITCHES: &[(&str, &str)] = &[
 
 /// A generated cluster: its configuration and current state.
 #[derive(Debug)]
-pub(crate) struct World {
+pub(crate) struct RandomCluster {
     random: Random,
-    topics: Vec<Topic>,
+    features: Vec<Feature>,
     options: Vec<(String, String)>,
     nodes: Vec<Node>,
     services: Vec<Service>,
     constraints: Vec<String>,
     has_quorum: bool,
     /// The seconds by which simulated time is ahead of real time.
-    later: u64,
+    clock_offset_seconds: u64,
     /// The (service, role, node) of each running service that has a monitor.
     running: Vec<(String, String, String)>,
 }
@@ -134,7 +134,7 @@ struct Service {
     meta: Vec<(String, String)>,
     has_monitor: bool,
     /// True if it also has a monitor with `role=Stopped`.
-    has_absence: bool,
+    has_stopped_monitor: bool,
     /// Extra XML attributes for the default monitor and the Promoted monitor.
     monitors: [String; 2],
     /// The memory utilization of each member.
@@ -149,79 +149,79 @@ impl Kind {
     }
 }
 
-impl World {
+impl RandomCluster {
     pub(crate) fn new(seed: u64) -> Self {
         let mut random = Random::new(seed);
-        let mut topics: Vec<Topic> = TOPICS.to_vec();
+        let mut features: Vec<Feature> = FEATURES.to_vec();
         // Keep capacity limits rare, because they leave few services running for other events.
-        topics.retain(|topic| random.percent(if *topic == Topic::Capacity { 20 } else { 60 }));
+        features.retain(|feature| random.percent(if *feature == Feature::Capacity { 20 } else { 60 }));
         let mut dice = Random::new(!seed);
-        topics.extend(TOPICS_RARE.iter().filter(|_| dice.percent(10)));
+        features.extend(RARE_FEATURES.iter().filter(|_| dice.percent(10)));
         if let Ok(chosen) = std::env::var("SHIMAI_SCHEDULER_TOPICS") {
-            topics.retain(|topic| chosen.split(',').any(|name| name == format!("{topic:?}")));
+            features.retain(|feature| chosen.split(',').any(|name| name == format!("{feature:?}")));
         }
         let count = 2 + random.below(3);
         let mut nodes = Vec::new();
         for number in 1..=count {
             let mut attributes = Vec::new();
             for (name, values) in [("pingd", &["0", "100", "1000"][..]), ("site", &["east", "west"])] {
-                if (topics.contains(&Topic::Rules) || topics.contains(&Topic::Sites)) && random.percent(70) {
+                if (features.contains(&Feature::Rules) || features.contains(&Feature::Sites)) && random.percent(70) {
                     attributes.push((name.to_owned(), (*random.pick(values)).to_owned()));
                 }
             }
-            let memory = topics.contains(&Topic::Capacity).then(|| 1 + random.below(8));
+            let memory = features.contains(&Feature::Capacity).then(|| 1 + random.below(8));
             nodes.push(Node { name: format!("n{number}"), is_up: true, attributes, memory });
         }
-        let mut world = Self {
+        let mut cluster = Self {
             nodes,
             random,
-            topics,
+            features,
             options: Vec::new(),
             services: Vec::new(),
             constraints: Vec::new(),
             has_quorum: true,
-            later: 0,
+            clock_offset_seconds: 0,
             running: Vec::new(),
         };
-        world.options.push(("stonith-enabled".into(), world.has(Topic::Fencing).to_string()));
-        if world.has(Topic::Capacity) {
-            let strategy = *world.random.pick(&["utilization", "balanced", "minimal"]);
-            world.options.push(("placement-strategy".into(), strategy.into()));
+        cluster.options.push(("stonith-enabled".into(), cluster.has(Feature::Fencing).to_string()));
+        if cluster.has(Feature::Capacity) {
+            let strategy = *cluster.random.pick(&["utilization", "balanced", "minimal"]);
+            cluster.options.push(("placement-strategy".into(), strategy.into()));
         }
-        if world.has(Topic::Options) {
-            let policy = *world.random.pick(&["freeze", "ignore", "demote"]);
-            world.options.push(("no-quorum-policy".into(), policy.into()));
+        if cluster.has(Feature::Options) {
+            let policy = *cluster.random.pick(&["freeze", "ignore", "demote"]);
+            cluster.options.push(("no-quorum-policy".into(), policy.into()));
         }
-        for _ in 0..=world.random.below(4) {
-            world.add_service();
+        for _ in 0..=cluster.random.below(4) {
+            cluster.add_service();
         }
-        for _ in 0..world.random.below(4) {
-            world.add_constraint();
+        for _ in 0..cluster.random.below(4) {
+            cluster.add_constraint();
         }
-        world
+        cluster
     }
 
-    fn has(&self, topic: Topic) -> bool {
-        self.topics.contains(&topic)
+    fn has(&self, feature: Feature) -> bool {
+        self.features.contains(&feature)
     }
 
     fn add_service(&mut self) {
         let mut kinds = vec![Kind::Primitive, Kind::Primitive];
-        if self.has(Topic::Groups) {
+        if self.has(Feature::Groups) {
             kinds.extend([Kind::Group, Kind::Group]);
         }
-        if self.has(Topic::Clones) {
+        if self.has(Feature::Clones) {
             kinds.push(Kind::Clone);
-            if self.has(Topic::Groups) {
+            if self.has(Feature::Groups) {
                 kinds.push(Kind::ClonedGroup);
             }
         }
-        if self.has(Topic::Promotable) {
+        if self.has(Feature::Promotable) {
             kinds.push(Kind::Promotable);
         }
         let kind = *self.random.pick(&kinds);
         let letter = char::from(b'a' + u8::try_from(self.services.len()).expect("there are few"));
-        let is_unique = self.has(Topic::Unique) && matches!(kind, Kind::Clone | Kind::Promotable);
+        let is_unique = self.has(Feature::Unique) && matches!(kind, Kind::Clone | Kind::Promotable);
         let members = match kind {
             _ if is_unique => vec![format!("{letter}{UNIQUE}")],
             Kind::Primitive => vec![letter.to_string()],
@@ -231,32 +231,32 @@ impl World {
             Kind::Clone | Kind::Promotable => vec![format!("{letter}x")],
         };
         let mut meta: Vec<(String, String)> = Vec::new();
-        let mut say = |name: &str, value: &&str| meta.push((name.into(), (*value).into()));
+        let mut add_option = |name: &str, value: &&str| meta.push((name.into(), (*value).into()));
         if self.random.percent(40) {
-            say("resource-stickiness", self.random.pick(&["1", "50", "100", "INFINITY"]));
+            add_option("resource-stickiness", self.random.pick(&["1", "50", "100", "INFINITY"]));
         }
         if self.random.percent(20) {
-            say("priority", self.random.pick(&["1", "5", "10"]));
+            add_option("priority", self.random.pick(&["1", "5", "10"]));
         }
-        if self.topics.contains(&Topic::Failures) && self.random.percent(40) {
-            say("migration-threshold", self.random.pick(&["1", "2", "3"]));
+        if self.features.contains(&Feature::Failures) && self.random.percent(40) {
+            add_option("migration-threshold", self.random.pick(&["1", "2", "3"]));
         }
-        if self.topics.contains(&Topic::Migration)
+        if self.features.contains(&Feature::Migration)
             && matches!(kind, Kind::Primitive | Kind::Group)
             && self.random.percent(60)
         {
-            say("allow-migrate", &"true");
+            add_option("allow-migrate", &"true");
         }
         if is_unique {
-            say("globally-unique", &"true");
-            say("clone-node-max", self.random.pick(&["1", "2", "3"]));
+            add_option("globally-unique", &"true");
+            add_option("clone-node-max", self.random.pick(&["1", "2", "3"]));
         }
-        if self.has(Topic::LooseGroups) && kind == Kind::Group {
+        if self.has(Feature::LooseGroups) && kind == Kind::Group {
             let name = *self.random.pick(&["ordered", "collocated"]);
-            say(name, &"false");
+            add_option(name, &"false");
         }
         let is_clone = kind.is_cloned();
-        if self.topics.contains(&Topic::Special) {
+        if self.features.contains(&Feature::Special) {
             let special: [(&str, &[&str]); 5] = [
                 ("requires", &["nothing", "quorum", "fencing"]),
                 ("critical", &["false"]),
@@ -266,25 +266,25 @@ impl World {
             ];
             for (name, values) in &special[..if is_clone { 5 } else { 3 }] {
                 if self.random.percent(20) {
-                    say(name, self.random.pick(values));
+                    add_option(name, self.random.pick(values));
                 }
             }
         }
-        if self.topics.contains(&Topic::Expiry) && self.random.percent(60) {
-            say("failure-timeout", &"500");
+        if self.features.contains(&Feature::Expiry) && self.random.percent(60) {
+            add_option("failure-timeout", &"500");
         }
         if matches!(kind, Kind::Clone | Kind::ClonedGroup | Kind::Promotable) {
             if self.random.percent(40) {
-                say("interleave", &"true");
+                add_option("interleave", &"true");
             }
             if self.random.percent(30) {
-                say("clone-max", self.random.pick(&["1", "2"]));
+                add_option("clone-max", self.random.pick(&["1", "2"]));
             }
         }
         if kind == Kind::Promotable {
-            say("promotable", &"true");
-            if self.has(Topic::Options) {
-                say("promoted-max", &"2");
+            add_option("promotable", &"true");
+            if self.has(Feature::Options) {
+                add_option("promoted-max", &"2");
             }
             for node in &mut self.nodes {
                 if self.random.percent(70) {
@@ -297,7 +297,7 @@ impl World {
         }
         let has_monitor = self.random.percent(60);
         let mut monitors = [String::new(), String::new()];
-        if self.has(Topic::Failures) {
+        if self.has(Feature::Failures) {
             for (place, choices) in
                 [&["block", "stop", "ignore", "restart"][..], &["demote", "demote", "block"]].iter().enumerate()
             {
@@ -306,15 +306,25 @@ impl World {
                 }
             }
         }
-        if self.has(Topic::Escalation) && self.random.percent(50) {
-            let on_fail = if self.has(Topic::Fencing) && self.random.percent(50) { "fence" } else { "standby" };
+        if self.has(Feature::Escalation) && self.random.percent(50) {
+            let on_fail = if self.has(Feature::Fencing) && self.random.percent(50) { "fence" } else { "standby" };
             monitors[0] = format!(" on-fail=\"{on_fail}\"");
         }
-        let parameters = self.has(Topic::Changes).then_some([0, 0]);
-        let memory = (self.has(Topic::Capacity) && self.random.percent(80)).then(|| 1 + self.random.below(4));
+        let parameters = self.has(Feature::Changes).then_some([0, 0]);
+        let memory = (self.has(Feature::Capacity) && self.random.percent(80)).then(|| 1 + self.random.below(4));
         let id = letter.to_string();
-        let has_absence = self.has(Topic::Absence);
-        self.services.push(Service { id, kind, members, meta, has_monitor, has_absence, monitors, memory, parameters });
+        let has_stopped_monitor = self.has(Feature::StoppedMonitors);
+        self.services.push(Service {
+            id,
+            kind,
+            members,
+            meta,
+            has_monitor,
+            has_stopped_monitor,
+            monitors,
+            memory,
+            parameters,
+        });
     }
 
     fn add_constraint(&mut self) {
@@ -322,11 +332,14 @@ impl World {
         let one = self.random.below(self.services.len());
         let other = self.random.below(self.services.len());
         let (first, then) = (self.name_in(one), self.name_in(other));
-        let mut kinds: Vec<Topic> = self.topics.clone();
-        kinds.retain(|topic| {
-            matches!(topic, Topic::Locations | Topic::Colocations | Topic::Orders | Topic::Sets | Topic::Rules)
+        let mut kinds: Vec<Feature> = self.features.clone();
+        kinds.retain(|feature| {
+            matches!(
+                feature,
+                Feature::Locations | Feature::Colocations | Feature::Orders | Feature::Sets | Feature::Rules
+            )
         });
-        if kinds.is_empty() || (one == other && !kinds.contains(&Topic::Locations)) {
+        if kinds.is_empty() || (one == other && !kinds.contains(&Feature::Locations)) {
             return;
         }
         let score = *self.random.pick(&["INFINITY", "INFINITY", "-INFINITY", "100", "7", "-50"]);
@@ -334,7 +347,7 @@ impl World {
             let is_named = service.kind == Kind::Promotable && random.percent(60);
             if is_named { format!(" {name}=\"Promoted\"") } else { String::new() }
         };
-        let topic = *self.random.pick(&kinds);
+        let feature = *self.random.pick(&kinds);
         // Known difference "colocations in a circle" of `docs/dev/scheduler.md`.
         let names = [format!("=\"{first}\""), format!("=\"{then}\"")];
         let has_both = |known: &String| known.contains("colocation") && names.iter().all(|name| known.contains(name));
@@ -342,39 +355,39 @@ impl World {
         let has_order = |known: &String| known.contains("<rsc_order") && names.iter().all(|name| known.contains(name));
         // Avoid the known difference "keeping away node by node".
         let are_paired = self.services[one].interleaves() && self.services[other].kind.is_cloned();
-        if (topic == Topic::Colocations && self.constraints.iter().any(has_both))
-            || (topic == Topic::Colocations && are_paired && score.starts_with('-'))
-            || (topic == Topic::Orders && one != other && self.constraints.iter().any(has_order))
+        if (feature == Feature::Colocations && self.constraints.iter().any(has_both))
+            || (feature == Feature::Colocations && are_paired && score.starts_with('-'))
+            || (feature == Feature::Orders && one != other && self.constraints.iter().any(has_order))
         {
             return;
         }
-        if topic == Topic::Sets {
+        if feature == Feature::Sets {
             let constraint = self.random_sets(&id);
             self.constraints.extend(constraint);
             return;
         }
-        if (topic != Topic::Orders || one == other) && is_left_out(self.services[one].kind, score) {
+        if (feature != Feature::Orders || one == other) && is_excluded(self.services[one].kind, score) {
             return;
         }
-        let constraint = match topic {
-            Topic::Colocations if one != other => {
+        let constraint = match feature {
+            Feature::Colocations if one != other => {
                 let dependent = role(&self.services[one], "rsc-role", &mut self.random);
                 let primary = role(&self.services[other], "with-rsc-role", &mut self.random);
                 let more = [" node-attribute=\"site\"", " node-attribute=\"site\"", " influence=\"false\""];
-                let more = if self.has(Topic::Sites) { *self.random.pick(&more) } else { "" };
+                let more = if self.has(Feature::Sites) { *self.random.pick(&more) } else { "" };
                 format!(
                     "<rsc_colocation id=\"{id}\" rsc=\"{first}\"{dependent} with-rsc=\"{then}\"{primary} score=\"{score}\"{more}/>"
                 )
             }
-            Topic::Orders if one != other => {
+            Feature::Orders if one != other => {
                 let kind = *self.random.pick(&["Mandatory", "Mandatory", "Optional"]);
                 let is_named = self.services[one].kind == Kind::Promotable && self.random.percent(60);
                 let actions = if is_named { " first-action=\"promote\" then-action=\"start\"" } else { "" };
-                let is_one_way = self.has(Topic::Sets) && self.random.percent(30);
+                let is_one_way = self.has(Feature::Sets) && self.random.percent(30);
                 let way = if is_one_way { " symmetrical=\"false\"" } else { "" };
                 format!("<rsc_order id=\"{id}\" first=\"{first}\" then=\"{then}\"{actions} kind=\"{kind}\"{way}/>")
             }
-            Topic::Rules => {
+            Feature::Rules => {
                 let role = if self.services[one].kind == Kind::Promotable && self.random.percent(30) {
                     " role=\"Promoted\""
                 } else {
@@ -402,14 +415,14 @@ impl World {
     /// Returns the name of service `index`, or of one of its group members.
     fn name_in(&mut self, index: usize) -> String {
         let service = &self.services[index];
-        let is_member = self.has(Topic::Members) && service.kind == Kind::Group;
+        let is_member = self.has(Feature::Members) && service.kind == Kind::Group;
         if is_member { self.random.pick(&service.members).clone() } else { service.id.clone() }
     }
 
     /// Returns a random order or colocation constraint with one or two resource sets.
     fn random_sets(&mut self, id: &str) -> Option<String> {
         let mut names: Vec<&Service> =
-            self.services.iter().filter(|service| !is_left_out(service.kind, "INFINITY")).collect();
+            self.services.iter().filter(|service| !is_excluded(service.kind, "INFINITY")).collect();
         if names.len() < 2 {
             return None;
         }
@@ -454,38 +467,42 @@ impl World {
     }
 
     /// Returns the `crm_simulate` arguments for the first round, which bring all nodes up.
-    pub(crate) fn begin(&mut self) -> Vec<String> {
+    pub(crate) fn initial_events(&mut self) -> Vec<String> {
         self.nodes.iter().map(|node| format!("--node-up={}", node.name)).collect()
     }
 
     /// Applies one or two random changes, and returns the events to inject into `crm_simulate`.
-    pub(crate) fn change(&mut self) -> Vec<String> {
+    pub(crate) fn apply_random_changes(&mut self) -> Vec<String> {
         let mut events = Vec::new();
-        if self.has(Topic::Options) && self.random.percent(30) {
+        if self.has(Feature::Options) && self.random.percent(30) {
             let (name, value) = self.random.pick(SWITCHES);
             toggle(&mut self.options, name, value);
         }
         for _ in 0..=self.random.below(2) {
             match self.random.below(16) {
-                13 if self.has(Topic::Rules) => {
+                13 if self.has(Feature::Rules) => {
                     let index = self.random.below(self.nodes.len());
                     let reached = *self.random.pick(&["0", "100", "1000"]);
                     toggle(&mut self.nodes[index].attributes, "pingd", reached);
                 }
-                14 if self.has(Topic::Expiry) => self.later = if self.later == 0 { 1000 } else { 0 },
-                15 if self.has(Topic::Special) && !self.has(Topic::Unmanaged) => events.extend(self.find_copy()),
-                9 if self.has(Topic::Departures) => self.begin_shutdown(),
-                10 if self.has(Topic::Departures) => self.remove_service(),
-                11 | 12 if self.has(Topic::Changes) => {
+                14 if self.has(Feature::Expiry) => {
+                    self.clock_offset_seconds = if self.clock_offset_seconds == 0 { 1000 } else { 0 }
+                }
+                15 if self.has(Feature::Special) && !self.has(Feature::Unmanaged) => {
+                    events.extend(self.probe_unexpected_copy())
+                }
+                9 if self.has(Feature::Shutdowns) => self.begin_shutdown(),
+                10 if self.has(Feature::Shutdowns) => self.remove_service(),
+                11 | 12 if self.has(Feature::Changes) => {
                     let index = self.random.below(self.services.len());
                     if let Some(parameters) = &mut self.services[index].parameters {
                         parameters[self.random.below(2)] += 1;
                     }
                 }
                 0 => self.toggle_node("standby"),
-                1 if self.has(Topic::Unmanaged) => self.toggle_node("maintenance"),
+                1 if self.has(Feature::Unmanaged) => self.toggle_node("maintenance"),
                 2 => self.toggle("target-role", "Stopped"),
-                3 if self.has(Topic::Unmanaged) => self.toggle("is-managed", "false"),
+                3 if self.has(Feature::Unmanaged) => self.toggle("is-managed", "false"),
                 4 | 5 => {
                     let index = self.random.below(self.nodes.len());
                     let node = &mut self.nodes[index];
@@ -494,9 +511,9 @@ impl World {
                     let event = if node.is_up { "up" } else { *self.random.pick(&["down", "fail"]) };
                     events.push(format!("--node-{event}={}", node.name));
                 }
-                6 if self.has(Topic::Quorum) => self.has_quorum = !self.has_quorum,
+                6 if self.has(Feature::Quorum) => self.has_quorum = !self.has_quorum,
                 7 => self.add_constraint(),
-                _ if self.has(Topic::Failures) => events.extend(self.fail_monitor()),
+                _ if self.has(Feature::Failures) => events.extend(self.fail_monitor()),
                 _ => self.toggle("resource-stickiness", "200"),
             }
         }
@@ -504,7 +521,7 @@ impl World {
     }
 
     /// Returns an event in which a probe finds a service that the cluster did not start.
-    fn find_copy(&mut self) -> Option<String> {
+    fn probe_unexpected_copy(&mut self) -> Option<String> {
         let plain: Vec<&String> =
             self.services.iter().filter(|service| service.kind == Kind::Primitive).map(|service| &service.id).collect();
         let nodes: Vec<&String> = self.nodes.iter().filter(|node| node.is_up).map(|node| &node.name).collect();
@@ -542,13 +559,13 @@ impl World {
     }
 
     /// Records the placement after `plan`, because only running services can fail.
-    pub(crate) fn learn(&mut self, plan: &Facts) {
-        let watched: Vec<&String> =
+    pub(crate) fn record_placement(&mut self, plan: &PlanFacts) {
+        let monitored: Vec<&String> =
             self.services.iter().filter(|service| service.has_monitor).flat_map(|service| &service.members).collect();
         self.running = plan
             .after
             .iter()
-            .filter(|(service, ..)| watched.iter().any(|name| *name == primitive_of(service)))
+            .filter(|(service, ..)| monitored.iter().any(|name| *name == primitive_of(service)))
             .cloned()
             .collect();
     }
@@ -565,14 +582,14 @@ impl World {
     }
 
     /// Sometimes picks an action of `plan` to fail, in the syntax of `--op-fail`.
-    pub(crate) fn failing(&mut self, plan: &Facts) -> Option<String> {
-        let tasks: &[&str] = if self.has(Topic::Escalation) {
+    pub(crate) fn pick_failing_action(&mut self, plan: &PlanFacts) -> Option<String> {
+        let tasks: &[&str] = if self.has(Feature::Escalation) {
             &["stop", "demote"]
         } else {
             &["start", "promote", "migrate_to", "migrate_from"]
         };
         let candidates: Vec<_> = plan.actions.iter().filter(|(_, task, _)| tasks.contains(&task.as_str())).collect();
-        if !self.has(Topic::Failures) || candidates.is_empty() || !self.random.percent(25) {
+        if !self.has(Feature::Failures) || candidates.is_empty() || !self.random.percent(25) {
             return None;
         }
         let (service, task, node) = *self.random.pick(&candidates);
@@ -591,24 +608,24 @@ impl World {
 
     /// Returns the cluster's CIB with the given status section.
     ///
-    /// With `is_checked`, Pacemaker validates it against the schema, which takes longer than scheduling.
-    pub(crate) fn cib(&self, status: &str, is_checked: bool) -> String {
+    /// With `is_validated`, Pacemaker validates it against the schema, which takes longer than scheduling.
+    pub(crate) fn cib(&self, status: &str, is_validated: bool) -> String {
         let mut text = String::new();
         let quorum = u8::from(self.has_quorum);
-        let schema = if is_checked { SCHEMA } else { "none" };
+        let schema = if is_validated { SCHEMA } else { "none" };
         let _ = write!(
             text,
             "<cib crm_feature_set=\"3.16.1\" validate-with=\"{schema}\" epoch=\"1\" num_updates=\"0\" \
              admin_epoch=\"0\" have-quorum=\"{quorum}\""
         );
-        if self.later > 0 {
-            let _ = write!(text, " execution-date=\"{}\"", now() + self.later);
+        if self.clock_offset_seconds > 0 {
+            let _ = write!(text, " execution-date=\"{}\"", now() + self.clock_offset_seconds);
         }
         text.push_str(">\n<configuration>\n<crm_config>");
         set(&mut text, "cluster_property_set", "options", &self.options);
         text.push_str("</crm_config>\n<nodes>\n");
         // Known difference "equal room" of `docs/dev/scheduler.md`: odd numbers lie in Pacemaker's table in the order of the names.
-        let stride = if self.has(Topic::Capacity) { 2 } else { 1 };
+        let stride = if self.has(Feature::Capacity) { 2 } else { 1 };
         for (index, node) in self.nodes.iter().enumerate() {
             let _ = write!(text, "<node id=\"{}\" uname=\"{}\">", stride * index + 1, node.name);
             set(&mut text, "instance_attributes", &format!("{}-attributes", node.name), &node.attributes);
@@ -616,14 +633,14 @@ impl World {
             text.push_str("</node>\n");
         }
         text.push_str("</nodes>\n<resources>\n");
-        if self.has(Topic::Fencing) {
+        if self.has(Feature::Fencing) {
             text.push_str("<primitive id=\"fence\" class=\"stonith\" type=\"fence_any\"/>\n");
         }
         for service in &self.services {
             service.write(&mut text);
         }
         text.push_str("</resources>\n");
-        if self.has(Topic::Rules) {
+        if self.has(Feature::Rules) {
             // This rule matches now, but not after simulated time has advanced.
             let end = now() + 500;
             let _ = writeln!(
@@ -700,7 +717,7 @@ impl Service {
                 let _ =
                     write!(text, "<op id=\"{id}-p\" name=\"monitor\" interval=\"11s\" role=\"Promoted\"{promoted}/>");
             }
-            if self.has_absence {
+            if self.has_stopped_monitor {
                 let _ = write!(text, "<op id=\"{id}-s\" name=\"monitor\" interval=\"12s\" role=\"Stopped\"/>");
             }
             text.push_str("</operations>\n");
@@ -733,20 +750,20 @@ fn random_rule(random: &mut Random, id: &str, score: &str, role: &str) -> String
         };
     }
     let operation = *random.pick(&["and", "or"]);
-    let worth = match random.percent(20) {
+    let rule_score = match random.percent(20) {
         true => "score-attribute=\"pingd\"".to_owned(),
         false => format!("score=\"{score}\""),
     };
-    format!("<rule id=\"{id}-r\" boolean-op=\"{operation}\" {worth}{role}>{text}</rule>")
+    format!("<rule id=\"{id}-r\" boolean-op=\"{operation}\" {rule_score}{role}>{text}</rule>")
 }
 
 /// Known difference "cloned group that likes a node" of `docs/dev/scheduler.md`.
-fn is_left_out(kind: Kind, score: &str) -> bool {
+fn is_excluded(kind: Kind, score: &str) -> bool {
     kind == Kind::ClonedGroup && !score.starts_with('-')
 }
 
 fn date(moment: u64) -> String {
-    let Date { year, month, day, hour, minute, second } = Date::from(Moment(moment));
+    let Date { year, month, day, hour, minute, second } = Date::from(Timestamp(moment));
     format!("{year}-{month:02}-{day:02} {hour:02}:{minute:02}:{second:02}Z")
 }
 

@@ -25,7 +25,7 @@ use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::thread;
 
-use compare::Verdict;
+use compare::Comparison;
 
 /// The default number of clusters.
 const CASES_DEFAULT: u64 = 100;
@@ -48,7 +48,7 @@ fn plans_are_those_of_pacemaker() {
     let next = AtomicU64::new(first);
     let workers = thread::available_parallelism().map_or(1, usize::from);
     let mut known: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
-    let (mut equal, mut cut_short, mut differences) = (0, 0, Vec::new());
+    let (mut equal, mut ended_early, mut differences) = (0, 0, Vec::new());
     thread::scope(|scope| {
         let work = || {
             let mut results = Vec::new();
@@ -57,7 +57,7 @@ fn plans_are_those_of_pacemaker() {
                 if seed >= first + cases {
                     return results;
                 }
-                results.push((seed, compare::live(seed)));
+                results.push((seed, compare::run_cluster(seed)));
             }
         };
         let threads: Vec<_> = (0..workers).map(|_| scope.spawn(work)).collect();
@@ -66,7 +66,7 @@ fn plans_are_those_of_pacemaker() {
             let (seed, life) = result;
             equal += life.equal;
             life.known.iter().for_each(|name| known.entry(name).or_default().push(seed));
-            cut_short += usize::from(life.is_cut_short);
+            ended_early += usize::from(life.ended_early);
             differences.extend(life.difference.map(|difference| (seed, difference)));
         }
     });
@@ -79,7 +79,7 @@ fn plans_are_those_of_pacemaker() {
         seeds.dedup();
         println!("{rounds} differ as is known, {name:?}: seeds {seeds:?}");
     }
-    println!("{cut_short} clusters ended early, since Pacemaker crashed or called its own plan invalid");
+    println!("{ended_early} clusters ended early, since Pacemaker crashed or called its own plan invalid");
     for (seed, difference) in differences.iter().take(SHOWN_MAX) {
         println!("\nseed {seed}: {difference}");
     }
@@ -92,21 +92,22 @@ fn plans_are_those_of_pacemaker() {
 #[test]
 fn clusters_that_once_differed_are_planned_as_pacemaker_does() {
     oracle::ensure_installed();
-    let folder = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/scheduler");
+    let case_directory = PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/golden/scheduler");
     let word = std::env::var("SHIMAI_SCHEDULER_CLUSTER").unwrap_or_default();
-    let clusters =
-        std::fs::read_dir(&folder).expect("the clusters are there").map(|entry| entry.expect("readable").path());
+    let clusters = std::fs::read_dir(&case_directory)
+        .expect("the clusters are there")
+        .map(|entry| entry.expect("readable").path());
     let mut clusters: Vec<PathBuf> = clusters.filter(|path| path.to_string_lossy().contains(&word)).collect();
     clusters.sort();
     assert!(!clusters.is_empty(), "no cluster is called {word:?}");
-    let output = self::folder(0).join("cluster.xml");
+    let output = self::case_directory(0).join("cluster.xml");
     let mut differing = 0;
     for path in &clusters {
         let text = std::fs::read_to_string(path).expect("it can be read");
         let found = match compare::compare(&text, path, &output) {
-            Ok(Some((_, Verdict::Equal))) => continue,
-            Ok(Some((_, Verdict::Known(name)))) => name.into(),
-            Ok(Some((_, Verdict::Differs(difference)))) => difference,
+            Ok(Some((_, Comparison::Equal))) => continue,
+            Ok(Some((_, Comparison::Known(name)))) => name.into(),
+            Ok(Some((_, Comparison::Differs(difference)))) => difference,
             Ok(None) => "Pacemaker calls its own plan invalid".into(),
             Err(error) => error,
         };
@@ -117,8 +118,8 @@ fn clusters_that_once_differed_are_planned_as_pacemaker_does() {
 }
 
 /// Creates and returns the directory for the files of case `seed`.
-fn folder(seed: u64) -> PathBuf {
-    let folder = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("scheduler-{seed}"));
-    std::fs::create_dir_all(&folder).expect("cargo's folder for temporary files can be written");
-    folder
+fn case_directory(seed: u64) -> PathBuf {
+    let case_directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("scheduler-{seed}"));
+    std::fs::create_dir_all(&case_directory).expect("cargo's folder for temporary files can be written");
+    case_directory
 }

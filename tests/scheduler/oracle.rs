@@ -6,7 +6,7 @@ use std::process::Command;
 
 use shimai::cluster::cib::Element;
 
-use crate::facts::{Action, Facts, reachable};
+use crate::facts::{Action, PlanFacts, reachable};
 use crate::generator::UNIQUE;
 
 const PROGRAM: &str = "crm_simulate";
@@ -17,8 +17,8 @@ const INVALID: [&str; 2] =
 
 /// Panics with the package name if `crm_simulate` is missing.
 pub(crate) fn ensure_installed() {
-    let is_there = Command::new(PROGRAM).arg("--version").output().is_ok_and(|output| output.status.success());
-    assert!(is_there, "{PROGRAM} is missing; install pacemaker-cli-utils (Debian's name)");
+    let is_installed = Command::new(PROGRAM).arg("--version").output().is_ok_and(|output| output.status.success());
+    assert!(is_installed, "{PROGRAM} is missing; install pacemaker-cli-utils (Debian's name)");
 }
 
 /// Injects `events` into the CIB in `input`, and writes the result to `output`.
@@ -30,7 +30,7 @@ pub(crate) fn inject(input: &Path, events: &[String], output: &Path) -> Result<(
 
 /// Returns Pacemaker's plan for the CIB in `input`, or `None` if Pacemaker finds it invalid. Writes the resulting CIB
 /// to `output`, with the operation `failing` failed if given.
-pub(crate) fn decide(input: &Path, failing: Option<&str>, output: &Path) -> Result<Option<Facts>, String> {
+pub(crate) fn schedule(input: &Path, failing: Option<&str>, output: &Path) -> Result<Option<PlanFacts>, String> {
     let dot = output.with_extension("dot");
     let mut command = Command::new(PROGRAM);
     command.arg("--simulate").arg("--xml-file").arg(input).arg("--output-as=xml");
@@ -48,32 +48,32 @@ pub(crate) fn decide(input: &Path, failing: Option<&str>, output: &Path) -> Resu
     // The graph includes actions on fenced nodes, which are not executed.
     let mut order = order(&graph);
     order.retain(|(first, then)| actions.contains(first) && actions.contains(then));
-    let mut facts = Facts { actions, order, ..Facts::default() };
-    let before = places(&root, "cluster_status");
+    let mut facts = PlanFacts { actions, order, ..PlanFacts::default() };
+    let before = placements(&root, "cluster_status");
     // `crm_simulate` treats a cancelled monitor as evidence that the service runs, even where it does not.
-    let is_revived = |service: &str, node: &str| {
-        let does = |task| facts.does(service, task, node);
+    let is_restarted = |service: &str, node: &str| {
+        let does = |task| facts.has_action(service, task, node);
         let has_run = before.iter().any(|(name, _, place)| name == service && place == node);
         let is_gone = (does("stop") || !has_run) && !does("start") && !does("migrate_from");
         is_gone && ["cancel_10000", "cancel_11000", "cancel_12000"].into_iter().any(does)
     };
-    facts.after = places(&root, "revised_cluster_status")
+    facts.after = placements(&root, "revised_cluster_status")
         .into_iter()
-        .filter(|(service, _, node)| !is_revived(service, node))
+        .filter(|(service, _, node)| !is_restarted(service, node))
         .collect();
-    Ok(Some(Facts { report: root, ..facts }))
+    Ok(Some(PlanFacts { report: root, ..facts }))
 }
 
 fn run(command: &mut Command) -> Result<String, String> {
     let output = command.env("LC_ALL", "C").output().map_err(|error| error.to_string())?;
-    let said = String::from_utf8_lossy(&output.stdout).into_owned();
+    let stdout = String::from_utf8_lossy(&output.stdout).into_owned();
     if !output.status.success() {
-        return Err(format!("{command:?}: {}\n{said}{}", output.status, String::from_utf8_lossy(&output.stderr)));
+        return Err(format!("{command:?}: {}\n{stdout}{}", output.status, String::from_utf8_lossy(&output.stderr)));
     }
-    Ok(said)
+    Ok(stdout)
 }
 
-fn places(root: &Element, section: &str) -> BTreeSet<(String, String, String)> {
+fn placements(root: &Element, section: &str) -> BTreeSet<(String, String, String)> {
     let mut found = BTreeSet::new();
     let status = root.child(section).and_then(|status| status.child("resources"));
     for service in status.into_iter().flat_map(|status| status.descendants("resource")) {

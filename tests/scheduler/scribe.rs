@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use shimai::cluster::digest;
 
-use crate::generator::{PARAMETERS, World, primitive_of};
+use crate::generator::{PARAMETERS, RandomCluster, primitive_of};
 
 /// The timeout of every monitor in these clusters: the default.
 const TIMEOUT: Duration = Duration::from_secs(20);
 
 /// How many seconds ago the first round starts. Each round takes two, with stops in the second.
-const BEGIN: u64 = 20;
+const START_SECONDS_AGO: u64 = 20;
 
 /// A history builder that corrects the status section after each round.
 #[derive(Debug, Default)]
-pub(crate) struct Scribe {
+pub(crate) struct HistoryBuilder {
     /// Maps the digest of all parameters to the digest of the non-reloadable ones.
-    fixed: BTreeMap<String, String>,
+    restart_digests: BTreeMap<String, String>,
     rounds: u64,
     /// The timestamp assigned to each operation record, by node and identity.
     times: BTreeMap<String, u64>,
@@ -63,15 +63,15 @@ fn without(line: &str, name: &str) -> String {
     }
 }
 
-impl Scribe {
+impl HistoryBuilder {
     /// Returns the corrected form of `after`, which Pacemaker produced from `before`.
-    pub(crate) fn correct(&mut self, world: &World, before: &str, after: &str) -> String {
+    pub(crate) fn correct(&mut self, cluster: &RandomCluster, before: &str, after: &str) -> String {
         self.rounds += 1;
-        let parameters = world.parameters();
+        let parameters = cluster.parameters();
         for all in parameters.values() {
             let fixed = all.iter().filter(|(name, _)| *name == PARAMETERS[0]);
             let fixed = fixed.map(|(name, value)| (name.clone(), value.clone())).collect();
-            self.fixed.insert(digest::of(all, None), digest::of(&fixed, None));
+            self.restart_digests.insert(digest::of(all, None), digest::of(&fixed, None));
         }
         // An injected result gets the digest of that operation's previous record. A failure record may be older, so it
         // is not used.
@@ -111,15 +111,15 @@ impl Scribe {
             let mut text = without(line.text, "op-digest");
             if let Some(at) = attribute(line.text, "last-rc-change") {
                 let seconds: u64 = at.parse().unwrap_or_default();
-                let turn = 2 * self.rounds + u64::from(key.ends_with("_stop_0"));
+                let position = 2 * self.rounds + u64::from(key.ends_with("_stop_0"));
                 let known = format!("{} {:?}", line.node, identity(line.text));
-                let time = *self.times.entry(known).or_insert((seconds + turn).saturating_sub(BEGIN));
+                let time = *self.times.entry(known).or_insert((seconds + position).saturating_sub(START_SECONDS_AGO));
                 text = text.replace(&format!(" last-rc-change=\"{at}\""), &format!(" last-rc-change=\"{time}\""));
             }
             for name in ["op-force-restart", "op-restart-digest"] {
                 text = without(&text, name);
             }
-            let reload = match self.fixed.get(&digest) {
+            let reload = match self.restart_digests.get(&digest) {
                 Some(fixed) => format!(" op-force-restart=\" {} \" op-restart-digest=\"{fixed}\"", PARAMETERS[0]),
                 None => String::new(),
             };

@@ -6,7 +6,7 @@
 use std::ops::Range;
 use std::path::Path;
 
-use crate::compare::{self, Verdict};
+use crate::compare::{self, Comparison};
 
 /// Writes to `small` the smallest CIB that shows the same difference as `text`.
 pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
@@ -15,7 +15,9 @@ pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
     let now = format!("<cib execution-date=\"{}\" ", compare::now());
     let head = lines.iter_mut().find(|line| line.starts_with("<cib ") && !line.contains("execution-date"));
     head.into_iter().for_each(|line| *line = line.replacen("<cib ", &now, 1));
-    let Some(sign) = sign(&lines, small) else { return Err("the difference has gone by itself".into()) };
+    let Some(signature) = first_difference(&lines, small) else {
+        return Err("the difference has gone by itself".into());
+    };
     loop {
         let before = lines.len();
         let mut elements = elements(&lines);
@@ -27,7 +29,7 @@ pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
             }
             let mut fewer = lines.clone();
             fewer[element].iter_mut().for_each(String::clear);
-            if self::sign(&fewer, small).as_ref() == Some(&sign) {
+            if self::first_difference(&fewer, small).as_ref() == Some(&signature) {
                 lines = fewer;
             }
         }
@@ -40,7 +42,7 @@ pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
 }
 
 /// Returns the first difference, preferring an action. Returns `None` if there is none or the CIB is no longer valid.
-fn sign(lines: &[String], file: &Path) -> Option<String> {
+fn first_difference(lines: &[String], file: &Path) -> Option<String> {
     let is_whole = |element: &Range<usize>| {
         let has_members = ["<group", "<clone"].iter().any(|name| lines[element.start].trim_start().starts_with(name));
         !has_members || lines[element.clone()].iter().any(|line| line.contains("<primitive "))
@@ -50,7 +52,7 @@ fn sign(lines: &[String], file: &Path) -> Option<String> {
     }
     let text = lines.join("\n");
     compare::write(file, &text).ok()?;
-    let (_, Verdict::Differs(difference)) = compare::compare(&text, file, &file.with_extension("out")).ok()?? else {
+    let (_, Comparison::Differs(difference)) = compare::compare(&text, file, &file.with_extension("out")).ok()?? else {
         return None;
     };
     let action = difference.lines().find(|line| line.starts_with("  action"));

@@ -10,14 +10,14 @@ use shimai::replica::event::{Command, Event};
 
 use crate::contents::{BLOCK, Contents};
 use crate::profile::name;
-use crate::world::World;
+use crate::world::Simulation;
 
 #[derive(Default)]
 pub(crate) struct Checkpoints {
     /// For each checkpoint, the node that created it and the contents of its volumes at that time.
     images: BTreeMap<CheckpointId, (usize, Vec<Contents>)>,
     /// The saved checkpoint data of closed disks, by node and volume.
-    pub(crate) kept: BTreeMap<(usize, usize), Bytes>,
+    pub(crate) saved: BTreeMap<(usize, usize), Bytes>,
 }
 
 impl Checkpoints {
@@ -27,27 +27,27 @@ impl Checkpoints {
     }
 }
 
-impl World {
+impl Simulation {
     fn checkpoints_of(&self, node: usize, volume: usize) -> Vec<CheckpointId> {
         let process = self.nodes[node].process.iter();
         process.flat_map(|process| process.resource.checkpoints(volume).keys().copied()).collect()
     }
 
     /// True if a node's disks have no I/O in flight, and the node is not paused, so it has received all completions.
-    fn is_at_rest(&self, node: usize) -> bool {
+    fn is_disk_idle(&self, node: usize) -> bool {
         !self.is_paused(node) && self.nodes[node].disks.iter().all(|disk| disk.is_idle())
     }
 
     /// Randomly checks, creates and deletes checkpoints. Called after a disk completion, when other I/O is likely to be
     /// in flight.
-    pub(crate) fn tend_checkpoints(&mut self) {
+    pub(crate) fn exercise_checkpoints(&mut self) {
         if !self.profile.makes_checkpoints || !self.rng.operator.chance(100) {
             return;
         }
         let node = self.rng.operator.below(2) as usize;
         self.check_checkpoints(node);
         let known = self.checkpoints_of(node, 0);
-        if self.healing || !self.is_at_rest(node) {
+        if self.is_recovering || !self.is_disk_idle(node) {
             return;
         }
         if known.len() > 2 {
@@ -61,26 +61,26 @@ impl World {
     }
 
     /// Gives a node its saved checkpoint data before an attach.
-    pub(crate) fn find_checkpoints(&mut self, node: usize, volume: usize) {
+    pub(crate) fn restore_checkpoints(&mut self, node: usize, volume: usize) {
         if self.profile.makes_checkpoints {
-            let kept = self.checkpoints.kept.remove(&(node, volume));
+            let kept = self.checkpoints.saved.remove(&(node, volume));
             self.deliver(node, Event::CheckpointsFound { volume, kept });
         }
     }
 
     pub(crate) fn check_checkpoints(&mut self, node: usize) {
-        if self.watch.void || !self.is_at_rest(node) {
+        if self.invariants.has_no_good_copy || !self.is_disk_idle(node) {
             return;
         }
         for volume in 0..self.volumes() {
             for id in self.checkpoints_of(node, volume) {
-                let (host, (maker, images)) = (&self.nodes[node], &self.checkpoints.images[&id]);
+                let (host, (creator, images)) = (&self.nodes[node], &self.checkpoints.images[&id]);
                 let changes = &host.process.as_ref().expect("it has checkpoints").resource.checkpoints(volume)[&id];
                 let differing =
                     host.disks[volume].view.differing_blocks(&images[volume], self.layouts[volume].usable_sectors);
                 let missed =
                     differing.into_iter().find(|block| !changes.covers(block * BLOCK * 512..block * BLOCK * 512 + 1));
-                self.count(if *maker == node { "checks: own checkpoint" } else { "checks: the peer's checkpoint" });
+                self.count(if *creator == node { "checks: own checkpoint" } else { "checks: the peer's checkpoint" });
                 if let Some(block) = missed {
                     self.fail("B1", format!("block {block} of {} has changed since {id}, unmarked", name(node)));
                 }
@@ -95,9 +95,9 @@ impl World {
 
 #[test]
 fn fetched_checkpoint_includes_writes_refused_by_another_primary() {
-    use crate::profile::{FIRST_AMONG_OURS, Profile};
+    use crate::profile::{FIRST_WITH_EXTENSIONS, Profile};
     for number in [5857, 5917, 197_132_291] {
-        let failure = crate::runner::run(Profile::of(FIRST_AMONG_OURS + number), false).failure;
+        let failure = crate::runner::run(Profile::from_seed(FIRST_WITH_EXTENSIONS + number), false).failure;
         assert!(failure.is_none(), "{number}: {failure:?}");
     }
 }

@@ -15,17 +15,17 @@ use crate::contents::SECTOR;
 use crate::disk::Span;
 use crate::nbd::Connection;
 use crate::operator::GROWTH_MAX;
-use crate::oracle::stamp;
+use crate::oracle::write_payload;
 use crate::profile::name;
-use crate::world::{Happening, World};
+use crate::world::{ScheduledEvent, Simulation};
 
 /// A request that has had no reply yet.
 #[derive(Clone, Debug)]
 pub(crate) struct Outstanding {
     pub(crate) node: usize,
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     pub(crate) volume: usize,
-    pub(crate) asked: Asked,
+    pub(crate) expectation: Expectation,
     /// The oracle's sequence number at submission.
     pub(crate) order: u64,
     /// The number of power losses on either host before submission.
@@ -40,7 +40,7 @@ pub(crate) struct Outstanding {
 
 /// The kind of a request, with the data needed to check its reply.
 #[derive(Clone, Debug)]
-pub(crate) enum Asked {
+pub(crate) enum Expectation {
     /// A write, trim or write-zeroes with this id.
     Write {
         id: u64,
@@ -64,7 +64,7 @@ pub(crate) struct Client {
     /// For each node, the other node's abandoned writes that may still reach its disk, as volume and write ID.
     lingering: [Vec<(usize, u64)>; 2],
     next: u64,
-    pub(crate) answered: u64,
+    pub(crate) replies: u64,
 }
 
 impl Client {
@@ -75,7 +75,7 @@ impl Client {
             paused: false,
             lingering: Default::default(),
             next: 1,
-            answered: 0,
+            replies: 0,
         }
     }
 
@@ -84,10 +84,10 @@ impl Client {
     }
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn begin_load(&mut self) {
         for volume in 0..self.volumes() {
-            self.after(self.profile.load.gap, Happening::Burst { volume });
+            self.after(self.profile.load.gap, ScheduledEvent::Burst { volume });
         }
     }
 
@@ -97,20 +97,20 @@ impl World {
     }
 
     pub(crate) fn on_burst(&mut self, volume: usize) {
-        if self.healing {
+        if self.is_recovering {
             return;
         }
         let gap = self.profile.load.gap;
         let next = self.rng.client.spread((gap / 4).max(1), gap * 3);
-        self.after(next, Happening::Burst { volume });
-        self.stir(volume);
+        self.after(next, ScheduledEvent::Burst { volume });
+        self.send_burst(volume);
     }
 
     /// Sends a burst of random requests to a Primary.
-    pub(crate) fn stir(&mut self, volume: usize) {
+    pub(crate) fn send_burst(&mut self, volume: usize) {
         let primaries: Vec<usize> =
             (0..2).filter(|&node| self.facts(node, 0).is_some_and(|facts| facts.role == Role::Primary)).collect();
-        if primaries.is_empty() || self.client.paused || self.healing {
+        if primaries.is_empty() || self.client.paused || self.is_recovering {
             return;
         }
         let node = *self.rng.client.pick(&primaries);
@@ -121,23 +121,23 @@ impl World {
             }
             let node = if self.profile.promotes_both { *self.rng.client.pick(&primaries) } else { node };
             self.open(node, volume);
-            self.ask_something(node, volume);
+            self.submit_random(node, volume);
         }
-        if self.profile.is_restless && self.rng.nbd.chance(100) {
-            self.hang_up(node, volume);
+        if self.profile.acts_in_any_state && self.rng.nbd.chance(100) {
+            self.disconnect_client(node, volume);
         }
     }
 
     /// Disconnects the client, so that its requests in flight race with the next connection or a demotion. Their
     /// replies are still checked.
-    fn hang_up(&mut self, node: usize, volume: usize) {
+    fn disconnect_client(&mut self, node: usize, volume: usize) {
         self.count("clients that hung up");
         self.nodes[node].process.iter_mut().for_each(|process| _ = process.connections.remove(&volume));
         self.close_volume(volume);
     }
 
     pub(crate) fn open(&mut self, node: usize, volume: usize) {
-        let here = (node, self.nodes[node].life);
+        let here = (node, self.nodes[node].incarnation);
         if self.client.open[volume] != Some(here) {
             self.close_volume(volume);
             self.client.open[volume] = Some(here);
@@ -146,14 +146,14 @@ impl World {
     }
 
     pub(crate) fn close_volume(&mut self, volume: usize) {
-        if let Some((node, life)) = self.client.open[volume].take()
-            && self.nodes[node].life == life
+        if let Some((node, incarnation)) = self.client.open[volume].take()
+            && self.nodes[node].incarnation == incarnation
         {
             self.deliver(node, Event::Openers { volume, openers: 0 });
         }
     }
 
-    fn ask_something(&mut self, node: usize, volume: usize) {
+    fn submit_random(&mut self, node: usize, volume: usize) {
         let load = &self.profile.load;
         let (read, flush, trim) = (load.read, load.flush, load.trim);
         let usable = self.layouts[volume].usable_sectors;
@@ -180,9 +180,14 @@ impl World {
     }
 
     pub(crate) fn write(&mut self, node: usize, volume: usize, span: Span, fua: bool) -> u64 {
-        let payload = stamp(self.oracle.next_id(), span.0, span.1 - span.0);
+        let payload = write_payload(self.oracle.next_id(), span.0, span.1 - span.0);
         let id = self.oracle.submit(volume, span, false);
-        self.ask(node, volume, Asked::Write { id, fua }, RequestKind::Write { start: Sector(span.0), payload, fua });
+        self.submit(
+            node,
+            volume,
+            Expectation::Write { id, fua },
+            RequestKind::Write { start: Sector(span.0), payload, fua },
+        );
         id
     }
 
@@ -193,7 +198,7 @@ impl World {
             true => RequestKind::Trim { range, fua },
             false => RequestKind::WriteZeroes { range, may_unmap: self.rng.client.coin(), fua },
         };
-        self.ask(node, volume, Asked::Write { id, fua }, kind);
+        self.submit(node, volume, Expectation::Write { id, fua }, kind);
     }
 
     pub(crate) fn read(&mut self, node: usize, volume: usize, span: Span) {
@@ -204,14 +209,14 @@ impl World {
             .collect();
         let range = SectorRange { start: Sector(span.0), sectors: span.1 - span.0 };
         self.oracle.order += 1;
-        self.ask(node, volume, Asked::Read { span, legal }, RequestKind::Read(range));
+        self.submit(node, volume, Expectation::Read { span, legal }, RequestKind::Read(range));
     }
 
     /// Lets reads in flight return the values that are legal on `node` now, even if those are replaced before the
     /// reply. Called when a copy has lost writes, or will not get those in transit.
-    pub(crate) fn let_reads_find(&mut self, node: usize, volume: usize, sectors: impl RangeBounds<u64>) {
+    pub(crate) fn allow_in_pending_reads(&mut self, node: usize, volume: usize, sectors: impl RangeBounds<u64>) {
         for request in self.client.outstanding.values_mut().filter(|request| request.volume == volume) {
-            if let Asked::Read { span, legal } = &mut request.asked {
+            if let Expectation::Read { span, legal } = &mut request.expectation {
                 for (sector, copies) in (span.0..).zip(legal).filter(|(sector, _)| sectors.contains(sector)) {
                     copies[usize::from(node != request.node)].extend(self.oracle.legal(volume, node, sector));
                 }
@@ -220,25 +225,31 @@ impl World {
     }
 
     pub(crate) fn flush(&mut self, node: usize, volume: usize) {
-        self.ask(node, volume, Asked::Flush, RequestKind::Flush);
+        self.submit(node, volume, Expectation::Flush, RequestKind::Flush);
     }
 
-    fn ask(&mut self, node: usize, volume: usize, asked: Asked, kind: RequestKind) {
+    fn submit(&mut self, node: usize, volume: usize, expectation: Expectation, kind: RequestKind) {
         let id = self.client.next;
         self.client.next += 1;
         let order = self.oracle.order;
-        self.note(|| format!("{}: request {id} (order {order}) volume {volume}: {}", name(node), brief(&asked, &kind)));
+        self.note(|| {
+            format!(
+                "{}: request {id} (order {order}) volume {volume}: {}",
+                name(node),
+                describe_request(&expectation, &kind)
+            )
+        });
         let facts = self.facts(node, volume);
         let good = facts.is_some_and(|facts| facts.is_in_sync());
         let outstanding = Outstanding {
             node,
-            life: self.nodes[node].life,
+            incarnation: self.nodes[node].incarnation,
             volume,
-            asked,
+            expectation,
             order,
-            losses: self.watch.losses,
-            attaches: self.watch.attaches[1 - node],
-            session: good.then_some(self.watch.sessions),
+            losses: self.invariants.losses,
+            attaches: self.invariants.attaches[1 - node],
+            session: good.then_some(self.invariants.sessions),
             own_disk_good: facts.is_some_and(|facts| facts.disk == DiskState::UpToDate),
         };
         self.client.outstanding.insert(id, outstanding);
@@ -249,14 +260,14 @@ impl World {
     /// Passes a request through the NBD layer if the profile uses it, and returns what reaches the replica.
     /// Occasionally reconnects first.
     fn send_request(&mut self, node: usize, volume: usize, id: u64, kind: RequestKind) -> RequestKind {
-        let Some(process) = self.nodes[node].process.as_mut().filter(|_| self.profile.speaks_nbd) else { return kind };
+        let Some(process) = self.nodes[node].process.as_mut().filter(|_| self.profile.uses_nbd) else { return kind };
         let rng = &mut self.rng.nbd;
         if process.connections.get(&volume).is_some_and(Connection::is_idle) && rng.chance(50) {
             process.connections.remove(&volume);
         }
         // As large as the volume can become.
         let open = || Connection::open(self.layouts[volume].usable_sectors + GROWTH_MAX / SECTOR, rng);
-        process.connections.entry(volume).or_insert_with(open).ask(id, &kind, &mut self.rng.nbd)
+        process.connections.entry(volume).or_insert_with(open).send_request(id, &kind, &mut self.rng.nbd)
     }
 
     pub(crate) fn on_reply(&mut self, node: usize, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
@@ -265,21 +276,21 @@ impl World {
             self.fail("R1", format!("{} answers request {} that nobody waits for", name(node), id.0));
             return;
         };
-        if outstanding.node != node || outstanding.life != self.nodes[node].life {
+        if outstanding.node != node || outstanding.incarnation != self.nodes[node].incarnation {
             self.fail("R1", format!("{} answers request {} of another process", name(node), id.0));
             return;
         }
-        self.client.answered += 1;
+        self.client.replies += 1;
         let process = self.nodes[node].process.as_mut();
         let result = match process.and_then(|process| process.connections.get_mut(&outstanding.volume)) {
-            Some(connection) if connection.awaits(id.0) => connection.answer(id.0, result, &mut self.rng.nbd),
+            Some(connection) if connection.awaits(id.0) => connection.send_reply(id.0, result, &mut self.rng.nbd),
             _ => result,
         };
         match result {
             Ok(parts) => self.check_reply(id.0, &outstanding, &parts),
             Err(error) => {
                 self.count(&format!("error replies: {error:?}"));
-                if let Asked::Write { id, .. } = outstanding.asked {
+                if let Expectation::Write { id, .. } = outstanding.expectation {
                     self.end_in_doubt(node, outstanding.volume, id);
                 }
                 self.check_error_reply(&outstanding, error);
@@ -292,7 +303,7 @@ impl World {
         let lost: Vec<u64> =
             self.client.outstanding.iter().filter(|(_, request)| request.node == node).map(|(&id, _)| id).collect();
         for id in lost {
-            if let Some(Outstanding { asked: Asked::Write { id, .. }, volume, .. }) =
+            if let Some(Outstanding { expectation: Expectation::Write { id, .. }, volume, .. }) =
                 self.client.outstanding.remove(&id)
             {
                 self.end_in_doubt(node, volume, id);
@@ -330,8 +341,8 @@ impl World {
     /// True if a write without a reply overlaps `block`.
     pub(crate) fn is_being_written(&self, volume: usize, block: u64) -> bool {
         let (from, to) = (block * 8, block * 8 + 8);
-        self.client.outstanding.values().any(|request| match request.asked {
-            Asked::Write { id, .. } if request.volume == volume => {
+        self.client.outstanding.values().any(|request| match request.expectation {
+            Expectation::Write { id, .. } if request.volume == volume => {
                 self.oracle.record(id).is_some_and(|record| record.span.0 < to && from < record.span.1)
             }
             _ => false,
@@ -339,16 +350,16 @@ impl World {
     }
 }
 
-fn brief(asked: &Asked, kind: &RequestKind) -> String {
-    match (asked, kind) {
-        (Asked::Read { span, .. }, _) => format!("read {} +{}", span.0, span.1 - span.0),
-        (Asked::Flush, _) => "flush".into(),
-        (Asked::Write { id, fua }, RequestKind::Write { start, payload, .. }) => {
+fn describe_request(expectation: &Expectation, kind: &RequestKind) -> String {
+    match (expectation, kind) {
+        (Expectation::Read { span, .. }, _) => format!("read {} +{}", span.0, span.1 - span.0),
+        (Expectation::Flush, _) => "flush".into(),
+        (Expectation::Write { id, fua }, RequestKind::Write { start, payload, .. }) => {
             format!("write w{id} {} +{} fua {fua}", start.0, payload.len() / 512)
         }
-        (Asked::Write { id, fua }, RequestKind::Trim { range, .. } | RequestKind::WriteZeroes { range, .. }) => {
+        (Expectation::Write { id, fua }, RequestKind::Trim { range, .. } | RequestKind::WriteZeroes { range, .. }) => {
             format!("zero w{id} {range} fua {fua}")
         }
-        (Asked::Write { id, .. }, _) => format!("w{id}"),
+        (Expectation::Write { id, .. }, _) => format!("w{id}"),
     }
 }

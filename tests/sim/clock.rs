@@ -8,16 +8,16 @@ pub(crate) struct Clock {
     /// The true time at which the clock showed `reading`.
     since: u64,
     reading: u64,
-    pub(crate) is_still: bool,
+    pub(crate) is_frozen: bool,
 }
 
 impl Clock {
     pub(crate) fn new(permille: u64, reading: u64) -> Self {
-        Self { permille, since: 0, reading, is_still: false }
+        Self { permille, since: 0, reading, is_frozen: false }
     }
 
     pub(crate) fn read(&self, now: u64) -> Instant {
-        Instant::from_nanos(self.reading + if self.is_still { 0 } else { (now - self.since) * self.permille / 1000 })
+        Instant::from_nanos(self.reading + if self.is_frozen { 0 } else { (now - self.since) * self.permille / 1000 })
     }
 
     /// Returns the first true time at which the clock shows at least `reading`.
@@ -26,9 +26,9 @@ impl Clock {
         self.since + (ahead * 1000).div_ceil(self.permille)
     }
 
-    pub(crate) fn set_still(&mut self, now: u64, is_still: bool) {
-        if self.is_still != is_still {
-            *self = Self { since: now, reading: self.read(now).as_nanos(), is_still, ..*self };
+    pub(crate) fn set_frozen(&mut self, now: u64, is_frozen: bool) {
+        if self.is_frozen != is_frozen {
+            *self = Self { since: now, reading: self.read(now).as_nanos(), is_frozen, ..*self };
         }
     }
 }

@@ -49,7 +49,7 @@ fn is_equal(here: &[u8], there: &[u8]) -> bool {
 
 impl Contents {
     /// Removes `start..end`, cutting the runs that reach over its borders.
-    fn carve(&mut self, start: u64, end: u64) {
+    fn remove_range(&mut self, start: u64, end: u64) {
         while let Some((&first, bytes)) = self.runs.range_mut(..end).next_back() {
             let run_end = first + sectors_of(bytes);
             if run_end <= start {
@@ -74,7 +74,7 @@ impl Contents {
         {
             return *run = bytes.clone();
         }
-        self.carve(start, start + sectors_of(bytes));
+        self.remove_range(start, start + sectors_of(bytes));
         // Resync data is mostly zeroes. Omit them, so that comparisons need not read them.
         let mut at = 0;
         while at < bytes.len() {
@@ -88,7 +88,7 @@ impl Contents {
     }
 
     pub(crate) fn zero(&mut self, start: u64, sectors: u64) {
-        self.carve(start, start + sectors);
+        self.remove_range(start, start + sectors);
     }
 
     /// One sector; `None` reads as zeroes.
@@ -132,10 +132,11 @@ impl Contents {
         counts: &mut impl FnMut(u64) -> bool,
     ) -> Option<u64> {
         let (start, end) = (blocks.start * BLOCK, blocks.end * BLOCK);
-        let is_same = match [self, other].map(|contents| contents.whole(start, end)) {
-            [Whole::Bytes(here), Whole::Bytes(there)] => is_equal(here, there),
-            [Whole::Zeroes, Whole::Zeroes] => true,
-            [Whole::Bytes(bytes), Whole::Zeroes] | [Whole::Zeroes, Whole::Bytes(bytes)] => is_zero(bytes),
+        let is_same = match [self, other].map(|contents| contents.range_contents(start, end)) {
+            [RangeContents::Bytes(here), RangeContents::Bytes(there)] => is_equal(here, there),
+            [RangeContents::Zeroes, RangeContents::Zeroes] => true,
+            [RangeContents::Bytes(bytes), RangeContents::Zeroes]
+            | [RangeContents::Zeroes, RangeContents::Bytes(bytes)] => is_zero(bytes),
             _ if blocks.end - blocks.start == 1 => self.read(start, BLOCK) == other.read(start, BLOCK),
             _ => false,
         };
@@ -151,15 +152,15 @@ impl Contents {
     }
 
     /// Returns the contents of `start..end`, or `Parts` if a run boundary divides the range.
-    fn whole(&self, start: u64, end: u64) -> Whole<'_> {
-        let Some((&first, bytes)) = self.runs.range(..end).next_back() else { return Whole::Zeroes };
+    fn range_contents(&self, start: u64, end: u64) -> RangeContents<'_> {
+        let Some((&first, bytes)) = self.runs.range(..end).next_back() else { return RangeContents::Zeroes };
         let run_end = first + sectors_of(bytes);
         if run_end <= start {
-            Whole::Zeroes
+            RangeContents::Zeroes
         } else if first <= start && run_end >= end {
-            Whole::Bytes(&bytes[((start - first) * SECTOR) as usize..((end - first) * SECTOR) as usize])
+            RangeContents::Bytes(&bytes[((start - first) * SECTOR) as usize..((end - first) * SECTOR) as usize])
         } else {
-            Whole::Parts
+            RangeContents::Parts
         }
     }
 
@@ -190,8 +191,8 @@ impl Contents {
     }
 }
 
-/// See [`Contents::whole`].
-enum Whole<'a> {
+/// See [`Contents::range_contents`].
+enum RangeContents<'a> {
     Zeroes,
     Bytes(&'a [u8]),
     Parts,

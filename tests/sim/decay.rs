@@ -20,27 +20,27 @@ use crate::disk::{Disk, Span};
 use crate::host::Node;
 use crate::machine::is_dirty;
 use crate::profile::{SECOND, name};
-use crate::world::World;
+use crate::world::Simulation;
 
 /// The maximum number of spoiled blocks per volume. More would leave too little to check.
-const SPOILED_MAX: usize = 12;
+const CORRUPTED_MAX: usize = 12;
 
 /// In this many of 1000 visits the operator verifies or repairs a spoiled block.
-const REPAIR_EAGERNESS: u64 = 400;
+const REPAIR_PER_MILLE: u64 = 400;
 
 /// The timeout for one step of a repair.
-const PATIENCE: u64 = 60 * SECOND;
+const TIMEOUT: u64 = 60 * SECOND;
 
-impl World {
-    fn spoil(&mut self, volume: usize, (start, end): Span) {
-        self.oracle.spoiled[volume].extend(start / BLOCK..end.div_ceil(BLOCK));
+impl Simulation {
+    fn mark_corrupted(&mut self, volume: usize, (start, end): Span) {
+        self.oracle.corrupted[volume].extend(start / BLOCK..end.div_ceil(BLOCK));
     }
 
     /// Flips one bit in a sector that the load uses.
-    pub(crate) fn rot(&mut self, node: usize) {
+    pub(crate) fn flip_bit(&mut self, node: usize) {
         let volume = self.rng.fault.below(self.volumes() as u64) as usize;
         let sector = (*self.rng.fault.pick(&self.profile.load.hot)).min(self.layouts[volume].usable_sectors - 1);
-        if self.oracle.spoiled[volume].len() >= SPOILED_MAX {
+        if self.oracle.corrupted[volume].len() >= CORRUPTED_MAX {
             return;
         }
         self.note(|| format!("{}: sector {sector} of disk {volume} rots", name(node)));
@@ -48,16 +48,16 @@ impl World {
         let mut bytes = disk.view.read(sector, 1).to_vec();
         bytes[self.rng.fault.below(SECTOR) as usize] ^= 1 << self.rng.fault.below(8);
         disk.prepare(sector * SECTOR, &Bytes::from(bytes));
-        self.spoil(volume, (sector, sector + 1));
+        self.mark_corrupted(volume, (sector, sector + 1));
     }
 
     /// If a misdirected write is due, sends this write to another location and leaves its target unchanged.
     pub(crate) fn misdirect(&mut self, node: usize, volume: usize, operation: &mut DiskOperation) {
         let DiskOperation::Write { offset, payload, .. } = operation else { return };
         let (start, sectors) = (*offset / SECTOR, payload.len() as u64 / SECTOR);
-        let has_room = self.oracle.spoiled[volume].len() < SPOILED_MAX && sectors <= 2 * BLOCK;
-        let is_judged = start + sectors <= self.layouts[volume].usable_sectors;
-        if !has_room || !is_judged || !std::mem::take(&mut self.nodes[node].strays) {
+        let has_room = self.oracle.corrupted[volume].len() < CORRUPTED_MAX && sectors <= 2 * BLOCK;
+        let is_checked = start + sectors <= self.layouts[volume].usable_sectors;
+        if !has_room || !is_checked || !std::mem::take(&mut self.nodes[node].misdirects_next) {
             return;
         }
         let wrong = self.rng.fault.below(self.layouts[volume].usable_sectors - sectors);
@@ -66,44 +66,47 @@ impl World {
         let disk = &mut self.nodes[node].disks[volume];
         disk.prepare(wrong * SECTOR, payload);
         *payload = disk.view.read(start, sectors);
-        self.spoil(volume, (start, start + sectors));
-        self.spoil(volume, (wrong, wrong + sectors));
+        self.mark_corrupted(volume, (start, start + sectors));
+        self.mark_corrupted(volume, (wrong, wrong + sectors));
     }
 
     /// Verifies and repairs the spoiled blocks, and checks V1. Call it after the pair has recovered and faults have
     /// ended.
-    pub(crate) fn repair_decay(&mut self) {
-        let spoiled = self.oracle.spoiled.iter().enumerate();
-        let spoiled: Vec<(usize, u64)> =
-            spoiled.flat_map(|(volume, blocks)| blocks.iter().map(move |block| (volume, *block))).collect();
-        if spoiled.is_empty() || self.watch.void || !self.wait("a Primary", |world| world.primary().is_some()) {
+    pub(crate) fn repair_corruption(&mut self) {
+        let corrupted = self.oracle.corrupted.iter().enumerate();
+        let corrupted: Vec<(usize, u64)> =
+            corrupted.flat_map(|(volume, blocks)| blocks.iter().map(move |block| (volume, *block))).collect();
+        if corrupted.is_empty()
+            || self.invariants.has_no_good_copy
+            || !self.wait("a Primary", |sim| sim.primary().is_some())
+        {
             return;
         }
         self.operator.idle = true;
-        for &(volume, block) in &spoiled {
+        for &(volume, block) in &corrupted {
             self.verify_block(volume, block);
         }
         let Some(primary) = self.primary() else { return };
         if self.facts(1 - primary, 0).is_some_and(|facts| facts.role == Role::Primary) {
             // Two Primaries that disconnect cannot reconnect.
             self.demote(1 - primary);
-            self.wait("the demotion", |world| world.operator.is_answered());
+            self.wait("the demotion", |sim| sim.operator.has_no_pending_command());
         }
         if self.can_repair_online() && self.rng.operator.coin() {
-            let knows_of_it = |world: &Self| world.facts(primary, 0).is_some_and(|it| it.peer_role != Role::Primary);
-            self.wait("the demotion at the peer", |world| world.is_whole() && knows_of_it(world));
+            let knows_of_it = |sim: &Self| sim.facts(primary, 0).is_some_and(|it| it.peer_role != Role::Primary);
+            self.wait("the demotion at the peer", |sim| sim.is_recovered() && knows_of_it(sim));
             for volume in 0..self.volumes() {
                 self.request_repair(volume);
-                self.wait("the online repair", Self::is_whole);
+                self.wait("the online repair", Self::is_recovered);
             }
         } else {
             (0..2).for_each(|node| self.operator.disconnected(node, self.now));
             self.command(primary, Command::Disconnect { force: false });
-            self.wait("the parting", |world| world.operator.is_answered());
+            self.wait("the parting", |sim| sim.operator.has_no_pending_command());
             (0..2).for_each(|node| self.connect(node));
         }
-        self.wait("the repair", Self::is_whole);
-        if let Some((volume, block)) = spoiled.into_iter().find(|&(volume, block)| self.differs_in(volume, block)) {
+        self.wait("the repair", Self::is_recovered);
+        if let Some((volume, block)) = corrupted.into_iter().find(|&(volume, block)| self.differs_in(volume, block)) {
             self.fail("V1", format!("block {block} of volume {volume} was marked, and differs after the resync"));
         }
         let calm = self.now + 6 * SECOND;
@@ -115,17 +118,17 @@ impl World {
     }
 
     /// While faults happen, the operator verifies spoiled blocks and repairs those that are marked.
-    pub(crate) fn repair_now_and_then(&mut self) {
-        if self.healing || !self.can_repair_online() || !self.operator.is_answered() {
+    pub(crate) fn maybe_repair(&mut self) {
+        if self.is_recovering || !self.can_repair_online() || !self.operator.has_no_pending_command() {
             return;
         }
         for volume in 0..self.volumes() {
-            let spoiled: Vec<u64> = self.oracle.spoiled[volume].iter().copied().collect();
+            let corrupted: Vec<u64> = self.oracle.corrupted[volume].iter().copied().collect();
             let is_ready = |node| !self.is_paused(node) && self.facts(node, volume).is_some_and(|it| it.is_in_sync());
-            if spoiled.is_empty() || !(0..2).all(is_ready) || !self.rng.operator.chance(REPAIR_EAGERNESS) {
+            if corrupted.is_empty() || !(0..2).all(is_ready) || !self.rng.operator.chance(REPAIR_PER_MILLE) {
                 continue;
             }
-            let block = *self.rng.operator.pick(&spoiled);
+            let block = *self.rng.operator.pick(&corrupted);
             if self.nodes[0].process.as_ref().is_some_and(|process| is_dirty(&process.resource, volume, block)) {
                 self.count("repairs during faults");
                 self.request_repair(volume);
@@ -145,13 +148,13 @@ impl World {
     }
 
     fn verify_block(&mut self, volume: usize, block: u64) {
-        let is_marked = |world: &Self, node: usize| {
-            world.nodes[node].process.as_ref().is_some_and(|process| is_dirty(&process.resource, volume, block))
+        let is_marked = |sim: &Self, node: usize| {
+            sim.nodes[node].process.as_ref().is_some_and(|process| is_dirty(&process.resource, volume, block))
         };
         let (before, differs) = ([0, 1].map(|node| is_marked(self, node)), self.differs_in(volume, block));
         let (start, stop) = (Some(block * BLOCK), Some((block + 1) * BLOCK));
         self.command((block % 2) as usize, Command::Verify { volume, start, stop });
-        self.wait("the verify", Self::is_whole);
+        self.wait("the verify", Self::is_recovered);
         self.count(if differs { "differences found by a verify" } else { "spoiled blocks that are equal" });
         let after = [0, 1].map(|node| is_marked(self, node));
         if after != before.map(|was_marked| was_marked || differs) {
@@ -165,9 +168,9 @@ impl World {
         a != b
     }
 
-    fn wait(&mut self, what: &str, is_there: impl Fn(&Self) -> bool) -> bool {
-        let deadline = self.now + PATIENCE;
-        while !is_there(self) {
+    fn wait(&mut self, what: &str, condition: impl Fn(&Self) -> bool) -> bool {
+        let deadline = self.now + TIMEOUT;
+        while !condition(self) {
             if !self.step(deadline) {
                 self.fail("V1", format!("{what} does not come: {}", crate::runner::describe(self)));
                 return false;
@@ -178,7 +181,7 @@ impl World {
 
     fn may_lose_a_disk(&self) -> bool {
         let is_in_sync = |node| (0..self.volumes()).all(|it| self.facts(node, it).is_some_and(|it| it.is_in_sync()));
-        (0..2).all(is_in_sync) && !self.oracle.copies.iter().flatten().any(|copy| copy.given_up)
+        (0..2).all(is_in_sync) && !self.oracle.copies.iter().flatten().any(|copy| copy.is_discarded)
     }
 
     /// Restarts the host with new disks that have fresh metadata.
@@ -186,7 +189,7 @@ impl World {
         if self.may_lose_a_disk() {
             self.count("disks replaced");
             let blank = Node::disks(&self.profile, node, false);
-            self.exchange_disks(node, blank);
+            self.install_disks(node, blank);
         }
     }
 
@@ -198,8 +201,8 @@ impl World {
         if self.may_lose_a_disk() {
             self.count("disks restored from an image");
             let image = self.nodes[node].image.take().unwrap_or_default();
-            self.exchange_disks(node, image);
-            (self.operator.restored, self.operator.gave_up_data) = (Some(node), true);
+            self.install_disks(node, image);
+            (self.operator.restored, self.operator.has_discarded_data) = (Some(node), true);
         }
     }
 
@@ -213,19 +216,19 @@ impl World {
                 disk.prepare(block * BLOCK * SECTOR, &old.read(block * BLOCK, BLOCK));
             }
         }
-        self.exchange_disks(node, disks);
+        self.install_disks(node, disks);
     }
 
-    pub(crate) fn exchange_disks(&mut self, node: usize, mut disks: Vec<Disk>) {
+    pub(crate) fn install_disks(&mut self, node: usize, mut disks: Vec<Disk>) {
         self.lose_power(node, None);
         self.note(|| format!("{}: has other disks", name(node)));
         let host = &mut self.nodes[node];
-        disks.iter_mut().zip(&host.disks).for_each(|(new, old)| new.follow(old));
+        disks.iter_mut().zip(&host.disks).for_each(|(new, old)| new.continue_from(old));
         host.disks = disks;
         host.stores.clear();
-        self.watch.disturbed = true;
-        self.watch.forget_unflushed();
-        self.watch.full_sync_was_due.fill(true);
+        self.invariants.disturbed = true;
+        self.invariants.forget_unflushed();
+        self.invariants.full_sync_was_due.fill(true);
         self.oracle.copies.iter_mut().for_each(|copies| copies[node].abandon());
     }
 

@@ -63,31 +63,31 @@ struct InFlight {
     other_ended_before: u64,
     fails: bool,
     /// True if the operation fails because another operation's flush failed.
-    is_taken_along: bool,
+    fails_with_flush: bool,
     /// True if the preflush fails, so that no data is written.
     preflush_fails: bool,
     read_early: Option<Bytes>,
 }
 
 /// The outcome of a completed operation.
-pub(crate) struct Ended {
+pub(crate) struct Completion {
     pub(crate) incarnation: u32,
     pub(crate) ticket: Ticket,
     pub(crate) result: Result<Bytes, DiskError>,
     /// The sectors that the operation may have changed.
     pub(crate) changed: Option<Span>,
     /// The other device's writes up to this number are now stable.
-    pub(crate) proves: u64,
+    pub(crate) other_stable_up_to: u64,
     /// After a failed flush, the previous view and the sectors whose cached writes were lost.
     pub(crate) lost: Option<(Contents, Vec<Span>)>,
 }
 
 /// The effects of a power loss on one device.
-pub(crate) struct Loss {
+pub(crate) struct PowerLoss {
     /// The sectors whose contents may have changed.
     pub(crate) spans: Vec<Span>,
     /// The other device's writes up to this number were stable before the power loss.
-    pub(crate) proves: u64,
+    pub(crate) other_stable_up_to: u64,
 }
 
 /// Sectors `start..end`.
@@ -98,7 +98,7 @@ impl InFlight {
         change_of(&self.operation).filter(|_| !self.preflush_fails)
     }
 
-    fn proves(&self) -> u64 {
+    fn other_stable_up_to(&self) -> u64 {
         match self.operation {
             DiskOperation::Write { preflush: true, .. } => self.other_ended_before,
             _ => 0,
@@ -174,7 +174,7 @@ impl Disk {
     }
 
     /// Zeroes a range in the view and the stable contents, and drops its cached writes.
-    pub(crate) fn blank(&mut self, (start, end): Span) {
+    pub(crate) fn erase(&mut self, (start, end): Span) {
         self.cache = std::mem::take(&mut self.cache).into_iter().flat_map(|old| old.without(start, end)).collect();
         self.view.zero(start, end - start);
         self.stable.zero(start, end - start);
@@ -182,7 +182,7 @@ impl Disk {
 
     /// Prepares this disk to replace `old`: continues its operation numbers, because its completions may still arrive,
     /// and clears all faults.
-    pub(crate) fn follow(&mut self, old: &Self) {
+    pub(crate) fn continue_from(&mut self, old: &Self) {
         (self.begun, self.dead) = (old.begun, false);
         self.unreadable.clear();
     }
@@ -203,8 +203,8 @@ impl Disk {
 
     /// True if an operation in flight changes data in `start..end`.
     pub(crate) fn is_changing(&self, (start, end): Span) -> bool {
-        self.in_flight.values().any(|flight| {
-            span_of(&flight.operation).is_some_and(|((from, to), changes)| changes && from < end && start < to)
+        self.in_flight.values().any(|pending| {
+            span_of(&pending.operation).is_some_and(|((from, to), changes)| changes && from < end && start < to)
         })
     }
 
@@ -239,72 +239,80 @@ impl Disk {
         self.begun += 1;
         let fails = fails || bad || self.dead;
         let ended_before = self.ended;
-        let flight = InFlight {
+        let pending = InFlight {
             incarnation,
             ticket,
             operation,
             ended_before,
             other_ended_before,
             fails,
-            is_taken_along: false,
+            fails_with_flush: false,
             preflush_fails: false,
             read_early,
         };
-        self.in_flight.insert(self.begun, flight);
+        self.in_flight.insert(self.begun, pending);
         Ok(self.begun)
     }
 
     /// Completes an operation. Returns `None` if a power loss has already ended it.
-    pub(crate) fn end(&mut self, number: u64, rng: &mut Rng) -> Option<Ended> {
-        let mut flight = self.in_flight.remove(&number)?;
-        let lost = self.lose_unflushed(&mut flight, rng);
+    pub(crate) fn end(&mut self, number: u64, rng: &mut Rng) -> Option<Completion> {
+        let mut pending = self.in_flight.remove(&number)?;
+        let lost = self.lose_unflushed(&mut pending, rng);
         let changes_before = self.ended;
-        let result = if flight.fails { self.end_failed(&flight, rng) } else { Ok(self.end_well(&flight)) };
-        let changed = span_of(&flight.operation).filter(|(_, changes)| *changes).map(|(span, _)| span);
-        let proves = if result.is_ok() || self.ended > changes_before { flight.proves() } else { 0 };
-        Some(Ended { incarnation: flight.incarnation, ticket: flight.ticket, result, changed, proves, lost })
+        let result = if pending.fails { self.end_failed(&pending, rng) } else { Ok(self.end_ok(&pending)) };
+        let changed = span_of(&pending.operation).filter(|(_, changes)| *changes).map(|(span, _)| span);
+        let other_stable_up_to =
+            if result.is_ok() || self.ended > changes_before { pending.other_stable_up_to() } else { 0 };
+        Some(Completion {
+            incarnation: pending.incarnation,
+            ticket: pending.ticket,
+            result,
+            changed,
+            other_stable_up_to,
+            lost,
+        })
     }
 
-    fn end_well(&mut self, flight: &InFlight) -> Bytes {
-        match &flight.operation {
-            DiskOperation::Read { .. } => match (&flight.read_early, span_of(&flight.operation)) {
+    fn end_ok(&mut self, pending: &InFlight) -> Bytes {
+        match &pending.operation {
+            DiskOperation::Read { .. } => match (&pending.read_early, span_of(&pending.operation)) {
                 (Some(bytes), _) => bytes.clone(),
                 (None, Some(((from, to), _))) => self.view.read(from, to - from),
                 (None, None) => Bytes::new(),
             },
             DiskOperation::Flush { .. } => {
-                self.stabilise(flight.ended_before);
+                self.make_stable(pending.ended_before);
                 Bytes::new()
             }
             DiskOperation::Write { preflush, fua, .. } => {
                 if *preflush {
-                    self.stabilise(flight.ended_before);
+                    self.make_stable(pending.ended_before);
                 }
-                self.change(&flight.operation, *fua);
+                self.change(&pending.operation, *fua);
                 Bytes::new()
             }
             DiskOperation::Zero { fua, .. } => {
-                self.change(&flight.operation, *fua);
+                self.change(&pending.operation, *fua);
                 Bytes::new()
             }
         }
     }
 
     /// Models a failed flush: the kernel reports the error once, and drops a random subset of the cached writes.
-    fn lose_unflushed(&mut self, flight: &mut InFlight, rng: &mut Rng) -> Option<(Contents, Vec<Span>)> {
-        if !flight.fails || self.dead || flight.is_taken_along {
+    fn lose_unflushed(&mut self, pending: &mut InFlight, rng: &mut Rng) -> Option<(Contents, Vec<Span>)> {
+        if !pending.fails || self.dead || pending.fails_with_flush {
             return None;
         }
-        match flight.operation {
+        match pending.operation {
             DiskOperation::Flush { .. } => {}
-            DiskOperation::Write { preflush: true, .. } if rng.coin() => flight.preflush_fails = true,
+            DiskOperation::Write { preflush: true, .. } if rng.coin() => pending.preflush_fails = true,
             DiskOperation::Write { preflush: false, fua: true, .. } | DiskOperation::Zero { fua: true, .. }
                 if rng.coin() => {}
             _ => return None,
         }
         let before = self.view.clone();
         let cache = std::mem::take(&mut self.cache).into_iter();
-        let (kept, lost): (Vec<_>, Vec<_>) = cache.partition(|it| it.number > flight.ended_before || rng.coin());
+        let (kept, lost): (Vec<_>, Vec<_>) = cache.partition(|it| it.number > pending.ended_before || rng.coin());
         self.cache = kept.into();
         self.view = self.stable.clone();
         self.cache.iter().for_each(|change| change.apply(&mut self.view));
@@ -312,21 +320,21 @@ impl Disk {
     }
 
     /// Fails all operations in flight except reads, after a flush of the volume has failed.
-    pub(crate) fn take_along(&mut self) {
-        for flight in self.in_flight.values_mut().filter(|it| !matches!(it.operation, DiskOperation::Read { .. })) {
-            (flight.fails, flight.is_taken_along) = (true, true);
-            flight.preflush_fails = matches!(flight.operation, DiskOperation::Write { preflush: true, .. });
+    pub(crate) fn fail_in_flight(&mut self) {
+        for pending in self.in_flight.values_mut().filter(|it| !matches!(it.operation, DiskOperation::Read { .. })) {
+            (pending.fails, pending.fails_with_flush) = (true, true);
+            pending.preflush_fails = matches!(pending.operation, DiskOperation::Write { preflush: true, .. });
         }
     }
 
     /// A failed write may have reached any of its sectors; a failed flush has stored nothing.
-    fn end_failed(&mut self, flight: &InFlight, rng: &mut Rng) -> Result<Bytes, DiskError> {
-        if let Some(mut change) = flight.change()
+    fn end_failed(&mut self, pending: &InFlight, rng: &mut Rng) -> Result<Bytes, DiskError> {
+        if let Some(mut change) = pending.change()
             && !self.dead
         {
-            if matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
+            if matches!(pending.operation, DiskOperation::Write { preflush: true, .. }) {
                 // The write starts only after its preflush has succeeded.
-                self.stabilise(flight.ended_before);
+                self.make_stable(pending.ended_before);
             }
             let mut after = self.view.clone();
             change.apply_some(&mut after, rng);
@@ -336,7 +344,7 @@ impl Disk {
             change.apply(&mut self.view);
             self.cache.push_back(change);
         }
-        let (operation, offset, bytes) = match &flight.operation {
+        let (operation, offset, bytes) = match &pending.operation {
             DiskOperation::Read { offset, bytes, .. } => ("read", *offset, *bytes),
             DiskOperation::Write { offset, payload, .. } => ("write", *offset, payload.len() as u64),
             DiskOperation::Zero { offset, bytes, .. } => ("discard", *offset, *bytes),
@@ -373,7 +381,7 @@ impl Disk {
     }
 
     /// Makes the cached writes up to number `up_to` stable.
-    pub(crate) fn stabilise(&mut self, up_to: u64) {
+    pub(crate) fn make_stable(&mut self, up_to: u64) {
         while self.cache.front().is_some_and(|change| change.number <= up_to) {
             if let Some(change) = self.cache.pop_front() {
                 change.apply(&mut self.stable);
@@ -382,7 +390,7 @@ impl Disk {
     }
 
     /// Simulates a power loss.
-    pub(crate) fn lose_power(&mut self, rng: &mut Rng) -> Loss {
+    pub(crate) fn lose_power(&mut self, rng: &mut Rng) -> PowerLoss {
         let loss = self.lose_cache(rng);
         self.view = self.stable.clone();
         loss
@@ -396,58 +404,59 @@ impl Disk {
         }
         let (stable, cache, in_flight) = (self.stable.clone(), self.cache.clone(), self.in_flight.clone());
         let mut fork = Self { stable, cache, in_flight, ..Self::default() };
-        fork.stabilise(proven);
-        let proves = fork.lose_cache(rng).proves;
-        (Cow::Owned(fork.stable), proves)
+        fork.make_stable(proven);
+        let other_stable_up_to = fork.lose_cache(rng).other_stable_up_to;
+        (Cow::Owned(fork.stable), other_stable_up_to)
     }
 
-    fn lose_cache(&mut self, rng: &mut Rng) -> Loss {
+    fn lose_cache(&mut self, rng: &mut Rng) -> PowerLoss {
         let keep = *rng.pick(&[0, 0, 100, 500, 900, 1000]);
-        let mut survivors: Vec<(Change, Fate)> = Vec::new();
-        let (mut proven, mut proves) = (0, 0);
-        for flight in std::mem::take(&mut self.in_flight).into_values() {
-            let Some(change) = flight.change() else { continue };
-            let fate = Self::fate(keep, rng);
-            if fate != Fate::Lost && matches!(flight.operation, DiskOperation::Write { preflush: true, .. }) {
-                proven = proven.max(flight.ended_before);
-                proves = proves.max(flight.proves());
+        let mut survivors: Vec<(Change, WriteOutcome)> = Vec::new();
+        let (mut proven, mut other_stable_up_to) = (0, 0);
+        for pending in std::mem::take(&mut self.in_flight).into_values() {
+            let Some(change) = pending.change() else { continue };
+            let outcome = Self::outcome(keep, rng);
+            if outcome != WriteOutcome::Lost && matches!(pending.operation, DiskOperation::Write { preflush: true, .. })
+            {
+                proven = proven.max(pending.ended_before);
+                other_stable_up_to = other_stable_up_to.max(pending.other_stable_up_to());
             }
-            survivors.push((change, fate));
+            survivors.push((change, outcome));
         }
-        self.stabilise(proven);
+        self.make_stable(proven);
         let mut changed = Vec::new();
         let cached: Vec<Change> = self.cache.drain(..).collect();
         for change in cached {
             changed.push((change.start, change.start + change.sectors));
-            let fate = Self::fate(keep, rng);
-            self.suffer(&change, fate, rng);
+            let outcome = Self::outcome(keep, rng);
+            self.apply_outcome(&change, outcome, rng);
         }
-        for (change, fate) in survivors {
+        for (change, outcome) in survivors {
             changed.push((change.start, change.start + change.sectors));
-            self.suffer(&change, fate, rng);
+            self.apply_outcome(&change, outcome, rng);
         }
-        Loss { spans: changed, proves }
+        PowerLoss { spans: changed, other_stable_up_to }
     }
 
-    fn fate(keep: u64, rng: &mut Rng) -> Fate {
+    fn outcome(keep: u64, rng: &mut Rng) -> WriteOutcome {
         match rng.chance(keep) {
-            true => Fate::Kept,
-            false if keep > 0 && rng.chance(300) => Fate::Torn,
-            false => Fate::Lost,
+            true => WriteOutcome::Kept,
+            false if keep > 0 && rng.chance(300) => WriteOutcome::Torn,
+            false => WriteOutcome::Lost,
         }
     }
 
-    fn suffer(&mut self, change: &Change, fate: Fate, rng: &mut Rng) {
-        match fate {
-            Fate::Kept => change.apply(&mut self.stable),
-            Fate::Torn => change.apply_some(&mut self.stable, rng),
-            Fate::Lost => {}
+    fn apply_outcome(&mut self, change: &Change, outcome: WriteOutcome, rng: &mut Rng) {
+        match outcome {
+            WriteOutcome::Kept => change.apply(&mut self.stable),
+            WriteOutcome::Torn => change.apply_some(&mut self.stable, rng),
+            WriteOutcome::Lost => {}
         }
     }
 }
 
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Fate {
+enum WriteOutcome {
     Kept,
     Torn,
     Lost,

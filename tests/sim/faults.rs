@@ -10,67 +10,67 @@ use shimai::replica::event::Command;
 use crate::contents::Contents;
 use crate::disk::Span;
 use crate::operator::Plan;
-use crate::oracle::look;
+use crate::oracle::decode_sector;
 use crate::profile::{Fault, MICROSECOND, MILLISECOND, SECOND, name};
-use crate::world::{Happening, World};
+use crate::world::{ScheduledEvent, Simulation};
 
-impl World {
+impl Simulation {
     pub(crate) fn begin_faults(&mut self) {
         let faults: Vec<(Fault, u64)> = self.profile.faults.iter().map(|(&fault, &gap)| (fault, gap)).collect();
         for (fault, gap) in faults {
             let first = self.rng.fault.spread((gap / 4).max(1), gap * 2);
-            self.announce(first, Happening::Fault(fault));
+            self.schedule_with_burst(first, ScheduledEvent::Fault(fault));
         }
     }
 
     /// Schedules a fault after `delay`, and a burst of requests that will be in flight then.
-    fn announce(&mut self, delay: u64, fault: Happening) {
+    fn schedule_with_burst(&mut self, delay: u64, fault: ScheduledEvent) {
         let lead = self.rng.fault.spread(20 * MICROSECOND, 10 * MILLISECOND);
         let volume = self.rng.fault.below(self.volumes() as u64) as usize;
-        self.after(delay.saturating_sub(lead), Happening::Stir { volume });
+        self.after(delay.saturating_sub(lead), ScheduledEvent::ExtraBurst { volume });
         self.after(delay, fault);
     }
 
     /// May schedule a fault shortly after a node's state has changed.
-    pub(crate) fn lie_in_wait(&mut self) {
+    pub(crate) fn maybe_trigger_fault(&mut self) {
         let kinds = self.profile.faults.len() as u64;
-        let is_over = self.healing || self.ambushes == self.profile.ambushes_max;
-        if kinds == 0 || is_over || !self.rng.fault.chance(self.profile.ambush) {
+        let is_over = self.is_recovering || self.triggered_faults == self.profile.triggered_faults_max;
+        if kinds == 0 || is_over || !self.rng.fault.chance(self.profile.trigger_per_mille) {
             return;
         }
-        self.ambushes += 1;
+        self.triggered_faults += 1;
         let fault = self.profile.faults.keys().nth(self.rng.fault.below(kinds) as usize).copied();
         let delay = self.rng.fault.spread(MICROSECOND, 20 * MILLISECOND);
-        self.announce(delay, Happening::Ambush(fault.expect("it is one of them")));
+        self.schedule_with_burst(delay, ScheduledEvent::TriggeredFault(fault.expect("it is one of them")));
     }
 
     pub(crate) fn on_fault(&mut self, fault: Fault) {
-        if self.healing {
+        if self.is_recovering {
             return;
         }
         let Some(&gap) = self.profile.faults.get(&fault) else { return };
         let next = self.rng.fault.spread((gap / 4).max(1), gap * 3);
-        self.announce(next, Happening::Fault(fault));
-        self.inflict(fault);
+        self.schedule_with_burst(next, ScheduledEvent::Fault(fault));
+        self.inject(fault);
     }
 
-    pub(crate) fn on_ambush(&mut self, fault: Fault) {
-        if !self.healing {
+    pub(crate) fn on_triggered_fault(&mut self, fault: Fault) {
+        if !self.is_recovering {
             self.count("ambushes");
-            self.inflict(fault);
+            self.inject(fault);
         }
     }
 
     /// Whether faults make this node's disks fail.
-    pub(crate) fn has_weak_disk(&self, node: usize) -> bool {
-        self.operator.weak.is_some_and(|weak| weak == node || self.profile.both_disks_fail)
+    pub(crate) fn has_faulty_disk(&self, node: usize) -> bool {
+        self.operator.faulty_node.is_some_and(|faulty| faulty == node || self.profile.both_disks_fail)
     }
 
-    fn inflict(&mut self, fault: Fault) {
+    fn inject(&mut self, fault: Fault) {
         self.count(&fault.name());
         self.note(|| format!("FAULT {fault:?}"));
         let node = self.rng.fault.below(2) as usize;
-        let weak = if self.profile.both_disks_fail { node } else { self.operator.weak.unwrap_or(0) };
+        let faulty = if self.profile.both_disks_fail { node } else { self.operator.faulty_node.unwrap_or(0) };
         match fault {
             Fault::PowerLoss => self.lose_power(node, None),
             Fault::SitePowerLoss => (0..2).for_each(|node| self.lose_power(node, None)),
@@ -82,16 +82,16 @@ impl World {
                 let length = self.rng.fault.spread(10 * MILLISECOND, 4 * SECOND);
                 self.nodes[node].stalled_until = self.now + length;
             }
-            Fault::DiskError => self.nodes[weak].errors_left += self.rng.fault.within(1, 3) as u32,
-            Fault::BadSector => self.spoil_sector(weak),
+            Fault::DiskError => self.nodes[faulty].errors_left += self.rng.fault.within(1, 3) as u32,
+            Fault::BadSector => self.make_sector_unreadable(faulty),
             Fault::DiskDeath => {
-                self.nodes[weak].disks.iter_mut().for_each(|disk| disk.dead = true);
+                self.nodes[faulty].disks.iter_mut().for_each(|disk| disk.dead = true);
                 let length = self.rng.fault.spread(100 * MILLISECOND, 6 * SECOND);
-                self.after(length, Happening::DiskRepaired { node: weak });
+                self.after(length, ScheduledEvent::DiskRepaired { node: faulty });
             }
             Fault::Switch => self.operator.plan(Plan::Switch),
             Fault::Reckless => self.operator.plan(Plan::PromoteAnyone),
-            Fault::Disconnect => self.disconnect_for_a_while(node),
+            Fault::Disconnect => self.disconnect_temporarily(node),
             Fault::Detach => {
                 let (volume, force) =
                     (self.rng.fault.below(self.volumes() as u64) as usize, self.rng.fault.chance(200));
@@ -102,23 +102,23 @@ impl World {
                 let volume = self.rng.fault.below(self.volumes() as u64) as usize;
                 self.command(node, Command::PauseSync { volume });
                 let length = self.rng.fault.spread(MILLISECOND, 2 * SECOND);
-                self.after(length, Happening::Resume { node, volume });
+                self.after(length, ScheduledEvent::Resume { node, volume });
             }
             Fault::Pause => {
                 self.pause(node);
                 let length = self.rng.fault.spread(MILLISECOND, 8 * SECOND);
-                self.after(length, Happening::PauseEnds { node });
+                self.after(length, ScheduledEvent::PauseEnds { node });
             }
             Fault::DiskFull => {
                 let until = self.now + self.rng.fault.spread(MILLISECOND, 4 * SECOND);
-                self.nodes[weak].full = (until, self.rng.fault.coin());
+                self.nodes[faulty].full = (until, self.rng.fault.coin());
             }
-            Fault::BitRot => self.rot(node),
-            Fault::Misdirected => self.nodes[node].strays = true,
+            Fault::BitRot => self.flip_bit(node),
+            Fault::Misdirected => self.nodes[node].misdirects_next = true,
             Fault::Replace => self.replace_disks(node),
             Fault::Restore => self.restore_disks(node),
             Fault::Force => self.force(node),
-            Fault::Meddle => self.meddle(node),
+            Fault::Meddle => self.run_harmless_command(node),
         }
     }
 
@@ -126,18 +126,18 @@ impl World {
     pub(crate) fn lose_power(&mut self, node: usize, down: Option<u64>) {
         let was_up = self.is_up(node);
         self.note(|| format!("{}: loses power", name(node)));
-        self.watch.losses += 1;
+        self.invariants.losses += 1;
         // A surviving Primary keeps the writes that its peer lost. A Primary that restarts may have lost writes that
         // its peer has.
-        let serves = |world: &Self, on| world.facts(on, 0).is_some_and(|facts| facts.role == Role::Primary);
-        let other_goes_on = serves(self, 1 - node) && !serves(self, node);
+        let serves = |sim: &Self, on| sim.facts(on, 0).is_some_and(|facts| facts.role == Role::Primary);
+        let other_continues = serves(self, 1 - node) && !serves(self, node);
         self.end_process(node, true);
         for volume in 0..self.volumes() {
             let before = self.nodes[node].disks[volume].view.clone();
             let spans = self.nodes[node].lose_power(&self.profile, volume, &mut self.rng.disk);
-            self.note_lost(node, volume, &before, spans, other_goes_on);
+            self.note_lost(node, volume, &before, spans, other_continues);
         }
-        self.watch.forget_unflushed_of(node);
+        self.invariants.forget_unflushed_of(node);
         if was_up {
             self.restart_later(node, down);
         }
@@ -150,16 +150,16 @@ impl World {
         volume: usize,
         before: &Contents,
         spans: Vec<Span>,
-        other_goes_on: bool,
+        other_continues: bool,
     ) {
         let usable = self.layouts[volume].usable_sectors;
         for sector in spans.into_iter().flat_map(|(from, to)| from..to).filter(|&sector| sector < usable) {
             let [after, other] = [node, 1 - node].map(|on| &self.nodes[on].disks[volume].view);
-            let [before, after, other] = [before, after, other].map(|view| look(sector, view.sector(sector)));
+            let [before, after, other] = [before, after, other].map(|view| decode_sector(sector, view.sector(sector)));
             if before != after {
-                self.histories[volume].revive(sector, after);
-                self.oracle.regress(volume, node, sector, [before, after], other_goes_on.then_some(other));
-                self.let_reads_find(node, volume, sector..=sector);
+                self.histories[volume].record_revert(sector, after);
+                self.oracle.regress(volume, node, sector, [before, after], other_continues.then_some(other));
+                self.allow_in_pending_reads(node, volume, sector..=sector);
             }
         }
     }
@@ -176,14 +176,14 @@ impl World {
     fn end_process(&mut self, node: usize, power: bool) {
         self.store_known_generations(node);
         if let Some(process) = self.nodes[node].process.take() {
-            self.leave_timer(node, process.timer);
+            self.orphan_timer(node, process.timer);
             self.drop_sockets(node, power);
             self.abandon_requests(node);
-            self.watch.forget(node);
-            self.watch.crashes += 1;
+            self.invariants.forget(node);
+            self.invariants.crashes += 1;
             (0..self.volumes()).for_each(|volume| self.oracle.end_transit(volume, node));
             if self.profile.is_asynchronous() {
-                (0..self.volumes()).for_each(|volume| self.lapse(volume));
+                (0..self.volumes()).for_each(|volume| self.reset_history(volume));
             }
         }
     }
@@ -194,14 +194,14 @@ impl World {
         }
         let most = if self.rng.fault.chance(300) { 20 * MILLISECOND } else { self.profile.down_max };
         let delay = down.unwrap_or_else(|| self.rng.fault.spread(200_000, most));
-        self.after(delay, Happening::Restart { node });
+        self.after(delay, ScheduledEvent::Restart { node });
     }
 
     fn partition(&mut self) {
         let kind = self.rng.fault.below(4);
         self.network.blocked = [kind != 0, kind != 1];
         let length = self.rng.fault.spread(10 * MILLISECOND, 8 * SECOND);
-        self.after(length, Happening::PartitionEnds);
+        self.after(length, ScheduledEvent::PartitionEnds);
     }
 
     pub(crate) fn cut(&mut self, fault: Fault) {
@@ -216,7 +216,7 @@ impl World {
                 let node = self.network.links.get(&link).map_or(0, |found| found.ends[side].node);
                 let longest = if fault == Fault::HalfOpen && node == late { 30 * SECOND } else { SECOND };
                 let delay = self.rng.fault.spread(100_000, longest);
-                self.after(delay, Happening::Notice { link, side });
+                self.after(delay, ScheduledEvent::LinkLossDetected { link, side });
             }
         }
     }
@@ -228,13 +228,13 @@ impl World {
         }
     }
 
-    fn spoil_sector(&mut self, node: usize) {
+    fn make_sector_unreadable(&mut self, node: usize) {
         let volume = self.rng.fault.below(self.volumes() as u64) as usize;
         let sector = *self.rng.fault.pick(&self.profile.load.hot);
         self.nodes[node].disks[volume].unreadable.insert(sector);
     }
 
-    fn disconnect_for_a_while(&mut self, node: usize) {
+    fn disconnect_temporarily(&mut self, node: usize) {
         let force = self.rng.fault.chance(300);
         let length = self.rng.fault.spread(MILLISECOND, 4 * SECOND);
         self.operator.disconnected(node, self.now + length);
@@ -242,9 +242,9 @@ impl World {
     }
 
     /// Stops injecting faults, repairs everything and starts both nodes.
-    pub(crate) fn heal(&mut self) {
+    pub(crate) fn repair_all(&mut self) {
         self.note(|| "HEALING".into());
-        (self.healing, self.client.paused) = (true, false);
+        (self.is_recovering, self.client.paused) = (true, false);
         if self.profile.grows.is_some() {
             self.operator.to_grow = (0..self.volumes()).collect();
             self.operator.grow_at = self.now;
@@ -256,8 +256,8 @@ impl World {
                 self.resume(node);
             }
             let host = &mut self.nodes[node];
-            (host.errors_left, host.full, host.strays) = Default::default();
-            host.stores.room = None;
+            (host.errors_left, host.full, host.misdirects_next) = Default::default();
+            host.stores.capacity_blocks = None;
             for disk in &mut host.disks {
                 disk.dead = false;
                 disk.unreadable.clear();

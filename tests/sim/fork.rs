@@ -17,17 +17,17 @@ use shimai::replica::event::RememberedSizes;
 use crate::contents::{Contents, SECTOR};
 
 /// A disk as the next attach will find it.
-pub(crate) struct Forked {
+pub(crate) struct CrashImage {
     pub(crate) superblock: Superblock,
     /// The peer's bitmap, as words.
     words: Vec<u64>,
     all: bool,
-    tuple: Tuple,
+    tuple: Generations,
 }
 
 /// One node's generation identifiers and crashed-Primary flag.
 #[derive(Clone, Copy, Debug)]
-struct Tuple {
+struct Generations {
     current: u64,
     bitmap: u64,
     history: [u64; 2],
@@ -36,7 +36,7 @@ struct Tuple {
 
 /// The result of comparing the generations of two disks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Verdict {
+pub(crate) enum ResyncDecision {
     NoSync,
     /// A bitmap resync, with the index of the source node.
     Bitmap(usize),
@@ -47,7 +47,7 @@ pub(crate) enum Verdict {
 
 /// Finds a disk's metadata as an attach would: on a device that has grown, it may be at the former end. Returns the
 /// layout and the device size that it belongs to.
-pub(crate) fn placed(
+pub(crate) fn locate_metadata(
     contents: &Contents,
     layout: &Layout,
     bytes: u64,
@@ -98,7 +98,7 @@ pub(crate) fn superblock(contents: &Contents, layout: &Layout, bytes: u64) -> Re
 }
 
 /// Decodes the metadata in `contents`, as an attach on `node` would.
-pub(crate) fn decode(contents: &Contents, layout: &Layout, bytes: u64, node: usize) -> Result<Forked, String> {
+pub(crate) fn decode(contents: &Contents, layout: &Layout, bytes: u64, node: usize) -> Result<CrashImage, String> {
     let mut superblock = Rc::unwrap_or_clone(superblock(contents, layout, bytes)?);
     let peer_index = match layout.format {
         Format::V08 => 0,
@@ -124,16 +124,16 @@ pub(crate) fn decode(contents: &Contents, layout: &Layout, bytes: u64, node: usi
     let all =
         superblock.peer_flag(peer_index, PeerFlags::FULL_SYNC) || flags.contains(DeviceFlags::AL_DISABLED) && crashed;
     let ids = &superblock.generations;
-    let tuple = Tuple {
+    let tuple = Generations {
         current: ids.current.masked(),
         bitmap: ids.bitmap[peer_index].masked(),
         history: [ids.history[0].masked(), ids.history[1].masked()],
         crashed,
     };
-    Ok(Forked { superblock, words: words.remove(0), all, tuple })
+    Ok(CrashImage { superblock, words: words.remove(0), all, tuple })
 }
 
-impl Forked {
+impl CrashImage {
     pub(crate) fn is_dirty(&self, block: u64) -> bool {
         self.all || self.words.get((block / 64) as usize).is_some_and(|word| word >> (block % 64) & 1 == 1)
     }
@@ -161,7 +161,7 @@ impl Forked {
     }
 
     pub(crate) fn describe(&self) -> String {
-        let Tuple { current, bitmap, history, crashed } = self.tuple;
+        let Generations { current, bitmap, history, crashed } = self.tuple;
         format!(
             "current {current:016X} bitmap {bitmap:016X} history {:016X} {:016X} crashed {crashed} flags {:?} dirty {}{}",
             history[0],
@@ -173,77 +173,77 @@ impl Forked {
     }
 }
 
-/// See [`Forked::promoted`].
+/// See [`CrashImage::promoted`].
 #[derive(Clone, Copy)]
-pub(crate) struct Promoted(Tuple);
+pub(crate) struct Promoted(Generations);
 
 /// Returns the resync decision for two disks, with neither node Primary.
-pub(crate) fn verdict(forks: [&Forked; 2]) -> Verdict {
-    let ladder = climb(forks[0].tuple, forks[1].tuple);
-    let inconsistent = forks.map(|fork| !fork.is_consistent());
+pub(crate) fn verdict(images: [&CrashImage; 2]) -> ResyncDecision {
+    let by_generations = compare_generations(images[0].tuple, images[1].tuple);
+    let inconsistent = images.map(|fork| !fork.is_consistent());
     match inconsistent {
-        [true, false] => override_direction(ladder, 1),
-        [false, true] => override_direction(ladder, 0),
-        _ => ladder,
+        [true, false] => override_direction(by_generations, 1),
+        [false, true] => override_direction(by_generations, 0),
+        _ => by_generations,
     }
 }
 
-/// Returns the resync decision if node `who` had been promoted without its peer.
-pub(crate) fn verdict_if_promoted(forks: [&Forked; 2], who: usize) -> Verdict {
-    let mut tuples = forks.map(|fork| fork.tuple);
-    tuples[who] = forks[who].promoted().0;
-    climb(tuples[0], tuples[1])
+/// Returns the resync decision if node `promoted_node` had been promoted without its peer.
+pub(crate) fn decide_resync_if_promoted(images: [&CrashImage; 2], promoted_node: usize) -> ResyncDecision {
+    let mut tuples = images.map(|fork| fork.tuple);
+    tuples[promoted_node] = images[promoted_node].promoted().0;
+    compare_generations(tuples[0], tuples[1])
 }
 
-fn override_direction(ladder: Verdict, source: usize) -> Verdict {
-    match ladder {
-        Verdict::Full(_) | Verdict::SplitBrain => Verdict::Full(source),
-        Verdict::Unrelated => Verdict::Unrelated,
-        Verdict::NoSync | Verdict::Bitmap(_) => Verdict::Bitmap(source),
+fn override_direction(by_generations: ResyncDecision, source: usize) -> ResyncDecision {
+    match by_generations {
+        ResyncDecision::Full(_) | ResyncDecision::SplitBrain => ResyncDecision::Full(source),
+        ResyncDecision::Unrelated => ResyncDecision::Unrelated,
+        ResyncDecision::NoSync | ResyncDecision::Bitmap(_) => ResyncDecision::Bitmap(source),
     }
 }
 
 /// Applies DRBD 8.4's generation rules in order, for protocol 96 and later, with shimai's additions.
-fn climb(a: Tuple, b: Tuple) -> Verdict {
-    let fresh = |tuple: Tuple| tuple.current == 4 || tuple.current == 0;
+fn compare_generations(a: Generations, b: Generations) -> ResyncDecision {
+    let fresh = |tuple: Generations| tuple.current == 4 || tuple.current == 0;
     match (fresh(a), fresh(b)) {
-        (true, true) => return Verdict::NoSync,
-        (true, false) => return Verdict::Full(1),
-        (false, true) => return Verdict::Full(0),
+        (true, true) => return ResyncDecision::NoSync,
+        (true, false) => return ResyncDecision::Full(1),
+        (false, true) => return ResyncDecision::Full(0),
         (false, false) => {}
     }
     if a.current == b.current {
         return match (a.bitmap != 0, b.bitmap != 0, a.crashed, b.crashed) {
-            (true, false, _, _) => Verdict::Bitmap(0),
-            (false, true, _, _) => Verdict::Bitmap(1),
-            (_, _, false, false) => Verdict::NoSync,
-            (_, _, true, false) => Verdict::Bitmap(0),
-            (_, _, false, true) => Verdict::Bitmap(1),
+            (true, false, _, _) => ResyncDecision::Bitmap(0),
+            (false, true, _, _) => ResyncDecision::Bitmap(1),
+            (_, _, false, false) => ResyncDecision::NoSync,
+            (_, _, true, false) => ResyncDecision::Bitmap(0),
+            (_, _, false, true) => ResyncDecision::Bitmap(1),
             // Both crashed as Primary, so either direction works.
-            (_, _, true, true) => Verdict::Bitmap(0),
+            (_, _, true, true) => ResyncDecision::Bitmap(0),
         };
     }
     let known = |old: u64| old != 0 && old != 4;
     // shimai's rule is weaker than DRBD's: the source may have continued alone since, and its history may have lost the
     // parent.
-    let named_from = |parent: u64, new: Tuple| {
+    let named_from = |parent: u64, new: Generations| {
         (1..=256).any(|tries| parent.wrapping_add(tries * GenerationId::SYNC_OFFSET) == new.bitmap)
     };
-    let missed_start = |old: Tuple, new: Tuple| named_from(old.current, new);
+    let missed_start = |old: Generations, new: Generations| named_from(old.current, new);
     if a.current == b.bitmap || missed_start(a, b) {
-        return Verdict::Bitmap(1);
+        return ResyncDecision::Bitmap(1);
     }
     if b.history.contains(&a.current) {
-        return Verdict::Full(1);
+        return ResyncDecision::Full(1);
     }
     if b.current == a.bitmap || missed_start(b, a) {
-        return Verdict::Bitmap(0);
+        return ResyncDecision::Bitmap(0);
     }
     if a.history.contains(&b.current) {
-        return Verdict::Full(0);
+        return ResyncDecision::Full(0);
     }
     // shimai only: one node is unchanged since the end of a resync, and the other never learned that it ended.
-    let stayed = |old: Tuple, new: Tuple| {
+    let stayed = |old: Generations, new: Generations| {
         let resync = old.history[0];
         let shows = |id: &u64| shimai::generation::was_begun_during(GenerationId(*id), GenerationId(resync));
         let is_others = shows(&new.current) || new.history.iter().any(shows);
@@ -251,32 +251,33 @@ fn climb(a: Tuple, b: Tuple) -> Verdict {
         old.bitmap == 0 && known(resync) && !is_its_own && (resync == new.bitmap || named_from(resync, new))
     };
     if stayed(a, b) || stayed(b, a) {
-        return Verdict::Bitmap(usize::from(stayed(a, b)));
+        return ResyncDecision::Bitmap(usize::from(stayed(a, b)));
     }
     // shimai only: a source that continued alone during a resync between equal generations has lost its history.
-    let went_on = |old: Tuple, new: Tuple| {
+    let continued = |old: Generations, new: Generations| {
         let shows = shimai::generation::was_begun_during(GenerationId(new.current), GenerationId(new.bitmap));
         old.bitmap == 0 && new.bitmap == old.current.wrapping_add(GenerationId::SYNC_OFFSET << 14) && shows
     };
-    if went_on(a, b) || went_on(b, a) {
-        return Verdict::Full(usize::from(went_on(a, b)));
+    if continued(a, b) || continued(b, a) {
+        return ResyncDecision::Full(usize::from(continued(a, b)));
     }
     // The last condition is shimai's: the common generation may survive only in the resync IDs derived from it.
-    let ids = |it: Tuple| [it.current, it.bitmap, it.history[0], it.history[1]].into_iter().filter(|&id| known(id));
-    let are_kin = ids(a).any(|one| ids(b).any(|other| (one ^ other) << 16 == 0));
+    let ids =
+        |it: Generations| [it.current, it.bitmap, it.history[0], it.history[1]].into_iter().filter(|&id| known(id));
+    let are_related = ids(a).any(|one| ids(b).any(|other| (one ^ other) << 16 == 0));
     let both = a.bitmap == b.bitmap && a.bitmap != 0 || a.history.iter().any(|old| b.history.contains(old));
-    if both || are_kin {
-        return Verdict::SplitBrain;
+    if both || are_related {
+        return ResyncDecision::SplitBrain;
     }
-    Verdict::Unrelated
+    ResyncDecision::Unrelated
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn side(current: u64, bitmap: u64, history: [u64; 2], crashed: bool) -> Tuple {
-        Tuple { current, bitmap, history, crashed }
+    fn side(current: u64, bitmap: u64, history: [u64; 2], crashed: bool) -> Generations {
+        Generations { current, bitmap, history, crashed }
     }
 
     #[test]
@@ -284,28 +285,28 @@ mod tests {
         let (a, b, c, d) = (0x10, 0x20, 0x30, 0x40);
         let sync = b + GenerationId::SYNC_OFFSET;
         let cases = [
-            (side(4, 0, [0; 2], false), side(4, 0, [0; 2], false), Verdict::NoSync),
-            (side(4, 0, [0; 2], false), side(a, 0, [0; 2], false), Verdict::Full(1)),
-            (side(a, 0, [0; 2], false), side(a, 0, [0; 2], false), Verdict::NoSync),
-            (side(a, 0, [0; 2], true), side(a, 0, [0; 2], false), Verdict::Bitmap(0)),
-            (side(a, b, [0; 2], false), side(a, 0, [0; 2], true), Verdict::Bitmap(0)),
-            (side(a, b, [c, 0], false), side(b, 0, [c, 0], false), Verdict::Bitmap(0)),
-            (side(a, sync, [b, 0], false), side(b, 0, [c, 0], false), Verdict::Bitmap(0)),
-            (side(a, b, [c, d], false), side(c, 0, [d, 0], false), Verdict::Full(0)),
-            (side(a, b, [c, 0], false), side(d, b, [c, 0], false), Verdict::SplitBrain),
-            (side(a, sync, [c, d], false), side(b, 0, [c, 0], false), Verdict::Bitmap(0)),
-            (side(a, b, [0x50, 0x60], false), side(d, c, [0x70, b], false), Verdict::SplitBrain),
-            (side(a, b, [0x50, 0x60], false), side(d, sync, [0x70, 0x80], false), Verdict::SplitBrain),
-            (side(a, b, [0x50, 0x60], false), side(d, c, [0x70, 0x80], false), Verdict::Unrelated),
+            (side(4, 0, [0; 2], false), side(4, 0, [0; 2], false), ResyncDecision::NoSync),
+            (side(4, 0, [0; 2], false), side(a, 0, [0; 2], false), ResyncDecision::Full(1)),
+            (side(a, 0, [0; 2], false), side(a, 0, [0; 2], false), ResyncDecision::NoSync),
+            (side(a, 0, [0; 2], true), side(a, 0, [0; 2], false), ResyncDecision::Bitmap(0)),
+            (side(a, b, [0; 2], false), side(a, 0, [0; 2], true), ResyncDecision::Bitmap(0)),
+            (side(a, b, [c, 0], false), side(b, 0, [c, 0], false), ResyncDecision::Bitmap(0)),
+            (side(a, sync, [b, 0], false), side(b, 0, [c, 0], false), ResyncDecision::Bitmap(0)),
+            (side(a, b, [c, d], false), side(c, 0, [d, 0], false), ResyncDecision::Full(0)),
+            (side(a, b, [c, 0], false), side(d, b, [c, 0], false), ResyncDecision::SplitBrain),
+            (side(a, sync, [c, d], false), side(b, 0, [c, 0], false), ResyncDecision::Bitmap(0)),
+            (side(a, b, [0x50, 0x60], false), side(d, c, [0x70, b], false), ResyncDecision::SplitBrain),
+            (side(a, b, [0x50, 0x60], false), side(d, sync, [0x70, 0x80], false), ResyncDecision::SplitBrain),
+            (side(a, b, [0x50, 0x60], false), side(d, c, [0x70, 0x80], false), ResyncDecision::Unrelated),
         ];
         for (one, other, expected) in cases {
-            assert_eq!(climb(one, other), expected, "{one:x?} {other:x?}");
+            assert_eq!(compare_generations(one, other), expected, "{one:x?} {other:x?}");
             let mirrored = match expected {
-                Verdict::Bitmap(source) => Verdict::Bitmap(1 - source),
-                Verdict::Full(source) => Verdict::Full(1 - source),
+                ResyncDecision::Bitmap(source) => ResyncDecision::Bitmap(1 - source),
+                ResyncDecision::Full(source) => ResyncDecision::Full(1 - source),
                 same => same,
             };
-            assert_eq!(climb(other, one), mirrored, "{other:x?} {one:x?}");
+            assert_eq!(compare_generations(other, one), mirrored, "{other:x?} {one:x?}");
         }
     }
 }

@@ -10,92 +10,92 @@
 
 use std::collections::BTreeSet;
 
-use crate::oracle::{Oracle, Seen};
-use crate::world::World;
-use crate::zones::{Zone, contradiction};
+use crate::oracle::{Oracle, SectorValue};
+use crate::world::Simulation;
+use crate::zones::{Zone, find_conflict};
 
 /// One sector of a read.
 #[derive(Clone, Copy, Debug)]
-struct Sight {
+struct SectorRead {
     sector: u64,
     /// The ID of the write that was read, or `None` for zeroes, which carry no ID.
     write: Option<u64>,
     began: u64,
     ended: u64,
     /// The time of the last lapse before the read completed.
-    lapse: Option<u64>,
+    last_reset: Option<u64>,
 }
 
 /// The reads of one volume. Times are the oracle's order.
 #[derive(Clone, Debug, Default)]
 pub(crate) struct History {
-    sights: Vec<Sight>,
+    reads: Vec<SectorRead>,
     /// The sectors and old values that a lost cache has brought back.
-    revived: BTreeSet<(u64, Option<u64>)>,
-    lapse: Option<u64>,
+    reverted: BTreeSet<(u64, Option<u64>)>,
+    last_reset: Option<u64>,
 }
 
-fn write_of(seen: Seen) -> Option<u64> {
-    if let Seen::Write(id) = seen { Some(id) } else { None }
+fn write_of(seen: SectorValue) -> Option<u64> {
+    if let SectorValue::Write(id) = seen { Some(id) } else { None }
 }
 
 impl History {
-    pub(crate) fn see(&mut self, sector: u64, seen: Seen, began: u64, ended: u64) {
+    pub(crate) fn record_read(&mut self, sector: u64, seen: SectorValue, began: u64, ended: u64) {
         let write = write_of(seen);
-        if !self.revived.contains(&(sector, write)) {
-            self.sights.push(Sight { sector, write, began, ended, lapse: self.lapse });
+        if !self.reverted.contains(&(sector, write)) {
+            self.reads.push(SectorRead { sector, write, began, ended, last_reset: self.last_reset });
         }
     }
 
-    pub(crate) fn revive(&mut self, sector: u64, seen: Seen) {
-        self.revived.insert((sector, write_of(seen)));
+    pub(crate) fn record_revert(&mut self, sector: u64, seen: SectorValue) {
+        self.reverted.insert((sector, write_of(seen)));
     }
 
     /// Checks all reads. Returns the number of sector reads checked, or a description of the contradiction.
     fn judge(&mut self, oracle: &Oracle, volume: usize) -> Result<u64, String> {
-        self.sights.sort_unstable_by_key(|sight| sight.sector);
-        let mut judged = 0;
-        for sights in self.sights.chunk_by(|one, other| one.sector == other.sector) {
-            let sector = sights[0].sector;
+        self.reads.sort_unstable_by_key(|read| read.sector);
+        let mut checked = 0;
+        for reads in self.reads.chunk_by(|one, other| one.sector == other.sector) {
+            let sector = reads[0].sector;
             let mut zones = vec![Zone::of_write(0, 0, Some(0))];
             let mut zeroed_at = u64::MAX;
             for (id, write) in oracle.writes_to(volume, sector) {
                 zones.push(Zone::of_write(id, write.submitted, write.ended.filter(|_| write.acked)));
                 zeroed_at = if write.zeroes { zeroed_at.min(write.submitted) } else { zeroed_at };
             }
-            for sight in sights.iter().filter(|sight| sight.write.is_some() || sight.ended < zeroed_at) {
-                let value = sight.write.unwrap_or(0);
-                if sight.lapse < Some(oracle.record(value).map_or(0, |write| write.submitted)) {
+            for read in reads.iter().filter(|read| read.write.is_some() || read.ended < zeroed_at) {
+                let value = read.write.unwrap_or(0);
+                if read.last_reset < Some(oracle.record(value).map_or(0, |write| write.submitted)) {
                     let place = zones.binary_search_by_key(&value, |zone| zone.value);
                     let place = place.map_err(|_| format!("sector {sector}: nobody wrote w{value}"))?;
-                    zones[place].add_read(sight.began, sight.ended);
-                    judged += 1;
+                    zones[place].add_read(read.began, read.ended);
+                    checked += 1;
                 }
             }
-            if let Some((one, other)) = contradiction(zones) {
+            if let Some((one, other)) = find_conflict(zones) {
                 return Err(format!("sector {sector} of volume {volume}: {one:?} and {other:?}"));
             }
         }
-        Ok(judged)
+        Ok(checked)
     }
 }
 
-impl World {
+impl Simulation {
     /// Records a lapse: any value written so far may legally reappear.
-    pub(crate) fn lapse(&mut self, volume: usize) {
-        self.histories[volume].lapse = Some(self.oracle.order);
+    pub(crate) fn reset_history(&mut self, volume: usize) {
+        self.histories[volume].last_reset = Some(self.oracle.order);
     }
 
-    pub(crate) fn lapse_if_split(&mut self, volume: usize) {
+    pub(crate) fn reset_history_if_split(&mut self, volume: usize) {
         if self.oracle.copies[volume].iter().all(|copy| copy.alone) {
-            self.lapse(volume);
+            self.reset_history(volume);
         }
     }
 
     pub(crate) fn check_history(&mut self, volume: usize) {
-        self.count_many("sectors read", self.histories[volume].sights.len() as u64);
+        self.count_many("sectors read", self.histories[volume].reads.len() as u64);
         match self.histories[volume].judge(&self.oracle, volume) {
-            Ok(judged) => self.count_many("sectors read and put in one order", judged),
+            Ok(checked) => self.count_many("sectors read and put in one order", checked),
             Err(text) => self.fail("history", text),
         }
     }

@@ -15,19 +15,19 @@ use shimai::replica::event::{Event, RememberedSizes};
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Span};
-use crate::machine::Facts;
+use crate::machine::VolumeState;
 use crate::nbd::Connection;
 use crate::profile::{Profile, name};
 use crate::rng::{Rng, mix};
 use crate::stores::Stores;
-use crate::world::{Happening, Place, World};
+use crate::world::{QueuePosition, ScheduledEvent, Simulation};
 
 /// A running process.
 pub(crate) struct Process {
     pub(crate) resource: Resource,
     /// The state of each volume after the last event.
-    pub(crate) facts: Vec<Facts>,
-    pub(crate) timer: Option<Place>,
+    pub(crate) facts: Vec<VolumeState>,
+    pub(crate) timer: Option<QueuePosition>,
     /// Volumes whose device the engine holds open.
     pub(crate) holds: Vec<bool>,
     /// True once a requested connection attempt has started.
@@ -45,25 +45,25 @@ pub(crate) struct Process {
 /// A host.
 pub(crate) struct Node {
     pub(crate) process: Option<Process>,
-    pub(crate) life: u32,
+    pub(crate) incarnation: u32,
     /// One for the data of each volume; then one for the metadata of each, if that is external.
     pub(crate) disks: Vec<Disk>,
     pub(crate) stores: Stores,
     /// The device sizes recorded outside the disks, which locate each volume's metadata.
-    pub(crate) remembered: Vec<Option<RememberedSizes>>,
+    pub(crate) recorded_sizes: Vec<Option<RememberedSizes>>,
     pub(crate) stalled_until: u64,
     /// The number of I/O errors still to inject. Each operation fails with a 30% chance until none are left.
     pub(crate) errors_left: u32,
     /// The time until which data writes fail as on a full disk, and whether metadata writes fail too.
     pub(crate) full: (u64, bool),
     /// True if the next small data write will be misdirected.
-    pub(crate) strays: bool,
+    pub(crate) misdirects_next: bool,
     /// An earlier image of the host's disks, for the restore fault.
     pub(crate) image: Option<Vec<Disk>>,
     pub(crate) clock: Clock,
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn begin_disk(&mut self, node: usize, volume: usize, ticket: Ticket, mut operation: DiskOperation) {
         self.hash = mix(self.hash ^ ticket.0);
         if area_of(&operation) == Area::Data {
@@ -74,10 +74,10 @@ impl World {
             Area::Data => volume,
             Area::Metadata => self.profile.metadata_device(volume),
         };
-        let manner = self.profile.manner(node, device);
+        let latency = self.profile.latency(node, device);
         let rng = &mut self.rng.disk;
-        let mut delay = rng.within(manner.latency_min, manner.latency_max);
-        if rng.chance(manner.tail) {
+        let mut delay = rng.within(latency.latency_min, latency.latency_max);
+        if rng.chance(latency.tail) {
             delay *= rng.within(5, 100);
         }
         let host = &mut self.nodes[node];
@@ -97,12 +97,12 @@ impl World {
             );
             return;
         }
-        let life = self.nodes[node].life;
+        let incarnation = self.nodes[node].incarnation;
         // A preflush on an external metadata device also flushes the data device.
         let others = if device == volume { 0 } else { self.nodes[node].disks[volume].ended() };
-        match self.nodes[node].disks[device].begin(life, ticket, operation, fails, others, &mut self.rng.disk) {
+        match self.nodes[node].disks[device].begin(incarnation, ticket, operation, fails, others, &mut self.rng.disk) {
             Ok(number) => {
-                self.at(end, Happening::DiskEnds { node, device, number });
+                self.at(end, ScheduledEvent::DiskEnds { node, device, number });
             }
             Err(text) => self.fail("D7", format!("{}, device {device}: {text}", name(node))),
         }
@@ -112,16 +112,16 @@ impl World {
         let Some(ended) = self.nodes[node].disks[device].end(number, &mut self.rng.disk) else { return };
         if device >= self.volumes() {
             let data = device - self.volumes();
-            self.nodes[node].disks[data].stabilise(ended.proves);
+            self.nodes[node].disks[data].make_stable(ended.other_stable_up_to);
         }
         if ended.lost.is_some() {
             let volume = device % self.volumes();
             for device in [volume, self.profile.metadata_device(volume)] {
-                self.nodes[node].disks[device].take_along();
+                self.nodes[node].disks[device].fail_in_flight();
             }
         }
         if let Some((before, spans)) = ended.lost.filter(|_| device < self.volumes()) {
-            self.watch.losses += 1;
+            self.invariants.losses += 1;
             // Under the cluster manager, the lost write may be retransmitted.
             self.note_lost(node, device, &before, spans, self.profile.is_managed && self.is_up(1 - node));
         }
@@ -130,18 +130,18 @@ impl World {
             let views = [0, 1].map(|on| &self.nodes[on].disks[device].view);
             self.oracle.arrive(device, node, span, views);
         }
-        if ended.incarnation == self.nodes[node].life && self.is_up(node) {
+        if ended.incarnation == self.nodes[node].incarnation && self.is_up(node) {
             if self.verbose {
-                let well = ended.result.is_ok();
-                self.note(|| format!("{}: disk {device} #{} ended, well: {well}", name(node), ended.ticket.0));
+                let is_ok = ended.result.is_ok();
+                self.note(|| format!("{}: disk {device} #{} ended, well: {is_ok}", name(node), ended.ticket.0));
             }
             self.deliver(node, Event::Disk { ticket: ended.ticket, result: ended.result });
-            self.tend_checkpoints();
+            self.exercise_checkpoints();
         }
     }
 
     /// Returns the number of sectors that a node's disk has for a volume's data.
-    pub(crate) fn room(&self, node: usize, volume: usize) -> u64 {
+    pub(crate) fn capacity_sectors(&self, node: usize, volume: usize) -> u64 {
         let layout = &self.layouts[volume];
         let bytes = self.nodes[node].disks[volume].bytes;
         let own = Layout::compute(layout.format, layout.placement, bytes, layout.max_peers, layout.striping);
@@ -155,32 +155,32 @@ impl World {
     pub(crate) fn grow_disk(&mut self, node: usize, volume: usize, bytes: u64) {
         self.note(|| format!("{}: disk {volume} grows to {bytes} bytes", name(node)));
         self.nodes[node].disks[volume].bytes = bytes;
-        self.watch.grows[volume] = true;
+        self.invariants.grows[volume] = true;
         // The added space is resynced, whether or not it was written.
-        self.watch.full_sync_was_due[volume] = true;
+        self.invariants.full_sync_was_due[volume] = true;
     }
 
     /// Reports the device sizes to the state machine.
-    pub(crate) fn on_measure(&mut self, node: usize, life: u32, volume: usize) {
+    pub(crate) fn on_measure(&mut self, node: usize, incarnation: u32, volume: usize) {
         let host = &self.nodes[node];
         let is_held = host.process.as_ref().is_some_and(|process| process.holds[volume]);
-        if host.life == life && is_held {
+        if host.incarnation == incarnation && is_held {
             let (data_bytes, metadata_bytes) = (host.disks[volume].bytes, host.metadata(&self.profile, volume).bytes);
             self.deliver(node, Event::Measured { volume, data_bytes, metadata_bytes });
         }
     }
 
     /// Completes the recording of device sizes, if the same process is still running.
-    pub(crate) fn on_remembered(
+    pub(crate) fn on_sizes_recorded(
         &mut self,
         node: usize,
-        life: u32,
+        incarnation: u32,
         volume: usize,
         ticket: Ticket,
         sizes: RememberedSizes,
     ) {
-        if self.nodes[node].life == life && self.is_up(node) {
-            self.nodes[node].remembered[volume] = Some(sizes);
+        if self.nodes[node].incarnation == incarnation && self.is_up(node) {
+            self.nodes[node].recorded_sizes[volume] = Some(sizes);
             self.deliver(node, Event::Disk { ticket, result: Ok(Bytes::new()) });
         }
     }
@@ -192,7 +192,7 @@ impl World {
         }
         if let Some(process) = self.nodes[node].process.as_mut() {
             process.holds[volume] = false;
-            self.checkpoints.kept.extend(process.resource.kept_checkpoints(volume).map(|kept| ((node, volume), kept)));
+            self.checkpoints.saved.extend(process.resource.kept_checkpoints(volume).map(|kept| ((node, volume), kept)));
         }
     }
 }
@@ -201,14 +201,14 @@ impl Node {
     pub(crate) fn new(profile: &Profile, node: usize) -> Self {
         Self {
             process: None,
-            life: 0,
-            disks: Self::disks(profile, node, profile.born_in_sync),
+            incarnation: 0,
+            disks: Self::disks(profile, node, profile.starts_in_sync),
             stores: Stores::new(profile.seed.wrapping_add(node as u64), profile.faults.is_empty()),
-            remembered: vec![None; profile.device_bytes.len()],
+            recorded_sizes: vec![None; profile.device_bytes.len()],
             stalled_until: 0,
             errors_left: 0,
             full: (0, false),
-            strays: false,
+            misdirects_next: false,
             image: None,
             clock: Clock::new(profile.clock_rate[node], 1_000_000_000 * (node as u64 + 1)),
         }
@@ -244,8 +244,8 @@ impl Node {
     pub(crate) fn lose_power(&mut self, profile: &Profile, volume: usize, rng: &mut Rng) -> Vec<Span> {
         let metadata = profile.metadata_device(volume);
         if metadata != volume {
-            let proves = self.disks[metadata].lose_power(rng).proves;
-            self.disks[volume].stabilise(proves);
+            let proves = self.disks[metadata].lose_power(rng).other_stable_up_to;
+            self.disks[volume].make_stable(proves);
         }
         self.disks[volume].lose_power(rng).spans
     }
@@ -259,7 +259,7 @@ impl Node {
 /// Writes metadata as `create-md` leaves it, or as a pair that was in sync would.
 fn prepare(disk: &mut Disk, profile: &Profile, layout: &Layout, node: usize, is_in_sync: bool) {
     let mut superblock = Superblock::fresh(layout);
-    if is_in_sync && profile.odd_disk.is_none_or(|(odd, _)| odd != node) {
+    if is_in_sync && profile.different_disk.is_none_or(|(odd, _)| odd != node) {
         superblock.generations.current = GenerationId(mix(profile.seed) & !1 | 16);
         superblock.flags = DeviceFlags::CONSISTENT | DeviceFlags::WAS_UP_TO_DATE | DeviceFlags::AL_CLEAN;
         superblock.effective_size_sectors = layout.usable_sectors;

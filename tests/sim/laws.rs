@@ -30,22 +30,22 @@ use shimai::model::units::EXTENT_BLOCKS;
 use shimai::replica::action::{DiskOperation, RequestError};
 use shimai::replica::settings::OnCongestion;
 
-use crate::client::{Asked, Outstanding};
+use crate::client::{Expectation, Outstanding};
 use crate::contents::SECTOR;
 use crate::disk::span_of;
 use crate::fork;
-use crate::machine::{Facts, words};
-use crate::oracle::{Seen, look};
+use crate::machine::{VolumeState, bitmap_words};
+use crate::oracle::{SectorValue, decode_sector};
 use crate::profile::name;
-use crate::world::World;
+use crate::world::Simulation;
 
 /// The state that the invariant checks keep between events.
-pub(crate) struct Watch {
+pub(crate) struct InvariantState {
     /// The number of times that a power loss or a failed flush dropped unstable writes.
     pub(crate) losses: u64,
     /// Grows whenever a connection is lost or made.
     pub(crate) sessions: u64,
-    last: Vec<[Option<Facts>; 2]>,
+    last: Vec<[Option<VolumeState>; 2]>,
     bitmaps: Vec<[Vec<u64>; 2]>,
     /// A scratch buffer, kept to reuse its allocation.
     cleared: Vec<Range<u64>>,
@@ -79,11 +79,11 @@ pub(crate) struct Watch {
     /// other causes than a split brain.
     pub(crate) disturbed: bool,
     /// True once double faults have left no good copy, so that reads are no longer checked.
-    pub(crate) void: bool,
+    pub(crate) has_no_good_copy: bool,
 }
 
-impl Watch {
-    pub(crate) fn new(volumes: usize, born_in_sync: bool) -> Self {
+impl InvariantState {
+    pub(crate) fn new(volumes: usize, starts_in_sync: bool) -> Self {
         Self {
             losses: 0,
             sessions: 0,
@@ -96,7 +96,7 @@ impl Watch {
             unflushed: vec![<[BTreeMap<u64, u64>; 2]>::default(); volumes],
             forced: false,
             crashes: 0,
-            full_sync_was_due: vec![!born_in_sync; volumes],
+            full_sync_was_due: vec![!starts_in_sync; volumes],
             receives_added_space: vec![[false; 2]; volumes],
             attaches: [0; 2],
             has_warned: [false; 2],
@@ -104,7 +104,7 @@ impl Watch {
             is_invalidated_whole: vec![[false; 2]; volumes],
             in_sync_until: vec![[0; 2]; volumes],
             disturbed: false,
-            void: false,
+            has_no_good_copy: false,
         }
     }
 
@@ -156,26 +156,27 @@ fn update_words(known: &mut Vec<u64>, new: &[u64], cleared: &mut Vec<Range<u64>>
     }
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn check_reply(&mut self, request: u64, outstanding: &Outstanding, parts: &[Bytes]) {
         let (node, volume) = (outstanding.node, outstanding.volume);
         let Some(facts) = self.facts(node, volume) else { return };
-        match &outstanding.asked {
-            Asked::Read { span, legal } => self.check_read(request, outstanding, facts, *span, legal, parts),
-            Asked::Flush => self.check_flush(outstanding, facts),
-            Asked::Write { id, fua } => self.check_write(outstanding, facts, *id, *fua),
+        match &outstanding.expectation {
+            Expectation::Read { span, legal } => self.check_read(request, outstanding, facts, *span, legal, parts),
+            Expectation::Flush => self.check_flush(outstanding, facts),
+            Expectation::Write { id, fua } => self.check_write(outstanding, facts, *id, *fua),
         }
     }
 
-    fn check_write(&mut self, outstanding: &Outstanding, facts: Facts, id: u64, fua: bool) {
+    fn check_write(&mut self, outstanding: &Outstanding, facts: VolumeState, id: u64, fua: bool) {
         let (node, volume) = (outstanding.node, outstanding.volume);
         // In a split brain, data on the other Primary is no evidence of this write.
         let is_split = self.profile.promotes_both
-            && self.watch.last[volume][node].is_some_and(|last| !last.is_connected())
+            && self.invariants.last[volume][node].is_some_and(|last| !last.is_connected())
             && self.facts(1 - node, volume).is_some_and(|other| other.role == Role::Primary);
         let views = [0, 1].map(|on| (on == node || !is_split).then_some(&self.nodes[on].disks[volume].view));
         // This reply may have released the next write, which then made the node go Ahead.
-        let went_ahead = facts.is_ahead() && self.watch.last[volume][node].is_some_and(|last| !last.is_lonely());
+        let went_ahead =
+            facts.is_ahead() && self.invariants.last[volume][node].is_some_and(|last| !last.is_unreplicated());
         // The write may also have been sent to a disk that has since gone, with the refusal still in transit. A write
         // sent before the node went Ahead is in transit; one that was not sent is marked.
         let is_kept = facts.is_ahead()
@@ -184,7 +185,7 @@ impl World {
         let sender = (self.profile.is_asynchronous() && facts.is_connected() && !is_kept).then_some(node);
         // The peer may have acknowledged the write and lost power while its ack was in transit, which is like losing an
         // unflushed write.
-        let lapsed = !facts.is_lonely() && self.excuse_lost_cache(outstanding);
+        let lapsed = !facts.is_unreplicated() && self.excuse_lost_cache(outstanding);
         let everywhere = match self.oracle.acknowledge(id, views, sender, lapsed) {
             Ok(everywhere) => everywhere,
             // If the only copy loses power between the completion and the reply, that looks like a false
@@ -194,7 +195,7 @@ impl World {
         };
         let Some(span) = self.oracle.record(id).map(|record| record.span) else { return };
         for sector in span.0..span.1 {
-            self.watch.unflushed[volume][node].insert(sector, id);
+            self.invariants.unflushed[volume][node].insert(sector, id);
         }
         let other = 1 - node;
         let promised = !self.excuse_asynchronous();
@@ -211,7 +212,7 @@ impl World {
         }
         let peer_counts = promised
             && facts.is_in_sync()
-            && outstanding.session == Some(self.watch.sessions)
+            && outstanding.session == Some(self.invariants.sessions)
             && !self.excuse_lost_cache(outstanding)
             && !self.is_marked(node, volume, span);
         if fua && !self.excuse_no_flushes() && peer_counts && everywhere[other] {
@@ -222,8 +223,8 @@ impl World {
         if alone && everywhere[node] && !everywhere[other] && !self.excuse_forced_inconsistent() {
             self.check_new_generation(node, volume, id);
         }
-        if facts.is_lonely() && !went_ahead {
-            self.oracle.keep_owed(volume, node);
+        if facts.is_unreplicated() && !went_ahead {
+            self.oracle.make_unreplicated_exclusive(volume, node);
         }
     }
 
@@ -236,8 +237,9 @@ impl World {
     fn check_stable(&mut self, node: usize, volume: usize, id: u64, why: &str) {
         let Some(span) = self.oracle.record(id).map(|record| record.span) else { return };
         let stable = &self.nodes[node].disks[volume].stable;
-        let missing = (span.0..span.1)
-            .find(|&sector| !self.oracle.was_at_least((volume, node), sector, look(sector, stable.sector(sector)), id));
+        let missing = (span.0..span.1).find(|&sector| {
+            !self.oracle.was_at_least((volume, node), sector, decode_sector(sector, stable.sector(sector)), id)
+        });
         if let Some(sector) = missing {
             self.fail("D2", format!("{why} answered, but w{id} is not stable on {} at sector {sector}", name(node)));
         }
@@ -260,12 +262,12 @@ impl World {
         }
     }
 
-    fn check_flush(&mut self, outstanding: &Outstanding, facts: Facts) {
+    fn check_flush(&mut self, outstanding: &Outstanding, facts: VolumeState) {
         if self.excuse_no_flushes() || self.excuse_forced_inconsistent() {
             return;
         }
         let (node, volume) = (outstanding.node, outstanding.volume);
-        let due: Vec<(u64, u64)> = self.watch.unflushed[volume][node]
+        let due: Vec<(u64, u64)> = self.invariants.unflushed[volume][node]
             .iter()
             .filter(|&(_, &id)| {
                 self.oracle
@@ -277,22 +279,24 @@ impl World {
         let peer_is_good = facts.is_connected() && facts.peer_disk == DiskState::UpToDate;
         // A node may demote and release its disk and peer in the same event as its last reply. So may a node whose disk
         // fails while it holds another Primary's writes.
-        let has_let_go = |last: &Facts| {
+        let has_disconnected = |last: &VolumeState| {
             facts.role != Role::Primary
                 || (last.peer_role == Role::Primary
                     && facts.disk <= DiskState::Failed
                     && last.is_connected()
                     && !facts.is_connected())
         };
-        let then = self.watch.last[volume][node].filter(has_let_go).unwrap_or(facts);
+        let then = self.invariants.last[volume][node].filter(has_disconnected).unwrap_or(facts);
         let was_good = then.is_connected() && then.peer_disk == DiskState::UpToDate;
-        self.check_somewhere([(node, then.disk == DiskState::UpToDate), (1 - node, was_good)], volume, &due);
+        self.check_stable_on_any_copy([(node, then.disk == DiskState::UpToDate), (1 - node, was_good)], volume, &due);
         if self.excuse_lost_cache(outstanding) {
             return;
         }
         let is_kept = !self.oracle.copies[volume][1 - node].is_new;
-        let peer_counts =
-            !self.excuse_asynchronous() && peer_is_good && is_kept && outstanding.session == Some(self.watch.sessions);
+        let peer_counts = !self.excuse_asynchronous()
+            && peer_is_good
+            && is_kept
+            && outstanding.session == Some(self.invariants.sessions);
         // The peer's refusal of a write may arrive long before the notification that its disk is gone.
         let has_gone = self.facts(1 - node, volume).is_some_and(|peer| peer.disk != DiskState::UpToDate);
         for (on, counts) in [(node, facts.disk == DiskState::UpToDate), (1 - node, peer_counts)] {
@@ -301,10 +305,10 @@ impl World {
                 let is_refused = on != node && has_gone && self.is_marked(node, volume, (sector, sector + 1));
                 counts
                     && !is_refused
-                    && !self.oracle.was_at_least((volume, on), sector, look(sector, stable.sector(sector)), id)
+                    && !self.oracle.was_at_least((volume, on), sector, decode_sector(sector, stable.sector(sector)), id)
             });
             if let Some(&(sector, id)) = missing {
-                let held = look(sector, stable.sector(sector));
+                let held = decode_sector(sector, stable.sector(sector));
                 let legal = self.oracle.legal(volume, on, sector);
                 let text = format!("flush answered, but w{id} is not stable on {} at sector {sector}", name(on));
                 self.fail("D2", format!("{text}, where {held:?} is; legal is {legal:?}"));
@@ -312,15 +316,15 @@ impl World {
             }
         }
         for (sector, _) in due {
-            self.watch.unflushed[volume][node].remove(&sector);
+            self.invariants.unflushed[volume][node].remove(&sector);
         }
     }
 
     /// D2: checks that, whatever has failed, every flushed write is stable on at least one valid copy.
-    fn check_somewhere(&mut self, copies: [(usize, bool); 2], volume: usize, due: &[(u64, u64)]) {
+    fn check_stable_on_any_copy(&mut self, copies: [(usize, bool); 2], volume: usize, due: &[(u64, u64)]) {
         let is_stable = |on: usize, sector: u64, id: u64| {
             let stable = &self.nodes[on].disks[volume].stable;
-            self.oracle.was_at_least((volume, on), sector, look(sector, stable.sector(sector)), id)
+            self.oracle.was_at_least((volume, on), sector, decode_sector(sector, stable.sector(sector)), id)
         };
         let is_nowhere =
             |&&(sector, id): &&(u64, u64)| !copies.iter().any(|&(on, counts)| counts && is_stable(on, sector, id));
@@ -333,7 +337,7 @@ impl World {
         &mut self,
         request: u64,
         outstanding: &Outstanding,
-        facts: Facts,
+        facts: VolumeState,
         span: (u64, u64),
         before: &[[Vec<u64>; 2]],
         parts: &[Bytes],
@@ -348,7 +352,7 @@ impl World {
         }
         let (node, volume) = (outstanding.node, outstanding.volume);
         self.oracle.order += 1;
-        self.lapse_if_split(volume);
+        self.reset_history_if_split(volume);
         // The other node has continued alone, and this one has not noticed yet.
         let is_left = !self.facts(1 - node, volume).is_some_and(|other| other.is_connected());
         // Or this node has disconnected, and the other still acknowledges writes.
@@ -356,17 +360,17 @@ impl World {
             && !facts.is_connected()
             && self.facts(1 - node, volume).is_some_and(|other| other.role == Role::Primary);
         if has_left || (is_left && self.oracle.copies[volume][1 - node].alone) {
-            self.lapse(volume);
+            self.reset_history(volume);
         }
         let own_only = outstanding.own_disk_good && facts.disk == DiskState::UpToDate;
         for (index, sector) in (span.0..span.1).enumerate() {
-            if self.oracle.is_spoiled(volume, sector) {
+            if self.oracle.is_corrupted(volume, sector) {
                 continue;
             }
-            let seen = look(sector, data.get(index * 512..index * 512 + 512));
+            let seen = decode_sector(sector, data.get(index * 512..index * 512 + 512));
             let may_race = self.profile.peer.allow_two_primaries;
             if !(may_race && self.oracle.was_written_since(volume, sector, outstanding.order)) {
-                self.histories[volume].see(sector, seen, outstanding.order, self.oracle.order);
+                self.histories[volume].record_read(sector, seen, outstanding.order, self.oracle.order);
             }
             if self.oracle.is_among(seen, &before[index][0]) {
                 continue;
@@ -377,12 +381,12 @@ impl World {
                 ids.extend(&before[index][1]);
                 ids.extend(self.oracle.legal_for(node, volume, 1 - node, sector));
             }
-            if !self.oracle.is_among(seen, &ids) && !self.oracle.was_under_way(volume, sector, seen, outstanding.order)
+            if !self.oracle.is_among(seen, &ids) && !self.oracle.was_in_flight(volume, sector, seen, outstanding.order)
             {
                 let text = format!(
                     "read {request} on {} ({}) sees {seen:?} in sector {sector} of volume {volume}; legal is {ids:?}",
                     name(node),
-                    facts.short()
+                    facts.summary()
                 );
                 return self.fail("D3", text);
             }
@@ -392,36 +396,41 @@ impl World {
     pub(crate) fn check_error_reply(&mut self, outstanding: &Outstanding, error: RequestError) {
         let (node, volume) = (outstanding.node, outstanding.volume);
         let Some(facts) = self.facts(node, volume) else { return };
-        if matches!(outstanding.asked, Asked::Flush) {
+        if matches!(outstanding.expectation, Expectation::Flush) {
             // The failed flush has reported these writes, so later flushes need not.
-            self.watch.unflushed[volume][node].clear();
+            self.invariants.unflushed[volume][node].clear();
         }
         let good_peer = facts.is_connected()
             && facts.peer_disk == DiskState::UpToDate
-            && outstanding.session == Some(self.watch.sessions);
+            && outstanding.session == Some(self.invariants.sessions);
         let disk_fault = matches!(error, RequestError::Disk | RequestError::NoData);
         let still_good = self.facts(1 - node, volume).is_some_and(|peer| peer.disk == DiskState::UpToDate)
-            && outstanding.attaches == self.watch.attaches[1 - node];
+            && outstanding.attaches == self.invariants.attaches[1 - node];
         if disk_fault && good_peer && still_good && !self.excuse_error_reply(outstanding) {
-            self.fail("D9", format!("{} answers {error:?} although its peer is good ({})", name(node), facts.short()));
+            self.fail(
+                "D9",
+                format!("{} answers {error:?} although its peer is good ({})", name(node), facts.summary()),
+            );
         }
     }
 
     /// Checks every data operation that a state machine starts (D7, D8).
     pub(crate) fn before_data_operation(&mut self, node: usize, volume: usize, operation: &DiskOperation) {
         let Some(((start, end), true)) = span_of(operation) else { return };
-        if end > self.room(node, volume) {
+        if end > self.capacity_sectors(node, volume) {
             self.fail("D7", format!("{} writes data behind the device: {operation:?}", name(node)));
         }
         let Some(facts) = self.facts(node, volume) else { return };
         // A node that is Behind still receives the writes sent before its source went Ahead.
         let takes_blocks = facts.is_target() && facts.connection != ConnectionState::Behind;
         // A target that is waiting for the resync ID may have missed nothing, and replicated writes keep their order.
-        let lacks_nothing = self.watch.grows[volume] || self.watch.is_invalidated_whole[volume][node];
+        let lacks_nothing = self.invariants.grows[volume] || self.invariants.is_invalidated_whole[volume][node];
         // So do writes submitted while both were in sync, however long they waited for their sectors or a snapshot.
         let is_from_before = || {
-            self.client.outstanding.values().any(|request| match request.asked {
-                Asked::Write { id, .. } if (request.volume, request.session) == (volume, Some(self.watch.sessions)) => {
+            self.client.outstanding.values().any(|request| match request.expectation {
+                Expectation::Write { id, .. }
+                    if (request.volume, request.session) == (volume, Some(self.invariants.sessions)) =>
+                {
                     self.oracle.record(id).is_some_and(|record| record.span == (start, end))
                 }
                 _ => false,
@@ -430,8 +439,8 @@ impl World {
         // Protocols A and B have acknowledged such a write while a snapshot still holds it back.
         let was_held = || {
             let DiskOperation::Write { payload, .. } = operation else { return false };
-            let Seen::Write(id) = look(start, payload.get(..SECTOR as usize)) else { return false };
-            let until = self.watch.in_sync_until[volume][node];
+            let SectorValue::Write(id) = decode_sector(start, payload.get(..SECTOR as usize)) else { return false };
+            let until = self.invariants.in_sync_until[volume][node];
             self.excuse_asynchronous()
                 && self.nodes[node].stores.stores.keys().any(|(of, _)| *of == volume)
                 && self.oracle.record(id).is_some_and(|record| record.span == (start, end) && record.submitted <= until)
@@ -444,8 +453,8 @@ impl World {
         if let DiskOperation::Write { offset, payload, .. } = operation
             && facts.role == Role::Secondary
             && facts.disk < DiskState::UpToDate
-            && let Seen::Write(id) = look(offset / SECTOR, payload.get(..SECTOR as usize))
-            && self.oracle.is_newer_than_parting(volume, node, id)
+            && let SectorValue::Write(id) = decode_sector(offset / SECTOR, payload.get(..SECTOR as usize))
+            && self.oracle.is_newer_than_disconnect(volume, node, id)
             && self.is_of_older_generation(node, volume)
         {
             let text = format!("{} calls itself consistent under its old generation and takes w{id}", name(node));
@@ -471,8 +480,8 @@ impl World {
     /// Returns a disk's superblock as it would be after a power loss.
     pub(crate) fn stable_superblock(&self, node: usize, volume: usize) -> Result<Rc<Superblock>, String> {
         let disk = self.nodes[node].metadata(&self.profile, volume);
-        let remembered = self.nodes[node].remembered[volume];
-        let (layout, bytes) = fork::placed(&disk.stable, &self.layouts[volume], disk.bytes, remembered);
+        let remembered = self.nodes[node].recorded_sizes[volume];
+        let (layout, bytes) = fork::locate_metadata(&disk.stable, &self.layouts[volume], disk.bytes, remembered);
         fork::superblock(&disk.stable, &layout, bytes)
     }
 
@@ -503,43 +512,43 @@ impl World {
     pub(crate) fn observe(&mut self, node: usize) {
         for volume in 0..self.volumes() {
             let Some(facts) = self.facts(node, volume) else { return };
-            let old = self.watch.last[volume][node];
+            let old = self.invariants.last[volume][node];
             if old != Some(facts) {
-                let state = |it: Facts| (it.role, it.connection, it.disk, it.peer_disk);
+                let state = |it: VolumeState| (it.role, it.connection, it.disk, it.peer_disk);
                 if old.map(state) != Some(state(facts)) {
-                    self.note(|| format!("{}: volume {volume} is {}", name(node), facts.short()));
-                    self.lie_in_wait();
+                    self.note(|| format!("{}: volume {volume} is {}", name(node), facts.summary()));
+                    self.maybe_trigger_fault();
                 }
                 self.on_change(node, volume, old, facts);
-                self.watch.last[volume][node] = Some(facts);
+                self.invariants.last[volume][node] = Some(facts);
             }
         }
-        if let Some(facts) = self.watch.last[0][node] {
+        if let Some(facts) = self.invariants.last[0][node] {
             self.observe_connection(node, facts);
         }
-        self.watch.forced = self.watch.forced && self.operator.is_forcing();
+        self.invariants.forced = self.invariants.forced && self.operator.is_forcing();
         self.end_lingering(node);
     }
 
-    fn on_change(&mut self, node: usize, volume: usize, old: Option<Facts>, new: Facts) {
+    fn on_change(&mut self, node: usize, volume: usize, old: Option<VolumeState>, new: VolumeState) {
         let was_connected = old.is_some_and(|old| old.is_connected());
         let has_grown = old.is_some_and(|old| old.is_in_sync() && old.device_sectors < new.device_sectors);
         let is_target = matches!(new.connection, ConnectionState::WfSyncUuid | ConnectionState::SyncTarget);
-        let receives = &mut self.watch.receives_added_space[volume][node];
+        let receives = &mut self.invariants.receives_added_space[volume][node];
         *receives = is_target && (*receives || has_grown);
         self.check_stale(node, volume, old, new);
-        self.lapse_if_split(volume);
-        if self.profile.is_asynchronous() && new.is_lonely() && !old.is_some_and(|old| old.is_lonely()) {
-            self.lapse(volume);
+        self.reset_history_if_split(volume);
+        if self.profile.is_asynchronous() && new.is_unreplicated() && !old.is_some_and(|old| old.is_unreplicated()) {
+            self.reset_history(volume);
         }
         if was_connected != new.is_connected() {
-            self.watch.sessions += 1;
+            self.invariants.sessions += 1;
             self.count(if new.is_connected() { "connections made" } else { "connections lost" });
         }
         if old.is_some_and(|old| old.is_in_sync()) && !new.is_in_sync() {
-            self.watch.in_sync_until[volume][node] = self.oracle.order;
+            self.invariants.in_sync_until[volume][node] = self.oracle.order;
         }
-        let is_whole = &mut self.watch.is_invalidated_whole[volume][node];
+        let is_whole = &mut self.invariants.is_invalidated_whole[volume][node];
         *is_whole = match new.connection {
             ConnectionState::StartingSyncT | ConnectionState::WfSyncUuid => {
                 *is_whole || old.is_some_and(|old| old.is_in_sync())
@@ -547,24 +556,24 @@ impl World {
             ConnectionState::SyncTarget | ConnectionState::PausedSyncT => *is_whole,
             _ => false,
         };
-        let is_called_off = !new.is_target()
+        let is_cancelled = !new.is_target()
             && old.is_some_and(|old| match old.connection {
                 ConnectionState::WfSyncUuid => !new.is_in_sync(),
                 connection => connection == ConnectionState::WfBitMapT,
             });
-        if (!new.is_connected() || is_called_off) && self.watch.target[volume] == Some(node) {
+        if (!new.is_connected() || is_cancelled) && self.invariants.target[volume] == Some(node) {
             // The next handshake chooses the target again, also for a new process.
-            self.watch.target[volume] = None;
+            self.invariants.target[volume] = None;
         }
         if was_connected != new.is_connected() || new.requests == 0 {
             self.oracle.end_transit(volume, node);
         }
         if was_connected && !new.is_connected() {
-            self.let_reads_find(1 - node, volume, ..);
+            self.allow_in_pending_reads(1 - node, volume, ..);
         }
         // The peer reconnected in time: unconfirmed writes are retransmitted once all volumes have been compared.
         if self.profile.is_managed && !was_connected && new.is_in_sync() && new.requests > 0 {
-            self.oracle.send_again(volume, node);
+            self.oracle.retransmit(volume, node);
         }
         // A Primary may lose its peer and be demoted in one event.
         let was_written = old.is_some_and(|old| old.role == Role::Primary || old.peer_role == Role::Primary);
@@ -574,7 +583,7 @@ impl World {
                 == (ConnectionState::Connected, DiskState::Inconsistent, DiskState::UpToDate);
         // Writes are not replicated yet, and are acknowledged under a generation that the target lacks.
         let is_ahead_of_target = (new.role, new.connection) == (Role::Primary, ConnectionState::WfBitMapS);
-        if new.is_alone() || (was_written && new.is_lonely()) || is_only_good || is_ahead_of_target {
+        if new.is_alone() || (was_written && new.is_unreplicated()) || is_only_good || is_ahead_of_target {
             self.begin_alone(volume, node);
         }
         if new.role == Role::Primary && old.is_none_or(|old| old.role != Role::Primary) {
@@ -582,40 +591,44 @@ impl World {
         }
         let was_mixed = old.is_some_and(|old| old.disk == DiskState::Inconsistent);
         // After a forced promotion, the Inconsistent disk's contents are the data.
-        self.watch.void |= was_mixed && new.disk == DiskState::UpToDate && self.operator.is_forcing_at_random(node);
+        self.invariants.has_no_good_copy |=
+            was_mixed && new.disk == DiskState::UpToDate && self.operator.is_forcing_at_random(node);
         // A failed disk leaves an unapplied activity log, as a crashed process does.
         let went = new.disk <= DiskState::Failed && old.is_some_and(|old| old.disk > DiskState::Failed);
-        self.watch.crashes += u64::from(went);
+        self.invariants.crashes += u64::from(went);
         let came = new.disk > DiskState::Failed && old.is_none_or(|old| old.disk <= DiskState::Failed);
-        self.watch.attaches[node] += u64::from(came);
+        self.invariants.attaches[node] += u64::from(came);
         // The disk may have gone before the bits that a resync cleared were written.
-        self.watch.resynced[volume] &= !came;
+        self.invariants.resynced[volume] &= !came;
         // Detached, or failed.
-        self.watch.disturbed |= old.is_some_and(|old| old.disk > new.disk && new.disk <= DiskState::Inconsistent);
+        self.invariants.disturbed |= old.is_some_and(|old| old.disk > new.disk && new.disk <= DiskState::Inconsistent);
         if new.is_target() && !old.is_some_and(|old| old.is_target()) {
             self.on_target(node, volume);
         }
         let is_receiving =
-            |it: Facts| matches!(it.connection, ConnectionState::SyncTarget | ConnectionState::PausedSyncT);
+            |it: VolumeState| matches!(it.connection, ConnectionState::SyncTarget | ConnectionState::PausedSyncT);
         if is_receiving(new) && !old.is_some_and(is_receiving) {
-            self.check_no_excess(node, volume);
-            self.check_name(node, volume, new);
+            self.check_resync_size(node, volume);
+            self.check_resync_id(node, volume, new);
         }
-        let has_its_own = self.oracle.copies[volume][node].has_its_own();
-        if new.connection == ConnectionState::SyncTarget && has_its_own && !self.is_stably_consistent(node, volume) {
+        let has_exclusive_writes = self.oracle.copies[volume][node].has_exclusive_writes();
+        if new.connection == ConnectionState::SyncTarget
+            && has_exclusive_writes
+            && !self.is_stably_consistent(node, volume)
+        {
             let copy = &mut self.oracle.copies[volume][node];
             copy.alone = false;
-            copy.forget_others_lack();
+            copy.clear_missing_on_peer();
         }
         if new.dirty != old.and_then(|old| old.dirty) {
             self.on_bits_changed(node, volume, new);
         }
         let came_in_sync = new.is_in_sync() && !old.is_some_and(|old| old.is_in_sync());
-        if came_in_sync && self.watch.target[volume] == Some(node) {
+        if came_in_sync && self.invariants.target[volume] == Some(node) {
             // The target finishes before the source learns of it.
-            let is_parted =
+            let is_disconnected =
                 !self.facts(1 - node, volume).is_some_and(|source| source.is_connected() && !source.is_ahead());
-            let own = is_parted.then(|| self.oracle.copies[volume][node].clone());
+            let own = is_disconnected.then(|| self.oracle.copies[volume][node].clone());
             self.oracle.adopt(volume, node);
             // The source may never be observed in sync, if the target immediately continues alone.
             self.oracle.share(volume, 1 - node, [0, 1].map(|on| &self.nodes[on].disks[volume].view));
@@ -632,12 +645,12 @@ impl World {
         self.observe_pair(volume, node, new);
     }
 
-    fn on_promoted(&mut self, node: usize, volume: usize, facts: Facts) {
+    fn on_promoted(&mut self, node: usize, volume: usize, facts: VolumeState) {
         self.count("promotions");
-        self.watch.forget_unflushed();
+        self.invariants.forget_unflushed();
         let served_by_peer = facts.is_connected() && facts.peer_disk == DiskState::UpToDate;
         if facts.disk != DiskState::UpToDate && !served_by_peer && !self.excuse_forcing() {
-            self.fail("D8", format!("{} is Primary without good data: {}", name(node), facts.short()));
+            self.fail("D8", format!("{} is Primary without good data: {}", name(node), facts.summary()));
         }
         let both = self.facts(1 - node, volume).is_some_and(|peer| peer.role == Role::Primary && peer.is_connected());
         if both && facts.is_connected() {
@@ -650,17 +663,17 @@ impl World {
 
     /// Handles a node becoming the resync target, and checks that it loses no acknowledged write (G4).
     fn on_target(&mut self, node: usize, volume: usize) {
-        self.watch.target[volume] = Some(node);
-        self.watch.resynced[volume] = true;
-        self.watch.unflushed[volume][node].clear();
+        self.invariants.target[volume] = Some(node);
+        self.invariants.resynced[volume] = true;
+        self.invariants.unflushed[volume][node].clear();
         self.count("resyncs");
-        self.watch.full_sync_was_due[volume] |= self.is_known_from_history(node, volume);
+        self.invariants.full_sync_was_due[volume] |= self.is_known_from_history(node, volume);
         if self.profile.promotes_both {
             // The target may be promoted, and read resynced data, before the resync ends.
             let source = self.oracle.copies[volume][1 - node].clone();
             self.oracle.copies[volume][node].allow(source);
         }
-        self.allow_verdict(node, volume);
+        self.allow_policy_discard(node, volume);
         let views = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
         let lost = self.oracle.exclusive(volume, node, views);
         if let Some((sector, id)) = lost.first()
@@ -675,18 +688,18 @@ impl World {
 
     /// Allows a policy or `--discard-my-data` to discard a node's own writes, but only if both nodes have continued
     /// alone.
-    fn allow_verdict(&mut self, node: usize, volume: usize) {
-        let may_lose = self.operator.yields[node] || self.profile.may_discard_changes();
+    fn allow_policy_discard(&mut self, node: usize, volume: usize) {
+        let may_lose = self.operator.used_discard[node] || self.profile.may_discard_changes();
         let copies = &mut self.oracle.copies[volume];
         if copies.iter().all(|copy| copy.alone) && may_lose {
-            (copies[node].given_up, self.operator.gave_up_data) = (true, true);
+            (copies[node].is_discarded, self.operator.has_discarded_data) = (true, true);
             self.count("split brains that were settled beforehand");
         }
     }
 
     /// G6: checks that the target has the ID that the source's bitmap is based on. An interrupted resync can resume
     /// from the bitmap only then.
-    fn check_name(&mut self, target: usize, volume: usize, facts: Facts) {
+    fn check_resync_id(&mut self, target: usize, volume: usize, facts: VolumeState) {
         let is_source = self.facts(1 - target, volume).is_some_and(|it| it.connection == ConnectionState::SyncSource);
         let Some(source) = self.stable_superblock(1 - target, volume).ok().filter(|_| is_source) else { return };
         let index = if source.format == shimai::metadata::layout::Format::V08 { 0 } else { target };
@@ -697,42 +710,42 @@ impl World {
     }
 
     /// G6: checks that a resync covers only written blocks or, after a crash, their extents.
-    fn check_no_excess(&mut self, node: usize, volume: usize) {
-        self.watch.full_sync_was_due[volume] |= self.operator.gave_up_data;
+    fn check_resync_size(&mut self, node: usize, volume: usize) {
+        self.invariants.full_sync_was_due[volume] |= self.operator.has_discarded_data;
         if self.excuse_large_resync(volume) || self.excuse_forced_inconsistent() {
             return;
         }
         self.count("checks: no excess");
         let Some(process) = &self.nodes[node].process else { return };
-        let grain = if self.watch.crashes > 0 { EXTENT_BLOCKS } else { 1 };
-        let written = self.oracle.written(volume, grain);
-        let bits = words(&process.resource, volume).iter().enumerate();
+        let group_blocks = if self.invariants.crashes > 0 { EXTENT_BLOCKS } else { 1 };
+        let written = self.oracle.written(volume, group_blocks);
+        let bits = bitmap_words(&process.resource, volume).iter().enumerate();
         let mut dirty = bits.flat_map(|(index, word)| {
             (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| index as u64 * 64 + bit)
         });
-        if let Some(block) = dirty.find(|block| !written.contains(&(block / grain))) {
+        if let Some(block) = dirty.find(|block| !written.contains(&(block / group_blocks))) {
             self.fail("G6", format!("{} asks for block {block}, which nobody has written", name(node)));
         }
     }
 
     /// D6: checks that the copies agree in every block whose bit was cleared while both nodes are connected.
-    fn on_bits_changed(&mut self, node: usize, volume: usize, facts: Facts) {
+    fn on_bits_changed(&mut self, node: usize, volume: usize, facts: VolumeState) {
         let Some(process) = &self.nodes[node].process else { return };
         let peer = self.facts(1 - node, volume);
         let whole = facts.is_connected() && peer.is_some_and(|peer| peer.is_connected());
-        let mut known = std::mem::take(&mut self.watch.bitmaps[volume][node]);
+        let mut known = std::mem::take(&mut self.invariants.bitmaps[volume][node]);
         let was_known = known.len();
-        let mut cleared = std::mem::take(&mut self.watch.cleared);
-        update_words(&mut known, words(&process.resource, volume), &mut cleared);
+        let mut cleared = std::mem::take(&mut self.invariants.cleared);
+        update_words(&mut known, bitmap_words(&process.resource, volume), &mut cleared);
         // A bitmap that is still loading is not meaningful.
         let loaded = facts.disk >= DiskState::Negotiating;
-        let judged = whole && loaded && was_known == known.len() && !self.excuse_forced_inconsistent();
+        let checked = whole && loaded && was_known == known.len() && !self.excuse_forced_inconsistent();
         let [a, b] = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
         let is_idle = &mut |block| !self.is_busy(volume, block) && !self.peer_left(node, volume, block);
-        let broken = cleared.iter().filter(|_| judged).find_map(|blocks| a.differs(b, blocks.clone(), is_idle));
-        self.watch.bitmaps[volume][node] = known;
+        let broken = cleared.iter().filter(|_| checked).find_map(|blocks| a.differs(b, blocks.clone(), is_idle));
+        self.invariants.bitmaps[volume][node] = known;
         cleared.clear();
-        self.watch.cleared = cleared;
+        self.invariants.cleared = cleared;
         if let Some(block) = broken {
             self.fail("D6", format!("{} clears the bit of block {block}, where the copies differ", name(node)));
         }
@@ -751,32 +764,32 @@ impl World {
     pub(crate) fn is_busy(&self, volume: usize, block: u64) -> bool {
         let span = (block * 8, block * 8 + 8);
         self.is_being_written(volume, block)
-            || self.oracle.is_spoiled(volume, span.0)
+            || self.oracle.is_corrupted(volume, span.0)
             || self.oracle.is_in_transit(volume, span)
             || (0..2).any(|node| self.nodes[node].disks[volume].is_changing(span))
     }
 
-    fn observe_pair(&mut self, volume: usize, node: usize, new: Facts) {
+    fn observe_pair(&mut self, volume: usize, node: usize, new: VolumeState) {
         let peer = self.facts(1 - node, volume);
         let in_sync = new.is_in_sync() && peer.is_some_and(|peer| peer.is_in_sync());
-        if in_sync && !self.watch.in_sync[volume] {
+        if in_sync && !self.invariants.in_sync[volume] {
             self.check_same(volume, "after the handshake or the resync");
-            let target = self.watch.target[volume].take();
-            self.watch.resynced[volume] &= target.is_some();
+            let target = self.invariants.target[volume].take();
+            self.invariants.resynced[volume] &= target.is_some();
             let views = [0, 1].map(|on| &self.nodes[on].disks[volume].view);
             self.oracle.unify(volume, target, views);
             self.count("times in sync");
         }
-        self.watch.in_sync[volume] = in_sync;
-        if self.watch.in_sync.iter().all(|in_sync| *in_sync) {
-            self.watch.disturbed = false;
+        self.invariants.in_sync[volume] = in_sync;
+        if self.invariants.in_sync.iter().all(|in_sync| *in_sync) {
+            self.invariants.disturbed = false;
             // The discarded data is gone now, unless a force or a restore is still in progress.
-            self.operator.gave_up_data &= self.operator.is_forcing() || self.operator.restored.is_some();
+            self.operator.has_discarded_data &= self.operator.is_forcing() || self.operator.restored.is_some();
         }
     }
 
     /// G2: checks that a state machine stops connecting by itself only after a split brain.
-    fn observe_connection(&mut self, node: usize, facts: Facts) {
+    fn observe_connection(&mut self, node: usize, facts: VolumeState) {
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         if facts.connection != ConnectionState::StandAlone {
             process.connecting = true;

@@ -8,9 +8,9 @@ use shimai::replica::event::Event;
 use crate::network::{Arrived, EndState};
 use crate::profile::{MILLISECOND, SECOND, name};
 use crate::rng::mix;
-use crate::world::{Happening, World};
+use crate::world::{ScheduledEvent, Simulation};
 
-impl World {
+impl Simulation {
     pub(crate) fn send(&mut self, socket: SocketId, head: Bytes, payload: Option<Bytes>) {
         let Some((link, side)) = self.network.find(socket) else { return };
         let node = self.network.links.get(&link).map_or(0, |link| link.ends[side].node);
@@ -20,42 +20,42 @@ impl World {
                 (head.len() + payload.as_ref().map_or(0, Bytes::len), head.slice(..head.len().min(12)));
             self.note(|| format!("{}: sends {bytes} bytes on socket {}: {start:02x?}", name(node), socket.0));
         }
-        if let Some(parts) = self.tap.pass(node, socket, (head, payload)) {
-            self.put(socket, parts);
+        if let Some(parts) = self.filter.filter(node, socket, (head, payload)) {
+            self.send_unfiltered(socket, parts);
         }
     }
 
     pub(crate) fn pump(&mut self, link: u64, side: usize) {
         let Some(arrival) = self.network.pump(link, side, self.now, &mut self.rng.wire) else { return };
-        self.look_at(arrival, link, 1 - side);
+        self.schedule_arrival(arrival, link, 1 - side);
         let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
-        if !std::mem::replace(&mut end.is_told_soon, true) {
-            self.after(self.profile.wire.taking, Happening::Taken { link, side });
+        if !std::mem::replace(&mut end.is_sent_event_pending, true) {
+            self.after(self.profile.wire.sent_event_delay, ScheduledEvent::Taken { link, side });
         }
     }
 
     /// Schedules an arrival check for one end of a link at `time`, unless an earlier one is pending.
-    fn look_at(&mut self, time: u64, link: u64, side: usize) {
+    fn schedule_arrival(&mut self, time: u64, link: u64, side: usize) {
         let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
         let time = time.max(self.now);
-        if end.looks_at.is_none_or(|planned| time < planned) {
-            end.looks_at = Some(time);
-            self.at(time, Happening::Arrival { link, side });
+        if end.arrival_check_at.is_none_or(|planned| time < planned) {
+            end.arrival_check_at = Some(time);
+            self.at(time, ScheduledEvent::Arrival { link, side });
         }
     }
 
     pub(crate) fn on_arrival(&mut self, link: u64, side: usize) {
         let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
-        end.looks_at.take_if(|planned| *planned <= self.now);
+        end.arrival_check_at.take_if(|planned| *planned <= self.now);
         let (node, socket) = (end.node, end.socket);
         match self.network.arrive(link, side, self.now) {
             Arrived::Nothing => {}
-            Arrived::Wait(until) => self.look_at(until, link, side),
-            Arrived::End => self.tell_closed(link, side, "closed by the peer"),
+            Arrived::Wait(until) => self.schedule_arrival(until, link, side),
+            Arrived::End => self.notify_closed(link, side, "closed by the peer"),
             Arrived::Piece(bytes) => {
                 self.pump(link, 1 - side);
                 if let Some(next) = self.network.next_arrival(link, side) {
-                    self.look_at(next, link, side);
+                    self.schedule_arrival(next, link, side);
                 }
                 self.deliver(node, Event::Received { socket, bytes });
             }
@@ -64,10 +64,10 @@ impl World {
 
     pub(crate) fn on_taken(&mut self, link: u64, side: usize) {
         let Some(end) = self.network.links.get_mut(&link).map(|link| &mut link.ends[side]) else { return };
-        end.is_told_soon = false;
+        end.is_sent_event_pending = false;
         if end.state == EndState::Open {
             let (node, event) =
-                (end.node, Event::Sent { socket: end.socket, total: end.taken.saturating_sub(end.slipped_in) });
+                (end.node, Event::Sent { socket: end.socket, total: end.taken.saturating_sub(end.injected_bytes) });
             self.deliver(node, event);
         }
     }
@@ -84,11 +84,11 @@ impl World {
         let Some((link, side)) = self.network.find(socket) else { return };
         self.keep_late_bytes(link, side);
         if how == Closing::Lingering {
-            self.network.leave(link, side);
-            return self.after(SECOND, Happening::Lingered { link, side });
+            self.network.stop_delivery(link, side);
+            return self.after(SECOND, ScheduledEvent::LingerTimeout { link, side });
         }
         self.network.close(link, side, how == Closing::Drained);
-        self.tell_end(link, side);
+        self.notify_peer_end(link, side);
     }
 
     /// Schedules a late delivery: a receive in flight may complete after its socket was closed, even after the next
@@ -98,7 +98,7 @@ impl World {
         let (node, socket) = (link.ends[side].node, link.ends[side].socket);
         if let Some(((_, bytes), process)) = link.ends[1 - side].wire.front().zip(self.nodes[node].process.as_mut()) {
             process.late.push((socket, bytes.clone()));
-            self.after(mix(self.profile.seed ^ number) % (3 * SECOND), Happening::LateBytes { node });
+            self.after(mix(self.profile.seed ^ number) % (3 * SECOND), ScheduledEvent::LateBytes { node });
         }
     }
 
@@ -109,43 +109,43 @@ impl World {
         }
     }
 
-    pub(crate) fn on_lingered(&mut self, link: u64, side: usize) {
+    pub(crate) fn on_linger_timeout(&mut self, link: u64, side: usize) {
         self.network.close(link, side, true);
-        self.tell_end(link, side);
+        self.notify_peer_end(link, side);
     }
 
-    fn tell_end(&mut self, link: u64, side: usize) {
+    fn notify_peer_end(&mut self, link: u64, side: usize) {
         let delay = self.rng.wire.within(self.profile.wire.latency_min, self.profile.wire.latency_max);
-        self.after(delay, Happening::Arrival { link, side: 1 - side });
+        self.after(delay, ScheduledEvent::Arrival { link, side: 1 - side });
     }
 
-    pub(crate) fn on_dial(&mut self, node: usize, life: u32, peer: usize) {
-        if !self.is_up(node) || self.nodes[node].life != life {
+    pub(crate) fn on_connect(&mut self, node: usize, incarnation: u32, peer: usize) {
+        if !self.is_up(node) || self.nodes[node].incarnation != incarnation {
             return;
         }
         let other = 1 - node;
         let reachable = !self.network.blocked[0] && !self.network.blocked[1];
         if !reachable || !self.is_up(other) {
-            let patience = if reachable { self.profile.wire.latency_max } else { 2 * SECOND };
-            let delay = self.rng.wire.spread(MILLISECOND, patience.max(2 * MILLISECOND));
-            self.after(delay, Happening::DialFailed { node, life, peer });
+            let timeout = if reachable { self.profile.wire.latency_max } else { 2 * SECOND };
+            let delay = self.rng.wire.spread(MILLISECOND, timeout.max(2 * MILLISECOND));
+            self.after(delay, ScheduledEvent::ConnectFailed { node, incarnation, peer });
             return;
         }
-        let link = self.network.connect((node, life), (other, self.nodes[other].life));
+        let link = self.network.connect((node, incarnation), (other, self.nodes[other].incarnation));
         for side in 0..2 {
             let delay = self.rng.wire.within(self.profile.wire.latency_min, self.profile.wire.latency_max);
-            self.after(delay, Happening::Opened { link, side });
+            self.after(delay, ScheduledEvent::Opened { link, side });
         }
     }
 
-    pub(crate) fn on_dial_failed(&mut self, node: usize, life: u32, peer: usize) {
-        if self.is_up(node) && self.nodes[node].life == life {
+    pub(crate) fn on_connect_failed(&mut self, node: usize, incarnation: u32, peer: usize) {
+        if self.is_up(node) && self.nodes[node].incarnation == incarnation {
             self.deliver(node, Event::DialFailed { peer, reason: "no answer".into() });
         }
     }
 
-    pub(crate) fn on_handler_end(&mut self, node: usize, life: u32, id: HandlerId, exit: Option<u8>) {
-        if self.is_up(node) && self.nodes[node].life == life {
+    pub(crate) fn on_handler_end(&mut self, node: usize, incarnation: u32, id: HandlerId, exit: Option<u8>) {
+        if self.is_up(node) && self.nodes[node].incarnation == incarnation {
             self.deliver(node, Event::HandlerEnded { id, exit });
         }
     }
@@ -158,7 +158,7 @@ impl World {
             return;
         }
         let (node, socket) = (end.node, end.socket);
-        if self.nodes[node].process.is_none() || self.nodes[node].life != end.incarnation {
+        if self.nodes[node].process.is_none() || self.nodes[node].incarnation != end.incarnation {
             end.state = EndState::Gone;
             self.kill_link(link, side);
             return;
@@ -168,32 +168,32 @@ impl World {
         self.note(|| format!("{}: {event:?}", name(node)));
         self.deliver(node, event);
         if cut {
-            self.after(MILLISECOND, Happening::Notice { link, side });
+            self.after(MILLISECOND, ScheduledEvent::LinkLossDetected { link, side });
         }
     }
 
     /// Drops one end of a link without a graceful close. The other end notices when the network allows.
     pub(crate) fn kill_link(&mut self, link: u64, side: usize) {
         self.network.cut(link);
-        self.network.lose(link, side);
+        self.network.drop_end(link, side);
         let delay = self.rng.wire.within(self.profile.wire.latency_min, self.profile.wire.latency_max);
-        self.after(delay, Happening::Notice { link, side: 1 - side });
+        self.after(delay, ScheduledEvent::LinkLossDetected { link, side: 1 - side });
     }
 
-    pub(crate) fn on_notice(&mut self, link: u64, side: usize) {
+    pub(crate) fn on_link_loss_detected(&mut self, link: u64, side: usize) {
         let Some(found) = self.network.links.get(&link) else { return };
         let end = &found.ends[side];
         match end.state {
             EndState::Gone => {}
-            EndState::Opening => self.after(10 * MILLISECOND, Happening::Notice { link, side }),
+            EndState::Opening => self.after(10 * MILLISECOND, ScheduledEvent::LinkLossDetected { link, side }),
             EndState::Open if self.network.blocked[1 - end.node] && found.ends[1 - side].state == EndState::Gone => {
-                self.after(50 * MILLISECOND, Happening::Notice { link, side });
+                self.after(50 * MILLISECOND, ScheduledEvent::LinkLossDetected { link, side });
             }
-            EndState::Open => self.tell_closed(link, side, "connection reset"),
+            EndState::Open => self.notify_closed(link, side, "connection reset"),
         }
     }
 
-    pub(crate) fn tell_closed(&mut self, link: u64, side: usize, reason: &str) {
+    pub(crate) fn notify_closed(&mut self, link: u64, side: usize, reason: &str) {
         let Some(found) = self.network.links.get_mut(&link) else { return };
         let end = &mut found.ends[side];
         if end.state != EndState::Open {
@@ -223,16 +223,16 @@ impl World {
         for (link, side) in links {
             if silently {
                 self.network.cut(link);
-                self.network.lose(link, side);
+                self.network.drop_end(link, side);
                 // A host that is up again answers the peer's next packet with a reset.
                 let delay = self.rng.wire.spread(MILLISECOND, 20 * SECOND);
-                self.after(delay, Happening::Notice { link, side: 1 - side });
+                self.after(delay, ScheduledEvent::LinkLossDetected { link, side: 1 - side });
             } else if self.rng.wire.coin() {
                 self.kill_link(link, side);
             } else {
                 self.network.close(link, side, true);
                 let delay = self.rng.wire.within(self.profile.wire.latency_min, self.profile.wire.latency_max);
-                self.after(delay, Happening::Arrival { link, side: 1 - side });
+                self.after(delay, ScheduledEvent::Arrival { link, side: 1 - side });
             }
         }
     }

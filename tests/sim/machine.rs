@@ -7,7 +7,7 @@ use shimai::replica::Resource;
 
 /// A snapshot of a volume's state, for the invariants.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) struct Facts {
+pub(crate) struct VolumeState {
     pub(crate) disk: DiskState,
     pub(crate) role: Role,
     pub(crate) peer_role: Role,
@@ -24,7 +24,7 @@ pub(crate) struct Facts {
     pub(crate) dirty: Option<u64>,
 }
 
-impl Facts {
+impl VolumeState {
     pub(crate) fn is_connected(&self) -> bool {
         self.connection.is_connected()
     }
@@ -41,13 +41,13 @@ impl Facts {
     }
 
     /// True if writes to this disk reach no other disk.
-    pub(crate) fn is_lonely(&self) -> bool {
+    pub(crate) fn is_unreplicated(&self) -> bool {
         !self.is_connected() || self.peer_disk < DiskState::Inconsistent || self.is_ahead()
     }
 
     /// True if a node is Primary and only this disk gets its writes, so a new generation may start here.
     pub(crate) fn is_alone(&self) -> bool {
-        self.is_lonely() && (self.role == Role::Primary || self.peer_role == Role::Primary)
+        self.is_unreplicated() && (self.role == Role::Primary || self.peer_role == Role::Primary)
     }
 
     /// True if this node is, or is about to be, the resync target.
@@ -56,14 +56,14 @@ impl Facts {
         matches!(self.connection, C::WfBitMapT | C::WfSyncUuid | C::SyncTarget | C::PausedSyncT | C::Behind)
     }
 
-    pub(crate) fn short(&self) -> String {
+    pub(crate) fn summary(&self) -> String {
         format!("{}/{} {} {}", self.disk, self.peer_disk, self.connection, self.role)
     }
 }
 
-pub(crate) fn facts(resource: &Resource, volume: usize) -> Facts {
+pub(crate) fn facts(resource: &Resource, volume: usize) -> VolumeState {
     let facts = resource.volume_facts(volume);
-    Facts {
+    VolumeState {
         disk: facts.disk,
         role: facts.role,
         peer_role: facts.peer_role,
@@ -85,7 +85,7 @@ pub(crate) fn is_dirty(resource: &Resource, volume: usize, block: u64) -> bool {
 }
 
 /// The bitmap as words; empty without a disk.
-pub(crate) fn words(resource: &Resource, volume: usize) -> &[u64] {
+pub(crate) fn bitmap_words(resource: &Resource, volume: usize) -> &[u64] {
     let facts = resource.volume_facts(volume);
     facts.bitmap.map_or(&[], |bitmap| bitmap.slot(facts.slot))
 }

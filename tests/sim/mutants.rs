@@ -11,16 +11,16 @@ use shimai::model::mutants::Mutant;
 use shimai::replica::settings::OnIoError;
 
 use crate::cluster::{self, faults::Profile as Cluster};
-use crate::profile::{DiskManner, FIRST_AMONG_OURS, Fault, MILLISECOND, Profile, SECOND};
-use crate::runner::{Outcome, run, run_each, setting};
+use crate::profile::{DiskLatency, FIRST_WITH_EXTENSIONS, Fault, MILLISECOND, Profile, SECOND};
+use crate::runner::{Outcome, env_number, run, run_each};
 
 /// A mutant, its seed budget and the profile generator that finds it.
-type Planted<World> = (Mutant, u64, fn(u64) -> World);
+type MutantCase<P> = (Mutant, u64, fn(u64) -> P);
 
-const PLANTED: &[Planted<Profile>] = &[
+const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::WriteWithoutActivityRecord, 20, Profile::draw),
     (Mutant::ActivityRecordNotFlushed, 51, Profile::draw),
-    (Mutant::EvictBeforeBitmapDurable, 20, sweeping),
+    (Mutant::EvictBeforeBitmapDurable, 20, many_extents),
     (Mutant::ClearBitBeforeAck, 20, Profile::draw),
     (Mutant::AckProtocolCOnReceipt, 20, Profile::draw),
     (Mutant::NoGenerationAfterPeerLoss, 20, Profile::draw),
@@ -36,7 +36,7 @@ const PLANTED: &[Planted<Profile>] = &[
     (Mutant::ClearBitsBeforeResyncFlush, 500, Profile::draw),
     (Mutant::BarrierAckWithoutFlush, 20, Profile::draw),
     (Mutant::FlushSkipsLocalDisk, 418, Profile::draw),
-    (Mutant::AcceptOldConnectionBytes, 500, hanging_up),
+    (Mutant::AcceptOldConnectionBytes, 500, closing_connections),
     (Mutant::SyncUnknownGeneration, 500, crash_after_loss),
     (Mutant::AcceptTornActivityRecord, 1000, torn_logs),
     (Mutant::MetadataWithoutPreflush, 500, Profile::draw),
@@ -58,62 +58,62 @@ const PLANTED: &[Planted<Profile>] = &[
 ];
 
 /// The mutants of the cluster manager, and of the replica under it.
-const MANAGED: &[Planted<Cluster>] = &[
-    (Mutant::ContinueAloneWithoutGrant, 200, Cluster::draw),
+const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
+    (Mutant::ContinueAloneWithoutGrant, 200, Cluster::generate),
     (Mutant::PromoteBeforeLeaseEnds, 200, takeovers),
     (Mutant::InvalidateInSyncCopy, 2000, Cluster::invalidating),
-    (Mutant::ReplyWithoutRecordUpdate, 200, Cluster::draw),
-    (Mutant::ReplyBeforeRecordUpdate, 200, Cluster::draw),
-    (Mutant::GenerationBeforeRecordUpdate, 200, Cluster::draw),
+    (Mutant::ReplyWithoutRecordUpdate, 200, Cluster::generate),
+    (Mutant::ReplyBeforeRecordUpdate, 200, Cluster::generate),
+    (Mutant::GenerationBeforeRecordUpdate, 200, Cluster::generate),
     (Mutant::AcceptAnyRecordVersion, 2000, Cluster::bad_disks),
-    (Mutant::IgnoreJoiningReplica, 500, |seed| with(seed, "Pair(Cut):500,Lag:300")),
-    (Mutant::GrantToAnyReplica, 2000, Cluster::draw),
-    (Mutant::SuccessorSkipsSeal, 200, |seed| with(seed, "CutData:500,Isolate:800,Pause:800")),
+    (Mutant::IgnoreJoiningReplica, 500, |seed| with_faults(seed, "Pair(Cut):500,Lag:300")),
+    (Mutant::GrantToAnyReplica, 2000, Cluster::generate),
+    (Mutant::SuccessorSkipsSeal, 200, |seed| with_faults(seed, "CutData:500,Isolate:800,Pause:800")),
     (Mutant::ForgetSeal, 200, takeovers),
     (Mutant::AcceptOldHolderData, 200, takeovers),
-    (Mutant::RestartKeepsGrant, 200, Cluster::draw),
-    (Mutant::ReadClockBeforeCompletions, 200, |seed| with(seed, "Pause:800,Isolate:2000")),
-    (Mutant::LeaseStartsAtReply, 200, |seed| with(seed, "Pause:600")),
+    (Mutant::RestartKeepsGrant, 200, Cluster::generate),
+    (Mutant::ReadClockBeforeCompletions, 200, |seed| with_faults(seed, "Pause:800,Isolate:2000")),
+    (Mutant::LeaseStartsAtReply, 200, |seed| with_faults(seed, "Pause:600")),
     (Mutant::RenewWithoutMajority, 500, takeovers),
     (Mutant::NewLeaderSkipsLeaseWait, 500, takeovers),
     (Mutant::TrustOtherLeadersClock, 2000, takeovers),
-    (Mutant::LoneReplicaIgnoresLease, 200, |seed| with(seed, "CutData:300,Isolate:900")),
-    (Mutant::FailedLocalDiskStaysInSync, 500, Cluster::draw),
-    (Mutant::SessionsSurviveTenure, 200, |seed| with(seed, "Move:500")),
-    (Mutant::RewriteVotersUnarmed, 500, duels),
-    (Mutant::ConfirmationOutlivesRequest, 200, duels),
-    (Mutant::ArmLearner, 200, duels),
-    (Mutant::IgnoreMembershipEpoch, 200, duels),
+    (Mutant::LoneReplicaIgnoresLease, 200, |seed| with_faults(seed, "CutData:300,Isolate:900")),
+    (Mutant::FailedLocalDiskStaysInSync, 500, Cluster::generate),
+    (Mutant::SessionsSurviveTenure, 200, |seed| with_faults(seed, "Move:500")),
+    (Mutant::RewriteVotersUnarmed, 500, two_node_fencing),
+    (Mutant::ConfirmationOutlivesRequest, 200, two_node_fencing),
+    (Mutant::ArmLearner, 200, two_node_fencing),
+    (Mutant::IgnoreMembershipEpoch, 200, two_node_fencing),
     (Mutant::FencingShortensLease, 200, takeovers),
-    (Mutant::AddressBeforeServing, 200, Cluster::draw),
-    (Mutant::DiskLockIgnoresPendingIo, 200, |seed| with(seed, "Pair(DiskStall):500,Kill:500")),
-    (Mutant::IgnorePeerDiskClaim, 200, claims),
+    (Mutant::AddressBeforeServing, 200, Cluster::generate),
+    (Mutant::DiskLockIgnoresPendingIo, 200, |seed| with_faults(seed, "Pair(DiskStall):500,Kill:500")),
+    (Mutant::IgnorePeerDiskClaim, 200, two_node_disk),
     (Mutant::TrustFenceWithoutStatus, 200, fenced),
-    (Mutant::ReplyAfterInSyncCopyRefused, 2000, |seed| with(seed, "Pair(Detach):400,Pair(DiskDeath):2000")),
+    (Mutant::ReplyAfterInSyncCopyRefused, 2000, |seed| with_faults(seed, "Pair(Detach):400,Pair(DiskDeath):2000")),
     (Mutant::NoRetransmitAfterReconnect, 500, Cluster::flapping),
 ];
 
-fn with(seed: u64, faults: &str) -> Cluster {
-    Cluster::draw(seed).with_faults(faults)
+fn with_faults(seed: u64, faults: &str) -> Cluster {
+    Cluster::generate(seed).with_faults(faults)
 }
 
 /// A profile in which members lose the control network for longer than a lease, while replication continues.
 fn takeovers(seed: u64) -> Cluster {
-    Cluster { duration: 5 * SECOND, fences: false, ..with(seed, "Exclude:2000") }
+    Cluster { duration: 5 * SECOND, fences: false, ..with_faults(seed, "Exclude:2000") }
 }
 
 /// A profile in which plans fence lost nodes.
 fn fenced(seed: u64) -> Cluster {
-    Cluster { fences: true, lies: false, duration: 4 * SECOND, ..with(seed, "Isolate:1000") }
+    Cluster { fences: true, switch_always_confirms: false, duration: 4 * SECOND, ..with_faults(seed, "Isolate:1000") }
 }
 
 /// Two voters with power fencing.
-fn duels(seed: u64) -> Cluster {
+fn two_node_fencing(seed: u64) -> Cluster {
     Cluster::pair(seed).with_faults("Isolate:2500,Kill:3000,CutControl:3000")
 }
 
 /// Two voters with a shared disk.
-fn claims(seed: u64) -> Cluster {
+fn two_node_disk(seed: u64) -> Cluster {
     Cluster::with_disk(seed).with_faults("Isolate:2000,Pause:1500,CutControl:2000")
 }
 
@@ -133,7 +133,7 @@ pub(crate) fn crash_after_loss(seed: u64) -> Profile {
 
 /// Both disks run full now and then, and the operator follows `why`.
 fn both_disks_full(seed: u64) -> Profile {
-    let mut profile = first_such(seed, |it| it.born_in_sync && it.load.sweep == 0 && it.features == u32::MAX);
+    let mut profile = first_matching(seed, |it| it.starts_in_sync && it.load.sweep == 0 && it.features == u32::MAX);
     profile.faults = [(Fault::DiskFull, SECOND)].into();
     (profile.follows_advice, profile.both_disks_fail) = (true, true);
     (profile.horizon, profile.load.gap) = (10 * SECOND, 30 * MILLISECOND);
@@ -144,7 +144,7 @@ fn both_disks_full(seed: u64) -> Profile {
 fn disk_and_link_lost(seed: u64) -> Profile {
     let mut profile = both_disks_full(seed);
     profile.faults = [(Fault::Detach, SECOND), (Fault::Cut, 2 * SECOND)].into();
-    (profile.ambush, profile.ambushes_max) = (300, 32);
+    (profile.trigger_per_mille, profile.triggered_faults_max) = (300, 32);
     profile
 }
 
@@ -157,27 +157,30 @@ fn checkpoints_on_bad_disks(seed: u64) -> Profile {
 }
 
 fn with_checkpoints(seed: u64) -> Profile {
-    (FIRST_AMONG_OURS + (seed << 16)..).map(Profile::of).find(|it| it.makes_checkpoints).expect("there are such")
+    (FIRST_WITH_EXTENSIONS + (seed << 16)..)
+        .map(Profile::from_seed)
+        .find(|it| it.makes_checkpoints)
+        .expect("there are such")
 }
 
-/// Returns the first profile derived from `seed` that satisfies `is_such`.
-fn first_such(seed: u64, is_such: fn(&Profile) -> bool) -> Profile {
-    (seed << 16..).map(Profile::draw).find(is_such).expect("there are worlds of every kind")
+/// Returns the first profile derived from `seed` that satisfies `predicate`.
+fn first_matching(seed: u64, predicate: fn(&Profile) -> bool) -> Profile {
+    (seed << 16..).map(Profile::draw).find(predicate).expect("there are worlds of every kind")
 }
 
 /// A profile in which acknowledged writes queue at the peer's slow disk while the peer is promoted.
 fn queued_at_peer(seed: u64) -> Profile {
-    let mut profile = first_such(seed, |it| it.is_asynchronous() && it.load.sweep == 0);
+    let mut profile = first_matching(seed, |it| it.is_asynchronous() && it.load.sweep == 0);
     profile.faults = [(Fault::Kill, SECOND), (Fault::Cut, SECOND), (Fault::Reckless, 100 * MILLISECOND)].into();
-    profile.disks.fill(DiskManner { latency_min: MILLISECOND, latency_max: 8 * MILLISECOND, tail: 100 });
+    profile.disks.fill(DiskLatency { latency_min: MILLISECOND, latency_max: 8 * MILLISECOND, tail: 100 });
     (profile.horizon, profile.load.gap) = (6 * SECOND, 10 * MILLISECOND);
     profile.load.hot.truncate(2);
     profile
 }
 
 /// A profile in which connections close with much data in transit.
-fn hanging_up(seed: u64) -> Profile {
-    let mut profile = first_such(seed, |it| it.wire.latency_min > 2 * MILLISECOND && it.load.sweep == 0);
+fn closing_connections(seed: u64) -> Profile {
+    let mut profile = first_matching(seed, |it| it.wire.latency_min > 2 * MILLISECOND && it.load.sweep == 0);
     profile.faults = [(Fault::OneSocket, SECOND)].into();
     (profile.horizon, profile.load.gap) = (6 * SECOND, 5 * MILLISECOND);
     profile
@@ -185,9 +188,9 @@ fn hanging_up(seed: u64) -> Profile {
 
 /// A profile with resyncs of a few blocks, which are slow to finish and get interrupted.
 fn short_resyncs(seed: u64) -> Profile {
-    let mut profile = first_such(seed, |it| it.born_in_sync && it.load.sweep == 0 && it.handlers.is_empty());
+    let mut profile = first_matching(seed, |it| it.starts_in_sync && it.load.sweep == 0 && it.handlers.is_empty());
     profile.faults = [(Fault::Cut, 500 * MILLISECOND)].into();
-    profile.disks.fill(DiskManner { latency_min: 10 * MILLISECOND, latency_max: 30 * MILLISECOND, tail: 0 });
+    profile.disks.fill(DiskLatency { latency_min: 10 * MILLISECOND, latency_max: 30 * MILLISECOND, tail: 0 });
     (profile.horizon, profile.load.gap, profile.load.burst_max) = (10 * SECOND, 50 * MILLISECOND, 1);
     profile
 }
@@ -195,7 +198,7 @@ fn short_resyncs(seed: u64) -> Profile {
 /// A profile in which both nodes write a few blocks alone, and others later. There are no crashes, which would save
 /// whole extents at once.
 fn split_brains(seed: u64) -> Profile {
-    let mut profile = first_such(seed, |it| it.born_in_sync && it.load.sweep == 0 && it.handlers.is_empty());
+    let mut profile = first_matching(seed, |it| it.starts_in_sync && it.load.sweep == 0 && it.handlers.is_empty());
     profile.faults = [(Fault::Disconnect, 2 * SECOND), (Fault::Reckless, 300 * MILLISECOND)].into();
     profile.load.hot = (0..100).map(|place| place * 16).collect();
     (profile.horizon, profile.load.gap, profile.load.burst_max) = (10 * SECOND, 100 * MILLISECOND, 2);
@@ -203,13 +206,13 @@ fn split_brains(seed: u64) -> Profile {
 }
 
 /// A profile that writes more extents than the activity log has slots.
-fn sweeping(seed: u64) -> Profile {
-    first_such(seed, |it| it.load.sweep > 0)
+fn many_extents(seed: u64) -> Profile {
+    first_matching(seed, |it| it.load.sweep > 0)
 }
 
 /// A profile with constant activity log writes and power failures.
 fn torn_logs(seed: u64) -> Profile {
-    let mut profile = first_such(seed, |it| it.load.sweep > 0 && it.disks[0].latency_min > MILLISECOND / 2);
+    let mut profile = first_matching(seed, |it| it.load.sweep > 0 && it.disks[0].latency_min > MILLISECOND / 2);
     profile.faults = [(Fault::SitePowerLoss, 2 * SECOND)].into();
     profile
 }
@@ -219,19 +222,19 @@ fn search(number: u32) -> Option<(u64, String)> {
     let mut command = Command::new(std::env::current_exe().expect("the test program"));
     command.args(["mutants::search_for_one_mutant", "--exact", "--nocapture"]).env("MUTANT", number.to_string());
     let text = String::from_utf8(command.output().expect("the test program runs").stdout).expect("it prints text");
-    let (seed, law) = text.lines().find_map(|line| line.strip_prefix("FOUND "))?.split_once(' ')?;
-    Some((seed.parse().ok()?, law.to_owned()))
+    let (seed, invariant) = text.lines().find_map(|line| line.strip_prefix("FOUND "))?.split_once(' ')?;
+    Some((seed.parse().ok()?, invariant.to_owned()))
 }
 
 /// Prints a table row for each mutant. Returns those that were not found, or whose seed also fails without the mutant.
-fn missed<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) -> Vec<u32> {
-    let only = setting("SHIMAI_SIM_MUTANT");
+fn missed<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) -> Vec<u32> {
+    let only = env_number("SHIMAI_SIM_MUTANT");
     let mut missed = Vec::new();
-    for &(mutant, seeds, draw) in planted.iter().filter(|it| only.is_none_or(|only| only == it.0 as u64)) {
+    for &(mutant, seeds, generate) in cases.iter().filter(|it| only.is_none_or(|only| only == it.0 as u64)) {
         let number = mutant as u32;
-        match search(number).map(|(seed, law)| (seed, law, run(draw(seed), false).failure)) {
-            Some((seed, law, None)) => {
-                println!("| {number} | {mutant:?} | {law} | {seed} | {seeds} |");
+        match search(number).map(|(seed, invariant)| (seed, invariant, run(generate(seed), false).failure)) {
+            Some((seed, invariant, None)) => {
+                println!("| {number} | {mutant:?} | {invariant} | {seed} | {seeds} |");
                 continue;
             }
             Some((seed, _, Some(failure))) => {
@@ -246,20 +249,22 @@ fn missed<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) ->
 
 #[test]
 fn every_mutant_is_found() {
-    let missed = [missed(PLANTED, run), missed(MANAGED, cluster::runner::run)].concat();
+    let missed = [missed(REPLICA_MUTANTS, run), missed(CLUSTER_MUTANTS, cluster::runner::run)].concat();
     assert!(missed.is_empty(), "not as expected: {missed:?}");
 }
 
-fn look_for<World>(planted: &[Planted<World>], run: fn(World, bool) -> Outcome) {
-    let Some(&(.., seeds, draw)) = planted.iter().find(|it| setting("MUTANT") == Some(it.0 as u64)) else { return };
-    if let Some((seed, failure)) = run_each(1, seeds, |seed| run(draw(seed), false), 1).failures.first() {
-        println!("\nFOUND {seed} {}\n{}", failure.law, failure.what);
+fn search_seeds<P>(cases: &[MutantCase<P>], run: fn(P, bool) -> Outcome) {
+    let Some(&(.., seeds, generate)) = cases.iter().find(|it| env_number("MUTANT") == Some(it.0 as u64)) else {
+        return;
+    };
+    if let Some((seed, failure)) = run_each(1, seeds, |seed| run(generate(seed), false), 1).failures.first() {
+        println!("\nFOUND {seed} {}\n{}", failure.invariant, failure.what);
     }
 }
 
 /// Run by `every_mutant_is_found`.
 #[test]
 fn search_for_one_mutant() {
-    look_for(PLANTED, run);
-    look_for(MANAGED, cluster::runner::run);
+    search_seeds(REPLICA_MUTANTS, run);
+    search_seeds(CLUSTER_MUTANTS, cluster::runner::run);
 }

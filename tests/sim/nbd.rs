@@ -7,7 +7,7 @@ use std::collections::BTreeMap;
 
 use bytes::{Bytes, BytesMut};
 use shimai::engine::{errno, request_kind};
-use shimai::nbd::{Catalogue, Client, ClientEvent, Export, Limits, Output, Reply, Session};
+use shimai::nbd::{Client, ClientEvent, Export, ExportLookup, Limits, Output, Reply, Session};
 use shimai::replica::action::RequestError;
 use shimai::replica::event::RequestKind;
 
@@ -26,7 +26,7 @@ pub(crate) struct Connection {
 /// The only export, with its size in bytes.
 struct Volume(u64);
 
-impl Catalogue for Volume {
+impl ExportLookup for Volume {
     fn exports(&self) -> Vec<Export> {
         vec![Export {
             name: "data".into(),
@@ -63,9 +63,9 @@ impl Connection {
         session.greeting(&mut outputs);
         let mut this = Self { volume: Volume(sectors * SECTOR), client, session, slots: BTreeMap::new() };
         outputs.extend(this.send(hello, rng));
-        let said = outputs.into_iter().filter_map(|it| if let Output::Send(bytes) = it { Some(bytes) } else { None });
-        let heard = this.receive(said.collect(), rng);
-        assert!(matches!(heard[..], [ClientEvent::Ready { .. }]), "the export is not opened: {heard:?}");
+        let sent = outputs.into_iter().filter_map(|it| if let Output::Send(bytes) = it { Some(bytes) } else { None });
+        let received = this.receive(sent.collect(), rng);
+        assert!(matches!(received[..], [ClientEvent::Ready { .. }]), "the export is not opened: {received:?}");
         this
     }
 
@@ -97,7 +97,7 @@ impl Connection {
     }
 
     /// Sends a request through the client and the server, and returns the request that reaches the replica.
-    pub(crate) fn ask(&mut self, cookie: u64, kind: &RequestKind, rng: &mut Rng) -> RequestKind {
+    pub(crate) fn send_request(&mut self, cookie: u64, kind: &RequestKind, rng: &mut Rng) -> RequestKind {
         let (client, mut out) = (&mut self.client, BytesMut::new());
         let (offset, bytes) = kind.range().map_or((0, 0), |range| (range.start.byte(), range.bytes() as u32));
         match kind {
@@ -117,7 +117,7 @@ impl Connection {
     }
 
     /// Sends the replica's result through the server and the client, and returns what the application receives.
-    pub(crate) fn answer(
+    pub(crate) fn send_reply(
         &mut self,
         cookie: u64,
         result: Result<Vec<Bytes>, RequestError>,
@@ -132,11 +132,11 @@ impl Connection {
         };
         let mut head = BytesMut::new();
         let parts = self.session.reply(slot, reply, &mut head);
-        let heard = self.receive([head.freeze()].into_iter().chain(parts).collect(), rng);
-        match (&heard[..], error) {
+        let received = self.receive([head.freeze()].into_iter().chain(parts).collect(), rng);
+        match (&received[..], error) {
             ([ClientEvent::Reply { cookie: to, result: Ok(bytes) }], None) if *to == cookie => Ok(vec![bytes.clone()]),
             ([ClientEvent::Reply { cookie: to, result: Err(_) }], Some(error)) if *to == cookie => Err(error),
-            _ => panic!("the reply to {cookie} ({error:?}) arrives as {heard:?}"),
+            _ => panic!("the reply to {cookie} ({error:?}) arrives as {received:?}"),
         }
     }
 }

@@ -36,14 +36,14 @@ pub(crate) struct End {
     /// When the last piece was taken, unless it was cut short.
     segment_began: Option<u64>,
     /// The time of the next scheduled arrival check at this end.
-    pub(crate) looks_at: Option<u64>,
+    pub(crate) arrival_check_at: Option<u64>,
     /// True if a `Sent` event for this end is already scheduled.
-    pub(crate) is_told_soon: bool,
+    pub(crate) is_sent_event_pending: bool,
     pub(crate) throttled: bool,
     /// True while delivery to this end is held back.
-    pub(crate) deaf: bool,
+    pub(crate) is_delivery_held: bool,
     /// The bytes of injected packets, which the process did not send.
-    pub(crate) slipped_in: u64,
+    pub(crate) injected_bytes: u64,
     /// True once this end has closed. The other end sees the close after the remaining bytes.
     finishing: bool,
 }
@@ -73,7 +73,7 @@ pub(crate) struct Link {
 
 /// The latency, bandwidth and buffering of the simulated network.
 #[derive(Clone, Debug)]
-pub(crate) struct Wire {
+pub(crate) struct LinkParameters {
     pub(crate) latency_min: u64,
     pub(crate) latency_max: u64,
     /// The bandwidth in bytes per millisecond.
@@ -85,13 +85,13 @@ pub(crate) struct Wire {
     /// Pieces taken at the same instant are merged up to this size, so that one read returns several packets.
     pub(crate) segment_max: u64,
     /// The delay before a `Sent` event, which also covers all bytes taken in the meantime.
-    pub(crate) taking: u64,
+    pub(crate) sent_event_delay: u64,
 }
 
 /// All links.
 pub(crate) struct Network {
     pub(crate) links: BTreeMap<u64, Link>,
-    pub(crate) wire: Wire,
+    pub(crate) wire: LinkParameters,
     /// `blocked[n]`: nothing that node n sends arrives.
     pub(crate) blocked: [bool; 2],
     by_socket: BTreeMap<SocketId, (u64, usize)>,
@@ -109,12 +109,12 @@ pub(crate) enum Arrived {
 }
 
 impl Network {
-    pub(crate) fn new(wire: Wire) -> Self {
+    pub(crate) fn new(wire: LinkParameters) -> Self {
         Self { links: BTreeMap::new(), wire, blocked: [false; 2], by_socket: BTreeMap::new(), next: 1 }
     }
 
-    /// A new link from `dialler`'s process to `acceptor`'s.
-    pub(crate) fn connect(&mut self, dialler: (usize, u32), acceptor: (usize, u32)) -> u64 {
+    /// A new link from `initiator`'s process to `acceptor`'s.
+    pub(crate) fn connect(&mut self, initiator: (usize, u32), acceptor: (usize, u32)) -> u64 {
         let link = self.next;
         self.next += 1;
         let end = |side: u64, (node, incarnation): (usize, u32)| End {
@@ -128,14 +128,14 @@ impl Network {
             wire_bytes: 0,
             last_arrival: 0,
             segment_began: None,
-            looks_at: None,
-            is_told_soon: false,
+            arrival_check_at: None,
+            is_sent_event_pending: false,
             throttled: false,
-            deaf: false,
-            slipped_in: 0,
+            is_delivery_held: false,
+            injected_bytes: 0,
             finishing: false,
         };
-        let ends = [end(0, dialler), end(1, acceptor)];
+        let ends = [end(0, initiator), end(1, acceptor)];
         for (side, end) in ends.iter().enumerate() {
             self.by_socket.insert(end.socket, (link, side));
         }
@@ -164,8 +164,8 @@ impl Network {
     pub(crate) fn send(&mut self, link: u64, side: usize, parts: [Option<Bytes>; 2]) {
         let Some(link) = self.links.get_mut(&link) else { return };
         if link.is_meta.is_none() {
-            let introduction = Command::InitialMeta.number().to_be_bytes();
-            link.is_meta = parts[0].as_ref().map(|head| head.get(4..6) == Some(&introduction));
+            let initial_packet = Command::InitialMeta.number().to_be_bytes();
+            link.is_meta = parts[0].as_ref().map(|head| head.get(4..6) == Some(&initial_packet));
         }
         let end = &mut link.ends[side];
         end.queue.extend(parts.into_iter().flatten().filter(|bytes| !bytes.is_empty()));
@@ -179,13 +179,13 @@ impl Network {
         let end = &mut link.ends[side];
         let before = end.taken;
         while let Some(bytes) = end.queue.front_mut() {
-            let room = self.wire.window.saturating_sub(end.wire_bytes);
+            let free_bytes = self.wire.window.saturating_sub(end.wire_bytes);
             // Wait for more room, or the pieces would stay small forever.
             let worthwhile = (bytes.len() as u64).min(self.wire.piece_max).min(self.wire.window / 2);
-            if room == 0 || room < worthwhile {
+            if free_bytes == 0 || free_bytes < worthwhile {
                 break;
             }
-            let most = (bytes.len() as u64).min(room).min(self.wire.piece_max);
+            let most = (bytes.len() as u64).min(free_bytes).min(self.wire.piece_max);
             let size = if rng.chance(if most > BULK_BYTES { 20 } else { 200 }) { rng.within(1, most) } else { most };
             let piece = bytes.split_to(size as usize);
             if bytes.is_empty() {
@@ -223,7 +223,7 @@ impl Network {
         if self.blocked[sender]
             || link.ends[side].state == EndState::Opening
             || link.ends[side].throttled
-            || link.ends[side].deaf
+            || link.ends[side].is_delivery_held
         {
             return Arrived::Wait(now + 5_000_000);
         }
@@ -247,7 +247,7 @@ impl Network {
     }
 
     /// Stops delivery to this end, without notifying the other end yet.
-    pub(crate) fn leave(&mut self, number: u64, side: usize) {
+    pub(crate) fn stop_delivery(&mut self, number: u64, side: usize) {
         if let Some(link) = self.links.get_mut(&number) {
             link.ends[side].state = EndState::Gone;
         }
@@ -268,7 +268,7 @@ impl Network {
     }
 
     /// Forgets an end without telling the other one.
-    pub(crate) fn lose(&mut self, number: u64, side: usize) {
+    pub(crate) fn drop_end(&mut self, number: u64, side: usize) {
         if let Some(link) = self.links.get_mut(&number) {
             link.cut = true;
             link.ends[side].state = EndState::Gone;
@@ -297,14 +297,14 @@ mod tests {
     use super::*;
 
     fn network(rng: &mut Rng) -> (Network, u64) {
-        let wire = Wire {
+        let wire = LinkParameters {
             latency_min: 10,
             latency_max: 1000,
             bandwidth: rng.within(1000, 100_000),
             window: rng.within(10, 5000),
             piece_max: rng.within(1, 3000),
             segment_max: rng.below(3000),
-            taking: 0,
+            sent_event_delay: 0,
         };
         let mut network = Network::new(wire);
         let link = network.connect((0, 1), (1, 1));

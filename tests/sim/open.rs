@@ -5,9 +5,9 @@
 //! list and review it.
 
 /// Each known failure's seed and invariant.
-pub(crate) const OPEN: &[(u64, &str)] = &[];
+pub(crate) const KNOWN_FAILURES: &[(u64, &str)] = &[];
 
 /// Whether this failure is on the list.
-pub(crate) fn is_open(seed: u64, law: &str) -> bool {
-    OPEN.contains(&(seed, law))
+pub(crate) fn is_known_failure(seed: u64, invariant: &str) -> bool {
+    KNOWN_FAILURES.contains(&(seed, invariant))
 }

@@ -16,9 +16,9 @@ use shimai::replica::settings::Settings;
 use self::advised::Steps;
 use crate::contents::BLOCK;
 use crate::host::Node;
-use crate::machine::Facts;
-use crate::profile::{Fault, MILLISECOND, Profile, SECOND, draw_pace, name};
-use crate::world::{Happening, World};
+use crate::machine::VolumeState;
+use crate::profile::{Fault, MILLISECOND, Profile, SECOND, draw_resync_settings, name};
+use crate::world::{ScheduledEvent, Simulation};
 
 /// The maximum growth of a disk, in bytes.
 pub(crate) const GROWTH_MAX: u64 = 8 << 20;
@@ -40,9 +40,9 @@ pub(crate) enum Plan {
 /// The simulated operator's intentions and pending commands.
 pub(crate) struct Operator {
     /// The node whose disk fails now and then.
-    pub(crate) weak: Option<usize>,
+    pub(crate) faulty_node: Option<usize>,
     /// True if a node's data has been discarded. Connections may then be refused without a split brain.
-    pub(crate) gave_up_data: bool,
+    pub(crate) has_discarded_data: bool,
     /// The node whose disks are from an image, and not invalidated yet.
     pub(crate) restored: Option<usize>,
     /// By node, the pending forced promotions that were issued at random.
@@ -52,7 +52,7 @@ pub(crate) struct Operator {
     plan: Option<Plan>,
     wanted_primary: usize,
     /// By node, the time before which the operator does not connect it.
-    apart_until: [u64; 2],
+    disconnected_until: [u64; 2],
     /// By node, true if its last disconnect was requested.
     disconnected: [bool; 2],
     attach_first: bool,
@@ -75,11 +75,11 @@ pub(crate) struct Operator {
     /// The node whose data is discarded in the split-brain resolution in progress.
     loser: Option<usize>,
     /// `why` has advised discarding one side's data. Otherwise the loser is only demoted and connected.
-    is_told_to_discard: bool,
+    is_discard_advised: bool,
     /// See `advised`.
     pub(crate) steps: Steps,
     /// By node, true if its last `connect` used `--discard-my-data` without a known split brain.
-    pub(crate) yields: [bool; 2],
+    pub(crate) used_discard: [bool; 2],
     /// By node, the attaches since it was last in sync. Many mean that its data conflicts with the peer's.
     attaches: [u32; 2],
     waiting: BTreeMap<CommandId, (usize, Command)>,
@@ -87,16 +87,17 @@ pub(crate) struct Operator {
 
 impl Operator {
     pub(crate) fn new(profile: &Profile) -> Self {
-        let weak = (profile.has_disk_errors() || profile.has(Fault::DiskDeath)).then_some((profile.seed & 1) as usize);
+        let faulty =
+            (profile.has_disk_errors() || profile.has(Fault::DiskDeath)).then_some((profile.seed & 1) as usize);
         Self {
-            weak,
-            gave_up_data: false,
+            faulty_node: faulty,
+            has_discarded_data: false,
             restored: None,
             forcing: Default::default(),
             idle: false,
             plan: None,
             wanted_primary: (profile.seed >> 1 & 1) as usize,
-            apart_until: [0; 2],
+            disconnected_until: [0; 2],
             disconnected: [false; 2],
             attach_first: profile.seed >> 2 & 3 != 0,
             first_promotion: true,
@@ -111,10 +112,10 @@ impl Operator {
             going_down: [false; 2],
             to_resume: [false; 2],
             loser: None,
-            is_told_to_discard: false,
+            is_discard_advised: false,
             steps: Steps::new(),
             attaches: [0; 2],
-            yields: [false; 2],
+            used_discard: [false; 2],
             waiting: BTreeMap::new(),
         }
     }
@@ -123,22 +124,22 @@ impl Operator {
         self.plan = Some(plan);
     }
 
-    pub(crate) fn asked(&mut self, id: CommandId, node: usize, command: &Command) {
+    pub(crate) fn record_command(&mut self, id: CommandId, node: usize, command: &Command) {
         self.going_down[node] |= matches!(command, Command::Down);
         self.waiting.insert(id, (node, command.clone()));
     }
 
-    pub(crate) fn answered(&mut self, id: CommandId, well: bool) -> Result<(), String> {
+    pub(crate) fn record_result(&mut self, id: CommandId, is_ok: bool) -> Result<(), String> {
         if id == CommandId::OF_THE_MACHINE {
             return Ok(());
         }
         let (node, command) =
             self.waiting.remove(&id).ok_or_else(|| format!("command {} is answered and nobody waits", id.0))?;
         self.attaches[node] += u32::from(matches!(command, Command::Attach { .. }));
-        self.going_down[node] &= well || !matches!(command, Command::Down);
-        self.to_resume[node] |= !well && matches!(command, Command::ResumeIo);
+        self.going_down[node] &= is_ok || !matches!(command, Command::Down);
+        self.to_resume[node] |= !is_ok && matches!(command, Command::ResumeIo);
         if let Some((_, volume)) = self.growing.take_if(|(command, _)| *command == id)
-            && well
+            && is_ok
         {
             self.to_grow.remove(&volume);
         }
@@ -172,7 +173,7 @@ impl Operator {
     }
 
     pub(crate) fn disconnected(&mut self, node: usize, until: u64) {
-        self.apart_until[node] = until;
+        self.disconnected_until[node] = until;
         self.disconnected[node] = true;
     }
 
@@ -181,59 +182,59 @@ impl Operator {
     }
 
     pub(crate) fn heal(&mut self, node: usize) {
-        self.apart_until[node] = 0;
+        self.disconnected_until[node] = 0;
         self.plan = None;
     }
 
-    pub(crate) fn is_answered(&self) -> bool {
+    pub(crate) fn has_no_pending_command(&self) -> bool {
         self.waiting.is_empty()
     }
 
-    pub(crate) fn unanswered(&self) -> Vec<String> {
+    pub(crate) fn pending_commands(&self) -> Vec<String> {
         self.waiting.values().map(|(node, command)| format!("{}: {command:?}", name(*node))).collect()
     }
 }
 
 /// Only two Inconsistent disks need `--force`. Any other disk must come back by itself once both are attached and connected.
-fn has_no_good_copy(pair: &[Facts; 2]) -> bool {
+fn has_no_good_copy(pair: &[VolumeState; 2]) -> bool {
     // A node may not have heard yet that its peer has refused it.
-    let is_apart = pair.iter().any(|it| !it.is_connected());
-    pair.iter().all(|it| it.disk == DiskState::Inconsistent && (is_apart || it.peer_disk < DiskState::UpToDate))
+    let is_disconnected = pair.iter().any(|it| !it.is_connected());
+    pair.iter().all(|it| it.disk == DiskState::Inconsistent && (is_disconnected || it.peer_disk < DiskState::UpToDate))
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn on_manage(&mut self) {
         if self.operator.idle {
             return;
         }
         let next = self.rng.operator.spread(10 * MILLISECOND, 300 * MILLISECOND);
-        self.after(next, Happening::Manage);
-        let is_advised = self.profile.follows_advice && !self.healing;
+        self.after(next, ScheduledEvent::Operator);
+        let is_advised = self.profile.follows_advice && !self.is_recovering;
         for node in 0..2 {
             self.inform_if_idle(node);
             if self.operator.going_down[node] {
-                self.see_down(node);
+                self.finish_shutdown(node);
             } else if !self.invalidate_restored(node) && !is_advised {
                 self.bring_up(node);
             }
         }
         let waiting = &self.operator.waiting;
         self.operator.forcing.iter_mut().for_each(|ids| ids.retain(|id| waiting.contains_key(id)));
-        self.clean_up();
-        self.follow_plan();
+        self.resolve_split_brain();
+        self.execute_plan();
         if is_advised {
             self.follow_advice();
         }
-        if !is_advised || self.operator.first_promotion && !self.profile.born_in_sync {
-            self.keep_a_primary();
+        if !is_advised || self.operator.first_promotion && !self.profile.starts_in_sync {
+            self.ensure_primary();
         }
         self.promote_the_second();
-        self.verify_now_and_then();
-        self.repair_now_and_then();
-        self.grow_now_and_then();
-        self.bring_down_now_and_then();
-        if self.healing {
-            self.unstick();
+        self.maybe_verify();
+        self.maybe_repair();
+        self.maybe_grow();
+        self.maybe_shut_down();
+        if self.is_recovering {
+            self.recover_from_double_fault();
         }
     }
 
@@ -241,13 +242,13 @@ impl World {
     pub(crate) fn force(&mut self, node: usize) {
         if self.is_up(node) && self.operator.restored != Some(node) {
             self.operator.forcing[node].push(CommandId(self.next_command));
-            (self.watch.forced, self.operator.gave_up_data) = (true, true);
+            (self.invariants.forced, self.operator.has_discarded_data) = (true, true);
             self.command(node, Command::Primary { force: true });
         }
     }
 
     /// Runs a random command that must never lose data, in any state.
-    pub(crate) fn meddle(&mut self, node: usize) {
+    pub(crate) fn run_harmless_command(&mut self, node: usize) {
         let rng = &mut self.rng.operator;
         let (volume, place) = (rng.below(self.layouts.len() as u64) as usize, *rng.pick(&self.profile.load.hot));
         let command = match rng.below(6) {
@@ -258,13 +259,13 @@ impl World {
             4 => {
                 let Settings { mut peers, mut volumes, handlers, suspend_without_data, .. } =
                     self.profile.settings(node, 0);
-                volumes[volume].resync = draw_pace(rng);
+                volumes[volume].resync = draw_resync_settings(rng);
                 (peers[0].use_rle, peers[0].epoch_writes_max) = (rng.coin(), *rng.pick(&[2048, 20, 3]));
                 Command::Adjust { peers, volumes, handlers, suspend_without_data }
             }
             _ => {
                 let length = rng.spread(MILLISECOND, 2 * SECOND);
-                self.after(length, Happening::SuspensionEnds { node });
+                self.after(length, ScheduledEvent::SuspensionEnds { node });
                 Command::SuspendIo
             }
         };
@@ -272,9 +273,9 @@ impl World {
     }
 
     /// Periodically starts a verify. On identical disks it must mark nothing, which the final check confirms.
-    fn verify_now_and_then(&mut self) {
+    fn maybe_verify(&mut self) {
         let Some(every) = self.profile.verifies else { return };
-        if self.healing {
+        if self.is_recovering {
             return self.end_verifies();
         }
         if self.now < self.operator.verify_at {
@@ -297,10 +298,10 @@ impl World {
 
     /// Periodically grows the disks independently, and runs `resize` on either node in any state. At the end, the
     /// volume uses all the space.
-    pub(crate) fn grow_now_and_then(&mut self) {
+    pub(crate) fn maybe_grow(&mut self) {
         let Some(every) = self.profile.grows else { return };
-        if self.profile.is_restless && !self.healing {
-            (0..self.volumes()).for_each(|volume| self.use_addition(volume));
+        if self.profile.acts_in_any_state && !self.is_recovering {
+            (0..self.volumes()).for_each(|volume| self.use_added_space(volume));
         }
         if self.now < self.operator.grow_at {
             return;
@@ -310,8 +311,8 @@ impl World {
         if is_first {
             return;
         }
-        if self.healing {
-            return self.grow_at_last();
+        if self.is_recovering {
+            return self.grow_to_final_size();
         }
         let volume = self.rng.operator.below(self.volumes() as u64) as usize;
         // Grow by more than the metadata's size, so that it can move.
@@ -322,7 +323,7 @@ impl World {
             let old = self.nodes[node].disks[volume].bytes;
             let new = if self.rng.operator.coin() { largest } else { old + more };
             // The metadata position of a disk that was never attached is not recorded.
-            let is_known = self.nodes[node].remembered[volume].is_some();
+            let is_known = self.nodes[node].recorded_sizes[volume].is_some();
             if is_known && new >= old + (1 << 20) && new <= limit {
                 self.grow_disk(node, volume, new);
             }
@@ -335,8 +336,8 @@ impl World {
 
     /// Starts using the space that both nodes have added: the invariants cover it, and the load writes to it,
     /// especially where the metadata was.
-    fn use_addition(&mut self, volume: usize) {
-        let size = |node| self.facts(node, volume).filter(Facts::is_in_sync).filter(|it| it.dirty == Some(0));
+    fn use_added_space(&mut self, volume: usize) {
+        let size = |node| self.facts(node, volume).filter(VolumeState::is_in_sync).filter(|it| it.dirty == Some(0));
         let [one, other] = [0, 1].map(|node| size(node).map_or(0, |facts| facts.device_sectors));
         let old = self.layouts[volume].usable_sectors;
         let has_no_snapshot = |node: &Node| node.process.iter().all(|it| it.resource.snapshot(volume).is_none());
@@ -352,7 +353,7 @@ impl World {
                 return self.fail("D5", format!("block {block} was added to volume {volume}, and differs"));
             }
             // The oracle expects unwritten sectors to be zeroes, not old metadata.
-            self.nodes.iter_mut().for_each(|node| node.disks[volume].blank((old, one)));
+            self.nodes.iter_mut().for_each(|node| node.disks[volume].erase((old, one)));
             self.checkpoints.blank(volume, (old, one));
             self.layouts[volume].usable_sectors = one;
             self.profile.load.hot.extend([old, old + self.rng.operator.below(80), one - 1]);
@@ -360,8 +361,8 @@ impl World {
     }
 
     /// Periodically shuts a node down gracefully. Applications must close its volumes, and may reopen them at any time.
-    fn bring_down_now_and_then(&mut self) {
-        let Some(every) = self.profile.downs.filter(|_| !self.healing) else { return };
+    fn maybe_shut_down(&mut self) {
+        let Some(every) = self.profile.downs.filter(|_| !self.is_recovering) else { return };
         if self.now < self.operator.down_at {
             return;
         }
@@ -376,9 +377,9 @@ impl World {
     }
 
     /// Ends the process once `down` has completed, so that a new one starts.
-    fn see_down(&mut self, node: usize) {
+    fn finish_shutdown(&mut self, node: usize) {
         if self.operator.waiting.values().any(|(on, command)| *on == node && matches!(command, Command::Down)) {
-            return self.resume_if_starved(node);
+            return self.resume_io_without_data(node);
         }
         if self.is_up(node) {
             self.count("processes that ended in order");
@@ -387,7 +388,7 @@ impl World {
     }
 
     /// Resizes each volume once to the final size of its disks.
-    fn grow_at_last(&mut self) {
+    fn grow_to_final_size(&mut self) {
         self.operator.grow_at = self.now + SECOND;
         let Some(&volume) = self.operator.to_grow.first() else { return };
         let node = self.rng.operator.below(2) as usize;
@@ -431,7 +432,7 @@ impl World {
         let free = (host.is_idle(&self.profile, volume) || Mutant::DiskLockIgnoresPendingIo.active())
             && !host.disks.iter().any(|disk| disk.dead);
         let (data_bytes, metadata_bytes) = (host.disks[volume].bytes, host.metadata(&self.profile, volume).bytes);
-        let remembered = host.remembered[volume];
+        let remembered = host.recorded_sizes[volume];
         let Some(process) = self.nodes[node].process.as_mut() else { return };
         let bare = crate::machine::facts(&process.resource, volume).disk == DiskState::Diskless;
         if free && bare && !process.holds[volume] {
@@ -443,14 +444,14 @@ impl World {
                 discard_zeroes: self.profile.seed.is_multiple_of(2),
                 remembered,
             };
-            self.find_checkpoints(node, volume);
+            self.restore_checkpoints(node, volume);
             self.inform_if_idle(node);
             self.command(node, Command::Attach { volume, facts });
         }
     }
 
     pub(crate) fn connect(&mut self, node: usize) {
-        let apart = self.operator.apart_until[node] > self.now
+        let apart = self.operator.disconnected_until[node] > self.now
             || [self.operator.loser, self.operator.restored].contains(&Some(node));
         // A paused node's state is stale.
         let Some(facts) = self.facts(node, 0).filter(|_| !self.is_paused(node)) else { return };
@@ -458,29 +459,29 @@ impl World {
         if facts.connection == ConnectionState::StandAlone && !apart && !refused {
             self.operator.disconnected[node] = false;
             // Two nodes that both use `--discard-my-data` refuse each other.
-            let may_yield = self.profile.discards_blindly && !self.healing && !self.operator.yields[1 - node];
-            let discard_my_data = may_yield && self.rng.operator.coin();
-            self.operator.yields[node] = discard_my_data;
+            let may_discard =
+                self.profile.discards_blindly && !self.is_recovering && !self.operator.used_discard[1 - node];
+            let discard_my_data = may_discard && self.rng.operator.coin();
+            self.operator.used_discard[node] = discard_my_data;
             self.command(node, Command::Connect { discard_my_data, without_undo: false });
         }
     }
 
     /// Resolves a split brain by discarding one node's data.
-    fn clean_up(&mut self) {
-        let refused =
-            |world: &Self, node: usize| world.nodes[node].process.as_ref().is_some_and(|process| process.refused);
+    fn resolve_split_brain(&mut self) {
+        let refused = |sim: &Self, node: usize| sim.nodes[node].process.as_ref().is_some_and(|process| process.refused);
         if self.operator.loser.is_none() && (refused(self, 0) || refused(self, 1)) && self.is_up(0) && self.is_up(1) {
-            let patience = if self.healing { 500 } else { 100 };
-            if self.rng.operator.chance(patience) {
+            let timeout = if self.is_recovering { 500 } else { 100 };
+            if self.rng.operator.chance(timeout) {
                 let loser = self.choose_loser();
                 self.note(|| format!("operator: {} loses its data", name(loser)));
                 self.count("split brains cleaned up");
                 let is_unrelated = |node| self.advice(node).iter().any(|it| it.starts_with("shimai create-md"));
                 if (0..2).any(is_unrelated) && self.may_be_unrelated() {
-                    return self.start_over(loser);
+                    return self.recreate_metadata(loser);
                 }
                 let discards = |node| self.advice(node).iter().any(|it| it.contains("--discard-my-data"));
-                self.operator.is_told_to_discard = (0..2).any(discards);
+                self.operator.is_discard_advised = (0..2).any(discards);
                 self.operator.loser = Some(loser);
             }
         }
@@ -494,24 +495,24 @@ impl World {
         [Fault::Force, Fault::Restore, Fault::Replace].iter().any(|&fault| self.profile.has(fault))
     }
 
-    fn start_over(&mut self, loser: usize) {
-        self.operator.gave_up_data = true;
+    fn recreate_metadata(&mut self, loser: usize) {
+        self.operator.has_discarded_data = true;
         self.create_metadata(loser);
         self.nodes.iter_mut().filter_map(|node| node.process.as_mut()).for_each(|process| process.refused = false);
     }
 
     fn choose_loser(&self) -> usize {
-        let is_told =
+        let is_advised_to_discard =
             |node: &usize| self.advice(*node).iter().any(|it| it.contains("&& shimai connect --discard-my-data"));
-        if let Some(node) = (0..2).find(is_told) {
+        if let Some(node) = (0..2).find(is_advised_to_discard) {
             return node;
         }
         let facts = [0, 1].map(|node| self.facts(node, 0));
         let score = |node: usize| {
-            let given_up = self.oracle.copies[0][node].given_up;
+            let discarded = self.oracle.copies[0][node].is_discarded;
             let primary = facts[node].is_some_and(|facts| facts.role == Role::Primary);
             let good = facts[node].is_some_and(|facts| facts.disk == DiskState::UpToDate);
-            (!given_up, good, primary, self.oracle.copies[0][node].exclusive.len())
+            (!discarded, good, primary, self.oracle.copies[0][node].exclusive.len())
         };
         usize::from(score(1) <= score(0))
     }
@@ -529,15 +530,15 @@ impl World {
             self.operator.disconnected[loser] = true;
             self.command(loser, Command::Disconnect { force: false });
         } else {
-            let discard_my_data = self.operator.is_told_to_discard;
+            let discard_my_data = self.operator.is_discard_advised;
             for volume in 0..self.volumes() {
-                self.oracle.copies[volume][loser].given_up |= discard_my_data;
+                self.oracle.copies[volume][loser].is_discarded |= discard_my_data;
             }
-            self.operator.gave_up_data |= discard_my_data;
+            self.operator.has_discarded_data |= discard_my_data;
             self.operator.loser = None;
             self.nodes.iter_mut().filter_map(|node| node.process.as_mut()).for_each(|process| process.refused = false);
             // If there may be no space for the undo snapshot, eventually do without it.
-            let without_undo = self.nodes[loser].stores.room.is_some() && self.rng.operator.chance(300);
+            let without_undo = self.nodes[loser].stores.capacity_blocks.is_some() && self.rng.operator.chance(300);
             self.command(loser, Command::Connect { discard_my_data, without_undo });
             self.connect(1 - loser);
         }
@@ -554,23 +555,23 @@ impl World {
             }
         }
         self.command(node, command);
-        self.resume_if_starved(node);
+        self.resume_io_without_data(node);
     }
 
-    fn resume_if_starved(&mut self, node: usize) {
-        let starves = |world: &Self, volume| {
-            world.facts(node, volume).is_some_and(|facts| {
+    fn resume_io_without_data(&mut self, node: usize) {
+        let lacks_data = |sim: &Self, volume| {
+            sim.facts(node, volume).is_some_and(|facts| {
                 let served = facts.is_connected() && facts.peer_disk == DiskState::UpToDate;
                 facts.disk != DiskState::UpToDate && !served
             })
         };
-        if (0..self.volumes()).any(|volume| starves(self, volume)) {
+        if (0..self.volumes()).any(|volume| lacks_data(self, volume)) {
             // I/O suspended for lack of data would block the demotion forever.
             self.command(node, Command::ResumeIo);
         }
     }
 
-    fn follow_plan(&mut self) {
+    fn execute_plan(&mut self) {
         match self.operator.plan {
             None => {}
             Some(Plan::Switch) => self.switch(),
@@ -585,7 +586,7 @@ impl World {
         }
     }
 
-    /// Pauses the applications and demotes the Primary. `keep_a_primary` then promotes the other node.
+    /// Pauses the applications and demotes the Primary. `ensure_primary` then promotes the other node.
     fn switch(&mut self) {
         let Some(primary) = self.primary() else {
             self.operator.plan = None;
@@ -607,10 +608,10 @@ impl World {
         let is_spare = |volume: usize| {
             let [own, other] = [node, 1 - node].map(|on| &self.oracle.copies[volume][on]);
             let is_good = self.facts(1 - node, volume).is_some_and(|facts| facts.disk == DiskState::UpToDate);
-            is_good && !own.has_its_own() && !other.given_up
+            is_good && !own.has_exclusive_writes() && !other.is_discarded
         };
         own.role == Role::Secondary
-            && (own.is_in_sync() || self.profile.is_restless && (0..self.volumes()).all(is_spare))
+            && (own.is_in_sync() || self.profile.acts_in_any_state && (0..self.volumes()).all(is_spare))
     }
 
     fn invalidate(&mut self) {
@@ -622,18 +623,18 @@ impl World {
             true => (1 - node, Command::InvalidateRemote { volume }),
             false => (node, Command::Invalidate { volume }),
         };
-        self.oracle.copies[volume][node].given_up = true;
-        self.watch.full_sync_was_due[volume] = true;
+        self.oracle.copies[volume][node].is_discarded = true;
+        self.invariants.full_sync_was_due[volume] = true;
         self.command(on, command);
     }
 
     /// Promotes a node if none is Primary and nothing can be lost by it.
-    fn keep_a_primary(&mut self) {
+    fn ensure_primary(&mut self) {
         let busy = self.operator.loser.is_some() || self.client.paused || self.primary().is_some();
         if busy || self.now < self.operator.last_promotion + 200 * MILLISECOND {
             return;
         }
-        if self.operator.first_promotion && !self.profile.born_in_sync {
+        if self.operator.first_promotion && !self.profile.starts_in_sync {
             return self.promote_fresh();
         }
         let wanted = self.operator.wanted_primary;
@@ -649,7 +650,7 @@ impl World {
 
     /// Promotes the second node while it is connected to a Primary. Every later disconnect then risks a split brain.
     fn promote_the_second(&mut self) {
-        let is_wanted = self.profile.promotes_both && !self.healing && self.operator.loser.is_none();
+        let is_wanted = self.profile.promotes_both && !self.is_recovering && self.operator.loser.is_none();
         let Some(second) = self.primary().map(|first| 1 - first).filter(|_| is_wanted) else { return };
         let is_beside = self.facts(second, 0).is_some_and(|it| it.role == Role::Secondary && it.is_connected());
         if is_beside && !self.operator.waits_for(second) && self.may_promote(second) {
@@ -662,15 +663,15 @@ impl World {
         let node = self.operator.wanted_primary;
         let ready = (0..self.volumes())
             .all(|volume| self.facts(node, volume).is_some_and(|facts| facts.disk == DiskState::Inconsistent));
-        if self.watch.void {
+        if self.invariants.has_no_good_copy {
             // A random forced promotion came first.
             self.operator.first_promotion = false;
         } else if ready {
             self.operator.first_promotion = false;
             self.operator.last_promotion = self.now;
-            self.watch.forced = true;
-            self.watch.full_sync_was_due.fill(true);
-            (0..self.volumes()).for_each(|volume| self.oracle.copies[volume][1 - node].given_up = true);
+            self.invariants.forced = true;
+            self.invariants.full_sync_was_due.fill(true);
+            (0..self.volumes()).for_each(|volume| self.oracle.copies[volume][1 - node].is_discarded = true);
             self.command(node, Command::Primary { force: true });
         }
     }
@@ -687,14 +688,14 @@ impl World {
             let other = &self.oracle.copies[volume][1 - node];
             !other.alone && other.exclusive.is_empty()
         });
-        let lonely = !self.is_up(1 - node) || self.rng.operator.chance(20);
-        let reckless = self.profile.has(Fault::Reckless) && !self.healing && self.rng.operator.chance(200);
-        good && lonely && (safe || reckless)
+        let unreplicated = !self.is_up(1 - node) || self.rng.operator.chance(20);
+        let reckless = self.profile.has(Fault::Reckless) && !self.is_recovering && self.rng.operator.chance(200);
+        good && unreplicated && (safe || reckless)
     }
 
     /// Disconnects a node whose disk the handshake keeps refusing, so that it attaches alone and the split brain is
     /// detected.
-    fn attach_apart(&mut self) {
+    fn attach_disconnected(&mut self) {
         for node in 0..2 {
             let Some(facts) = self.facts(node, 0) else { continue };
             if (0..self.volumes()).all(|volume| self.facts(node, volume).is_some_and(|facts| facts.is_in_sync())) {
@@ -710,7 +711,7 @@ impl World {
     }
 
     /// Disconnects after a resync that read errors left Inconsistent, so that the next handshake retries.
-    fn part_the_half_synced(&mut self) {
+    fn disconnect_incomplete_resync(&mut self) {
         for node in 0..2 {
             let half = (0..self.volumes()).filter_map(|volume| self.facts(node, volume)).any(|facts| {
                 facts.connection == ConnectionState::Connected
@@ -726,7 +727,7 @@ impl World {
     }
 
     /// Demotes a Primary that has neither a good disk nor a peer. It cannot serve, and may not reattach its old disk.
-    fn give_up_diskless_primary(&mut self) {
+    fn demote_diskless_primary(&mut self) {
         for node in 0..2 {
             // One such volume keeps all volumes disconnected, because they share the connection.
             let is_refused = self.nodes[node].process.as_ref().is_some_and(|process| process.refused);
@@ -747,13 +748,13 @@ impl World {
     }
 
     /// Recovers from double faults. If no good copy is left, the operator forces one.
-    fn unstick(&mut self) {
-        if self.operator.weak.is_some() || self.profile.has(Fault::Detach) {
+    fn recover_from_double_fault(&mut self) {
+        if self.operator.faulty_node.is_some() || self.profile.has(Fault::Detach) {
             // Without disk faults or detaches, a resync must finish without help.
-            self.part_the_half_synced();
+            self.disconnect_incomplete_resync();
         }
-        self.give_up_diskless_primary();
-        self.attach_apart();
+        self.demote_diskless_primary();
+        self.attach_disconnected();
         for node in 0..2 {
             let waits = self.client.outstanding.values().any(|request| request.node == node);
             if self.profile.promotes_both && waits && std::mem::take(&mut self.operator.to_resume[node]) {
@@ -769,8 +770,8 @@ impl World {
         if self.now > since + 5 * SECOND {
             self.operator.stuck_since = None;
             self.check_advice(&["primary --force"]);
-            self.watch.void = true;
-            self.watch.forced = true;
+            self.invariants.has_no_good_copy = true;
+            self.invariants.forced = true;
             let used = |node: &usize| facts[*node].current.is_some_and(|current| !current.is_just_created());
             let wanted = self.operator.wanted_primary;
             let choice = self.primary().or_else(|| [wanted, 1 - wanted].into_iter().find(used));

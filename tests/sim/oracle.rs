@@ -40,8 +40,8 @@ pub(crate) struct Copy {
     /// Sector → id of an acknowledged write that the other copy lacks.
     pub(crate) exclusive: BTreeMap<u64, u64>,
     /// Sector → ID of a write that was acknowledged before the other copy had it.
-    owed: BTreeMap<u64, u64>,
-    /// Like `owed`, but only while the connection that carries the write lasts.
+    unreplicated: BTreeMap<u64, u64>,
+    /// Like `unreplicated`, but only while the connection that carries the write lasts.
     transit: BTreeMap<u64, u64>,
     /// Sector → ID of an acknowledged write that the other copy has lost, even if its replacement there is legal.
     undone: BTreeMap<u64, u64>,
@@ -51,7 +51,7 @@ pub(crate) struct Copy {
     pub(crate) alone_since: u64,
     pub(crate) left_behind: Option<u64>,
     /// True if the operator has discarded this copy.
-    pub(crate) given_up: bool,
+    pub(crate) is_discarded: bool,
     /// True if the disk was replaced since the copies were last identical.
     pub(crate) is_new: bool,
 }
@@ -64,25 +64,25 @@ impl Copy {
 
     /// Marks the copy as discarded, because its disk was replaced.
     pub(crate) fn abandon(&mut self) {
-        *self = Self { legal: std::mem::take(&mut self.legal), given_up: true, is_new: true, ..Self::default() };
+        *self = Self { legal: std::mem::take(&mut self.legal), is_discarded: true, is_new: true, ..Self::default() };
     }
 
-    pub(crate) fn has_its_own(&self) -> bool {
-        self.alone || [&self.exclusive, &self.undone, &self.owed].iter().any(|writes| !writes.is_empty())
+    pub(crate) fn has_exclusive_writes(&self) -> bool {
+        self.alone || [&self.exclusive, &self.undone, &self.unreplicated].iter().any(|writes| !writes.is_empty())
     }
 
     /// Forgets which writes the other copy lacks, because it has them now or this copy will be discarded.
-    pub(crate) fn forget_others_lack(&mut self) {
+    pub(crate) fn clear_missing_on_peer(&mut self) {
         self.exclusive.clear();
         let transit = &self.transit;
         self.undone.clear();
-        self.owed.retain(|sector, _| transit.contains_key(sector));
+        self.unreplicated.retain(|sector, _| transit.contains_key(sector));
     }
 }
 
 /// What a sector holds.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Seen {
+pub(crate) enum SectorValue {
     Zeroes,
     Write(u64),
     Garbage,
@@ -97,11 +97,11 @@ pub(crate) struct Oracle {
     /// By volume, then node.
     pub(crate) copies: Vec<[Copy; 2]>,
     /// By volume, the silently corrupted blocks, which may hold anything.
-    pub(crate) spoiled: Vec<BTreeSet<u64>>,
+    pub(crate) corrupted: Vec<BTreeSet<u64>>,
 }
 
 /// The bytes of a write: each sector carries the id and its own number, 32 times.
-pub(crate) fn stamp(id: u64, start: u64, sectors: u64) -> Bytes {
+pub(crate) fn write_payload(id: u64, start: u64, sectors: u64) -> Bytes {
     let mut bytes = Vec::with_capacity((sectors * SECTOR) as usize);
     for sector in start..start + sectors {
         let mut unit = [0; 16];
@@ -113,18 +113,18 @@ pub(crate) fn stamp(id: u64, start: u64, sectors: u64) -> Bytes {
 }
 
 /// What a sector of a disk or of a reply holds; `None` reads as zeroes.
-pub(crate) fn look(sector: u64, bytes: Option<&[u8]>) -> Seen {
-    let Some(bytes) = bytes else { return Seen::Zeroes };
+pub(crate) fn decode_sector(sector: u64, bytes: Option<&[u8]>) -> SectorValue {
+    let Some(bytes) = bytes else { return SectorValue::Zeroes };
     let (units, _) = bytes.as_chunks::<16>();
-    let Some(first) = units.first() else { return Seen::Garbage };
+    let Some(first) = units.first() else { return SectorValue::Garbage };
     if units[1..].as_flattened() != units[..units.len() - 1].as_flattened() {
-        return Seen::Garbage;
+        return SectorValue::Garbage;
     }
     let number = u128::from_be_bytes(*first);
     match ((number >> 64) as u64, number as u64) {
-        (0, 0) => Seen::Zeroes,
-        (id, at) if id > 0 && at == sector => Seen::Write(id),
-        _ => Seen::Garbage,
+        (0, 0) => SectorValue::Zeroes,
+        (id, at) if id > 0 && at == sector => SectorValue::Write(id),
+        _ => SectorValue::Garbage,
     }
 }
 
@@ -145,7 +145,7 @@ impl Oracle {
     pub(crate) fn new(volumes: usize) -> Self {
         Self {
             copies: vec![<[Copy; 2]>::default(); volumes],
-            spoiled: vec![BTreeSet::new(); volumes],
+            corrupted: vec![BTreeSet::new(); volumes],
             ..Self::default()
         }
     }
@@ -199,17 +199,17 @@ impl Oracle {
         is_superseded(&self.records, old, new)
     }
 
-    pub(crate) fn is_spoiled(&self, volume: usize, sector: u64) -> bool {
-        self.spoiled[volume].contains(&(sector / BLOCK))
+    pub(crate) fn is_corrupted(&self, volume: usize, sector: u64) -> bool {
+        self.corrupted[volume].contains(&(sector / BLOCK))
     }
 
     /// Whether what the sector holds is write `id` or one that could have come after it.
-    pub(crate) fn is_at_least(&self, copy: (usize, usize), sector: u64, seen: Seen, id: u64) -> bool {
+    pub(crate) fn is_at_least(&self, copy: (usize, usize), sector: u64, seen: SectorValue, id: u64) -> bool {
         match seen {
-            _ if self.is_spoiled(copy.0, sector) => true,
-            Seen::Garbage => false,
-            Seen::Write(found) => found == id || !self.is_superseded(found, id),
-            Seen::Zeroes => {
+            _ if self.is_corrupted(copy.0, sector) => true,
+            SectorValue::Garbage => false,
+            SectorValue::Write(found) => found == id || !self.is_superseded(found, id),
+            SectorValue::Zeroes => {
                 let legal = self.copies[copy.0][copy.1].legal.get(&sector);
                 legal.into_iter().flatten().any(|&other| {
                     self.record(other).is_some_and(|record| record.zeroes)
@@ -220,13 +220,13 @@ impl Oracle {
     }
 
     /// Like `is_at_least`, for earlier disk contents: zeroes may come from a write that is no longer legal there.
-    pub(crate) fn was_at_least(&self, copy: (usize, usize), sector: u64, seen: Seen, id: u64) -> bool {
+    pub(crate) fn was_at_least(&self, copy: (usize, usize), sector: u64, seen: SectorValue, id: u64) -> bool {
         let zeroed = |(number, record): (usize, &Record)| {
             let covers = record.volume == copy.0 && (record.span.0..record.span.1).contains(&sector);
             record.zeroes && covers && !self.is_superseded(number as u64 + 1, id)
         };
         self.is_at_least(copy, sector, seen, id)
-            || (seen == Seen::Zeroes && self.records.iter().enumerate().any(zeroed))
+            || (seen == SectorValue::Zeroes && self.records.iter().enumerate().any(zeroed))
     }
 
     /// Records an acknowledgement. Returns which copies hold the whole write, or as the error a sector that no copy
@@ -250,20 +250,21 @@ impl Oracle {
         let mut everywhere = [true; 2];
         let mut cursors = views.map(|view| view.map(|view| view.cursor(span.0)));
         for sector in span.0..span.1 {
-            let seen = cursors.each_mut().map(|it| it.as_mut().map(|it| look(sector, it.bytes(sector, sector + 1))));
+            let seen =
+                cursors.each_mut().map(|it| it.as_mut().map(|it| decode_sector(sector, it.bytes(sector, sector + 1))));
             let holds =
                 [0, 1].map(|node| seen[node].is_some_and(|it| self.is_at_least((volume, node), sector, it, id)));
             for node in 0..2 {
                 everywhere[node] &= holds[node];
                 // If the sector already held zeroes, they do not prove that this write or a later one arrived, so an
                 // older write may still land.
-                let is_blank = seen[node] == Some(Seen::Zeroes);
+                let is_blank = seen[node] == Some(SectorValue::Zeroes);
                 if holds[node] && !((zeroes || is_blank) && self.had_zeroes(volume, node, sector, id)) {
                     self.settle(volume, node, sector, id);
                 }
             }
             if let Some(sender) = sender {
-                let seen = seen.map(|seen| seen.unwrap_or(Seen::Zeroes));
+                let seen = seen.map(|seen| seen.unwrap_or(SectorValue::Zeroes));
                 if !zeroes && self.has_arrived(volume, sender, sector, seen, id) {
                     self.copies[volume][sender].transit.remove(&sector);
                 } else {
@@ -275,14 +276,14 @@ impl Oracle {
                 ([false, false], _) => return Err(sector),
                 ([true, true], _) => copies.iter_mut().for_each(|copy| {
                     copy.exclusive.remove(&sector);
-                    copy.owed.remove(&sector);
+                    copy.unreplicated.remove(&sector);
                 }),
                 ([first, _], None) if !lapsed => {
                     copies[usize::from(!first)].exclusive.insert(sector, id);
                 }
                 ([first, _], _) => {
                     copies[usize::from(!first)].exclusive.remove(&sector);
-                    copies[usize::from(!first)].owed.insert(sector, id);
+                    copies[usize::from(!first)].unreplicated.insert(sector, id);
                 }
             }
         }
@@ -311,16 +312,16 @@ impl Oracle {
     }
 
     /// True if write `id` began after the other copy continued alone, and this copy never did.
-    pub(crate) fn is_newer_than_parting(&self, volume: usize, node: usize, id: u64) -> bool {
+    pub(crate) fn is_newer_than_disconnect(&self, volume: usize, node: usize, id: u64) -> bool {
         let (own, other) = (&self.copies[volume][node], &self.copies[volume][1 - node]);
         other.alone && !own.alone && self.record(id).is_some_and(|record| record.submitted > other.alone_since)
     }
 
     /// Makes this copy's owed writes exclusive. After a new generation has begun, they may no longer be lost silently.
-    pub(crate) fn keep_owed(&mut self, volume: usize, node: usize) {
+    pub(crate) fn make_unreplicated_exclusive(&mut self, volume: usize, node: usize) {
         let copy = &mut self.copies[volume][node];
-        let owed = std::mem::take(&mut copy.owed);
-        for (sector, id) in owed {
+        let unreplicated = std::mem::take(&mut copy.unreplicated);
+        for (sector, id) in unreplicated {
             copy.exclusive.entry(sector).and_modify(|other| *other = id.max(*other)).or_insert(id);
         }
     }
@@ -332,22 +333,23 @@ impl Oracle {
             .range(span.0..span.1)
             .map(|(&sector, &id)| (sector, id))
             .filter(|&(sector, id)| {
-                let seen = views.map(|view| look(sector, view.sector(sector)));
+                let seen = views.map(|view| decode_sector(sector, view.sector(sector)));
                 // The zeroes may come from an earlier write, with other writes still in transit between the two.
-                let is_last = seen[0] != Seen::Zeroes || self.record(id).is_none_or(|it| !it.zeroes || it.span == span);
+                let is_last =
+                    seen[0] != SectorValue::Zeroes || self.record(id).is_none_or(|it| !it.zeroes || it.span == span);
                 is_last && self.has_arrived(volume, 1 - node, sector, seen, id)
             })
             .collect();
         for (sector, id) in found {
             self.copies[volume][1 - node].transit.remove(&sector);
-            self.copies[volume][1 - node].owed.remove(&sector);
+            self.copies[volume][1 - node].unreplicated.remove(&sector);
             self.settle(volume, node, sector, id);
         }
     }
 
     /// True if the receiver's sector matches the sender's or, for a diskless sender, holds write `id`. Concurrent
     /// writes may land in any order, so only the final value counts.
-    fn has_arrived(&self, volume: usize, sender: usize, sector: u64, seen: [Seen; 2], id: u64) -> bool {
+    fn has_arrived(&self, volume: usize, sender: usize, sector: u64, seen: [SectorValue; 2], id: u64) -> bool {
         match self.is_at_least((volume, sender), sector, seen[sender], id) {
             true => seen[0] == seen[1],
             false => self.is_among(seen[1 - sender], &[id]),
@@ -355,9 +357,9 @@ impl Oracle {
     }
 
     /// Marks the acknowledged writes that the other copy lacks as in transit again.
-    pub(crate) fn send_again(&mut self, volume: usize, node: usize) {
+    pub(crate) fn retransmit(&mut self, volume: usize, node: usize) {
         let copy = &mut self.copies[volume][node];
-        copy.transit.extend(copy.undone.iter().chain(&copy.owed));
+        copy.transit.extend(copy.undone.iter().chain(&copy.unreplicated));
     }
 
     /// Clears all writes in transit from `node`.
@@ -387,22 +389,22 @@ impl Oracle {
 
     /// True if `seen` comes from a write that had not ended at the logical time `order`. A slow read may return it
     /// although later writes have replaced it.
-    pub(crate) fn was_under_way(&self, volume: usize, sector: u64, seen: Seen, order: u64) -> bool {
+    pub(crate) fn was_in_flight(&self, volume: usize, sector: u64, seen: SectorValue, order: u64) -> bool {
         let was_open = |record: &Record| record.ended.is_none_or(|ended| ended > order);
         let zeroes = |it: &&Record| it.zeroes && it.volume == volume && (it.span.0..it.span.1).contains(&sector);
         match seen {
-            Seen::Write(id) => self.record(id).is_some_and(was_open),
-            Seen::Zeroes => self.records.iter().filter(zeroes).any(was_open),
-            Seen::Garbage => false,
+            SectorValue::Write(id) => self.record(id).is_some_and(was_open),
+            SectorValue::Zeroes => self.records.iter().filter(zeroes).any(was_open),
+            SectorValue::Garbage => false,
         }
     }
 
     /// Whether what was seen is one of these ids.
-    pub(crate) fn is_among(&self, seen: Seen, ids: &[u64]) -> bool {
+    pub(crate) fn is_among(&self, seen: SectorValue, ids: &[u64]) -> bool {
         match seen {
-            Seen::Garbage => false,
-            Seen::Write(id) => ids.contains(&id),
-            Seen::Zeroes => ids.iter().any(|&id| id == 0 || self.record(id).is_some_and(|record| record.zeroes)),
+            SectorValue::Garbage => false,
+            SectorValue::Write(id) => ids.contains(&id),
+            SectorValue::Zeroes => ids.iter().any(|&id| id == 0 || self.record(id).is_some_and(|record| record.zeroes)),
         }
     }
 
@@ -413,15 +415,15 @@ impl Oracle {
         volume: usize,
         node: usize,
         sector: u64,
-        [before, after]: [Seen; 2],
-        other: Option<Seen>,
+        [before, after]: [SectorValue; 2],
+        other: Option<SectorValue>,
     ) {
         let ids = self.legal(volume, node, sector);
         let is_zeroing = |id: &u64| self.record(*id).is_some_and(|record| record.zeroes && record.acked);
         let held = match before {
-            Seen::Write(id) => Some(id),
-            Seen::Zeroes => ids.iter().copied().filter(is_zeroing).max(),
-            Seen::Garbage => None,
+            SectorValue::Write(id) => Some(id),
+            SectorValue::Zeroes => ids.iter().copied().filter(is_zeroing).max(),
+            SectorValue::Garbage => None,
         };
         if let Some(id) = held
             && other == Some(before)
@@ -429,11 +431,11 @@ impl Oracle {
         {
             self.copies[volume][1 - node].undone.insert(sector, id);
             if !self.is_at_least((volume, node), sector, after, id) {
-                self.copies[volume][1 - node].owed.insert(sector, id);
+                self.copies[volume][1 - node].unreplicated.insert(sector, id);
             }
         }
         if !self.is_among(after, &ids) {
-            let id = if let Seen::Write(id) = after { id } else { 0 };
+            let id = if let SectorValue::Write(id) = after { id } else { 0 };
             self.copies[volume][node].legal.entry(sector).or_insert_with(|| vec![0]).push(id);
         }
         let copy = &self.copies[volume][node];
@@ -447,7 +449,7 @@ impl Oracle {
     /// Exclusive writes of `node` that are still on its disk and that the other copy does not have.
     pub(crate) fn exclusive(&self, volume: usize, node: usize, views: [&Contents; 2]) -> Vec<(u64, u64)> {
         let holds = |on: usize, sector: u64, id: u64| {
-            self.is_at_least((volume, on), sector, look(sector, views[on].sector(sector)), id)
+            self.is_at_least((volume, on), sector, decode_sector(sector, views[on].sector(sector)), id)
         };
         let exclusive = self.copies[volume][node].exclusive.iter();
         exclusive
@@ -462,18 +464,20 @@ impl Oracle {
         let mut exclusive = std::mem::take(&mut self.copies[volume][node].exclusive);
         let other = 1 - node;
         exclusive.retain(|&sector, id| {
-            let holds = |on: usize| self.is_at_least((volume, on), sector, look(sector, views[on].sector(sector)), *id);
+            let holds = |on: usize| {
+                self.is_at_least((volume, on), sector, decode_sector(sector, views[on].sector(sector)), *id)
+            };
             holds(node) && !holds(other)
         });
         self.copies[volume][node].exclusive = exclusive;
     }
 
-    /// Groups of `grain` blocks of a volume that any write has touched.
-    pub(crate) fn written(&self, volume: usize, grain: u64) -> BTreeSet<u64> {
+    /// Groups of `group_blocks` blocks of a volume that any write has touched.
+    pub(crate) fn written(&self, volume: usize, group_blocks: u64) -> BTreeSet<u64> {
         let spans = self.records.iter().filter(|record| record.volume == volume).map(|record| record.span);
         spans
-            .flat_map(|(from, to)| from / BLOCK / grain..(to.div_ceil(BLOCK)).div_ceil(grain))
-            .chain(self.spoiled[volume].iter().map(|block| block / grain))
+            .flat_map(|(from, to)| from / BLOCK / group_blocks..(to.div_ceil(BLOCK)).div_ceil(group_blocks))
+            .chain(self.corrupted[volume].iter().map(|block| block / group_blocks))
             .collect()
     }
 
@@ -493,11 +497,16 @@ impl Oracle {
     }
 
     /// Returns the first sector of a copy that holds an illegal value.
-    pub(crate) fn illegal(&self, volume: usize, node: usize, view: &Contents) -> Option<(u64, Seen, &[u64])> {
+    pub(crate) fn first_illegal(
+        &self,
+        volume: usize,
+        node: usize,
+        view: &Contents,
+    ) -> Option<(u64, SectorValue, &[u64])> {
         let sectors = self.copies[volume][node].legal.iter();
         sectors
-            .map(|(&sector, ids)| (sector, look(sector, view.sector(sector)), ids.as_slice()))
-            .find(|(sector, seen, ids)| !self.is_among(*seen, ids) && !self.is_spoiled(volume, *sector))
+            .map(|(&sector, ids)| (sector, decode_sector(sector, view.sector(sector)), ids.as_slice()))
+            .find(|(sector, seen, ids)| !self.is_among(*seen, ids) && !self.is_corrupted(volume, *sector))
     }
 
     /// Records that both copies are identical now, so the same values are legal on both.
@@ -507,9 +516,9 @@ impl Oracle {
             None => self.unify_by_contents(volume, views),
         }
         for copy in &mut self.copies[volume] {
-            copy.forget_others_lack();
+            copy.clear_missing_on_peer();
             copy.alone = false;
-            (copy.given_up, copy.is_new) = (false, false);
+            (copy.is_discarded, copy.is_new) = (false, false);
         }
     }
 
@@ -519,7 +528,7 @@ impl Oracle {
         for sector in sectors {
             let own = [0, 1].map(|node| {
                 let ids = self.legal(volume, node, sector);
-                self.is_among(look(sector, views[node].sector(sector)), &ids)
+                self.is_among(decode_sector(sector, views[node].sector(sector)), &ids)
             });
             match own {
                 [true, false] => self.copy_legal(volume, 0, sector),
@@ -541,7 +550,7 @@ mod tests {
 
     fn holding(id: u64) -> Contents {
         let mut contents = Contents::default();
-        contents.write(8, &stamp(id, 8, 2));
+        contents.write(8, &write_payload(id, 8, 2));
         contents
     }
 
@@ -589,7 +598,7 @@ mod tests {
         assert_eq!(oracle.legal(0, 1, 8), [0, id]);
         assert_eq!(oracle.legal_for(0, 0, 1, 8), [id], "who sent it does not read what was before");
         oracle.end_transit(0, 0);
-        oracle.keep_owed(0, 0);
+        oracle.make_unreplicated_exclusive(0, 0);
         assert_eq!(oracle.exclusive(0, 0, [&here, &there]).len(), 2, "but not if this side has gone on alone");
     }
 
@@ -606,10 +615,10 @@ mod tests {
 
     #[test]
     fn misplaced_or_corrupt_sector_reads_as_garbage() {
-        let mut bytes = stamp(7, 3, 1).to_vec();
-        assert_eq!(look(3, Some(&bytes)), Seen::Write(7));
-        assert_eq!(look(4, Some(&bytes)), Seen::Garbage, "another sector's data");
+        let mut bytes = write_payload(7, 3, 1).to_vec();
+        assert_eq!(decode_sector(3, Some(&bytes)), SectorValue::Write(7));
+        assert_eq!(decode_sector(4, Some(&bytes)), SectorValue::Garbage, "another sector's data");
         bytes[511] ^= 1;
-        assert_eq!(look(3, Some(&bytes)), Seen::Garbage);
+        assert_eq!(decode_sector(3, Some(&bytes)), SectorValue::Garbage);
     }
 }

@@ -13,7 +13,7 @@ use shimai::replica::settings::{
 use shimai::wire::auth::{DigestAlgorithm, HmacAlgorithm};
 use shimai::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
-use crate::network::Wire;
+use crate::network::LinkParameters;
 use crate::rng::{Rng, mix};
 
 pub(crate) const MICROSECOND: u64 = 1_000;
@@ -22,17 +22,17 @@ pub(crate) const SECOND: u64 = 1_000_000_000;
 
 /// The largest volume size for which faults that cause a full resync are enabled.
 const FULL_SYNC_MEBIBYTES_MAX: u64 = 6;
-/// The first seed of the range of high-fault runs: see [`Profile::make_storm`].
-pub(crate) const FIRST_STORM: u64 = 1_000_000_000_000_000;
+/// The first seed of the range of high-fault runs: see [`Profile::make_high_fault`].
+pub(crate) const FIRST_HIGH_FAULT: u64 = 1_000_000_000_000_000;
 /// The first seed of the range with two Primaries: see [`Profile::allow_two_primaries`].
-pub(crate) const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
+pub(crate) const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_HIGH_FAULT;
 /// The first seed of the range with frequent, automatically resolved split brains: see
-/// [`Profile::invite_split_brains`].
-pub(crate) const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
-/// The first seed of the range in which clients and the operator act in any state: see [`Profile::make_restless`].
-pub(crate) const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
+/// [`Profile::favor_split_brains`].
+pub(crate) const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_HIGH_FAULT;
+/// The first seed of the range in which clients and the operator act in any state: see [`Profile::act_in_any_state`].
+pub(crate) const FIRST_ANY_STATE: u64 = 4 * FIRST_HIGH_FAULT;
 /// The first seed of the range that uses shimai's own protocol extensions.
-pub(crate) const FIRST_AMONG_OURS: u64 = 5 * FIRST_STORM;
+pub(crate) const FIRST_WITH_EXTENSIONS: u64 = 5 * FIRST_HIGH_FAULT;
 
 /// The protocols to pick from, weighted toward C, which gives the most guarantees.
 const PROTOCOLS: [ReplicationProtocol; 8] = {
@@ -102,7 +102,7 @@ impl Fault {
     pub(crate) const DISK_ERRORS: [Self; 3] = [Self::DiskError, Self::BadSector, Self::DiskFull];
 
     /// The faults that can be enabled in any profile.
-    const ANYWHERE: [Self; 18] = [
+    const ALWAYS_ALLOWED: [Self; 18] = [
         Self::PowerLoss,
         Self::SitePowerLoss,
         Self::Kill,
@@ -149,7 +149,7 @@ pub(crate) struct Load {
 
 /// The latency distribution of a disk.
 #[derive(Clone, Debug)]
-pub(crate) struct DiskManner {
+pub(crate) struct DiskLatency {
     pub(crate) latency_min: u64,
     pub(crate) latency_max: u64,
     /// The probability per 1000 that an operation takes up to 100 times as long.
@@ -160,7 +160,7 @@ pub(crate) struct DiskManner {
 #[derive(Clone, Debug)]
 pub(crate) struct ExternalMetadata {
     pub(crate) device_bytes: u64,
-    pub(crate) disks: [DiskManner; 2],
+    pub(crate) disks: [DiskLatency; 2],
 }
 
 /// The parameters of one simulation run.
@@ -170,28 +170,28 @@ pub(crate) struct Profile {
     pub(crate) format: Format,
     pub(crate) device_bytes: Vec<u64>,
     /// A node whose disk (of the only volume) is new and has another size. Its metadata must be external.
-    pub(crate) odd_disk: Option<(usize, u64)>,
+    pub(crate) different_disk: Option<(usize, u64)>,
     /// True if the pair starts in sync, and false if it starts with blank disks.
-    pub(crate) born_in_sync: bool,
+    pub(crate) starts_in_sync: bool,
     pub(crate) protocol: ReplicationProtocol,
     /// End of the phase with faults.
     pub(crate) horizon: u64,
     pub(crate) load: Load,
-    pub(crate) disks: [DiskManner; 2],
-    pub(crate) wire: Wire,
+    pub(crate) disks: [DiskLatency; 2],
+    pub(crate) wire: LinkParameters,
     /// Rate of each node's clock in thousandths.
     pub(crate) clock_rate: [u64; 2],
     /// Mean time between two faults of the class.
     pub(crate) faults: BTreeMap<Fault, u64>,
     /// The probability per 1000 that a fault immediately follows a node's state change (an ambush).
-    pub(crate) ambush: u64,
+    pub(crate) trigger_per_mille: u64,
     /// The maximum number of ambushes. A limit is needed because each one changes states and can trigger the next.
-    pub(crate) ambushes_max: u64,
+    pub(crate) triggered_faults_max: u64,
     pub(crate) down_max: u64,
     /// The external metadata devices, or `None` for internal metadata.
     pub(crate) external: Option<ExternalMetadata>,
     /// The second node's resync controller settings, if they differ from the first's.
-    pub(crate) other_pace: Option<ResyncSettings>,
+    pub(crate) second_resync: Option<ResyncSettings>,
     /// A mask of the protocol features that the nodes offer.
     pub(crate) features: u32,
     /// The handlers configured on both nodes.
@@ -207,13 +207,13 @@ pub(crate) struct Profile {
     /// The interval between graceful shutdowns of a node, if any.
     pub(crate) downs: Option<u64>,
     /// True if application requests pass through the NBD state machines.
-    pub(crate) speaks_nbd: bool,
+    pub(crate) uses_nbd: bool,
     /// The operator wants two Primaries.
     pub(crate) promotes_both: bool,
     /// The operator often connects with `--discard-my-data`, whatever the node has.
     pub(crate) discards_blindly: bool,
-    /// See [`Self::make_restless`].
-    pub(crate) is_restless: bool,
+    /// See [`Self::act_in_any_state`].
+    pub(crate) acts_in_any_state: bool,
     pub(crate) makes_checkpoints: bool,
     /// While faults happen, the operator repairs only by following `why`.
     pub(crate) follows_advice: bool,
@@ -227,13 +227,13 @@ pub(crate) struct Profile {
 
 impl Profile {
     /// Generates the profile of `seed`. Every even seed is a high-fault run.
-    pub(crate) fn of(seed: u64) -> Self {
-        let is_storm = seed.is_multiple_of(2) || (FIRST_STORM..FIRST_WITH_TWO_PRIMARIES).contains(&seed);
-        let mut profile = Self::of_kind(seed, is_storm);
+    pub(crate) fn from_seed(seed: u64) -> Self {
+        let is_high_fault = seed.is_multiple_of(2) || (FIRST_HIGH_FAULT..FIRST_WITH_TWO_PRIMARIES).contains(&seed);
+        let mut profile = Self::of_kind(seed, is_high_fault);
         match seed {
-            FIRST_AMONG_OURS.. => profile.go_beyond_drbd(),
-            FIRST_RESTLESS.. => profile.make_restless(),
-            FIRST_WITH_SPLIT_BRAINS.. => profile.invite_split_brains(),
+            FIRST_WITH_EXTENSIONS.. => profile.enable_extensions(),
+            FIRST_ANY_STATE.. => profile.act_in_any_state(),
+            FIRST_WITH_SPLIT_BRAINS.. => profile.favor_split_brains(),
             FIRST_WITH_TWO_PRIMARIES.. => profile.allow_two_primaries(),
             _ => {}
         }
@@ -244,11 +244,11 @@ impl Profile {
 
     /// Enables shimai's extensions on a profile of any kind: delayed barriers, and possibly resync compression and
     /// checkpoints.
-    fn go_beyond_drbd(&mut self) {
+    fn enable_extensions(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0x0be7_00d0));
         match rng.below(8) {
-            0 => self.make_restless(),
-            1 => self.invite_split_brains(),
+            0 => self.act_in_any_state(),
+            1 => self.favor_split_brains(),
             2 => self.allow_two_primaries(),
             _ => {}
         }
@@ -262,9 +262,9 @@ impl Profile {
 
     /// Makes volumes grow often, with applications writing to the new space immediately. Applications also disconnect
     /// with requests in flight and reconnect, and the operator invalidates a copy in any state.
-    fn make_restless(&mut self) {
+    fn act_in_any_state(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0x7e57_1e55));
-        (self.is_restless, self.speaks_nbd) = (true, true);
+        (self.acts_in_any_state, self.uses_nbd) = (true, true);
         if self.device_bytes[0] >> 20 <= FULL_SYNC_MEBIBYTES_MAX {
             self.draw_some(0x7e57_1e56, &[(Fault::Invalidate, 600)]);
             if self.external.is_none() && rng.coin() {
@@ -276,7 +276,7 @@ impl Profile {
 
     /// Makes disconnects and promotions frequent, with split-brain policies that never change data under applications.
     /// In half of the runs, the operator also uses `--discard-my-data` without checking for a split brain.
-    fn invite_split_brains(&mut self) {
+    fn favor_split_brains(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0x5b11_7b2a));
         for fault in [Fault::Reckless, Fault::Disconnect, Fault::Switch] {
             self.faults.insert(fault, rng.spread(self.horizon / 20, self.horizon / 3));
@@ -301,8 +301,8 @@ impl Profile {
     /// True if a split-brain policy may discard acknowledged writes.
     pub(crate) fn may_discard_changes(&self) -> bool {
         let [none, one, _] = self.peer.after_split_brain;
-        let spares = matches!(none, AfterSplitBrain::Disconnect | AfterSplitBrain::DiscardZeroChanges);
-        one == AfterSplitBrain::DiscardSecondary || !spares
+        let keeps_changes = matches!(none, AfterSplitBrain::Disconnect | AfterSplitBrain::DiscardZeroChanges);
+        one == AfterSplitBrain::DiscardSecondary || !keeps_changes
     }
 
     /// The operator promotes the second node whenever both are connected, and applications write the same few places on both.
@@ -322,15 +322,15 @@ impl Profile {
         Self::of_kind(seed, false)
     }
 
-    fn of_kind(seed: u64, is_storm: bool) -> Self {
+    fn of_kind(seed: u64, is_high_fault: bool) -> Self {
         let mut rng = Rng::new(mix(seed));
         let rng = &mut rng;
         let large = rng.chance(30);
         let volumes = if !large && rng.chance(150) { 2 } else { 1 };
-        let born_in_sync = large || rng.chance(750);
+        let starts_in_sync = large || rng.chance(750);
         let mebibytes = if large {
             rng.within(320, 480)
-        } else if born_in_sync {
+        } else if starts_in_sync {
             // Full resyncs dominate the run time, and small ones find the same bugs.
             rng.spread(1, 40)
         } else {
@@ -345,8 +345,8 @@ impl Profile {
             seed,
             format,
             device_bytes: device_bytes.clone(),
-            odd_disk: None,
-            born_in_sync,
+            different_disk: None,
+            starts_in_sync,
             protocol: *rng.pick(&PROTOCOLS),
             horizon,
             load: draw_load(usable, large, horizon, rng),
@@ -354,11 +354,11 @@ impl Profile {
             wire: draw_wire(device_bytes[0], rng),
             clock_rate: [rng.within(900, 1100), rng.within(900, 1100)],
             faults,
-            ambush: if rng.coin() { rng.spread(5, 100) } else { 0 },
-            ambushes_max: 8,
+            trigger_per_mille: if rng.coin() { rng.spread(5, 100) } else { 0 },
+            triggered_faults_max: 8,
             down_max: rng.spread(10 * MILLISECOND, 8 * SECOND),
             external: None,
-            other_pace: None,
+            second_resync: None,
             features: u32::MAX,
             handlers: BTreeMap::new(),
             fence_exit: Some(7),
@@ -366,10 +366,10 @@ impl Profile {
             verifies: None,
             grows: None,
             downs: None,
-            speaks_nbd: false,
+            uses_nbd: false,
             promotes_both: false,
             discards_blindly: false,
-            is_restless: false,
+            acts_in_any_state: false,
             makes_checkpoints: false,
             follows_advice: false,
             both_disks_fail: false,
@@ -377,35 +377,35 @@ impl Profile {
             peer: draw_peer(volumes > 1, rng),
             volume: draw_volume(large, rng),
         };
-        if is_storm {
-            profile.make_storm();
+        if is_high_fault {
+            profile.make_high_fault();
         }
-        profile.draw_later_additions();
+        profile.draw_extra_parameters();
         profile
     }
 
     /// Makes this a high-fault run: many faults in quick succession, with little data and load so that the time goes
     /// into fault handling.
-    fn make_storm(&mut self) {
+    fn make_high_fault(&mut self) {
         let rng = &mut Rng::new(mix(self.seed ^ 0x0570_4300));
         self.device_bytes.iter_mut().for_each(|bytes| *bytes = (256 << 10) + rng.below(8) * 512);
         self.load = draw_load(self.layout(0).usable_sectors, false, self.horizon, rng);
         self.load.gap = rng.spread(self.horizon / 30, self.horizon / 3);
         (self.load.burst_max, self.load.sectors_max) = (rng.within(1, 3), rng.spread(1, 16));
-        self.ambush = rng.spread(50, 300);
-        self.ambushes_max = 32;
+        self.trigger_per_mille = rng.spread(50, 300);
+        self.triggered_faults_max = 32;
         self.down_max = rng.spread(10 * MILLISECOND, SECOND);
         let chance = rng.within(150, 500);
         self.faults.clear();
-        self.draw_some(0x0570_4301, &Fault::ANYWHERE.map(|fault| (fault, chance)));
+        self.draw_some(0x0570_4301, &Fault::ALWAYS_ALLOWED.map(|fault| (fault, chance)));
     }
 
     /// Draws further parameters from separate random streams, so that adding one does not change the rest of a seed's
     /// profile.
-    fn draw_later_additions(&mut self) {
+    fn draw_extra_parameters(&mut self) {
         self.draw_some(0x0f01_1000, &[(Fault::Pause, 400), (Fault::DiskFull, 150), (Fault::Meddle, 300)]);
         self.wire.segment_max = *Rng::new(mix(self.seed ^ 0x5e63_e270)).pick(&[0, 1500, 9000, 9000]);
-        self.speaks_nbd = mix(self.seed ^ 0x0bd0_0000).is_multiple_of(4);
+        self.uses_nbd = mix(self.seed ^ 0x0bd0_0000).is_multiple_of(4);
         let rng = &mut Rng::new(mix(self.seed ^ 0x00ad_d171_0115));
         if rng.chance(150) {
             let device_bytes = rng.within(17, 60) * 4096;
@@ -414,7 +414,7 @@ impl Profile {
             // The volume may now end in a partial block.
             self.load.hot.push(self.layout(0).usable_sectors - 1);
         }
-        self.other_pace = rng.chance(200).then(|| draw_pace(rng));
+        self.second_resync = rng.chance(200).then(|| draw_resync_settings(rng));
         if rng.chance(150) {
             self.features = rng.below(16) as u32;
         }
@@ -456,7 +456,7 @@ impl Profile {
     /// Makes resyncs use large requests. After a crash, a large volume resyncs hundreds of MiB, which in small pieces
     /// takes as long as a hundred other runs.
     fn resync_in_bulk(&mut self) {
-        (self.peer.csums, self.peer.integrity, self.other_pace) = (None, None, None);
+        (self.peer.csums, self.peer.integrity, self.second_resync) = (None, None, None);
         (self.wire.window, self.wire.piece_max) = (self.wire.window.max(2 << 20), 1 << 20);
         self.volume.discard_granularity = 0;
         self.volume.resync.fill_target = 0;
@@ -527,19 +527,19 @@ impl Profile {
     }
 
     /// Returns a profile without faults or load, for scripted scenarios.
-    pub(crate) fn calm(seed: u64, mebibytes: u64, born_in_sync: bool) -> Self {
+    pub(crate) fn idle(seed: u64, mebibytes: u64, starts_in_sync: bool) -> Self {
         let mut profile = Self::draw(seed);
         profile.device_bytes = vec![mebibytes << 20];
-        profile.born_in_sync = born_in_sync;
+        profile.starts_in_sync = starts_in_sync;
         profile.faults.clear();
-        profile.ambush = 0;
+        profile.trigger_per_mille = 0;
         profile.handlers.clear();
         profile.peer.fencing = Fencing::DontCare;
         profile.peer.congestion = Congestion::DEFAULT;
         profile.verifies = None;
         profile.grows = None;
         profile.downs = None;
-        profile.speaks_nbd = false;
+        profile.uses_nbd = false;
         profile.load.gap = 0;
         profile.horizon = u64::MAX / 4;
         profile.wire.window = profile.wire.window.max(1 << 16);
@@ -549,16 +549,16 @@ impl Profile {
     /// Returns a fault-free profile with fast nodes, long timeouts and typical settings. The seed affects only minor
     /// choices.
     pub(crate) fn plain(seed: u64, mebibytes: u64) -> Self {
-        let mut profile = Self::calm(seed, mebibytes, true);
-        let manner = || DiskManner { latency_min: 100 * MICROSECOND, latency_max: 300 * MICROSECOND, tail: 0 };
+        let mut profile = Self::idle(seed, mebibytes, true);
+        let latency = || DiskLatency { latency_min: 100 * MICROSECOND, latency_max: 300 * MICROSECOND, tail: 0 };
         profile.format = if seed.is_multiple_of(2) { Format::V08 } else { Format::V09 };
         profile.protocol = ReplicationProtocol::C;
         profile.features = u32::MAX;
         profile.external = None;
-        profile.other_pace = None;
-        profile.disks = [manner(), manner()];
-        profile.wire = Wire {
-            taking: MICROSECOND,
+        profile.second_resync = None;
+        profile.disks = [latency(), latency()];
+        profile.wire = LinkParameters {
+            sent_event_delay: MICROSECOND,
             latency_min: 50 * MICROSECOND,
             latency_max: 100 * MICROSECOND,
             bandwidth: 500_000,
@@ -597,11 +597,11 @@ impl Profile {
     }
 
     /// Sets a node's resync controller settings.
-    pub(crate) fn own_pace(&mut self, node: usize, pace: ResyncSettings) {
+    pub(crate) fn set_resync_settings(&mut self, node: usize, resync_settings: ResyncSettings) {
         if node == 0 {
-            self.volume.resync = pace;
+            self.volume.resync = resync_settings;
         } else {
-            self.other_pace = Some(pace);
+            self.second_resync = Some(resync_settings);
         }
     }
 
@@ -635,7 +635,7 @@ impl Profile {
 
     /// Size of a node's device for a volume's data.
     pub(crate) fn data_bytes(&self, node: usize, volume: usize) -> u64 {
-        self.odd_disk.filter(|(odd, _)| *odd == node).map_or(self.device_bytes[volume], |(_, bytes)| bytes)
+        self.different_disk.filter(|(odd, _)| *odd == node).map_or(self.device_bytes[volume], |(_, bytes)| bytes)
     }
 
     /// Size of the device that holds a volume's metadata.
@@ -649,22 +649,22 @@ impl Profile {
     }
 
     /// Returns the latency distribution of one of a node's devices.
-    pub(crate) fn manner(&self, node: usize, device: usize) -> &DiskManner {
+    pub(crate) fn latency(&self, node: usize, device: usize) -> &DiskLatency {
         match &self.external {
             Some(external) if device >= self.device_bytes.len() => &external.disks[node],
             _ => &self.disks[node],
         }
     }
 
-    /// Returns a node's replica settings. `life` is the incarnation of its process.
-    pub(crate) fn settings(&self, node: usize, life: u32) -> Settings {
+    /// Returns a node's replica settings. `incarnation` is the incarnation of its process.
+    pub(crate) fn settings(&self, node: usize, incarnation: u32) -> Settings {
         let mut seed = [0; 32];
         for (index, chunk) in seed.chunks_mut(8).enumerate() {
-            let number = mix(self.seed ^ mix((node as u64) << 40 | u64::from(life) << 8 | index as u64));
+            let number = mix(self.seed ^ mix((node as u64) << 40 | u64::from(incarnation) << 8 | index as u64));
             chunk.copy_from_slice(&number.to_be_bytes());
         }
         let other = 1 - node;
-        let resync = self.other_pace.filter(|_| node == 1).unwrap_or(self.volume.resync);
+        let resync = self.second_resync.filter(|_| node == 1).unwrap_or(self.volume.resync);
         let volumes = (0..self.device_bytes.len())
             .map(|volume| VolumeSettings {
                 number: VolumeNumber(volume as u16),
@@ -716,7 +716,7 @@ fn layout(format: Format, bytes: u64) -> Layout {
 
 fn draw_faults(horizon: u64, is_large: bool, rng: &mut Rng) -> BTreeMap<Fault, u64> {
     let mut faults = BTreeMap::new();
-    for fault in Fault::ANYWHERE {
+    for fault in Fault::ALWAYS_ALLOWED {
         let gap = rng.spread(horizon / 12, horizon * 2);
         let rare = matches!(fault, Fault::DiskError | Fault::BadSector | Fault::DiskDeath | Fault::Reckless);
         let on = if rare { rng.chance(250) } else { rng.coin() };
@@ -760,14 +760,14 @@ fn draw_load(usable: u64, large: bool, horizon: u64, rng: &mut Rng) -> Load {
     }
 }
 
-fn draw_disk(rng: &mut Rng) -> DiskManner {
+fn draw_disk(rng: &mut Rng) -> DiskLatency {
     let latency_min = rng.spread(20 * MICROSECOND, 2 * MILLISECOND);
-    DiskManner { latency_min, latency_max: latency_min * rng.within(1, 8), tail: rng.below(40) }
+    DiskLatency { latency_min, latency_max: latency_min * rng.within(1, 8), tail: rng.below(40) }
 }
 
-fn draw_wire(device_bytes: u64, rng: &mut Rng) -> Wire {
+fn draw_wire(device_bytes: u64, rng: &mut Rng) -> LinkParameters {
     let latency_min = rng.spread(30 * MICROSECOND, 5 * MILLISECOND);
-    Wire {
+    LinkParameters {
         latency_min,
         latency_max: latency_min * rng.within(1, 5),
         bandwidth: rng.spread(20_000, 1_000_000),
@@ -775,7 +775,7 @@ fn draw_wire(device_bytes: u64, rng: &mut Rng) -> Wire {
         // Every run splits some pieces. More splits within a payload cost much and find little.
         piece_max: if rng.chance(100) { rng.spread(1 << 10, 256 << 10).max(device_bytes / 500) } else { 1 << 20 },
         segment_max: 0,
-        taking: rng.spread(latency_min / 16, latency_min * 4),
+        sent_event_delay: rng.spread(latency_min / 16, latency_min * 4),
     }
 }
 
@@ -805,12 +805,12 @@ fn draw_volume(large: bool, rng: &mut Rng) -> VolumeSettings {
     VolumeSettings {
         al_extents: if large { 67 } else { *rng.pick(&[67, 257, 1237]) },
         on_io_error: if rng.chance(300) { OnIoError::PassOn } else { OnIoError::Detach },
-        resync: draw_pace(rng),
+        resync: draw_resync_settings(rng),
         ..VolumeSettings::with_defaults(VolumeNumber(0))
     }
 }
 
-pub(crate) fn draw_pace(rng: &mut Rng) -> ResyncSettings {
+pub(crate) fn draw_resync_settings(rng: &mut Rng) -> ResyncSettings {
     ResyncSettings {
         rate_kib: rng.spread(10_000, 250_000) as u32,
         plan_ahead: if rng.coin() { 20 } else { 0 },

@@ -13,7 +13,7 @@ use shimai::model::generation_id::{GenerationId, GenerationSet};
 use shimai::model::state::{DiskState, Role};
 use stateright::{Checker, HasDiscoveries, Model, Property};
 
-use crate::runner::setting;
+use crate::runner::env_number;
 
 /// The v08 rules, whose shorter history is all that a peer sees with either metadata format.
 const RULES: HistoryRules = HistoryRules::V08;
@@ -46,7 +46,7 @@ struct Node {
 enum Stage {
     Decided,
     /// The source has written the resync ID.
-    Named,
+    IdWritten,
     /// The target has written the resync ID too.
     Running,
     TargetDone,
@@ -57,14 +57,14 @@ struct Resync {
     source: usize,
     stage: Stage,
     /// The source's generations as the target knows them.
-    told: Ids,
+    known_to_target: Ids,
     /// True if the resync started between equal generations, and the target has requested nothing yet.
-    is_unheard: bool,
+    is_unconfirmed: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 enum Link {
-    Apart,
+    Disconnected,
     Syncing(Resync),
     Equal,
 }
@@ -81,11 +81,11 @@ struct State {
     has_swapped: bool,
     /// For the invariants only: a source has rolled back a resync that its target had started, which causes a full
     /// resync.
-    took_back: bool,
+    has_rolled_back: bool,
     /// The reason, if the last step was a refused handshake.
     refusal: Option<Refusal>,
     /// The invariant that a step has violated, if any.
-    broken: Option<&'static str>,
+    violated: Option<&'static str>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -112,11 +112,11 @@ enum Step {
     },
 }
 
-/// The maximum number of IDs in a state: four each for three nodes and for `Resync::told`.
-const NAMES_MAX: usize = 16;
+/// The maximum number of IDs in a state: four each for three nodes and for `Resync::known_to_target`.
+const IDS_MAX: usize = 16;
 
-const fn name(place: usize) -> u64 {
-    (place as u64 + 1) << 8
+const fn name(index: usize) -> u64 {
+    (index as u64 + 1) << 8
 }
 
 fn tuple([current, bitmap, history @ ..]: Ids) -> Tuple {
@@ -149,14 +149,14 @@ impl Node {
 
 impl State {
     fn may(&self, step: Step) -> bool {
-        let (is_apart, nodes) = (self.link == Link::Apart, &self.nodes);
+        let (is_disconnected, nodes) = (self.link == Link::Disconnected, &self.nodes);
         let can_write = |node: usize| {
             let waits = matches!(self.link, Link::Syncing(resync) if resync.stage == Stage::Decided);
             nodes[node].is_primary && self.written != ALL && !waits
         };
         match step {
             Step::Promote(node) => {
-                let is_free = is_apart || self.link == Link::Equal && !nodes[1 - node].is_primary;
+                let is_free = is_disconnected || self.link == Link::Equal && !nodes[1 - node].is_primary;
                 nodes[node].is_consistent && !nodes[node].is_outdated && !nodes[node].is_primary && is_free
             }
             Step::Demote(node) => nodes[node].is_primary,
@@ -164,8 +164,8 @@ impl State {
             Step::Crash(node, reached) => {
                 reached.is_none_or(|at| can_write(node) && (at == node || self.is_mirrored()))
             }
-            Step::Cut => !is_apart,
-            Step::Connect(None) => is_apart,
+            Step::Cut => !is_disconnected,
+            Step::Connect(None) => is_disconnected,
             Step::Connect(Some(loser)) => self.refusal == Some(Refusal::SplitBrain) && !nodes[loser].is_primary,
             Step::Sync => matches!(self.link, Link::Syncing(_)),
             Step::Swap { .. } => !nodes[1].is_primary,
@@ -180,25 +180,28 @@ impl State {
             Step::Demote(node) => self.nodes[node].is_primary = false,
             Step::Write(node) => self.write(node),
             Step::Crash(node, reached) => self.crash(node, reached),
-            Step::Cut => self.part(&[0, 1]),
+            Step::Cut => self.disconnect(&[0, 1]),
             Step::Connect(loser) => self.connect(loser),
             Step::Sync => self.sync(),
             Step::Swap { invalidates } => self.swap(invalidates),
         }
-        self.rename();
+        self.renumber_ids();
         self
     }
 
     /// Renumbers the IDs in order of appearance, so that states that differ only in random IDs are equal. Resync
     /// offsets are preserved.
-    fn rename(&mut self) {
-        let told = if let Link::Syncing(resync) = &mut self.link { &mut resync.told[..] } else { &mut [] };
-        let mut seen = Vec::with_capacity(NAMES_MAX);
-        for id in self.nodes.iter_mut().flat_map(|node| &mut node.ids).chain(told).filter(|id| id.0 >= name(0)) {
+    fn renumber_ids(&mut self) {
+        let known_to_target =
+            if let Link::Syncing(resync) = &mut self.link { &mut resync.known_to_target[..] } else { &mut [] };
+        let mut seen = Vec::with_capacity(IDS_MAX);
+        for id in
+            self.nodes.iter_mut().flat_map(|node| &mut node.ids).chain(known_to_target).filter(|id| id.0 >= name(0))
+        {
             let old = id.0 % GenerationId::SYNC_OFFSET;
-            let place = seen.iter().position(|other| *other == old).unwrap_or(seen.len());
-            seen.extend((place == seen.len()).then_some(old));
-            id.0 = id.0 - old + name(place);
+            let index = seen.iter().position(|other| *other == old).unwrap_or(seen.len());
+            seen.extend((index == seen.len()).then_some(old));
+            id.0 = id.0 - old + name(index);
         }
     }
 
@@ -208,15 +211,15 @@ impl State {
 
     fn promote(&mut self, node: usize) {
         self.nodes[node].is_primary = true;
-        if self.link == Link::Apart {
-            self.go_on_alone(node);
+        if self.link == Link::Disconnected {
+            self.continue_alone(node);
         }
     }
 
-    fn go_on_alone(&mut self, node: usize) {
+    fn continue_alone(&mut self, node: usize) {
         self.nodes[node].was_alone = true;
         if std::mem::take(&mut self.nodes[node].target_may_be_done) || self.nodes[node].ids[1].is_none() {
-            let random = name(NAMES_MAX + node);
+            let random = name(IDS_MAX + node);
             self.nodes[node].rotate(|set| generation::new_current(set, 0, random, false, RULES));
         }
     }
@@ -231,8 +234,9 @@ impl State {
             false => self.nodes[node].dirty |= block,
         }
         let [own, peer] = [node, 1 - node].map(|side| self.nodes[side]);
-        if self.link == Link::Apart && peer.is_consistent && own.ids[0].same_as(peer.ids[0]) && !self.has_swapped {
-            self.broken = Some("G1");
+        if self.link == Link::Disconnected && peer.is_consistent && own.ids[0].same_as(peer.ids[0]) && !self.has_swapped
+        {
+            self.violated = Some("G1");
         }
     }
 
@@ -245,24 +249,24 @@ impl State {
             self.nodes[node].dirty |= block;
         }
         self.nodes[node].restart();
-        self.part(&[1 - node]);
+        self.disconnect(&[1 - node]);
     }
 
     /// Ends the connection, and lets `survivors` react to that.
-    fn part(&mut self, survivors: &[usize]) {
-        let link = std::mem::replace(&mut self.link, Link::Apart);
-        for &node in survivors.iter().filter(|_| link != Link::Apart) {
-            if let Link::Syncing(Resync { source, stage, is_unheard, .. }) = link
+    fn disconnect(&mut self, survivors: &[usize]) {
+        let link = std::mem::replace(&mut self.link, Link::Disconnected);
+        for &node in survivors.iter().filter(|_| link != Link::Disconnected) {
+            if let Link::Syncing(Resync { source, stage, is_unconfirmed, .. }) = link
                 && source == node
             {
-                if is_unheard {
-                    self.took_back |= stage == Stage::Running;
+                if is_unconfirmed {
+                    self.has_rolled_back |= stage == Stage::Running;
                     self.nodes[node].rotate(|set| generation::resync_finished_source(set, 0, RULES));
                 }
-                self.nodes[node].target_may_be_done |= stage >= Stage::Named;
+                self.nodes[node].target_may_be_done |= stage >= Stage::IdWritten;
             }
             if self.nodes[node].is_primary {
-                self.go_on_alone(node);
+                self.continue_alone(node);
             }
         }
     }
@@ -279,10 +283,10 @@ impl State {
     fn decision(&self, side: usize, loser: Option<usize>) -> Decision {
         let [(own, own_disk, role), (peer, peer_disk, peer_role)] = [side, 1 - side].map(|side| {
             let node = &self.nodes[side];
-            let said =
+            let sent =
                 Tuple { crashed_primary: node.has_crashed, discard_my_data: loser == Some(side), ..tuple(node.ids) };
             let disk = if node.is_consistent { DiskState::UpToDate } else { DiskState::Inconsistent };
-            (said, disk, if node.is_primary { Role::Primary } else { Role::Secondary })
+            (sent, disk, if node.is_primary { Role::Primary } else { Role::Secondary })
         });
         let context = Context { version: 101, wsame: true, role, peer_role, resolve: side == 0 };
         let verdict = generation::compare(&own, &peer, &context);
@@ -290,14 +294,14 @@ impl State {
     }
 
     fn connect(&mut self, loser: Option<usize>) {
-        let has_its_own = |side: usize| {
+        let has_exclusive_writes = |side: usize| {
             self.nodes[side].is_consistent
                 && self.nodes[side].data & !self.nodes[1 - side].data & self.acknowledged != 0
         };
-        let have_diverged = (0..2).all(has_its_own) && loser.is_none() && !self.has_swapped;
+        let have_diverged = (0..2).all(has_exclusive_writes) && loser.is_none() && !self.has_swapped;
         let decisions = [0, 1].map(|side| self.decision(side, loser));
         match decisions.map(|decision| decision.outcome) {
-            _ if !decisions[0].agrees_with(&decisions[1]) => self.broken = Some("G3"),
+            _ if !decisions[0].agrees_with(&decisions[1]) => self.violated = Some("G3"),
             [Outcome::NoSync, _] => {
                 (self.link, self.nodes[0].is_outdated, self.nodes[1].is_outdated) = (Link::Equal, false, false)
             }
@@ -307,7 +311,7 @@ impl State {
             _ => self.refusal = Some(Refusal::Other),
         }
         if have_diverged && self.refusal != Some(Refusal::SplitBrain) {
-            self.broken = Some("G2");
+            self.violated = Some("G2");
         }
     }
 
@@ -315,40 +319,44 @@ impl State {
         let (before, target) = (self.nodes, 1 - source);
         let lost = before[target].data & !before[source].data & self.acknowledged;
         if lost != 0 && before[target].is_consistent && loser != Some(target) {
-            self.broken = Some("G4");
+            self.violated = Some("G4");
         }
         // Without a swap, only an interrupted resync leaves a disk Inconsistent.
         if !self.has_swapped
-            && (!before[source].is_consistent || !before[target].is_consistent && full && !self.took_back)
+            && (!before[source].is_consistent || !before[target].is_consistent && full && !self.has_rolled_back)
         {
-            self.broken = Some("G6");
+            self.violated = Some("G6");
         }
         self.acknowledged &= !lost;
-        let mut heard = [1, 0].map(|peer: usize| tuple(before[peer].ids));
+        let mut received = [1, 0].map(|peer: usize| tuple(before[peer].ids));
         for (side, node) in self.nodes[..2].iter_mut().enumerate() {
             if let Some(repair) = decisions[side].verdict.repair {
-                node.rotate(|set| repair.apply(set, 0, RULES, &mut heard[side]));
+                node.rotate(|set| repair.apply(set, 0, RULES, &mut received[side]));
             }
             node.is_outdated = side == target;
             node.dirty |= if full { ALL } else { before[1 - side].dirty };
-            node.target_may_be_done = node.ids[0].same_as(heard[side].current);
+            node.target_may_be_done = node.ids[0].same_as(received[side].current);
         }
-        self.link =
-            Link::Syncing(Resync { source, stage: Stage::Decided, told: ids(&heard[target]), is_unheard: false });
+        self.link = Link::Syncing(Resync {
+            source,
+            stage: Stage::Decided,
+            known_to_target: ids(&received[target]),
+            is_unconfirmed: false,
+        });
     }
 
     fn sync(&mut self) {
         let Link::Syncing(mut resync) = self.link else { return };
         let Node { is_primary, target_may_be_done, .. } = self.nodes[resync.source];
         if resync.stage == Stage::Decided && is_primary && target_may_be_done {
-            self.go_on_alone(resync.source);
-            resync.told = self.nodes[resync.source].ids;
+            self.continue_alone(resync.source);
+            resync.known_to_target = self.nodes[resync.source].ids;
         }
         let [source, target] = self.nodes.get_disjoint_mut([resync.source, 1 - resync.source]).expect("they are two");
         self.link =
             resync.advance(source, target).map_or(Link::Equal, |stage| Link::Syncing(Resync { stage, ..resync }));
         if self.link == Link::Equal && [source, target].iter().any(|node| node.dirty != 0 || !node.ids[1].is_none()) {
-            self.broken = Some("G5");
+            self.violated = Some("G5");
         }
     }
 
@@ -365,28 +373,29 @@ impl State {
 impl Resync {
     /// Performs one resync step. Returns the next stage, or `None` when the resync has finished.
     fn advance(&mut self, source: &mut Node, target: &mut Node) -> Option<Stage> {
-        let (mut told, theirs, block) = (tuple(self.told), target.ids[0], first(source.dirty | target.dirty));
+        let (mut known_to_target, theirs, block) =
+            (tuple(self.known_to_target), target.ids[0], first(source.dirty | target.dirty));
         match self.stage {
             Stage::Decided => {
-                self.is_unheard =
+                self.is_unconfirmed =
                     source.ids[1].is_none() && (theirs.is_just_created() || theirs.same_as(source.ids[0]));
                 source.rotate(|set| generation::resync_started_source(set, 0, theirs, RULES));
-                Some(Stage::Named)
+                Some(Stage::IdWritten)
             }
-            Stage::Named => {
-                generation::follow_source_start(&mut told, theirs, source.ids[1]);
+            Stage::IdWritten => {
+                generation::follow_source_start(&mut known_to_target, theirs, source.ids[1]);
                 target.rotate(|set| generation::resync_started_target(set, 0, source.ids[1], RULES));
-                (self.told, target.is_consistent, target.was_alone) = (ids(&told), false, false);
+                (self.known_to_target, target.is_consistent, target.was_alone) = (ids(&known_to_target), false, false);
                 Some(Stage::Running)
             }
             Stage::Running if block != 0 => {
                 target.data = target.data & !block | source.data & block;
                 (source.dirty, target.dirty) = (source.dirty & !block, target.dirty & !block);
-                (self.is_unheard, source.target_may_be_done) = (false, false);
+                (self.is_unconfirmed, source.target_may_be_done) = (false, false);
                 Some(Stage::Running)
             }
             Stage::Running => {
-                target.rotate(|set| generation::resync_finished_target(set, 0, &told, false, RULES));
+                target.rotate(|set| generation::resync_finished_target(set, 0, &known_to_target, false, RULES));
                 (target.is_consistent, target.is_outdated) = (true, false);
                 (target.has_crashed, source.was_alone) = (false, false);
                 Some(Stage::TargetDone)
@@ -425,9 +434,9 @@ impl Model for Protocol {
             acknowledged: 0,
             faults: 0,
             has_swapped: false,
-            took_back: false,
+            has_rolled_back: false,
             refusal: None,
-            broken: None,
+            violated: None,
         }]
     }
 
@@ -451,7 +460,7 @@ impl Model for Protocol {
         let always = Property::<Self>::always;
         vec![
             always("C1 no two Primaries are connected", |_, it| {
-                it.link == Link::Apart || !(it.nodes[0].is_primary && it.nodes[1].is_primary)
+                it.link == Link::Disconnected || !(it.nodes[0].is_primary && it.nodes[1].is_primary)
             }),
             always("D4 a resync has marked what differs", |_, State { link, nodes: [one, other, _], .. }| {
                 !matches!(link, Link::Syncing(_)) || (one.data ^ other.data) & !(one.dirty | other.dirty) == 0
@@ -462,21 +471,21 @@ impl Model for Protocol {
             always("D8 only a good disk serves", |_, it| {
                 it.nodes.iter().all(|node| !node.is_primary || node.is_consistent && !node.is_outdated)
             }),
-            always("G1 lonely writes have a generation of their own", |_, it| it.broken != Some("G1")),
-            always("G2 a split brain is told when both have written", |_, it| it.broken != Some("G2")),
+            always("G1 lonely writes have a generation of their own", |_, it| it.violated != Some("G1")),
+            always("G2 a split brain is told when both have written", |_, it| it.violated != Some("G2")),
             // A returning node's generation may have dropped out of the short history.
             always("G2 no false split brain", |_, it| {
                 it.refusal != Some(Refusal::SplitBrain)
                     || it.has_swapped
                     || it.nodes[0].was_alone && it.nodes[1].was_alone
             }),
-            always("G3 both decide alike", |_, it| it.broken != Some("G3")),
-            always("G4 nothing acknowledged is dropped unasked", |_, it| it.broken != Some("G4")),
+            always("G3 both decide alike", |_, it| it.violated != Some("G3")),
+            always("G4 nothing acknowledged is dropped unasked", |_, it| it.violated != Some("G4")),
             always("G5 in sync is of one generation", |_, State { link, nodes: [one, other, _], .. }| {
                 *link != Link::Equal || !one.is_consistent || one.ids[0].same_as(other.ids[0])
             }),
-            always("G5 a resync leaves neither bits nor its id", |_, it| it.broken != Some("G5")),
-            always("G6 a resync that was cut off goes on from its bitmap", |_, it| it.broken != Some("G6")),
+            always("G5 a resync leaves neither bits nor its id", |_, it| it.violated != Some("G5")),
+            always("G6 a resync that was cut off goes on from its bitmap", |_, it| it.violated != Some("G6")),
             always("L1 there is a way out", |_, it| it.has_swapped || it.healed().link == Link::Equal),
             Property::sometimes("a split brain is found", |_, it: &State| it.refusal == Some(Refusal::SplitBrain)),
             Property::sometimes("all writes are on both", |_, it: &State| {
@@ -487,7 +496,7 @@ impl Model for Protocol {
 }
 
 fn explore(swap: Option<Step>) -> impl Checker<Protocol> {
-    let faults_max = setting("SHIMAI_MODEL_FAULTS").unwrap_or(3);
+    let faults_max = env_number("SHIMAI_MODEL_FAULTS").unwrap_or(3);
     let checker = Protocol { swap, faults_max }.checker().finish_when(HasDiscoveries::AnyFailures).spawn_bfs().join();
     println!(
         "{} states with up to {faults_max} faults, {} steps deep",
@@ -511,7 +520,7 @@ fn invariants_hold_if_a_swapped_node_is_invalidated_on_return() {
 #[test]
 fn swapped_node_returning_without_invalidate_diverges() {
     let mut found = explore(Some(Step::Swap { invalidates: false })).discoveries().into_iter();
-    let (law, path) =
-        found.find(|(law, _)| ["D4", "D5", "G4"].contains(&&law[..2])).expect("data can differ unnoticed");
-    println!("{law}: {:?}", path.into_actions());
+    let (invariant, path) =
+        found.find(|(invariant, _)| ["D4", "D5", "G4"].contains(&&invariant[..2])).expect("data can differ unnoticed");
+    println!("{invariant}: {:?}", path.into_actions());
 }

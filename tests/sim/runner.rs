@@ -13,16 +13,16 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 use shimai::io::clock;
 
-use crate::open::{OPEN, is_open};
+use crate::open::{KNOWN_FAILURES, is_known_failure};
 use crate::profile::{
-    FIRST_AMONG_OURS, FIRST_RESTLESS, FIRST_STORM, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES, MILLISECOND,
-    Profile, SECOND, name,
+    FIRST_ANY_STATE, FIRST_HIGH_FAULT, FIRST_WITH_EXTENSIONS, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES,
+    MILLISECOND, Profile, SECOND, name,
 };
 use crate::rng::mix;
-use crate::world::{Failure, Happening, KINDS, World};
+use crate::world::{Failure, KINDS, ScheduledEvent, Simulation};
 
 /// The time limit for recovery after the last fault.
-const HEALING_MAX: u64 = 300 * SECOND;
+const RECOVERY_TIMEOUT: u64 = 300 * SECOND;
 /// The event limit per seed. More events indicate a livelock.
 const EVENTS_MAX: u64 = 1_000_000;
 /// Lines of the timeline that a failure prints.
@@ -41,21 +41,21 @@ pub(crate) struct Outcome {
 std::thread_local! {
     /// The source location of this thread's last panic.
     static PANICKED_AT: RefCell<String> = const { RefCell::new(String::new()) };
-    /// True while this thread runs a simulation under `guarded`.
-    static IS_GUARDED: Cell<bool> = const { Cell::new(false) };
+    /// True while this thread runs a simulation under `catch_panic`.
+    static IS_CATCHING_PANICS: Cell<bool> = const { Cell::new(false) };
 }
 
 /// Installs a panic hook that only records the location of panics inside a simulation, because they are reported as
 /// failures.
-fn hear_panics() {
+fn install_panic_hook() {
     static ONCE: Once = Once::new();
     ONCE.call_once(|| {
-        let usual = std::panic::take_hook();
+        let default_hook = std::panic::take_hook();
         std::panic::set_hook(Box::new(move |info| {
             let place = info.location().map(ToString::to_string).unwrap_or_default();
             PANICKED_AT.with(|last| last.replace(place));
-            if !IS_GUARDED.get() {
-                usual(info);
+            if !IS_CATCHING_PANICS.get() {
+                default_hook(info);
             }
         }));
     });
@@ -63,113 +63,116 @@ fn hear_panics() {
 
 /// Runs one simulation: the fault phase, then recovery.
 pub(crate) fn run(profile: Profile, verbose: bool) -> Outcome {
-    let mut world = World::new(profile, verbose);
-    let panic = guarded(|| {
-        live(&mut world);
-        heal(&mut world);
+    let mut sim = Simulation::new(profile, verbose);
+    let panic = catch_panic(|| {
+        run_fault_phase(&mut sim);
+        run_recovery_phase(&mut sim);
     });
-    Outcome::of(world, panic)
+    Outcome::of(sim, panic)
 }
 
 /// Runs `work`, and converts a panic into a `Failure`.
-pub(crate) fn guarded(work: impl FnOnce()) -> Option<Failure> {
-    hear_panics();
-    IS_GUARDED.set(true);
+pub(crate) fn catch_panic(work: impl FnOnce()) -> Option<Failure> {
+    install_panic_hook();
+    IS_CATCHING_PANICS.set(true);
     let panic = catch_unwind(AssertUnwindSafe(work));
-    IS_GUARDED.set(false);
+    IS_CATCHING_PANICS.set(false);
     let panic = panic.err()?;
     let text = panic.downcast_ref::<String>().map(String::as_str).or_else(|| panic.downcast_ref::<&str>().copied());
-    Some(Failure { law: "PANIC", what: format!("{} ({})", text.unwrap_or("of unknown kind"), PANICKED_AT.take()) })
+    Some(Failure {
+        invariant: "PANIC",
+        what: format!("{} ({})", text.unwrap_or("of unknown kind"), PANICKED_AT.take()),
+    })
 }
 
 impl Outcome {
-    pub(crate) fn of(world: World, panic: Option<Failure>) -> Self {
-        let World { failure, hash, events, now, mut counts, timeline, kinds, watch, .. } = world;
-        counts.insert("worlds in which data was forced that was not whole".into(), watch.void.into());
+    pub(crate) fn of(sim: Simulation, panic: Option<Failure>) -> Self {
+        let Simulation { failure, hash, events, now, mut counts, timeline, kinds, invariants: watch, .. } = sim;
+        counts.insert("worlds in which data was forced that was not whole".into(), watch.has_no_good_copy.into());
         counts.extend(KINDS.iter().zip(kinds).map(|(kind, count)| (format!("happenings: {kind}"), count)));
         Self { failure: failure.or(panic), hash, events, virtual_time: now, counts, timeline: timeline.into() }
     }
 }
 
 /// The phase with faults.
-fn live(world: &mut World) {
-    begin_with(world, World::begin_faults);
-    let horizon = world.profile.horizon;
-    while world.step(horizon) && within_events(world) {}
+fn run_fault_phase(sim: &mut Simulation) {
+    begin_with(sim, Simulation::begin_faults);
+    let horizon = sim.profile.horizon;
+    while sim.step(horizon) && is_within_event_limit(sim) {}
 }
 
 /// Schedules the start of the nodes, operator, applications and checks, and calls `faults` to schedule the faults.
-pub(crate) fn begin_with(world: &mut World, faults: fn(&mut World)) {
+pub(crate) fn begin_with(sim: &mut Simulation, faults: fn(&mut Simulation)) {
     for node in 0..2 {
-        let delay = world.rng.operator.spread(1, 100 * MILLISECOND);
-        world.after(delay, Happening::Restart { node });
+        let delay = sim.rng.operator.spread(1, 100 * MILLISECOND);
+        sim.after(delay, ScheduledEvent::Restart { node });
     }
-    world.after(MILLISECOND, Happening::Manage);
-    world.begin_load();
-    faults(world);
-    world.begin_checks();
+    sim.after(MILLISECOND, ScheduledEvent::Operator);
+    sim.begin_load();
+    faults(sim);
+    sim.begin_checks();
 }
 
 /// Runs the recovery phase: stops the faults, waits until the pair is in sync and idle, and runs the final checks.
-pub(crate) fn heal(world: &mut World) {
-    if world.failure.is_some() {
+pub(crate) fn run_recovery_phase(sim: &mut Simulation) {
+    if sim.failure.is_some() {
         return;
     }
-    world.heal();
-    let deadline = world.now + HEALING_MAX;
-    while !world.is_whole() {
-        if !world.step(deadline) || !within_events(world) {
+    sim.repair_all();
+    let deadline = sim.now + RECOVERY_TIMEOUT;
+    while !sim.is_recovered() {
+        if !sim.step(deadline) || !is_within_event_limit(sim) {
             break;
         }
     }
-    if world.failure.is_none() && !world.is_whole() {
-        let text = describe(world);
-        world.fail("L1", format!("not whole {} s after the last fault: {text}", HEALING_MAX / SECOND));
+    if sim.failure.is_none() && !sim.is_recovered() {
+        let text = describe(sim);
+        sim.fail("L1", format!("not whole {} s after the last fault: {text}", RECOVERY_TIMEOUT / SECOND));
     }
-    let calm = world.now + 6 * SECOND;
-    while world.step(calm) && within_events(world) {}
-    world.repair_decay();
-    world.finish_background_writes();
-    if world.failure.is_none() {
-        world.check_end();
+    let calm = sim.now + 6 * SECOND;
+    while sim.step(calm) && is_within_event_limit(sim) {}
+    sim.repair_corruption();
+    sim.finish_background_writes();
+    if sim.failure.is_none() {
+        sim.check_end();
     }
 }
 
-pub(crate) fn within_events(world: &mut World) -> bool {
-    if world.events > EVENTS_MAX {
-        let kinds: Vec<_> = KINDS.iter().zip(world.kinds).collect();
-        world.fail("L2", format!("{EVENTS_MAX} events: {kinds:?}"));
+pub(crate) fn is_within_event_limit(sim: &mut Simulation) -> bool {
+    if sim.events > EVENTS_MAX {
+        let kinds: Vec<_> = KINDS.iter().zip(sim.kinds).collect();
+        sim.fail("L2", format!("{EVENTS_MAX} events: {kinds:?}"));
     }
-    world.failure.is_none()
+    sim.failure.is_none()
 }
 
-pub(crate) fn describe(world: &World) -> String {
+pub(crate) fn describe(sim: &Simulation) -> String {
     let mut lines = Vec::new();
     for node in 0..2 {
-        for volume in 0..world.volumes() {
-            let text = world.facts(node, volume).map_or("down".into(), |facts| format!("{} {facts:?}", facts.short()));
+        for volume in 0..sim.volumes() {
+            let text = sim.facts(node, volume).map_or("down".into(), |facts| format!("{} {facts:?}", facts.summary()));
             lines.push(format!("{}/{volume}: {text}", name(node)));
         }
     }
     let requests: Vec<String> =
-        world.client.outstanding.iter().map(|(id, it)| format!("{id} {:?}", it.asked)).collect();
+        sim.client.outstanding.iter().map(|(id, it)| format!("{id} {:?}", it.expectation)).collect();
     lines.push(format!("requests unanswered: {}", requests.join(", ")));
-    lines.push(format!("unanswered commands: {:?}", world.operator.unanswered()));
+    lines.push(format!("unanswered commands: {:?}", sim.operator.pending_commands()));
     lines.join("; ")
 }
 
-impl World {
+impl Simulation {
     /// Timers write metadata for a few seconds after the last request, so the final checks could start in the middle of such a
     /// write. A request that never ends still fails them.
     pub(crate) fn finish_background_writes(&mut self) {
         let deadline = self.now + 5 * SECOND;
-        while !self.is_whole() && self.step(deadline) {}
+        while !self.is_recovered() && self.step(deadline) {}
     }
 
     /// True if both nodes are connected and in sync, with no pending request, command or I/O.
-    pub(crate) fn is_whole(&self) -> bool {
+    pub(crate) fn is_recovered(&self) -> bool {
         self.client.outstanding.is_empty()
-            && self.operator.is_answered()
+            && self.operator.has_no_pending_command()
             && self.operator.to_grow.is_empty()
             && self.have_same_checkpoints()
             && (0..2).all(|node| {
@@ -194,20 +197,20 @@ pub(crate) struct Totals {
 }
 
 /// Reads a number from an environment variable.
-pub(crate) fn setting(variable: &str) -> Option<u64> {
+pub(crate) fn env_number(variable: &str) -> Option<u64> {
     std::env::var(variable).ok().and_then(|text| text.parse().ok())
 }
 
 /// Runs `seeds` seeds from `base` on all processors; stops after a few failures.
-pub(crate) fn run_many(base: u64, seeds: u64, draw: fn(u64) -> Profile, failures_max: usize) -> Totals {
-    run_each(base, seeds, |seed| run(draw(seed), false), failures_max)
+pub(crate) fn run_many(base: u64, seeds: u64, generate: fn(u64) -> Profile, failures_max: usize) -> Totals {
+    run_each(base, seeds, |seed| run(generate(seed), false), failures_max)
 }
 
 /// Like `run_many`, with any function that runs a seed.
 pub(crate) fn run_each(base: u64, seeds: u64, run: impl Fn(u64) -> Outcome + Sync, failures_max: usize) -> Totals {
     let next = AtomicU64::new(base);
     let totals = Mutex::new(Totals::default());
-    let end = setting("SHIMAI_SIM_SECONDS").map(|seconds| clock::now() + Duration::from_secs(seconds));
+    let end = env_number("SHIMAI_SIM_SECONDS").map(|seconds| clock::now() + Duration::from_secs(seconds));
     let work = || {
         loop {
             let seed = next.fetch_add(1, Ordering::Relaxed);
@@ -240,7 +243,7 @@ pub(crate) fn run_each(base: u64, seeds: u64, run: impl Fn(u64) -> Outcome + Syn
 }
 
 /// Seconds of processor time this process has used.
-pub(crate) fn processor_seconds() -> f64 {
+pub(crate) fn cpu_seconds() -> f64 {
     clock_gettime(ClockId::CLOCK_PROCESS_CPUTIME_ID)
         .map_or(0.0, |time| time.tv_sec() as f64 + time.tv_nsec() as f64 / 1e9)
 }
@@ -250,8 +253,8 @@ impl Totals {
         self.counts.get(what).copied().unwrap_or_default()
     }
 
-    pub(crate) fn report(&self, processor: f64) {
-        let rate = |count: u64| count as f64 / processor.max(0.001);
+    pub(crate) fn report(&self, cpu: f64) {
+        let rate = |count: u64| count as f64 / cpu.max(0.001);
         println!(
             "{} seeds (trace {:016x}), {:.1} seeds/CPU-s, {:.0} events/CPU-s, {:.0} virtual s/CPU-s, {:.1} CPU-s",
             self.seeds,
@@ -259,21 +262,21 @@ impl Totals {
             rate(self.seeds),
             rate(self.events),
             rate(self.virtual_time / SECOND),
-            processor
+            cpu
         );
         for (what, count) in &self.counts {
             println!("  {count:>9}  {what}");
         }
-        let mut by_law: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
+        let mut by_invariant: BTreeMap<&str, Vec<u64>> = BTreeMap::new();
         for (seed, failure) in &self.failures {
-            by_law.entry(failure.law).or_default().push(*seed);
+            by_invariant.entry(failure.invariant).or_default().push(*seed);
         }
-        for (law, seeds) in by_law {
-            println!("  FAILED {law}: {} seeds, for example {:?}", seeds.len(), &seeds[..seeds.len().min(8)]);
+        for (invariant, seeds) in by_invariant {
+            println!("  FAILED {invariant}: {} seeds, for example {:?}", seeds.len(), &seeds[..seeds.len().min(8)]);
         }
         for (seed, failure) in self.failures.iter().take(20) {
             let what: String = failure.what.chars().take(400).collect();
-            println!("  seed {seed}: {}: {what}", failure.law);
+            println!("  seed {seed}: {}: {what}", failure.invariant);
         }
     }
 }
@@ -288,12 +291,12 @@ pub(crate) fn explain(profile: Profile, whole_timeline: bool) {
     match outcome.failure {
         None => println!("seed {seed}: well, {} events", outcome.events),
         Some(failure) => {
-            println!("seed {seed}: {}: {}", failure.law, failure.what);
+            println!("seed {seed}: {}: {}", failure.invariant, failure.what);
             println!("again: SHIMAI_SIM_SEED={seed} cargo test --release --test sim one_seed -- --nocapture");
             let (small, failure) = shrink(profile, failure);
             let kept: Vec<String> = small.faults.keys().map(|fault| fault.name()).collect();
-            let (law, horizon) = (failure.law, small.horizon / MILLISECOND);
-            println!("still fails ({law}) within {horizon} ms with these faults only: {kept:?}");
+            let (invariant, horizon) = (failure.invariant, small.horizon / MILLISECOND);
+            println!("still fails ({invariant}) within {horizon} ms with these faults only: {kept:?}");
             print_end(&run(small, true).timeline, lines);
         }
     }
@@ -326,81 +329,82 @@ fn shrink(mut profile: Profile, mut failure: Failure) -> (Profile, Failure) {
 
 #[test]
 fn invariants_hold_for_all_seeds() {
-    let base = setting("SHIMAI_SIM_BASE").unwrap_or(1);
+    let base = env_number("SHIMAI_SIM_BASE").unwrap_or(1);
     let default = if cfg!(debug_assertions) { 60 } else { 2000 };
-    let seeds = setting("SHIMAI_SIM_SEEDS").unwrap_or(default);
-    let before = processor_seconds();
-    let totals = run_many(base, seeds, Profile::of, 20 + OPEN.len());
-    totals.report(processor_seconds() - before);
-    let (open, new): (Vec<_>, Vec<_>) = totals.failures.iter().partition(|(seed, failure)| is_open(*seed, failure.law));
+    let seeds = env_number("SHIMAI_SIM_SEEDS").unwrap_or(default);
+    let before = cpu_seconds();
+    let totals = run_many(base, seeds, Profile::from_seed, 20 + KNOWN_FAILURES.len());
+    totals.report(cpu_seconds() - before);
+    let (open, new): (Vec<_>, Vec<_>) =
+        totals.failures.iter().partition(|(seed, failure)| is_known_failure(*seed, failure.invariant));
     println!("{} seeds break a law that is known to be open (tests/sim/open.rs)", open.len());
     let range = base..base + totals.seeds;
     let holds = |seed: &u64| !open.iter().any(|(failed, _)| failed == seed);
     let settled: Vec<u64> =
-        OPEN.iter().map(|(seed, _)| *seed).filter(|seed| range.contains(seed) && holds(seed)).collect();
+        KNOWN_FAILURES.iter().map(|(seed, _)| *seed).filter(|seed| range.contains(seed) && holds(seed)).collect();
     assert!(
         !new.is_empty() || settled.is_empty(),
         "these seeds hold every law now; take them off the list: {settled:?}"
     );
     if let Some((seed, failure)) = new.first() {
-        explain(Profile::of(*seed), false);
-        panic!("seed {seed} breaks {}: {}", failure.law, failure.what);
+        explain(Profile::from_seed(*seed), false);
+        panic!("seed {seed} breaks {}: {}", failure.invariant, failure.what);
     }
 }
 
-/// Runs the first seeds of a range. The counter `matters` must exceed `percent` per hundred runs.
-fn try_kind(first: u64, matters: &str, percent: u64) {
+/// Runs the first seeds of a range. The counter `required_counter` must exceed `percent` per hundred runs.
+fn run_seed_range(first: u64, required_counter: &str, percent: u64) {
     let seeds = if cfg!(debug_assertions) { 30 } else { 400 };
-    let totals = run_many(first, seeds, Profile::of, 1);
+    let totals = run_many(first, seeds, Profile::from_seed, 1);
     if let Some((seed, failure)) = totals.failures.first() {
-        explain(Profile::of(*seed), false);
-        panic!("seed {seed} breaks {}: {}", failure.law, failure.what);
+        explain(Profile::from_seed(*seed), false);
+        panic!("seed {seed} breaks {}: {}", failure.invariant, failure.what);
     }
-    let count = totals.count(matters);
-    assert!(count * 100 > seeds * percent, "only {count} {matters} in {seeds} worlds");
+    let count = totals.count(required_counter);
+    assert!(count * 100 > seeds * percent, "only {count} {required_counter} in {seeds} worlds");
 }
 
 #[test]
 fn invariants_hold_with_two_primaries() {
-    try_kind(FIRST_WITH_TWO_PRIMARIES, "promotions beside a Primary", 100);
+    run_seed_range(FIRST_WITH_TWO_PRIMARIES, "promotions beside a Primary", 100);
 }
 
 #[test]
 fn invariants_hold_with_split_brain_policies() {
-    try_kind(FIRST_WITH_SPLIT_BRAINS, "split brains that were settled beforehand", 25);
+    run_seed_range(FIRST_WITH_SPLIT_BRAINS, "split brains that were settled beforehand", 25);
 }
 
 #[test]
 fn runs_in_which_the_operator_follows_why_hold_every_invariant() {
-    try_kind(FIRST_STORM, "advice followed", 100);
+    run_seed_range(FIRST_HIGH_FAULT, "advice followed", 100);
 }
 
 #[test]
 fn invariants_hold_with_resizes_reconnects_and_invalidations() {
-    try_kind(FIRST_RESTLESS, "additions taken into use", 10);
+    run_seed_range(FIRST_ANY_STATE, "additions taken into use", 10);
 }
 
 #[test]
 fn invariants_hold_with_checkpoints_and_delayed_barriers() {
-    try_kind(FIRST_AMONG_OURS, "checks: the peer's checkpoint", 100);
+    run_seed_range(FIRST_WITH_EXTENSIONS, "checks: the peer's checkpoint", 100);
 }
 
 /// An invariant whose exemptions always apply could never fail.
 #[test]
 fn invariants_with_many_exemptions_are_still_checked_often() {
-    let totals = run_many(1, 60, Profile::of, 1);
-    for (judged, of, percent) in
+    let totals = run_many(1, 60, Profile::from_seed, 1);
+    for (checked, of, percent) in
         [("checks: no excess", "resyncs", 4), ("sectors read and put in one order", "sectors read", 25)]
     {
-        let (count, all) = (totals.count(judged), totals.count(of));
-        assert!(count * 100 > all * percent, "only {count} {judged} of {all} {of}");
+        let (count, all) = (totals.count(checked), totals.count(of));
+        assert!(count * 100 > all * percent, "only {count} {checked} of {all} {of}");
     }
 }
 
 #[test]
 fn one_seed() {
-    if let Some(seed) = setting("SHIMAI_SIM_SEED") {
-        explain(Profile::of(seed), true);
+    if let Some(seed) = env_number("SHIMAI_SIM_SEED") {
+        explain(Profile::from_seed(seed), true);
     }
 }
 
@@ -408,7 +412,7 @@ fn one_seed() {
 fn simulation_of_a_seed_is_deterministic() {
     let seeds = if cfg!(debug_assertions) { 12 } else { 200 };
     for seed in 1..=seeds {
-        let [first, second] = [0, 1].map(|_| run(Profile::of(seed), false));
+        let [first, second] = [0, 1].map(|_| run(Profile::from_seed(seed), false));
         assert_eq!((first.hash, first.events), (second.hash, second.events), "seed {seed}");
     }
 }

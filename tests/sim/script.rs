@@ -9,8 +9,8 @@
 
 use crate::profile::{Fault, Profile};
 use crate::rng::Rng;
-use crate::runner::{Outcome, begin_with, guarded, heal, within_events};
-use crate::world::World;
+use crate::runner::{Outcome, begin_with, catch_panic, is_within_event_limit, run_recovery_phase};
+use crate::world::Simulation;
 
 /// The step limit. More would only slow the fuzzer down.
 const STEPS_MAX: usize = 64;
@@ -18,24 +18,24 @@ const STEPS_MAX: usize = 64;
 /// Runs the script and then the recovery phase. Returns `None` if `input` is too short for a seed.
 pub(crate) fn play(input: &[u8], verbose: bool) -> Option<Outcome> {
     let (seed, steps) = input.split_first_chunk()?;
-    let profile = Profile { ambush: 0, ..Profile::draw(u64::from_le_bytes(*seed)) };
+    let profile = Profile { trigger_per_mille: 0, ..Profile::draw(u64::from_le_bytes(*seed)) };
     let (faults, horizon): (Vec<Fault>, _) = (profile.faults.keys().copied().collect(), profile.horizon);
-    let mut world = World::new(profile, verbose);
-    let panic = guarded(|| {
-        begin_with(&mut world, |_| {});
+    let mut sim = Simulation::new(profile, verbose);
+    let panic = catch_panic(|| {
+        begin_with(&mut sim, |_| {});
         for &[what, wait, chance] in steps.as_chunks().0.iter().take(STEPS_MAX) {
-            if !(0..wait).all(|_| world.step(horizon) && within_events(&mut world)) {
+            if !(0..wait).all(|_| sim.step(horizon) && is_within_event_limit(&mut sim)) {
                 break;
             }
-            world.rng.fault = Rng::new(chance.into());
+            sim.rng.fault = Rng::new(chance.into());
             match faults.get(usize::from(what) % (faults.len() + 2)) {
-                Some(&fault) => world.on_ambush(fault),
-                None => world.stir(usize::from(chance) % world.volumes()),
+                Some(&fault) => sim.on_triggered_fault(fault),
+                None => sim.send_burst(usize::from(chance) % sim.volumes()),
             }
         }
-        heal(&mut world);
+        run_recovery_phase(&mut sim);
     });
-    Some(Outcome::of(world, panic))
+    Some(Outcome::of(sim, panic))
 }
 
 /// Replays the fuzzer input in `SHIMAI_SIM_INPUT=FILE`, and prints its timeline.
@@ -56,7 +56,7 @@ fn invariants_hold_for_random_fault_scripts() {
         let input: Vec<u8> = seed.to_le_bytes().into_iter().chain(steps).collect();
         play(&input, false).expect("it has a seed")
     };
-    let totals = crate::runner::run_each(1, crate::runner::setting("SHIMAI_SIM_SCRIPTS").unwrap_or(100), script, 20);
+    let totals = crate::runner::run_each(1, crate::runner::env_number("SHIMAI_SIM_SCRIPTS").unwrap_or(100), script, 20);
     assert!(totals.failures.is_empty(), "{:#?}", totals.failures);
     assert!(totals.count("ambushes") > totals.seeds * 10, "only {} faults have come", totals.count("ambushes"));
 }

@@ -14,33 +14,33 @@ use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::why::explain;
 
 use crate::contents::{BLOCK, Contents};
-use crate::fork::{Forked, Verdict, decode, placed, verdict, verdict_if_promoted};
-use crate::machine::{Facts, is_dirty};
+use crate::fork::{CrashImage, ResyncDecision, decide_resync_if_promoted, decode, locate_metadata, verdict};
+use crate::machine::{VolumeState, is_dirty};
 use crate::profile::name;
 use crate::rng::Rng;
-use crate::world::{Failure, Happening, World};
+use crate::world::{Failure, ScheduledEvent, Simulation};
 
 /// The number of checks of the live copies in the fault phase.
 const CHECKS: u64 = 24;
 /// The transient disk states, which end without an operator.
-const PASSING: [DiskState; 3] = [DiskState::Attaching, DiskState::Negotiating, DiskState::Failed];
+const TRANSIENT: [DiskState; 3] = [DiskState::Attaching, DiskState::Negotiating, DiskState::Failed];
 /// Forks per seed.
 const FORKS: u64 = 16;
 
-fn broken<T>(law: &'static str, what: String) -> Result<T, Failure> {
-    Err(Failure { law, what })
+fn violation<T>(invariant: &'static str, what: String) -> Result<T, Failure> {
+    Err(Failure { invariant, what })
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn begin_checks(&mut self) {
         let horizon = self.profile.horizon;
         for _ in 0..CHECKS {
             let at = self.rng.fork.below(horizon);
-            self.after(at, Happening::Check);
+            self.after(at, ScheduledEvent::Check);
         }
         for _ in 0..FORKS {
             let at = self.rng.fork.below(horizon);
-            self.after(at, Happening::Fork);
+            self.after(at, ScheduledEvent::Fork);
         }
     }
 
@@ -52,7 +52,7 @@ impl World {
 
     /// Checks D4 and D5 on connected nodes.
     pub(crate) fn check_copies(&mut self, volume: usize) {
-        if !self.profile.is_managed && (0..2).any(|node| self.has_weak_disk(node) && self.is_paused(node)) {
+        if !self.profile.is_managed && (0..2).any(|node| self.has_faulty_disk(node) && self.is_paused(node)) {
             // The paused node has not processed its disk's completions yet.
             return;
         }
@@ -73,29 +73,29 @@ impl World {
 
     /// W1: checks that `why` suggests a command in every unhealthy state that does not resolve itself.
     fn check_why(&mut self, node: usize) {
-        let rests = |facts: Facts| {
+        let is_stuck = |facts: VolumeState| {
             let is_good = facts.disk == DiskState::UpToDate && facts.peer_disk == DiskState::UpToDate;
-            let passes = [facts.disk, facts.peer_disk].iter().any(|disk| PASSING.contains(disk));
+            let passes = [facts.disk, facts.peer_disk].iter().any(|disk| TRANSIENT.contains(disk));
             let is_idle = matches!(facts.connection, ConnectionState::Connected | ConnectionState::WfConnection);
             facts.connection == ConnectionState::StandAlone || is_idle && !is_good && !passes
         };
-        let Some(facts) = (0..self.volumes()).filter_map(|volume| self.facts(node, volume)).find(|it| rests(*it))
+        let Some(facts) = (0..self.volumes()).filter_map(|volume| self.facts(node, volume)).find(|it| is_stuck(*it))
         else {
             return;
         };
         self.count("checks: a way out");
         if self.advice(node).is_empty() {
-            self.fail("W1", format!("{} is {}, and `why` names no command", name(node), facts.short()));
+            self.fail("W1", format!("{} is {}, and `why` names no command", name(node), facts.summary()));
         }
     }
 
-    /// W1: checks that `why` on some node suggests the command that the operator needs, which contains one of `words`.
-    pub(crate) fn check_advice(&mut self, words: &[&str]) {
+    /// W1: checks that `why` on some node suggests the command that the operator needs, which contains one of `keywords`.
+    pub(crate) fn check_advice(&mut self, keywords: &[&str]) {
         self.count("checks: the way out that is taken");
         let advice = [0, 1].map(|node| self.advice(node)).concat();
-        if !advice.iter().any(|command| words.iter().any(|word| command.contains(word))) {
-            let states = [0, 1].map(|node| self.facts(node, 0).map(|facts| facts.short()));
-            self.fail("W1", format!("the way out of {states:?} is `{}`, and `why` says {advice:?}", words[0]));
+        if !advice.iter().any(|command| keywords.iter().any(|keyword| command.contains(keyword))) {
+            let states = [0, 1].map(|node| self.facts(node, 0).map(|facts| facts.summary()));
+            self.fail("W1", format!("the way out of {states:?} is `{}`, and `why` says {advice:?}", keywords[0]));
         }
     }
 
@@ -118,9 +118,9 @@ impl World {
 
     fn check_marked(&mut self, volume: usize) {
         self.count("checks: marked");
-        let is_marked = |world: &Self, block: u64| {
+        let is_marked = |sim: &Self, block: u64| {
             let marks = |node: usize| {
-                let process = world.nodes[node].process.as_ref();
+                let process = sim.nodes[node].process.as_ref();
                 process.is_some_and(|process| is_dirty(&process.resource, volume, block))
             };
             marks(0) || marks(1)
@@ -129,7 +129,7 @@ impl World {
         if let Some(block) = missed {
             // During an attach, the activity log has not been applied yet. A new disk has not been compared yet either.
             let is_new = self.oracle.copies[volume].iter().any(|copy| copy.is_new);
-            let is_known = |it: Facts| {
+            let is_known = |it: VolumeState| {
                 it.disk >= DiskState::Negotiating && !(is_new && it.connection == ConnectionState::Connected)
             };
             let is_attached = |node| self.facts(node, volume).is_some_and(is_known);
@@ -146,7 +146,7 @@ impl World {
         for sector in block * BLOCK..block * BLOCK + BLOCK {
             let seen = [0, 1].map(|node| {
                 let view = &self.nodes[node].disks[volume].view;
-                crate::oracle::look(sector, view.sector(sector))
+                crate::oracle::decode_sector(sector, view.sector(sector))
             });
             if seen[0] != seen[1] {
                 lines.push(format!("sector {sector}: {} {:?}, {} {:?}", name(0), seen[0], name(1), seen[1]));
@@ -162,8 +162,8 @@ impl World {
         for volume in 0..self.volumes() {
             self.count("forks");
             let mut rng = Rng::new(self.rng.fork.below(u64::MAX));
-            if let Err(Failure { law, what }) = self.fork(volume, &mut rng) {
-                self.fail(law, what);
+            if let Err(Failure { invariant, what }) = self.fork(volume, &mut rng) {
+                self.fail(invariant, what);
             }
         }
     }
@@ -173,9 +173,10 @@ impl World {
             let host = &self.nodes[node];
             let disk = host.metadata(&self.profile, volume);
             let (metadata, proves) = disk.fork(0, rng);
-            let (layout, bytes) = placed(&metadata, &self.layouts[volume], disk.bytes, host.remembered[volume]);
+            let (layout, bytes) =
+                locate_metadata(&metadata, &self.layouts[volume], disk.bytes, host.recorded_sizes[volume]);
             let forked = decode(&metadata, &layout, bytes, node)
-                .or_else(|text| broken("M1", format!("after a power loss: {text}")))?;
+                .or_else(|text| violation("M1", format!("after a power loss: {text}")))?;
             let data = if self.profile.external.is_some() { host.disks[volume].fork(proves, rng).0 } else { metadata };
             Ok((forked, data))
         });
@@ -183,47 +184,55 @@ impl World {
         if a.is_fresh() || b.is_fresh() { Ok(()) } else { self.check_fork(volume, [&a, &b], [&a_data, &b_data]) }
     }
 
-    fn check_fork(&self, volume: usize, forks: [&Forked; 2], views: [&Contents; 2]) -> Result<(), Failure> {
-        let found = verdict(forks);
-        let story = || format!("volume {volume}, alice: {}; bob: {}", forks[0].describe(), forks[1].describe());
+    fn check_fork(&self, volume: usize, images: [&CrashImage; 2], views: [&Contents; 2]) -> Result<(), Failure> {
+        let found = verdict(images);
+        let description = || format!("volume {volume}, alice: {}; bob: {}", images[0].describe(), images[1].describe());
         let usable = self.layouts[volume].usable_sectors;
-        let differing = &views[0].differing_blocks(views[1], usable) - &self.oracle.spoiled[volume];
-        let consistent = forks.iter().any(|fork| fork.is_consistent());
+        let differing = &views[0].differing_blocks(views[1], usable) - &self.oracle.corrupted[volume];
+        let consistent = images.iter().any(|fork| fork.is_consistent());
         match found {
-            Verdict::NoSync if consistent => {
+            ResyncDecision::NoSync if consistent => {
                 if let Some(block) = differing.first() {
-                    let text =
-                        format!("after a power loss of both, no sync is due but block {block} differs; {}", story());
-                    return broken("G5", text);
+                    let text = format!(
+                        "after a power loss of both, no sync is due but block {block} differs; {}",
+                        description()
+                    );
+                    return violation("G5", text);
                 }
             }
-            Verdict::Bitmap(_) if consistent => {
-                let missed = differing.iter().find(|&&block| !forks.iter().any(|fork| fork.is_dirty(block)));
+            ResyncDecision::Bitmap(_) if consistent => {
+                let missed = differing.iter().find(|&&block| !images.iter().any(|fork| fork.is_dirty(block)));
                 if let Some(block) = missed {
-                    let text =
-                        format!("after a power loss of both, block {block} differs and is dirty nowhere; {}", story());
-                    return broken("D4", text);
+                    let text = format!(
+                        "after a power loss of both, block {block} differs and is dirty nowhere; {}",
+                        description()
+                    );
+                    return violation("D4", text);
                 }
             }
-            Verdict::SplitBrain | Verdict::Unrelated => {
+            ResyncDecision::SplitBrain | ResyncDecision::Unrelated => {
                 let real = self.oracle.copies[volume].iter().all(|copy| copy.alone);
-                if !real && !self.operator.gave_up_data {
-                    return broken("G2", format!("after a power loss of both: {found:?}, falsely; {}", story()));
+                if !real && !self.operator.has_discarded_data {
+                    return violation(
+                        "G2",
+                        format!("after a power loss of both: {found:?}, falsely; {}", description()),
+                    );
                 }
             }
             _ => {}
         }
-        if let Verdict::Bitmap(source) | Verdict::Full(source) = found {
-            self.check_direction(volume, 1 - source, forks, views, "after a power loss of both")?;
+        if let ResyncDecision::Bitmap(source) | ResyncDecision::Full(source) = found {
+            self.check_direction(volume, 1 - source, images, views, "after a power loss of both")?;
         }
-        for who in 0..2 {
-            let promotable = forks[who].is_up_to_date();
-            if let Verdict::Bitmap(source) | Verdict::Full(source) = verdict_if_promoted(forks, who)
+        for promoted_node in 0..2 {
+            let promotable = images[promoted_node].is_up_to_date();
+            if let ResyncDecision::Bitmap(source) | ResyncDecision::Full(source) =
+                decide_resync_if_promoted(images, promoted_node)
                 && promotable
-                && source == who
+                && source == promoted_node
             {
-                let when = format!("after a power loss of both and a promotion of {}", name(who));
-                self.check_direction(volume, 1 - who, forks, views, &when)?;
+                let when = format!("after a power loss of both and a promotion of {}", name(promoted_node));
+                self.check_direction(volume, 1 - promoted_node, images, views, &when)?;
             }
         }
         Ok(())
@@ -233,21 +242,21 @@ impl World {
         &self,
         volume: usize,
         target: usize,
-        forks: [&Forked; 2],
+        images: [&CrashImage; 2],
         views: [&Contents; 2],
         when: &str,
     ) -> Result<(), Failure> {
-        if !forks[target].is_consistent() || self.excuse_discarded(volume, target) {
+        if !images[target].is_consistent() || self.excuse_discarded(volume, target) {
             return Ok(());
         }
         if let Some((sector, id)) = self.oracle.exclusive(volume, target, views).first() {
             let text = format!(
                 "{when} {} would be target although it alone holds w{id} in sector {sector}; alice: {}; bob: {}",
                 name(target),
-                forks[0].describe(),
-                forks[1].describe()
+                images[0].describe(),
+                images[1].describe()
             );
-            return broken("G4", text);
+            return violation("G4", text);
         }
         Ok(())
     }
@@ -270,12 +279,12 @@ impl World {
                 self.count("volumes that have grown");
             }
             for (node, mut facts) in [(0, a), (1, b)] {
-                if self.watch.grows[volume] {
+                if self.invariants.grows[volume] {
                     // Space added in a handshake that finds nothing to resync stays marked.
                     facts.dirty = Some(self.dirty_in_old_part(node, volume));
                 }
                 // A handshake that finds nothing to resync keeps the bits from a crash or an interrupted invalidation.
-                if facts.dirty != Some(0) && self.watch.resynced[volume] {
+                if facts.dirty != Some(0) && self.invariants.resynced[volume] {
                     self.fail("G5", format!("{} has {:?} dirty blocks at the end", name(node), facts.dirty));
                 }
                 if facts.pinned != 0 || facts.requests != 0 {
@@ -306,7 +315,7 @@ impl World {
         self.count("checks: nothing lost");
         for node in 0..2 {
             let view = &self.nodes[node].disks[volume].view;
-            if let Some((sector, seen, ids)) = self.oracle.illegal(volume, node, view) {
+            if let Some((sector, seen, ids)) = self.oracle.first_illegal(volume, node, view) {
                 let text = format!("at the end sector {sector} of {} holds {seen:?}; legal is {ids:?}", name(node));
                 return self.fail("D3", text);
             }

@@ -18,7 +18,7 @@ use shimai::replica::snapshot::{DiskMark, FoundSnapshot, SnapshotFacts, StoreOpe
 use crate::contents::{BLOCK, Contents, SECTOR};
 use crate::profile::{MICROSECOND, name};
 use crate::rng::mix;
-use crate::world::{Happening, World};
+use crate::world::{ScheduledEvent, Simulation};
 
 /// The store of one snapshot.
 #[derive(Clone, Debug)]
@@ -35,7 +35,7 @@ pub(crate) struct Store {
 #[derive(Debug)]
 struct Job {
     number: u64,
-    life: u32,
+    incarnation: u32,
     volume: usize,
     ticket: Ticket,
     snapshot: u64,
@@ -50,17 +50,17 @@ pub(crate) struct Stores {
     begun: u64,
     last_end: u64,
     /// The capacity in blocks, or `None` for no limit.
-    pub(crate) room: Option<u64>,
+    pub(crate) capacity_blocks: Option<u64>,
     /// The time before which no operation completes.
     pub(crate) stalled_until: u64,
 }
 
 impl Stores {
     /// Creates a host's stores. In some runs with faults, the state directory is small.
-    pub(crate) fn new(seed: u64, is_calm: bool) -> Self {
+    pub(crate) fn new(seed: u64, is_idle: bool) -> Self {
         let draw = mix(seed ^ 0x5570_7265);
-        let room = (draw.is_multiple_of(8) && !is_calm).then_some(draw >> 8 & 63);
-        Self { room, ..Self::default() }
+        let capacity_blocks = (draw.is_multiple_of(8) && !is_idle).then_some(draw >> 8 & 63);
+        Self { capacity_blocks, ..Self::default() }
     }
 
     /// Removes all snapshots, after the disks were replaced.
@@ -72,7 +72,7 @@ impl Stores {
     fn apply(&mut self, volume: usize, snapshot: u64, operation: &StoreOperation) -> Result<Bytes, String> {
         let key = (volume, snapshot);
         let used: u64 = self.stores.values().map(|store| store.saved.len() as u64).sum();
-        let full = |more: u64| self.room.is_some_and(|room| used + more > room);
+        let full = |more: u64| self.capacity_blocks.is_some_and(|capacity_blocks| used + more > capacity_blocks);
         match operation {
             StoreOperation::Begin(facts) => {
                 let (facts, marks, saved) = (facts.clone(), Vec::new(), BTreeMap::new());
@@ -128,7 +128,7 @@ impl Store {
     }
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn begin_store(
         &mut self,
         node: usize,
@@ -139,14 +139,14 @@ impl World {
     ) {
         self.note(|| format!("{}: store {volume}.{snapshot} {}", name(node), describe(&operation)));
         self.count("store operations");
-        let life = self.nodes[node].life;
+        let incarnation = self.nodes[node].incarnation;
         let delay = self.rng.disk.within(20, 3000) * MICROSECOND;
         let stores = &mut self.nodes[node].stores;
         let end = (self.now + delay).max(stores.last_end).max(stores.stalled_until);
         (stores.last_end, stores.begun) = (end, stores.begun + 1);
         let number = stores.begun;
-        stores.jobs.push_back(Job { number, life, volume, ticket, snapshot, operation });
-        self.at(end, Happening::StoreEnds { node, number });
+        stores.jobs.push_back(Job { number, incarnation, volume, ticket, snapshot, operation });
+        self.at(end, ScheduledEvent::StoreEnds { node, number });
     }
 
     pub(crate) fn on_store_end(&mut self, node: usize, number: u64) {
@@ -166,7 +166,7 @@ impl World {
     }
 
     fn finish_store(&mut self, node: usize, job: Job) {
-        let Job { life, volume, ticket, snapshot, operation, .. } = job;
+        let Job { incarnation, volume, ticket, snapshot, operation, .. } = job;
         let result = self.nodes[node].stores.apply(volume, snapshot, &operation);
         if let StoreOperation::Seal(_) = operation {
             self.on_snapshot_sealed(node, volume, snapshot);
@@ -174,7 +174,7 @@ impl World {
         if result.as_ref().is_err_and(|reason| reason != "no room") {
             self.fail("U2", format!("{}: {operation:?}: {result:?}", name(node)));
         }
-        if self.nodes[node].life == life {
+        if self.nodes[node].incarnation == incarnation {
             self.deliver(node, Event::Stored { ticket, result });
         }
     }
@@ -224,7 +224,7 @@ impl World {
                 };
                 let image = store.image(&self.nodes[node].disks[volume].view);
                 let blocks = 0..store.facts.sectors / BLOCK;
-                let counts = &mut |block| !self.oracle.spoiled[volume].contains(&block);
+                let counts = &mut |block| !self.oracle.corrupted[volume].contains(&block);
                 if let Some(block) = image.differs(&store.expected, blocks, counts) {
                     let saved = if store.saved.contains_key(&block) { "saved" } else { "not saved" };
                     let text = format!("{}: block {block} of snapshot {volume}.{}, {saved}", name(node), view.number);

@@ -13,7 +13,7 @@ use shimai::wire::command::{Command, Streams};
 use shimai::wire::framing::Features;
 use shimai::wire::packet::Packet;
 
-use crate::world::World;
+use crate::world::Simulation;
 
 /// The magic bytes of each header format, with the offset of the command field.
 const MAGICS: [(&[u8], usize); 3] =
@@ -29,33 +29,33 @@ type Parts = (Bytes, Option<Bytes>);
 
 /// The packet filter's rules, held packets and counters.
 #[derive(Debug)]
-pub(crate) struct Tap {
+pub(crate) struct PacketFilter {
     /// A mask applied to the features that both nodes offer.
     features: u32,
-    /// The senders and packet types to hold back until `let_go`.
-    pub(crate) held_back: Vec<(usize, Command)>,
+    /// The senders and packet types to hold back until `release_held`.
+    pub(crate) hold_rules: Vec<(usize, Command)>,
     /// Rewrite rules: the sender, a packet type, and its replacement, which has the same body.
-    pub(crate) renamed: Vec<(usize, Command, Command)>,
+    pub(crate) rewrites: Vec<(usize, Command, Command)>,
     /// True to set the dry-run flag in both nodes' handshakes.
     pub(crate) dry_run: bool,
-    kept: Vec<(SocketId, Parts)>,
+    held: Vec<(SocketId, Parts)>,
     sent: BTreeMap<(usize, u16), u64>,
 }
 
-impl Tap {
+impl PacketFilter {
     pub(crate) fn new(features: u32) -> Self {
         Self {
             features,
-            held_back: Vec::new(),
-            renamed: Vec::new(),
+            hold_rules: Vec::new(),
+            rewrites: Vec::new(),
             dry_run: false,
-            kept: Vec::new(),
+            held: Vec::new(),
             sent: BTreeMap::new(),
         }
     }
 
     /// Filters an outgoing packet. Returns the packet to send, or `None` if it is held back.
-    pub(crate) fn pass(&mut self, node: usize, socket: SocketId, parts: Parts) -> Option<Parts> {
+    pub(crate) fn filter(&mut self, node: usize, socket: SocketId, parts: Parts) -> Option<Parts> {
         let (mut head, payload) = parts;
         let Some(at) = MAGICS.iter().find(|(magic, _)| head.starts_with(magic)).map(|(_, at)| *at) else {
             return Some((head, payload));
@@ -73,12 +73,12 @@ impl Tap {
             let flags_at = if at == 6 { 16 } else { 8 } + PROTOCOL_FLAGS_AT;
             head = changed(&head, |bytes| bytes[flags_at + 3] |= DRY_RUN);
         }
-        if let Some((.., new)) = self.renamed.iter().find(|(by, old, _)| (*by, old.number()) == (node, command)) {
+        if let Some((.., new)) = self.rewrites.iter().find(|(by, old, _)| (*by, old.number()) == (node, command)) {
             let number = new.number().to_be_bytes();
             head = changed(&head, |bytes| bytes[at..at + 2].copy_from_slice(&number));
         }
-        if self.held_back.iter().any(|(by, it)| (*by, it.number()) == (node, command)) {
-            self.kept.push((socket, (head, payload)));
+        if self.hold_rules.iter().any(|(by, it)| (*by, it.number()) == (node, command)) {
+            self.held.push((socket, (head, payload)));
             return None;
         }
         Some((head, payload))
@@ -90,8 +90,8 @@ impl Tap {
     }
 
     /// Returns the number of held packets.
-    pub(crate) fn kept(&self) -> usize {
-        self.kept.len()
+    pub(crate) fn held(&self) -> usize {
+        self.held.len()
     }
 }
 
@@ -101,28 +101,28 @@ fn changed(head: &Bytes, change: impl FnOnce(&mut [u8])) -> Bytes {
     bytes.freeze()
 }
 
-impl World {
+impl Simulation {
     /// Sends the held packets, and stops holding packets back.
-    pub(crate) fn let_go(&mut self) {
-        self.tap.held_back.clear();
-        for (socket, parts) in std::mem::take(&mut self.tap.kept) {
-            self.put(socket, parts);
+    pub(crate) fn release_held(&mut self) {
+        self.filter.hold_rules.clear();
+        for (socket, parts) in std::mem::take(&mut self.filter.held) {
+            self.send_unfiltered(socket, parts);
         }
     }
 
     /// Drops the first held packet.
-    pub(crate) fn drop_first_kept(&mut self) {
-        self.tap.kept.remove(0);
+    pub(crate) fn drop_first_held(&mut self) {
+        self.filter.held.remove(0);
     }
 
     /// Drops all held packets, and stops holding packets back.
-    pub(crate) fn drop_kept(&mut self) {
-        self.tap.held_back.clear();
-        self.tap.kept.clear();
+    pub(crate) fn drop_held(&mut self) {
+        self.filter.hold_rules.clear();
+        self.filter.held.clear();
     }
 
     /// Injects a packet into a node's outgoing stream, without its state machine knowing.
-    pub(crate) fn slip_in(&mut self, node: usize, packet: &Packet) {
+    pub(crate) fn inject_packet(&mut self, node: usize, packet: &Packet) {
         let version = self.profile.peer.version_max;
         let is_meta = packet.command(version).is_some_and(|command| command.streams() == Streams::Meta);
         let Some((number, side)) = self.network.link_of(node, is_meta) else { return };
@@ -131,14 +131,14 @@ impl World {
         self.note(|| format!("{}: {packet:?} is slipped in", crate::profile::name(node)));
         if let Some(link) = self.network.links.get_mut(&number) {
             let end = &mut link.ends[side];
-            end.slipped_in += (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
+            end.injected_bytes += (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
             let socket = end.socket;
-            self.put(socket, (head.freeze(), payload));
+            self.send_unfiltered(socket, (head.freeze(), payload));
         }
     }
 
     /// Sends a packet to the network, bypassing the filter.
-    pub(crate) fn put(&mut self, socket: SocketId, (head, payload): Parts) {
+    pub(crate) fn send_unfiltered(&mut self, socket: SocketId, (head, payload): Parts) {
         let Some((link, side)) = self.network.find(socket) else { return };
         self.network.send(link, side, [Some(head), payload]);
         self.pump(link, side);

@@ -22,15 +22,15 @@ use crate::checkpoints::Checkpoints;
 use crate::client::Client;
 use crate::history::History;
 use crate::host::{Node, Process};
-use crate::laws::Watch;
+use crate::laws::InvariantState;
 use crate::laws::stale::Knowledge;
-use crate::machine::{Facts, facts};
+use crate::machine::{VolumeState, facts};
 use crate::network::Network;
 use crate::operator::Operator;
 use crate::oracle::Oracle;
 use crate::profile::{Fault, MICROSECOND, Profile, SECOND, name};
 use crate::rng::{Rng, mix};
-use crate::tap::Tap;
+use crate::tap::PacketFilter;
 
 /// Lines of the timeline that are kept.
 const TIMELINE_MAX: usize = 2_000_000;
@@ -43,7 +43,7 @@ pub(crate) const KINDS: [&str; 11] =
 
 /// A scheduled simulation event.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Happening {
+pub(crate) enum ScheduledEvent {
     DiskEnds {
         node: usize,
         device: usize,
@@ -57,7 +57,7 @@ pub(crate) enum Happening {
         node: usize,
     },
     /// An end that lingered is closed.
-    Lingered {
+    LingerTimeout {
         link: u64,
         side: usize,
     },
@@ -71,18 +71,18 @@ pub(crate) enum Happening {
         side: usize,
     },
     /// An end learns that its link is dead.
-    Notice {
+    LinkLossDetected {
         link: u64,
         side: usize,
     },
-    Dial {
+    Connect {
         node: usize,
-        life: u32,
+        incarnation: u32,
         peer: usize,
     },
-    DialFailed {
+    ConnectFailed {
         node: usize,
-        life: u32,
+        incarnation: u32,
         peer: usize,
     },
     StoreEnds {
@@ -91,37 +91,37 @@ pub(crate) enum Happening {
     },
     Measured {
         node: usize,
-        life: u32,
+        incarnation: u32,
         volume: usize,
     },
-    Remembered {
+    SizesRecorded {
         node: usize,
-        life: u32,
+        incarnation: u32,
         volume: usize,
         ticket: Ticket,
         sizes: RememberedSizes,
     },
     HandlerEnds {
         node: usize,
-        life: u32,
+        incarnation: u32,
         id: HandlerId,
         exit: Option<u8>,
     },
     Timer {
         node: usize,
-        life: u32,
+        incarnation: u32,
     },
     Burst {
         volume: usize,
     },
     /// An extra burst of requests, outside the regular schedule.
-    Stir {
+    ExtraBurst {
         volume: usize,
     },
-    Manage,
+    Operator,
     Fault(Fault),
     /// An extra fault, just after a state change.
-    Ambush(Fault),
+    TriggeredFault(Fault),
     PartitionEnds,
     PauseEnds {
         node: usize,
@@ -143,7 +143,7 @@ pub(crate) enum Happening {
     Fork,
 }
 
-impl Happening {
+impl ScheduledEvent {
     /// Returns the event's index in [`KINDS`].
     fn kind(&self) -> usize {
         match self {
@@ -151,11 +151,11 @@ impl Happening {
             Self::Arrival { .. } => 1,
             Self::Taken { .. } => 2,
             Self::Opened { .. } => 3,
-            Self::Notice { .. } => 4,
-            Self::Dial { .. } | Self::DialFailed { .. } => 5,
+            Self::LinkLossDetected { .. } => 4,
+            Self::Connect { .. } | Self::ConnectFailed { .. } => 5,
             Self::Timer { .. } => 6,
-            Self::Burst { .. } | Self::Stir { .. } => 7,
-            Self::Manage => 8,
+            Self::Burst { .. } | Self::ExtraBurst { .. } => 7,
+            Self::Operator => 8,
             Self::Check | Self::Fork => 9,
             _ => 10,
         }
@@ -163,44 +163,44 @@ impl Happening {
 }
 
 /// An event's position in the queue: its time, and a sequence number that breaks ties.
-pub(crate) type Place = (u64, u64);
+pub(crate) type QueuePosition = (u64, u64);
 
-/// A queue entry, ordered only by its `place`.
+/// A queue entry, ordered only by its `position`.
 #[derive(Debug)]
-struct Due {
-    place: Place,
-    happening: Happening,
+struct QueueEntry {
+    position: QueuePosition,
+    scheduled: ScheduledEvent,
 }
 
-impl PartialEq for Due {
+impl PartialEq for QueueEntry {
     fn eq(&self, other: &Self) -> bool {
-        self.place == other.place
+        self.position == other.position
     }
 }
 
-impl Eq for Due {}
+impl Eq for QueueEntry {}
 
-impl PartialOrd for Due {
+impl PartialOrd for QueueEntry {
     fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
         Some(self.cmp(other))
     }
 }
 
-impl Ord for Due {
+impl Ord for QueueEntry {
     fn cmp(&self, other: &Self) -> Ordering {
-        self.place.cmp(&other.place)
+        self.position.cmp(&other.position)
     }
 }
 
 /// An invariant violation: the invariant's name and a description.
 #[derive(Clone, Debug)]
 pub(crate) struct Failure {
-    pub(crate) law: &'static str,
+    pub(crate) invariant: &'static str,
     pub(crate) what: String,
 }
 
 /// Separate random streams, so that one component's draws do not affect another's.
-pub(crate) struct Streams {
+pub(crate) struct RngStreams {
     pub(crate) disk: Rng,
     pub(crate) wire: Rng,
     pub(crate) client: Rng,
@@ -211,27 +211,27 @@ pub(crate) struct Streams {
 }
 
 /// The complete state of one simulation run.
-pub(crate) struct World {
+pub(crate) struct Simulation {
     pub(crate) profile: Profile,
     pub(crate) layouts: Vec<Layout>,
     pub(crate) now: u64,
     /// All scheduled events except the timers of running processes, which are reset too often to queue.
-    queue: BinaryHeap<Reverse<Due>>,
+    queue: BinaryHeap<Reverse<QueueEntry>>,
     sequence: u64,
-    pub(crate) rng: Streams,
+    pub(crate) rng: RngStreams,
     pub(crate) nodes: [Node; 2],
     pub(crate) network: Network,
-    pub(crate) tap: Tap,
+    pub(crate) filter: PacketFilter,
     pub(crate) client: Client,
     pub(crate) operator: Operator,
     pub(crate) oracle: Oracle,
     /// The read history of each volume.
     pub(crate) histories: Vec<History>,
-    pub(crate) watch: Watch,
+    pub(crate) invariants: InvariantState,
     pub(crate) knowledge: Knowledge,
     pub(crate) checkpoints: Checkpoints,
-    pub(crate) healing: bool,
-    pub(crate) ambushes: u64,
+    pub(crate) is_recovering: bool,
+    pub(crate) triggered_faults: u64,
     pub(crate) failure: Option<Failure>,
     pub(crate) events: u64,
     pub(crate) counts: BTreeMap<String, u64>,
@@ -244,17 +244,17 @@ pub(crate) struct World {
     pub(crate) undo_replies: BTreeMap<u64, Vec<u8>>,
     pub(crate) next_command: u64,
     /// Replica actions that the cluster simulation has not yet forwarded to the managers.
-    pub(crate) said: Vec<(usize, Action)>,
+    pub(crate) pending_actions: Vec<(usize, Action)>,
     spins: u32,
     actions: Vec<Action>,
 }
 
 /// True if `action` is the log line of a state change.
 fn is_change(action: &Action) -> bool {
-    matches!(action, Action::Log { sentence, .. } if sentence.contains(" -> "))
+    matches!(action, Action::Log { sentence: message, .. } if message.contains(" -> "))
 }
 
-impl World {
+impl Simulation {
     pub(crate) fn new(profile: Profile, verbose: bool) -> Self {
         let base = Rng::new(mix(profile.seed ^ 0x5717_a015));
         let volumes = profile.device_bytes.len();
@@ -262,19 +262,19 @@ impl World {
         let nodes = [0, 1].map(|node| Node::new(&profile, node));
         Self {
             network: Network::new(profile.wire.clone()),
-            tap: Tap::new(profile.features),
+            filter: PacketFilter::new(profile.features),
             client: Client::new(volumes),
             operator: Operator::new(&profile),
             oracle: Oracle::new(volumes),
             histories: vec![History::default(); volumes],
             checkpoints: Checkpoints::default(),
-            watch: Watch::new(volumes, profile.born_in_sync),
+            invariants: InvariantState::new(volumes, profile.starts_in_sync),
             knowledge: Knowledge::new(volumes),
             layouts,
             now: 0,
             queue: BinaryHeap::new(),
             sequence: 0,
-            rng: Streams {
+            rng: RngStreams {
                 disk: base.fork(1),
                 wire: base.fork(2),
                 client: base.fork(3),
@@ -284,8 +284,8 @@ impl World {
                 nbd: base.fork(7),
             },
             nodes,
-            healing: false,
-            ambushes: 0,
+            is_recovering: false,
+            triggered_faults: 0,
             failure: None,
             events: 0,
             counts: BTreeMap::new(),
@@ -295,7 +295,7 @@ impl World {
             kinds: [0; KINDS.len()],
             undo_replies: BTreeMap::new(),
             next_command: 1,
-            said: Vec::new(),
+            pending_actions: Vec::new(),
             spins: 0,
             actions: Vec::new(),
             profile,
@@ -307,25 +307,25 @@ impl World {
     }
 
     /// Allocates the queue position for an event at `time`.
-    fn place(&mut self, time: u64) -> Place {
+    fn position(&mut self, time: u64) -> QueuePosition {
         self.sequence += 1;
         (time.max(self.now), self.sequence)
     }
 
-    pub(crate) fn at(&mut self, time: u64, happening: Happening) {
-        let place = self.place(time);
-        self.queue.push(Reverse(Due { place, happening }));
+    pub(crate) fn at(&mut self, time: u64, scheduled: ScheduledEvent) {
+        let position = self.position(time);
+        self.queue.push(Reverse(QueueEntry { position, scheduled }));
     }
 
-    pub(crate) fn after(&mut self, delay: u64, happening: Happening) {
-        self.at(self.now + delay, happening);
+    pub(crate) fn after(&mut self, delay: u64, scheduled: ScheduledEvent) {
+        self.at(self.now + delay, scheduled);
     }
 
-    pub(crate) fn fail(&mut self, law: &'static str, what: impl Into<String>) {
+    pub(crate) fn fail(&mut self, invariant: &'static str, what: impl Into<String>) {
         let what = what.into();
         if self.failure.is_none() {
-            self.note(|| format!("BROKEN {law}: {what}"));
-            self.failure = Some(Failure { law, what });
+            self.note(|| format!("BROKEN {invariant}: {what}"));
+            self.failure = Some(Failure { invariant, what });
         }
     }
 
@@ -360,7 +360,7 @@ impl World {
         self.nodes[node].process.as_ref().is_some_and(|process| process.paused.is_some())
     }
 
-    pub(crate) fn facts(&self, node: usize, volume: usize) -> Option<Facts> {
+    pub(crate) fn facts(&self, node: usize, volume: usize) -> Option<VolumeState> {
         self.nodes[node].process.as_ref().map(|process| process.facts[volume])
     }
 
@@ -370,64 +370,70 @@ impl World {
             return false;
         }
         let timers = [0, 1].map(|node| self.nodes[node].process.as_ref().and_then(|process| process.timer));
-        let first = self.queue.peek().map(|Reverse(due)| due.place);
-        let Some(place) = first.into_iter().chain(timers.into_iter().flatten()).min() else { return false };
-        let time = place.0;
+        let first = self.queue.peek().map(|Reverse(due)| due.position);
+        let Some(position) = first.into_iter().chain(timers.into_iter().flatten()).min() else { return false };
+        let time = position.0;
         if time > until {
             self.now = until;
             return false;
         }
-        let happening = match timers.iter().position(|&timer| timer == Some(place)) {
-            Some(node) => Happening::Timer { node, life: self.nodes[node].life },
+        let scheduled = match timers.iter().position(|&timer| timer == Some(position)) {
+            Some(node) => ScheduledEvent::Timer { node, incarnation: self.nodes[node].incarnation },
             None => match self.queue.pop() {
-                Some(Reverse(due)) => due.happening,
+                Some(Reverse(due)) => due.scheduled,
                 None => return false,
             },
         };
         self.spins = if time > self.now { 0 } else { self.spins + 1 };
         if self.spins > SPIN_MAX {
-            self.fail("L2", format!("{SPIN_MAX} events without time passing; the last is {happening:?}"));
+            self.fail("L2", format!("{SPIN_MAX} events without time passing; the last is {scheduled:?}"));
         }
         self.now = time;
         self.hash = mix(self.hash ^ time);
-        self.kinds[happening.kind()] += 1;
-        self.happen(happening);
+        self.kinds[scheduled.kind()] += 1;
+        self.dispatch(scheduled);
         true
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::DiskEnds { node, device, number } => self.on_disk_end(node, device, number),
-            Happening::StoreEnds { node, number } => self.on_store_end(node, number),
-            Happening::Arrival { link, side } => self.on_arrival(link, side),
-            Happening::LateBytes { node } => self.on_late_bytes(node),
-            Happening::Lingered { link, side } => self.on_lingered(link, side),
-            Happening::Taken { link, side } => self.on_taken(link, side),
-            Happening::Opened { link, side } => self.on_opened(link, side),
-            Happening::Notice { link, side } => self.on_notice(link, side),
-            Happening::Dial { node, life, peer } => self.on_dial(node, life, peer),
-            Happening::Measured { node, life, volume } => self.on_measure(node, life, volume),
-            Happening::Remembered { node, life, volume, ticket, sizes } => {
-                self.on_remembered(node, life, volume, ticket, sizes);
+    fn dispatch(&mut self, scheduled: ScheduledEvent) {
+        match scheduled {
+            ScheduledEvent::DiskEnds { node, device, number } => self.on_disk_end(node, device, number),
+            ScheduledEvent::StoreEnds { node, number } => self.on_store_end(node, number),
+            ScheduledEvent::Arrival { link, side } => self.on_arrival(link, side),
+            ScheduledEvent::LateBytes { node } => self.on_late_bytes(node),
+            ScheduledEvent::LingerTimeout { link, side } => self.on_linger_timeout(link, side),
+            ScheduledEvent::Taken { link, side } => self.on_taken(link, side),
+            ScheduledEvent::Opened { link, side } => self.on_opened(link, side),
+            ScheduledEvent::LinkLossDetected { link, side } => self.on_link_loss_detected(link, side),
+            ScheduledEvent::Connect { node, incarnation, peer } => self.on_connect(node, incarnation, peer),
+            ScheduledEvent::Measured { node, incarnation, volume } => self.on_measure(node, incarnation, volume),
+            ScheduledEvent::SizesRecorded { node, incarnation, volume, ticket, sizes } => {
+                self.on_sizes_recorded(node, incarnation, volume, ticket, sizes);
             }
-            Happening::HandlerEnds { node, life, id, exit } => self.on_handler_end(node, life, id, exit),
-            Happening::DialFailed { node, life, peer } => self.on_dial_failed(node, life, peer),
-            Happening::Timer { node, life } => self.on_timer(node, life),
-            Happening::Burst { volume } => self.on_burst(volume),
-            Happening::Stir { volume } => self.stir(volume),
-            Happening::Ambush(fault) => self.on_ambush(fault),
-            Happening::Manage => self.on_manage(),
-            Happening::Fault(fault) => self.on_fault(fault),
-            Happening::PartitionEnds => self.network.blocked = [false; 2],
-            Happening::PauseEnds { node } => self.resume(node),
-            Happening::SuspensionEnds { node } => _ = self.command(node, Command::ResumeIo),
-            Happening::DiskRepaired { node } => self.nodes[node].disks.iter_mut().for_each(|disk| disk.dead = false),
-            Happening::Resume { node, volume } => {
+            ScheduledEvent::HandlerEnds { node, incarnation, id, exit } => {
+                self.on_handler_end(node, incarnation, id, exit)
+            }
+            ScheduledEvent::ConnectFailed { node, incarnation, peer } => {
+                self.on_connect_failed(node, incarnation, peer)
+            }
+            ScheduledEvent::Timer { node, incarnation } => self.on_timer(node, incarnation),
+            ScheduledEvent::Burst { volume } => self.on_burst(volume),
+            ScheduledEvent::ExtraBurst { volume } => self.send_burst(volume),
+            ScheduledEvent::TriggeredFault(fault) => self.on_triggered_fault(fault),
+            ScheduledEvent::Operator => self.on_manage(),
+            ScheduledEvent::Fault(fault) => self.on_fault(fault),
+            ScheduledEvent::PartitionEnds => self.network.blocked = [false; 2],
+            ScheduledEvent::PauseEnds { node } => self.resume(node),
+            ScheduledEvent::SuspensionEnds { node } => _ = self.command(node, Command::ResumeIo),
+            ScheduledEvent::DiskRepaired { node } => {
+                self.nodes[node].disks.iter_mut().for_each(|disk| disk.dead = false)
+            }
+            ScheduledEvent::Resume { node, volume } => {
                 self.command(node, Command::ResumeSync { volume });
             }
-            Happening::Restart { node } => self.start(node),
-            Happening::Check => self.on_check(),
-            Happening::Fork => self.on_fork(),
+            ScheduledEvent::Restart { node } => self.start(node),
+            ScheduledEvent::Check => self.on_check(),
+            ScheduledEvent::Fork => self.on_fork(),
         }
     }
 
@@ -439,8 +445,8 @@ impl World {
         self.note(|| format!("{}: starts", name(node)));
         let volumes = self.volumes();
         let host = &mut self.nodes[node];
-        host.life += 1;
-        let resource = Resource::new(self.profile.settings(node, host.life));
+        host.incarnation += 1;
+        let resource = Resource::new(self.profile.settings(node, host.incarnation));
         host.process = Some(Process {
             facts: (0..volumes).map(|volume| facts(&resource, volume)).collect(),
             resource,
@@ -453,10 +459,10 @@ impl World {
             connections: BTreeMap::new(),
         });
         self.restore_known_generations(node);
-        self.watch.forget(node);
+        self.invariants.forget(node);
         self.operator.started(node);
         self.find_snapshots(node);
-        self.arm(node);
+        self.arm_timer(node);
     }
 
     /// Delivers an event to a node's state machine and performs its actions.
@@ -500,7 +506,7 @@ impl World {
         left.for_each(|action| self.perform(node, action));
         self.actions = actions;
         self.observe(node);
-        self.arm(node);
+        self.arm_timer(node);
     }
 
     /// Sends an admin command to a node and returns its ID, or `None` if the node is down. The reply comes later, or
@@ -512,9 +518,9 @@ impl World {
         self.note(|| format!("{}: {command:?}", name(node)));
         let id = CommandId(self.next_command);
         self.next_command += 1;
-        self.operator.asked(id, node, &command);
+        self.operator.record_command(id, node, &command);
         if let Command::Resize { volume, .. } = command {
-            self.watch.grows[volume] = true;
+            self.invariants.grows[volume] = true;
         }
         self.deliver(node, Event::Command { id, command });
         Some(id)
@@ -530,7 +536,7 @@ impl World {
         self.note(|| format!("{}: {request:?}", name(node)));
         let id = CommandId(self.next_command);
         self.next_command += 1;
-        self.operator.asked(id, node, &Command::Verify { volume, start: None, stop: None });
+        self.operator.record_command(id, node, &Command::Verify { volume, start: None, stop: None });
         let (clock, mut actions) = (self.nodes[node].clock.read(self.now), Vec::new());
         let process = self.nodes[node].process.as_mut().expect("it is up");
         process.resource.handle_difference_request(clock, id, volume, request, &mut actions);
@@ -539,7 +545,7 @@ impl World {
     }
 
     fn perform(&mut self, node: usize, action: Action) {
-        let is_said = matches!(
+        let is_forwarded = matches!(
             action,
             Action::TellLoss(_)
                 | Action::TellReturn { .. }
@@ -547,8 +553,8 @@ impl World {
                 | Action::Answer { .. }
                 | Action::Reply { .. }
         );
-        if is_said && self.profile.is_managed {
-            self.said.push((node, action.clone()));
+        if is_forwarded && self.profile.is_managed {
+            self.pending_actions.push((node, action.clone()));
         }
         match action {
             Action::Disk { volume, ticket, operation } => self.begin_disk(node, volume, ticket, operation),
@@ -561,22 +567,22 @@ impl World {
             | Action::TellOvertaken { .. } => {}
             Action::ReleaseDisk { volume } => self.release_disk(node, volume),
             Action::Measure { volume } => {
-                let life = self.nodes[node].life;
-                self.after(0, Happening::Measured { node, life, volume });
+                let incarnation = self.nodes[node].incarnation;
+                self.after(0, ScheduledEvent::Measured { node, incarnation, volume });
             }
             Action::Remember { volume, ticket, sizes } => {
-                let life = self.nodes[node].life;
+                let incarnation = self.nodes[node].incarnation;
                 let delay = self.rng.disk.spread(100 * MICROSECOND, 10_000 * MICROSECOND);
                 if self.rng.disk.coin() {
                     // Record the sizes before the completion. Otherwise, they are lost if the process dies first.
-                    self.nodes[node].remembered[volume] = Some(sizes);
+                    self.nodes[node].recorded_sizes[volume] = Some(sizes);
                 }
-                self.after(delay, Happening::Remembered { node, life, volume, ticket, sizes });
+                self.after(delay, ScheduledEvent::SizesRecorded { node, incarnation, volume, ticket, sizes });
             }
             Action::Dial { peer } => {
-                let life = self.nodes[node].life;
+                let incarnation = self.nodes[node].incarnation;
                 let delay = self.rng.wire.spread(50 * MICROSECOND, 3 * self.profile.wire.latency_max);
-                self.after(delay, Happening::Dial { node, life, peer });
+                self.after(delay, ScheduledEvent::Connect { node, incarnation, peer });
             }
             Action::Send { socket, head, payload } => self.send(socket, head, payload),
             Action::Throttle { socket, stop } => self.throttle(socket, stop),
@@ -588,7 +594,7 @@ impl World {
             Action::Reply { id, result } => self.on_reply(node, id, result),
             Action::Answer { id, result } => {
                 self.note(|| format!("{}: answers {result:?}", name(node)));
-                if let Err(text) = self.operator.answered(id, result.is_ok()) {
+                if let Err(text) = self.operator.record_result(id, result.is_ok()) {
                     self.fail("R1", text);
                 }
             }
@@ -596,41 +602,41 @@ impl World {
             Action::RunHandler { id, handler, .. } => {
                 self.note(|| format!("{}: runs {}", name(node), handler.name()));
                 let exit = if handler == Handler::FencePeer { self.profile.fence_exit } else { Some(0) };
-                let life = self.nodes[node].life;
+                let incarnation = self.nodes[node].incarnation;
                 let delay = self.rng.wire.spread(1000 * MICROSECOND, 1_000_000 * MICROSECOND);
                 let delay = self.profile.handler_time.unwrap_or(delay);
-                self.after(delay, Happening::HandlerEnds { node, life, id, exit });
+                self.after(delay, ScheduledEvent::HandlerEnds { node, incarnation, id, exit });
             }
-            Action::Log { level, sentence } => {
-                self.watch.has_warned[node] |= sentence.ends_with("an acknowledged write may be lost");
-                self.note(|| format!("{}: [{level:?}] {sentence}", name(node)));
+            Action::Log { level, sentence: message } => {
+                self.invariants.has_warned[node] |= message.ends_with("an acknowledged write may be lost");
+                self.note(|| format!("{}: [{level:?}] {message}", name(node)));
             }
         }
     }
 
-    fn arm(&mut self, node: usize) {
+    fn arm_timer(&mut self, node: usize) {
         let now = self.now;
         let host = &self.nodes[node];
         let due = host.process.as_ref().and_then(|process| process.resource.next_deadline());
         let due = due.map(|instant| host.clock.when(instant).max(now));
         let Some(process) = host.process.as_ref() else { return };
-        if process.timer.is_some() && process.timer.map(|place| place.0) == due {
+        if process.timer.is_some() && process.timer.map(|position| position.0) == due {
             return;
         }
-        let timer = due.map(|due| self.place(due));
+        let timer = due.map(|due| self.position(due));
         if let Some(process) = self.nodes[node].process.as_mut() {
             process.timer = timer;
         }
     }
 
     /// Moves a dead process's timer into the queue, where it fires without effect.
-    pub(crate) fn leave_timer(&mut self, node: usize, timer: Option<Place>) {
-        let happening = Happening::Timer { node, life: self.nodes[node].life };
-        self.queue.extend(timer.map(|place| Reverse(Due { place, happening })));
+    pub(crate) fn orphan_timer(&mut self, node: usize, timer: Option<QueuePosition>) {
+        let scheduled = ScheduledEvent::Timer { node, incarnation: self.nodes[node].incarnation };
+        self.queue.extend(timer.map(|position| Reverse(QueueEntry { position, scheduled })));
     }
 
-    fn on_timer(&mut self, node: usize, life: u32) {
-        if self.nodes[node].life == life {
+    fn on_timer(&mut self, node: usize, incarnation: u32) {
+        if self.nodes[node].incarnation == incarnation {
             if let Some(process) = self.nodes[node].process.as_mut() {
                 process.timer = None;
             }

@@ -26,7 +26,7 @@ impl Zone {
 }
 
 /// Returns two zones that make the history non-linearizable, if any.
-pub(crate) fn contradiction(mut zones: Vec<Zone>) -> Option<(Zone, Zone)> {
+pub(crate) fn find_conflict(mut zones: Vec<Zone>) -> Option<(Zone, Zone)> {
     zones.sort_by_key(|zone| zone.first_end.min(zone.last_begin));
     let forward: Vec<Zone> = zones.iter().copied().filter(|zone| zone.first_end < zone.last_begin).collect();
     let overlap = forward.windows(2).find(|pair| pair[1].first_end < pair[0].last_begin).map(|pair| (pair[0], pair[1]));

@@ -8,12 +8,12 @@ use crate::repository::{root, sources};
 fn the_readme_names_every_page() {
     let readme = fs::read_to_string(root().join("README.md")).expect("there is one");
     let pages: Vec<String> = sources("docs", "md").into_iter().map(|(path, _)| path).collect();
-    assert_eq!(unnamed(&pages, &readme), Vec::<&String>::new());
-    assert_eq!(unnamed(&["docs/new.md".into()], &readme), ["docs/new.md"]);
+    assert_eq!(unlinked(&pages, &readme), Vec::<&String>::new());
+    assert_eq!(unlinked(&["docs/new.md".into()], &readme), ["docs/new.md"]);
 }
 
 /// Returns the pages that `readme` does not link to.
-fn unnamed<'a>(pages: &'a [String], readme: &str) -> Vec<&'a String> {
+fn unlinked<'a>(pages: &'a [String], readme: &str) -> Vec<&'a String> {
     pages.iter().filter(|page| !readme.contains(&format!("({page})"))).collect()
 }
 

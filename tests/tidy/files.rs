@@ -2,7 +2,7 @@
 //!
 //! Forbidden words are put together from halves, so that this file passes too.
 
-use crate::repository::{Fault, assert_clean, fault, lines, product_sources, sources};
+use crate::repository::{Violation, assert_clean, lines, product_sources, sources, violation};
 use crate::rust_text::{code_of, has_word, without_strings};
 
 /// Strings that must not appear anywhere in the repository.
@@ -32,19 +32,19 @@ fn no_file_contains_a_forbidden_word() {
 
 #[test]
 fn no_rust_file_exceeds_the_line_limit() {
-    assert_clean(sources("", "rs"), length);
+    assert_clean(sources("", "rs"), file_length);
 }
 
 #[test]
 fn every_source_file_starts_with_a_module_comment() {
-    assert_clean(product_sources(), opening);
+    assert_clean(product_sources(), module_comment);
 }
 
 #[test]
 fn planted_unsafe_code_is_caught() {
-    let planted = format!("//! Words.\nfn f() {{ {} {{ g() }} }}\n", concat!("un", "safe"));
-    assert_eq!(lines(unsafe_code("src/wire/mod.rs", &planted)), [2]);
-    assert_eq!(unsafe_code("crates/io/src/ring.rs", &planted), []);
+    let sample = format!("//! Words.\nfn f() {{ {} {{ g() }} }}\n", concat!("un", "safe"));
+    assert_eq!(lines(unsafe_code("src/wire/mod.rs", &sample)), [2]);
+    assert_eq!(unsafe_code("crates/io/src/ring.rs", &sample), []);
     assert_eq!(unsafe_code("src/lib.rs", "#![deny(unsafe_code)]\n"), []);
 }
 
@@ -58,47 +58,47 @@ fn planted_words_are_caught() {
 
 #[test]
 fn a_planted_long_file_is_caught() {
-    assert_eq!(length("src/a.rs", &"x\n".repeat(LINES_MAX)), []);
-    assert_eq!(lines(length("src/a.rs", &"x\n".repeat(LINES_MAX + 1))), [LINES_MAX + 1]);
+    assert_eq!(file_length("src/a.rs", &"x\n".repeat(LINES_MAX)), []);
+    assert_eq!(lines(file_length("src/a.rs", &"x\n".repeat(LINES_MAX + 1))), [LINES_MAX + 1]);
 }
 
 #[test]
 fn missing_module_comment_is_detected() {
-    assert_eq!(opening("src/a.rs", "//! What it is.\n"), []);
-    assert_eq!(lines(opening("src/a.rs", "use std::fmt;\n")), [1]);
+    assert_eq!(module_comment("src/a.rs", "//! What it is.\n"), []);
+    assert_eq!(lines(module_comment("src/a.rs", "use std::fmt;\n")), [1]);
 }
 
 /// The keyword outside `crates/io`.
-fn unsafe_code(path: &str, text: &str) -> Vec<Fault> {
+fn unsafe_code(path: &str, text: &str) -> Vec<Violation> {
     if path.starts_with("crates/io/src/") {
         return Vec::new();
     }
     let keyword = concat!("un", "safe");
     let code = code_of(text);
     let hits = code.lines().enumerate().filter(|(_, line)| has_word(&without_strings(line), keyword));
-    hits.map(|(number, _)| fault(path, number + 1, format!("`{keyword}` outside crates/io"))).collect()
+    hits.map(|(number, _)| violation(path, number + 1, format!("`{keyword}` outside crates/io"))).collect()
 }
 
-fn forbidden_words(path: &str, text: &str) -> Vec<Fault> {
-    let mut faults = Vec::new();
+fn forbidden_words(path: &str, text: &str) -> Vec<Violation> {
+    let mut violations = Vec::new();
     for (number, line) in text.lines().enumerate() {
         for word in FORBIDDEN {
             if has_word(line, word) {
-                faults.push(fault(path, number + 1, format!("`{word}`")));
+                violations.push(violation(path, number + 1, format!("`{word}`")));
             }
         }
     }
-    faults
+    violations
 }
 
-fn length(path: &str, text: &str) -> Vec<Fault> {
+fn file_length(path: &str, text: &str) -> Vec<Violation> {
     let count = text.lines().count();
     if count <= LINES_MAX {
         return Vec::new();
     }
-    vec![fault(path, count, format!("{count} lines; a second noun is hiding in a file past {LINES_MAX}"))]
+    vec![violation(path, count, format!("{count} lines; a second noun is hiding in a file past {LINES_MAX}"))]
 }
 
-fn opening(path: &str, text: &str) -> Vec<Fault> {
-    if text.starts_with("//!") { Vec::new() } else { vec![fault(path, 1, "does not begin with `//!`".into())] }
+fn module_comment(path: &str, text: &str) -> Vec<Violation> {
+    if text.starts_with("//!") { Vec::new() } else { vec![violation(path, 1, "does not begin with `//!`".into())] }
 }

@@ -2,7 +2,7 @@
 
 use std::fs;
 
-use crate::repository::{Fault, assert_clean, fault, folder_of, lines, product_sources, root, sources};
+use crate::repository::{Violation, assert_clean, lines, product_sources, root, sources, top_module_of, violation};
 use crate::rust_text::{code_of, has_word, imports, without_strings, without_tests};
 
 /// The modules that may not use clocks, files, sockets, threads, processes, async or randomness.
@@ -76,7 +76,7 @@ fn pure_modules_use_no_io_clock_or_randomness() {
 #[test]
 fn everything_allowed_in_pure_code_is_used() {
     let files = product_sources();
-    let is_pure = |path: &str| folder_of(path).is_some_and(|folder| PURE.contains(&folder));
+    let is_pure = |path: &str| top_module_of(path).is_some_and(|module_name| PURE.contains(&module_name));
     let pure: Vec<String> = files.iter().filter(|(path, _)| is_pure(path)).map(|(_, text)| code_of(text)).collect();
     for name in PURE_CRATES {
         assert!(pure.iter().any(|code| has_word(code, &format!("{name}::"))), "no pure folder uses {name}");
@@ -96,7 +96,7 @@ fn a_planted_clock_in_pure_code_is_caught() {
     assert_eq!(lines(impurities("src/replica/peer.rs", clock)), [2]);
     assert_eq!(lines(impurities("src/wire/mod.rs", "use std::{fmt, net::IpAddr};\n")), [1]);
     assert_eq!(impurities("src/engine/resource.rs", clock), []);
-    let planted = [
+    let sample = [
         "use tokio::time;",
         "use tokio_uring::fs::File;",
         "use io_uring::IoUring;",
@@ -112,9 +112,12 @@ fn a_planted_clock_in_pure_code_is_caught() {
         "let later = async move { 1 };",
         "let now = later.await;",
     ];
-    for line in planted {
-        let faults = impurities("src/replica/peer.rs", &format!("//! Words.\n{line}\n"));
-        assert!(!faults.is_empty() && faults.iter().all(|fault| fault.line == 2), "{line}: {faults:?}");
+    for line in sample {
+        let violations = impurities("src/replica/peer.rs", &format!("//! Words.\n{line}\n"));
+        assert!(
+            !violations.is_empty() && violations.iter().all(|violation| violation.line == 2),
+            "{line}: {violations:?}"
+        );
         assert_eq!(impurities(PURE_EXCEPTION, line), [], "the exception");
     }
     let group = "//! Words.\nuse std::{\n    collections::BTreeMap,\n    fmt,\n    sync::{\n        Arc,\n        RwLock,\n    },\n    fs,\n};\n";
@@ -127,34 +130,34 @@ fn a_planted_clock_in_pure_code_is_caught() {
 }
 
 /// Returns the forbidden imports and words in a pure module's file. Test modules are exempt.
-fn impurities(path: &str, text: &str) -> Vec<Fault> {
-    let is_pure = folder_of(path).is_some_and(|folder| PURE.contains(&folder));
+fn impurities(path: &str, text: &str) -> Vec<Violation> {
+    let is_pure = top_module_of(path).is_some_and(|module_name| PURE.contains(&module_name));
     if !is_pure || path == PURE_EXCEPTION || path.ends_with("/tests.rs") || path.contains("/tests/") {
         return Vec::new();
     }
     let code = code_of(text);
     let code = without_tests(&code);
-    let mut faults = Vec::new();
+    let mut violations = Vec::new();
     for import in imports(code, "std::") {
         if !PURE_STD.iter().any(|module| import.is_in(module)) {
-            faults.push(fault(path, import.line, format!("`std::{}` in a pure folder", import.path)));
+            violations.push(violation(path, import.line, format!("`std::{}` in a pure folder", import.path)));
         }
     }
     let foreign: Vec<&String> = dependencies().iter().filter(|name| !PURE_CRATES.contains(&name.as_str())).collect();
     for (number, line) in code.lines().enumerate() {
         let plain = without_strings(line);
         let of_others = foreign.iter().filter(|name| has_word(&plain, &format!("{name}::")));
-        faults.extend(of_others.map(|name| fault(path, number + 1, format!("`{name}` in a pure folder"))));
+        violations.extend(of_others.map(|name| violation(path, number + 1, format!("`{name}` in a pure folder"))));
         let words = IMPURE_WORDS.iter().filter(|(word, _)| has_word(&plain, word));
-        faults.extend(
-            words.map(|(word, instead)| fault(path, number + 1, format!("`{word}` in a pure folder: {instead}"))),
+        violations.extend(
+            words.map(|(word, instead)| violation(path, number + 1, format!("`{word}` in a pure folder: {instead}"))),
         );
         if has_word(&plain, "std as") {
-            faults.push(fault(path, number + 1, "the standard library goes by no other name".into()));
+            violations.push(violation(path, number + 1, "the standard library goes by no other name".into()));
         }
     }
-    faults.sort_by_key(|fault| fault.line);
-    faults
+    violations.sort_by_key(|violation| violation.line);
+    violations
 }
 
 /// The outside dependencies of all packages, as they are spelled in code.

@@ -9,31 +9,31 @@ const SKIPPED: &[&str] = &["target", ".git", "fuzz/target", "fuzz/corpus", "fuzz
 
 /// One violation of a rule, with its location.
 #[derive(Debug, PartialEq, Eq)]
-pub(crate) struct Fault {
+pub(crate) struct Violation {
     pub(crate) path: String,
     pub(crate) line: usize,
     pub(crate) what: String,
 }
 
-impl fmt::Display for Fault {
+impl fmt::Display for Violation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}:{}: {}", self.path, self.line, self.what)
     }
 }
 
-pub(crate) fn fault(path: &str, line: usize, what: String) -> Fault {
-    Fault { path: path.into(), line, what }
+pub(crate) fn violation(path: &str, line: usize, what: String) -> Violation {
+    Violation { path: path.into(), line, what }
 }
 
-pub(crate) fn lines(faults: Vec<Fault>) -> Vec<usize> {
-    faults.into_iter().map(|fault| fault.line).collect()
+pub(crate) fn lines(violations: Vec<Violation>) -> Vec<usize> {
+    violations.into_iter().map(|violation| violation.line).collect()
 }
 
-pub(crate) fn assert_clean(files: Vec<(String, String)>, rule: fn(&str, &str) -> Vec<Fault>) {
+pub(crate) fn assert_clean(files: Vec<(String, String)>, rule: fn(&str, &str) -> Vec<Violation>) {
     assert!(!files.is_empty(), "there is nothing to look at");
-    let faults: Vec<String> =
-        files.iter().flat_map(|(path, text)| rule(path, text)).map(|fault| fault.to_string()).collect();
-    assert!(faults.is_empty(), "\n{}\n", faults.join("\n"));
+    let violations: Vec<String> =
+        files.iter().flat_map(|(path, text)| rule(path, text)).map(|violation| violation.to_string()).collect();
+    assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
 }
 
 /// Returns the repository root. It is read at run time, so that a build shared by two clones checks the right one.
@@ -41,12 +41,12 @@ pub(crate) fn root() -> PathBuf {
     std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo says where the package is").into()
 }
 
-/// Returns the path and text of every text file under `folder` with `extension`, or of all if that is empty.
-pub(crate) fn sources(folder: &str, extension: &str) -> Vec<(String, String)> {
+/// Returns the path and text of every text file under `dir` with `extension`, or of all if that is empty.
+pub(crate) fn sources(dir: &str, extension: &str) -> Vec<(String, String)> {
     let mut files = Vec::new();
-    let mut folders = vec![root().join(folder)];
-    while let Some(folder) = folders.pop() {
-        for entry in fs::read_dir(&folder).expect("the repository can be read") {
+    let mut dirs = vec![root().join(dir)];
+    while let Some(dir) = dirs.pop() {
+        for entry in fs::read_dir(&dir).expect("the repository can be read") {
             let path = entry.expect("the folder can be read").path();
             let name = relative(&path);
             let is_link = path.is_symlink();
@@ -54,7 +54,7 @@ pub(crate) fn sources(folder: &str, extension: &str) -> Vec<(String, String)> {
                 continue;
             }
             if path.is_dir() {
-                folders.push(path);
+                dirs.push(path);
             } else if extension.is_empty() || path.extension().is_some_and(|found| found == extension) {
                 // Skip files that are not UTF-8. They are binary test data.
                 files.extend(fs::read_to_string(&path).ok().map(|text| (name, text)));
@@ -75,14 +75,14 @@ pub(crate) fn product_sources() -> Vec<(String, String)> {
 }
 
 /// The top-level module of a file: `wire` for `src/wire/data.rs` and `src/wire.rs`, `io` for `crates/io/src/tcp.rs`.
-pub(crate) fn folder_of(path: &str) -> Option<&str> {
+pub(crate) fn top_module_of(path: &str) -> Option<&str> {
     let inside = path.strip_prefix("src/").or_else(|| path.strip_prefix("crates/"))?;
-    let folder = inside.split('/').next()?.trim_end_matches(".rs");
-    (folder != "lib").then_some(folder)
+    let dir = inside.split('/').next()?.trim_end_matches(".rs");
+    (dir != "lib").then_some(dir)
 }
 
 /// The names of all top-level modules.
-pub(crate) fn folders_of_src() -> Vec<String> {
+pub(crate) fn top_modules() -> Vec<String> {
     let entries =
         ["src", "crates"].into_iter().flat_map(|it| fs::read_dir(root().join(it)).expect("the directory exists"));
     entries

@@ -9,7 +9,7 @@ pub(crate) struct Import {
 }
 
 impl Import {
-    pub(crate) fn folder(&self) -> &str {
+    pub(crate) fn top_module(&self) -> &str {
         self.path.split("::").next().unwrap_or_default()
     }
 

@@ -69,11 +69,10 @@ fn check_callers() -> Result<()> {
     let directory = Path::new("target/compat/callers");
     extract(directory, &["benches", "fuzz/src", "fuzz/fuzz_targets", "tests"])?;
     let mut manifest = CALLERS_MANIFEST.to_owned();
-    for (table, folder, extra) in
-        [("bin", "fuzz/fuzz_targets", "bench = false"), ("bench", "benches", "harness = false")]
+    for (table, dir, extra) in [("bin", "fuzz/fuzz_targets", "bench = false"), ("bench", "benches", "harness = false")]
     {
-        for name in target_names(&directory.join(folder))?.iter().filter(|name| *name != USES_PRIVATE_FILE) {
-            writeln!(manifest, "\n[[{table}]]\nname = \"{name}\"\npath = \"{folder}/{name}.rs\"\n{extra}")?;
+        for name in target_names(&directory.join(dir))?.iter().filter(|name| *name != USES_PRIVATE_FILE) {
+            writeln!(manifest, "\n[[{table}]]\nname = \"{name}\"\npath = \"{dir}/{name}.rs\"\n{extra}")?;
         }
     }
     // With the workspace's profiles and versions, cargo reuses the dependencies that are compiled already.

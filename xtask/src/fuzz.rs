@@ -21,7 +21,7 @@ use crate::{packages, seeds};
 pub(crate) const TRIPLE: &str =
     if cfg!(target_arch = "aarch64") { "aarch64-unknown-linux-gnu" } else { "x86_64-unknown-linux-gnu" };
 /// The size limit of one target's saved corpus before compression. The shortest inputs are kept.
-const KEPT_BYTES_MAX: u64 = 128 << 10;
+const CORPUS_BYTES_MAX: u64 = 128 << 10;
 const INPUT_LIMIT: &str = "-max_len=32768";
 
 pub(crate) fn fuzz() -> Result<()> {
@@ -43,7 +43,7 @@ pub(crate) fn fuzz() -> Result<()> {
     println!("| target | seconds | executions | a second | edges reached |\n|---|---|---|---|---|");
     let waiting = Mutex::new(targets.iter());
     let next = || waiting.lock().unwrap_or_else(PoisonError::into_inner).next();
-    let work = || std::iter::from_fn(next).filter_map(|target| exercise(target, seconds).err()).collect::<Vec<_>>();
+    let work = || std::iter::from_fn(next).filter_map(|target| fuzz_target(target, seconds).err()).collect::<Vec<_>>();
     let failures: Vec<String> = std::thread::scope(|scope| {
         let processors = std::thread::available_parallelism().map_or(1, usize::from);
         let workers: Vec<_> = (0..processors).map(|_| scope.spawn(work)).collect();
@@ -54,25 +54,26 @@ pub(crate) fn fuzz() -> Result<()> {
     Ok(())
 }
 
-fn targets(folder: &Path) -> Result<Vec<String>> {
-    let files = seeds::files(folder, "rs").with_context(|| format!("there are no fuzz targets in {folder:?}"))?;
-    ensure!(!files.is_empty(), "there are no fuzz targets in {folder:?}");
+fn targets(dir: &Path) -> Result<Vec<String>> {
+    let files = seeds::files(dir, "rs").with_context(|| format!("there are no fuzz targets in {dir:?}"))?;
+    ensure!(!files.is_empty(), "there are no fuzz targets in {dir:?}");
     Ok(files.iter().filter_map(|path| Some(path.file_stem()?.to_string_lossy().into_owned())).collect())
 }
 
 /// Fuzzes one target from its saved corpus, prints its table row, and saves the new corpus.
-fn exercise(target: &str, seconds: u64) -> Result<()> {
-    let (corpus, kept) = (format!("{}/{target}", seeds::CORPUS), format!("fuzz/corpora/{target}.tar.gz"));
+fn fuzz_target(target: &str, seconds: u64) -> Result<()> {
+    let (corpus, saved) = (format!("{}/{target}", seeds::CORPUS), format!("fuzz/corpora/{target}.tar.gz"));
     fs::create_dir_all(&corpus)?;
-    if Path::new(&kept).exists() {
-        run(Command::new("tar").args(["-xzf", &kept, "-C", &corpus]))?;
+    if Path::new(&saved).exists() {
+        run(Command::new("tar").args(["-xzf", &saved, "-C", &corpus]))?;
     }
     let arguments =
         [corpus.clone(), format!("-max_total_time={seconds}"), format!("-dict=fuzz/dictionaries/{target}.dict")];
-    let said = libfuzzer(target, &arguments)?;
-    let (executions, edges) = figures(&said).with_context(|| format!("{target} has not told its figures"))?;
+    let stderr = libfuzzer(target, &arguments)?;
+    let (executions, edges) =
+        parse_statistics(&stderr).with_context(|| format!("{target} has not told its figures"))?;
     println!("| `{target}` | {seconds} | {executions} | {} | {edges} |", executions / seconds);
-    keep(target, &corpus, &kept)
+    save_corpus(target, &corpus, &saved)
 }
 
 /// Runs a fuzz target and returns its standard error. Fails if the fuzzer found a problem.
@@ -82,24 +83,24 @@ fn libfuzzer(target: &str, arguments: &[String]) -> Result<String> {
     let mut command = Command::new(format!("fuzz/target/{TRIPLE}/release/{target}"));
     command.args(arguments).args([INPUT_LIMIT, "-timeout=60", &format!("-artifact_prefix={artifacts}")]);
     let output = command.output().with_context(|| format!("cannot run {command:?}"))?;
-    let said = String::from_utf8_lossy(&output.stderr).into_owned();
+    let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
     if !output.status.success() {
         let log = format!("{artifacts}log");
-        fs::write(&log, said)?;
+        fs::write(&log, stderr)?;
         bail!("{target} has ended with {}; {log} says why, and names the input", output.status);
     }
-    Ok(said)
+    Ok(stderr)
 }
 
 /// Parses the executions and edges from the line `#1234 DONE cov: 56 ...`.
-fn figures(said: &str) -> Option<(u64, u64)> {
-    said.lines().rev().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
+fn parse_statistics(stderr: &str) -> Option<(u64, u64)> {
+    stderr.lines().rev().find_map(|line| match line.split_whitespace().collect::<Vec<_>>()[..] {
         [count, "DONE", "cov:", edges, ..] => Some((count.strip_prefix('#')?.parse().ok()?, edges.parse().ok()?)),
         _ => None,
     })
 }
 
-fn keep(target: &str, corpus: &str, kept: &str) -> Result<()> {
+fn save_corpus(target: &str, corpus: &str, saved: &str) -> Result<()> {
     let fewest = format!("{corpus}.fewest");
     let _ = fs::remove_dir_all(&fewest);
     fs::create_dir_all(&fewest)?;
@@ -113,13 +114,13 @@ fn keep(target: &str, corpus: &str, kept: &str) -> Result<()> {
     let mut bytes = 0;
     for (length, path) in inputs {
         bytes += length;
-        if bytes > KEPT_BYTES_MAX {
+        if bytes > CORPUS_BYTES_MAX {
             fs::remove_file(path)?;
         }
     }
     fs::create_dir_all("fuzz/corpora")?;
     let anonymous = ["--sort=name", "--mtime=@0", "--owner=0", "--group=0", "--numeric-owner"];
-    run(Command::new("tar").args(anonymous).args(["-czf", kept, "-C", &fewest, "."]))?;
+    run(Command::new("tar").args(anonymous).args(["-czf", saved, "-C", &fewest, "."]))?;
     Ok(fs::remove_dir_all(&fewest)?)
 }
 
@@ -134,9 +135,9 @@ mod tests {
 
     #[test]
     fn only_a_run_that_has_come_to_its_end_has_figures() {
-        let begun = "#2\tINITED cov: 5 ft: 6 corp: 1/1b exec/s: 0 rss: 30Mb\n";
-        assert_eq!(figures(begun), None);
-        let ended = format!("{begun}#900\tDONE   cov: 71 ft: 80 corp: 9/40b\nDone 900 runs in 2 second(s)\n");
-        assert_eq!(figures(&ended), Some((900, 71)));
+        let started_at = "#2\tINITED cov: 5 ft: 6 corp: 1/1b exec/s: 0 rss: 30Mb\n";
+        assert_eq!(parse_statistics(started_at), None);
+        let ended = format!("{started_at}#900\tDONE   cov: 71 ft: 80 corp: 9/40b\nDone 900 runs in 2 second(s)\n");
+        assert_eq!(parse_statistics(&ended), Some((900, 71)));
     }
 }

@@ -48,47 +48,47 @@ fn main() -> ExitCode {
     }
 }
 
-fn dispatch(words: &[&str]) -> Result<()> {
+fn dispatch(arguments: &[&str]) -> Result<()> {
     run::enter_workspace()?;
-    match understand(words)? {
-        Order::Run(plan) => plan.run()?,
-        Order::Messages => messages::update()?,
-        Order::Steps => steps::print(),
+    match parse_arguments(arguments)? {
+        Invocation::Run(plan) => plan.run()?,
+        Invocation::Messages => messages::update()?,
+        Invocation::Steps => steps::print(),
     }
     Ok(())
 }
 
 /// A parsed command line.
-enum Order {
+enum Invocation {
     Run(Plan<'static>),
     Messages,
     Steps,
 }
 
-fn understand(words: &[&str]) -> Result<Order> {
-    let plan = match words {
-        ["quick", names @ ..] => Plan::of("quick", tiers::QUICK, names, AfterFailure::Stop),
+fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
+    let plan = match arguments {
+        ["quick", names @ ..] => Plan::parse("quick", tiers::QUICK, names, AfterFailure::Stop),
         ["test", names @ ..] => {
-            Ok(Plan::of("test", tiers::TEST, names, AfterFailure::Stop)?.with_rotation(rotation(names)?))
+            Ok(Plan::parse("test", tiers::TEST, names, AfterFailure::Stop)?.with_rotation(rotation(names)?))
         }
-        ["full", names @ ..] => Plan::of("full", steps::FULL, names, AfterFailure::GoOn),
-        ["bench", names @ ..] => Plan::of("bench", steps::BENCH, names, AfterFailure::GoOn),
-        ["dist", names @ ..] => Plan::of("dist", steps::DIST, names, AfterFailure::Stop),
-        ["interop"] => Plan::of("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
-        ["mutants"] => return understand(&["full", "mutants"]),
-        ["torture"] => return understand(&["full", "packages", "torture", "kernel-torture"]),
-        ["messages"] => return Ok(Order::Messages),
-        ["steps"] => return Ok(Order::Steps),
+        ["full", names @ ..] => Plan::parse("full", steps::FULL, names, AfterFailure::Continue),
+        ["bench", names @ ..] => Plan::parse("bench", steps::BENCH, names, AfterFailure::Continue),
+        ["dist", names @ ..] => Plan::parse("dist", steps::DIST, names, AfterFailure::Stop),
+        ["interop"] => Plan::parse("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
+        ["mutants"] => return parse_arguments(&["full", "mutants"]),
+        ["torture"] => return parse_arguments(&["full", "packages", "torture", "kernel-torture"]),
+        ["messages"] => return Ok(Invocation::Messages),
+        ["steps"] => return Ok(Invocation::Steps),
         _ => bail!("no such command\n{USAGE}"),
     };
-    plan.map(Order::Run)
+    plan.map(Invocation::Run)
 }
 
 /// Chooses the share of the system suites. Steps that are named run whole, unless the variable is set.
 fn rotation(names: &[&str]) -> Result<Option<u64>> {
     match std::env::var("SHIMAI_ROTATION") {
         Ok(text) => text.parse().map(Some).with_context(|| format!("SHIMAI_ROTATION is `{text}`, not a whole number")),
-        Err(_) if names.is_empty() => steps::number_of_the_commit().map(Some),
+        Err(_) if names.is_empty() => steps::commit_number().map(Some),
         Err(_) => Ok(None),
     }
 }

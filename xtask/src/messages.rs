@@ -1,7 +1,7 @@
 //! Keeps the message catalogue in sync with the source, like `xgettext` and `msgmerge` (`CONTRIBUTING.md`).
 //!
 //! Messages are not marked in the source, so none can be forgotten. Every string of several words is a message, unless
-//! it is for the log, a panic or a test, or is in one of [`LEFT_OUT`].
+//! it is for the log, a panic or a test, or is in one of [`EXCLUDED_MODULES`].
 
 // A link to the file that the product uses, so that `cargo package` can build this crate.
 #[path = "cut.rs"]
@@ -21,7 +21,7 @@ const CATALOGUE: &str = "po/ja.po";
 const VERBATIM: &str = "verbatim";
 
 /// Modules whose strings are not user-facing messages of `shimai`.
-const LEFT_OUT: &[&str] = &[
+const EXCLUDED_MODULES: &[&str] = &[
     "cli/language",
     // These reproduce the output of other programs.
     "cli/tools",
@@ -49,10 +49,10 @@ const LEFT_OUT: &[&str] = &[
     "watch/snmp",
 ];
 
-const UNSEEN_MACROS: [&str; 7] = ["trace", "debug", "info", "warn", "error", "panic", "unreachable"];
+const LOG_AND_PANIC_MACROS: [&str; 7] = ["trace", "debug", "info", "warn", "error", "panic", "unreachable"];
 
 /// The clap derives, whose doc comments become help text.
-const OF_CLAP: [&str; 4] = ["Parser", "Args", "Subcommand", "ValueEnum"];
+const CLAP_DERIVES: [&str; 4] = ["Parser", "Args", "Subcommand", "ValueEnum"];
 
 /// Adds new messages to the catalogue untranslated, and removes obsolete ones.
 pub(crate) fn update() -> Result<()> {
@@ -82,7 +82,7 @@ fn merged(known: &Catalog) -> Result<String> {
     let mut text = "msgid \"\"\nmsgstr \"\"\n".to_owned();
     text.extend(known.metadata.export_for_po().split_inclusive('\n').map(|line| quoted(line) + "\n"));
     let mut seen = std::collections::BTreeSet::new();
-    for (file, message) in of_product()?.into_iter().filter(|it| seen.insert(it.1.clone())) {
+    for (file, message) in product_messages()?.into_iter().filter(|it| seen.insert(it.1.clone())) {
         let old = known.find_message(None, &message, None);
         writeln!(text, "\n#: {file}")?;
         if let Some(old) = old.filter(|it| !it.flags().is_empty()) {
@@ -95,13 +95,13 @@ fn merged(known: &Catalog) -> Result<String> {
 }
 
 /// All messages with their files, by the name of the top-level module, whether that is a crate or not.
-fn of_product() -> Result<Vec<(String, String)>> {
-    let mut modules = Found::of(&fs::read_to_string("src/lib.rs")?)?.modules;
+fn product_messages() -> Result<Vec<(String, String)>> {
+    let mut modules = Extracted::of(&fs::read_to_string("src/lib.rs")?)?.modules;
     for entry in fs::read_dir("crates")? {
         modules.push(entry?.file_name().to_string_lossy().into_owned());
     }
     modules.sort();
-    Ok(modules.iter().map(|module| of_module(module)).collect::<Result<Vec<_>>>()?.concat())
+    Ok(modules.iter().map(|module| module_messages(module)).collect::<Result<Vec<_>>>()?.concat())
 }
 
 /// The source file of a module such as `cli/help` or `cluster/words`.
@@ -116,25 +116,25 @@ fn file_of(module: &str) -> Result<String> {
 }
 
 /// The messages of a module and of the modules in it, each with its file.
-fn of_module(module: &str) -> Result<Vec<(String, String)>> {
+fn module_messages(module: &str) -> Result<Vec<(String, String)>> {
     let file = file_of(module)?;
-    let found = Found::of(&fs::read_to_string(&file).with_context(|| file.clone())?)?;
+    let found = Extracted::of(&fs::read_to_string(&file).with_context(|| file.clone())?)?;
     let mut all: Vec<_> = found.messages.into_iter().map(|it| (file.clone(), it)).collect();
     for inner in found.modules.iter().map(|name| format!("{module}/{name}")) {
-        if !LEFT_OUT.contains(&inner.as_str()) {
-            all.extend(of_module(&inner)?);
+        if !EXCLUDED_MODULES.contains(&inner.as_str()) {
+            all.extend(module_messages(&inner)?);
         }
     }
     Ok(all)
 }
 
 #[derive(Default)]
-struct Found {
+struct Extracted {
     messages: Vec<String>,
     modules: Vec<String>,
 }
 
-impl Found {
+impl Extracted {
     fn of(source: &str) -> Result<Self> {
         let mut found = Self::default();
         found.walk(source.parse().map_err(|error| anyhow!("{error}"))?, false);
@@ -143,7 +143,7 @@ impl Found {
 
     fn walk(&mut self, tokens: TokenStream, is_help: bool) {
         let (mut tokens, mut last) = (tokens.into_iter(), [String::new(), String::new()]);
-        let (mut comment, mut is_claps) = (String::new(), false);
+        let (mut comment, mut is_clap_derive) = (String::new(), false);
         while let Some(token) = tokens.next() {
             match (last.each_ref().map(String::as_str), &token) {
                 ([_, "#"] | ["#", "!"], TokenTree::Group(attribute)) => {
@@ -151,29 +151,29 @@ impl Found {
                     let words: Vec<&str> = text.split([' ', '(', ')', ',']).filter(|it| !it.is_empty()).collect();
                     match words.as_slice() {
                         ["cfg", "test"] | ["cfg", "all", "test", ..] => drop(tokens.find(ends_an_item)),
-                        ["derive", traits @ ..] => is_claps |= traits.iter().any(|it| OF_CLAP.contains(it)),
+                        ["derive", traits @ ..] => is_clap_derive |= traits.iter().any(|it| CLAP_DERIVES.contains(it)),
                         ["doc", ..] => comment.extend(attribute.stream().into_iter().filter_map(|it| string(&it))),
                         ["command", "flatten"] | ["arg", "skip"] => comment.clear(),
                         ["error" | "command" | "arg", ..] => self.walk(attribute.stream(), false),
                         _ => {}
                     }
                 }
-                (_, TokenTree::Ident(_)) if is_help || is_claps => self.add(&std::mem::take(&mut comment)),
+                (_, TokenTree::Ident(_)) if is_help || is_clap_derive => self.add(&std::mem::take(&mut comment)),
                 (_, TokenTree::Ident(_)) => comment.clear(),
                 (["mod", name], TokenTree::Punct(_)) => self.modules.push(name.to_owned()),
                 ([".", "expect"], _) => {}
-                ([name, "!"], _) if UNSEEN_MACROS.contains(&name) || name.contains("assert") => {}
-                (_, TokenTree::Group(group)) => self.walk(group.stream(), is_help || is_claps),
+                ([name, "!"], _) if LOG_AND_PANIC_MACROS.contains(&name) || name.contains("assert") => {}
+                (_, TokenTree::Group(group)) => self.walk(group.stream(), is_help || is_clap_derive),
                 _ => string(&token).into_iter().for_each(|text| self.add(&text)),
             }
-            is_claps &= !ends_an_item(&token);
+            is_clap_derive &= !ends_an_item(&token);
             let word = if matches!(token, TokenTree::Group(_)) { String::new() } else { token.to_string() };
             last = [std::mem::take(&mut last[1]), word];
         }
     }
 
     fn add(&mut self, format: &str) {
-        let text = with_plain_holes(format);
+        let text = normalize_placeholders(format);
         let messages = cut::cells(&text).filter(|cell| has_words(cell)).map(|cell| cut::edges(cell).1);
         self.messages.extend(messages.filter(|it| it.contains(' ')).map(str::to_owned));
     }
@@ -195,15 +195,19 @@ fn string(token: &TokenTree) -> Option<String> {
 }
 
 /// Numbers the placeholders and strips their format specs: `{} of {all:>5}` becomes `{0} of {all}`.
-fn with_plain_holes(format: &str) -> String {
+fn normalize_placeholders(format: &str) -> String {
     let (mut text, mut rest) = (String::new(), format);
     let mut numbers = (0..).map(|it: u32| it.to_string()).filter(|it| !format.contains(&format!("{{{it}}}")));
     while let Some((before, after)) = rest.split_once('{') {
         text += &before.replace("}}", "}");
         text.push('{');
         rest = after.strip_prefix('{').unwrap_or(after);
-        if let Some((hole, after)) = after.split_once('}').filter(|(hole, _)| !hole.contains(['{', ' '])) {
-            text.extend(hole.split(':').next().filter(|it| !it.is_empty()).map(Into::into).or_else(|| numbers.next()));
+        if let Some((placeholder, after)) =
+            after.split_once('}').filter(|(placeholder, _)| !placeholder.contains(['{', ' ']))
+        {
+            text.extend(
+                placeholder.split(':').next().filter(|it| !it.is_empty()).map(Into::into).or_else(|| numbers.next()),
+            );
             text.push('}');
             rest = after;
         }
@@ -239,7 +243,7 @@ mod tests {
                 assert_eq!(it.expect("it is there"), "a panic");
                 it.expect("it is there").tell("  * first line:\nsecond line    its note", "word", "{a} {b}");
             }"#;
-        let found = Found::of(source).unwrap();
+        let found = Extracted::of(source).unwrap();
         assert_eq!(found.modules, ["inner"]);
         let expected = ["{0} has { {1} } at {place}", "What it is done to", "first line", "second line", "its note"];
         assert_eq!(found.messages, expected);

@@ -136,14 +136,14 @@ const GROUPS: &[Group] = &[
 ];
 
 /// The steps that boot the emulated machine.
-const EMULATING: [&str; 2] = ["interop", "cluster"];
+const VM_STEPS: [&str; 2] = ["interop", "cluster"];
 
 /// The metapackage for Debian's current kernel, which has DRBD as a module.
 const KERNEL: &str = "linux-image-amd64";
 
 /// Where the kernel of the emulated machine is unpacked. It is not installed, because that would change
 /// the host's boot configuration.
-const KERNEL_FOLDER: &str = "target/kernel";
+const KERNEL_DIRECTORY: &str = "target/kernel";
 
 /// The `nbdfuse` package, split from `libnbd-bin` in Debian 13.
 const NBDFUSE: Package = ("nbdfuse", &["/usr/bin/nbdfuse"]);
@@ -188,12 +188,12 @@ pub(crate) fn install() -> Result<()> {
 }
 
 /// Lists the packages that the chosen steps need, then installs the missing ones.
-pub(crate) fn install_for(is_chosen: impl Fn(&str) -> bool) -> Result<()> {
-    let needed = needed_by(&is_chosen);
+pub(crate) fn install_for(is_selected: impl Fn(&str) -> bool) -> Result<()> {
+    let needed = needed_by(&is_selected);
     let names =
         |keep: &dyn Fn(&Package) -> bool| needed.iter().filter(|it| keep(it)).map(|it| it.0).collect::<Vec<_>>();
     println!("Debian packages that these steps need: {}", names(&|_| true).join(" "));
-    let missing = names(&|it| !is_there(it));
+    let missing = names(&|it| !is_installed(it));
     println!("to be installed: {}", if missing.is_empty() { "none".into() } else { missing.join(" ") });
     for (command, component) in COMPONENTS {
         let version = Command::new("cargo").args([command, "--version"]).output();
@@ -204,12 +204,12 @@ pub(crate) fn install_for(is_chosen: impl Fn(&str) -> bool) -> Result<()> {
     let mut installed: Vec<&str> = Vec::new();
     // Installing a package can remove a backport that conflicts with it. The next round installs this release's version.
     loop {
-        let missing = names(&|it| !is_there(it) && !installed.contains(&it.0));
+        let missing = names(&|it| !is_installed(it) && !installed.contains(&it.0));
         if missing.is_empty() {
             break;
         }
         if missing.contains(&"postgresql-15") {
-            want_no_cluster()?;
+            disable_default_postgres_cluster()?;
         }
         apt_install(&missing)?;
         installed.extend(missing);
@@ -217,14 +217,14 @@ pub(crate) fn install_for(is_chosen: impl Fn(&str) -> bool) -> Result<()> {
     if needed.iter().any(|it| it.0 == "libnbd-bin") {
         install_missing(&[NBDFUSE])?;
     }
-    if let Some(package) = names(&|it| !is_there(it)).first() {
+    if let Some(package) = names(&|it| !is_installed(it)).first() {
         bail!("{package} conflicts with the other packages that the tests need: installing those removed it");
     }
-    if EMULATING.into_iter().any(is_chosen) { unpack_kernel() } else { Ok(()) }
+    if VM_STEPS.into_iter().any(is_selected) { unpack_kernel() } else { Ok(()) }
 }
 
-fn needed_by(is_chosen: &impl Fn(&str) -> bool) -> Vec<Package> {
-    let groups = GROUPS.iter().filter(|group| group.steps.iter().any(|step| is_chosen(step)));
+fn needed_by(is_selected: &impl Fn(&str) -> bool) -> Vec<Package> {
+    let groups = GROUPS.iter().filter(|group| group.steps.iter().any(|step| is_selected(step)));
     let mut needed: Vec<Package> = groups.flat_map(|group| group.packages).copied().collect();
     needed.sort_unstable();
     needed.dedup();
@@ -233,9 +233,9 @@ fn needed_by(is_chosen: &impl Fn(&str) -> bool) -> Vec<Package> {
 
 /// Downloads and unpacks a kernel for the test VM, unless one is already there.
 fn unpack_kernel() -> Result<()> {
-    let folder = Path::new(KERNEL_FOLDER);
-    let is_there = fs::read_dir(folder.join("boot")).is_ok_and(|mut entries| entries.next().is_some());
-    if is_there {
+    let dir = Path::new(KERNEL_DIRECTORY);
+    let is_installed = fs::read_dir(dir.join("boot")).is_ok_and(|mut entries| entries.next().is_some());
+    if is_installed {
         return Ok(());
     }
     let listed = Command::new("apt-cache").args(["depends", "--important", KERNEL]).output().context("apt-cache")?;
@@ -243,14 +243,14 @@ fn unpack_kernel() -> Result<()> {
     let name = listed.lines().find_map(|line| line.trim().strip_prefix("Depends: "));
     let name =
         name.with_context(|| format!("{KERNEL} is unknown; is this Debian, and has `apt-get update` been run?"))?;
-    let partial = folder.with_extension("partial");
+    let partial = dir.with_extension("partial");
     let _ = fs::remove_dir_all(&partial);
     fs::create_dir_all(&partial)?;
     run(Command::new("apt-get").args(["download", "-q", name]).current_dir(&partial))?;
     let found = fs::read_dir(&partial)?.next().context("apt-get has left no package")??.path();
     run(Command::new("dpkg-deb").arg("--extract").arg(&found).arg(&partial))?;
     fs::remove_file(found)?;
-    fs::rename(&partial, folder)?;
+    fs::rename(&partial, dir)?;
     println!("unpacked: {name}, for the emulated machine");
     Ok(())
 }
@@ -267,7 +267,7 @@ pub(crate) fn install_for_benchmarks() -> Result<()> {
 }
 
 /// Builds the test programs of other projects.
-pub(crate) fn build_outside() -> Result<()> {
+pub(crate) fn build_third_party() -> Result<()> {
     install_missing(&[
         ("libglib2.0-dev", &["/usr/include/glib-2.0"]),
         ("libgnutls28-dev", &["/usr/include/gnutls"]),
@@ -282,22 +282,22 @@ pub(crate) fn build_outside() -> Result<()> {
 }
 
 fn install_missing(rows: &[Package]) -> Result<()> {
-    rows.iter().filter(|row| !is_there(row)).try_for_each(|(package, _)| apt_install(&[package]))
+    rows.iter().filter(|row| !is_installed(row)).try_for_each(|(package, _)| apt_install(&[package]))
 }
 
 /// Keeps the PostgreSQL package from creating and starting the cluster `main`. The tests create their own.
-fn want_no_cluster() -> Result<()> {
+fn disable_default_postgres_cluster() -> Result<()> {
     let path = Path::new(CLUSTER_POLICY);
     if path.exists() || !may_install() {
         return Ok(());
     }
-    let folder = path.parent().context("the file is in a folder")?;
-    fs::create_dir_all(folder).and_then(|()| fs::write(path, "create_main_cluster = false\n"))?;
+    let dir = path.parent().context("the file is in a folder")?;
+    fs::create_dir_all(dir).and_then(|()| fs::write(path, "create_main_cluster = false\n"))?;
     println!("wrote {CLUSTER_POLICY}: no cluster `main`");
     Ok(())
 }
 
-fn is_there((_, files): &Package) -> bool {
+fn is_installed((_, files): &Package) -> bool {
     files.iter().any(|file| Path::new(file).exists())
 }
 
@@ -313,13 +313,13 @@ fn apt_install(packages: &[&str]) -> Result<()> {
 
 /// Runs `install` without starting the packages' daemons, and disables them. The tests start their own.
 fn without_daemons(packages: &[&str], install: impl FnOnce() -> Result<()>) -> Result<()> {
-    let is_ours = !Path::new(START_POLICY).exists();
-    if is_ours {
+    let is_created_here = !Path::new(START_POLICY).exists();
+    if is_created_here {
         fs::write(START_POLICY, "#!/bin/sh\nexit 101\n")?;
         fs::set_permissions(START_POLICY, fs::Permissions::from_mode(0o755))?;
     }
     let installed = install();
-    if is_ours {
+    if is_created_here {
         fs::remove_file(START_POLICY)?;
     }
     installed?;
@@ -353,7 +353,7 @@ mod tests {
 
     #[test]
     fn every_group_names_existing_steps() {
-        for name in GROUPS.iter().flat_map(|group| group.steps).chain(&EMULATING) {
+        for name in GROUPS.iter().flat_map(|group| group.steps).chain(&VM_STEPS) {
             assert!(crate::tiers::TEST.iter().any(|step| step.name == *name), "there is no step {name}");
         }
     }

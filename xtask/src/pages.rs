@@ -17,7 +17,7 @@ fn text_of(path: &Path, extension: &str) -> String {
 }
 
 /// Checks that everything named in the command `line` exists. `tests` is the source text of all tests and benchmarks.
-fn look_up(line: &str, tests: &str) -> Result<()> {
+fn check_command(line: &str, tests: &str) -> Result<()> {
     let (variables, command) = line.split_once("cargo ").unwrap_or_default();
     for (name, _) in variables.split(' ').filter_map(|it| it.split_once('=')) {
         ensure!(tests.contains(&format!("\"{name}\"")), "no test reads {name}");
@@ -29,7 +29,7 @@ fn look_up(line: &str, tests: &str) -> Result<()> {
         .filter(|it| *it != "--release")
         .collect::<Vec<_>>()[..]
     {
-        ["xtask", ref words @ ..] => drop(crate::understand(words)?),
+        ["xtask", ref arguments @ ..] => drop(crate::parse_arguments(arguments)?),
         ["test", "--test", target, ref rest @ ..] => {
             let source = ["", ".rs"].map(|end| text_of(format!("tests/{target}{end}").as_ref(), "rs")).concat();
             ensure!(!source.is_empty(), "there is no test {target}");
@@ -46,14 +46,14 @@ fn steps_tests_and_variables_that_the_pages_name_are_there() {
     let pages = ["README.md", "README.ja.md", "ARCHITECTURE.md", "docs"].map(|it| text_of(it.as_ref(), "md")).concat();
     let lines: Vec<&str> = pages.split(['`', '\n']).filter(|it| it.contains("cargo ")).collect();
     assert!(lines.len() > 30, "{lines:?}");
-    let faults = lines.iter().filter_map(|line| Some(format!("{line}: {}", look_up(line, &tests).err()?)));
-    assert_eq!(faults.collect::<Vec<_>>(), [""; 0]);
-    for planted in [
+    let errors = lines.iter().filter_map(|line| Some(format!("{line}: {}", check_command(line, &tests).err()?)));
+    assert_eq!(errors.collect::<Vec<_>>(), [""; 0]);
+    for invalid_commands in [
         "cargo xtask full sin",
         "cargo test --test sin",
         "cargo test --test sim one_sead",
         "SHIMAI_SIN=1 cargo xtask test",
     ] {
-        assert!(look_up(planted, &tests).is_err(), "{planted}");
+        assert!(check_command(invalid_commands, &tests).is_err(), "{invalid_commands}");
     }
 }

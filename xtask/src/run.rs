@@ -3,13 +3,13 @@
 mod background;
 mod tally;
 
-use crate::steps::{Step, Work, cargo_with, optimised};
+use crate::steps::{Step, Work, cargo_release, cargo_with};
 use anyhow::{Context, Result, bail, ensure};
 use background::Background;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use tally::Tally;
+use tally::TestCounts;
 
 /// Changes the current directory to the workspace root.
 pub(crate) fn enter_workspace() -> Result<()> {
@@ -24,7 +24,7 @@ pub(crate) enum AfterFailure {
     /// The run ends.
     Stop,
     /// The remaining steps run, and the run fails at the end. For long steps that do not depend on each other.
-    GoOn,
+    Continue,
 }
 
 /// What a run covers.
@@ -41,30 +41,30 @@ pub(crate) struct Scope {
 /// The selected steps of a command, and how to run them.
 pub(crate) struct Plan<'a> {
     command: &'static str,
-    chosen: Vec<&'a Step>,
+    selected: Vec<&'a Step>,
     scope: Scope,
     after_failure: AfterFailure,
 }
 
 impl<'a> Plan<'a> {
     /// Reads `[STEP...] [-- FILTER...]`. Chooses all steps, or the named ones in the order of the table.
-    pub(crate) fn of(
+    pub(crate) fn parse(
         command: &'static str,
         steps: &'a [Step],
-        words: &[&str],
+        arguments: &[&str],
         after_failure: AfterFailure,
     ) -> Result<Self> {
-        let mut parts = words.splitn(2, |word| *word == "--");
+        let mut parts = arguments.splitn(2, |argument| *argument == "--");
         let (names, filter) = (parts.next().unwrap_or_default(), parts.next().unwrap_or_default());
         ensure!(
             filter.is_empty() || !names.is_empty(),
             "name the step too: cargo xtask {command} STEP -- {}",
             filter.join(" ")
         );
-        let chosen = choose(steps, names)?;
+        let selected = select_steps(steps, names)?;
         let filter = filter.iter().map(ToString::to_string).collect();
-        let scope = Scope { steps: chosen.iter().map(|step| step.name).collect(), rotation: None, filter };
-        Ok(Self { command, chosen, scope, after_failure })
+        let scope = Scope { steps: selected.iter().map(|step| step.name).collect(), rotation: None, filter };
+        Ok(Self { command, selected, scope, after_failure })
     }
 
     pub(crate) fn with_rotation(mut self, rotation: Option<u64>) -> Self {
@@ -75,9 +75,9 @@ impl<'a> Plan<'a> {
     pub(crate) fn run(&self) -> Result<()> {
         if self.scope.rotation.is_some() {
             println!("The system suites run their smoke set and one share of their other tests.");
-            println!("To repeat this choice: {}", self.again("").trim_end());
+            println!("To repeat this choice: {}", self.rerun_command("").trim_end());
         }
-        let mut tally = Tally::default();
+        let mut tally = TestCounts::default();
         let mut times = Vec::new();
         let result = self.run_steps(&mut tally, &mut times);
         print_times(&times);
@@ -88,10 +88,10 @@ impl<'a> Plan<'a> {
         Ok(())
     }
 
-    fn run_steps(&self, tally: &mut Tally, times: &mut Vec<(&'static str, Duration)>) -> Result<()> {
+    fn run_steps(&self, tally: &mut TestCounts, times: &mut Vec<(&'static str, Duration)>) -> Result<()> {
         let mut failed: Vec<&str> = Vec::new();
         let mut background = Background::default();
-        for step in &self.chosen {
+        for step in &self.selected {
             println!("\n== {}: {}", step.name, step.heading);
             let begin = Instant::now();
             background.start(self.starting_with(step)?);
@@ -103,7 +103,7 @@ impl<'a> Plan<'a> {
             match result.with_context(|| format!("step `{}` failed", step.name)) {
                 Ok(()) => println!("== {}: passed in {:.1} s", step.name, begin.elapsed().as_secs_f64()),
                 Err(error) if self.after_failure == AfterFailure::Stop => {
-                    return Err(error.context(format!("again: {}", self.again(step.name))));
+                    return Err(error.context(format!("again: {}", self.rerun_command(step.name))));
                 }
                 Err(error) => {
                     eprintln!("== {}: {error:#}", step.name);
@@ -111,16 +111,16 @@ impl<'a> Plan<'a> {
                 }
             }
         }
-        let again = self.again(&failed.join(" "));
-        ensure!(failed.is_empty(), "{} of {} steps failed; again: {again}", failed.len(), self.chosen.len());
+        let rerun = self.rerun_command(&failed.join(" "));
+        ensure!(failed.is_empty(), "{} of {} steps failed; again: {rerun}", failed.len(), self.selected.len());
         Ok(())
     }
 
     /// The commands of the background steps that start with `step`.
     fn starting_with(&self, step: &Step) -> Result<Vec<(&'static str, Command)>> {
         let mut commands = Vec::new();
-        for later in &self.chosen {
-            if let Work::Beside { from, command } = later.work
+        for later in &self.selected {
+            if let Work::Background { from, command } = later.work
                 && from == step.name
             {
                 commands.push((later.name, self.filtered(command(&self.scope)?)));
@@ -129,14 +129,14 @@ impl<'a> Plan<'a> {
         Ok(commands)
     }
 
-    fn perform(&self, work: &Work, tally: &mut Tally) -> Result<()> {
+    fn perform(&self, work: &Work, tally: &mut TestCounts) -> Result<()> {
         let (mut command, environment): (Command, &[(&str, &str)]) = match work {
             Work::Function(function) => return function(),
             Work::Scoped(function) => return function(&self.scope),
             Work::Suite(suite) => (suite.command(&self.scope)?, &[]),
-            Work::Beside { command, .. } => (self.filtered(command(&self.scope)?), &[]),
+            Work::Background { command, .. } => (self.filtered(command(&self.scope)?), &[]),
             Work::Cargo { arguments, environment } => (self.filtered(cargo_with(arguments)), environment),
-            Work::Target { target, environment } => (self.filtered(optimised(&["--test", target])), environment),
+            Work::Target { target, environment } => (self.filtered(cargo_release(&["--test", target])), environment),
         };
         tally.run(with_defaults(&mut command, environment))
     }
@@ -144,7 +144,7 @@ impl<'a> Plan<'a> {
     /// Passes the filter on if the command is `cargo test`.
     fn filtered(&self, mut command: Command) -> Command {
         if !self.scope.filter.is_empty() && command.get_args().next().is_some_and(|first| first == "test") {
-            if command.get_args().all(|word| word != "--") {
+            if command.get_args().all(|argument| argument != "--") {
                 command.arg("--");
             }
             command.args(&self.scope.filter);
@@ -153,13 +153,13 @@ impl<'a> Plan<'a> {
     }
 
     /// The command line that runs the named steps with the same tests.
-    fn again(&self, steps: &str) -> String {
+    fn rerun_command(&self, steps: &str) -> String {
         let rotation = self.scope.rotation.map(|it| format!("SHIMAI_ROTATION={it} ")).unwrap_or_default();
         format!("{rotation}cargo xtask {} {steps}", self.command)
     }
 }
 
-fn choose<'a>(steps: &'a [Step], names: &[&str]) -> Result<Vec<&'a Step>> {
+fn select_steps<'a>(steps: &'a [Step], names: &[&str]) -> Result<Vec<&'a Step>> {
     if let Some(unknown) = names.iter().find(|name| steps.iter().all(|step| step.name != **name)) {
         let known: Vec<&str> = steps.iter().map(|step| step.name).collect();
         bail!("there is no step `{unknown}`; there are: {}", known.join(", "));
@@ -180,8 +180,8 @@ fn print_times(times: &[(&str, Duration)]) {
 /// Cargo without the variables that `cargo run` gave this program. Build scripts watch them, so they would cause rebuilds.
 pub(crate) fn cargo() -> Command {
     let mut command = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
-    let is_ours = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
-    std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_ours)).for_each(|(name, _)| {
+    let is_cargo_variable = |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
+    std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_cargo_variable)).for_each(|(name, _)| {
         command.env_remove(name);
     });
     command
@@ -208,7 +208,7 @@ mod tests {
     ];
 
     fn outcome(names: &[&str], after_failure: AfterFailure) -> String {
-        Plan::of("all", STEPS, names, after_failure)
+        Plan::parse("all", STEPS, names, after_failure)
             .and_then(|plan| plan.run())
             .map_or_else(|error| format!("{error:#}"), |()| "passed".into())
     }
@@ -216,8 +216,8 @@ mod tests {
     #[test]
     fn a_run_that_goes_on_names_all_that_failed() {
         let expected = "2 of 3 steps failed; again: cargo xtask all first third";
-        assert_eq!(outcome(&[], AfterFailure::GoOn), expected);
-        assert_eq!(outcome(&["second"], AfterFailure::GoOn), "passed");
+        assert_eq!(outcome(&[], AfterFailure::Continue), expected);
+        assert_eq!(outcome(&["second"], AfterFailure::Continue), "passed");
     }
 
     #[test]
@@ -227,22 +227,22 @@ mod tests {
             Step {
                 name: "beside",
                 heading: "fails",
-                work: Work::Beside { from: "first", command: |_| Ok(Command::new("false")) },
+                work: Work::Background { from: "first", command: |_| Ok(Command::new("false")) },
             },
         ];
-        let error = Plan::of("all", &steps, &[], AfterFailure::Stop).unwrap().run().unwrap_err();
+        let error = Plan::parse("all", &steps, &[], AfterFailure::Stop).unwrap().run().unwrap_err();
         assert_eq!(error.to_string(), "again: cargo xtask all beside");
     }
 
     #[test]
     fn a_test_name_that_matches_nothing_fails_the_run() {
-        let plan = Plan::of("all", STEPS, &["second", "--", "no_such_test"], AfterFailure::Stop).unwrap();
+        let plan = Plan::parse("all", STEPS, &["second", "--", "no_such_test"], AfterFailure::Stop).unwrap();
         assert!(plan.run().unwrap_err().to_string().starts_with("no test of these steps matches `no_such_test`"));
     }
 
     #[test]
     fn the_command_to_repeat_a_step_names_the_rotation() {
-        let plan = Plan::of("all", STEPS, &[], AfterFailure::Stop).unwrap().with_rotation(Some(7));
+        let plan = Plan::parse("all", STEPS, &[], AfterFailure::Stop).unwrap().with_rotation(Some(7));
         assert_eq!(plan.run().unwrap_err().to_string(), "again: SHIMAI_ROTATION=7 cargo xtask all first");
     }
 

@@ -78,15 +78,15 @@ const NBD_SERVER: &[(u8, &[u8])] = &[
 
 /// Seeds for `uuid_decide`: each node's four UUIDs, five flags, disk state and role, then the context. The cases are
 /// equal data, a peer that missed writes, a split brain, two new disks, and a crashed Primary.
-const MEETINGS: &[[u8; 30]] = &[
-    meeting([2, 0, 3, 4, 0, 0, 0, 0, 0, 4, 0], [2, 0, 3, 4, 0, 0, 0, 0, 0, 4, 0]),
-    meeting([3, 2, 4, 5, 1, 0, 0, 0, 0, 4, 1], [2, 0, 4, 5, 0, 0, 0, 0, 0, 4, 0]),
-    meeting([3, 2, 4, 5, 1, 0, 0, 0, 0, 4, 1], [6, 2, 4, 5, 1, 0, 0, 0, 0, 4, 0]),
-    meeting([1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0], [1, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0]),
-    meeting([2, 0, 3, 4, 1, 1, 0, 0, 0, 4, 0], [2, 0, 3, 4, 0, 0, 0, 0, 0, 4, 0]),
+const HANDSHAKES: &[[u8; 30]] = &[
+    handshake([2, 0, 3, 4, 0, 0, 0, 0, 0, 4, 0], [2, 0, 3, 4, 0, 0, 0, 0, 0, 4, 0]),
+    handshake([3, 2, 4, 5, 1, 0, 0, 0, 0, 4, 1], [2, 0, 4, 5, 0, 0, 0, 0, 0, 4, 0]),
+    handshake([3, 2, 4, 5, 1, 0, 0, 0, 0, 4, 1], [6, 2, 4, 5, 1, 0, 0, 0, 0, 4, 0]),
+    handshake([1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 0], [1, 0, 0, 0, 0, 0, 0, 0, 1, 1, 0]),
+    handshake([2, 0, 3, 4, 1, 1, 0, 0, 0, 4, 0], [2, 0, 3, 4, 0, 0, 0, 0, 0, 4, 0]),
 ];
 
-const fn meeting(own: [u8; 11], peer: [u8; 11]) -> [u8; 30] {
+const fn handshake(own: [u8; 11], peer: [u8; 11]) -> [u8; 30] {
     let mut bytes = [0; 30];
     let mut at = 0;
     while at < own.len() {
@@ -110,7 +110,7 @@ pub(crate) fn write() -> Result<()> {
     copy("config", &golden.join("config"), "res")?;
     copy("dump_text", &golden.join("metadata"), "txt")?;
     for (number, line) in CONTROL_LINES.iter().enumerate() {
-        put("control_api", &format!("line-{number}"), line.as_bytes())?;
+        write_seed("control_api", &format!("line-{number}"), line.as_bytes())?;
     }
     for (target, ending) in [
         ("cluster_words", "words"),
@@ -125,40 +125,40 @@ pub(crate) fn write() -> Result<()> {
         copy("cluster_words", &golden.join("guides"), ending)?;
         copy("cluster_words", &golden.join("import"), ending)?;
     }
-    put("address_frame", "unchanged", &[0; 128])?;
-    put("join_token", "token", b"shimai-join/1/192.0.2.1:7780,[2001:db8::1]:7780/ab/cd/tight/de190fdb")?;
+    write_seed("address_frame", "unchanged", &[0; 128])?;
+    write_seed("join_token", "token", b"shimai-join/1/192.0.2.1:7780,[2001:db8::1]:7780/ab/cd/tight/de190fdb")?;
     let sweep: Vec<u8> = (0..200).flat_map(|place| [place, place % 16]).collect();
-    put("crash_image", "sweep", &script([(0, &sweep[..]), (1, &[200, 1, 0x5a, 0xf0, 0x0f][..])].into_iter()))?;
-    let calm: [(u8, &[u8]); 5] = [(0, &[31]), (1, &[18]), (7, &[]), (0, &[31]), (2, &[20, 0, 1, b'9'])];
-    put("rm_message", "served", &script(calm.into_iter().cycle().take(60)))?;
+    write_seed("crash_image", "sweep", &script([(0, &sweep[..]), (1, &[200, 1, 0x5a, 0xf0, 0x0f][..])].into_iter()))?;
+    let idle: [(u8, &[u8]); 5] = [(0, &[31]), (1, &[18]), (7, &[]), (0, &[31]), (2, &[20, 0, 1, b'9'])];
+    write_seed("rm_message", "served", &script(idle.into_iter().cycle().take(60)))?;
     for seed in 0..64 {
         let steps = (0..48).map(|at: u8| at.wrapping_mul(37).wrapping_add(seed));
-        put(
+        write_seed(
             "sim_from_bytes",
             &seed.to_string(),
             &[seed, 0, 0, 0, 0, 0, 0, 0].into_iter().chain(steps).collect::<Vec<_>>(),
         )?;
     }
-    put("config", "includes", INCLUDES.as_bytes())?;
-    put("nbd_client", "server", &script(NBD_SERVER.iter().copied()))?;
-    for (number, meeting) in MEETINGS.iter().enumerate() {
-        put("uuid_decide", &format!("meeting-{number}"), meeting)?;
+    write_seed("config", "includes", INCLUDES.as_bytes())?;
+    write_seed("nbd_client", "server", &script(NBD_SERVER.iter().copied()))?;
+    for (number, handshake) in HANDSHAKES.iter().enumerate() {
+        write_seed("uuid_decide", &format!("meeting-{number}"), handshake)?;
     }
     for image in images(&golden.join("metadata"))? {
         image.seeds()?;
     }
-    put("nbd_handshake", "client", &script(NBD_CLIENT.iter().map(|bytes| (0, *bytes))))?;
-    put("nbd_stream", "client", &script(NBD_CLIENT[2..].iter().map(|bytes| (1, *bytes))))?;
+    write_seed("nbd_handshake", "client", &script(NBD_CLIENT.iter().map(|bytes| (0, *bytes))))?;
+    write_seed("nbd_stream", "client", &script(NBD_CLIENT[2..].iter().map(|bytes| (1, *bytes))))?;
     for path in files(&golden.join("wire"), "pcap")? {
         let stem = path.file_stem().unwrap_or_default().to_string_lossy().into_owned();
         for (number, [data, meta]) in conversations(&fs::read(&path)?).iter().enumerate() {
             let options = OPTIONS.iter().find(|(word, _)| stem.contains(word)).map_or(0, |(_, options)| *options);
             for options in [options, options | GOOD_DISK, options | MANAGED] {
                 let input = [script([(7, &options.to_le_bytes()[..])].into_iter()), interleaved(data, meta)].concat();
-                put("peer_stream", &format!("{stem}-{number}-{options}"), &input)?;
+                write_seed("peer_stream", &format!("{stem}-{number}-{options}"), &input)?;
             }
             for (kind, stream) in [(0, data), (1, meta)] {
-                put("peer_packet", &format!("{stem}-{number}-{kind}"), &one_stream(kind, stream))?;
+                write_seed("peer_packet", &format!("{stem}-{number}-{kind}"), &one_stream(kind, stream))?;
             }
         }
     }
@@ -182,17 +182,17 @@ const PAGE_BYTES: usize = 4096;
 /// The number of activity log bytes used as a seed.
 const RING_BYTES: usize = 8 * PAGE_BYTES;
 
-fn images(folder: &Path) -> Result<Vec<Image>> {
-    let rows: Vec<Value> = serde_json::from_slice(&fs::read(folder.join("images.json"))?)?;
-    rows.iter().map(|row| Image::load(folder, row)).collect()
+fn images(dir: &Path) -> Result<Vec<Image>> {
+    let rows: Vec<Value> = serde_json::from_slice(&fs::read(dir.join("images.json"))?)?;
+    rows.iter().map(|row| Image::load(dir, row)).collect()
 }
 
 impl Image {
-    fn load(folder: &Path, row: &Value) -> Result<Self> {
+    fn load(dir: &Path, row: &Value) -> Result<Self> {
         let name = row["name"].as_str().context("an image has a name")?.to_owned();
         let number = |field: &str| row[field].as_u64().with_context(|| format!("{name} has no {field}"));
         let mut bytes = Vec::new();
-        GzDecoder::new(fs::File::open(folder.join(format!("{name}.blob.gz")))?).read_to_end(&mut bytes)?;
+        GzDecoder::new(fs::File::open(dir.join(format!("{name}.blob.gz")))?).read_to_end(&mut bytes)?;
         let begin = number("blob_device_offset")?;
         // Offsets before the start of the image give no bytes.
         let piece = |at: u64, length: usize| {
@@ -223,35 +223,35 @@ impl Image {
         if let Ok(multiple) = u16::try_from(sectors >> unit) {
             let [low, high] = multiple.to_le_bytes();
             let head = [self.placement, u8::try_from(unit)?, low, high, 0];
-            put("metadata_attach", &self.name, &[&head[..], &self.superblock].concat())?;
+            write_seed("metadata_attach", &self.name, &[&head[..], &self.superblock].concat())?;
         }
-        put("al_replay", &self.name, &[&[0][..], &self.ring].concat())?;
+        write_seed("al_replay", &self.name, &[&[0][..], &self.ring].concat())?;
         if !self.bitmap.is_empty() {
-            put("bitmap_page", &self.name, &[&[self.slots, 0, 0, 2][..], &self.bitmap].concat())?;
-            put("bitmap_rle", &self.name, &[&[0, 0x80, 0, 0][..], &self.bitmap].concat())?;
+            write_seed("bitmap_page", &self.name, &[&[self.slots, 0, 0, 2][..], &self.bitmap].concat())?;
+            write_seed("bitmap_rle", &self.name, &[&[0, 0x80, 0, 0][..], &self.bitmap].concat())?;
         }
         Ok(())
     }
 }
 
-fn copy(target: &str, folder: &Path, extension: &str) -> Result<()> {
-    for path in files(folder, extension)? {
-        let name = path.strip_prefix(folder).unwrap_or(&path).to_string_lossy().replace('/', "-");
-        put(target, &name, &fs::read(&path)?)?;
+fn copy(target: &str, dir: &Path, extension: &str) -> Result<()> {
+    for path in files(dir, extension)? {
+        let name = path.strip_prefix(dir).unwrap_or(&path).to_string_lossy().replace('/', "-");
+        write_seed(target, &name, &fs::read(&path)?)?;
     }
     Ok(())
 }
 
-fn put(target: &str, name: &str, bytes: &[u8]) -> Result<()> {
-    let folder = Path::new(CORPUS).join(target);
-    fs::create_dir_all(&folder)?;
-    fs::write(folder.join(format!("seed-{name}")), bytes).with_context(|| format!("{folder:?}"))
+fn write_seed(target: &str, name: &str, bytes: &[u8]) -> Result<()> {
+    let dir = Path::new(CORPUS).join(target);
+    fs::create_dir_all(&dir)?;
+    fs::write(dir.join(format!("seed-{name}")), bytes).with_context(|| format!("{dir:?}"))
 }
 
-/// Returns all files with `extension` under `folder`, recursively.
-pub(crate) fn files(folder: &Path, extension: &str) -> Result<Vec<PathBuf>> {
+/// Returns all files with `extension` under `dir`, recursively.
+pub(crate) fn files(dir: &Path, extension: &str) -> Result<Vec<PathBuf>> {
     let mut found = Vec::new();
-    for entry in fs::read_dir(folder).with_context(|| format!("{folder:?}"))? {
+    for entry in fs::read_dir(dir).with_context(|| format!("{dir:?}"))? {
         let path = entry?.path();
         if path.is_dir() {
             found.extend(files(&path, extension)?);
@@ -294,7 +294,7 @@ fn one_stream(kind: u8, stream: &[u8]) -> Vec<u8> {
     seed
 }
 
-type End = (u32, u16);
+type Endpoint = (u32, u16);
 
 /// Returns each node's first data stream and first meta stream, each starting with its initial packet.
 fn conversations(capture: &[u8]) -> Vec<[Vec<u8>; 2]> {
@@ -323,8 +323,8 @@ fn conversations(capture: &[u8]) -> Vec<[Vec<u8>; 2]> {
 
 /// Reassembles each direction of each TCP connection in a capture (classic pcap, Ethernet, IPv4). It only drops
 /// retransmissions, which is exact enough for seeds.
-fn flows(capture: &[u8]) -> BTreeMap<(End, End), Vec<u8>> {
-    let mut flows: BTreeMap<(End, End), (Option<u32>, Vec<u8>)> = BTreeMap::new();
+fn flows(capture: &[u8]) -> BTreeMap<(Endpoint, Endpoint), Vec<u8>> {
+    let mut flows: BTreeMap<(Endpoint, Endpoint), (Option<u32>, Vec<u8>)> = BTreeMap::new();
     let mut rest = capture.get(24..).unwrap_or_default();
     while let Some((header, more)) = rest.split_first_chunk::<16>() {
         let length = u32::from_le_bytes([header[8], header[9], header[10], header[11]]) as usize;
@@ -342,7 +342,7 @@ fn flows(capture: &[u8]) -> BTreeMap<(End, End), Vec<u8>> {
 }
 
 /// Returns the endpoints, sequence number and payload of a TCP segment, or `None` if it has no payload.
-fn segment(frame: &[u8]) -> Option<((End, End), u32, &[u8])> {
+fn segment(frame: &[u8]) -> Option<((Endpoint, Endpoint), u32, &[u8])> {
     let u16_at = |at: usize| Some(u16::from_be_bytes(*frame.get(at..)?.first_chunk()?));
     let u32_at = |at: usize| Some(u32::from_be_bytes(*frame.get(at..)?.first_chunk()?));
     let tcp = 14 + usize::from(*frame.get(14)? & 0x0f) * 4;
@@ -358,8 +358,8 @@ mod tests {
 
     #[test]
     fn every_capture_has_both_streams_of_a_node() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(GOLDEN).join("wire");
-        for path in files(&folder, "pcap").unwrap() {
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(GOLDEN).join("wire");
+        for path in files(&dir, "pcap").unwrap() {
             let found = conversations(&fs::read(&path).unwrap());
             assert!(!found.is_empty(), "{}", path.display());
             assert!(found.iter().flatten().all(|stream| stream.len() >= 8), "{}", path.display());
@@ -368,8 +368,8 @@ mod tests {
 
     #[test]
     fn every_image_has_a_superblock_and_most_have_more() {
-        let folder = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(GOLDEN).join("metadata");
-        let images = images(&folder).unwrap();
+        let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(GOLDEN).join("metadata");
+        let images = images(&dir).unwrap();
         assert!(images.iter().all(|image| image.superblock.len() == PAGE_BYTES));
         assert!(images.iter().filter(|image| image.ring.len() == RING_BYTES).count() > 20);
         assert!(images.iter().filter(|image| image.bitmap.iter().any(|&byte| byte != 0)).count() > 5);

@@ -3,7 +3,7 @@
 use crate::bench::{configuration, curves, lines, watching};
 use crate::run::Scope;
 use crate::suites::Suite;
-use crate::tiers::{self, BUT_UNITS, BUT_WORKLOADS, ECOSYSTEM_PACKAGES};
+use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
 use crate::{dist, fuzz, packages};
 use anyhow::{Context, Result, bail};
 use std::process::Command;
@@ -31,7 +31,7 @@ pub(crate) enum Work {
     Scoped(fn(&Scope) -> Result<()>),
     /// A program that starts with the earlier step `from`, at the lowest priority. It uses the processor time that the
     /// steps in between leave idle. Programs that start with the same step run one after the other.
-    Beside { from: &'static str, command: fn(&Scope) -> Result<Command> },
+    Background { from: &'static str, command: fn(&Scope) -> Result<Command> },
 }
 
 pub(crate) const fn cargo(name: &'static str, heading: &'static str, arguments: &'static [&'static str]) -> Step {
@@ -49,24 +49,25 @@ pub(crate) const fn target(name: &'static str, heading: &'static str) -> Step {
 /// The simulator must pass every seed from 1 to this one.
 pub(crate) const SEEDS: u64 = 1_000_000;
 /// From this seed on the simulator draws only high-fault runs.
-const FIRST_STORM: u64 = 1_000_000_000_000_000;
-/// From this seed on the simulator draws pairs with two Primaries. The first `TWO_PRIMARIES_HELD` are known to pass.
-const FIRST_WITH_TWO_PRIMARIES: u64 = 2 * FIRST_STORM;
-const TWO_PRIMARIES_HELD: u64 = 50_000;
+const FIRST_HIGH_FAULT_SEED: u64 = 1_000_000_000_000_000;
+/// From this seed on the simulator draws pairs with two Primaries. The first `TWO_PRIMARIES_SEEDS` are known to pass.
+const FIRST_TWO_PRIMARIES_SEED: u64 = 2 * FIRST_HIGH_FAULT_SEED;
+const TWO_PRIMARIES_SEEDS: u64 = 50_000;
 /// From this seed on the simulator draws pairs with frequent split brains and policies to resolve them.
-const FIRST_WITH_SPLIT_BRAINS: u64 = 3 * FIRST_STORM;
-const SPLIT_BRAINS_HELD: u64 = 50_000;
+const FIRST_SPLIT_BRAIN_SEED: u64 = 3 * FIRST_HIGH_FAULT_SEED;
+const SPLIT_BRAIN_SEEDS: u64 = 50_000;
 /// Likewise of pairs whose operator acts at any moment.
-const FIRST_RESTLESS: u64 = 4 * FIRST_STORM;
-const RESTLESS_HELD: u64 = 20_000;
+const FIRST_RANDOM_ADMIN_SEED: u64 = 4 * FIRST_HIGH_FAULT_SEED;
+const RANDOM_ADMIN_SEEDS: u64 = 20_000;
 /// From this seed on the simulator draws pairs that use shimai's protocol extensions.
-const FIRST_AMONG_OURS: u64 = 5 * FIRST_STORM;
-const AMONG_OURS_HELD: u64 = 50_000;
+const FIRST_EXTENSIONS_SEED: u64 = 5 * FIRST_HIGH_FAULT_SEED;
+const EXTENSIONS_SEEDS: u64 = 50_000;
 
 /// Installs the packages of every step.
 const PACKAGES: Step = function("packages", "Debian packages that the tests use", packages::install);
 
-const CLUSTER_TESTS: &[&str] = &["test", "--locked", "--release", "--test", "cluster", "--", BUT_UNITS, BUT_WORKLOADS];
+const CLUSTER_TESTS: &[&str] =
+    &["test", "--locked", "--release", "--test", "cluster", "--", SKIP_UNITS, SKIP_WORKLOADS];
 
 /// The steps of `cargo xtask interop`.
 pub(crate) const INTEROP_ONLY: &[Step] = &[
@@ -107,25 +108,25 @@ pub(crate) const FULL: &[Step] = &[
     Step {
         name: "storms",
         heading: "a million high-fault runs that the commit hash chooses",
-        work: Work::Function(|| run(&mut seeds(FIRST_STORM + number_of_the_commit()?, SEEDS))),
+        work: Work::Function(|| run(&mut seeds(FIRST_HIGH_FAULT_SEED + commit_number()?, SEEDS))),
     },
     Step {
         name: "primaries",
         heading: "runs in which both nodes are Primary whenever they can be (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
-        work: Work::Function(|| run(&mut seeds(FIRST_WITH_TWO_PRIMARIES, TWO_PRIMARIES_HELD))),
+        work: Work::Function(|| run(&mut seeds(FIRST_TWO_PRIMARIES_SEED, TWO_PRIMARIES_SEEDS))),
     },
     Step {
         name: "policies",
         heading: "runs in which after-sb-… and --discard-my-data end split brains (SHIMAI_SIM_SEEDS, SHIMAI_SIM_BASE)",
-        work: Work::Function(|| run(&mut seeds(FIRST_WITH_SPLIT_BRAINS, SPLIT_BRAINS_HELD))),
+        work: Work::Function(|| run(&mut seeds(FIRST_SPLIT_BRAIN_SEED, SPLIT_BRAIN_SEEDS))),
     },
     Step {
         name: "restless",
         heading: "runs in which volumes grow, copies are invalidated and clients hang up at any time (SHIMAI_SIM_SEEDS)",
-        work: Work::Function(|| run(&mut seeds(FIRST_RESTLESS, RESTLESS_HELD))),
+        work: Work::Function(|| run(&mut seeds(FIRST_RANDOM_ADMIN_SEED, RANDOM_ADMIN_SEEDS))),
     },
     function("ours", "runs with checkpoints, delayed barriers and compressed resyncs (SHIMAI_SIM_SEEDS)", || {
-        run(&mut seeds(FIRST_AMONG_OURS, AMONG_OURS_HELD))
+        run(&mut seeds(FIRST_EXTENSIONS_SEED, EXTENSIONS_SEEDS))
     }),
     Step {
         name: "replay",
@@ -177,8 +178,8 @@ pub(crate) const FULL: &[Step] = &[
         work: Work::Target { target: "e2e", environment: &[("SHIMAI_E2E_ROUNDS", "20")] },
     },
     function("outside", "the test programs of nbd and of libnbd, built from Debian's sources", || {
-        packages::build_outside()?;
-        run(&mut optimised(&["--test", "outside", "--", "--nocapture", "--test-threads=1"]))
+        packages::build_third_party()?;
+        run(&mut cargo_release(&["--test", "outside", "--", "--nocapture", "--test-threads=1"]))
     }),
     ECOSYSTEM_PACKAGES,
     Step {
@@ -193,8 +194,8 @@ pub(crate) const FULL: &[Step] = &[
                 "cluster",
                 "ecosystem::",
                 "--",
-                BUT_UNITS,
-                BUT_WORKLOADS,
+                SKIP_UNITS,
+                SKIP_WORKLOADS,
                 "--nocapture",
             ],
             environment: &[("SHIMAI_ECOSYSTEM_FULL", "1")],
@@ -203,17 +204,17 @@ pub(crate) const FULL: &[Step] = &[
     function(
         "units",
         "PostgreSQL on `map`, and Pacemaker behind a watchdog, under systemd on an emulated kernel",
-        || run(&mut optimised(&["--test", "cluster", "ecosystem::units::", "--", "--test-threads=1"])),
+        || run(&mut cargo_release(&["--test", "cluster", "ecosystem::units::", "--", "--test-threads=1"])),
     ),
     function("workloads", "NFS, iSCSI and OCFS2 through the failure of a node, on emulated kernels", || {
         packages::install_for(|step| step == "cluster")?;
         run(Command::new("tests/tools/workloads/fetch").arg("target/workloads"))?;
-        run(&mut optimised(&["--test", "cluster", "ecosystem::workloads::", "--", "--test-threads=1"]))
+        run(&mut cargo_release(&["--test", "cluster", "ecosystem::workloads::", "--", "--test-threads=1"]))
     }),
     function("compat", "the release's benches and fuzz targets, and a rolling upgrade from it", crate::compat::run),
     function("upgrade", "from the package of an earlier revision, under a client (SHIMAI_EARLIER)", || {
         run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;
-        run(optimised(&["--test", "cluster", "an_upgrade_is"])
+        run(cargo_release(&["--test", "cluster", "an_upgrade_is"])
             .env("SHIMAI_EARLIER_PACKAGE", "target/earlier/shimai.deb"))
     }),
     function(
@@ -221,7 +222,8 @@ pub(crate) const FULL: &[Step] = &[
         "the image by its recipe, and a failover between containers that have nothing but its program",
         || {
             run(Command::new("tests/tools/build-image").arg("target/image"))?;
-            run(optimised(&["--test", "cluster", "container::"]).env("SHIMAI_STATIC_PROGRAM", "target/image/shimai"))
+            run(cargo_release(&["--test", "cluster", "container::"])
+                .env("SHIMAI_STATIC_PROGRAM", "target/image/shimai"))
         },
     ),
     function(
@@ -330,7 +332,7 @@ pub(crate) const BENCH: &[Step] = &[
     function("resync", "beside a copy of the same bytes", lines::resync),
     function("scale", "many clients, many volumes, large volumes", curves::scale),
     function("activity-log", "what al-extents buys, and what it costs", curves::activity_log),
-    function("watching", "what health checks and scrapes cost", watching::watching),
+    function("watching", "what health checks and scrapes cost", watching::monitoring),
     function("configuration", "990 services and 2,000 constraints beside a volume", configuration::configuration),
     KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),
@@ -354,9 +356,9 @@ pub(crate) fn print() {
 }
 
 /// A number taken from the commit hash, so that each commit runs other tests, and the same ones on every machine.
-pub(crate) fn number_of_the_commit() -> Result<u64> {
-    let said = Command::new("git").args(["rev-parse", "HEAD"]).output().context("cannot run git")?;
-    let commit = String::from_utf8_lossy(&said.stdout);
+pub(crate) fn commit_number() -> Result<u64> {
+    let stdout = Command::new("git").args(["rev-parse", "HEAD"]).output().context("cannot run git")?;
+    let commit = String::from_utf8_lossy(&stdout.stdout);
     let number = commit.get(..10).and_then(|digits| u64::from_str_radix(digits, 16).ok());
     number.context("cannot read the commit hash: this is not a git checkout")
 }
@@ -367,12 +369,12 @@ pub(crate) fn cargo_with(arguments: &[&str]) -> Command {
     command
 }
 
-pub(crate) fn optimised(arguments: &[&str]) -> Command {
+pub(crate) fn cargo_release(arguments: &[&str]) -> Command {
     cargo_with(&[&["test", "--locked", "--release"], arguments].concat())
 }
 
 pub(crate) fn seeds(first: u64, count: u64) -> Command {
-    let mut command = optimised(&["--test", "sim", "invariants_hold_for_all_seeds", "--", "--nocapture"]);
+    let mut command = cargo_release(&["--test", "sim", "invariants_hold_for_all_seeds", "--", "--nocapture"]);
     let [first, count] = [first, count].map(|number| number.to_string());
     crate::run::with_defaults(&mut command, &[("SHIMAI_SIM_BASE", &first), ("SHIMAI_SIM_SEEDS", &count)]);
     command
@@ -407,8 +409,9 @@ fn address_sanitizer() -> Result<()> {
 
 /// Installs `cargo-NAME` where it is missing.
 pub(crate) fn ensure_cargo_command(name: &str) -> Result<()> {
-    let is_there = Command::new("cargo").args([name, "--version"]).output().is_ok_and(|output| output.status.success());
-    if is_there {
+    let is_installed =
+        Command::new("cargo").args([name, "--version"]).output().is_ok_and(|output| output.status.success());
+    if is_installed {
         return Ok(());
     }
     run(Command::new("cargo").args(["install", &format!("cargo-{name}"), "--locked"]))

@@ -8,8 +8,8 @@ use std::process::Command;
 use anyhow::{Result, ensure};
 
 use crate::run::{Scope, with_defaults};
-use crate::steps::{optimised, output};
-use crate::tiers::{BUT_UNITS, BUT_WORKLOADS};
+use crate::steps::{cargo_release, output};
+use crate::tiers::{SKIP_UNITS, SKIP_WORKLOADS};
 
 /// A test target with a smoke set.
 pub(crate) struct Suite {
@@ -20,7 +20,7 @@ pub(crate) struct Suite {
     /// Full names of the tests that always run.
     smoke: &'static [&'static str],
     /// Into how many shares the other tests are dealt. With `None` only the smoke set runs, in every tier.
-    shares: Option<u64>,
+    shards: Option<u64>,
 }
 
 const E2E_SMOKE: &[&str] = &[
@@ -45,24 +45,24 @@ pub(crate) const E2E: Suite = Suite {
     arguments: &[],
     environment: &[("RUST_TEST_THREADS", "3")],
     smoke: E2E_SMOKE,
-    shares: Some(6),
+    shards: Some(6),
 };
 
 pub(crate) const E2E_THREADS: Suite =
-    Suite { environment: &[("RUST_TEST_THREADS", "3"), ("SHIMAI_IO_BACKEND", "threads")], shares: None, ..E2E };
+    Suite { environment: &[("RUST_TEST_THREADS", "3"), ("SHIMAI_IO_BACKEND", "threads")], shards: None, ..E2E };
 
 pub(crate) const INTEROP: Suite = Suite {
     target: "interop",
     arguments: &[],
     environment: &[],
     smoke: &["initial_sync::shimai", "failover::kernel", "protocol_C::shimai", "resync_by_bitmap_after_a_cut::kernel"],
-    shares: Some(12),
+    shards: Some(12),
 };
 
 /// These tests wait most of the time, so more of them run at once than there are cores.
 pub(crate) const CLUSTER: Suite = Suite {
     target: "cluster",
-    arguments: &[BUT_UNITS, BUT_WORKLOADS],
+    arguments: &[SKIP_UNITS, SKIP_WORKLOADS],
     environment: &[("RUST_TEST_THREADS", "6")],
     smoke: &[
         "crashes::all_die_at_once_and_nothing_is_lost",
@@ -73,7 +73,7 @@ pub(crate) const CLUSTER: Suite = Suite {
         "pairs::each_of_two_takes_over_when_the_other_is_lost",
         "random::invariants_hold_under_random_faults",
     ],
-    shares: Some(12),
+    shards: Some(12),
 };
 
 impl Suite {
@@ -81,25 +81,25 @@ impl Suite {
     pub(crate) fn command(&self, scope: &Scope) -> Result<Command> {
         let mut command = self.program();
         with_defaults(&mut command, self.environment);
-        if !scope.filter.is_empty() || (scope.rotation.is_none() && self.shares.is_some()) {
+        if !scope.filter.is_empty() || (scope.rotation.is_none() && self.shards.is_some()) {
             command.args(&scope.filter);
             return Ok(command);
         }
         let listed = output(self.program().arg("--list"))?;
         let all: Vec<&str> = listed.lines().filter_map(|line| line.strip_suffix(": test")).collect();
-        let share = self.share(&all, scope.rotation)?;
-        println!("{} of {} tests: the smoke set of {}", self.smoke.len() + share.len(), all.len(), self.smoke.len());
-        share.iter().for_each(|name| println!("  and {name}"));
-        command.arg("--exact").args(self.smoke).args(share);
+        let shard = self.shard(&all, scope.rotation)?;
+        println!("{} of {} tests: the smoke set of {}", self.smoke.len() + shard.len(), all.len(), self.smoke.len());
+        shard.iter().for_each(|name| println!("  and {name}"));
+        command.arg("--exact").args(self.smoke).args(shard);
         Ok(command)
     }
 
     fn program(&self) -> Command {
-        optimised(&[&["--test", self.target, "--"], self.arguments].concat())
+        cargo_release(&[&["--test", self.target, "--"], self.arguments].concat())
     }
 
     /// The tests of `all` that run in addition to the smoke set.
-    fn share<'a>(&self, all: &[&'a str], rotation: Option<u64>) -> Result<Vec<&'a str>> {
+    fn shard<'a>(&self, all: &[&'a str], rotation: Option<u64>) -> Result<Vec<&'a str>> {
         for name in self.smoke {
             ensure!(
                 all.contains(name),
@@ -107,10 +107,10 @@ impl Suite {
                 self.target
             );
         }
-        let (Some(rotation), Some(shares)) = (rotation, self.shares) else { return Ok(Vec::new()) };
+        let (Some(rotation), Some(shards)) = (rotation, self.shards) else { return Ok(Vec::new()) };
         let mut others: Vec<&str> = all.iter().copied().filter(|name| !self.smoke.contains(name)).collect();
         others.sort_unstable();
-        Ok((0..).zip(others).filter(|(index, _)| index % shares == rotation % shares).map(|(_, name)| name).collect())
+        Ok((0..).zip(others).filter(|(index, _)| index % shards == rotation % shards).map(|(_, name)| name).collect())
     }
 }
 
@@ -118,18 +118,18 @@ impl Suite {
 mod tests {
     use super::*;
 
-    const SUITE: Suite = Suite { target: "e2e", arguments: &[], environment: &[], smoke: &["c"], shares: Some(3) };
+    const SUITE: Suite = Suite { target: "e2e", arguments: &[], environment: &[], smoke: &["c"], shards: Some(3) };
 
     #[test]
     fn consecutive_rotations_run_every_other_test_exactly_once() {
         let all = ["g", "a", "b", "c", "d", "e", "f", "h"];
-        let mut run: Vec<&str> = (70..73).flat_map(|rotation| SUITE.share(&all, Some(rotation)).unwrap()).collect();
+        let mut run: Vec<&str> = (70..73).flat_map(|rotation| SUITE.shard(&all, Some(rotation)).unwrap()).collect();
         run.sort_unstable();
         assert_eq!(run, ["a", "b", "d", "e", "f", "g", "h"]);
     }
 
     #[test]
     fn a_renamed_smoke_test_fails_the_step() {
-        assert!(SUITE.share(&["a", "b"], Some(0)).unwrap_err().to_string().contains("names c, which e2e lacks"));
+        assert!(SUITE.shard(&["a", "b"], Some(0)).unwrap_err().to_string().contains("names c, which e2e lacks"));
     }
 }

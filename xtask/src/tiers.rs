@@ -8,7 +8,7 @@ use std::process::Command;
 use anyhow::Result;
 
 use crate::run::{AfterFailure, Plan, Scope, with_defaults};
-use crate::steps::{SEEDS, Step, Work, cargo, cargo_with, function, number_of_the_commit, optimised, seeds, target};
+use crate::steps::{SEEDS, Step, Work, cargo, cargo_release, cargo_with, commit_number, function, seeds, target};
 use crate::{messages, packages, scripts, suites};
 
 const FUZZ_MANIFEST: &str = "fuzz/Cargo.toml";
@@ -40,9 +40,9 @@ const FUZZ_CLIPPY: &[&str] = &[
 const UNIT: &[&str] = &["test", "--locked", "--lib", "--features=system-tests"];
 
 /// These tests take minutes of emulation, which would starve the others. `full units` runs them.
-pub(crate) const BUT_UNITS: &str = "--skip=ecosystem::units::";
+pub(crate) const SKIP_UNITS: &str = "--skip=ecosystem::units::";
 /// The same holds for these, which `full workloads` runs.
-pub(crate) const BUT_WORKLOADS: &str = "--skip=ecosystem::workloads::";
+pub(crate) const SKIP_WORKLOADS: &str = "--skip=ecosystem::workloads::";
 
 const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);
 const MESSAGES: Step = function("messages", "po/ja.po has every message of the source, translated", messages::check);
@@ -81,8 +81,8 @@ pub(crate) const TEST: &[Step] = &[
     cargo("fuzz-fmt", "rustfmt on the fuzz targets", &["fmt", "--manifest-path", FUZZ_MANIFEST, "--check"]),
     MESSAGES,
     function("scripts", "shellcheck, ruff, mypy and eslint", scripts::lint),
-    beside("build", "the programs and test suites, optimised", "packages", |_| {
-        Ok(optimised(&["--no-run", "--test=*"]))
+    background("build", "the programs and test suites, optimised", "packages", |_| {
+        Ok(cargo_release(&["--no-run", "--test=*"]))
     }),
     target("tidy", "layers, pure modules, file sizes, links"),
     target("golden", "exact bytes and text"),
@@ -101,15 +101,15 @@ pub(crate) const TEST: &[Step] = &[
     INTEROP,
     ECOSYSTEM_PACKAGES,
     suite("cluster", "clusters of real daemons; systemd, Pacemaker, load balancers, monitoring", &suites::CLUSTER),
-    beside("sim", "the simulator, with and without the cluster manager", "fencing", |_| {
-        Ok(optimised(&["--test", "sim"]))
+    background("sim", "the simulator, with and without the cluster manager", "fencing", |_| {
+        Ok(cargo_release(&["--test", "sim"]))
     }),
-    beside("seeds", "simulation runs from a range that the commit hash chooses", "fencing", commit_seeds),
-    beside("clippy", "lints, warnings denied", "fencing", |_| Ok(cargo_with(CLIPPY))),
-    beside("suites-clippy", "lints of the system suites", "fencing", |_| Ok(cargo_with(SUITES_CLIPPY))),
-    beside("fuzz-clippy", "lints of the fuzz targets", "fencing", |_| Ok(cargo_with(FUZZ_CLIPPY))),
-    beside("doc", "rustdoc, warnings denied", "fencing", doc),
-    beside("unit-build", "the unit tests, with debug assertions", "fencing", |_| {
+    background("seeds", "simulation runs from a range that the commit hash chooses", "fencing", commit_seeds),
+    background("clippy", "lints, warnings denied", "fencing", |_| Ok(cargo_with(CLIPPY))),
+    background("suites-clippy", "lints of the system suites", "fencing", |_| Ok(cargo_with(SUITES_CLIPPY))),
+    background("fuzz-clippy", "lints of the fuzz targets", "fencing", |_| Ok(cargo_with(FUZZ_CLIPPY))),
+    background("doc", "rustdoc, warnings denied", "fencing", doc),
+    background("unit-build", "the unit tests, with debug assertions", "fencing", |_| {
         Ok(cargo_with(&[UNIT, &["--no-run"]].concat()))
     }),
     cargo("xtask", "tests of these commands", &["test", "--locked", "--package", "xtask"]),
@@ -120,7 +120,7 @@ pub(crate) const INTEROP: Step =
     suite("interop", "shimai paired with kernel DRBD in an emulated machine", &suites::INTEROP);
 
 pub(crate) const ECOSYSTEM_PACKAGES: Step =
-    beside("ecosystem-packages", "a clean Debian, the browser driver, OpenTelemetry's definitions", "tidy", |_| {
+    background("ecosystem-packages", "a clean Debian, the browser driver, OpenTelemetry's definitions", "tidy", |_| {
         let mut command = Command::new("tests/tools/fetch-ecosystem");
         command.arg("target");
         Ok(command)
@@ -130,18 +130,18 @@ const fn suite(name: &'static str, heading: &'static str, suite: &'static suites
     Step { name, heading, work: Work::Suite(suite) }
 }
 
-const fn beside(
+const fn background(
     name: &'static str,
     heading: &'static str,
     from: &'static str,
     command: fn(&Scope) -> Result<Command>,
 ) -> Step {
-    Step { name, heading, work: Work::Beside { from, command } }
+    Step { name, heading, work: Work::Background { from, command } }
 }
 
 /// Runs `full system`.
 pub(crate) fn run_system() -> Result<()> {
-    Plan::of("test", TEST, &[], AfterFailure::GoOn)?.run()
+    Plan::parse("test", TEST, &[], AfterFailure::Continue)?.run()
 }
 
 fn doc(_: &Scope) -> Result<Command> {
@@ -155,7 +155,7 @@ fn commit_seeds(scope: &Scope) -> Result<Command> {
     // Two cores need about eight minutes for 100,000 seeds.
     let (number, count) = match scope.rotation {
         Some(rotation) => (rotation, 5_000),
-        None => (number_of_the_commit()?, 100_000),
+        None => (commit_number()?, 100_000),
     };
     let mut command = seeds(1 + number % (SEEDS - count), count);
     with_defaults(&mut command, &[("SHIMAI_SIM_SECONDS", "480")]);
@@ -172,7 +172,7 @@ mod tests {
     #[test]
     fn a_background_step_starts_with_an_earlier_step() {
         for (index, step) in TEST.iter().enumerate() {
-            if let Work::Beside { from, .. } = step.work {
+            if let Work::Background { from, .. } = step.work {
                 assert!(TEST[..index].iter().any(|earlier| earlier.name == from), "{} never starts early", step.name);
             }
         }

@@ -12,17 +12,17 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::domain::{Domain, Policy};
-use super::fencing::topology::Level;
+use super::fencing::topology::FencingLevel;
 use super::rule::Rule;
 use super::score::Score;
-use super::status::Moment;
+use super::status::Timestamp;
 use super::template::Template;
 
 /// The complete configuration of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
     /// The cluster-wide options.
-    pub options: Options,
+    pub options: ClusterOptions,
     /// The nodes, without duplicates.
     pub nodes: Vec<Node>,
     /// Primitives, groups and clones, in configuration order.
@@ -37,7 +37,7 @@ pub struct Configuration {
     /// The colocation constraints.
     pub colocations: Vec<Colocation>,
     /// The ordering constraints.
-    pub orders: Vec<Order>,
+    pub orders: Vec<OrderConstraint>,
     /// The configured alerts.
     pub alerts: Vec<Alert>,
     /// rgmanager-style failover domains: sets of nodes that services prefer.
@@ -45,17 +45,17 @@ pub struct Configuration {
     /// rgmanager-style policies, by service name. `domain::compile` translates them into the other fields.
     pub policies: BTreeMap<String, Policy>,
     /// Limits on concurrent actions and on fencing.
-    pub pace: Pace,
+    pub pace: ActionLimits,
     /// The quorum disk, and the checks that can veto a takeover.
     #[serde(default)]
     pub tiebreakers: Tiebreakers,
     /// The fencing topology: which devices fence which node, and in which order.
-    pub levels: Vec<Level>,
+    pub levels: Vec<FencingLevel>,
     /// Location constraints that depend on node attributes or on the time.
     pub location_rules: Vec<LocationRule>,
     /// Colocation constraints between sets of services.
     pub colocation_sets: Vec<ColocationSet>,
-    /// Ordering constraints between sets of services, and any others that [`Order`] cannot express.
+    /// Ordering constraints between sets of services, and any others that [`OrderConstraint`] cannot express.
     pub order_sets: Vec<OrderSet>,
     /// The default settings of operations (`op_defaults`).
     pub operation_defaults: OperationDefaults,
@@ -96,27 +96,27 @@ impl Configuration {
         service: &str,
         primitive: &Primitive,
         attributes: &BTreeMap<String, String>,
-        now: Moment,
+        now: Timestamp,
     ) -> BTreeMap<String, String> {
-        let mut told = primitive.parameters.clone();
-        let ours =
+        let mut parameters = primitive.parameters.clone();
+        let matching =
             self.parameter_rules.iter().filter(|rule| rule.service == service && rule.rule.holds(attributes, now));
-        ours.rev().for_each(|rule| told.extend(rule.parameters.clone()));
-        told
+        matching.rev().for_each(|rule| parameters.extend(rule.parameters.clone()));
+        parameters
     }
 
     /// The meta attributes `own`, overridden by the rules that hold at `now` for `service` (or for the defaults, if it
     /// is `None`).
-    pub(super) fn metas(&self, service: Option<&str>, own: &Meta, now: Moment) -> Meta {
-        let ours = self.meta_rules.iter().filter(|rule| rule.service.as_deref() == service);
-        let valid = ours.filter(|rule| rule.rule.holds(&BTreeMap::new(), now));
-        valid.fold(Meta::default(), |said, rule| said.or(&rule.meta)).or(own)
+    pub(super) fn meta_with_rules(&self, service: Option<&str>, own: &Meta, now: Timestamp) -> Meta {
+        let matching = self.meta_rules.iter().filter(|rule| rule.service.as_deref() == service);
+        let valid = matching.filter(|rule| rule.rule.holds(&BTreeMap::new(), now));
+        valid.fold(Meta::default(), |merged, rule| merged.or(&rule.meta)).or(own)
     }
 }
 
 /// The cluster-wide options (Pacemaker's cluster properties).
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Options {
+pub struct ClusterOptions {
     /// What a partition without quorum does.
     pub no_quorum: NoQuorum,
     /// Whether services may run on any node by default (`symmetric-cluster`).
@@ -145,7 +145,7 @@ pub struct Options {
     /// Whether services that were removed from the configuration are stopped (`stop-orphan-resources`).
     pub stops_leftovers: bool,
     /// How to choose among nodes with equal scores (`placement-strategy`).
-    pub balance: Balance,
+    pub balance: PlacementStrategy,
     /// The delay before fencing the node with the highest priority if at least half of the nodes are lost, so that it
     /// wins a fence race.
     pub priority_fencing_delay: Duration,
@@ -154,7 +154,10 @@ pub struct Options {
     pub policy: Option<AbsolutePath>,
 }
 
-impl Default for Options {
+#[doc(hidden)]
+pub use self::ClusterOptions as Options;
+
+impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
             no_quorum: NoQuorum::Stop,
@@ -169,7 +172,7 @@ impl Default for Options {
             fences_unseen: true,
             fences_at_once: false,
             stops_leftovers: true,
-            balance: Balance::Number,
+            balance: PlacementStrategy::Number,
             priority_fencing_delay: Duration::ZERO,
             policy: None,
         }
@@ -178,7 +181,7 @@ impl Default for Options {
 
 /// How to choose among nodes with equal scores; Pacemaker's `placement-strategy`.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Balance {
+pub enum PlacementStrategy {
     /// Prefer the node with the fewest services, and ignore utilization (`default`).
     #[default]
     Number,
@@ -189,6 +192,9 @@ pub enum Balance {
     /// Fill nodes in order, to use as few as possible (`minimal`).
     Few,
 }
+
+#[doc(hidden)]
+pub use self::PlacementStrategy as Balance;
 
 /// What a partition without quorum does with its services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -489,7 +495,7 @@ pub struct Colocation {
 
 /// An ordering constraint between the actions of two services.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Order {
+pub struct OrderConstraint {
     /// The constraint's id.
     pub id: String,
     /// The service whose action comes first.
@@ -506,6 +512,9 @@ pub struct Order {
     pub is_symmetric: bool,
 }
 
+#[doc(hidden)]
+pub use self::OrderConstraint as Order;
+
 /// A location constraint whose rule depends on node attributes or on the time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocationRule {
@@ -516,7 +525,7 @@ pub struct LocationRule {
     /// The condition that selects the nodes and times.
     pub rule: Rule,
     /// The score of the matching nodes.
-    pub worth: Worth,
+    pub worth: ScoreSource,
     /// Whether the score is for the Promoted role instead of for running on the node.
     pub is_for_promoted: bool,
     /// Whether the service is probed on the matching nodes.
@@ -525,12 +534,15 @@ pub struct LocationRule {
 
 /// The source of a location rule's score.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Worth {
+pub enum ScoreSource {
     /// A fixed score.
     Score(Score),
     /// The value of this node attribute (`score-attribute`).
     Attribute(String),
 }
+
+#[doc(hidden)]
+pub use self::ScoreSource as Worth;
 
 /// Whether a service is probed on a node where its state is unknown (`resource-discovery`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -646,7 +658,7 @@ pub struct AbsolutePath(pub String);
 
 /// Limits on concurrent actions and on fencing.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Pace {
+pub struct ActionLimits {
     /// The maximum number of concurrent actions in the whole cluster; 0 leaves only the per-node limit.
     pub actions_max: usize,
     /// Actions that run at the same time on one node; 0 means 32.
@@ -657,7 +669,10 @@ pub struct Pace {
     pub fencing_attempts_max: usize,
 }
 
-impl Default for Pace {
+#[doc(hidden)]
+pub use self::ActionLimits as Pace;
+
+impl Default for ActionLimits {
     fn default() -> Self {
         Self { actions_max: 0, node_actions_max: 0, fencing: Duration::from_secs(60), fencing_attempts_max: 10 }
     }
@@ -758,7 +773,7 @@ impl Colocation {
     }
 }
 
-impl Order {
+impl OrderConstraint {
     /// Creates a mandatory, symmetric order: `first` starts before `then` and stops after it.
     #[must_use]
     pub fn new(id: impl Into<String>, first: impl Into<String>, then: impl Into<String>) -> Self {

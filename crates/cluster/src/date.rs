@@ -1,7 +1,7 @@
 //! Calendar dates for rules about hours and weekdays. All dates are UTC, so that members in different time zones make
 //! the same decision.
 
-use super::status::Moment;
+use super::status::Timestamp;
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
@@ -9,7 +9,7 @@ const DAY: u64 = 24 * HOUR;
 
 /// Days from 0000-03-01 to 1970-01-01. Years that begin in March have their leap day at the end.
 const DAYS_TO_1970: i64 = 719_468;
-const DAYS_OF_400_YEARS: i64 = 146_097;
+const DAYS_PER_ERA: i64 = 146_097;
 
 /// A calendar date and time of day, in UTC.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -38,11 +38,11 @@ fn days(year: i64, month: i64, day: i64) -> i64 {
         - DAYS_TO_1970
 }
 
-impl From<Moment> for Date {
-    fn from(Moment(seconds): Moment) -> Self {
+impl From<Timestamp> for Date {
+    fn from(Timestamp(seconds): Timestamp) -> Self {
         let left = i64::try_from(seconds % DAY).expect("a day is short");
         let days = i64::try_from(seconds / DAY).expect("a 64-bit number of seconds has far fewer days") + DAYS_TO_1970;
-        let (era, of_era) = (days.div_euclid(DAYS_OF_400_YEARS), days.rem_euclid(DAYS_OF_400_YEARS));
+        let (era, of_era) = (days.div_euclid(DAYS_PER_ERA), days.rem_euclid(DAYS_PER_ERA));
         let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
         let of_year = of_era - (365 * year + year / 4 - year / 100);
         let month = (5 * of_year + 2) / 153;
@@ -61,9 +61,9 @@ impl From<Moment> for Date {
 impl Date {
     /// Converts the date to a timestamp. Dates before 1970 become the Unix epoch.
     #[must_use]
-    pub fn moment(&self) -> Moment {
+    pub fn moment(&self) -> Timestamp {
         let hours = days(self.year, self.month, self.day) * 24 + self.hour;
-        Moment(u64::try_from((hours * 60 + self.minute) * 60 + self.second).unwrap_or(0))
+        Timestamp(u64::try_from((hours * 60 + self.minute) * 60 + self.second).unwrap_or(0))
     }
 
     /// The day of the week, from 1 for Monday.
@@ -83,13 +83,13 @@ impl Date {
     pub fn week(&self) -> (i64, i64) {
         let thursday = days(self.year, self.month, self.day) - self.weekday() + 4;
         let seconds = u64::try_from(thursday).unwrap_or(0) * DAY;
-        let thursday = Self::from(Moment(seconds));
+        let thursday = Self::from(Timestamp(seconds));
         (thursday.year, (thursday.day_of_year() - 1) / 7 + 1)
     }
 
     /// Reads `2026-12-22`, also with `T20:15`, ` 20:15:30`, and `Z` or `+01:00` at the end.
     #[must_use]
-    pub fn parse(text: &str) -> Option<Moment> {
+    pub fn parse(text: &str) -> Option<Timestamp> {
         let text = text.trim();
         let (day, time) = text.split_once(['T', ' ']).unwrap_or((text, ""));
         let numbers = |text: &str, mark: char| -> Option<Vec<i64>> {
@@ -113,31 +113,31 @@ impl Date {
             _ => return None,
         };
         let is_time = hour <= 24 && minute < 60 && second <= 60;
-        let ahead = match zone {
+        let utc_offset = match zone {
             "" | "Z" => 0,
             zone => {
                 let [hours @ 0..=24, minutes @ 0..60] = numbers(&zone[1..], ':')?[..] else { return None };
                 (hours * 60 + minutes) * if zone.starts_with('-') { -1 } else { 1 }
             }
         };
-        is_time.then(|| Self { year, month, day, hour, minute: minute - ahead, second }.moment())
+        is_time.then(|| Self { year, month, day, hour, minute: minute - utc_offset, second }.moment())
     }
 }
 
 /// The start of the next second, minute, hour or day after `now`.
-pub(super) fn next(Moment(now): Moment, unit: Unit) -> Moment {
+pub(super) fn next_boundary(Timestamp(now): Timestamp, unit: TimeUnit) -> Timestamp {
     let length = match unit {
-        Unit::Second => 1,
-        Unit::Minute => MINUTE,
-        Unit::Hour => HOUR,
-        Unit::Day => DAY,
+        TimeUnit::Second => 1,
+        TimeUnit::Minute => MINUTE,
+        TimeUnit::Hour => HOUR,
+        TimeUnit::Day => DAY,
     };
-    Moment((now / length + 1).saturating_mul(length))
+    Timestamp((now / length + 1).saturating_mul(length))
 }
 
 /// The time granularity of a date rule.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(super) enum Unit {
+pub(super) enum TimeUnit {
     Second,
     Minute,
     Hour,
@@ -151,9 +151,9 @@ mod tests {
     #[test]
     fn timestamps_convert_to_and_from_dates() {
         let check = |text: &str, seconds: u64, weekday: i64, day_of_year: i64, week: (i64, i64)| {
-            let date = Date::from(Moment(seconds));
-            assert_eq!(Date::parse(text), Some(Moment(seconds)), "{text}");
-            assert_eq!(date.moment(), Moment(seconds), "{text}");
+            let date = Date::from(Timestamp(seconds));
+            assert_eq!(Date::parse(text), Some(Timestamp(seconds)), "{text}");
+            assert_eq!(date.moment(), Timestamp(seconds), "{text}");
             assert_eq!((date.weekday(), date.day_of_year(), date.week()), (weekday, day_of_year, week), "{text}");
         };
         check("1970-01-01", 0, 4, 1, (1970, 1));
@@ -167,12 +167,12 @@ mod tests {
 
     #[test]
     fn every_day_of_four_centuries_follows_the_one_before() {
-        let mut before = Date::from(Moment(0));
-        for day in 1..u64::try_from(DAYS_OF_400_YEARS).unwrap() {
-            let date = Date::from(Moment(day * DAY));
+        let mut before = Date::from(Timestamp(0));
+        for day in 1..u64::try_from(DAYS_PER_ERA).unwrap() {
+            let date = Date::from(Timestamp(day * DAY));
             let is_next = date.day == before.day + 1 && date.month == before.month;
             assert!(is_next || (date.day == 1 && before.day >= 28), "{before:?} {date:?}");
-            assert_eq!(date.moment(), Moment(day * DAY));
+            assert_eq!(date.moment(), Timestamp(day * DAY));
             before = date;
         }
     }

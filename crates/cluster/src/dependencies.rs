@@ -9,9 +9,9 @@ use super::score::Score;
 use super::words::draft;
 
 /// The resources of a configuration by name, each with the outermost group or clone that contains it.
-pub(crate) struct Resources<'a>(BTreeMap<&'a str, (&'a Service, &'a Service)>);
+pub(crate) struct ResourceIndex<'a>(BTreeMap<&'a str, (&'a Service, &'a Service)>);
 
-impl<'a> Resources<'a> {
+impl<'a> ResourceIndex<'a> {
     pub(crate) fn of(configuration: &'a Configuration) -> Self {
         let within = |root: &'a Service| {
             draft::all(std::slice::from_ref(root)).into_iter().map(move |it| (it.id.as_str(), (it, root)))
@@ -37,19 +37,19 @@ pub(crate) struct Dependencies<'a>(BTreeMap<&'a str, BTreeSet<&'a str>>);
 
 impl<'a> Dependencies<'a> {
     /// Links each primitive to those that start before it or stop after it, by group order and order constraints.
-    pub(crate) fn of_orders(configuration: &'a Configuration, resources: &Resources<'a>) -> Self {
+    pub(crate) fn of_orders(configuration: &'a Configuration, resources: &ResourceIndex<'a>) -> Self {
         let mut graph = Self::default();
-        let is_up = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
+        let is_activating = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
         let mut order = |first: (&str, OrderedAction), then: (&str, OrderedAction)| {
             let (firsts, thens) = (resources.primitives(first.0), resources.primitives(then.0));
-            match (is_up(first.1), is_up(then.1)) {
+            match (is_activating(first.1), is_activating(then.1)) {
                 (true, true) => graph.add(&thens, &firsts),
                 (false, false) => graph.add(&firsts, &thens),
                 _ => {}
             }
         };
         for (group, _) in resources.0.values().filter(|(it, _)| it.meta.is_ordered != Some(false)) {
-            for pair in draft::parts(group).windows(2) {
+            for pair in draft::children(group).windows(2) {
                 order((&pair[0].id, OrderedAction::Start), (&pair[1].id, OrderedAction::Start));
             }
         }
@@ -72,7 +72,7 @@ impl<'a> Dependencies<'a> {
     }
 
     /// Links each outermost resource to those with which it has a mandatory colocation.
-    pub(crate) fn of_colocations(configuration: &'a Configuration, resources: &Resources<'a>) -> Self {
+    pub(crate) fn of_colocations(configuration: &'a Configuration, resources: &ResourceIndex<'a>) -> Self {
         let mut graph = Self::default();
         let mut colocate = |dependent: &str, primary: &str| {
             if let Some((dependent, primary)) = resources.root(dependent).zip(resources.root(primary)) {

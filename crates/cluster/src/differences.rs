@@ -6,8 +6,8 @@ use std::fmt;
 
 use super::configuration::{Configuration, Role};
 use super::effective;
-use super::plan::{Place, Plan};
-use super::status::{Moment, Status};
+use super::plan::{Assignment, Plan};
+use super::status::{Status, Timestamp};
 
 const PREFIX: &str = "#differences-";
 
@@ -24,15 +24,15 @@ pub(crate) fn resource_of(attribute: &str) -> Option<&str> {
 
 /// The value of the attribute.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Notice {
+pub struct VerifyDifferences {
     kib: u64,
-    at: Moment,
+    at: Timestamp,
 }
 
-impl Notice {
+impl VerifyDifferences {
     /// `kib` KiB were found to differ at the time `at`.
     #[must_use]
-    pub const fn new(kib: u64, at: Moment) -> Self {
+    pub const fn new(kib: u64, at: Timestamp) -> Self {
         Self { kib, at }
     }
 
@@ -42,41 +42,41 @@ impl Notice {
         self.kib
     }
 
-    pub(crate) const fn at(self) -> Moment {
+    pub(crate) const fn at(self) -> Timestamp {
         self.at
     }
 
     pub(crate) fn parse(value: &str) -> Option<Self> {
         let (kib, at) = value.split_once('@')?;
-        Some(Self { kib: kib.parse().ok()?, at: Moment(at.parse().ok()?) })
+        Some(Self { kib: kib.parse().ok()?, at: Timestamp(at.parse().ok()?) })
     }
 }
 
-impl fmt::Display for Notice {
+impl fmt::Display for VerifyDifferences {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}@{}", self.kib, self.at.0)
     }
 }
 
 /// What the members report about a resource.
-pub(crate) fn notices(status: &Status, resource: &str) -> impl Iterator<Item = Notice> {
+pub(crate) fn reported_differences(status: &Status, resource: &str) -> impl Iterator<Item = VerifyDifferences> {
     let name = attribute(resource);
     status
         .nodes
         .values()
         .filter(|node| node.is_member)
-        .filter_map(move |node| Notice::parse(node.attributes.get(&name)?))
+        .filter_map(move |node| VerifyDifferences::parse(node.attributes.get(&name)?))
 }
 
 /// Why a plan should not be carried out unless forced: it moves a volume's Primary to a copy that differs.
 #[must_use]
-pub fn objection_to_move(configuration: &Configuration, status: &Status, plan: &Plan) -> Option<String> {
+pub fn move_warning(configuration: &Configuration, status: &Status, plan: &Plan) -> Option<String> {
     effective::volumes(configuration).into_iter().find_map(|(service, resource)| {
-        let kib = notices(status, &resource).map(Notice::kib).max()?;
-        let fates = || plan.fates.iter().filter(|fate| fate.service.split(':').next() == Some(&service));
-        let promoted = |place: &Place| place.nodes.first().filter(|_| place.role == Role::Promoted).cloned();
-        let from = fates().find_map(|fate| promoted(&fate.before))?;
-        let to = fates().find_map(|fate| promoted(&fate.after)).filter(|to| *to != from)?;
+        let kib = reported_differences(status, &resource).map(VerifyDifferences::kib).max()?;
+        let placements = || plan.fates.iter().filter(|placement| placement.service.split(':').next() == Some(&service));
+        let promoted = |place: &Assignment| place.nodes.first().filter(|_| place.role == Role::Promoted).cloned();
+        let from = placements().find_map(|placement| promoted(&placement.before))?;
+        let to = placements().find_map(|placement| promoted(&placement.after)).filter(|to| *to != from)?;
         Some(format!(
             "this would move {resource} from {from} to {to}, whose copy differs in {kib} KiB. See `shimai differences \
              {resource}` and repair it first, or repeat with --force"
@@ -90,10 +90,10 @@ mod tests {
 
     #[test]
     fn notice_round_trips_and_other_text_is_no_notice() {
-        let notice = Notice::new(12, Moment(1_700_000_000));
-        assert_eq!(Notice::parse(&notice.to_string()), Some(notice));
+        let differences = VerifyDifferences::new(12, Timestamp(1_700_000_000));
+        assert_eq!(VerifyDifferences::parse(&differences.to_string()), Some(differences));
         for text in ["", "12", "@", "12@", "x@1", "-1@1", "1@2@3"] {
-            assert_eq!(Notice::parse(text), None, "{text}");
+            assert_eq!(VerifyDifferences::parse(text), None, "{text}");
         }
     }
 }

@@ -16,7 +16,7 @@ pub fn of(parameters: &BTreeMap<String, String>, timeout: Option<Duration>) -> S
     }
     let mut text = String::from(" <parameters");
     for (name, value) in &all {
-        let _ = write!(text, " {name}=\"{}\"", escaped(value));
+        let _ = write!(text, " {name}=\"{}\"", escape(value));
     }
     text.push_str("/>\n");
     Md5::digest(text.as_bytes()).iter().fold(String::new(), |mut text, byte| {
@@ -25,7 +25,7 @@ pub fn of(parameters: &BTreeMap<String, String>, timeout: Option<Duration>) -> S
     })
 }
 
-fn escaped(value: &str) -> String {
+fn escape(value: &str) -> String {
     value.replace('&', "&amp;").replace('<', "&lt;").replace('>', "&gt;").replace('"', "&quot;")
 }
 

@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::agent::{Call, Class, Name, Native};
+use super::agent::{AgentCall, AgentClass, AgentName, Native};
 use super::configuration::{Configuration, Node, OnFail, Operation, Primitive, Role, Service, ServiceKind};
 use super::domain;
 use super::fencing::unfencing::NOT_UNFENCED;
@@ -16,34 +16,43 @@ use super::status::Status;
 use super::words::draft;
 
 /// The timeout of a manually run operation that has none configured.
-const BY_HAND: Duration = Duration::from_secs(20);
+const MANUAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
 /// The promotion score of a replica in the in-sync set.
-const COUNTED: &str = "1000";
+const IN_SYNC_SCORE: &str = "1000";
 
 /// The promotion score of the grant holder. It is slightly higher, so that the role stays unless a constraint prefers
 /// another node.
-pub const SERVING: &str = "1010";
+pub const HOLDER_SCORE: &str = "1010";
+
+#[doc(hidden)]
+pub use self::HOLDER_SCORE as SERVING;
 
 /// The promotion score of an in-sync replica whose daemon has restarted since it joined the set. It may lack unflushed
 /// writes.
-const RESTARTED: &str = "10";
+const RESTARTED_SCORE: &str = "10";
 
 /// The promotion score of the other in-sync replicas when one has restarted. Only a location score near INFINITY
 /// outweighs it.
-const STEADY: &str = "999000";
+const NOT_RESTARTED_SCORE: &str = "999000";
 
 /// The node attribute that says why a node must not take over a volume (`quorum-ping`, `quorum-exec`).
-pub const VETO: &str = "#veto";
+pub const VETO_ATTRIBUTE: &str = "#veto";
+
+#[doc(hidden)]
+pub use self::VETO_ATTRIBUTE as VETO;
 
 /// The promotion score of a replica that lacks data. No location score outweighs it.
-pub(super) const LACKING: &str = "-INFINITY";
+pub(super) const OUT_OF_SYNC_SCORE: &str = "-INFINITY";
 
 /// The name of the node attribute that marks a node's in-sync copy of `resource` as unable to serve.
 #[must_use]
-pub fn diskless(resource: &str) -> String {
+pub fn diskless_attribute(resource: &str) -> String {
     format!("#diskless-{resource}")
 }
+
+#[doc(hidden)]
+pub use self::diskless_attribute as diskless;
 
 /// The compiled configuration that the scheduler uses.
 #[must_use]
@@ -57,7 +66,7 @@ pub fn configuration(state: &ClusterState) -> Configuration {
 #[must_use]
 pub fn compiled(written: &Configuration) -> Configuration {
     let mut configuration = crate::volume_users::with_implied(domain::compile(written));
-    configuration.services.iter_mut().for_each(keep_copies);
+    configuration.services.iter_mut().for_each(default_on_fail_demote);
     // A broken fence device must not delay the fencing of other nodes.
     configuration.options.fences_at_once = true;
     configuration
@@ -65,16 +74,18 @@ pub fn compiled(written: &Configuration) -> Configuration {
 
 /// Defaults the Promoted monitor of each volume to `on-fail=demote`. A replica that lost the role is then promoted
 /// again; stopping it would leave the other replica without a peer.
-fn keep_copies(service: &mut Service) {
+fn default_on_fail_demote(service: &mut Service) {
     match &mut service.kind {
         ServiceKind::Primitive(primitive) if is_volume(primitive) => {
-            let watches = |said: &&mut Operation| !said.interval.is_zero() && said.role == Some(Role::Promoted);
-            let silent = primitive.operations.iter_mut().filter(watches).filter(|said| said.on_fail.is_none());
-            silent.for_each(|said| said.on_fail = Some(OnFail::Demote));
+            let monitors =
+                |configured: &&mut Operation| !configured.interval.is_zero() && configured.role == Some(Role::Promoted);
+            let without_on_fail =
+                primitive.operations.iter_mut().filter(monitors).filter(|configured| configured.on_fail.is_none());
+            without_on_fail.for_each(|configured| configured.on_fail = Some(OnFail::Demote));
         }
         ServiceKind::Primitive(_) => {}
-        ServiceKind::Group(members) => members.iter_mut().for_each(keep_copies),
-        ServiceKind::Clone(inner) => keep_copies(inner),
+        ServiceKind::Group(members) => members.iter_mut().for_each(default_on_fail_demote),
+        ServiceKind::Clone(inner) => default_on_fail_demote(inner),
     }
 }
 
@@ -110,19 +121,23 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     }
     for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
         let Some(record) = state.grants.record(&resource) else { continue };
-        let has_restarted = record.counted.iter().any(|(name, counted)| Some(*counted) != state.start_of(name));
+        let has_restarted = record.in_sync.iter().any(|(name, in_sync)| Some(*in_sync) != state.start_of(name));
         for (name, node) in &mut status.nodes {
             let latest = state.start_of(name);
-            let score = match record.counted.get(name) {
-                None => LACKING,
-                Some(_) if node.attributes.contains_key(&diskless(&resource)) => LACKING,
-                Some(_) if latest.is_some() && record.unfit.get(name) == latest.as_ref() => LACKING,
-                Some(_) if latest.is_some_and(|latest| record.is_held_by(name, latest)) => SERVING,
-                Some(_) if node.attributes.contains_key(VETO) => LACKING,
-                Some(counted) if Some(*counted) == latest => COUNTED,
-                Some(_) => RESTARTED,
+            let score = match record.in_sync.get(name) {
+                None => OUT_OF_SYNC_SCORE,
+                Some(_) if node.attributes.contains_key(&diskless_attribute(&resource)) => OUT_OF_SYNC_SCORE,
+                Some(_) if latest.is_some() && record.unfit.get(name) == latest.as_ref() => OUT_OF_SYNC_SCORE,
+                Some(_) if latest.is_some_and(|latest| record.is_held_by(name, latest)) => HOLDER_SCORE,
+                Some(_) if node.attributes.contains_key(VETO_ATTRIBUTE) => OUT_OF_SYNC_SCORE,
+                Some(in_sync) if Some(*in_sync) == latest => IN_SYNC_SCORE,
+                Some(_) => RESTARTED_SCORE,
             };
-            let score = if has_restarted && [SERVING, COUNTED].contains(&score) { STEADY } else { score };
+            let score = if has_restarted && [HOLDER_SCORE, IN_SYNC_SCORE].contains(&score) {
+                NOT_RESTARTED_SCORE
+            } else {
+                score
+            };
             node.attributes.insert(format!("master-{service}"), score.into());
         }
     }
@@ -141,25 +156,25 @@ pub fn add_cluster_attributes(status: &mut Status, cluster: &str, leader: Option
 /// service's name.
 #[must_use]
 pub fn resource_of(service: &str, parameters: &BTreeMap<String, String>) -> String {
-    let said = parameters.get("resource").or_else(|| parameters.get("drbd_resource"));
-    said.cloned().unwrap_or_else(|| service.to_owned())
+    let configured = parameters.get("resource").or_else(|| parameters.get("drbd_resource"));
+    configured.cloned().unwrap_or_else(|| service.to_owned())
 }
 
 /// Builds the agent call for running an operation outside a plan. `None` if `service` is not a primitive.
 #[must_use]
-pub fn call_by_hand(configuration: &Configuration, service: &str, operation: &str, node: &str) -> Option<Call> {
+pub fn manual_call(configuration: &Configuration, service: &str, operation: &str, node: &str) -> Option<AgentCall> {
     let mut left: Vec<&Service> = configuration.services.iter().collect();
     while let Some(found) = left.pop() {
         match &found.kind {
             ServiceKind::Primitive(primitive) if found.id == service => {
                 let primitive = configuration.whole(primitive);
-                let said = primitive.operations.iter().find(|said| said.name == operation);
-                return Some(Call {
+                let configured = primitive.operations.iter().find(|configured| configured.name == operation);
+                return Some(AgentCall {
                     service: service.into(),
                     agent: primitive.agent.clone(),
                     operation: operation.into(),
                     interval: Duration::ZERO,
-                    timeout: said.map_or(BY_HAND, |said| said.timeout),
+                    timeout: configured.map_or(MANUAL_TIMEOUT_DEFAULT, |configured| configured.timeout),
                     parameters: primitive.parameters,
                     meta: BTreeMap::from([("on_node".into(), node.into())]),
                     check_level: None,
@@ -172,6 +187,9 @@ pub fn call_by_hand(configuration: &Configuration, service: &str, operation: &st
     }
     None
 }
+
+#[doc(hidden)]
+pub use self::manual_call as call_by_hand;
 
 /// The primitives in the group or clone `service`, or that primitive itself. Empty if the name is unknown.
 #[must_use]
@@ -222,20 +240,20 @@ pub fn unprotected_volumes(configuration: &Configuration) -> BTreeMap<String, St
 /// sets are ignored.
 #[must_use]
 pub fn dependents(configuration: &Configuration) -> BTreeMap<String, Vec<String>> {
-    let mut followers = BTreeMap::<String, Vec<String>>::new();
-    for tie in configuration.colocations.iter().filter(|it| it.score == Score::ALWAYS) {
-        for leader in primitives(configuration, &tie.primary) {
-            followers.entry(leader).or_default().extend(primitives(configuration, &tie.dependent));
+    let mut direct_dependents = BTreeMap::<String, Vec<String>>::new();
+    for colocation in configuration.colocations.iter().filter(|it| it.score == Score::ALWAYS) {
+        for leader in primitives(configuration, &colocation.primary) {
+            direct_dependents.entry(leader).or_default().extend(primitives(configuration, &colocation.dependent));
         }
     }
-    let all_behind = |(volume, resource)| {
+    let transitive_dependents = |(volume, resource)| {
         let (mut found, mut left) = (BTreeSet::new(), vec![&volume]);
         while let Some(leader) = left.pop() {
-            left.extend(followers.get(leader).into_iter().flatten().filter(|it| found.insert((*it).clone())));
+            left.extend(direct_dependents.get(leader).into_iter().flatten().filter(|it| found.insert((*it).clone())));
         }
         (resource, found.into_iter().collect())
     };
-    volumes(configuration).into_iter().map(all_behind).collect()
+    volumes(configuration).into_iter().map(transitive_dependents).collect()
 }
 
 /// Whether a volume with these parameters uses grants. Kernel DRBD has no grants and can be promoted by hand at any
@@ -247,7 +265,7 @@ pub fn has_grants(parameters: &BTreeMap<String, String>) -> bool {
 
 fn volumes_with(
     configuration: &Configuration,
-    is_meant: fn(&BTreeMap<String, String>) -> bool,
+    matches: fn(&BTreeMap<String, String>) -> bool,
 ) -> BTreeMap<String, String> {
     let mut found = BTreeMap::new();
     let mut left: Vec<&Service> = configuration.services.iter().collect();
@@ -255,7 +273,7 @@ fn volumes_with(
         match &service.kind {
             ServiceKind::Primitive(primitive) if is_volume(primitive) => {
                 let parameters = &configuration.whole(primitive).parameters;
-                if is_meant(parameters) {
+                if matches(parameters) {
                     found.insert(service.id.clone(), resource_of(&service.id, parameters));
                 }
             }
@@ -268,7 +286,7 @@ fn volumes_with(
 }
 
 pub(super) fn is_volume(primitive: &Primitive) -> bool {
-    primitive.agent.parse::<Name>().is_ok_and(|name| name.class == Class::Native(Native::Volume))
+    primitive.agent.parse::<AgentName>().is_ok_and(|name| name.class == AgentClass::Native(Native::Volume))
 }
 
 #[cfg(test)]
@@ -276,7 +294,7 @@ pub(super) mod tests {
     use super::*;
     use crate::history::Report;
     use crate::state::{Entry, Incarnation, LeaderId, Member, Revision};
-    use crate::status::Moment;
+    use crate::status::Timestamp;
     use crate::{grants, schedule, words};
 
     /// A cluster state with two online members and the configuration in `text`.
@@ -290,8 +308,8 @@ pub(super) mod tests {
             state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
         }
         let configuration = words::load(&written(&state), text).unwrap().configuration;
-        let (at, by, sentence) = (Moment(0), String::new(), String::new());
-        let revision = Revision { number: 0, at, by, sentence, configuration };
+        let (at, by, description) = (Timestamp(0), String::new(), String::new());
+        let revision = Revision { number: 0, at, by, description, configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).unwrap();
         state
     }
@@ -319,7 +337,7 @@ pub(super) mod tests {
     }
 
     fn planned(state: &ClusterState) -> Vec<String> {
-        let plan = schedule(&configuration(state), &status(state, true), Moment(0));
+        let plan = schedule(&configuration(state), &status(state, true), Timestamp(0));
         plan.actions.iter().map(ToString::to_string).collect()
     }
 
@@ -339,11 +357,16 @@ pub(super) mod tests {
             let configuration = configuration(&state(text));
             let found = draft::find(&configuration.services, "data").expect("it is there").clone();
             let ServiceKind::Primitive(primitive) = found.kind else { panic!("{found:?}") };
-            primitive.operations.iter().find(|said| said.role == Some(Role::Promoted)).expect("it is watched").on_fail
+            primitive
+                .operations
+                .iter()
+                .find(|configured| configured.role == Some(Role::Promoted))
+                .expect("it is watched")
+                .on_fail
         };
         assert_eq!(promoted("resource create data volume promotable\n"), Some(OnFail::Demote));
-        let said = "resource create data volume op monitor interval=9s role=Promoted on-fail=fence promotable\n";
-        assert_eq!(promoted(said), Some(OnFail::Fence));
+        let configured = "resource create data volume op monitor interval=9s role=Promoted on-fail=fence promotable\n";
+        assert_eq!(promoted(configured), Some(OnFail::Fence));
     }
 
     /// Otherwise the Primary would be demoted for a replica that never gets the grant.
@@ -358,7 +381,7 @@ constraint location add likes-b data-clone b INFINITY role=Promoted
         for node in ["a", "b"] {
             state.apply(leader, &Entry::Start { node: node.into(), incarnation: start }).unwrap();
         }
-        let force = grants::Entry::Force {
+        let force = grants::GrantEntry::Force {
             grantee: grants::Grantee { node: "a".into(), incarnation: start },
             lost: Default::default(),
             version: 0,
@@ -371,24 +394,25 @@ constraint location add likes-b data-clone b INFINITY role=Promoted
             let of = |node: &str| status(state, true).nodes[node].attributes["master-data"].clone();
             (of("a"), of("b"))
         };
-        assert_eq!(ranks(&state), (SERVING.into(), LACKING.into()));
+        assert_eq!(ranks(&state), (HOLDER_SCORE.into(), OUT_OF_SYNC_SCORE.into()));
         let planned = planned(&state);
         assert!(!planned.iter().any(|action| action == "promote data on b"), "{planned:#?}");
 
         // Both replicas are in sync, and the Primary's daemon restarts immediately.
-        let claim = grants::Claim { epoch: 1, incarnation: start, version: 1 };
-        let count = grants::Entry::Count { claim, replica: grants::Grantee { node: "b".into(), incarnation: start } };
+        let claim = grants::HolderClaim { epoch: 1, incarnation: start, version: 1 };
+        let count =
+            grants::GrantEntry::Count { claim, replica: grants::Grantee { node: "b".into(), incarnation: start } };
         state.apply(leader, &Entry::Grant { resource: "data".into(), entry: count }).unwrap();
         state
             .apply(leader, &Entry::Start { node: "a".into(), incarnation: Incarnation { counter: 2, ..start } })
             .unwrap();
-        assert_eq!(ranks(&state), (RESTARTED.into(), STEADY.into()));
-        let wish = "constraint remove likes-b\nconstraint location add likes-a data-clone a 900000 role=Promoted";
-        let wishing = words::load(&written(&state), wish).unwrap().configuration;
-        let plan = schedule(&wishing, &status(&state, true), Moment(0));
+        assert_eq!(ranks(&state), (RESTARTED_SCORE.into(), NOT_RESTARTED_SCORE.into()));
+        let preference = "constraint remove likes-b\nconstraint location add likes-a data-clone a 900000 role=Promoted";
+        let with_preference = words::load(&written(&state), preference).unwrap().configuration;
+        let plan = schedule(&with_preference, &status(&state, true), Timestamp(0));
         assert!(plan.actions.iter().any(|action| action.to_string() == "promote data on b"), "{plan:#?}");
-        let veto = Report::Attribute { node: "b".into(), name: VETO.into(), value: Some("no router".into()) };
+        let veto = Report::Attribute { node: "b".into(), name: VETO_ATTRIBUTE.into(), value: Some("no router".into()) };
         state.apply(leader, &Entry::Report(veto)).unwrap();
-        assert_eq!(ranks(&state), (RESTARTED.into(), LACKING.into()));
+        assert_eq!(ranks(&state), (RESTARTED_SCORE.into(), OUT_OF_SYNC_SCORE.into()));
     }
 }

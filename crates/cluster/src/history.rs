@@ -10,14 +10,17 @@ use serde::{Deserialize, Serialize};
 use super::agent::answer::is_expected;
 use super::configuration::Configuration;
 use super::domain;
-use super::execution::Ticket;
+use super::execution::OperationId;
 use super::fencing::unfencing::{self, JUST_JOINED, NOT_UNFENCED};
 use super::score::Score;
 use super::state::Incarnation;
-use super::status::{FailureCount, Join, Moment, NodeStatus, Record, Status};
+use super::status::{FailureCount, JoinState, NodeStatus, OperationRecord, Status, Timestamp};
 
 /// The node attribute that marks a daemon as shutting down, with the time of the request. The name is Pacemaker's.
-pub const SHUTDOWN: &str = "shutdown";
+pub const SHUTDOWN_ATTRIBUTE: &str = "shutdown";
+
+#[doc(hidden)]
+pub use self::SHUTDOWN_ATTRIBUTE as SHUTDOWN;
 
 /// A cluster log entry that changes the status: a membership change, an operation result, an attribute or a cleanup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -30,7 +33,7 @@ pub enum Report {
         daemon: Option<Incarnation>,
         /// When the node joined.
         #[serde(default)]
-        at: Option<Moment>,
+        at: Option<Timestamp>,
     },
     /// A node is lost: its heartbeat timed out or its daemon restarted.
     Lost {
@@ -38,7 +41,7 @@ pub enum Report {
         node: String,
         /// When the node was declared lost.
         #[serde(default)]
-        at: Option<Moment>,
+        at: Option<Timestamp>,
     },
     /// A node has stopped its services and left cleanly.
     Left {
@@ -46,7 +49,7 @@ pub enum Report {
         node: String,
         /// When the node left.
         #[serde(default)]
-        at: Option<Moment>,
+        at: Option<Timestamp>,
     },
     /// A fence device or an operator has confirmed that a node is fenced.
     Fenced {
@@ -56,7 +59,7 @@ pub enum Report {
         #[serde(default)]
         daemon: Option<Incarnation>,
         /// When the fencing was confirmed.
-        at: Moment,
+        at: Timestamp,
     },
     /// An agent operation has finished.
     Operation {
@@ -70,9 +73,9 @@ pub enum Report {
         #[serde(default)]
         joins: Option<u64>,
         /// The leader's request; `None` for a changed result of a recurring operation.
-        ticket: Option<Ticket>,
+        ticket: Option<OperationId>,
         /// The operation and its result.
-        record: Record,
+        record: OperationRecord,
         /// The agent's exit reason; empty if it gave none.
         reason: String,
         /// The operation's duration.
@@ -129,7 +132,7 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
                 daemon: *daemon,
                 is_member: true,
                 has_manager: true,
-                join: Join::Member,
+                join: JoinState::Member,
                 is_expected: true,
                 ..NodeStatus::default()
             };
@@ -137,15 +140,15 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
         }
         Report::Lost { node, .. } => {
             if let Some(node) = status.nodes.get_mut(node) {
-                (node.is_member, node.has_manager, node.join) = (false, false, Join::Down);
+                (node.is_member, node.has_manager, node.join) = (false, false, JoinState::Down);
             }
         }
         Report::Left { node, .. } => {
-            let known = status.nodes.get(node).filter(|known| known.attributes.contains_key(SHUTDOWN));
+            let known = status.nodes.get(node).filter(|known| known.attributes.contains_key(SHUTDOWN_ATTRIBUTE));
             let ended = known.and_then(|known| known.daemon);
-            forget(status, node).ended = ended;
+            reset_node(status, node).ended = ended;
         }
-        Report::Fenced { node, .. } => _ = forget(status, node),
+        Report::Fenced { node, .. } => _ = reset_node(status, node),
         Report::Operation { node, service, incarnation, record, reason, .. } => {
             let is_start_fatal = configuration.is_none_or(|it| it.options.is_start_failure_fatal);
             let node = status.nodes.entry(node.clone()).or_default();
@@ -157,11 +160,11 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
             if is_failure(record) {
                 node.reasons.insert(service.clone(), reason.clone());
             }
-            count(node, service, record, is_start_fatal);
+            count_failure(node, service, record, is_start_fatal);
             if let Some(configuration) = configuration {
-                domain::slide(configuration, node, service, record);
+                domain::update_fail_count(configuration, node, service, record);
             }
-            keep(node.history.entry(service.clone()).or_default(), record);
+            add_to_history(node.history.entry(service.clone()).or_default(), record);
         }
         Report::Cancelled { node, service, operation, interval } => {
             if let Some(history) = status.nodes.get_mut(node).and_then(|node| node.history.get_mut(service)) {
@@ -187,20 +190,20 @@ pub(super) fn apply(status: &mut Status, configuration: Option<&Configuration>, 
         Report::Cleanup { service, node } => {
             for (_, known) in status.nodes.iter_mut().filter(|(name, _)| node.as_ref().is_none_or(|node| node == *name))
             {
-                let is_meant = |name: &str| service.as_ref().is_none_or(|service| service == name);
-                known.failures.retain(|failure| !is_meant(&failure.service));
+                let matches = |name: &str| service.as_ref().is_none_or(|service| service == name);
+                known.failures.retain(|failure| !matches(&failure.service));
                 // A lost node cannot be probed, so keep the history of what it may still run.
                 let is_lost = !known.is_member && known.is_expected;
-                known.history.retain(|name, _| is_lost || !is_meant(name));
-                known.restarts.retain(|name, _| !is_meant(name));
-                known.reasons.retain(|name, _| !is_meant(name));
+                known.history.retain(|name, _| is_lost || !matches(name));
+                known.restarts.retain(|name, _| !matches(name));
+                known.reasons.retain(|name, _| !matches(name));
             }
         }
     }
 }
 
 /// Clears the status of a node, except for its join count.
-fn forget<'a>(status: &'a mut Status, node: &str) -> &'a mut NodeStatus {
+fn reset_node<'a>(status: &'a mut Status, node: &str) -> &'a mut NodeStatus {
     let known = status.nodes.entry(node.to_owned()).or_default();
     *known = NodeStatus { joins: known.joins, ..NodeStatus::default() };
     known
@@ -208,7 +211,7 @@ fn forget<'a>(status: &'a mut Status, node: &str) -> &'a mut NodeStatus {
 
 /// Whether an operation's result is a duplicate, or predates the node's latest join and the probes after it. The
 /// results of a service are reported in call order.
-pub(super) fn is_known(status: &Status, report: &Report) -> bool {
+pub(super) fn is_duplicate_or_stale(status: &Status, report: &Report) -> bool {
     let Report::Operation { node, service, incarnation, joins, record, .. } = report else { return false };
     let Some(known) = status.nodes.get(node) else { return false };
     let is_old = joins.is_some_and(|joins| joins < known.joins);
@@ -217,13 +220,13 @@ pub(super) fn is_known(status: &Status, report: &Report) -> bool {
 }
 
 /// Whether a result is a failure. A probe result never is.
-pub(super) fn is_failure(record: &Record) -> bool {
+pub(super) fn is_failure(record: &OperationRecord) -> bool {
     let is_probe = record.operation == "monitor" && record.interval.is_zero();
     let is_good = record.is_answered && is_expected(record.code, record.expected);
     !(is_probe || is_good)
 }
 
-fn count(node: &mut NodeStatus, service: &str, record: &Record, is_start_fatal: bool) {
+fn count_failure(node: &mut NodeStatus, service: &str, record: &OperationRecord, is_start_fatal: bool) {
     if !is_failure(record) {
         return;
     }
@@ -244,13 +247,13 @@ fn count(node: &mut NodeStatus, service: &str, record: &Record, is_start_fatal: 
     }
 }
 
-fn keep(history: &mut Vec<Record>, record: &Record) {
+fn add_to_history(history: &mut Vec<OperationRecord>, record: &OperationRecord) {
     let is_once = record.interval.is_zero();
     // A stop removes the recurring operations. The failure that caused it stays, because it may keep the service
     // stopped.
-    let ends_repeated = is_once && record.operation == "stop";
-    let replaces = |old: &Record| match is_once {
-        true => !is_failure(old) && (old.interval.is_zero() || ends_repeated),
+    let ends_recurring = is_once && record.operation == "stop";
+    let replaces = |old: &OperationRecord| match is_once {
+        true => !is_failure(old) && (old.interval.is_zero() || ends_recurring),
         false => old.operation == record.operation && old.interval == record.interval,
     };
     let fails = is_failure(record);
@@ -263,23 +266,23 @@ mod tests {
     use super::*;
     use crate::status::code;
 
-    fn record(call: i64, operation: &str, interval: u64, code: u8) -> Record {
+    fn record(call: i64, operation: &str, interval: u64, code: u8) -> OperationRecord {
         let interval = Duration::from_secs(interval);
         let expected = if operation == "monitor" && interval.is_zero() { code::NOT_RUNNING } else { code::OK };
-        Record {
+        OperationRecord {
             call,
             operation: operation.into(),
             interval,
             is_answered: true,
             code,
             expected,
-            at: Some(Moment(call as u64)),
+            at: Some(Timestamp(call as u64)),
             told: None,
             peer: None,
         }
     }
 
-    fn ended(node: &str, service: &str, record: Record) -> Report {
+    fn ended(node: &str, service: &str, record: OperationRecord) -> Report {
         let (node, service, incarnation) = (node.into(), service.into(), Incarnation::default());
         Report::Operation {
             node,
@@ -294,7 +297,7 @@ mod tests {
     }
 
     /// Applies `records`, and checks the call numbers left in the history and the fail count.
-    fn check(records: &[Record], remembered: &[i64], failures: Score) {
+    fn check(records: &[OperationRecord], kept_calls: &[i64], failures: Score) {
         let mut status = Status::default();
         apply(&mut status, None, &Report::Joined { node: "a".into(), daemon: None, at: None });
         for record in records {
@@ -302,19 +305,19 @@ mod tests {
         }
         let node = &status.nodes["a"];
         let calls: Vec<i64> = node.history["web"].iter().map(|record| record.call).collect();
-        let count = node.failures.iter().fold(Score::ZERO, |sum, failure| sum + failure.count);
-        assert_eq!((&calls[..], count), (remembered, failures), "{records:?}");
+        let fail_count = node.failures.iter().fold(Score::ZERO, |sum, failure| sum + failure.count);
+        assert_eq!((&calls[..], fail_count), (kept_calls, failures), "{records:?}");
     }
 
     #[test]
     fn the_last_of_each_kind_is_remembered() {
         let (probe, start) = (record(1, "monitor", 0, 7), record(2, "start", 0, 0));
-        let (watch, stop) = (record(3, "monitor", 10, 0), record(5, "stop", 0, 0));
+        let (monitor, stop) = (record(3, "monitor", 10, 0), record(5, "stop", 0, 0));
         let broken = record(4, "monitor", 10, 1);
         check(std::slice::from_ref(&probe), &[1], Score::ZERO);
-        check(&[probe.clone(), start.clone(), watch.clone()], &[2, 3], Score::ZERO);
-        check(&[probe.clone(), start.clone(), watch.clone(), broken.clone()], &[2, 4], Score::new(1));
-        check(&[probe, start, watch, broken, stop], &[4, 5], Score::new(1));
+        check(&[probe.clone(), start.clone(), monitor.clone()], &[2, 3], Score::ZERO);
+        check(&[probe.clone(), start.clone(), monitor.clone(), broken.clone()], &[2, 4], Score::new(1));
+        check(&[probe, start, monitor, broken, stop], &[4, 5], Score::new(1));
     }
 
     #[test]
@@ -345,11 +348,11 @@ mod tests {
     #[test]
     fn graceful_shutdown_is_distinguished_from_an_absence() {
         let daemon = Some(Incarnation { counter: 3, random: 1 });
-        let after = |says_goodbye: bool| {
+        let after = |graceful_shutdown: bool| {
             let mut status = Status::default();
             apply(&mut status, None, &Report::Joined { node: "a".into(), daemon, at: None });
-            let (name, value) = (SHUTDOWN.into(), Some("1".into()));
-            if says_goodbye {
+            let (name, value) = (SHUTDOWN_ATTRIBUTE.into(), Some("1".into()));
+            if graceful_shutdown {
                 apply(&mut status, None, &Report::Attribute { node: "a".into(), name, value });
             }
             apply(&mut status, None, &Report::Left { node: "a".into(), at: None });
@@ -374,17 +377,17 @@ mod tests {
     fn a_result_that_comes_twice_is_known_even_if_its_node_has_joined_again() {
         let mut status = Status::default();
         let first = ended("a", "web", record(4, "start", 0, 1));
-        assert!(!is_known(&status, &first));
+        assert!(!is_duplicate_or_stale(&status, &first));
         apply(&mut status, None, &first);
         apply(&mut status, None, &Report::Joined { node: "a".into(), daemon: None, at: None });
-        assert!(is_known(&status, &first));
-        assert!(!is_known(&status, &ended("a", "web", record(5, "stop", 0, 0))));
-        assert!(!is_known(&status, &ended("a", "db", record(4, "start", 0, 0))));
+        assert!(is_duplicate_or_stale(&status, &first));
+        assert!(!is_duplicate_or_stale(&status, &ended("a", "web", record(5, "stop", 0, 0))));
+        assert!(!is_duplicate_or_stale(&status, &ended("a", "db", record(4, "start", 0, 0))));
         let mut later = first.clone();
         if let Report::Operation { incarnation, .. } = &mut later {
             incarnation.counter += 1;
         }
-        assert!(!is_known(&status, &later), "a new daemon counts from the beginning");
+        assert!(!is_duplicate_or_stale(&status, &later), "a new daemon counts from the beginning");
     }
 
     /// The node was absent and is probed again. A monitor result from its absence would wrongly count as a failure.
@@ -400,10 +403,10 @@ mod tests {
         };
         let join = Report::Joined { node: "a".into(), daemon: None, at: None };
         apply(&mut status, None, &join);
-        assert!(!is_known(&status, &wanted(1, 4)));
-        apply(&mut status, None, &Report::Fenced { node: "a".into(), daemon: None, at: Moment(0) });
+        assert!(!is_duplicate_or_stale(&status, &wanted(1, 4)));
+        apply(&mut status, None, &Report::Fenced { node: "a".into(), daemon: None, at: Timestamp(0) });
         apply(&mut status, None, &join);
-        assert!(is_known(&status, &wanted(1, 5)));
-        assert!(!is_known(&status, &wanted(2, 6)));
+        assert!(is_duplicate_or_stale(&status, &wanted(1, 5)));
+        assert!(!is_duplicate_or_stale(&status, &wanted(2, 6)));
     }
 }

@@ -10,8 +10,8 @@ use std::time::Duration;
 use super::configuration::Configuration;
 use super::effective;
 use super::history::{self, Report};
-use super::overview::{Overview, ServiceLine, seconds};
-use super::picture::{self, Heading};
+use super::overview::{Overview, ServiceLine, format_seconds};
+use super::picture::{self, StatusHeader};
 use super::plan::Plan;
 use super::status::code;
 use super::words::draft;
@@ -25,7 +25,7 @@ pub struct LocalResults(BTreeMap<String, &'static str>);
 
 impl LocalResults {
     /// Records the result of an operation on this node.
-    pub fn note(&mut self, report: &Report) {
+    pub fn record(&mut self, report: &Report) {
         let Report::Operation { service, record, .. } = report else { return };
         let role = match (record.operation.as_str(), record.code) {
             ("notify", _) => return,
@@ -69,13 +69,15 @@ impl Isolation {
     #[must_use]
     pub fn notice(&self) -> String {
         match self.age {
-            Some(age) => format!("the state of other nodes is unknown: no quorum for {}", seconds(age.as_secs_f64())),
+            Some(age) => {
+                format!("the state of other nodes is unknown: no quorum for {}", format_seconds(age.as_secs_f64()))
+            }
             None => "the state of other nodes is unknown: no quorum since this daemon started".to_owned(),
         }
     }
 
     /// The role of a service on this node; `None` on an arbiter.
-    fn role_here(&self, configuration: &Configuration, service: &str) -> Option<&'static str> {
+    fn local_role(&self, configuration: &Configuration, service: &str) -> Option<&'static str> {
         configuration.nodes.iter().find(|node| node.name == self.node)?;
         let root = draft::root(&configuration.services, service.split(':').next().unwrap_or(service));
         Some(match self.local.0.get(service).copied().unwrap_or(UNKNOWN) {
@@ -104,23 +106,34 @@ impl Isolation {
         };
         let known = std::mem::take(&mut overview.services);
         for service in distinct(known.iter().map(|line| line.service.as_str())) {
-            let here = self.role_here(configuration, service).filter(|role| ![UNKNOWN, "Stopped"].contains(role));
+            let here = self.local_role(configuration, service).filter(|role| ![UNKNOWN, "Stopped"].contains(role));
             overview.services.extend(here.map(|role| line(service, role, vec![self.node.clone()], None)));
             overview.services.push(line(service, UNKNOWN, Vec::new(), Some(self.notice())));
         }
     }
 
-    /// The text of `status`. `words` select parts, as for [`picture::draw_parts`]; without any, everything is shown.
+    /// The text of `status`. `arguments` select parts, as for [`picture::render_sections`]; without any, everything is shown.
     #[must_use]
-    pub fn draw(&self, heading: &Heading, configuration: &Configuration, plan: &Plan, words: &[String]) -> String {
+    pub fn render(
+        &self,
+        heading: &StatusHeader,
+        configuration: &Configuration,
+        plan: &Plan,
+        arguments: &[String],
+    ) -> String {
         let mut text = String::new();
         let everything = ["nodes", "resources"].map(str::to_owned);
-        if words.is_empty() {
+        if arguments.is_empty() {
             let warnings = [vec![self.notice()], heading.warnings.clone()].concat();
-            picture::summary(&mut text, &Heading { leader: None, warnings, ..heading.clone() }, configuration, plan);
+            picture::write_summary(
+                &mut text,
+                &StatusHeader { leader: None, warnings, ..heading.clone() },
+                configuration,
+                plan,
+            );
         }
-        for word in if words.is_empty() { &everything[..] } else { words } {
-            match word.as_str() {
+        for argument in if arguments.is_empty() { &everything[..] } else { arguments } {
+            match argument.as_str() {
                 "nodes" => self.nodes(&mut text, heading, plan),
                 "resources" => {
                     text += "\nFull List of Resources:\n";
@@ -133,33 +146,33 @@ impl Isolation {
             }
         }
         let volumes = effective::volumes(configuration);
-        if words.is_empty() && !volumes.is_empty() {
+        if arguments.is_empty() && !volumes.is_empty() {
             text += "\nReplicated Volumes:\n";
             for resource in volumes.values() {
                 let _ = writeln!(text, "  * {resource}: the grant and the in-sync set are unknown");
             }
-        } else if !words.is_empty() && !text.is_empty() {
+        } else if !arguments.is_empty() && !text.is_empty() {
             let _ = writeln!(text, "  * WARNING: {}", self.notice());
         }
         text.trim_matches('\n').to_owned()
     }
 
-    fn nodes(&self, text: &mut String, heading: &Heading, plan: &Plan) {
+    fn nodes(&self, text: &mut String, heading: &StatusHeader, plan: &Plan) {
         *text += "\nNode List:\n";
         if plan.nodes.iter().any(|(name, _)| *name == self.node) {
             let _ = writeln!(text, "  * Node {}: this node, without quorum", self.node);
         }
         let others: Vec<&str> = plan.nodes.iter().map(|it| it.0.as_str()).filter(|name| *name != self.node).collect();
-        picture::list(text, "  ", "UNKNOWN", &others);
-        picture::list(text, "  ", "Arbiters", &heading.arbiters.iter().map(String::as_str).collect::<Vec<_>>());
+        picture::write_list(text, "  ", "UNKNOWN", &others);
+        picture::write_list(text, "  ", "Arbiters", &heading.arbiters.iter().map(String::as_str).collect::<Vec<_>>());
     }
 
-    fn services(&self, text: &mut String, configuration: &Configuration, plan: &Plan, is_meant: impl Fn(&str) -> bool) {
-        for service in distinct(plan.fates.iter().map(|fate| fate.service.as_str())) {
-            if !is_meant(service.split(':').next().unwrap_or(service)) {
+    fn services(&self, text: &mut String, configuration: &Configuration, plan: &Plan, matches: impl Fn(&str) -> bool) {
+        for service in distinct(plan.fates.iter().map(|placement| placement.service.as_str())) {
+            if !matches(service.split(':').next().unwrap_or(service)) {
                 continue;
             }
-            let _ = match self.role_here(configuration, service) {
+            let _ = match self.local_role(configuration, service) {
                 Some(role) => writeln!(text, "  * {service}:\t {role} on this node, unknown on other nodes"),
                 None => writeln!(text, "  * {service}:\t {UNKNOWN}"),
             };
@@ -184,7 +197,7 @@ mod tests {
         sample.result("web", "a", "start", 0);
         let (mut unlogged, mut local) = (sample.clone(), LocalResults::default());
         for (service, operation) in [("data", "promote"), ("web", "stop"), ("data", "demote")] {
-            local.note(&unlogged.result(service, "a", operation, 0));
+            local.record(&unlogged.result(service, "a", operation, 0));
         }
         (sample, Isolation::new(member.into(), local, Some(Duration::from_secs(42))))
     }
@@ -192,7 +205,7 @@ mod tests {
     #[test]
     fn status_without_quorum_shows_local_results_and_nothing_stale() {
         let (sample, isolation) = cut_off("a");
-        let heading = Heading { cluster: "lab".into(), leader: Some("a".into()), ..Heading::default() };
+        let heading = StatusHeader { cluster: "lab".into(), leader: Some("a".into()), ..StatusHeader::default() };
         let expected = "\
 Cluster Summary:
   * Cluster name: lab
@@ -211,12 +224,12 @@ Full List of Resources:
 
 Replicated Volumes:
   * data: the grant and the in-sync set are unknown";
-        let draw = |words: &[String]| {
-            isolation.draw(&heading, &effective::configuration(&sample.state), &sample.plan(), words)
+        let render = |arguments: &[String]| {
+            isolation.render(&heading, &effective::configuration(&sample.state), &sample.plan(), arguments)
         };
-        assert_eq!(draw(&[]), expected);
-        assert!(draw(&["data-clone".into()]).starts_with("  * data:\t Unpromoted on this node"));
-        assert_eq!(draw(&["nothing".into()]), "");
+        assert_eq!(render(&[]), expected);
+        assert!(render(&["data-clone".into()]).starts_with("  * data:\t Unpromoted on this node"));
+        assert_eq!(render(&["nothing".into()]), "");
     }
 
     #[test]

@@ -53,24 +53,24 @@ pub mod words;
 
 use configuration::{Configuration, NoQuorum};
 use plan::Plan;
-use status::{Moment, Status};
+use status::{Status, Timestamp};
 
 /// Runs the scheduler: places every service, and returns the actions that lead from `status` to that placement.
 #[must_use]
-pub fn schedule(configuration: &Configuration, status: &Status, now: Moment) -> Plan {
+pub fn schedule(configuration: &Configuration, status: &Status, now: Timestamp) -> Plan {
     if configuration.options.is_locked && status.has_quorum {
         // A lock behaves like `no-quorum-policy=freeze` without quorum: running services stay, and nothing starts.
         let mut frozen = configuration.clone();
         frozen.options.no_quorum = NoQuorum::Freeze;
         return schedule(&frozen, &Status { has_quorum: false, ..status.clone() }, now);
     }
-    let leftovers = round::leftovers(configuration, status);
-    round::Round::new(configuration, &leftovers, status, now).decide()
+    let orphans = round::orphans(configuration, status);
+    round::Scheduler::new(configuration, &orphans, status, now).run()
 }
 
 /// Explains why a service runs where it does, or is stopped; `None` if there is no such service.
 #[must_use]
-pub fn why(configuration: &Configuration, status: &Status, now: Moment, service: &str) -> Option<String> {
+pub fn why(configuration: &Configuration, status: &Status, now: Timestamp, service: &str) -> Option<String> {
     why_as_written((configuration, configuration), status, now, service)
 }
 
@@ -80,16 +80,16 @@ pub fn why(configuration: &Configuration, status: &Status, now: Moment, service:
 pub fn why_as_written(
     (written, configuration): (&Configuration, &Configuration),
     status: &Status,
-    now: Moment,
+    now: Timestamp,
     service: &str,
 ) -> Option<String> {
-    let leftovers = round::leftovers(configuration, status);
-    let account = round::Round::new(configuration, &leftovers, status, now).account(service)?;
+    let orphans = round::orphans(configuration, status);
+    let explanation = round::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
     let plan = schedule(configuration, status, now);
     let parts = effective::primitives(configuration, service);
-    let fates = plan.fates.iter().filter(|fate| parts.contains(&fate.service));
+    let placements = plan.fates.iter().filter(|placement| parts.contains(&placement.service));
     let mut lines = Vec::new();
-    for plan::Fate { service, before, after, reason } in fates {
+    for plan::Placement { service, before, after, reason } in placements {
         let next = if before == after { String::new() } else { format!(" -> {after}") };
         let reason = reason.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
         lines.push(format!("{service}: {before}{next}{reason}"));
@@ -97,7 +97,7 @@ pub fn why_as_written(
     if lines.is_empty() {
         lines.push(format!("{service}: Stopped"));
     }
-    lines.push(account);
+    lines.push(explanation);
     let remedy = parts.iter().find_map(|part| remedy::remedy((written, configuration), status, now, &plan, part));
     lines.extend(remedy.map(|command| format!("  next: {command}")));
     Some(lines.join("\n"))

@@ -53,7 +53,7 @@ pub const STACK_BYTES: usize = 16 << 20;
 /// The limit that a change exceeds.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[non_exhaustive]
-pub enum Excess {
+pub enum LimitExceeded {
     /// Too many constraints.
     #[error("the configuration would have {0} constraints, and the limit is {CONSTRAINTS_MAX}; use groups or sets")]
     Constraints(usize),
@@ -82,27 +82,27 @@ pub enum Excess {
 }
 
 /// A limit, the function that measures against it, and its error. Cheap measures come first.
-type Limit = (usize, fn(&Configuration) -> usize, fn(usize) -> Excess);
+type Limit = (usize, fn(&Configuration) -> usize, fn(usize) -> LimitExceeded);
 
 const LIMITS: [Limit; 6] = [
-    (CONSTRAINTS_MAX, constraint_count, Excess::Constraints),
-    (CONDITIONS_MAX, |it| rules(it).map(conditions).sum(), Excess::Conditions),
-    (STORED_KIB_MAX, |it| stored_bytes(it).div_ceil(1024), Excess::Stored),
-    (EXPANDED_KIB_MAX, |it| inherited_bytes(it).div_ceil(1024), Excess::Expanded),
-    (EXPANDED_KIB_MAX, |it| stored_bytes(&domain::compile(it)).div_ceil(1024), Excess::Expanded),
-    (TEXT_KIB_MAX, |it| stored_bytes(&words::render(it).join("\n")).div_ceil(1024), Excess::Text),
+    (CONSTRAINTS_MAX, constraint_count, LimitExceeded::Constraints),
+    (CONDITIONS_MAX, |it| rules(it).map(conditions).sum(), LimitExceeded::Conditions),
+    (STORED_KIB_MAX, |it| stored_bytes(it).div_ceil(1024), LimitExceeded::Stored),
+    (EXPANDED_KIB_MAX, |it| inherited_bytes(it).div_ceil(1024), LimitExceeded::Expanded),
+    (EXPANDED_KIB_MAX, |it| stored_bytes(&domain::compile(it)).div_ceil(1024), LimitExceeded::Expanded),
+    (TEXT_KIB_MAX, |it| stored_bytes(&words::render(it).join("\n")).div_ceil(1024), LimitExceeded::Text),
 ];
 
 /// Checks a new configuration against the limits. One that exceeds a limit already may be changed in ways that do not add to it.
 ///
 /// # Errors
 /// The first limit that is exceeded.
-pub fn check_change(before: Option<&Configuration>, after: &Configuration) -> Result<(), Excess> {
+pub fn check_change(before: Option<&Configuration>, after: &Configuration) -> Result<(), LimitExceeded> {
     let depth = |configuration: &Configuration| rules(configuration).map(depth).max().unwrap_or(0);
     if depth(after) > RULE_DEPTH_MAX && depth(after) > before.map_or(0, depth) {
-        return Err(Excess::RuleDepth(depth(after)));
+        return Err(LimitExceeded::RuleDepth(depth(after)));
     }
-    for (limit, measure, excess) in LIMITS {
+    for (limit, measure, error) in LIMITS {
         let size = measure(after);
         if size <= limit {
             continue;
@@ -110,7 +110,7 @@ pub fn check_change(before: Option<&Configuration>, after: &Configuration) -> Re
         let is_small = || stored_bytes(after) < before.map_or(0, stored_bytes) + SMALL_CHANGE_BYTES;
         let is_in_margin = size <= limit * (100 + MARGIN_PERCENT) / 100 && is_small();
         if !is_in_margin && size > before.map_or(0, measure) {
-            return Err(excess(size));
+            return Err(error(size));
         }
     }
     Ok(())
@@ -124,7 +124,7 @@ pub fn element_count(configuration: &Configuration) -> usize {
 
 /// Cuts a command to the length that the history keeps.
 #[must_use]
-pub fn abridged(mut command: String) -> String {
+pub fn truncate_command(mut command: String) -> String {
     if command.len() > COMMAND_BYTES_MAX {
         let end = (0..=COMMAND_BYTES_MAX).rev().find(|end| command.is_char_boundary(*end));
         command.truncate(end.unwrap_or(0));

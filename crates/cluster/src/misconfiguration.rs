@@ -12,7 +12,7 @@ use std::collections::BTreeMap;
 
 use super::configuration::{Configuration, OnFail};
 use super::history::is_failure;
-use super::status::{Record, Status, code};
+use super::status::{OperationRecord, Status, code};
 use super::words::draft;
 
 /// Exit codes of a shell for a program that is not executable, and for one that does not exist.
@@ -32,7 +32,7 @@ pub(crate) fn mark(configuration: &Configuration, status: &mut Status) {
     for node in status.nodes.values_mut() {
         for (service, records) in &node.history {
             let is_deleted = || draft::find(&configuration.services, service).is_none();
-            let is_misconfigured = |record: &Record| match is_failure(record) {
+            let is_misconfigured = |record: &OperationRecord| match is_failure(record) {
                 true => is_rejection(record.code) || is_deleted(),
                 // A probe that finds no agent counts as "not running".
                 false => is_rejection(record.code) && record.code != code::NOT_INSTALLED,
@@ -50,7 +50,7 @@ pub(crate) fn recovery(
     configured: OnFail,
     attributes: &BTreeMap<String, String>,
     service: &str,
-    record: &Record,
+    record: &OperationRecord,
 ) -> OnFail {
     match configured == OnFail::Fence && attributes.contains_key(&attribute(service)) {
         true if record.operation == "stop" => OnFail::Block,

@@ -8,7 +8,7 @@ use std::fmt::Write;
 use serde::{Deserialize, Serialize};
 
 use super::effective;
-use super::plan::{Fate, Place, Plan};
+use super::plan::{Assignment, Placement, Plan};
 use super::state::ClusterState;
 
 /// The status of the cluster as one member sees it.
@@ -31,9 +31,9 @@ pub struct Overview {
     /// All members by name.
     pub members: Vec<MemberLine>,
     /// The connections that this member rejected.
-    pub turned_away: Vec<Stranger>,
+    pub turned_away: Vec<RejectedPeer>,
     /// The leader's current activity.
-    pub work: Work,
+    pub work: LeaderActivity,
     /// The nodes that can run services, with their states.
     pub nodes: Vec<NodeLine>,
     /// Every primitive, with one entry per clone instance.
@@ -46,12 +46,15 @@ pub struct Overview {
 
 /// The leader's current activity, for the status display.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Work {
+pub struct LeaderActivity {
     /// The running and waiting actions, one per line; empty if there are none.
     pub doing: Vec<String>,
     /// The reason why the leader cannot act, if there is one.
     pub idle: Option<String>,
 }
+
+#[doc(hidden)]
+pub use self::LeaderActivity as Work;
 
 /// The status of one cluster member.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
@@ -93,14 +96,18 @@ pub struct PathLine {
 
 /// A peer whose connection was rejected.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-pub struct Stranger {
+pub struct RejectedPeer {
     /// The peer's name or address.
-    pub who: String,
+    #[serde(rename = "who")]
+    pub peer: String,
     /// Why it was rejected.
     pub why: String,
     /// Seconds since the last rejection.
     pub ago_s: f64,
 }
+
+#[doc(hidden)]
+pub use self::RejectedPeer as Stranger;
 
 /// The name and state of one node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -169,7 +176,7 @@ impl Overview {
         let volume = |(resource, record): (&str, &super::grants::Record)| VolumeLine {
             resource: resource.to_owned(),
             granted_to: record.holder.as_ref().map(|holder| holder.node.clone()),
-            current_on: record.counted.keys().cloned().collect(),
+            current_on: record.in_sync.keys().cloned().collect(),
             dependents: dependents.remove(resource).unwrap_or_default(),
         };
         self.volumes = state.grants.records().map(volume).collect();
@@ -195,9 +202,9 @@ impl Overview {
     pub fn members_and_work(&self) -> String {
         let mut text = String::from("Members:");
         for member in &self.members {
-            let _ = write!(text, "\n  * {} ({}): {}", member.name, member.number, self.words_about(member));
+            let _ = write!(text, "\n  * {} ({}): {}", member.name, member.number, self.describe_member(member));
             for path in &member.paths {
-                let _ = write!(text, "\n      {} {}", path.address, path.words());
+                let _ = write!(text, "\n      {} {}", path.address, path.describe());
             }
         }
         if let Some(failure) = &self.failure {
@@ -206,8 +213,8 @@ impl Overview {
         if !self.turned_away.is_empty() {
             text.push_str("\n\nRejected Connections:");
         }
-        for Stranger { who, why, ago_s } in &self.turned_away {
-            let _ = write!(text, "\n  * {who}: {why} ({} ago)", seconds(*ago_s));
+        for RejectedPeer { peer, why, ago_s } in &self.turned_away {
+            let _ = write!(text, "\n  * {peer}: {why} ({} ago)", format_seconds(*ago_s));
         }
         text.push_str("\n\nCurrent Activity:");
         for line in &self.work.doing {
@@ -221,41 +228,41 @@ impl Overview {
         text
     }
 
-    fn words_about(&self, member: &MemberLine) -> String {
-        let mut words = vec![if member.is_arbiter { "arbiter".to_owned() } else { "node".to_owned() }];
+    fn describe_member(&self, member: &MemberLine) -> String {
+        let mut parts = vec![if member.is_arbiter { "arbiter".to_owned() } else { "node".to_owned() }];
         if self.leader.as_ref() == Some(&member.name) {
-            words.push("leads".to_owned());
+            parts.push("leads".to_owned());
         }
         if !member.is_voter {
-            words.push("has no vote yet".to_owned());
+            parts.push("has no vote yet".to_owned());
         }
         if member.is_leaving {
-            words.push("is leaving".to_owned());
+            parts.push("is leaving".to_owned());
         }
-        words.push(match member.silent_for_s {
+        parts.push(match member.silent_for_s {
             _ if member.name == self.seen_by => "this one".to_owned(),
             _ if member.is_heard => "heard".to_owned(),
-            Some(silent) => format!("UNREACHABLE for {}", seconds(silent)),
+            Some(silent) => format!("UNREACHABLE for {}", format_seconds(silent)),
             None => "NEVER REACHED".to_owned(),
         });
-        words.join(", ")
+        parts.join(", ")
     }
 }
 
 impl PathLine {
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         match (&self.why, self.round_trip_ms) {
-            (Some(why), _) => format!("DOWN for {}: {why}", seconds(self.for_s)),
+            (Some(why), _) => format!("DOWN for {}: {why}", format_seconds(self.for_s)),
             (None, Some(milliseconds)) => format!("up, {milliseconds:.1} ms"),
             (None, None) => "up".to_owned(),
         }
     }
 }
 
-fn service_line(fate: &Fate) -> ServiceLine {
-    let Fate { service, before, after, reason } = fate;
+fn service_line(placement: &Placement) -> ServiceLine {
+    let Placement { service, before, after, reason } = placement;
     let is_same = before == after;
-    let role = |place: &Place| if place.nodes.is_empty() { "Stopped".to_owned() } else { place.role.to_string() };
+    let role = |place: &Assignment| if place.nodes.is_empty() { "Stopped".to_owned() } else { place.role.to_string() };
     ServiceLine {
         service: service.clone(),
         role: role(before),
@@ -266,8 +273,8 @@ fn service_line(fate: &Fate) -> ServiceLine {
     }
 }
 
-pub(crate) fn seconds(seconds: f64) -> String {
-    match seconds {
+pub(crate) fn format_seconds(duration_s: f64) -> String {
+    match duration_s {
         short if short < 10.0 => format!("{short:.1} s"),
         long if long < 120.0 => format!("{long:.0} s"),
         minutes if minutes < 7200.0 => format!("{:.0} min", minutes / 60.0),
@@ -310,8 +317,12 @@ mod tests {
                 MemberLine { paths: vec![path(false)], ..member("charlie", 3, Some(130.0)) },
                 MemberLine { is_voter: false, ..member("delta", 4, None) },
             ],
-            turned_away: vec![Stranger { who: "old".into(), why: "it has another certificate".into(), ago_s: 3.0 }],
-            work: Work {
+            turned_away: vec![RejectedPeer {
+                peer: "old".into(),
+                why: "it has another certificate".into(),
+                ago_s: 3.0,
+            }],
+            work: LeaderActivity {
                 doing: vec!["transition 7: 1 of 2 actions are complete".into(), "  start web on a: for 3 s".into()],
                 idle: None,
             },
@@ -338,7 +349,7 @@ Current Activity:
     #[test]
     fn status_text_gives_the_reason_for_an_idle_leader() {
         let idle = |idle: Option<&str>| {
-            let work = Work { doing: Vec::new(), idle: idle.map(str::to_owned) };
+            let work = LeaderActivity { doing: Vec::new(), idle: idle.map(str::to_owned) };
             let text = Overview { work, ..Overview::default() }.members_and_work();
             text.lines().last().unwrap_or_default().to_owned()
         };

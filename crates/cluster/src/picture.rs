@@ -8,14 +8,14 @@ use std::fmt::Write;
 use super::agent::answer;
 use super::configuration::{Configuration, Role, Service, ServiceKind};
 use super::effective;
-use super::plan::{Fate, Plan, Reason};
+use super::plan::{Placement, Plan, Reason};
 use super::state::ClusterState;
 use super::status::Status;
 use super::words::draft;
 
 /// The data for the status summary that is not in the scheduler's status.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Heading {
+pub struct StatusHeader {
     /// The cluster's name.
     pub cluster: String,
     /// The current leader, if one is known.
@@ -30,55 +30,69 @@ pub struct Heading {
     pub warnings: Vec<String>,
 }
 
+#[doc(hidden)]
+pub use self::StatusHeader as Heading;
+
 /// Formats the full status: summary, nodes, services, volumes and failed actions.
 #[must_use]
-pub fn draw(heading: &Heading, configuration: &Configuration, state: &ClusterState, plan: &Plan) -> String {
+pub fn render(header: &StatusHeader, configuration: &Configuration, state: &ClusterState, plan: &Plan) -> String {
     let mut text = String::new();
-    summary(&mut text, heading, configuration, plan);
-    nodes(&mut text, heading, plan);
-    services(&mut text, configuration, plan);
-    volumes(&mut text, state);
-    failed(&mut text, &state.status);
+    write_summary(&mut text, header, configuration, plan);
+    write_nodes(&mut text, header, plan);
+    write_services(&mut text, configuration, plan);
+    write_volumes(&mut text, state);
+    write_failed_actions(&mut text, &state.status);
     text.trim_end().to_owned()
 }
 
+#[doc(hidden)]
+pub use self::render as draw;
+
 /// Formats only the sections named in `words`: `nodes`, `resources`, or the name of a service.
 #[must_use]
-pub fn draw_parts(heading: &Heading, configuration: &Configuration, plan: &Plan, words: &[String]) -> String {
+pub fn render_sections(
+    header: &StatusHeader,
+    configuration: &Configuration,
+    plan: &Plan,
+    arguments: &[String],
+) -> String {
     let mut text = String::new();
-    for word in words {
-        match word.as_str() {
-            "nodes" => nodes(&mut text, heading, plan),
-            "resources" => services(&mut text, configuration, plan),
+    for argument in arguments {
+        match argument.as_str() {
+            "nodes" => write_nodes(&mut text, header, plan),
+            "resources" => write_services(&mut text, configuration, plan),
             service => draft::find(&configuration.services, service)
                 .into_iter()
-                .for_each(|service| draw_service(&mut text, service, plan, "  ")),
+                .for_each(|service| write_service(&mut text, service, plan, "  ")),
         }
     }
     text.trim_matches('\n').to_owned()
 }
 
-fn services(text: &mut String, configuration: &Configuration, plan: &Plan) {
+#[doc(hidden)]
+pub use self::render_sections as draw_parts;
+
+fn write_services(text: &mut String, configuration: &Configuration, plan: &Plan) {
     let _ = writeln!(text, "\nFull List of Resources:");
     for service in &configuration.services {
-        draw_service(text, service, plan, "  ");
+        write_service(text, service, plan, "  ");
     }
     if configuration.services.is_empty() {
         let _ = writeln!(text, "  * No resources");
     }
 }
 
-pub(crate) fn summary(text: &mut String, heading: &Heading, configuration: &Configuration, plan: &Plan) {
-    let quorum = if heading.has_quorum { "partition with quorum" } else { "partition WITHOUT quorum" };
-    let leader = heading.leader.as_deref().unwrap_or("NONE");
-    let _ = writeln!(text, "Cluster Summary:\n  * Cluster name: {}", heading.cluster);
+pub(crate) fn write_summary(text: &mut String, header: &StatusHeader, configuration: &Configuration, plan: &Plan) {
+    let quorum = if header.has_quorum { "partition with quorum" } else { "partition WITHOUT quorum" };
+    let leader = header.leader.as_deref().unwrap_or("NONE");
+    let _ = writeln!(text, "Cluster Summary:\n  * Cluster name: {}", header.cluster);
     let _ = writeln!(text, "  * Current DC: {leader} - {quorum}");
-    if let Some((number, at, by, sentence)) = &heading.revision {
-        let _ = writeln!(text, "  * Last change:  {at} by {by}: {sentence} (revision {number})");
+    if let Some((number, at, by, description)) = &header.revision {
+        let _ = writeln!(text, "  * Last change:  {at} by {by}: {description} (revision {number})");
     }
     let _ = writeln!(text, "  * {} nodes configured", plan.nodes.len());
     let _ = writeln!(text, "  * {} resource instances configured", plan.fates.len());
-    for warning in &heading.warnings {
+    for warning in &header.warnings {
         let _ = writeln!(text, "  * WARNING: {warning}");
     }
     if configuration.options.is_maintained {
@@ -87,7 +101,7 @@ pub(crate) fn summary(text: &mut String, heading: &Heading, configuration: &Conf
     }
 }
 
-fn nodes(text: &mut String, heading: &Heading, plan: &Plan) {
+fn write_nodes(text: &mut String, header: &StatusHeader, plan: &Plan) {
     let _ = writeln!(text, "\nNode List:");
     for (name, state) in plan.nodes.iter().filter(|(_, state)| !matches!(*state, "online" | "offline")) {
         let _ = writeln!(text, "  * Node {name}: {}", state.replace("unclean", "UNCLEAN"));
@@ -95,45 +109,45 @@ fn nodes(text: &mut String, heading: &Heading, plan: &Plan) {
     for (state, title) in [("online", "Online"), ("offline", "OFFLINE")] {
         let there: Vec<&str> =
             plan.nodes.iter().filter(|(_, found)| *found == state).map(|(name, _)| name.as_str()).collect();
-        list(text, "  ", title, &there);
+        write_list(text, "  ", title, &there);
     }
-    list(text, "  ", "Arbiters", &heading.arbiters.iter().map(String::as_str).collect::<Vec<_>>());
+    write_list(text, "  ", "Arbiters", &header.arbiters.iter().map(String::as_str).collect::<Vec<_>>());
 }
 
-pub(crate) fn list(text: &mut String, indent: &str, title: &str, names: &[&str]) {
+pub(crate) fn write_list(text: &mut String, indent: &str, title: &str, names: &[&str]) {
     if !names.is_empty() {
         let _ = writeln!(text, "{indent}* {title}: [ {} ]", names.join(" "));
     }
 }
 
-fn draw_service(text: &mut String, service: &Service, plan: &Plan, indent: &str) {
+fn write_service(text: &mut String, service: &Service, plan: &Plan, indent: &str) {
     match &service.kind {
         ServiceKind::Primitive(primitive) => {
-            let Some(fate) = plan.fates.iter().find(|fate| fate.service == service.id) else { return };
-            let _ = writeln!(text, "{indent}* {}\t({}):\t {}", service.id, primitive.agent, place(fate));
+            let Some(placement) = plan.fates.iter().find(|placement| placement.service == service.id) else { return };
+            let _ = writeln!(text, "{indent}* {}\t({}):\t {}", service.id, primitive.agent, place(placement));
         }
         ServiceKind::Group(members) => {
             let _ = writeln!(text, "{indent}* Resource Group: {}:", service.id);
-            members.iter().for_each(|member| draw_service(text, member, plan, &format!("{indent}  ")));
+            members.iter().for_each(|member| write_service(text, member, plan, &format!("{indent}  ")));
         }
-        ServiceKind::Clone(inner) => draw_clone(text, service, inner, plan, indent),
+        ServiceKind::Clone(inner) => write_clone(text, service, inner, plan, indent),
     }
 }
 
-fn is_blocked(fate: &Fate) -> bool {
-    fate.reason == Some(Reason::Blocked)
+fn is_blocked(placement: &Placement) -> bool {
+    placement.reason == Some(Reason::Blocked)
 }
 
-fn place(fate: &Fate) -> String {
-    let reason = fate.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
-    match fate.before.nodes.as_slice() {
+fn place(placement: &Placement) -> String {
+    let reason = placement.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    match placement.before.nodes.as_slice() {
         [] => format!("Stopped{reason}"),
-        nodes if is_blocked(fate) => format!("FAILED {} (blocked)", nodes.join(" ")),
-        nodes => format!("{} {}{reason}", fate.before.role, nodes.join(" ")),
+        node_names if is_blocked(placement) => format!("FAILED {} (blocked)", node_names.join(" ")),
+        node_names => format!("{} {}{reason}", placement.before.role, node_names.join(" ")),
     }
 }
 
-fn draw_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan, indent: &str) {
+fn write_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan, indent: &str) {
     let promotable = if service.meta.is_promotable.unwrap_or(false) { " (promotable)" } else { "" };
     let _ = writeln!(text, "{indent}* Clone Set: {} [{}]{promotable}:", service.id, inner.id);
     // The first member of a cloned group represents the whole group.
@@ -141,37 +155,39 @@ fn draw_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan
         ServiceKind::Group(members) => members.first().map_or(&inner.id, |first| &first.id),
         _ => &inner.id,
     };
-    let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| fate.service == *leaf).collect();
-    let mut somewhere = BTreeSet::new();
+    let placements: Vec<&Placement> = plan.fates.iter().filter(|placement| placement.service == *leaf).collect();
+    let mut running = BTreeSet::new();
     for (role, title) in [(Role::Promoted, "Promoted"), (Role::Unpromoted, "Unpromoted"), (Role::Started, "Started")] {
-        let with_role = fates.iter().filter(|fate| fate.before.role == role && !is_blocked(fate));
-        let there: Vec<&str> = with_role.flat_map(|fate| fate.before.nodes.iter().map(String::as_str)).collect();
-        somewhere.extend(there.iter().copied());
-        list(text, &format!("{indent}  "), title, &there);
+        let with_role = placements.iter().filter(|placement| placement.before.role == role && !is_blocked(placement));
+        let there: Vec<&str> =
+            with_role.flat_map(|placement| placement.before.nodes.iter().map(String::as_str)).collect();
+        running.extend(there.iter().copied());
+        write_list(text, &format!("{indent}  "), title, &there);
     }
-    let blocked = fates.iter().filter(|fate| is_blocked(fate)).flat_map(|fate| &fate.before.nodes);
+    let blocked =
+        placements.iter().filter(|placement| is_blocked(placement)).flat_map(|placement| &placement.before.nodes);
     let blocked: Vec<&str> = blocked.map(String::as_str).collect();
-    somewhere.extend(blocked.iter().copied());
-    list(text, &format!("{indent}  "), "FAILED (blocked)", &blocked);
-    let nowhere: Vec<&str> =
-        plan.nodes.iter().map(|(name, _)| name.as_str()).filter(|name| !somewhere.contains(name)).collect();
-    list(text, &format!("{indent}  "), "Stopped", &nowhere);
+    running.extend(blocked.iter().copied());
+    write_list(text, &format!("{indent}  "), "FAILED (blocked)", &blocked);
+    let stopped: Vec<&str> =
+        plan.nodes.iter().map(|(name, _)| name.as_str()).filter(|name| !running.contains(name)).collect();
+    write_list(text, &format!("{indent}  "), "Stopped", &stopped);
 }
 
 /// Appends the grant holder and in-sync set of each replicated volume.
-fn volumes(text: &mut String, state: &ClusterState) {
+fn write_volumes(text: &mut String, state: &ClusterState) {
     let unprotected = state.configuration().map(effective::unprotected_volumes).unwrap_or_default();
     let is_granted = |resource: &str| unprotected.values().all(|other| other != resource);
     let records =
-        state.grants.records().filter(|(resource, record)| is_granted(resource) && !record.counted.is_empty());
+        state.grants.records().filter(|(resource, record)| is_granted(resource) && !record.in_sync.is_empty());
     let mut lines: Vec<String> = Vec::new();
     for (resource, record) in records {
         let holder = record.holder.as_ref().map_or("nobody", |holder| &holder.node);
-        let counted: Vec<&str> = record.counted.keys().map(String::as_str).collect();
-        lines.push(format!("  * {resource}: granted to {holder}, up to date on [ {} ]", counted.join(" ")));
+        let in_sync: Vec<&str> = record.in_sync.keys().map(String::as_str).collect();
+        lines.push(format!("  * {resource}: granted to {holder}, up to date on [ {} ]", in_sync.join(" ")));
     }
     for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
-        if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
+        if state.grants.record(&resource).is_none_or(|record| record.in_sync.is_empty()) {
             lines.push(format!(
                 "  * {resource}: WAITING for an initial Primary: run `shimai primary --force {resource}` on the \
                  node that has the data"
@@ -189,7 +205,7 @@ fn volumes(text: &mut String, state: &ClusterState) {
     }
 }
 
-fn failed(text: &mut String, status: &Status) {
+fn write_failed_actions(text: &mut String, status: &Status) {
     let mut lines = Vec::new();
     for (node, known) in &status.nodes {
         for (service, history) in &known.history {
@@ -198,7 +214,7 @@ fn failed(text: &mut String, status: &Status) {
                     0 => record.operation.clone(),
                     seconds => format!("{seconds}s-interval {}", record.operation),
                 };
-                let found = if record.is_answered { answer::words(record.code) } else { "Timed Out" };
+                let found = if record.is_answered { answer::describe_code(record.code) } else { "Timed Out" };
                 let reason = known.reasons.get(service).filter(|reason| !reason.is_empty());
                 let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
                 lines.push(format!("  * {service} {what} on {node} returned '{found}'{reason}"));
@@ -210,9 +226,9 @@ fn failed(text: &mut String, status: &Status) {
     }
 }
 
-fn is_expected(record: &super::status::Record) -> bool {
-    let is_look = record.operation == "monitor" && record.interval.is_zero();
-    is_look || record.is_answered && answer::is_expected(record.code, record.expected)
+fn is_expected(record: &super::status::OperationRecord) -> bool {
+    let is_monitor = record.operation == "monitor" && record.interval.is_zero();
+    is_monitor || record.is_answered && answer::is_expected(record.code, record.expected)
 }
 
 /// The sections that `status --full` adds: node attributes, and fail counts.
@@ -240,11 +256,11 @@ pub fn details(configuration: &Configuration, status: &Status) -> String {
 
 /// Formats the fail counts of `services` on `node`. An empty list or `None` selects all.
 #[must_use]
-pub fn failures(status: &Status, services: &[String], node: Option<&str>) -> String {
+pub fn failures(status: &Status, service_names: &[String], node: Option<&str>) -> String {
     let mut text = String::new();
     for (name, known) in status.nodes.iter().filter(|(name, _)| node.is_none_or(|node| node == *name)) {
         for failure in &known.failures {
-            if services.is_empty() || services.contains(&failure.service) {
+            if service_names.is_empty() || service_names.contains(&failure.service) {
                 let what = &failure.operation;
                 let _ = writeln!(text, "{}: {what} on {name} failed {} times", failure.service, failure.count);
             }
@@ -258,28 +274,28 @@ mod tests {
     use super::*;
     use crate::schedule;
     use crate::state::{Entry, LeaderId, Member, MemberKind, Revision};
-    use crate::status::Moment;
+    use crate::status::Timestamp;
     use crate::{history::Report, words};
 
     #[test]
     fn a_cluster_looks_as_users_of_crm_mon_expect() {
         let mut state = ClusterState::default();
-        let mut follow = |entry| state.apply(LeaderId::default(), &entry).expect("it fits");
+        let mut apply = |entry| state.apply(LeaderId::default(), &entry).expect("it fits");
         for (number, node) in [(1, "alpha"), (2, "bravo")] {
             let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
             let member = Member { number, kind, addresses, fingerprint, incarnation: None };
-            follow(Entry::Admit { node: node.into(), member });
+            apply(Entry::Admit { node: node.into(), member });
         }
-        follow(Entry::Report(Report::Joined { node: "alpha".into(), daemon: None, at: None }));
+        apply(Entry::Report(Report::Joined { node: "alpha".into(), daemon: None, at: None }));
         let text = "property set stonith-enabled=false\nresource create web ocf:heartbeat:nginx --group site\n\
                     resource create address vip ip=192.0.2.1 --group site\n";
         let configuration = words::load(&effective::written(&state), text).expect("it can be read").configuration;
-        let (at, by) = (Moment(0), "root".to_owned());
-        let revision = Revision { number: 0, at, by, sentence: "config load".into(), configuration };
+        let (at, by) = (Timestamp(0), "root".to_owned());
+        let revision = Revision { number: 0, at, by, description: "config load".into(), configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).expect("it fits");
         let configuration = effective::configuration(&state);
-        let plan = schedule(&configuration, &effective::status(&state, true), Moment(0));
-        let heading = Heading {
+        let plan = schedule(&configuration, &effective::status(&state, true), Timestamp(0));
+        let header = StatusHeader {
             cluster: "lab".into(),
             leader: Some("alpha".into()),
             has_quorum: true,
@@ -305,10 +321,10 @@ Full List of Resources:
   * Resource Group: site:
     * web\t(ocf:heartbeat:nginx):\t Stopped
     * address\t(vip):\t Stopped";
-        assert_eq!(draw(&heading, &configuration, &state, &plan), expected);
-        let part = |words: &[&str]| {
-            let words: Vec<String> = words.iter().map(|word| (*word).to_owned()).collect();
-            draw_parts(&heading, &configuration, &plan, &words)
+        assert_eq!(render(&header, &configuration, &state, &plan), expected);
+        let part = |arguments: &[&str]| {
+            let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+            render_sections(&header, &configuration, &plan, &arguments)
         };
         assert_eq!(part(&["web"]), "  * web\t(ocf:heartbeat:nginx):\t Stopped");
         assert!(part(&["nodes"]).starts_with("Node List:\n  * Online: [ alpha ]"));

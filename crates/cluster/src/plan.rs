@@ -5,7 +5,7 @@ use std::fmt;
 use std::time::Duration;
 
 use super::configuration::Role;
-use super::status::Moment;
+use super::status::Timestamp;
 
 /// The result of one scheduler run: the placement of each service, and the actions that lead there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -13,7 +13,7 @@ pub struct Plan {
     /// The nodes by name, each with its state as text.
     pub nodes: Vec<(String, &'static str)>,
     /// The placement of every primitive, in configuration order. A clone has one entry per running or planned instance.
-    pub fates: Vec<Fate>,
+    pub fates: Vec<Placement>,
     /// The actions, in a valid execution order.
     pub actions: Vec<Action>,
     /// The ordering edges, as indices into `actions`: the first must finish before the second starts.
@@ -21,7 +21,7 @@ pub struct Plan {
     /// The delay before fencing, by node. A node without an entry has no delay.
     pub fencing_delays: BTreeMap<String, Duration>,
     /// When the scheduler must run again because the result depends on the time.
-    pub next_change: Option<Moment>,
+    pub next_change: Option<Timestamp>,
 }
 
 impl Plan {
@@ -41,33 +41,39 @@ impl Plan {
     #[must_use]
     pub fn journey(&self, service: &str) -> Option<(&str, &str)> {
         let arrival = self.actions.iter().find(|it| it.service == service && it.task == Task::MigrateFrom)?;
-        let fate = self.fates.iter().find(|fate| fate.service == service)?;
-        let source = fate.before.nodes.iter().find(|node| **node != arrival.node)?;
+        let placement = self.fates.iter().find(|placement| placement.service == service)?;
+        let source = placement.before.nodes.iter().find(|node| **node != arrival.node)?;
         Some((source.as_str(), arrival.node.as_str()))
     }
 }
 
 /// The current and planned placement of a service or clone instance.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Fate {
+pub struct Placement {
     /// The service's name.
     pub service: String,
     /// Nodes and role now.
-    pub before: Place,
+    pub before: Assignment,
     /// Nodes and role after all actions.
-    pub after: Place,
+    pub after: Assignment,
     /// Why it stays or becomes stopped, or that it is blocked where it is.
     pub reason: Option<Reason>,
 }
 
+#[doc(hidden)]
+pub use self::Placement as Fate;
+
 /// The nodes and role of a service. Without nodes, it is Stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Place {
+pub struct Assignment {
     /// The names of the nodes. More than one means that the service is wrongly active on several.
     pub nodes: Vec<String>,
     /// The service's role on those nodes.
     pub role: Role,
 }
+
+#[doc(hidden)]
+pub use self::Assignment as Place;
 
 /// One action of a plan: a task for a service on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -170,7 +176,7 @@ impl fmt::Display for Reason {
     }
 }
 
-impl fmt::Display for Place {
+impl fmt::Display for Assignment {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.nodes.as_slice() {
             [] => f.write_str("Stopped"),
@@ -209,7 +215,7 @@ impl fmt::Display for Plan {
             writeln!(f, "  {name}: {state}")?;
         }
         writeln!(f, "\nServices:")?;
-        for Fate { service, before, after, reason } in &self.fates {
+        for Placement { service, before, after, reason } in &self.fates {
             write!(f, "  {service}: {before}")?;
             if before != after {
                 write!(f, " -> {after}")?;

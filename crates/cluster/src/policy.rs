@@ -17,33 +17,39 @@ use super::effective;
 use super::plan::Plan;
 use super::score::Score;
 use super::status::Status;
-use super::words::{Change, draft};
+use super::words::{ConfigurationChange, draft};
 
 /// The timeout of the program. Planning waits for it.
-pub const PATIENCE: Duration = Duration::from_secs(2);
+pub const TIMEOUT: Duration = Duration::from_secs(2);
+
+#[doc(hidden)]
+pub use self::TIMEOUT as PATIENCE;
 
 /// The id prefix of the location constraints that come from the program.
 const PREFIX: &str = "policy-exec-";
 
 /// The score of the most preferred node. It exceeds any domain's stickiness, and is below an operator's move.
-const BEST: i64 = 900_000;
+const TOP_SCORE: i64 = 900_000;
 
 /// The input of the `policy-exec` program, which it receives as JSON.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub struct Question {
+pub struct PolicyInput {
     cluster: String,
-    nodes: BTreeMap<String, NodeFacts>,
-    services: BTreeMap<String, ServiceFacts>,
+    nodes: BTreeMap<String, NodeInput>,
+    services: BTreeMap<String, ServiceInput>,
 }
 
+#[doc(hidden)]
+pub use self::PolicyInput as Question;
+
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-struct NodeFacts {
+struct NodeInput {
     state: &'static str,
     attributes: BTreeMap<String, String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-struct ServiceFacts {
+struct ServiceInput {
     running_on: Vec<String>,
     promoted_on: Vec<String>,
     failed_on: Vec<String>,
@@ -51,7 +57,10 @@ struct ServiceFacts {
 
 /// The validated output of the `policy-exec` program: the preferred nodes of some services, best first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Wishes(BTreeMap<String, Vec<String>>);
+pub struct Preferences(BTreeMap<String, Vec<String>>);
+
+#[doc(hidden)]
+pub use self::Preferences as Wishes;
 
 /// Why the output of the `policy-exec` program is rejected.
 #[derive(Debug, Error)]
@@ -81,15 +90,15 @@ pub enum PolicyError {
     },
 }
 
-impl Question {
+impl PolicyInput {
     /// Builds the program's input from the plan that would run now and the `status` that it was computed from.
     #[must_use]
     pub fn new(cluster: &str, written: &Configuration, status: &Status, plan: &Plan) -> Self {
         let node = |(name, state): &(String, &'static str)| {
-            (name.clone(), NodeFacts { state, attributes: attributes(written, status, name) })
+            (name.clone(), NodeInput { state, attributes: attributes(written, status, name) })
         };
         let service = |service: &Service| {
-            (service.id.clone(), ServiceFacts::new(status, plan, &effective::primitives(written, &service.id)))
+            (service.id.clone(), ServiceInput::new(status, plan, &effective::primitives(written, &service.id)))
         };
         Self {
             cluster: cluster.to_owned(),
@@ -99,9 +108,11 @@ impl Question {
     }
 }
 
-impl ServiceFacts {
+impl ServiceInput {
     fn new(status: &Status, plan: &Plan, parts: &[String]) -> Self {
-        let places = || plan.fates.iter().filter(|fate| parts.contains(&fate.service)).map(|fate| &fate.before);
+        let places = || {
+            plan.fates.iter().filter(|placement| parts.contains(&placement.service)).map(|placement| &placement.before)
+        };
         let names = |mut nodes: Vec<String>| {
             nodes.sort();
             nodes.dedup();
@@ -117,14 +128,14 @@ impl ServiceFacts {
     }
 }
 
-impl Wishes {
+impl Preferences {
     /// Parses and validates the program's output.
     ///
     /// # Errors
     /// If any part is invalid. The whole output is then rejected.
-    pub fn read(written: &Configuration, answer: &[u8]) -> Result<Self, PolicyError> {
-        let wishes: BTreeMap<String, Vec<String>> = serde_json::from_slice(answer)?;
-        for (service, nodes) in &wishes {
+    pub fn read(written: &Configuration, output: &[u8]) -> Result<Self, PolicyError> {
+        let preferences: BTreeMap<String, Vec<String>> = serde_json::from_slice(output)?;
+        for (service, nodes) in &preferences {
             if placeable(written).all(|known| known.id != *service) {
                 return Err(PolicyError::Service(service.clone()));
             }
@@ -138,30 +149,31 @@ impl Wishes {
                 }
             }
         }
-        Ok(Self(wishes))
+        Ok(Self(preferences))
     }
 
     /// The change that replaces the program's earlier location constraints with these preferences; `None` if they are
     /// the same. Services and nodes that were removed since are skipped.
     #[must_use]
-    pub fn follow(&self, written: &Configuration, status: &Status) -> Option<Change> {
+    pub fn follow(&self, written: &Configuration, status: &Status) -> Option<ConfigurationChange> {
         let wanted = placeable(written).filter_map(|service| Some((service, self.0.get(&service.id)?)));
         let locations = wanted.flat_map(|(service, nodes)| place(written, status, service, nodes)).collect();
-        let words = |(id, nodes): (&String, &Vec<String>)| match nodes.is_empty() {
+        let describe = |(id, nodes): (&String, &Vec<String>)| match nodes.is_empty() {
             true => format!("{id} nowhere"),
             false => format!("{id} on {}", nodes.join(" or ")),
         };
-        let said: Vec<String> = self.0.iter().map(words).collect();
-        let said = if said.is_empty() { "nothing".to_owned() } else { said.join(", ") };
-        replace(written, locations, format!("policy-exec wants {said}"))
+        let descriptions: Vec<String> = self.0.iter().map(describe).collect();
+        let descriptions = if descriptions.is_empty() { "nothing".to_owned() } else { descriptions.join(", ") };
+        replace(written, locations, format!("policy-exec wants {descriptions}"))
     }
 }
 
 /// The change that removes the program's location constraints for nodes that have left. Used while there is no new
 /// output; the other constraints stay.
 #[must_use]
-pub fn prune(written: &Configuration) -> Option<Change> {
-    let kept = written.locations.iter().filter(|location| is_ours(location) && is_node(written, &location.node));
+pub fn prune(written: &Configuration) -> Option<ConfigurationChange> {
+    let kept =
+        written.locations.iter().filter(|location| is_policy_location(location) && is_node(written, &location.node));
     replace(written, kept.cloned().collect(), "policy-exec placed a service on a node that has left".into())
 }
 
@@ -174,15 +186,15 @@ fn is_node(written: &Configuration, name: &str) -> bool {
     written.nodes.iter().any(|node| node.name == name)
 }
 
-fn is_ours(location: &Location) -> bool {
+fn is_policy_location(location: &Location) -> bool {
     location.id.starts_with(PREFIX)
 }
 
 fn attributes(written: &Configuration, status: &Status, name: &str) -> BTreeMap<String, String> {
-    let lasting = written.nodes.iter().filter(|node| node.name == name).flat_map(|node| &node.attributes);
-    let passing = status.nodes.get(name).into_iter().flat_map(|node| &node.attributes);
-    let passing = passing.filter(|(name, _)| ![crate::round::IS_DC, "#cluster-name"].contains(&name.as_str()));
-    lasting.chain(passing).map(|(name, value)| (name.clone(), value.clone())).collect()
+    let permanent = written.nodes.iter().filter(|node| node.name == name).flat_map(|node| &node.attributes);
+    let transient = status.nodes.get(name).into_iter().flat_map(|node| &node.attributes);
+    let transient = transient.filter(|(name, _)| ![crate::round::IS_DC, "#cluster-name"].contains(&name.as_str()));
+    permanent.chain(transient).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
 /// Builds the location constraints for one service. Unlisted nodes stay allowed, so that a failover does not depend on
@@ -197,29 +209,30 @@ fn place(written: &Configuration, status: &Status, service: &Service, nodes: &[S
     if nodes.is_empty() {
         return written.nodes.iter().map(|node| location(&node.name, Score::NEVER)).collect();
     }
-    let step = BEST / i64::try_from(nodes.len()).unwrap_or(BEST);
-    let is_open = |node: &str| is_node(written, node) && !(is_for_promoted && is_unwilling(written, status, id, node));
+    let step = TOP_SCORE / i64::try_from(nodes.len()).unwrap_or(TOP_SCORE);
+    let is_open =
+        |node: &str| is_node(written, node) && !(is_for_promoted && is_unpromotable(written, status, id, node));
     let ranked = (0..).zip(nodes).filter(|(_, node)| is_open(node));
-    ranked.map(|(before, node)| location(node, Score::new(BEST - before * step))).collect()
+    ranked.map(|(before, node)| location(node, Score::new(TOP_SCORE - before * step))).collect()
 }
 
 /// Whether the instance on `node` has no promotion score or a negative one, so that a location score could wrongly
 /// promote it. `-INFINITY` is safe, because no score outweighs it.
-fn is_unwilling(written: &Configuration, status: &Status, clone: &str, node: &str) -> bool {
+fn is_unpromotable(written: &Configuration, status: &Status, clone: &str, node: &str) -> bool {
     let attributes = attributes(written, status, node);
     let parts = effective::primitives(written, clone);
     let mut scores = parts.iter().filter_map(|part| attributes.get(&format!("master-{part}"))?.parse::<Score>().ok());
     !scores.any(|score| score >= Score::ZERO || score == Score::NEVER)
 }
 
-fn replace(written: &Configuration, locations: Vec<Location>, sentence: String) -> Option<Change> {
-    if written.locations.iter().filter(|location| is_ours(location)).eq(&locations) {
+fn replace(written: &Configuration, locations: Vec<Location>, description: String) -> Option<ConfigurationChange> {
+    if written.locations.iter().filter(|location| is_policy_location(location)).eq(&locations) {
         return None;
     }
     let mut configuration = written.clone();
-    configuration.locations.retain(|location| !is_ours(location));
+    configuration.locations.retain(|location| !is_policy_location(location));
     configuration.locations.extend(locations);
-    Some(Change { configuration, sentence, ..Change::default() })
+    Some(ConfigurationChange { configuration, sentence: description, ..ConfigurationChange::default() })
 }
 
 #[cfg(test)]
@@ -227,30 +240,30 @@ mod tests {
     use super::*;
     use crate::domain;
     use crate::effective::tests::state;
-    use crate::status::Moment;
+    use crate::status::Timestamp;
 
     const SHOP: &str = "property set stonith-enabled=false\nresource create web Dummy --group shop\n\
                         resource create db Dummy\nconstraint location db prefers a=500\nconstraint location shop prefers b=5\n\
                         node attribute b rack=7\n";
 
     /// Applies the outputs in order, and checks the planned starts, or the error for a rejected output.
-    fn check(more: &str, answers: &[&str], expected: &str) {
+    fn check(more: &str, outputs: &[&str], expected: &str) {
         let state = state(&format!("{SHOP}{more}"));
         let (mut written, status) = (effective::written(&state), effective::status(&state, true));
-        for answer in answers {
-            let wishes = match Wishes::read(&written, answer.as_bytes()) {
-                Ok(wishes) => wishes,
+        for output in outputs {
+            let preferences = match Preferences::read(&written, output.as_bytes()) {
+                Ok(preferences) => preferences,
                 Err(error) => return assert!(error.to_string().contains(expected), "{error}"),
             };
-            written = wishes.follow(&written, &status).map_or(written, |change| change.configuration);
-            assert!(wishes.follow(&written, &status).is_none(), "the same answer is no change");
+            written = preferences.follow(&written, &status).map_or(written, |change| change.configuration);
+            assert!(preferences.follow(&written, &status).is_none(), "the same answer is no change");
         }
-        let plan = domain::plan(&written, &status, Moment(0));
+        let plan = domain::plan(&written, &status, Timestamp(0));
         let mut starts: Vec<String> = plan.actions.iter().map(ToString::to_string).collect();
         starts.retain(|action| action.starts_with("start ") || action.starts_with("promote "));
         starts.sort();
         assert_eq!(starts.join(", "), expected);
-        let withdrawn = Wishes::default().follow(&written, &status).map_or(written, |change| change.configuration);
+        let withdrawn = Preferences::default().follow(&written, &status).map_or(written, |change| change.configuration);
         assert_eq!(withdrawn, effective::written(&state), "nothing stays");
     }
 
@@ -276,11 +289,11 @@ mod tests {
 
     #[test]
     fn policy_does_not_promote_an_instance_without_a_promotion_score() {
-        let answer = [r#"{"db": [], "shop": [], "pg-clone": ["b", "a"]}"#];
+        let output = [r#"{"db": [], "shop": [], "pg-clone": ["b", "a"]}"#];
         for (score, promoted) in [("", "a"), ("-1", "a"), ("-INFINITY", "a"), ("1", "b")] {
             let scores = format!("node attribute a master-pg=100\nnode attribute b master-pg={score}");
             let expected = format!("promote pg on {promoted}, start pg on a, start pg on b");
-            check(&format!("resource create pg pgsql promotable\n{scores}"), &answer, &expected);
+            check(&format!("resource create pg pgsql promotable\n{scores}"), &output, &expected);
         }
     }
 
@@ -288,11 +301,11 @@ mod tests {
     fn policy_locations_for_a_removed_node_are_dropped() {
         let state = state("resource create db Dummy");
         let (written, status) = (effective::written(&state), effective::status(&state, true));
-        let wishes = Wishes::read(&written, br#"{"db": ["a", "b"]}"#).unwrap();
-        let mut written = wishes.follow(&written, &status).unwrap().configuration;
+        let preferences = Preferences::read(&written, br#"{"db": ["a", "b"]}"#).unwrap();
+        let mut written = preferences.follow(&written, &status).unwrap().configuration;
         assert!(prune(&written).is_none());
         written.nodes.pop();
-        for change in [prune(&written), wishes.follow(&written, &status)] {
+        for change in [prune(&written), preferences.follow(&written, &status)] {
             assert_eq!(crate::words::check(&change.unwrap().configuration), Ok(()));
         }
     }
@@ -301,13 +314,13 @@ mod tests {
     fn policy_input_has_a_stable_json_format() {
         let state = state(SHOP);
         let (written, status) = (effective::written(&state), effective::status(&state, true));
-        let plan = domain::plan(&written, &status, Moment(0));
+        let plan = domain::plan(&written, &status, Timestamp(0));
         let idle = serde_json::json!({"running_on": [], "promoted_on": [], "failed_on": []});
         let expected = serde_json::json!({
             "cluster": "lab",
             "nodes": {"a": {"state": "online", "attributes": {}}, "b": {"state": "online", "attributes": {"rack": "7"}}},
             "services": {"db": idle, "shop": idle},
         });
-        assert_eq!(serde_json::to_value(Question::new("lab", &written, &status, &plan)).unwrap(), expected);
+        assert_eq!(serde_json::to_value(PolicyInput::new("lab", &written, &status, &plan)).unwrap(), expected);
     }
 }

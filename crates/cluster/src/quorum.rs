@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
 
 use super::configuration::NoQuorum;
-use super::grants::Means;
+use super::grants::FailoverMethod;
 use super::state::{ClusterState, MemberKind};
 
 /// A member with a vote.
@@ -21,38 +21,44 @@ pub struct Voter {
     /// Whether the member is a node or an arbiter.
     pub kind: MemberKind,
     /// Whether the member is currently reachable.
-    pub is_heard: bool,
+    pub is_reachable: bool,
     /// The member's number of votes, at least 1.
     pub votes: usize,
 }
 
 /// The state of a node's tie-breakers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Readiness {
+pub struct TiebreakerState {
     /// In a two-node cluster, how this node would continue if its peer were lost now.
-    pub means: Option<Means>,
+    pub method: Option<FailoverMethod>,
     /// Why the quorum disk gives this node no vote, if so.
     pub disk: Option<String>,
     /// Why this node must not fence, claim the quorum disk or take over a volume, if so.
     pub veto: Option<String>,
 }
 
+#[doc(hidden)]
+pub use self::TiebreakerState as Readiness;
+
 /// The voting members and the settings that determine the effect of losing one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Electorate {
+pub struct VoterSet {
     /// The voters, sorted by name.
     pub voters: Vec<Voter>,
     /// The `no-quorum-policy`.
     pub policy: NoQuorum,
     /// The state of this node's tie-breakers.
-    pub readiness: Readiness,
+    pub tiebreakers: TiebreakerState,
     /// The in-sync set of each replicated volume.
     pub copies: BTreeMap<String, BTreeSet<String>>,
 }
 
+#[doc(hidden)]
+pub use self::VoterSet as Electorate;
+
 /// What happens to quorum if one more member is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Outlook {
+pub enum LossImpact {
     /// The others keep quorum, and take over the member's services.
     GoesOn {
         /// The number of remaining votes.
@@ -71,6 +77,9 @@ pub enum Outlook {
     },
 }
 
+#[doc(hidden)]
+pub use self::LossImpact as Outlook;
+
 /// The warning for two voters that have no way to fail over.
 const NO_THIRD_VOTE: &str =
     "the cluster has only two votes, so it cannot fail over automatically if one member is lost";
@@ -80,7 +89,7 @@ const IGNORES_QUORUM: &str =
     "no-quorum-policy is ignore: both halves of a partitioned cluster run every service, which can corrupt data";
 
 /// The remedies that are shown with `NO_THIRD_VOTE`.
-const CURE: &str = "The surviving node cannot know whether the other is dead. Add an arbiter as a third vote, on any small \
+const THIRD_VOTE_ADVICE: &str = "The surviving node cannot know whether the other is dead. Add an arbiter as a third vote, on any small \
      machine: run `shimai cluster token` here and `shimai cluster join --arbiter` there. Or add a shared quorum \
      disk: `shimai property set quorum-disk=DISK`. Or configure power fencing: `shimai stonith create`.";
 
@@ -90,29 +99,29 @@ pub const fn majority(votes: usize) -> usize {
     votes / 2 + 1
 }
 
-impl Electorate {
+impl VoterSet {
     /// Builds the electorate from the cluster state. `voters` gives each member's number of votes and whether it is
     /// reachable.
     #[must_use]
-    pub fn of(state: &ClusterState, voters: &BTreeMap<String, (usize, bool)>, readiness: Readiness) -> Self {
+    pub fn of(state: &ClusterState, voters: &BTreeMap<String, (usize, bool)>, tiebreakers: TiebreakerState) -> Self {
         let members = state.members.iter().filter_map(|(name, member)| {
-            let (votes, is_heard) = *voters.get(name).filter(|(votes, _)| *votes > 0)?;
-            Some(Voter { name: name.clone(), kind: member.kind, is_heard, votes })
+            let (votes, is_reachable) = *voters.get(name).filter(|(votes, _)| *votes > 0)?;
+            Some(Voter { name: name.clone(), kind: member.kind, is_reachable, votes })
         });
         let voters: Vec<Voter> = members.collect();
         let policy = state.configuration().map(|configuration| configuration.options.no_quorum);
         let copies =
-            state.grants.records().map(|(name, record)| (name.into(), record.counted.keys().cloned().collect()));
-        Self { voters, policy: policy.unwrap_or(NoQuorum::Stop), readiness, copies: copies.collect() }
+            state.grants.records().map(|(name, record)| (name.into(), record.in_sync.keys().cloned().collect()));
+        Self { voters, policy: policy.unwrap_or(NoQuorum::Stop), tiebreakers, copies: copies.collect() }
     }
 
-    /// The total votes of the voters that `is_meant` selects.
-    pub fn votes(&self, is_meant: impl Fn(&Voter) -> bool) -> usize {
-        self.voters.iter().filter(|voter| is_meant(voter)).map(|voter| voter.votes).sum()
+    /// The total votes of the voters that `matches` selects.
+    pub fn votes(&self, matches: impl Fn(&Voter) -> bool) -> usize {
+        self.voters.iter().filter(|voter| matches(voter)).map(|voter| voter.votes).sum()
     }
 
-    fn heard(&self) -> usize {
-        self.votes(|voter| voter.is_heard)
+    fn reachable_votes(&self) -> usize {
+        self.votes(|voter| voter.is_reachable)
     }
 
     /// The total number of votes.
@@ -128,37 +137,39 @@ impl Electorate {
     }
 
     /// Whether two members have half of the votes each.
-    fn are_halves(&self) -> bool {
+    fn is_even_split(&self) -> bool {
         matches!(&self.voters[..], [one, other] if one.votes == other.votes)
     }
 
     /// Whether the cluster would continue without an operator after the loss of any one member.
     #[must_use]
     pub fn survives_any_loss(&self) -> bool {
-        self.voters.iter().all(|voter| !matches!(self.without(&voter.name), Outlook::ByHand | Outlook::Stops { .. }))
+        self.voters
+            .iter()
+            .all(|voter| !matches!(self.without(&voter.name), LossImpact::ByHand | LossImpact::Stops { .. }))
     }
 
     /// Whether the reachable members have quorum.
     #[must_use]
     pub fn has_majority(&self) -> bool {
-        self.heard() >= self.needed()
+        self.reachable_votes() >= self.needed()
     }
 
     /// What happens if this member is lost in addition to those that are already missing.
     #[must_use]
-    pub fn without(&self, name: &str) -> Outlook {
-        let left = self.votes(|voter| voter.is_heard && voter.name != name);
-        match (left >= self.needed(), self.are_halves() && left > 0, self.readiness.means) {
-            (true, ..) => Outlook::GoesOn { left },
-            (false, true, Some(Means::Fencing)) => Outlook::AfterFencing,
-            (false, true, Some(Means::Register)) => Outlook::WithDisk,
-            (false, true, None) => Outlook::ByHand,
-            (false, false, _) => Outlook::Stops { left },
+    pub fn without(&self, name: &str) -> LossImpact {
+        let left = self.votes(|voter| voter.is_reachable && voter.name != name);
+        match (left >= self.needed(), self.is_even_split() && left > 0, self.tiebreakers.method) {
+            (true, ..) => LossImpact::GoesOn { left },
+            (false, true, Some(FailoverMethod::Fencing)) => LossImpact::AfterFencing,
+            (false, true, Some(FailoverMethod::Register)) => LossImpact::WithDisk,
+            (false, true, None) => LossImpact::ByHand,
+            (false, false, _) => LossImpact::Stops { left },
         }
     }
 
     /// The volumes whose only in-sync copy is on the named node.
-    fn lost_with(&self, name: &str) -> Vec<&str> {
+    fn volumes_only_on(&self, name: &str) -> Vec<&str> {
         let is_last = |nodes: &BTreeSet<String>| nodes.len() == 1 && nodes.contains(name);
         self.copies.iter().filter(|(_, nodes)| is_last(nodes)).map(|(volume, _)| volume.as_str()).collect()
     }
@@ -166,21 +177,22 @@ impl Electorate {
     /// The quorum status text: vote counts, each voter's reachability, and warnings.
     #[must_use]
     pub fn status(&self) -> String {
-        let (heard, all, needed) = (self.heard(), self.all(), self.needed());
+        let (reachable, all, needed) = (self.reachable_votes(), self.all(), self.needed());
         let verdict = if self.has_majority() { "this partition has quorum" } else { "this partition has NO quorum" };
-        let mut text = format!("Votes: {heard} of {all} are present, {needed} are needed: {verdict}");
+        let mut text = format!("Votes: {reachable} of {all} are present, {needed} are needed: {verdict}");
         for voter in &self.voters {
             let kind = if voter.kind == MemberKind::Arbiter { " (arbiter)" } else { "" };
-            let _ = write!(text, "\n  * {}{kind}: {}", voter.name, if voter.is_heard { "heard" } else { "MISSING" });
+            let _ =
+                write!(text, "\n  * {}{kind}: {}", voter.name, if voter.is_reachable { "heard" } else { "MISSING" });
             if voter.votes > 1 {
                 let _ = write!(text, ", {} votes", voter.votes);
             }
         }
-        for trouble in self.troubles() {
-            let _ = write!(text, "\n  * {trouble}");
+        for problem in self.tiebreaker_problems() {
+            let _ = write!(text, "\n  * {problem}");
         }
         if let Some(warning) = self.warning() {
-            let _ = write!(text, "\n\n{warning}.\n{CURE}");
+            let _ = write!(text, "\n\n{warning}.\n{THIRD_VOTE_ADVICE}");
         }
         text
     }
@@ -188,19 +200,19 @@ impl Electorate {
     /// The warning that a two-voter cluster cannot fail over automatically, if it applies.
     #[must_use]
     pub fn warning(&self) -> Option<&'static str> {
-        (self.are_halves() && self.readiness.means.is_none()).then_some(NO_THIRD_VOTE)
+        (self.is_even_split() && self.tiebreakers.method.is_none()).then_some(NO_THIRD_VOTE)
     }
 
     /// All current warnings about quorum and tie-breakers.
     #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         let ignores = (self.policy == NoQuorum::Ignore).then_some(IGNORES_QUORUM);
-        self.warning().into_iter().chain(ignores).map(str::to_owned).chain(self.troubles()).collect()
+        self.warning().into_iter().chain(ignores).map(str::to_owned).chain(self.tiebreaker_problems()).collect()
     }
 
-    fn troubles(&self) -> impl Iterator<Item = String> {
-        let disk = self.readiness.disk.iter().map(|why| format!("the quorum disk gives this node no vote: {why}"));
-        let veto = self.readiness.veto.iter();
+    fn tiebreaker_problems(&self) -> impl Iterator<Item = String> {
+        let disk = self.tiebreakers.disk.iter().map(|why| format!("the quorum disk gives this node no vote: {why}"));
+        let veto = self.tiebreakers.veto.iter();
         disk.chain(veto.map(|why| format!("this node will not fence or take over a volume: {why}")))
     }
 
@@ -214,9 +226,10 @@ impl Electorate {
             "\n\nQuorum needs {needed} of {all} votes, so {} may be missing. If one more member is lost:",
             all - needed
         );
-        for voter in self.voters.iter().filter(|voter| voter.is_heard) {
-            let _ = write!(text, "\n  * {}: {}", voter.name, self.sentence(self.without(&voter.name), voter.kind));
-            let lost = self.lost_with(&voter.name);
+        for voter in self.voters.iter().filter(|voter| voter.is_reachable) {
+            let _ =
+                write!(text, "\n  * {}: {}", voter.name, self.describe_impact(self.without(&voter.name), voter.kind));
+            let lost = self.volumes_only_on(&voter.name);
             if !lost.is_empty() {
                 let _ = write!(
                     text,
@@ -226,7 +239,7 @@ impl Electorate {
                 );
             }
         }
-        if self.heard() == 0 {
+        if self.reachable_votes() == 0 {
             text.push_str("\n  * no member is reachable");
         }
         text
@@ -244,26 +257,26 @@ impl Electorate {
         }
     }
 
-    fn sentence(&self, outlook: Outlook, kind: MemberKind) -> String {
+    fn describe_impact(&self, impact: LossImpact, kind: MemberKind) -> String {
         let (needed, then) = (self.needed(), self.without_majority());
-        match (outlook, kind) {
-            (Outlook::GoesOn { left }, MemberKind::Node) => {
+        match (impact, kind) {
+            (LossImpact::GoesOn { left }, MemberKind::Node) => {
                 format!("{left} votes are left, and {needed} are needed: the other nodes take over its services")
             }
-            (Outlook::GoesOn { left }, MemberKind::Arbiter) => {
+            (LossImpact::GoesOn { left }, MemberKind::Arbiter) => {
                 format!("{left} votes are left, and {needed} are needed: nothing stops")
             }
-            (Outlook::AfterFencing, _) => "the other node fences it and continues alone".to_owned(),
-            (Outlook::WithDisk, _) => {
+            (LossImpact::AfterFencing, _) => "the other node fences it and continues alone".to_owned(),
+            (LossImpact::WithDisk, _) => {
                 "the other node claims the vote of the quorum disk and continues alone".to_owned()
             }
-            (Outlook::ByHand, _) => {
+            (LossImpact::ByHand, _) => {
                 format!(
                     "the other node has no majority: {then}, until this node is back or `shimai stonith confirm` \
                      declares it dead"
                 )
             }
-            (Outlook::Stops { left }, _) => {
+            (LossImpact::Stops { left }, _) => {
                 let votes = if left == 1 { "vote is" } else { "votes are" };
                 format!("{left} {votes} left, and {needed} are needed: {then}")
             }
@@ -276,15 +289,15 @@ mod tests {
     use super::*;
 
     /// Parses voter names. Parentheses mark a missing voter, `*` an arbiter, and each `+` an additional vote.
-    fn electorate(names: &str) -> Electorate {
-        let voter = |word: &str| Voter {
-            name: word.trim_matches(['(', ')', '*', '+']).to_owned(),
-            kind: if word.contains('*') { MemberKind::Arbiter } else { MemberKind::Node },
-            is_heard: !word.starts_with('('),
-            votes: 1 + word.matches('+').count(),
+    fn voter_set(names: &str) -> VoterSet {
+        let voter = |name: &str| Voter {
+            name: name.trim_matches(['(', ')', '*', '+']).to_owned(),
+            kind: if name.contains('*') { MemberKind::Arbiter } else { MemberKind::Node },
+            is_reachable: !name.starts_with('('),
+            votes: 1 + name.matches('+').count(),
         };
         let voters = names.split(' ').map(voter).collect();
-        Electorate { voters, policy: NoQuorum::Stop, readiness: Readiness::default(), copies: BTreeMap::new() }
+        VoterSet { voters, policy: NoQuorum::Stop, tiebreakers: TiebreakerState::default(), copies: BTreeMap::new() }
     }
 
     #[test]
@@ -297,35 +310,38 @@ mod tests {
 
     #[test]
     fn effect_of_losing_one_more_member_is_predicted() {
-        let case = |names: &str, lost: &str, expected: Outlook| {
-            assert_eq!(electorate(names).without(lost), expected, "{names}")
+        let case = |names: &str, lost: &str, expected: LossImpact| {
+            assert_eq!(voter_set(names).without(lost), expected, "{names}")
         };
-        case("a b c*", "a", Outlook::GoesOn { left: 2 });
-        case("a b c*", "c", Outlook::GoesOn { left: 2 });
-        case("a b (c*)", "a", Outlook::Stops { left: 1 });
+        case("a b c*", "a", LossImpact::GoesOn { left: 2 });
+        case("a b c*", "c", LossImpact::GoesOn { left: 2 });
+        case("a b (c*)", "a", LossImpact::Stops { left: 1 });
         // The member is already missing.
-        case("a b (c*)", "c", Outlook::GoesOn { left: 2 });
-        case("a b c d", "a", Outlook::GoesOn { left: 3 });
-        case("a b c (d)", "a", Outlook::Stops { left: 2 });
-        case("a b", "a", Outlook::ByHand);
-        case("a (b)", "a", Outlook::Stops { left: 0 });
-        case("a", "a", Outlook::Stops { left: 0 });
-        case("a+ b", "b", Outlook::GoesOn { left: 2 });
-        case("a+ b", "a", Outlook::Stops { left: 1 });
-        case("a+ b+", "a", Outlook::ByHand);
-        case("a+ b c (d)", "b", Outlook::GoesOn { left: 3 });
-        let ready = |means| Electorate { readiness: Readiness { means, ..Readiness::default() }, ..electorate("a b") };
-        assert_eq!(ready(Some(Means::Register)).without("b"), Outlook::WithDisk);
-        let armed = ready(Some(Means::Fencing));
-        assert_eq!(armed.without("b"), Outlook::AfterFencing);
-        assert_eq!((armed.warning(), electorate("a b c").warning()), (None, None));
-        let careless = Electorate { policy: NoQuorum::Ignore, ..electorate("a b") };
-        assert_eq!((careless.warnings().len(), electorate("a b c").warnings().len()), (2, 0));
+        case("a b (c*)", "c", LossImpact::GoesOn { left: 2 });
+        case("a b c d", "a", LossImpact::GoesOn { left: 3 });
+        case("a b c (d)", "a", LossImpact::Stops { left: 2 });
+        case("a b", "a", LossImpact::ByHand);
+        case("a (b)", "a", LossImpact::Stops { left: 0 });
+        case("a", "a", LossImpact::Stops { left: 0 });
+        case("a+ b", "b", LossImpact::GoesOn { left: 2 });
+        case("a+ b", "a", LossImpact::Stops { left: 1 });
+        case("a+ b+", "a", LossImpact::ByHand);
+        case("a+ b c (d)", "b", LossImpact::GoesOn { left: 3 });
+        let ready = |method| VoterSet {
+            tiebreakers: TiebreakerState { method, ..TiebreakerState::default() },
+            ..voter_set("a b")
+        };
+        assert_eq!(ready(Some(FailoverMethod::Register)).without("b"), LossImpact::WithDisk);
+        let armed = ready(Some(FailoverMethod::Fencing));
+        assert_eq!(armed.without("b"), LossImpact::AfterFencing);
+        assert_eq!((armed.warning(), voter_set("a b c").warning()), (None, None));
+        let ignoring_quorum = VoterSet { policy: NoQuorum::Ignore, ..voter_set("a b") };
+        assert_eq!((ignoring_quorum.warnings().len(), voter_set("a b c").warnings().len()), (2, 0));
     }
 
     #[test]
     fn three_votes_are_explained() {
-        let mut three = electorate("a b c*");
+        let mut three = voter_set("a b c*");
         three.copies.insert("data".into(), ["a".to_owned()].into());
         three.copies.insert("logs".into(), ["a".to_owned(), "b".to_owned()].into());
         let expected = "\
@@ -343,7 +359,7 @@ Quorum needs 2 of 3 votes, so 1 may be missing. If one more member is lost:
 
     #[test]
     fn two_votes_without_a_third_give_a_warning() {
-        let text = electorate("a b").explain();
+        let text = voter_set("a b").explain();
         for expected in [
             "so it cannot fail over automatically if one member is lost.\nThe surviving node cannot know",
             "`shimai cluster join --arbiter`",
@@ -352,7 +368,7 @@ Quorum needs 2 of 3 votes, so 1 may be missing. If one more member is lost:
         ] {
             assert!(text.contains(expected), "{text}");
         }
-        let alone = electorate("a (b)").status();
+        let alone = voter_set("a (b)").status();
         assert!(alone.starts_with(
             "Votes: 1 of 2 are present, 2 are needed: this partition has NO quorum\n  * a: heard\n  * b: MISSING"
         ));

@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::date::{Date, Unit, next};
+use super::date::{Date, TimeUnit, next_boundary};
 use super::score::leading_integer;
-use super::status::Moment;
+use super::status::Timestamp;
 
 /// A condition on node attributes or on the time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -35,9 +35,9 @@ pub enum Rule {
         kind: ValueKind,
     },
     /// Holds from the first time to the second, inclusive. A missing bound is open.
-    Between(Option<Moment>, Option<Moment>),
+    Between(Option<Timestamp>, Option<Timestamp>),
     /// Holds when every date field is in its range, as with Pacemaker's `date_spec`.
-    Calendar(Vec<(Field, Range)>),
+    Calendar(Vec<(DateField, Range)>),
 }
 
 /// The comparison operator of an attribute rule.
@@ -72,7 +72,7 @@ pub enum ValueKind {
 
 /// A field of a date.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Field {
+pub enum DateField {
     /// The second, from 0.
     Seconds,
     /// The minute, from 0.
@@ -95,6 +95,9 @@ pub enum Field {
     WeekYears,
 }
 
+#[doc(hidden)]
+pub use self::DateField as Field;
+
 /// An inclusive range of values for a date field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Range {
@@ -107,7 +110,7 @@ pub struct Range {
 impl Rule {
     /// Whether the rule holds for a node with `attributes` at time `now`.
     #[must_use]
-    pub fn holds(&self, attributes: &BTreeMap<String, String>, now: Moment) -> bool {
+    pub fn holds(&self, attributes: &BTreeMap<String, String>, now: Timestamp) -> bool {
         match self {
             Self::All(rules) => rules.iter().all(|rule| rule.holds(attributes, now)),
             Self::Any(rules) => rules.iter().any(|rule| rule.holds(attributes, now)),
@@ -118,35 +121,37 @@ impl Rule {
                     let is_ordering = !matches!(relation, Relation::Equal | Relation::Different);
                     let is_default = *kind == ValueKind::Integer && is_ordering && !value.contains('.');
                     let kind = if is_default && found.contains('.') { ValueKind::Number } else { *kind };
-                    relation.is(compare(found, value, kind))
+                    relation.matches(compare(found, value, kind))
                 }
                 None => *relation == Relation::Different,
             },
             Self::Between(first, last) => first.is_none_or(|first| now >= first) && last.is_none_or(|last| now <= last),
             Self::Calendar(fields) => {
                 let date = Date::from(now);
-                fields.iter().all(|(field, range)| range.has(field.of(&date)))
+                fields.iter().all(|(field, range)| range.contains(field.value_in(&date)))
             }
         }
     }
 
     /// The first time after `now` at which the rule's result may change through time alone.
     #[must_use]
-    pub fn next_change(&self, now: Moment) -> Option<Moment> {
+    pub fn next_change(&self, now: Timestamp) -> Option<Timestamp> {
         match self {
             Self::All(rules) | Self::Any(rules) => rules.iter().filter_map(|rule| rule.next_change(now)).min(),
             Self::Defined { .. } | Self::Attribute { .. } => None,
             Self::Between(first, last) => {
-                let after = last.map(|last| Moment(last.0.saturating_add(1)));
+                let after = last.map(|last| Timestamp(last.0.saturating_add(1)));
                 [*first, after].into_iter().flatten().filter(|moment| *moment > now).min()
             }
-            Self::Calendar(fields) => fields.iter().map(|(field, _)| field.unit()).min().map(|unit| next(now, unit)),
+            Self::Calendar(fields) => {
+                fields.iter().map(|(field, _)| field.unit()).min().map(|unit| next_boundary(now, unit))
+            }
         }
     }
 }
 
 impl Relation {
-    fn is(self, order: Ordering) -> bool {
+    fn matches(self, order: Ordering) -> bool {
         match self {
             Self::Less => order.is_lt(),
             Self::LessOrEqual => order.is_le(),
@@ -159,13 +164,13 @@ impl Relation {
 }
 
 impl Range {
-    fn has(self, value: i64) -> bool {
+    fn contains(self, value: i64) -> bool {
         value >= self.first && self.last.is_none_or(|last| value <= last)
     }
 }
 
-impl Field {
-    fn of(self, date: &Date) -> i64 {
+impl DateField {
+    fn value_in(self, date: &Date) -> i64 {
         match self {
             Self::Seconds => date.second,
             Self::Minutes => date.minute,
@@ -181,12 +186,12 @@ impl Field {
     }
 
     /// The granularity at which the field's value can change.
-    const fn unit(self) -> Unit {
+    const fn unit(self) -> TimeUnit {
         match self {
-            Self::Seconds => Unit::Second,
-            Self::Minutes => Unit::Minute,
-            Self::Hours => Unit::Hour,
-            _ => Unit::Day,
+            Self::Seconds => TimeUnit::Second,
+            Self::Minutes => TimeUnit::Minute,
+            Self::Hours => TimeUnit::Hour,
+            _ => TimeUnit::Day,
         }
     }
 }
@@ -225,7 +230,7 @@ mod tests {
         let attributes = BTreeMap::from([("pingd".to_owned(), "1000".to_owned()), ("site".into(), "East".into())]);
         let case = |attribute: &str, relation, value: &str, kind, expected| {
             let rule = Rule::Attribute { attribute: attribute.into(), relation, value: value.into(), kind };
-            assert_eq!(rule.holds(&attributes, Moment(0)), expected, "{rule:?}");
+            assert_eq!(rule.holds(&attributes, Timestamp(0)), expected, "{rule:?}");
         };
         case("pingd", Relation::Less, "900", ValueKind::Integer, false);
         case("pingd", Relation::Less, "900", ValueKind::Text, true);
@@ -249,7 +254,7 @@ mod tests {
         ] {
             let rule =
                 Rule::Attribute { attribute: "load".into(), relation, value: value.into(), kind: ValueKind::Integer };
-            assert_eq!(rule.holds(&attributes, Moment(0)), expected, "{rule:?}");
+            assert_eq!(rule.holds(&attributes, Timestamp(0)), expected, "{rule:?}");
         }
     }
 
@@ -258,8 +263,8 @@ mod tests {
         let none = BTreeMap::new();
         let at = |text: &str| Date::parse(text).unwrap();
         let hours = Rule::Calendar(vec![
-            (Field::Hours, Range { first: 9, last: Some(16) }),
-            (Field::WeekDays, Range { first: 1, last: Some(5) }),
+            (DateField::Hours, Range { first: 9, last: Some(16) }),
+            (DateField::WeekDays, Range { first: 1, last: Some(5) }),
         ]);
         assert!(hours.holds(&none, at("2026-12-22 16:59:59")) && !hours.holds(&none, at("2026-12-22 17:00")));
         assert!(!hours.holds(&none, at("2026-12-26 10:00")), "a Saturday");

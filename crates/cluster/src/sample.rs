@@ -9,10 +9,10 @@ use crate::history::Report;
 use crate::overview::Overview;
 use crate::plan::Plan;
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
-use crate::status::{Moment, Record};
+use crate::status::{OperationRecord, Timestamp};
 use crate::{effective, schedule, words};
 
-const START: Incarnation = Incarnation { counter: 1, random: 1 };
+const INCARNATION: Incarnation = Incarnation { counter: 1, random: 1 };
 
 #[derive(Clone)]
 pub(crate) struct Sample {
@@ -26,9 +26,9 @@ impl Sample {
         let mut sample = Self { state: ClusterState::default(), calls: 0 };
         for (number, node) in [(1, "a"), (2, "b")] {
             let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
-            let member = Member { number, kind, addresses, fingerprint, incarnation: Some(START) };
+            let member = Member { number, kind, addresses, fingerprint, incarnation: Some(INCARNATION) };
             sample.state.members.insert(node.into(), member);
-            sample.report(Report::Joined { node: node.into(), daemon: Some(START), at: None });
+            sample.report(Report::Joined { node: node.into(), daemon: Some(INCARNATION), at: None });
         }
         let text = format!("property set stonith-enabled=false\nresource create data volume promotable\n{commands}");
         sample.configure(words::load(&effective::written(&sample.state), &text).unwrap().configuration);
@@ -40,14 +40,14 @@ impl Sample {
     }
 
     pub(crate) fn configure(&mut self, configuration: Configuration) {
-        let (by, sentence) = (String::new(), String::new());
-        self.state.revisions = vec![Arc::new(Revision { number: 1, at: Moment(0), by, sentence, configuration })];
+        let (by, description) = (String::new(), String::new());
+        self.state.revisions = vec![Arc::new(Revision { number: 1, at: Timestamp(0), by, description, configuration })];
     }
 
     pub(crate) fn grant(&mut self, holder: Option<&str>, in_sync: &[&str]) {
         let record = GrantRecord {
-            holder: holder.map(|node| Grantee { node: node.into(), incarnation: START }),
-            counted: in_sync.iter().map(|node| ((*node).to_owned(), START)).collect(),
+            holder: holder.map(|node| Grantee { node: node.into(), incarnation: INCARNATION }),
+            in_sync: in_sync.iter().map(|node| ((*node).to_owned(), INCARNATION)).collect(),
             ..GrantRecord::default()
         };
         self.state.grants = serde_json::from_value(serde_json::json!({ "records": { "data": record } })).unwrap();
@@ -60,7 +60,7 @@ impl Sample {
     /// Records the result of an operation that should have returned 0, and returns its report.
     pub(crate) fn result(&mut self, service: &str, node: &str, operation: &str, code: u8) -> Report {
         self.calls += 1;
-        let record = Record {
+        let record = OperationRecord {
             call: self.calls,
             operation: operation.into(),
             interval: Duration::ZERO,
@@ -72,14 +72,22 @@ impl Sample {
             peer: None,
         };
         let (node, service, reason, took) = (node.into(), service.into(), String::new(), Duration::ZERO);
-        let report =
-            Report::Operation { node, service, incarnation: START, joins: None, ticket: None, record, reason, took };
+        let report = Report::Operation {
+            node,
+            service,
+            incarnation: INCARNATION,
+            joins: None,
+            ticket: None,
+            record,
+            reason,
+            took,
+        };
         self.report(report.clone());
         report
     }
 
     pub(crate) fn plan(&self) -> Plan {
-        schedule(&effective::configuration(&self.state), &effective::status(&self.state, true), Moment(0))
+        schedule(&effective::configuration(&self.state), &effective::status(&self.state, true), Timestamp(0))
     }
 
     pub(crate) fn overview(&self) -> Overview {

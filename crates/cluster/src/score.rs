@@ -14,27 +14,27 @@ use thiserror::Error;
 pub struct Score(i32);
 
 /// The numeric value of `INFINITY`.
-const END: i32 = 1_000_000;
+const INFINITY: i32 = 1_000_000;
 
 impl Score {
     /// `-INFINITY`: a ban.
-    pub const NEVER: Self = Self(-END);
+    pub const NEVER: Self = Self(-INFINITY);
     /// No preference.
     pub const ZERO: Self = Self(0);
     /// The smallest positive score, 1.
     pub const LEAST: Self = Self(1);
     /// `INFINITY`: a mandatory placement.
-    pub const ALWAYS: Self = Self(END);
+    pub const ALWAYS: Self = Self(INFINITY);
 
     /// Creates a score from `value`, clamped to the valid range.
     #[must_use]
     pub fn new(value: i64) -> Self {
-        let end = i64::from(END);
+        let end = i64::from(INFINITY);
         Self(i32::try_from(value.clamp(-end, end)).expect("the ends fit"))
     }
 
     /// Reads a score as Pacemaker does: up to the first character that is not a digit, and zero if there is no number.
-    pub(crate) fn lenient(text: &str) -> Self {
+    pub(crate) fn parse_lenient(text: &str) -> Self {
         text.parse().unwrap_or_else(|_| Self::new(leading_integer(text).unwrap_or(0)))
     }
 
@@ -49,7 +49,7 @@ impl Score {
     pub fn weight(self) -> f32 {
         // Both values are small enough for an `f32` to represent exactly.
         #[expect(clippy::cast_precision_loss, reason = "at most a million")]
-        let weight = self.0 as f32 / END as f32;
+        let weight = self.0 as f32 / INFINITY as f32;
         weight
     }
 

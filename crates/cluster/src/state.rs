@@ -16,8 +16,8 @@ use thiserror::Error;
 use super::configuration::Configuration;
 use super::grants;
 use super::history::{self, Report};
-use super::status::{Moment, NodeStatus, Status};
-use super::timeline::{Fencing, Timeline};
+use super::status::{NodeStatus, Status, Timestamp};
+use super::timeline::{FencingProgress, Timeline};
 pub use shimai_model::member::{Charter, Incarnation};
 
 /// The number of configuration revisions that are kept.
@@ -65,11 +65,12 @@ pub struct Revision {
     /// The revision's number.
     pub number: u64,
     /// When the change was made.
-    pub at: Moment,
+    pub at: Timestamp,
     /// The user who made the change, and on which node.
     pub by: String,
     /// The command or a description of the change.
-    pub sentence: String,
+    #[serde(rename = "sentence")]
+    pub description: String,
     /// The complete configuration after the change.
     pub configuration: Configuration,
 }
@@ -80,7 +81,8 @@ pub struct ClusterState {
     /// The cluster's name.
     pub name: String,
     /// The current voter-set epoch.
-    pub charter: Charter,
+    #[serde(rename = "charter")]
+    pub epoch: Charter,
     /// Members by name.
     pub members: BTreeMap<String, Member>,
     /// Members that are about to leave. They keep their vote until the removal is committed.
@@ -97,7 +99,7 @@ pub struct ClusterState {
     /// The status of the nodes, with their operation history.
     pub status: Status,
     /// The grant record of each replicated resource.
-    pub grants: grants::Ledger,
+    pub grants: grants::GrantLedger,
     /// For two-node failover, the incarnations of both voters that agreed that either may continue alone. Cleared when
     /// a daemon restarts.
     pub armed: BTreeMap<String, Incarnation>,
@@ -158,7 +160,7 @@ pub enum Entry {
     /// Updates the status of a node or a service.
     Report(Report),
     /// Records the progress of fencing for the timeline. Only [`Report::Fenced`] changes the status.
-    Fencing(Fencing),
+    Fencing(FencingProgress),
     /// Arms two-node failover: both voters agree that either may continue alone after it has fenced the other.
     Arm {
         /// The latest incarnation of each voter.
@@ -177,7 +179,7 @@ pub enum Entry {
         /// The resource's name.
         resource: String,
         /// The change to the record.
-        entry: grants::Entry,
+        entry: grants::GrantEntry,
     },
 }
 
@@ -236,7 +238,7 @@ pub enum Refusal {
     Known,
     /// The grant record refused the entry.
     #[error(transparent)]
-    Grant(#[from] grants::Refusal),
+    Grant(#[from] grants::GrantRefusal),
 }
 
 impl ClusterState {
@@ -283,15 +285,15 @@ impl ClusterState {
     /// If a precondition of the entry fails. The state is then unchanged.
     pub fn apply(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
         match entry {
-            Entry::Found { name, charter } => self.found(name, *charter),
-            Entry::Admit { node, member } => self.admit(node, member),
-            Entry::Leave { node } => self.leave(node),
-            Entry::Dismiss { node } => self.dismiss(node),
-            Entry::Votes { node, votes } => self.weigh(node, *votes),
-            Entry::Start { node, incarnation } => self.start(node, *incarnation),
+            Entry::Found { name, charter: epoch } => self.create(name, *epoch),
+            Entry::Admit { node, member } => self.add_member(node, member),
+            Entry::Leave { node } => self.begin_removal(node),
+            Entry::Dismiss { node } => self.remove_member(node),
+            Entry::Votes { node, votes } => self.set_votes(node, *votes),
+            Entry::Start { node, incarnation } => self.record_start(node, *incarnation),
             Entry::Configure { from, revision } => self.configure(*from, revision),
             Entry::Report(report) => {
-                self.judge(report)?;
+                self.validate_report(report)?;
                 self.timeline.on_report(&self.status, report);
                 let configuration = self.revisions.last().map(|revision| &revision.configuration);
                 history::apply(&mut self.status, configuration, report);
@@ -301,8 +303,8 @@ impl ClusterState {
                 self.timeline.on_fencing(fencing);
                 Ok(())
             }
-            Entry::Arm { starts } => self.arm(starts),
-            Entry::Rewrite { charter, dead } => self.rewrite(*charter, dead.as_deref()),
+            Entry::Arm { starts: incarnations } => self.arm(incarnations),
+            Entry::Rewrite { charter: epoch, dead } => self.rewrite_voters(*epoch, dead.as_deref()),
             Entry::Grant { resource, entry } => {
                 let latest = |node: &str| self.members.get(node)?.incarnation;
                 Ok(self.grants.apply(by, resource, entry, latest)?)
@@ -310,15 +312,15 @@ impl ClusterState {
         }
     }
 
-    fn found(&mut self, name: &str, charter: Charter) -> Result<(), Refusal> {
-        if self.charter != Charter::default() {
+    fn create(&mut self, name: &str, epoch: Charter) -> Result<(), Refusal> {
+        if self.epoch != Charter::default() {
             return Err(Refusal::Founded(self.name.clone()));
         }
-        (self.name, self.charter) = (name.to_owned(), charter);
+        (self.name, self.epoch) = (name.to_owned(), epoch);
         Ok(())
     }
 
-    fn admit(&mut self, node: &str, member: &Member) -> Result<(), Refusal> {
+    fn add_member(&mut self, node: &str, member: &Member) -> Result<(), Refusal> {
         let known = self.members.get(node).filter(|known| known.number == member.number);
         if known.is_none() && member.number <= self.last_number {
             return Err(Refusal::Number(member.number));
@@ -333,7 +335,7 @@ impl ClusterState {
         Ok(())
     }
 
-    fn leave(&mut self, node: &str) -> Result<(), Refusal> {
+    fn begin_removal(&mut self, node: &str) -> Result<(), Refusal> {
         if !self.members.contains_key(node) {
             return Err(Refusal::Unknown(node.to_owned()));
         }
@@ -344,7 +346,7 @@ impl ClusterState {
         Ok(())
     }
 
-    fn dismiss(&mut self, node: &str) -> Result<(), Refusal> {
+    fn remove_member(&mut self, node: &str) -> Result<(), Refusal> {
         if !self.members.contains_key(node) {
             return Err(Refusal::Unknown(node.to_owned()));
         }
@@ -357,7 +359,7 @@ impl ClusterState {
         Ok(())
     }
 
-    fn weigh(&mut self, node: &str, votes: usize) -> Result<(), Refusal> {
+    fn set_votes(&mut self, node: &str, votes: usize) -> Result<(), Refusal> {
         if !self.members.contains_key(node) {
             return Err(Refusal::Unknown(node.to_owned()));
         }
@@ -365,7 +367,7 @@ impl ClusterState {
         Ok(())
     }
 
-    fn start(&mut self, node: &str, incarnation: Incarnation) -> Result<(), Refusal> {
+    fn record_start(&mut self, node: &str, incarnation: Incarnation) -> Result<(), Refusal> {
         let member = self.members.get_mut(node).ok_or_else(|| Refusal::Unknown(node.to_owned()))?;
         if let Some(latest) = member.incarnation.filter(|latest| latest.counter >= incarnation.counter)
             && latest != incarnation
@@ -378,24 +380,24 @@ impl ClusterState {
         Ok(())
     }
 
-    fn arm(&mut self, starts: &BTreeMap<String, Incarnation>) -> Result<(), Refusal> {
-        for (node, found) in starts {
+    fn arm(&mut self, incarnations: &BTreeMap<String, Incarnation>) -> Result<(), Refusal> {
+        for (node, found) in incarnations {
             let member = self.members.get(node).ok_or_else(|| Refusal::Unknown(node.clone()))?;
             let latest = member.incarnation.unwrap_or_default();
             if latest != *found {
                 return Err(Refusal::OldStart { node: node.clone(), latest, found: *found });
             }
         }
-        self.armed.clone_from(starts);
+        self.armed.clone_from(incarnations);
         Ok(())
     }
 
-    fn rewrite(&mut self, charter: Charter, dead: Option<&str>) -> Result<(), Refusal> {
-        let latest = self.charter.number;
-        if charter.number != latest + 1 {
-            return Err(Refusal::Charter { latest, found: charter.number });
+    fn rewrite_voters(&mut self, epoch: Charter, dead: Option<&str>) -> Result<(), Refusal> {
+        let latest = self.epoch.number;
+        if epoch.number != latest + 1 {
+            return Err(Refusal::Charter { latest, found: epoch.number });
         }
-        self.charter = charter;
+        self.epoch = epoch;
         self.armed.clear();
         // Clear the dead node's status, so that the next plan does not fence it again.
         self.status.nodes.extend(dead.map(|node| (node.to_owned(), NodeStatus::default())));
@@ -404,7 +406,7 @@ impl ClusterState {
 
     /// Refuses duplicate results, results from an old incarnation or an absent node, and the fencing of an incarnation
     /// whose successor has joined.
-    fn judge(&self, report: &Report) -> Result<(), Refusal> {
+    fn validate_report(&self, report: &Report) -> Result<(), Refusal> {
         if let Report::Fenced { node, daemon: Some(found), .. } = report
             && let Some(latest) = self.start_of(node).filter(|latest| latest != found)
             && self.status.nodes.get(node).is_some_and(|known| known.daemon == Some(latest))
@@ -420,7 +422,7 @@ impl ClusterState {
         if !self.status.nodes.get(node).is_some_and(|node| node.is_member || node.is_expected) {
             return Err(Refusal::Absent(node.clone()));
         }
-        if history::is_known(&self.status, report) { Err(Refusal::Known) } else { Ok(()) }
+        if history::is_duplicate_or_stale(&self.status, report) { Err(Refusal::Known) } else { Ok(()) }
     }
 
     fn configure(&mut self, from: u64, revision: &Revision) -> Result<(), Refusal> {
@@ -441,13 +443,13 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::status::Record;
+    use crate::status::OperationRecord;
 
     fn member(number: u64) -> Member {
         Member { number, kind: MemberKind::Node, addresses: Vec::new(), fingerprint: String::new(), incarnation: None }
     }
 
-    fn follow(state: &mut ClusterState, entry: Entry) -> Result<(), Refusal> {
+    fn apply_entry(state: &mut ClusterState, entry: Entry) -> Result<(), Refusal> {
         let before = state.clone();
         let result = state.apply(LeaderId::default(), &entry);
         assert!(result.is_ok() || *state == before, "a refused entry has changed something: {entry:?}");
@@ -457,65 +459,66 @@ mod tests {
     #[test]
     fn a_number_belongs_to_one_member_for_ever() {
         let mut state = ClusterState::default();
-        let admit = |node: &str, number| Entry::Admit { node: node.into(), member: member(number) };
-        follow(&mut state, admit("a", 1)).unwrap();
-        follow(&mut state, admit("a", 1)).unwrap();
-        assert_eq!(follow(&mut state, admit("b", 1)), Err(Refusal::Number(1)));
-        follow(&mut state, admit("b", 2)).unwrap();
-        follow(&mut state, Entry::Leave { node: "a".into() }).unwrap();
-        follow(&mut state, Entry::Dismiss { node: "a".into() }).unwrap();
-        assert_eq!(follow(&mut state, admit("a", 1)), Err(Refusal::Number(1)));
-        follow(&mut state, admit("a", 3)).unwrap();
+        let add_member = |node: &str, number| Entry::Admit { node: node.into(), member: member(number) };
+        apply_entry(&mut state, add_member("a", 1)).unwrap();
+        apply_entry(&mut state, add_member("a", 1)).unwrap();
+        assert_eq!(apply_entry(&mut state, add_member("b", 1)), Err(Refusal::Number(1)));
+        apply_entry(&mut state, add_member("b", 2)).unwrap();
+        apply_entry(&mut state, Entry::Leave { node: "a".into() }).unwrap();
+        apply_entry(&mut state, Entry::Dismiss { node: "a".into() }).unwrap();
+        assert_eq!(apply_entry(&mut state, add_member("a", 1)), Err(Refusal::Number(1)));
+        apply_entry(&mut state, add_member("a", 3)).unwrap();
     }
 
     #[test]
     fn member_is_dismissed_only_after_leave_and_the_last_one_cannot_leave() {
         let mut state = ClusterState::default();
         for (node, number) in [("a", 1), ("b", 2)] {
-            follow(&mut state, Entry::Admit { node: node.into(), member: member(number) }).unwrap();
+            apply_entry(&mut state, Entry::Admit { node: node.into(), member: member(number) }).unwrap();
         }
-        let (leave, dismiss) = (|node: &str| Entry::Leave { node: node.into() }, Entry::Dismiss { node: "a".into() });
-        assert_eq!(follow(&mut state, dismiss.clone()), Err(Refusal::Staying("a".into())));
-        assert_eq!(follow(&mut state, leave("c")), Err(Refusal::Unknown("c".into())));
-        follow(&mut state, leave("a")).unwrap();
-        assert_eq!(follow(&mut state, leave("b")), Err(Refusal::Last("b".into())));
-        follow(&mut state, dismiss).unwrap();
+        let (leave, remove_member) =
+            (|node: &str| Entry::Leave { node: node.into() }, Entry::Dismiss { node: "a".into() });
+        assert_eq!(apply_entry(&mut state, remove_member.clone()), Err(Refusal::Staying("a".into())));
+        assert_eq!(apply_entry(&mut state, leave("c")), Err(Refusal::Unknown("c".into())));
+        apply_entry(&mut state, leave("a")).unwrap();
+        assert_eq!(apply_entry(&mut state, leave("b")), Err(Refusal::Last("b".into())));
+        apply_entry(&mut state, remove_member).unwrap();
         assert_eq!((state.members.len(), state.leaving.len()), (1, 0));
     }
 
     #[test]
     fn voter_set_epoch_must_increase_by_one() {
         let mut state = ClusterState::default();
-        follow(&mut state, Entry::Found { name: "c".into(), charter: Charter { number: 1, random: 5 } }).unwrap();
+        apply_entry(&mut state, Entry::Found { name: "c".into(), charter: Charter { number: 1, random: 5 } }).unwrap();
         let rewrite = |number| Entry::Rewrite { charter: Charter { number, random: 6 }, dead: None };
-        follow(&mut state, rewrite(2)).unwrap();
-        assert_eq!(follow(&mut state, rewrite(2)), Err(Refusal::Charter { latest: 2, found: 2 }));
+        apply_entry(&mut state, rewrite(2)).unwrap();
+        assert_eq!(apply_entry(&mut state, rewrite(2)), Err(Refusal::Charter { latest: 2, found: 2 }));
     }
 
     #[test]
     fn start_of_an_older_incarnation_is_refused() {
         let mut state = ClusterState::default();
-        follow(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
+        apply_entry(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
         let start = |counter, random| Entry::Start { node: "a".into(), incarnation: Incarnation { counter, random } };
-        follow(&mut state, start(2, 7)).unwrap();
-        follow(&mut state, start(2, 7)).unwrap();
-        assert!(matches!(follow(&mut state, start(2, 8)), Err(Refusal::OldStart { .. })), "a copy of the machine");
-        assert!(matches!(follow(&mut state, start(1, 7)), Err(Refusal::OldStart { .. })));
-        follow(&mut state, start(3, 1)).unwrap();
-        follow(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
-        assert!(matches!(follow(&mut state, start(2, 7)), Err(Refusal::OldStart { .. })), "it has only moved");
-        follow(&mut state, Entry::Admit { node: "a".into(), member: member(2) }).unwrap();
-        follow(&mut state, start(1, 1)).unwrap();
+        apply_entry(&mut state, start(2, 7)).unwrap();
+        apply_entry(&mut state, start(2, 7)).unwrap();
+        assert!(matches!(apply_entry(&mut state, start(2, 8)), Err(Refusal::OldStart { .. })), "a copy of the machine");
+        assert!(matches!(apply_entry(&mut state, start(1, 7)), Err(Refusal::OldStart { .. })));
+        apply_entry(&mut state, start(3, 1)).unwrap();
+        apply_entry(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
+        assert!(matches!(apply_entry(&mut state, start(2, 7)), Err(Refusal::OldStart { .. })), "it has only moved");
+        apply_entry(&mut state, Entry::Admit { node: "a".into(), member: member(2) }).unwrap();
+        apply_entry(&mut state, start(1, 1)).unwrap();
     }
 
     #[test]
     fn result_is_applied_once_and_only_from_the_latest_incarnation() {
         let mut state = ClusterState::default();
-        follow(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
+        apply_entry(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
         let start = |counter| Incarnation { counter, random: 7 };
-        follow(&mut state, Entry::Start { node: "a".into(), incarnation: start(2) }).unwrap();
+        apply_entry(&mut state, Entry::Start { node: "a".into(), incarnation: start(2) }).unwrap();
         let result = |counter, call| {
-            let record = Record {
+            let record = OperationRecord {
                 call,
                 operation: "monitor".into(),
                 interval: std::time::Duration::from_secs(10),
@@ -538,29 +541,31 @@ mod tests {
                 took: Duration::ZERO,
             })
         };
-        assert_eq!(follow(&mut state, result(2, 5)), Err(Refusal::Absent("a".into())));
-        follow(&mut state, Entry::Report(Report::Joined { node: "a".into(), daemon: None, at: None })).unwrap();
-        follow(&mut state, result(2, 5)).unwrap();
-        assert_eq!(follow(&mut state, result(2, 5)), Err(Refusal::Known));
-        assert!(matches!(follow(&mut state, result(1, 9)), Err(Refusal::OldStart { .. })));
-        follow(&mut state, result(2, 6)).unwrap();
+        assert_eq!(apply_entry(&mut state, result(2, 5)), Err(Refusal::Absent("a".into())));
+        apply_entry(&mut state, Entry::Report(Report::Joined { node: "a".into(), daemon: None, at: None })).unwrap();
+        apply_entry(&mut state, result(2, 5)).unwrap();
+        assert_eq!(apply_entry(&mut state, result(2, 5)), Err(Refusal::Known));
+        assert!(matches!(apply_entry(&mut state, result(1, 9)), Err(Refusal::OldStart { .. })));
+        apply_entry(&mut state, result(2, 6)).unwrap();
         assert_eq!(state.status.nodes["a"].failures[0].count, "2".parse().unwrap());
-        follow(&mut state, Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(1) })).unwrap();
-        assert_eq!(follow(&mut state, result(2, 7)), Err(Refusal::Absent("a".into())));
+        apply_entry(&mut state, Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Timestamp(1) }))
+            .unwrap();
+        assert_eq!(apply_entry(&mut state, result(2, 7)), Err(Refusal::Absent("a".into())));
     }
 
     #[test]
     fn late_fencing_report_does_not_clear_a_rejoined_node() {
         let mut state = ClusterState::default();
-        follow(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
+        apply_entry(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
         let start = |counter| Incarnation { counter, random: 7 };
-        follow(&mut state, Entry::Start { node: "a".into(), incarnation: start(2) }).unwrap();
-        follow(&mut state, Entry::Report(Report::Joined { node: "a".into(), daemon: Some(start(2)), at: None }))
+        apply_entry(&mut state, Entry::Start { node: "a".into(), incarnation: start(2) }).unwrap();
+        apply_entry(&mut state, Entry::Report(Report::Joined { node: "a".into(), daemon: Some(start(2)), at: None }))
             .unwrap();
-        let fenced =
-            |counter| Entry::Report(Report::Fenced { node: "a".into(), daemon: Some(start(counter)), at: Moment(1) });
-        assert!(matches!(follow(&mut state, fenced(1)), Err(Refusal::OldStart { .. })));
-        follow(&mut state, fenced(2)).unwrap();
+        let fenced = |counter| {
+            Entry::Report(Report::Fenced { node: "a".into(), daemon: Some(start(counter)), at: Timestamp(1) })
+        };
+        assert!(matches!(apply_entry(&mut state, fenced(1)), Err(Refusal::OldStart { .. })));
+        apply_entry(&mut state, fenced(2)).unwrap();
     }
 
     #[test]
@@ -568,13 +573,16 @@ mod tests {
         let mut state = ClusterState::default();
         let change = |from| {
             let configuration = Configuration::default();
-            let (by, sentence) = ("root".into(), "property set".into());
-            Entry::Configure { from, revision: Revision { number: 0, at: Moment(0), by, sentence, configuration } }
+            let (by, description) = ("root".into(), "property set".into());
+            Entry::Configure {
+                from,
+                revision: Revision { number: 0, at: Timestamp(0), by, description, configuration },
+            }
         };
-        follow(&mut state, change(0)).unwrap();
-        assert_eq!(follow(&mut state, change(0)), Err(Refusal::Revision { from: 0, latest: 1 }));
+        apply_entry(&mut state, change(0)).unwrap();
+        assert_eq!(apply_entry(&mut state, change(0)), Err(Refusal::Revision { from: 0, latest: 1 }));
         for from in 1..=REVISIONS_MAX as u64 {
-            follow(&mut state, change(from)).unwrap();
+            apply_entry(&mut state, change(from)).unwrap();
         }
         assert_eq!((state.revisions.len(), state.revision()), (REVISIONS_MAX, REVISIONS_MAX as u64 + 1));
     }

@@ -21,7 +21,10 @@ pub struct Status {
 
 /// A wall-clock time, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Moment(pub u64);
+pub struct Timestamp(pub u64);
+
+#[doc(hidden)]
+pub use self::Timestamp as Moment;
 
 /// The status of one node: membership, transient attributes, failures and operation history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -39,7 +42,7 @@ pub struct NodeStatus {
     /// Whether the node's cluster manager responds.
     pub has_manager: bool,
     /// The join state of the node's cluster manager.
-    pub join: Join,
+    pub join: JoinState,
     /// Whether the node is expected to be up. False after it has left cleanly.
     pub is_expected: bool,
     /// The transient node attributes, which last until the node leaves.
@@ -48,9 +51,9 @@ pub struct NodeStatus {
     pub failures: Vec<FailureCount>,
     /// For services with a restart limit, the times of their failures within the window.
     #[serde(default)]
-    pub restarts: BTreeMap<String, Vec<Moment>>,
+    pub restarts: BTreeMap<String, Vec<Timestamp>>,
     /// The operation history, by service name. A service without an entry has not been probed.
-    pub history: BTreeMap<String, Vec<Record>>,
+    pub history: BTreeMap<String, Vec<OperationRecord>>,
     /// For a lost node, the services that it may still run. They are not started elsewhere.
     #[serde(default)]
     pub doubtful: BTreeSet<String>,
@@ -62,7 +65,7 @@ pub struct NodeStatus {
 
 /// The join state of a node's cluster manager.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Join {
+pub enum JoinState {
     /// The manager is not in the cluster.
     #[default]
     Down,
@@ -71,6 +74,9 @@ pub enum Join {
     /// The manager has joined.
     Member,
 }
+
+#[doc(hidden)]
+pub use self::JoinState as Join;
 
 /// How often an operation has failed on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -84,12 +90,12 @@ pub struct FailureCount {
     /// The fail count. A failed stop, or a fatal start failure, makes it `INFINITY`.
     pub count: Score,
     /// When the operation last failed.
-    pub last: Option<Moment>,
+    pub last: Option<Timestamp>,
 }
 
 /// The result of one operation, as kept in a node's history.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Record {
+pub struct OperationRecord {
     /// The call number, which gives the order in which the node started its operations.
     pub call: i64,
     /// `monitor`, `start`, `stop` and so on.
@@ -103,22 +109,28 @@ pub struct Record {
     /// The expected exit code.
     pub expected: u8,
     /// When the operation first had this result.
-    pub at: Option<Moment>,
+    pub at: Option<Timestamp>,
     /// The digests of the call's parameters. If `None`, they are assumed to match the current configuration.
-    pub told: Option<Told>,
+    pub told: Option<ParameterDigests>,
     /// For a live migration, the other node.
     pub peer: Option<String>,
 }
 
+#[doc(hidden)]
+pub use self::OperationRecord as Record;
+
 /// The digests of the parameters that an agent was called with, used to detect configuration changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Told {
+pub struct ParameterDigests {
     /// Digest of all parameters; see [`super::digest`].
     pub digest: String,
     /// The names and digest of the parameters whose change needs a restart. The others can be reloaded; `None` means
     /// that none can.
     pub fixed: Option<(BTreeSet<String>, String)>,
 }
+
+#[doc(hidden)]
+pub use self::ParameterDigests as Told;
 
 /// The OCF exit codes of resource agents.
 pub mod code {

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::status::{Moment, Status};
+use super::status::{Status, Timestamp};
 use super::timeline::StorageKind;
 
 const PREFIX: &str = "#storage-";
@@ -30,7 +30,7 @@ pub fn resource_of(attribute: &str) -> Option<&str> {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(tag = "problem", rename_all = "kebab-case")]
 #[non_exhaustive]
-pub enum Problem {
+pub enum StorageProblem {
     /// The disk has failed, or is not attached.
     NoDisk {
         /// The volume number.
@@ -65,19 +65,19 @@ pub enum Problem {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
 #[non_exhaustive]
-pub struct Condition {
+pub struct StorageCondition {
     /// Whether the resource is up.
     pub is_up: bool,
     /// The node with the other copy.
     pub peer: Option<String>,
     /// Empty if the resource is healthy.
-    pub problems: Vec<Problem>,
+    pub problems: Vec<StorageProblem>,
 }
 
-impl Condition {
+impl StorageCondition {
     /// The condition of a resource that is up.
     #[must_use]
-    pub const fn up(peer: Option<String>, problems: Vec<Problem>) -> Self {
+    pub const fn up(peer: Option<String>, problems: Vec<StorageProblem>) -> Self {
         Self { is_up: true, peer, problems }
     }
 }
@@ -85,11 +85,11 @@ impl Condition {
 /// A storage event on its way to the timeline.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub struct Event {
+pub struct StorageEvent {
     /// What happened.
     pub kind: StorageKind,
     /// When the event occurred.
-    pub at: Moment,
+    pub at: Timestamp,
     /// The resource, or `RESOURCE/VOLUME`.
     pub subject: String,
     /// Where; for a resync, the source.
@@ -98,10 +98,13 @@ pub struct Event {
     pub detail: String,
 }
 
-impl Event {
+#[doc(hidden)]
+pub use self::StorageEvent as Event;
+
+impl StorageEvent {
     /// An event on `node`.
     #[must_use]
-    pub fn new(kind: StorageKind, at: Moment, subject: &str, node: &str, detail: &str) -> Self {
+    pub fn new(kind: StorageKind, at: Timestamp, subject: &str, node: &str, detail: &str) -> Self {
         Self { kind, at, subject: subject.into(), node: node.into(), detail: detail.replace(char::is_control, " ") }
     }
 }
@@ -115,19 +118,19 @@ impl Event {
 #[non_exhaustive]
 pub struct StorageReport {
     /// The state after the events.
-    pub condition: Condition,
+    pub condition: StorageCondition,
     /// Identifies the daemon process that numbered the events.
     pub run: u64,
     /// The number of the first event.
     pub first: u64,
     /// The events since the last committed report, oldest first.
-    pub events: Vec<Event>,
+    pub events: Vec<StorageEvent>,
 }
 
 impl StorageReport {
     /// A report whose events are numbered from `first`.
     #[must_use]
-    pub const fn new(condition: Condition, run: u64, first: u64, events: Vec<Event>) -> Self {
+    pub const fn new(condition: StorageCondition, run: u64, first: u64, events: Vec<StorageEvent>) -> Self {
         Self { condition, run, first, events }
     }
 
@@ -148,7 +151,7 @@ impl StorageReport {
     }
 
     /// The events that `previous` did not carry.
-    pub(crate) fn events_after(&self, previous: Option<&Self>) -> impl Iterator<Item = &Event> {
+    pub(crate) fn events_after(&self, previous: Option<&Self>) -> impl Iterator<Item = &StorageEvent> {
         let same_run = previous.filter(|previous| previous.run == self.run);
         let next = same_run.map_or(0, |previous| previous.first.saturating_add(previous.events.len() as u64));
         self.events.iter().skip(usize::try_from(next.saturating_sub(self.first)).unwrap_or(usize::MAX))
@@ -156,7 +159,7 @@ impl StorageReport {
 }
 
 /// The resource, node and condition of everything that is up on an active node.
-pub(crate) fn conditions(status: &Status) -> impl Iterator<Item = (&str, &str, Condition)> {
+pub(crate) fn conditions(status: &Status) -> impl Iterator<Item = (&str, &str, StorageCondition)> {
     status.nodes.iter().filter(|(_, known)| known.is_member).flat_map(|(node, known)| {
         known.attributes.iter().filter_map(move |(name, value)| {
             let resource = resource_of(name)?;
@@ -178,7 +181,7 @@ mod tests {
         let text = r#"{"condition":{"is_up":true,"problems":[{"problem":"on-fire","degrees":9},{"problem":"suspended"}]},
             "events":[{"kind":"ignited","at":1,"subject":"r","node":"a","detail":""}],"more":1}"#;
         let report = StorageReport::parse(text).unwrap();
-        assert_eq!(report.condition.problems, [Problem::Unknown, Problem::Suspended]);
+        assert_eq!(report.condition.problems, [StorageProblem::Unknown, StorageProblem::Suspended]);
         assert_eq!(report.events[0].kind, StorageKind::Unknown);
     }
 
@@ -189,9 +192,9 @@ mod tests {
         fn report_round_trips_and_a_repeated_one_has_no_new_events(
             text in ".*", run: u64, first in 0..u64::MAX - 1, cut: prop::sample::Index,
         ) {
-            let event = Event::new(StorageKind::DiskFailed, Moment(run), &text, &text, &text);
-            let problems = vec![Problem::NoDisk { volume: 0, reason: Some(text.clone()) }];
-            let report = StorageReport::new(Condition::up(Some(text), problems), run, first, vec![event]);
+            let event = StorageEvent::new(StorageKind::DiskFailed, Timestamp(run), &text, &text, &text);
+            let problems = vec![StorageProblem::NoDisk { volume: 0, reason: Some(text.clone()) }];
+            let report = StorageReport::new(StorageCondition::up(Some(text), problems), run, first, vec![event]);
             let encoded = report.encode();
             prop_assert_eq!(StorageReport::parse(&encoded), Some(report.clone()));
             prop_assert_eq!(report.events_after(Some(&report)).count(), 0);

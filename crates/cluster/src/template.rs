@@ -31,7 +31,7 @@ impl Template {
     pub fn beyond(&self, own: &Primitive) -> Primitive {
         let mut rest = self.primitive.clone();
         rest.parameters.retain(|name, _| !own.parameters.contains_key(name));
-        rest.operations.retain(|said| !own.operations.iter().any(|own| replaces(own, said)));
+        rest.operations.retain(|given| !own.operations.iter().any(|own| replaces(own, given)));
         rest.needs.retain(|name, _| !own.needs.contains_key(name));
         rest
     }
@@ -39,11 +39,11 @@ impl Template {
     /// Merges this template into `own`. The result no longer refers to a template.
     #[must_use]
     pub fn complete(&self, own: &Primitive) -> Primitive {
-        let mut whole = self.beyond(own);
-        whole.parameters.extend(own.parameters.clone());
-        whole.operations.splice(..0, own.operations.iter().cloned());
-        whole.needs.extend(own.needs.clone());
-        whole
+        let mut merged = self.beyond(own);
+        merged.parameters.extend(own.parameters.clone());
+        merged.operations.splice(..0, own.operations.iter().cloned());
+        merged.needs.extend(own.needs.clone());
+        merged
     }
 }
 
@@ -72,8 +72,8 @@ impl Configuration {
     /// The names of the primitives that use the named template.
     #[must_use]
     pub fn heirs(&self, template: &str) -> Vec<&str> {
-        let is_heir = |service: &&Service| self.template_of(service).is_some_and(|it| it.id == template);
-        all(&self.services).into_iter().filter(is_heir).map(|service| service.id.as_str()).collect()
+        let uses_template = |service: &&Service| self.template_of(service).is_some_and(|it| it.id == template);
+        all(&self.services).into_iter().filter(uses_template).map(|service| service.id.as_str()).collect()
     }
 
     /// Returns the primitive with its template merged in.
@@ -93,17 +93,17 @@ impl Configuration {
     #[must_use]
     pub fn written_out(&self) -> Self {
         let mut result = Self { templates: Vec::new(), ..self.clone() };
-        result.services.iter_mut().for_each(|service| self.write_out(service));
+        result.services.iter_mut().for_each(|service| self.expand_templates(service));
         result
     }
 
     /// Expands the templates in a service and in all its members.
-    pub(super) fn write_out(&self, service: &mut Service) {
+    pub(super) fn expand_templates(&self, service: &mut Service) {
         service.meta = self.meta_of(service);
         match &mut service.kind {
             ServiceKind::Primitive(primitive) => *primitive = self.whole(primitive),
-            ServiceKind::Group(members) => members.iter_mut().for_each(|member| self.write_out(member)),
-            ServiceKind::Clone(inner) => self.write_out(inner),
+            ServiceKind::Group(members) => members.iter_mut().for_each(|member| self.expand_templates(member)),
+            ServiceKind::Clone(inner) => self.expand_templates(inner),
         }
     }
 }
@@ -112,7 +112,7 @@ impl Configuration {
 mod tests {
     use super::*;
     use crate::effective::{self, tests::state};
-    use crate::execution::{Care, cares};
+    use crate::execution::{ManagementMode, management_modes};
     use crate::words::{load, render};
 
     const TEMPLATE: &str = "resource template create t Dummy a=1 b=2 op monitor interval=10s monitor interval=60s \
@@ -144,11 +144,11 @@ mod tests {
     /// Changing a template therefore has the same effect as changing each of its primitives.
     #[test]
     fn inherited_and_own_settings_compile_to_the_same_configuration() {
-        let said = "Dummy a=1 op monitor interval=3s meta resource-stickiness=5";
+        let given = "Dummy a=1 op monitor interval=3s meta resource-stickiness=5";
         let rest = "resource meta g resource-stickiness=77\nservice update g recovery=disable\n";
-        let own = format!("resource create x {said} --group g\nresource utilization x cpu=1 memory=3\n{rest}");
+        let own = format!("resource create x {given} --group g\nresource utilization x cpu=1 memory=3\n{rest}");
         let inherited = format!(
-            "resource template create t {said}\nresource utilization t cpu=1 memory=2\nresource create x @t --group g\n\
+            "resource template create t {given}\nresource utilization t cpu=1 memory=2\nresource create x @t --group g\n\
              resource utilization x memory=3\n{rest}"
         );
         assert_eq!(effective::configuration(&state(&inherited)), effective::configuration(&state(&own)));
@@ -163,9 +163,9 @@ mod tests {
         let written = effective::written(&state);
         assert_eq!(effective::unprotected_volumes(&written)["data"], "r0");
         assert!(effective::granted_volumes(&written).is_empty());
-        assert_eq!(effective::call_by_hand(&written, "data", "monitor", "a").unwrap().parameters["resource"], "r0");
+        assert_eq!(effective::manual_call(&written, "data", "monitor", "a").unwrap().parameters["resource"], "r0");
         assert_eq!(effective::disabled(&written, "data").as_deref(), Some("data"));
-        assert_eq!(cares(&written, &state.status, "a")["data"], Care::Watched);
+        assert_eq!(management_modes(&written, &state.status, "a")["data"], ManagementMode::Watched);
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use super::cib::Cib;
 use super::schedule;
-use super::status::Moment;
+use super::status::Timestamp;
 
 /// The plan for nodes `a` and `b`, with fencing if there is a device.
 fn plan(resources: &str, constraints: &str, status: &str) -> String {
@@ -14,7 +14,7 @@ fn plan(resources: &str, constraints: &str, status: &str) -> String {
          <status>{status}</status></cib>"
     );
     let cib = Cib::parse(&text).unwrap();
-    schedule(&cib.configuration, &cib.status, Moment(0)).to_string()
+    schedule(&cib.configuration, &cib.status, Timestamp(0)).to_string()
 }
 
 fn up(id: u32, history: &str) -> String {
@@ -84,8 +84,9 @@ fn service_is_restarted_when_its_parameters_change() {
              <nvpair name='zeta' value='{value}'/></instance_attributes></primitive>"
         )
     };
-    let told = record("web", "start", 0).replace("/></lrm", " op-digest='882a86ae827211c97a81cab889774343'/></lrm");
-    let status = up(1, &told) + &up(2, &record("web", "monitor", 7));
+    let with_digest =
+        record("web", "start", 0).replace("/></lrm", " op-digest='882a86ae827211c97a81cab889774343'/></lrm");
+    let status = up(1, &with_digest) + &up(2, &record("web", "monitor", 7));
     assert!(plan(&web(7), "", &status).ends_with("none\n"));
     assert!(plan(&web(8), "", &status).ends_with("1. stop web on a\n   2. start web on a\n"));
 }

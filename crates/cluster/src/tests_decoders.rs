@@ -3,51 +3,51 @@
 use proptest::prelude::*;
 use proptest::sample::{Index, select};
 
-use super::address::{Hardware, frames};
+use super::address::{MacAddress, frames};
 use super::cib::{self, Cib};
 use super::configuration::Configuration;
 use super::{agent, fencing, words};
 
-const WORDS: &str = include_str!("../../../tests/golden/data/cluster/shop.words");
+const COMMANDS: &str = include_str!("../../../tests/golden/data/cluster/shop.words");
 const CIB: &str = include_str!("../../../tests/golden/data/cluster/shop.cib");
 const AGENT: &str = include_str!("../../../tests/golden/data/cluster/gate.agent");
 
 /// Fragments that often break parsers.
-const SPLINTERS: &[&str] =
+const FRAGMENTS: &[&str] =
     &["", " ", "\n", "'", "\"", "\\", "=", ":", "-", "<", "&", "(", "\u{e4}", "999999999", "999999999999999999"];
 
 /// Whether each of the four decoders accepts `text`.
-fn taken(text: &str) -> [bool; 4] {
+fn accepted_by(text: &str) -> [bool; 4] {
     let nodes = words::load(&Configuration::default(), "node add a\nnode add b").unwrap().configuration;
     [
         words::import(&nodes, text, false).map(|change| words::render(&change.configuration)).is_ok(),
         Cib::parse(text).map(|read| cib::write(&read.configuration)).is_ok(),
-        agent::Metadata::parse(text).is_ok(),
-        fencing::metadata::Metadata::parse(text).is_ok(),
+        agent::AgentMetadata::parse(text).is_ok(),
+        fencing::metadata::FenceMetadata::parse(text).is_ok(),
     ]
 }
 
 #[test]
 fn the_seeds_are_good() {
     assert_eq!(
-        [WORDS, CIB, AGENT].map(taken),
+        [COMMANDS, CIB, AGENT].map(accepted_by),
         [[true, false, false, false], [true, true, false, false], [false, false, true, true]]
     );
 }
 
 proptest! {
     #[test]
-    fn corrupted_text_does_not_panic_a_decoder(seed in select(&[WORDS, CIB, AGENT][..]), at: Index, cut in 0..4usize, splinter in select(SPLINTERS)) {
+    fn corrupted_text_does_not_panic_a_decoder(seed in select(&[COMMANDS, CIB, AGENT][..]), at: Index, cut in 0..4usize, fragment in select(FRAGMENTS)) {
         let at = at.index(seed.len() - cut);
-        taken(&[&seed[..at], splinter, &seed[at + cut..]].concat());
+        accepted_by(&[&seed[..at], fragment, &seed[at + cut..]].concat());
     }
 
     #[test]
     fn corrupted_frame_does_not_panic_the_parser(address: core::net::IpAddr, at: Index, byte: u8, length in 0..128usize) {
-        for mut frame in frames::announcements(address, Hardware([4; 6]), false) {
+        for mut frame in frames::announcements(address, MacAddress([4; 6]), false) {
             *at.get_mut(&mut frame) = byte;
             frame.truncate(length);
-            let _ = frames::claim(address, Hardware([2; 6]), &frame);
+            let _ = frames::claim(address, MacAddress([2; 6]), &frame);
         }
     }
 }

@@ -17,12 +17,12 @@ use super::{effective, volume_users};
 use shimai_model::names;
 
 /// Followed by a resource's name, the node attribute that says why the node cannot run that resource.
-const UNDEFINED: &str = "#undefined-";
+const UNDEFINED_PREFIX: &str = "#undefined-";
 
 /// What the files of one node say about one replicated resource.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
-pub enum Definition {
+pub enum VolumeDefinition {
     /// The resource is defined for this node.
     Here {
         /// The hosts that it replicates with.
@@ -39,11 +39,11 @@ pub enum Definition {
 }
 
 /// The replies of the nodes about one resource, by node. A node that could not be asked has no entry.
-pub type Definitions = BTreeMap<String, Definition>;
+pub type VolumeDefinitions = BTreeMap<String, VolumeDefinition>;
 
-impl Definition {
+impl VolumeDefinition {
     /// Why the node cannot run the resource; `None` if it can.
-    fn obstacle(&self, resource: &str) -> Option<String> {
+    fn unusable_reason(&self, resource: &str) -> Option<String> {
         match self {
             Self::Here { .. } => None,
             Self::Elsewhere(hosts) => Some(format!("its definition names only {}", hosts.join(" and "))),
@@ -61,19 +61,19 @@ impl Definition {
     #[must_use]
     pub fn attribute(&self, resource: &str) -> (String, Option<String>) {
         let is_ban = matches!(self, Self::Elsewhere(_) | Self::Missing(_));
-        (format!("{UNDEFINED}{resource}"), self.obstacle(resource).filter(|_| is_ban))
+        (format!("{UNDEFINED_PREFIX}{resource}"), self.unusable_reason(resource).filter(|_| is_ban))
     }
 }
 
 /// The resources that a node with these attributes does not define.
-pub fn undefined(attributes: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
-    attributes.keys().filter_map(|name| name.strip_prefix(UNDEFINED))
+pub fn undefined_resources(attributes: &BTreeMap<String, String>) -> impl Iterator<Item = &str> {
+    attributes.keys().filter_map(|name| name.strip_prefix(UNDEFINED_PREFIX))
 }
 
 /// Bans each volume from the nodes that do not define it.
 pub(crate) fn ban_undefined(configuration: &mut Configuration, status: &Status) {
     for (name, node) in &status.nodes {
-        for resource in undefined(&node.attributes) {
+        for resource in undefined_resources(&node.attributes) {
             for (service, _) in effective::volumes(configuration).into_iter().filter(|(_, it)| it == resource) {
                 let Some(root) = draft::root(&configuration.services, &service) else { continue };
                 let ban = Location::new(format!("{resource}-is-not-defined-on-{name}"), &root.id, name, Score::NEVER);
@@ -86,7 +86,7 @@ pub(crate) fn ban_undefined(configuration: &mut Configuration, status: &Status) 
 /// A cluster resource that names a replicated resource.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[non_exhaustive]
-pub struct Reference {
+pub struct VolumeReference {
     /// The cluster resource: a `volume`, a `disk` or a `mount`.
     pub service: String,
     /// The replicated resource.
@@ -96,22 +96,22 @@ pub struct Reference {
 
 /// The references that a change adds. Those that were accepted earlier are not checked again.
 #[must_use]
-pub fn new_references(before: &Configuration, after: &Configuration) -> Vec<Reference> {
+pub fn new_references(before: &Configuration, after: &Configuration) -> Vec<VolumeReference> {
     references(after).difference(&references(before)).cloned().collect()
 }
 
-fn references(configuration: &Configuration) -> BTreeSet<Reference> {
+fn references(configuration: &Configuration) -> BTreeSet<VolumeReference> {
     let volumes = effective::volumes(configuration).into_iter().map(|(service, resource)| (service, resource, None));
     let uses = volume_users::uses(configuration).into_iter().map(|it| (it.user, it.resource, it.number));
-    volumes.chain(uses).map(|(service, resource, number)| Reference { service, resource, number }).collect()
+    volumes.chain(uses).map(|(service, resource, number)| VolumeReference { service, resource, number }).collect()
 }
 
-impl Reference {
+impl VolumeReference {
     /// Checks the reference against the replies of the cluster's nodes, and returns warnings.
     ///
     /// # Errors
     /// No node can run it; the text says why.
-    pub fn check(&self, configuration: &Configuration, definitions: &Definitions) -> Result<Vec<String>, String> {
+    pub fn check(&self, configuration: &Configuration, definitions: &VolumeDefinitions) -> Result<Vec<String>, String> {
         let Self { service, resource, number } = self;
         let is_silent = |host: &String| {
             !definitions.contains_key(host) && configuration.nodes.iter().any(|node| node.name == *host)
@@ -119,29 +119,29 @@ impl Reference {
         let (mut hosts, mut numbers, mut may_be_elsewhere) = (BTreeSet::new(), BTreeSet::new(), definitions.is_empty());
         for (node, definition) in definitions {
             match definition {
-                Definition::Here { peers, volumes } => {
+                VolumeDefinition::Here { peers, volumes } => {
                     hosts.extend(peers.iter().chain([node]));
                     numbers.extend(volumes.iter().copied());
                 }
-                Definition::Elsewhere(others) => may_be_elsewhere |= others.iter().any(is_silent),
-                Definition::Missing(_) | Definition::Invalid(_) => {}
+                VolumeDefinition::Elsewhere(others) => may_be_elsewhere |= others.iter().any(is_silent),
+                VolumeDefinition::Missing(_) | VolumeDefinition::Invalid(_) => {}
             }
         }
-        let obstacles = definitions.iter().filter_map(|(node, it)| Some((node, it.obstacle(resource)?)));
+        let problems = definitions.iter().filter_map(|(node, it)| Some((node, it.unusable_reason(resource)?)));
         if hosts.is_empty() && may_be_elsewhere {
             return Ok(vec![format!(
                 "{service} is not checked: the nodes of the volume {resource} could not be asked"
             )]);
         }
         if hosts.is_empty() {
-            let reasons = obstacles.map(|(node, why)| format!("{node}: {why}")).collect::<Vec<_>>().join(" - ");
+            let reasons = problems.map(|(node, why)| format!("{node}: {why}")).collect::<Vec<_>>().join(" - ");
             return Err(format!("{service}: no node can run the volume {resource} ({reasons})"));
         }
         if let Some(number) = number.as_ref().filter(|it| !it.parse().is_ok_and(|it: u16| numbers.contains(&it))) {
             let known = numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(", ");
             return Err(format!("{service}: {resource} has no volume {number}; its volumes are {known}"));
         }
-        let lacking = obstacles.filter(|(node, _)| hosts.contains(node));
+        let lacking = problems.filter(|(node, _)| hosts.contains(node));
         Ok(lacking.map(|(node, why)| format!("warning: {node} cannot run the volume {resource}: {why}")).collect())
     }
 }
@@ -153,16 +153,16 @@ mod tests {
     use crate::history::Report;
     use crate::schedule;
     use crate::state::{Entry, LeaderId};
-    use crate::status::Moment;
+    use crate::status::Timestamp;
 
-    fn here(peer: &str) -> Definition {
-        Definition::Here { peers: vec![peer.into()], volumes: vec![0, 1] }
+    fn here(peer: &str) -> VolumeDefinition {
+        VolumeDefinition::Here { peers: vec![peer.into()], volumes: vec![0, 1] }
     }
 
     #[test]
     fn reference_is_refused_only_if_no_node_can_run_it() {
-        let missing = || Definition::Missing(vec!["data".into()]);
-        let elsewhere = |host: &str| Definition::Elsewhere(vec![host.into()]);
+        let missing = || VolumeDefinition::Missing(vec!["data".into()]);
+        let elsewhere = |host: &str| VolumeDefinition::Elsewhere(vec![host.into()]);
         for (agent, replies, expected) in [
             ("volume resource=data", vec![here("b"), here("a")], "Ok([])"),
             ("volume resource=data", vec![here("z"), elsewhere("a")], "Ok([])"),
@@ -170,7 +170,7 @@ mod tests {
             ("volume resource=data", vec![], "Ok([\"x is not checked"),
             ("volume resource=data", vec![elsewhere("b")], "Ok([\"x is not checked"),
             ("volume resource=data", vec![elsewhere("z"), elsewhere("z")], "Err(\"x: no node can run"),
-            ("volume resource=data", vec![Definition::Invalid("line 3".into())], "(a: line 3)"),
+            ("volume resource=data", vec![VolumeDefinition::Invalid("line 3".into())], "(a: line 3)"),
             ("volume resource=dta", vec![missing(), missing()], "did you mean data?"),
             ("mount volume=dta", vec![missing()], "Err(\"x: no node can run the volume dta"),
             ("disk volume=data/1", vec![here("b")], "Ok([])"),
@@ -189,9 +189,9 @@ mod tests {
     #[test]
     fn volume_is_not_started_on_a_node_that_does_not_define_it() {
         let mut state = state("resource create store volume resource=data promotable");
-        let (name, value) = Definition::Elsewhere(vec!["a".into()]).attribute("data");
+        let (name, value) = VolumeDefinition::Elsewhere(vec!["a".into()]).attribute("data");
         state.apply(LeaderId::default(), &Entry::Report(Report::Attribute { node: "b".into(), name, value })).unwrap();
-        let plan = schedule(&effective::configuration(&state), &effective::status(&state, true), Moment(0));
+        let plan = schedule(&effective::configuration(&state), &effective::status(&state, true), Timestamp(0));
         let starts = plan.actions.iter().map(ToString::to_string).filter(|action| action.starts_with("start"));
         assert_eq!(starts.collect::<Vec<_>>(), ["start store on a"]);
     }

@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::agent::{Class, Name, Native};
-use super::configuration::{Colocation, Configuration, Order, OrderedAction, Role, Service, ServiceKind};
-use super::dependencies::{Dependencies, Resources};
+use super::agent::{AgentClass, AgentName, Native};
+use super::configuration::{Colocation, Configuration, OrderConstraint, OrderedAction, Role, Service, ServiceKind};
+use super::dependencies::{Dependencies, ResourceIndex};
 use super::effective;
 use super::score::Score;
 use super::words::draft;
@@ -32,7 +32,7 @@ pub(crate) struct VolumeUse {
 
 /// What one use of a volume adds to the constraints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) struct Implied {
+pub(crate) struct ImpliedConstraints {
     /// The use.
     pub(crate) cause: VolumeUse,
     /// The outermost cluster resource that runs the volume, normally a promotable clone.
@@ -40,13 +40,13 @@ pub(crate) struct Implied {
     /// `None` if explicit constraints already keep both on one node.
     pub(crate) colocation: Option<Colocation>,
     /// `None` if an explicit constraint says the same, or the opposite.
-    pub(crate) order: Option<Order>,
+    pub(crate) order: Option<OrderConstraint>,
     /// Whether explicit orders start the user before the volume, which cannot work.
     pub(crate) is_contradicted: bool,
 }
 
 fn takes_volume(agent: &str) -> bool {
-    let is_built_in = |name: Name| matches!(name.class, Class::Native(Native::Mount | Native::Disk));
+    let is_built_in = |name: AgentName| matches!(name.class, AgentClass::Native(Native::Mount | Native::Disk));
     agent == OCF_EXPORT || agent.parse().is_ok_and(is_built_in)
 }
 
@@ -85,15 +85,15 @@ pub(crate) fn providers(configuration: &Configuration) -> BTreeMap<String, &str>
 }
 
 /// The implied constraints of a configuration that `domain::compile` has produced.
-pub(crate) fn implied(configuration: &Configuration) -> Vec<Implied> {
+pub(crate) fn implied(configuration: &Configuration) -> Vec<ImpliedConstraints> {
     let uses = uses(configuration);
     if uses.is_empty() {
         return Vec::new();
     }
-    let (providers, resources) = (providers(configuration), Resources::of(configuration));
+    let (providers, resources) = (providers(configuration), ResourceIndex::of(configuration));
     let mut orders = Dependencies::of_orders(configuration, &resources);
     let mut colocations = Dependencies::of_colocations(configuration, &resources);
-    let mut found: Vec<Implied> = Vec::new();
+    let mut found: Vec<ImpliedConstraints> = Vec::new();
     for cause in uses {
         let Some(volume) = providers.get(&cause.resource).copied() else { continue };
         let Some((root, provider)) = resources.root(&cause.user).zip(resources.root(volume)) else { continue };
@@ -118,14 +118,14 @@ pub(crate) fn implied(configuration: &Configuration) -> Vec<Implied> {
             orders.add(&waiting, &awaited);
         }
         let order = Some(order).filter(|new| {
-            let is_same = |it: &Order| {
+            let is_same = |it: &OrderConstraint| {
                 let then = if it.then == root.id { new.then.clone() } else { it.then.clone() };
-                Order { id: new.id.clone(), then, ..it.clone() } == *new
+                OrderConstraint { id: new.id.clone(), then, ..it.clone() } == *new
             };
             let mut known = configuration.orders.iter().chain(found.iter().flat_map(|it| &it.order));
             !is_contradicted && !known.any(|it| (it.then == new.then || it.then == root.id) && is_same(it))
         });
-        found.push(Implied { cause, provider: provider.id.clone(), colocation, order, is_contradicted });
+        found.push(ImpliedConstraints { cause, provider: provider.id.clone(), colocation, order, is_contradicted });
     }
     found
 }
@@ -140,16 +140,16 @@ fn colocation(user: &str, root: &Service, provider: &Service) -> Colocation {
 }
 
 /// Group members before the user do not need the volume, and the volume may need them: an address for its link, say.
-fn order(user: &str, root: &Service, provider: &Service) -> Order {
+fn order(user: &str, root: &Service, provider: &Service) -> OrderConstraint {
     let (first, then) = (&provider.id, if matches!(root.kind, ServiceKind::Clone(_)) { &root.id } else { user });
     let is_promotable = provider.meta.is_promotable == Some(true);
     let first_action = if is_promotable { OrderedAction::Promote } else { OrderedAction::Start };
-    Order { first_action, ..Order::new(format!("implied-order-{first}-{then}"), first, then) }
+    OrderConstraint { first_action, ..OrderConstraint::new(format!("implied-order-{first}-{then}"), first, then) }
 }
 
 /// Adds the implied constraints to a configuration that `domain::compile` has produced.
 pub(crate) fn with_implied(mut configuration: Configuration) -> Configuration {
-    for Implied { colocation, order, .. } in implied(&configuration) {
+    for ImpliedConstraints { colocation, order, .. } in implied(&configuration) {
         if let Some(colocation) = colocation {
             // A preference of the volume for the node of its user is met anyway, and would make a cycle.
             let is_reverse = |it: &Colocation| it.dependent == colocation.primary && it.primary == colocation.dependent;

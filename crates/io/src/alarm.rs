@@ -14,14 +14,14 @@ use super::clock;
 use shimai_model::time::Instant;
 
 /// The minimum wait, so that a task that keeps passing an expired deadline still yields to others.
-const WAIT_LEAST: Duration = Duration::from_millis(1);
+const WAIT_MIN: Duration = Duration::from_millis(1);
 
 /// An async one-shot timer on the clock of [`clock::now`].
 #[derive(Debug)]
 pub struct Alarm {
     timer: AsyncFd<Timer>,
     /// The requested deadline, and when the timer actually expires.
-    set: Option<(Instant, Instant)>,
+    armed: Option<(Instant, Instant)>,
 }
 
 #[derive(Debug)]
@@ -43,14 +43,14 @@ impl Alarm {
     /// Outside of a runtime with I/O enabled.
     pub fn new() -> io::Result<Self> {
         let timer = TimerFd::new(ClockId::CLOCK_BOOTTIME, TimerFlags::TFD_NONBLOCK | TimerFlags::TFD_CLOEXEC)?;
-        Ok(Self { timer: awaited(Timer(timer))?, set: None })
+        Ok(Self { timer: register_async(Timer(timer))?, armed: None })
     }
 
     /// Waits until `deadline`. Cancel-safe; waiting for the same deadline again does not rearm the timer.
     pub async fn at(&mut self, deadline: Instant) {
-        let end = match self.set {
-            Some((asked, end)) if asked == deadline => end,
-            _ => self.wind(deadline),
+        let end = match self.armed {
+            Some((requested, end)) if requested == deadline => end,
+            _ => self.arm(deadline),
         };
         while clock::now() < end {
             match self.timer.readable().await {
@@ -59,15 +59,15 @@ impl Alarm {
                 Err(_) => std::future::pending().await,
             }
         }
-        self.set = None;
+        self.armed = None;
     }
 
-    fn wind(&mut self, deadline: Instant) -> Instant {
+    fn arm(&mut self, deadline: Instant) -> Instant {
         let now = clock::now();
-        let wait = deadline.since(now).max(WAIT_LEAST);
+        let wait = deadline.since(now).max(WAIT_MIN);
         let set = self.timer.get_ref().0.set(Expiration::OneShot(wait.into()), TimerSetTimeFlags::empty());
         set.expect("an open timer takes any duration");
-        self.set = Some((deadline, now + wait));
+        self.armed = Some((deadline, now + wait));
         now + wait
     }
 }
@@ -76,10 +76,13 @@ impl Alarm {
 ///
 /// # Errors
 /// The runtime cannot watch it.
-pub fn awaited<S: AsRawFd>(owner: S) -> io::Result<AsyncFd<S>> {
+pub fn register_async<S: AsRawFd>(owner: S) -> io::Result<AsyncFd<S>> {
     #[allow(deprecated, reason = "newer versions want a promise that the descriptor stays the same; ours are owned")]
     AsyncFd::new(owner)
 }
+
+#[doc(hidden)]
+pub use self::register_async as awaited;
 
 #[cfg(test)]
 mod tests {
@@ -89,8 +92,8 @@ mod tests {
     async fn alarm_never_fires_before_the_most_recently_set_deadline() {
         let mut alarm = Alarm::new().unwrap();
         let soon = |milliseconds| clock::now() + Duration::from_millis(milliseconds);
-        for (given_up, wanted) in [(3_600_000, 5), (1, 30), (0, 0)] {
-            let _ = tokio::time::timeout(Duration::ZERO, alarm.at(soon(given_up))).await;
+        for (abandoned, wanted) in [(3_600_000, 5), (1, 30), (0, 0)] {
+            let _ = tokio::time::timeout(Duration::ZERO, alarm.at(soon(abandoned))).await;
             let deadline = soon(wanted);
             alarm.at(deadline).await;
             assert!(clock::now() >= deadline);

@@ -11,7 +11,7 @@ use std::sync::{Once, OnceLock};
 use super::ring::uring::Features;
 
 /// The environment variable that gives the preference unless [`prefer`] is called.
-pub const VARIABLE: &str = "SHIMAI_IO_BACKEND";
+pub const ENV_VAR: &str = "SHIMAI_IO_BACKEND";
 
 static PREFERENCE: OnceLock<Result<Preference, InvalidPreference>> = OnceLock::new();
 static PROBED: OnceLock<Result<Features, Unavailable>> = OnceLock::new();
@@ -140,13 +140,12 @@ pub fn prefer(preference: Preference) {
     let _ = PREFERENCE.set(Ok(preference));
 }
 
-/// The preference of this process: what [`prefer`] has set, else the value of [`VARIABLE`], else `Auto`.
+/// The preference of this process: what [`prefer`] has set, else the value of [`ENV_VAR`], else `Auto`.
 ///
 /// # Errors
 /// The variable has an invalid value.
 pub fn preference() -> Result<Preference, InvalidPreference> {
-    let from_environment =
-        || std::env::var_os(VARIABLE).map_or(Ok(Preference::Auto), |it| it.to_string_lossy().parse());
+    let from_environment = || std::env::var_os(ENV_VAR).map_or(Ok(Preference::Auto), |it| it.to_string_lossy().parse());
     PREFERENCE.get_or_init(from_environment).clone()
 }
 

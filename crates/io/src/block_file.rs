@@ -28,7 +28,7 @@ use super::{holes, in_use};
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
 /// How often a store that is in use is tried again.
-const USER_INTERVAL: Duration = Duration::from_millis(50);
+const IN_USE_INTERVAL: Duration = Duration::from_millis(50);
 
 /// What to do about a path that does not exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,14 +90,17 @@ pub enum Punted {
 
 /// The process that holds a lock.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Holder {
+pub struct LockHolder {
     /// The process id, in this PID namespace.
     pub process: i32,
     /// The name of its program, if it could be found.
     pub name: Option<String>,
 }
 
-impl std::fmt::Display for Holder {
+#[doc(hidden)]
+pub use self::LockHolder as Holder;
+
+impl std::fmt::Display for LockHolder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         match &self.name {
             Some(name) => write!(f, "process {} ({name})", self.process),
@@ -125,7 +128,7 @@ pub enum BlockFileError {
         /// The path of the store.
         path: PathBuf,
         /// The lock holder, if known.
-        holder: Option<Holder>,
+        holder: Option<LockHolder>,
     },
     /// Another user has locked the requested byte range. The kernel does not report the holder.
     #[error("{path}: bytes {start} to {end} are in use by another program or volume", path = path.display())]
@@ -185,7 +188,7 @@ impl BlockFile {
         }
         let shares = !mode.read_only && mode.claim != Claim::Whole && path.exists();
         let exclusive = if shares { exclusive::share(path).map_err(|error| cannot_open(path, error))? } else { None };
-        let (file, is_direct) = open_as_asked(path, mode)?;
+        let (file, is_direct) = open_for_mode(path, mode)?;
         let descriptor = Descriptor::from(file);
         let geometry = geometry::measure(&descriptor, is_direct, mode.read_only).map_err(fail("measure"))?;
         let fd = descriptor.try_into_owned().expect("nobody else has seen it");
@@ -203,7 +206,9 @@ impl BlockFile {
         let deadline = super::clock::now() + timeout;
         loop {
             match Self::open_unused_now(path, mode) {
-                Err(error) if error.is_in_use() && super::clock::now() < deadline => super::clock::pause(USER_INTERVAL),
+                Err(error) if error.is_in_use() && super::clock::now() < deadline => {
+                    super::clock::pause(IN_USE_INTERVAL)
+                }
                 result => return result,
             }
         }
@@ -450,10 +455,10 @@ impl BlockFile {
         if is_aligned { Ok(()) } else { Err(io::Error::from_raw_os_error(libc::EINVAL)) }
     }
 
-    fn with_file<T>(&self, act: impl FnOnce(&std::fs::File) -> io::Result<T>) -> io::Result<T> {
+    fn with_file<T>(&self, operation: impl FnOnce(&std::fs::File) -> io::Result<T>) -> io::Result<T> {
         // A duplicate shares the open file, so lock and flags are the same; closing it releases nothing.
         let duplicate: OwnedFd = self.descriptor.as_fd().try_clone_to_owned()?;
-        act(&std::fs::File::from(duplicate))
+        operation(&std::fs::File::from(duplicate))
     }
 
     fn fail(&self, action: &'static str, source: io::Error) -> BlockFileError {
@@ -462,14 +467,14 @@ impl BlockFile {
 }
 
 /// Opens the file; the flag says whether the page cache is bypassed.
-fn open_as_asked(path: &Path, mode: Mode) -> Result<(std::fs::File, bool), BlockFileError> {
+fn open_for_mode(path: &Path, mode: Mode) -> Result<(std::fs::File, bool), BlockFileError> {
     let fail = |source| cannot_open(path, source);
-    create_if_asked(path, mode)?;
+    create_if_requested(path, mode)?;
     if mode.direct {
         match open_with(path, mode, libc::O_DIRECT) {
             Err(error) if error.raw_os_error() == Some(libc::EINVAL) => (),
             Err(error) => return Err(fail(error)),
-            Ok(file) if geometry::takes_direct(&file) => return Ok((file, true)),
+            Ok(file) if geometry::supports_direct(&file) => return Ok((file, true)),
             // Opened, but transfers would be refused: begin again without the flag.
             Ok(file) => drop(file),
         }
@@ -497,14 +502,14 @@ fn open_with(path: &Path, mode: Mode, flag: i32) -> io::Result<std::fs::File> {
 }
 
 /// Makes the file if that was asked for and it is missing.
-fn create_if_asked(path: &Path, mode: Mode) -> Result<(), BlockFileError> {
+fn create_if_requested(path: &Path, mode: Mode) -> Result<(), BlockFileError> {
     let (bytes, must_be_new) = match mode.create {
         Create::Never => return Ok(()),
         Create::IfMissing { bytes } => (bytes, false),
         Create::New { bytes } => (bytes, true),
     };
-    let made = std::fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
-    let result = match made {
+    let created = std::fs::OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(path);
+    let result = match created {
         Ok(file) => file.set_len(bytes),
         Err(error) if error.kind() == io::ErrorKind::AlreadyExists && !must_be_new => Ok(()),
         Err(error) => Err(error),

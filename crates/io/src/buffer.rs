@@ -56,26 +56,26 @@ pub struct BufferPool {
 }
 
 struct Shared {
-    classes: [Mutex<Class>; CLASS_BYTES.len()],
-    small: Cached,
-    large: Cached,
+    classes: [Mutex<SizeClass>; CLASS_BYTES.len()],
+    small: CacheUsage,
+    large: CacheUsage,
 }
 
 /// Free blocks of one size.
 #[derive(Default)]
-struct Class {
+struct SizeClass {
     free: Vec<Memory>,
     /// The minimum length of `free` since the last [`BufferPool::trim`]. That many blocks were never used.
-    least: usize,
+    free_min: usize,
 }
 
 /// The number of cached bytes, and its limit.
-struct Cached {
+struct CacheUsage {
     bytes: AtomicUsize,
     bytes_max: usize,
 }
 
-impl Cached {
+impl CacheUsage {
     fn new(bytes_max: usize) -> Self {
         Self { bytes: AtomicUsize::new(0), bytes_max }
     }
@@ -108,7 +108,7 @@ impl BufferPool {
 
     fn with_limits(small: usize, large: usize) -> Self {
         let classes = std::array::from_fn(|_| Mutex::default());
-        Self { shared: Arc::new(Shared { classes, small: Cached::new(small), large: Cached::new(large) }) }
+        Self { shared: Arc::new(Shared { classes, small: CacheUsage::new(small), large: CacheUsage::new(large) }) }
     }
 
     /// Returns a buffer of `len` bytes, which may hold data from an earlier use.
@@ -153,9 +153,9 @@ impl BufferPool {
     pub fn trim(&self) {
         for class in 0..CLASS_BYTES.len() {
             let mut of = self.shared.class(class);
-            let kept = of.free.len() - of.least;
+            let kept = of.free.len() - of.free_min;
             let unused = of.free.split_off(kept);
-            of.least = kept;
+            of.free_min = kept;
             drop(of);
             for memory in unused {
                 self.shared.cached(&memory).bytes.fetch_sub(memory.capacity, Ordering::Relaxed);
@@ -172,24 +172,24 @@ impl BufferPool {
 }
 
 impl Shared {
-    fn class(&self, class: usize) -> MutexGuard<'_, Class> {
+    fn class(&self, class: usize) -> MutexGuard<'_, SizeClass> {
         self.classes[class].lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     fn reuse(&self, class: usize) -> Option<Memory> {
         let mut of = self.class(class);
         let memory = of.free.pop()?;
-        of.least = of.least.min(of.free.len());
+        of.free_min = of.free_min.min(of.free.len());
         drop(of);
         self.cached(&memory).bytes.fetch_sub(memory.capacity, Ordering::Relaxed);
         Some(memory)
     }
 
-    fn cached(&self, memory: &Memory) -> &Cached {
+    fn cached(&self, memory: &Memory) -> &CacheUsage {
         if memory.is_mapped() { &self.large } else { &self.small }
     }
 
-    fn give_back(&self, memory: Memory) {
+    fn recycle(&self, memory: Memory) {
         let Some(class) = class_of(memory.capacity).filter(|class| CLASS_BYTES[*class] == memory.capacity) else {
             return;
         };
@@ -278,7 +278,7 @@ impl fmt::Debug for AlignedBuffer {
 impl Drop for AlignedBuffer {
     fn drop(&mut self) {
         if let Some(memory) = self.memory.take() {
-            self.pool.give_back(memory);
+            self.pool.recycle(memory);
         }
     }
 }

@@ -109,13 +109,13 @@ pub async fn read_pieces(
     range: Range<u64>,
     mut visit: impl FnMut(u64, &[u8]) -> bool,
 ) -> Result<(), BulkError> {
-    let opened = Opened::new(file, &range)?;
+    let opened = AsyncStore::new(file, &range)?;
     let pool = BufferPool::new();
     let read = |piece: Range<u64>| {
         let (opened, pool) = (opened.clone(), pool.clone());
         async move { opened.read(&pool, piece).await }
     };
-    pieces(range, read, |offset, buffer| visit(offset, &buffer)).await
+    for_each_piece(range, read, |offset, buffer| visit(offset, &buffer)).await
 }
 
 /// Writes `bytes` at `offset`.
@@ -124,7 +124,7 @@ pub async fn read_pieces(
 /// An I/O error.
 pub async fn write_range(file: &BlockFile, offset: u64, bytes: Bytes) -> Result<(), BulkError> {
     let range = offset..offset.saturating_add(bytes.len() as u64);
-    let opened = Opened::new(file, &range)?;
+    let opened = AsyncStore::new(file, &range)?;
     let pool = BufferPool::new();
     let alignment = file.memory_alignment() as usize;
     let write = |piece: Range<u64>| {
@@ -135,7 +135,7 @@ pub async fn write_range(file: &BlockFile, offset: u64, bytes: Bytes) -> Result<
         let opened = opened.clone();
         async move { opened.write(piece.start, part).await }
     };
-    pieces(range, write, |_, ()| true).await
+    for_each_piece(range, write, |_, ()| true).await
 }
 
 /// Zeroes a range with `fallocate` if supported, otherwise by writing.
@@ -143,7 +143,7 @@ pub async fn write_range(file: &BlockFile, offset: u64, bytes: Bytes) -> Result<
 /// # Errors
 /// An I/O error.
 pub async fn zero_range(file: &BlockFile, range: Range<u64>) -> Result<(), BulkError> {
-    let opened = Opened::new(file, &range)?;
+    let opened = AsyncStore::new(file, &range)?;
     if range.is_empty() {
         return Ok(());
     }
@@ -157,7 +157,7 @@ pub async fn zero_range(file: &BlockFile, range: Range<u64>) -> Result<(), BulkE
         let (opened, part) = (opened.clone(), zeroes.slice(..position(piece.end - piece.start)));
         async move { opened.write(piece.start, part).await }
     };
-    pieces(range, write, |_, ()| true).await
+    for_each_piece(range, write, |_, ()| true).await
 }
 
 /// Makes completed writes durable.
@@ -165,13 +165,13 @@ pub async fn zero_range(file: &BlockFile, range: Range<u64>) -> Result<(), BulkE
 /// # Errors
 /// An I/O error.
 pub async fn sync(file: &BlockFile) -> Result<(), BulkError> {
-    let opened = Opened::new(file, &(0..0))?;
+    let opened = AsyncStore::new(file, &(0..0))?;
     opened.file.sync_data().await.map_err(|source| opened.fail("sync", 0, source))
 }
 
 /// Runs `begin` on each piece of the range, several at a time, and `visit` on the results, in order, until that says
 /// false. Waits for everything it has begun, also after an error.
-async fn pieces<T, F>(
+async fn for_each_piece<T, F>(
     range: Range<u64>,
     begin: impl Fn(Range<u64>) -> F,
     mut visit: impl FnMut(u64, T) -> bool,
@@ -183,18 +183,18 @@ where
     let mut in_flight = VecDeque::new();
     let mut next = range.start;
     let mut result = Ok(());
-    let mut goes_on = true;
+    let mut should_continue = true;
     loop {
-        while goes_on && next < range.end && in_flight.len() < DEPTH {
+        while should_continue && next < range.end && in_flight.len() < DEPTH {
             let piece = next..range.end.min(next.saturating_add(PIECE_BYTES));
             next = piece.end;
             in_flight.push_back((piece.start, tokio::task::spawn_local(begin(piece))));
         }
         let Some((offset, task)) = in_flight.pop_front() else { return result };
         match task.await {
-            Ok(Ok(value)) => goes_on = goes_on && visit(offset, value),
+            Ok(Ok(value)) => should_continue = should_continue && visit(offset, value),
             Ok(Err(error)) => {
-                goes_on = false;
+                should_continue = false;
                 result = result.and(Err(error));
             }
             // These tasks are never aborted, so the task panicked.
@@ -205,12 +205,12 @@ where
 
 /// An async handle that shares the store's open file description, and so its lock and flags.
 #[derive(Clone)]
-struct Opened {
+struct AsyncStore {
     file: Rc<File>,
     path: Rc<str>,
 }
 
-impl Opened {
+impl AsyncStore {
     fn new(file: &BlockFile, range: &Range<u64>) -> Result<Self, BulkError> {
         let path = file.path().display().to_string();
         let alignment = file.offset_alignment();

@@ -25,14 +25,14 @@ impl Cgroup {
     /// `None` if no v2 hierarchy is mounted.
     #[must_use]
     pub fn of(owner: &Path, name: &str) -> Option<Self> {
-        Some(Self(own_folder()?.join(prefix(owner) + &name.replace('/', "_"))))
+        Some(Self(own_directory()?.join(prefix(owner) + &name.replace('/', "_"))))
     }
 
     /// Kills all processes in the cgroups of an owner that has exited, and removes the cgroups. Waits at most a second
     /// for each.
     #[expect(clippy::disallowed_methods, reason = "others' children cannot be waited for")]
     pub fn clear_all_of(owner: &Path) {
-        let entries = own_folder().and_then(|folder| fs::read_dir(folder).ok()).into_iter().flatten().flatten();
+        let entries = own_directory().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten();
         let prefix = prefix(owner);
         for entry in entries.filter(|entry| entry.file_name().as_bytes().starts_with(prefix.as_bytes())) {
             let group = Self(entry.path());
@@ -71,10 +71,10 @@ impl Cgroup {
     }
 }
 
-fn own_folder() -> Option<PathBuf> {
+fn own_directory() -> Option<PathBuf> {
     let lines = fs::read_to_string("/proc/self/cgroup").ok()?;
     let own = lines.lines().find_map(|line| line.strip_prefix("0::/"))?;
-    ROOTS.iter().map(|root| Path::new(root).join(own)).find(|folder| folder.join("cgroup.controllers").exists())
+    ROOTS.iter().map(|root| Path::new(root).join(own)).find(|dir| dir.join("cgroup.controllers").exists())
 }
 
 fn prefix(owner: &Path) -> String {

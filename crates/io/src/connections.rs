@@ -19,7 +19,7 @@ const ACK: u16 = 4;
 const DUMP: u16 = 0x300;
 
 /// The mask of TCP states in which a connection may still carry data. Excludes listening and closed sockets.
-const LIVING: u32 = 1 << 1 | 1 << 2 | 1 << 3 | 1 << 4 | 1 << 5 | 1 << 8 | 1 << 9 | 1 << 11;
+const LIVE_STATES: u32 = 1 << 1 | 1 << 2 | 1 << 3 | 1 << 4 | 1 << 5 | 1 << 8 | 1 << 9 | 1 << 11;
 
 /// Bytes of a message's header.
 const HEADER: usize = 16;
@@ -28,14 +28,14 @@ const IDENTITY: usize = 48;
 
 /// A socket, as the kernel names it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct Connection {
+struct SocketId {
     family: u8,
     identity: [u8; IDENTITY],
 }
 
-impl Connection {
+impl SocketId {
     /// The address of this host's end.
-    fn own(&self) -> IpAddr {
+    fn local_address(&self) -> IpAddr {
         let mut bytes = [0; 16];
         bytes.copy_from_slice(&self.identity[4..20]);
         if i32::from(self.family) == libc::AF_INET {
@@ -58,12 +58,12 @@ pub fn reset(address: IpAddr) -> io::Result<usize> {
     let mut count = 0;
     for family in [libc::AF_INET, libc::AF_INET6] {
         let family = u8::try_from(family).expect("families are small numbers");
-        let blank = Connection { family, identity: [0; IDENTITY] };
-        for found in ask(&socket, BY_FAMILY, DUMP, &blank)? {
-            if found.own() != address {
+        let blank = SocketId { family, identity: [0; IDENTITY] };
+        for found in send_request(&socket, BY_FAMILY, DUMP, &blank)? {
+            if found.local_address() != address {
                 continue;
             }
-            match ask(&socket, DESTROY, ACK, &found) {
+            match send_request(&socket, DESTROY, ACK, &found) {
                 Ok(_) => count += 1,
                 // It has ended by itself meanwhile.
                 Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
@@ -74,8 +74,8 @@ pub fn reset(address: IpAddr) -> io::Result<usize> {
     Ok(count)
 }
 
-fn ask(socket: &Socket, kind: u16, flags: u16, about: &Connection) -> io::Result<Vec<Connection>> {
-    socket.send(&question(kind, flags, about), 0)?;
+fn send_request(socket: &Socket, kind: u16, flags: u16, socket_id: &SocketId) -> io::Result<Vec<SocketId>> {
+    socket.send(&encode_request(kind, flags, socket_id), 0)?;
     let mut found = Vec::new();
     loop {
         let (packet, _) = socket.recv_from_full()?;
@@ -85,36 +85,36 @@ fn ask(socket: &Socket, kind: u16, flags: u16, about: &Connection) -> io::Result
     }
 }
 
-fn question(kind: u16, flags: u16, about: &Connection) -> Vec<u8> {
+fn encode_request(kind: u16, flags: u16, socket_id: &SocketId) -> Vec<u8> {
     let mut bytes = vec![0; 4];
     bytes.extend(kind.to_ne_bytes());
     bytes.extend((REQUEST | flags).to_ne_bytes());
     bytes.extend([0; 8]);
-    bytes.extend([about.family, libc::IPPROTO_TCP as u8, 0, 0]);
-    bytes.extend(LIVING.to_ne_bytes());
-    bytes.extend(about.identity);
+    bytes.extend([socket_id.family, libc::IPPROTO_TCP as u8, 0, 0]);
+    bytes.extend(LIVE_STATES.to_ne_bytes());
+    bytes.extend(socket_id.identity);
     let length = u32::try_from(bytes.len()).expect("it is a short message");
     bytes[..4].copy_from_slice(&length.to_ne_bytes());
     bytes
 }
 
 /// Appends the sockets in a netlink packet to `found`. Returns whether the reply is complete.
-fn read(packet: &[u8], found: &mut Vec<Connection>) -> io::Result<bool> {
-    let broken = || io::Error::new(io::ErrorKind::InvalidData, "the kernel's socket list is truncated");
+fn read(packet: &[u8], found: &mut Vec<SocketId>) -> io::Result<bool> {
+    let malformed = || io::Error::new(io::ErrorKind::InvalidData, "the kernel's socket list is truncated");
     let mut rest = packet;
     while !rest.is_empty() {
-        let header = rest.first_chunk::<HEADER>().ok_or_else(broken)?;
+        let header = rest.first_chunk::<HEADER>().ok_or_else(malformed)?;
         let length = u32::from_ne_bytes([header[0], header[1], header[2], header[3]]) as usize;
-        let body = rest.get(HEADER..length).ok_or_else(broken)?;
+        let body = rest.get(HEADER..length).ok_or_else(malformed)?;
         match u16::from_ne_bytes([header[4], header[5]]) {
             DONE => return Ok(true),
             ERROR => {
-                let code = i32::from_ne_bytes(*body.first_chunk().ok_or_else(broken)?);
+                let code = i32::from_ne_bytes(*body.first_chunk().ok_or_else(malformed)?);
                 return if code == 0 { Ok(true) } else { Err(io::Error::from_raw_os_error(-code)) };
             }
             BY_FAMILY => {
-                let identity = body.get(4..).and_then(|rest| rest.first_chunk()).ok_or_else(broken)?;
-                found.push(Connection { family: body[0], identity: *identity });
+                let identity = body.get(4..).and_then(|rest| rest.first_chunk()).ok_or_else(malformed)?;
+                found.push(SocketId { family: body[0], identity: *identity });
             }
             _ => {}
         }
@@ -129,20 +129,20 @@ mod tests {
     use std::net::{TcpListener, TcpStream};
 
     /// No other test uses this address.
-    const OWN: &str = "127.83.0.7";
+    const LOCAL_ADDRESS: &str = "127.83.0.7";
 
     #[test]
     fn connections_of_an_address_are_reset_and_others_stay() {
         // The connections of a dual-stack wildcard listener are listed under IPv6.
-        for listening in [OWN, "[::]"] {
+        for listening in [LOCAL_ADDRESS, "[::]"] {
             let listener = TcpListener::bind(format!("{listening}:0")).unwrap();
             let port = listener.local_addr().unwrap().port();
             let pair = |address: &str| {
                 let ours = TcpStream::connect((address, port)).unwrap();
                 (ours, listener.accept().unwrap().0)
             };
-            let (mut lost, _theirs) = pair(OWN);
-            match reset(OWN.parse().unwrap()) {
+            let (mut lost, _theirs) = pair(LOCAL_ADDRESS);
+            match reset(LOCAL_ADDRESS.parse().unwrap()) {
                 Ok(count) => assert!(count > 0),
                 Err(error) => return assert_eq!(error.raw_os_error(), Some(libc::EPERM), "{error}"),
             }
@@ -151,7 +151,7 @@ mod tests {
                 [io::ErrorKind::ConnectionReset, io::ErrorKind::ConnectionAborted].contains(&error.kind()),
                 "{error}"
             );
-            let (mut next, mut theirs) = pair(OWN);
+            let (mut next, mut theirs) = pair(LOCAL_ADDRESS);
             assert_eq!(reset("127.83.0.8".parse().unwrap()).unwrap(), 0);
             io::Write::write_all(&mut theirs, &[1]).unwrap();
             io::Read::read_exact(&mut next, &mut [0]).expect("who listens still does, and others are left alone");
@@ -160,11 +160,11 @@ mod tests {
 
     #[test]
     fn an_answer_that_is_cut_short_is_refused() {
-        let about = Connection { family: 2, identity: [1; IDENTITY] };
-        let answer = question(BY_FAMILY, 0, &about);
-        for length in 1..answer.len() {
-            assert!(read(&answer[..length], &mut Vec::new()).is_err(), "{length}");
+        let socket_id = SocketId { family: 2, identity: [1; IDENTITY] };
+        let reply = encode_request(BY_FAMILY, 0, &socket_id);
+        for length in 1..reply.len() {
+            assert!(read(&reply[..length], &mut Vec::new()).is_err(), "{length}");
         }
-        assert!(!read(&answer, &mut Vec::new()).unwrap());
+        assert!(!read(&reply, &mut Vec::new()).unwrap());
     }
 }

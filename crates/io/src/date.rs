@@ -17,7 +17,7 @@ pub fn date(seconds: u64) -> String {
 
 /// The local time zone's offset from UTC, in seconds, at the given Unix time.
 #[must_use]
-pub fn seconds_ahead(seconds: u64) -> i32 {
+pub fn utc_offset_seconds(seconds: u64) -> i32 {
     let then = libc::time_t::try_from(seconds).unwrap_or(0);
     let mut local = std::mem::MaybeUninit::<libc::tm>::zeroed();
     // SAFETY: both pointers are to values of ours that live until the call has returned, and it keeps neither; a `tm` may be all
@@ -29,6 +29,9 @@ pub fn seconds_ahead(seconds: u64) -> i32 {
     i32::try_from(local.tm_gmtoff).unwrap_or(0)
 }
 
+#[doc(hidden)]
+pub use self::utc_offset_seconds as seconds_ahead;
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -38,7 +41,7 @@ mod tests {
         let program = std::process::Command::new("date").args(["-d", "@1797970530", "+%z"]).output().unwrap();
         let text = String::from_utf8(program.stdout).unwrap();
         let number: i32 = text.trim().parse().unwrap();
-        assert_eq!(seconds_ahead(1_797_970_530), number / 100 * 3600 + number % 100 * 60);
+        assert_eq!(utc_offset_seconds(1_797_970_530), number / 100 * 3600 + number % 100 * 60);
     }
 
     #[test]

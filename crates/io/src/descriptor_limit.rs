@@ -11,7 +11,7 @@ use std::sync::OnceLock;
 use nix::sys::resource::{Resource, getrlimit, setrlimit};
 
 /// The soft limit at process start, if `raise` has changed it.
-static FORMER: OnceLock<u64> = OnceLock::new();
+static ORIGINAL: OnceLock<u64> = OnceLock::new();
 
 /// Raises the soft `RLIMIT_NOFILE` to the hard limit. Child programs get the original limit.
 ///
@@ -21,14 +21,14 @@ pub fn raise() -> io::Result<()> {
     let (soft, hard) = getrlimit(Resource::RLIMIT_NOFILE)?;
     if soft < hard {
         setrlimit(Resource::RLIMIT_NOFILE, hard, hard)?;
-        let _ = FORMER.set(soft);
+        let _ = ORIGINAL.set(soft);
     }
     Ok(())
 }
 
 /// The original limit to restore in child programs, if it was raised.
-pub(crate) fn former() -> Option<u64> {
-    FORMER.get().copied()
+pub(crate) fn original() -> Option<u64> {
+    ORIGINAL.get().copied()
 }
 
 /// A lower bound on the percentage of the descriptor limit that was in use when `new` was opened.

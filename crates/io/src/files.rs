@@ -41,15 +41,15 @@ fn read_all(from: impl Read) -> io::Result<Vec<u8>> {
 /// # Errors
 /// A file system error.
 pub fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
     let mut name = path.file_name().unwrap_or_default().to_owned();
     name.push(".new");
-    let new = folder.join(name);
+    let new = dir.join(name);
     let mut file = fs::File::create(&new)?;
     file.write_all(bytes)?;
     file.sync_all()?;
     fs::rename(&new, path)?;
-    fs::File::open(folder)?.sync_all()
+    fs::File::open(dir)?.sync_all()
 }
 
 /// Like [`replace`], for secrets: the new file has mode 0600 from its creation, whatever the old mode was.
@@ -60,12 +60,12 @@ pub fn replace_privately(path: &Path, bytes: &[u8]) -> io::Result<()> {
     if fs::symlink_metadata(path).is_ok_and(|found| !found.is_file()) {
         return Err(io::Error::other("it is not a regular file"));
     }
-    let folder = path.parent().filter(|folder| !folder.as_os_str().is_empty()).unwrap_or(Path::new("."));
-    let new = folder.join(format!(".shimai-{:016x}", super::random::random_u64()?));
+    let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+    let new = dir.join(format!(".shimai-{:016x}", super::random::random_u64()?));
     let mut file = fs::File::options().write(true).create_new(true).mode(0o600).open(&new)?;
     let written = file.write_all(bytes).and_then(|()| file.sync_all()).and_then(|()| fs::rename(&new, path));
     written.inspect_err(|_| drop(fs::remove_file(&new)))?;
-    fs::File::open(folder)?.sync_all()
+    fs::File::open(dir)?.sync_all()
 }
 
 /// The bytes available to unprivileged users on the file system that holds `path`.
@@ -92,28 +92,28 @@ pub fn glob(pattern: &str) -> Vec<String> {
     };
     let mut found = vec![start.to_owned()];
     for part in rest.split('/').filter(|part| !part.is_empty()) {
-        found = found.iter().flat_map(|folder| below(folder, part)).collect();
+        found = found.iter().flat_map(|dir| matching_entries(dir, part)).collect();
     }
     found.retain(|path| !path.is_empty() && Path::new(path).exists());
     found.sort();
     found
 }
 
-/// The paths in the directory `folder` that match the pattern component `part`.
-fn below(folder: &str, part: &str) -> Vec<String> {
-    let join = |name: &str| match folder {
+/// The paths in the directory `dir` that match the pattern component `part`.
+fn matching_entries(dir: &str, part: &str) -> Vec<String> {
+    let join = |name: &str| match dir {
         "" => name.to_owned(),
-        folder if folder.ends_with('/') => format!("{folder}{name}"),
-        folder => format!("{folder}/{name}"),
+        dir if dir.ends_with('/') => format!("{dir}{name}"),
+        dir => format!("{dir}/{name}"),
     };
     if !part.contains(['*', '?', '[']) {
         return vec![join(part)];
     }
-    let Ok(entries) = fs::read_dir(if folder.is_empty() { "." } else { folder }) else { return Vec::new() };
+    let Ok(entries) = fs::read_dir(if dir.is_empty() { "." } else { dir }) else { return Vec::new() };
     let names = entries.filter_map(|entry| entry.ok()?.file_name().into_string().ok());
     // As in a shell, wildcards do not match a leading dot.
-    let is_meant = |name: &String| (part.starts_with('.') || !name.starts_with('.')) && wildcard::matches(part, name);
-    names.filter(is_meant).map(|name| join(&name)).collect()
+    let matches = |name: &String| (part.starts_with('.') || !name.starts_with('.')) && wildcard::matches(part, name);
+    names.filter(matches).map(|name| join(&name)).collect()
 }
 
 #[cfg(test)]
@@ -122,11 +122,11 @@ mod tests {
 
     #[test]
     fn a_pattern_finds_what_a_shell_would_find() {
-        let folder = tempfile::tempdir().unwrap();
-        let root = folder.path().to_str().unwrap();
-        fs::create_dir(folder.path().join("conf.d")).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let root = dir.path().to_str().unwrap();
+        fs::create_dir(dir.path().join("conf.d")).unwrap();
         for name in ["b.res", "a.res", ".hidden.res", "a.cfg"] {
-            fs::write(folder.path().join("conf.d").join(name), name).unwrap();
+            fs::write(dir.path().join("conf.d").join(name), name).unwrap();
         }
         let found = |pattern: &str| -> Vec<String> {
             glob(&format!("{root}/{pattern}")).iter().map(|path| path[root.len() + 1..].to_owned()).collect()

@@ -6,7 +6,7 @@ use std::os::fd::{AsFd, AsRawFd};
 
 use nix::sys::stat::{fstat, major, minor};
 
-use super::block_file::Holder;
+use super::block_file::LockHolder;
 use super::buffer::{ALIGNMENT, BufferPool};
 use super::descriptor::{Alignment, Descriptor, DescriptorKind, checked};
 
@@ -47,9 +47,9 @@ pub(crate) fn measure(descriptor: &Descriptor, is_direct: bool, read_only: bool)
         // Deallocating so that the range reads as zeroes needs the write-zeroes command. After a plain discard, the
         // contents are undefined.
         DescriptorKind::BlockDevice => {
-            attribute(queue.as_deref(), "write_zeroes_max_bytes").is_some_and(|most| most > 0)
+            attribute(queue.as_deref(), "write_zeroes_max_bytes").is_some_and(|max_bytes| max_bytes > 0)
         }
-        _ => !read_only && punches_holes(descriptor, size),
+        _ => !read_only && can_punch_holes(descriptor, size),
     };
     let is_rotational = attribute(queue.as_deref(), "rotational").map(|value| value != 0);
     Ok(Geometry { size, logical_block, alignment, space_unit, is_rotational, supports_discard })
@@ -103,7 +103,7 @@ fn fallback_alignment(descriptor: &Descriptor, logical_block: u32) -> Alignment 
     let page = u32::try_from(ALIGNMENT).expect("a page is small");
     let unit = match descriptor.kind() {
         DescriptorKind::BlockDevice => logical_block,
-        _ if reads_directly(descriptor, SECTOR as usize) => SECTOR,
+        _ if can_read_direct(descriptor, SECTOR as usize) => SECTOR,
         _ => page,
     };
     Alignment { memory: unit, offset: unit }
@@ -111,17 +111,17 @@ fn fallback_alignment(descriptor: &Descriptor, logical_block: u32) -> Alignment 
 
 /// Whether a file opened with O_DIRECT accepts aligned transfers. Some file systems accept the flag but fail the
 /// transfers.
-pub(crate) fn takes_direct(file: &fs::File) -> bool {
-    reads_directly(file, ALIGNMENT)
+pub(crate) fn supports_direct(file: &fs::File) -> bool {
+    can_read_direct(file, ALIGNMENT)
 }
 
-fn reads_directly(file: impl AsFd, len: usize) -> bool {
+fn can_read_direct(file: impl AsFd, len: usize) -> bool {
     let mut buffer = BufferPool::with_limit(0).take(len);
     !matches!(nix::sys::uio::pread(file, &mut buffer, 0), Err(nix::errno::Errno::EINVAL))
 }
 
 /// Tests for hole punching by punching past the end of the file, which changes nothing.
-fn punches_holes(descriptor: &Descriptor, size: u64) -> bool {
+fn can_punch_holes(descriptor: &Descriptor, size: u64) -> bool {
     let Ok(offset) = libc::off_t::try_from(size.next_multiple_of(ALIGNMENT as u64)) else { return false };
     let mode = libc::FALLOC_FL_PUNCH_HOLE | libc::FALLOC_FL_KEEP_SIZE;
     // SAFETY: no pointers.
@@ -144,21 +144,21 @@ fn attribute(queue: Option<&str>, name: &str) -> Option<u64> {
 }
 
 /// Finds the holder of a `flock` on the file in `/proc/locks`.
-pub(crate) fn lock_holder(descriptor: &Descriptor) -> Option<Holder> {
+pub(crate) fn lock_holder(descriptor: &Descriptor) -> Option<LockHolder> {
     let status = fstat(descriptor).ok()?;
     let file = format!("{:02x}:{:02x}:{}", major(status.st_dev), minor(status.st_dev), status.st_ino);
     let table = fs::read_to_string("/proc/locks").ok()?;
-    let process = holder_in(&table, &file)?;
+    let process = parse_lock_holder(&table, &file)?;
     let name = fs::read_to_string(format!("/proc/{process}/comm")).ok().map(|name| name.trim().to_owned());
-    Some(Holder { process, name })
+    Some(LockHolder { process, name })
 }
 
 /// Extracts the process id from a line `1: FLOCK ADVISORY WRITE process major:minor:inode start end`. A waiter's line
 /// contains an arrow and does not match.
-fn holder_in(table: &str, file: &str) -> Option<i32> {
+fn parse_lock_holder(table: &str, file: &str) -> Option<i32> {
     table.lines().find_map(|line| {
-        let words: Vec<&str> = line.split_whitespace().collect();
-        match words.as_slice() {
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        match fields.as_slice() {
             [_, "FLOCK", _, _, process, locked, ..] if *locked == file => process.parse().ok().filter(|id| *id > 0),
             _ => None,
         }
@@ -175,8 +175,8 @@ mod tests {
                      2: FLOCK  ADVISORY  WRITE 4242 fe:00:77 0 EOF\n\
                      2: -> FLOCK  ADVISORY  WRITE 13 fe:00:78 0 EOF\n\
                      3: FLOCK  ADVISORY  WRITE -1 fe:00:79 0 EOF\nnonsense\n";
-        assert_eq!(holder_in(table, "fe:00:77"), Some(4242));
-        assert_eq!(holder_in(table, "fe:00:78"), None, "it only waits");
-        assert_eq!(holder_in(table, "fe:00:79"), None, "a process of another namespace has no number here");
+        assert_eq!(parse_lock_holder(table, "fe:00:77"), Some(4242));
+        assert_eq!(parse_lock_holder(table, "fe:00:78"), None, "it only waits");
+        assert_eq!(parse_lock_holder(table, "fe:00:79"), None, "a process of another namespace has no number here");
     }
 }

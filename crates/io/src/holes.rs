@@ -50,8 +50,8 @@ mod tests {
         file.set_len(6 * UNIT).unwrap();
         file.write_all_at(&vec![1; UNIT as usize], 2 * UNIT).unwrap();
         let file = Descriptor::from(file);
-        let holes = |start: u64, end: u64, most| {
-            let found = find(&file, start * UNIT..end * UNIT, most).unwrap();
+        let holes = |start: u64, end: u64, holes_limit| {
+            let found = find(&file, start * UNIT..end * UNIT, holes_limit).unwrap();
             found.iter().map(|hole| (hole.start / UNIT, hole.end / UNIT)).collect::<Vec<_>>()
         };
         assert_eq!(holes(0, 9, 9), [(0, 2), (3, 6)]);

@@ -22,11 +22,11 @@ pub(crate) fn other_user(path: &Path, is_shared: bool) -> Option<String> {
     let status = fs::metadata(&path).ok()?;
     if !status.is_file() {
         let own = Loop::at(&device_directory(&status)?)?;
-        return loop_on(&own.file, backing_inode(&own.name), &own.bytes, Some(&own.name));
+        return loop_device_user(&own.file, backing_inode(&own.name), &own.bytes, Some(&own.name));
     }
-    loop_on(&path, Some(status.ino()), &(0..u64::MAX), None).or_else(|| swap_on(&path)).or_else(|| {
+    loop_device_user(&path, Some(status.ino()), &(0..u64::MAX), None).or_else(|| swap_user(&path)).or_else(|| {
         let file = File::open(&path).ok().filter(|_| !is_shared)?;
-        (has_writer(&file) || has_locked_range(&file)).then(|| program_with(&path))
+        (has_writer(&file) || has_locked_range(&file)).then(|| process_using(&path))
     })
 }
 
@@ -59,7 +59,7 @@ fn backing_inode(name: &str) -> Option<u64> {
     Some(info[1])
 }
 
-fn loop_on(file: &Path, inode: Option<u64>, bytes: &Range<u64>, except: Option<&str>) -> Option<String> {
+fn loop_device_user(file: &Path, inode: Option<u64>, bytes: &Range<u64>, except: Option<&str>) -> Option<String> {
     let mut loops = fs::read_dir("/sys/block").ok()?.flatten().filter_map(|entry| Loop::at(&entry.path()));
     let overlaps = |other: &Loop| other.bytes.start < bytes.end && bytes.start < other.bytes.end;
     // sysfs lists the loop devices of all containers, and the same path can name another file in each of them.
@@ -83,7 +83,7 @@ fn parent_device(path: &Path) -> Option<u64> {
     fs::metadata(path.parent()?).ok().map(|status| status.dev())
 }
 
-fn swap_on(path: &Path) -> Option<String> {
+fn swap_user(path: &Path) -> Option<String> {
     let table = fs::read_to_string("/proc/swaps").ok()?;
     let mut areas = table.lines().filter_map(|line| line.split_whitespace().next());
     areas.any(|area| Path::new(&area.replace("\\040", " ")) == path).then(|| "a swap area (run swapoff)".to_owned())
@@ -116,14 +116,14 @@ fn has_locked_range(file: &File) -> bool {
 }
 
 /// Names another process that has the file open, if one is visible.
-fn program_with(path: &Path) -> String {
-    let has_it = |process: &u32| {
+fn process_using(path: &Path) -> String {
+    let has_file_open = |process: &u32| {
         let descriptors = fs::read_dir(format!("/proc/{process}/fd")).into_iter().flatten().flatten();
         *process != std::process::id()
             && descriptors.filter_map(|entry| fs::read_link(entry.path()).ok()).any(|target| target == path)
     };
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
-    match entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).find(has_it) {
+    match entries.filter_map(|entry| entry.file_name().to_str()?.parse::<u32>().ok()).find(has_file_open) {
         Some(process) => {
             let name = attribute(Path::new(&format!("/proc/{process}")), "comm").unwrap_or_default();
             format!("process {process} ({name})")

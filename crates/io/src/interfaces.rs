@@ -13,8 +13,8 @@ use nix::net::if_::if_nametoindex;
 pub fn addresses() -> io::Result<Vec<IpAddr>> {
     let found = getifaddrs()?.filter_map(|interface| {
         let address = interface.address?;
-        let four = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
-        four.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
+        let ipv4 = address.as_sockaddr_in().map(|address| IpAddr::V4(address.ip()));
+        ipv4.or_else(|| address.as_sockaddr_in6().map(|address| IpAddr::V6(address.ip())))
     });
     Ok(found.collect())
 }

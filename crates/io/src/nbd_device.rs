@@ -36,7 +36,7 @@ const HEADER_BYTES: usize = 4;
 
 /// An NBD connection that has finished negotiation and uses simple replies.
 #[derive(Debug)]
-pub struct Opened {
+pub struct NbdConnection {
     /// The socket, on which no request has been sent yet.
     pub socket: OwnedFd,
     /// Size of the export.
@@ -44,6 +44,9 @@ pub struct Opened {
     /// The export's transmission flags.
     pub flags: u16,
 }
+
+#[doc(hidden)]
+pub use self::NbdConnection as Opened;
 
 /// The desired configuration of `/dev/nbdN`.
 #[derive(Debug)]
@@ -72,9 +75,10 @@ impl NbdDevice {
     /// # Errors
     /// `NotFound`: the driver is missing. `ResourceBusy`: the device is already configured. `PermissionDenied`:
     /// `CAP_SYS_ADMIN` is needed.
-    pub fn connect(&self, opened: &Opened) -> io::Result<()> {
-        let facts = [(SIZE_BYTES, opened.bytes), (BLOCK_SIZE_BYTES, SECTOR_BYTES), (SERVER_FLAGS, opened.flags.into())];
-        self.tell(CONNECT, opened, &facts)
+    pub fn connect(&self, opened: &NbdConnection) -> io::Result<()> {
+        let settings =
+            [(SIZE_BYTES, opened.bytes), (BLOCK_SIZE_BYTES, SECTOR_BYTES), (SERVER_FLAGS, opened.flags.into())];
+        self.send_command(CONNECT, opened, &settings)
     }
 
     /// Offers the driver a replacement connection. The driver takes it only if it knows that its own is dead, and does
@@ -82,11 +86,11 @@ impl NbdDevice {
     ///
     /// # Errors
     /// The device is not configured, or has another backend identifier.
-    pub fn offer(&self, opened: &Opened) -> io::Result<()> {
-        self.tell(RECONFIGURE, opened, &[])
+    pub fn offer(&self, opened: &NbdConnection) -> io::Result<()> {
+        self.send_command(RECONFIGURE, opened, &[])
     }
 
-    fn tell(&self, command: u8, opened: &Opened, facts: &[(u16, u64)]) -> io::Result<()> {
+    fn send_command(&self, command: u8, opened: &NbdConnection, settings: &[(u16, u64)]) -> io::Result<()> {
         let socket = attribute(SOCK_FD, &opened.socket.as_raw_fd().to_ne_bytes());
         let mut attributes = [
             attribute(INDEX, &self.index.to_ne_bytes()),
@@ -95,10 +99,11 @@ impl NbdDevice {
         ]
         .concat();
         let times = [(TIMEOUT, self.io_timeout.as_secs()), (DEAD_CONN_TIMEOUT, self.reconnect_delay.as_secs())];
-        attributes.extend(times.iter().chain(facts).flat_map(|(kind, value)| attribute(*kind, &value.to_ne_bytes())));
-        let mut netlink = Netlink::of(NETLINK_GENERIC)?;
+        attributes
+            .extend(times.iter().chain(settings).flat_map(|(kind, value)| attribute(*kind, &value.to_ne_bytes())));
+        let mut netlink = Netlink::open_protocol(NETLINK_GENERIC)?;
         let family = family(&mut netlink)?;
-        netlink.ask(Message { family, command, attributes }, NLM_F_ACK).map(drop)
+        netlink.request(Message { family, command, attributes }, NLM_F_ACK).map(drop)
     }
 }
 
@@ -108,9 +113,9 @@ impl NbdDevice {
 /// The device was not set up over netlink, or was set up with a backend identifier.
 pub fn set_size(index: u32, bytes: u64) -> io::Result<()> {
     let attributes = [attribute(INDEX, &index.to_ne_bytes()), attribute(SIZE_BYTES, &bytes.to_ne_bytes())].concat();
-    let mut netlink = Netlink::of(NETLINK_GENERIC)?;
+    let mut netlink = Netlink::open_protocol(NETLINK_GENERIC)?;
     let family = family(&mut netlink)?;
-    netlink.ask(Message { family, command: RECONFIGURE, attributes }, NLM_F_ACK).map(drop)
+    netlink.request(Message { family, command: RECONFIGURE, attributes }, NLM_F_ACK).map(drop)
 }
 
 /// Marks the calling thread as an I/O flusher, so that its allocations do not wait for writeback, which may depend on
@@ -122,11 +127,12 @@ pub fn become_io_flusher() {
 /// Looks up the driver's generic netlink family id. The lookup loads the module.
 fn family(netlink: &mut Netlink) -> io::Result<u16> {
     let attributes = attribute(libc::CTRL_ATTR_FAMILY_NAME as u16, c"nbd".to_bytes_with_nul());
-    let question = Message { family: libc::GENL_ID_CTRL as u16, command: libc::CTRL_CMD_GETFAMILY as u8, attributes };
-    let answers = netlink.ask(question, NLM_F_ACK)?;
-    let mut told = answers.iter().flat_map(|answer| NlasIterator::new(&answer.attributes)).flatten();
-    let number =
-        told.find(|it| it.kind() == libc::CTRL_ATTR_FAMILY_ID as u16).and_then(|it| it.value().try_into().ok());
+    let request = Message { family: libc::GENL_ID_CTRL as u16, command: libc::CTRL_CMD_GETFAMILY as u8, attributes };
+    let replies = netlink.request(request, NLM_F_ACK)?;
+    let mut reply_attributes = replies.iter().flat_map(|reply| NlasIterator::new(&reply.attributes)).flatten();
+    let number = reply_attributes
+        .find(|it| it.kind() == libc::CTRL_ATTR_FAMILY_ID as u16)
+        .and_then(|it| it.value().try_into().ok());
     number.map(u16::from_ne_bytes).ok_or_else(|| io::ErrorKind::InvalidData.into())
 }
 

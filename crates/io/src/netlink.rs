@@ -109,10 +109,10 @@ impl Netlink {
     /// # Errors
     /// The kernel refused.
     pub fn open() -> io::Result<Self> {
-        Self::of(NETLINK_ROUTE)
+        Self::open_protocol(NETLINK_ROUTE)
     }
 
-    pub(super) fn of(protocol: isize) -> io::Result<Self> {
+    pub(super) fn open_protocol(protocol: isize) -> io::Result<Self> {
         let mut socket = Socket::new(protocol)?;
         socket.bind_auto()?;
         socket.connect(&SocketAddr::new(0, 0))?;
@@ -125,8 +125,8 @@ impl Netlink {
     /// The kernel does not say.
     pub fn addresses(&mut self) -> io::Result<Vec<Address>> {
         let request = RouteNetlinkMessage::GetAddress(AddressMessage::default());
-        let answers = self.ask(request, NLM_F_DUMP)?;
-        let addresses = answers.into_iter().filter_map(|answer| match answer {
+        let replies = self.request(request, NLM_F_DUMP)?;
+        let addresses = replies.into_iter().filter_map(|reply| match reply {
             RouteNetlinkMessage::NewAddress(message) => read(&message),
             _ => None,
         });
@@ -139,7 +139,7 @@ impl Netlink {
     /// The address exists, the interface does not, or permission is denied.
     pub fn put(&mut self, address: &Address, is_new: bool) -> io::Result<()> {
         let how = if is_new { NLM_F_CREATE | NLM_F_EXCL } else { NLM_F_CREATE | NLM_F_REPLACE };
-        self.ask(RouteNetlinkMessage::NewAddress(write(address)), NLM_F_ACK | how).map(drop)
+        self.request(RouteNetlinkMessage::NewAddress(write(address)), NLM_F_ACK | how).map(drop)
     }
 
     /// Removes an address. A missing address or interface is not an error.
@@ -147,13 +147,13 @@ impl Netlink {
     /// # Errors
     /// The kernel refused.
     pub fn remove(&mut self, address: &Address) -> io::Result<()> {
-        match self.ask(RouteNetlinkMessage::DelAddress(write(address)), NLM_F_ACK) {
+        match self.request(RouteNetlinkMessage::DelAddress(write(address)), NLM_F_ACK) {
             Err(error) if [Some(libc::EADDRNOTAVAIL), Some(libc::ENODEV)].contains(&error.raw_os_error()) => Ok(()),
             result => result.map(drop),
         }
     }
 
-    pub(super) fn ask<M: NetlinkSerializable + NetlinkDeserializable>(
+    pub(super) fn request<M: NetlinkSerializable + NetlinkDeserializable>(
         &mut self,
         request: M,
         flags: u16,
@@ -166,21 +166,21 @@ impl Netlink {
         let mut bytes = vec![0; message.buffer_len()];
         message.serialize(&mut bytes);
         self.socket.send(&bytes, 0)?;
-        let mut answers = Vec::new();
+        let mut replies = Vec::new();
         loop {
             let (packet, _) = self.socket.recv_from_full()?;
-            if self.read(&packet, &mut answers)? {
-                return Ok(answers);
+            if self.read(&packet, &mut replies)? {
+                return Ok(replies);
             }
         }
     }
 
-    /// Appends the replies in a packet to `answers`. Returns whether the last reply was among them.
-    fn read<M: NetlinkDeserializable>(&self, packet: &[u8], answers: &mut Vec<M>) -> io::Result<bool> {
-        let broken = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
+    /// Appends the replies in a packet to `replies`. Returns whether the last reply was among them.
+    fn read<M: NetlinkDeserializable>(&self, packet: &[u8], replies: &mut Vec<M>) -> io::Result<bool> {
+        let malformed = |why: String| io::Error::new(io::ErrorKind::InvalidData, why);
         let mut rest = packet;
         while !rest.is_empty() {
-            let message = NetlinkMessage::<M>::deserialize(rest).map_err(|error| broken(error.to_string()))?;
+            let message = NetlinkMessage::<M>::deserialize(rest).map_err(|error| malformed(error.to_string()))?;
             let length = usize::try_from(message.header.length).unwrap_or(usize::MAX).next_multiple_of(4);
             rest = rest.get(length..).unwrap_or_default();
             // Skip leftover replies to an earlier request that failed midway.
@@ -191,7 +191,7 @@ impl Netlink {
                 NetlinkPayload::Done(_) => return Ok(true),
                 NetlinkPayload::Error(error) if error.code.is_none() => return Ok(true),
                 NetlinkPayload::Error(error) => return Err(error.to_io()),
-                NetlinkPayload::InnerMessage(answer) => answers.push(answer),
+                NetlinkPayload::InnerMessage(reply) => replies.push(reply),
                 _ => {}
             }
         }
@@ -287,8 +287,8 @@ fn write(address: &Address) -> AddressMessage {
 
 fn scope(address: IpAddr) -> AddressScope {
     match address {
-        IpAddr::V4(four) if four.is_loopback() => AddressScope::Host,
-        IpAddr::V6(six) if six.is_unicast_link_local() => AddressScope::Link,
+        IpAddr::V4(ipv4) if ipv4.is_loopback() => AddressScope::Host,
+        IpAddr::V6(ipv6) if ipv6.is_unicast_link_local() => AddressScope::Link,
         _ => AddressScope::Universe,
     }
 }

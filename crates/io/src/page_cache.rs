@@ -41,7 +41,7 @@ struct ControlBlock {
 /// `struct io_event`.
 #[repr(C)]
 #[derive(Clone, Copy, Default)]
-struct Ended {
+struct IoEvent {
     data: u64,
     block: u64,
     result: i64,
@@ -71,7 +71,7 @@ pub struct Transfer {
 }
 
 impl Transfer {
-    fn copy_alone(&mut self) {
+    fn copy_unbatched(&mut self) {
         let (file, offset) = (&self.file, self.offset.cast_signed());
         self.is_done = match &mut self.direction {
             Direction::Read(buffer) => pread(file, buffer, offset) == Ok(buffer.len()),
@@ -106,7 +106,7 @@ impl Copier {
             {
                 tried = context.copy(batch);
             }
-            batch[tried..].iter_mut().for_each(Transfer::copy_alone);
+            batch[tried..].iter_mut().for_each(Transfer::copy_unbatched);
         }
     }
 }
@@ -126,9 +126,9 @@ impl Context {
         let mut blocks: Vec<_> = batch.iter_mut().zip(0..).map(|(transfer, index)| transfer.block(index)).collect();
         let pointers: Vec<_> = blocks.iter_mut().map(std::ptr::from_mut).collect();
         // SAFETY: the blocks name memory of the transfers, which stay borrowed until all that were taken have ended, below.
-        let taken = unsafe { libc::syscall(libc::SYS_io_submit, self.0, pointers.len(), pointers.as_ptr()) };
-        let mut ended = vec![Ended::default(); usize::try_from(taken).unwrap_or(0)];
-        let mut rest = &mut ended[..];
+        let submitted = unsafe { libc::syscall(libc::SYS_io_submit, self.0, pointers.len(), pointers.as_ptr()) };
+        let mut events = vec![IoEvent::default(); usize::try_from(submitted).unwrap_or(0)];
+        let mut rest = &mut events[..];
         while !rest.is_empty() {
             let (wanted, no_limit) = (rest.len(), std::ptr::null::<libc::timespec>());
             // SAFETY: there is room for as many as are asked for.
@@ -139,10 +139,10 @@ impl Context {
                 Err(_) => assert_eq!(Errno::last(), Errno::EINTR, "context and room are ours"),
             }
         }
-        for Ended { data, result, .. } in &ended {
+        for IoEvent { data, result, .. } in &events {
             batch[*data as usize].is_done = u64::try_from(*result) == Ok(blocks[*data as usize].bytes);
         }
-        ended.len()
+        events.len()
     }
 }
 

@@ -31,11 +31,11 @@ use shimai_model::time::Instant;
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
 /// How long output is waited for after the program has ended, whatever still arrives.
-const OUTPUT_PATIENCE: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 200 });
+const OUTPUT_TIMEOUT: Duration = Duration::from_millis(if cfg!(test) { 3000 } else { 200 });
 
 /// How long to wait for a killed program to exit. One that is blocked on an unresponsive device exits only when the
 /// device responds.
-const KILL_PATIENCE: Duration = Duration::from_secs(2);
+const KILL_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The upper limit of the growing interval at which a running program is polled.
 const POLL_INTERVAL_MAX: Duration = Duration::from_millis(20);
@@ -113,7 +113,7 @@ pub enum Exit {
 
 /// The exit status and captured output of a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Report {
+pub struct ProcessOutput {
     /// How it ended.
     pub exit: Exit,
     /// What it wrote to its standard output.
@@ -122,7 +122,10 @@ pub struct Report {
     pub errors: Vec<u8>,
 }
 
-impl Report {
+#[doc(hidden)]
+pub use self::ProcessOutput as Report;
+
+impl ProcessOutput {
     /// Whether the program exited with code 0.
     #[must_use]
     pub fn is_success(&self) -> bool {
@@ -157,19 +160,19 @@ pub enum ProcessError {
 /// Runs a program to its end or to its deadline.
 ///
 /// # Errors
-/// It could not be started. A program that fails is no error but a [`Report`].
-pub fn run(command: &Command) -> Result<Report, ProcessError> {
+/// It could not be started. A program that fails is no error but a [`ProcessOutput`].
+pub fn run(command: &Command) -> Result<ProcessOutput, ProcessError> {
     let (mut prepared, program) = prepare(command)?;
     let deadline = super::clock::now() + command.deadline;
-    let begun = connect(&mut prepared, &command.input)
+    let started_at = connect(&mut prepared, &command.input)
         .and_then(|streams| Ok((without_io_flusher(|| prepared.spawn())?, streams)));
     // `prepared` holds the child's ends of the pipes. While they stay open here, the output never reaches EOF.
     drop(prepared);
-    let (child, [output, errors]) = match begun {
-        Ok(begun) => begun,
+    let (child, [output, errors]) = match started_at {
+        Ok(started_at) => started_at,
         Err(source) => return Err(ProcessError::Start { program, source }),
     };
-    let status = watch(child, deadline).map_err(|source| ProcessError::Watch { program, source })?;
+    let status = wait_or_kill(child, deadline).map_err(|source| ProcessError::Watch { program, source })?;
     let exit = match status {
         None => Exit::Deadline,
         Some(status) => match (status.code(), status.signal()) {
@@ -177,8 +180,8 @@ pub fn run(command: &Command) -> Result<Report, ProcessError> {
             (None, signal) => Exit::Signal(signal.unwrap_or(0)),
         },
     };
-    let deadline = super::clock::now() + OUTPUT_PATIENCE;
-    Ok(Report { exit, output: collect(&output, deadline), errors: collect(&errors, deadline) })
+    let deadline = super::clock::now() + OUTPUT_TIMEOUT;
+    Ok(ProcessOutput { exit, output: collect(&output, deadline), errors: collect(&errors, deadline) })
 }
 
 fn prepare(command: &Command) -> Result<(std::process::Command, String), ProcessError> {
@@ -187,8 +190,8 @@ fn prepare(command: &Command) -> Result<(std::process::Command, String), Process
         Program::Arguments(arguments) => arguments.clone(),
         Program::Shell(line) => shell(line),
     };
-    let arguments = limited(arguments, descriptor_limit::former());
-    let arguments = if is_protected_from_oom_killer() { unprotected(arguments) } else { arguments };
+    let arguments = with_descriptor_limit(arguments, descriptor_limit::original());
+    let arguments = if is_protected_from_oom_killer() { with_default_oom_score(arguments) } else { arguments };
     let (program, rest) = arguments.split_first().ok_or(ProcessError::Empty)?;
     let mut prepared = std::process::Command::new(program);
     prepared.args(rest).process_group(0);
@@ -204,7 +207,7 @@ fn prepare(command: &Command) -> Result<(std::process::Command, String), Process
 }
 
 /// Wraps the command in a shell that sets the soft descriptor limit, if one is given.
-fn limited(arguments: Vec<OsString>, descriptors: Option<u64>) -> Vec<OsString> {
+fn with_descriptor_limit(arguments: Vec<OsString>, descriptors: Option<u64>) -> Vec<OsString> {
     match descriptors {
         Some(limit) if !arguments.is_empty() => {
             let shell = ["/bin/sh", "-c", WITH_LIMIT, &limit.to_string()].map(OsString::from);
@@ -219,7 +222,7 @@ fn is_protected_from_oom_killer() -> bool {
 }
 
 /// The same program without our OOM score adjustment.
-fn unprotected(arguments: Vec<OsString>) -> Vec<OsString> {
+fn with_default_oom_score(arguments: Vec<OsString>) -> Vec<OsString> {
     if arguments.is_empty() {
         return arguments;
     }
@@ -227,12 +230,12 @@ fn unprotected(arguments: Vec<OsString>) -> Vec<OsString> {
 }
 
 /// Waits for the child; `None` if it had to be killed.
-fn watch(mut child: Child, deadline: Instant) -> io::Result<Option<ExitStatus>> {
+fn wait_or_kill(mut child: Child, deadline: Instant) -> io::Result<Option<ExitStatus>> {
     if let Some(status) = wait_until(&mut child, deadline)? {
         return Ok(Some(status));
     }
     kill_group(&mut child);
-    if wait_until(&mut child, super::clock::now() + KILL_PATIENCE)?.is_none() {
+    if wait_until(&mut child, super::clock::now() + KILL_TIMEOUT)?.is_none() {
         // If no thread can be started, the child stays a zombie until this process exits, which is harmless.
         let _ = thread::Builder::new().name("reaper".to_owned()).spawn(move || child.wait());
     }
@@ -269,7 +272,7 @@ fn connect(prepared: &mut std::process::Command, input: &[u8]) -> io::Result<[Re
     let (stdin, our_stdin) = io::pipe()?;
     let (our_stdout, stdout) = io::pipe()?;
     let (our_stderr, stderr) = io::pipe()?;
-    feed(our_stdin, input.to_vec())?;
+    write_input(our_stdin, input.to_vec())?;
     let streams = [capture(our_stdout)?, capture(our_stderr)?];
     prepared.stdin(stdin).stdout(stdout).stderr(stderr);
     Ok(streams)
@@ -280,13 +283,13 @@ fn capture(mut stream: PipeReader) -> io::Result<Receiver<Vec<u8>>> {
     let (sender, receiver) = channel();
     let read = move || {
         let mut listener = Some(sender);
-        let mut room = OUTPUT_BYTES_MAX;
+        let mut bytes_left = OUTPUT_BYTES_MAX;
         let mut buffer = [0; 8192];
         // Keep reading after the receiver is gone, or a background child would get SIGPIPE.
         while let Ok(count @ 1..) = stream.read(&mut buffer) {
-            let piece = buffer[..count.min(room)].to_vec();
-            room -= piece.len();
-            listener = listener.filter(|listener| listener.send(piece).is_ok() && room > 0);
+            let piece = buffer[..count.min(bytes_left)].to_vec();
+            bytes_left -= piece.len();
+            listener = listener.filter(|listener| listener.send(piece).is_ok() && bytes_left > 0);
         }
     };
     thread::Builder::new().name("output".to_owned()).spawn(read)?;
@@ -304,7 +307,7 @@ fn collect(stream: &Receiver<Vec<u8>>, deadline: Instant) -> Vec<u8> {
 }
 
 /// Writes the input on a thread of its own: a program may answer before it has read everything, or never read.
-fn feed(mut stream: PipeWriter, input: Vec<u8>) -> io::Result<()> {
+fn write_input(mut stream: PipeWriter, input: Vec<u8>) -> io::Result<()> {
     if !input.is_empty() {
         thread::Builder::new().name("input".to_owned()).spawn(move || stream.write_all(&input))?;
     }
@@ -315,11 +318,11 @@ fn feed(mut stream: PipeWriter, input: Vec<u8>) -> io::Result<()> {
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(20);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(20);
 
     #[test]
     fn output_environment_input_and_code_arrive() {
-        let mut command = Command::shell("cat; echo \"$WORD\" >&2; exit 7", LONG).variable("WORD", "hello");
+        let mut command = Command::shell("cat; echo \"$WORD\" >&2; exit 7", LONG_TIMEOUT).variable("WORD", "hello");
         command.input = b"question".to_vec();
         let report = run(&command).unwrap();
         assert_eq!(report.exit, Exit::Code(7));
@@ -330,7 +333,7 @@ mod tests {
     #[test]
     fn a_program_has_the_descriptors_that_it_is_given() {
         let arguments = ["/bin/sh", "-c", "ulimit -S -n; echo \"$@\"", "sh", "a b", "$c"].map(OsString::from);
-        let report = run(&Command::new(limited(arguments.into(), Some(77)), LONG)).unwrap();
+        let report = run(&Command::new(with_descriptor_limit(arguments.into(), Some(77)), LONG_TIMEOUT)).unwrap();
         assert_eq!(String::from_utf8_lossy(&report.output), "77\na b $c\n");
     }
 
@@ -338,8 +341,8 @@ mod tests {
     fn a_program_does_not_inherit_the_oom_score_adjustment() {
         // Only a higher score can be set without privileges; it is inherited in the same way.
         let parent = ["/bin/sh", "-c", r#"echo 500 >/proc/self/oom_score_adj; exec "$@""#, "sh"].map(OsString::from);
-        let child = unprotected(["cat", "/proc/self/oom_score_adj"].map(OsString::from).into());
-        let report = run(&Command::new(parent.into_iter().chain(child), LONG)).unwrap();
+        let child = with_default_oom_score(["cat", "/proc/self/oom_score_adj"].map(OsString::from).into());
+        let report = run(&Command::new(parent.into_iter().chain(child), LONG_TIMEOUT)).unwrap();
         assert_eq!(String::from_utf8_lossy(&report.output), "0\n");
     }
 
@@ -351,7 +354,7 @@ mod tests {
         let grandchild: i32 = String::from_utf8(report.output).unwrap().trim().parse().unwrap();
         // Gone, or a zombie that waits for init; a busy kernel needs a moment for either.
         let state = || std::fs::read_to_string(format!("/proc/{grandchild}/stat")).unwrap_or_else(|_| ") Z".into());
-        let deadline = super::super::clock::now() + LONG;
+        let deadline = super::super::clock::now() + LONG_TIMEOUT;
         while !state().contains(") Z") && super::super::clock::now() < deadline {
             super::super::clock::pause(Duration::from_millis(1));
         }
@@ -360,7 +363,7 @@ mod tests {
 
     #[test]
     fn much_output_neither_blocks_nor_fills_memory() {
-        let report = run(&Command::new(["head", "-c", "3000000", "/dev/zero"], LONG)).unwrap();
+        let report = run(&Command::new(["head", "-c", "3000000", "/dev/zero"], LONG_TIMEOUT)).unwrap();
         assert!(report.is_success());
         assert_eq!(report.output.len(), OUTPUT_BYTES_MAX);
     }
@@ -368,7 +371,7 @@ mod tests {
     #[test]
     fn a_background_child_is_not_waited_for() {
         let began = super::super::clock::now();
-        let report = run(&Command::shell("sleep 60 & echo done", LONG)).unwrap();
+        let report = run(&Command::shell("sleep 60 & echo done", LONG_TIMEOUT)).unwrap();
         assert_eq!(report.output, b"done\n");
         assert!(super::super::clock::now().since(began) < Duration::from_secs(40));
     }
@@ -377,7 +380,7 @@ mod tests {
     fn a_background_child_that_goes_on_writing_does_not_hide_the_end() {
         let began = super::super::clock::now();
         let talk = "for i in $(seq 600); do echo word; echo word >&2; sleep 0.05; done";
-        let report = run(&Command::shell(format!("({talk}) & exit 7"), LONG)).unwrap();
+        let report = run(&Command::shell(format!("({talk}) & exit 7"), LONG_TIMEOUT)).unwrap();
         assert_eq!(report.exit, Exit::Code(7));
         assert!(super::super::clock::now().since(began) < Duration::from_secs(25));
     }
@@ -386,7 +389,7 @@ mod tests {
     #[test]
     fn output_beyond_the_limit_is_not_waited_for() {
         let began = super::super::clock::now();
-        let report = run(&Command::shell("timeout 40 cat /dev/zero & sleep 1", LONG)).unwrap();
+        let report = run(&Command::shell("timeout 40 cat /dev/zero & sleep 1", LONG_TIMEOUT)).unwrap();
         assert!(report.is_success());
         assert_eq!(report.output.len(), OUTPUT_BYTES_MAX);
         assert!(super::super::clock::now().since(began) < Duration::from_secs(25));
@@ -394,13 +397,13 @@ mod tests {
 
     #[test]
     fn a_missing_program_is_named_and_an_empty_command_refused() {
-        let error = run(&Command::new(["/nowhere/agent"], LONG)).unwrap_err();
+        let error = run(&Command::new(["/nowhere/agent"], LONG_TIMEOUT)).unwrap_err();
         assert!(error.to_string().contains("/nowhere/agent"));
-        assert!(matches!(run(&Command::new(Vec::<OsString>::new(), LONG)), Err(ProcessError::Empty)));
+        assert!(matches!(run(&Command::new(Vec::<OsString>::new(), LONG_TIMEOUT)), Err(ProcessError::Empty)));
     }
 
     #[test]
     fn death_by_signal_is_reported_as_a_signal() {
-        assert_eq!(run(&Command::shell("kill -TERM $$", LONG)).unwrap().exit, Exit::Signal(15));
+        assert_eq!(run(&Command::shell("kill -TERM $$", LONG_TIMEOUT)).unwrap().exit, Exit::Signal(15));
     }
 }

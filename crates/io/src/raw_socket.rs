@@ -98,8 +98,8 @@ fn program(rows: &[Vec<[u32; 3]>]) -> io::Result<Vec<libc::sock_filter>> {
         if row.len() > WORDS_MAX {
             return Err(io::ErrorKind::InvalidInput.into());
         }
-        for (place, [offset, mask, value]) in row.iter().enumerate() {
-            let words_left = row.len() - place - 1;
+        for (index, [offset, mask, value]) in row.iter().enumerate() {
+            let words_left = row.len() - index - 1;
             let distance = u8::try_from(3 * words_left + 1).map_err(|_| io::ErrorKind::InvalidInput)?;
             program.extend([step(LOAD, 0, *offset), step(AND, 0, *mask), step(EQUALS, distance, *value)]);
         }

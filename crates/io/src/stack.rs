@@ -23,20 +23,20 @@ pub struct Layer {
 /// system has no block device.
 #[must_use]
 pub fn below(path: &Path) -> Vec<Layer> {
-    let (mut layers, mut open) = (Vec::new(), Vec::from_iter(folder_of(path)));
-    while let Some(folder) = open.pop().filter(|_| layers.len() < LAYERS_MAX) {
-        let Ok(folder) = fs::canonicalize(folder) else { continue };
-        let file = fs::read_to_string(folder.join("loop/backing_file")).ok().map(|name| PathBuf::from(name.trim_end()));
-        open.extend(file.as_deref().and_then(folder_of));
-        open.extend(fs::read_dir(folder.join("slaves")).into_iter().flatten().flatten().map(|entry| entry.path()));
-        open.extend(folder.join("partition").exists().then(|| folder.join("..")));
-        layers.push(Layer { name: folder.file_name().unwrap_or_default().to_string_lossy().into_owned(), file });
+    let (mut layers, mut open) = (Vec::new(), Vec::from_iter(sysfs_directory(path)));
+    while let Some(dir) = open.pop().filter(|_| layers.len() < LAYERS_MAX) {
+        let Ok(dir) = fs::canonicalize(dir) else { continue };
+        let file = fs::read_to_string(dir.join("loop/backing_file")).ok().map(|name| PathBuf::from(name.trim_end()));
+        open.extend(file.as_deref().and_then(sysfs_directory));
+        open.extend(fs::read_dir(dir.join("slaves")).into_iter().flatten().flatten().map(|entry| entry.path()));
+        open.extend(dir.join("partition").exists().then(|| dir.join("..")));
+        layers.push(Layer { name: dir.file_name().unwrap_or_default().to_string_lossy().into_owned(), file });
     }
     layers
 }
 
 /// The sysfs directory of the block device that `path` is, or is stored on.
-fn folder_of(path: &Path) -> Option<PathBuf> {
+fn sysfs_directory(path: &Path) -> Option<PathBuf> {
     let found = fs::metadata(path).ok()?;
     let device = if found.file_type().is_block_device() { found.rdev() } else { found.dev() };
     Some(format!("/sys/dev/block/{}:{}", major(device), minor(device)).into())

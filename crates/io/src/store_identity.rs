@@ -38,8 +38,8 @@ impl StoreIdentity {
         }
         fs::File::open(path).ok().filter(|file| is_on_local_file_system(file))?;
         // The inode number of a deleted file is given to the next new one.
-        let born = status.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
-        Some(Self { kind: KIND_INODE, text: format!("{} {}", status.ino(), born.as_nanos()) })
+        let birth_time = status.created().ok()?.duration_since(UNIX_EPOCH).ok()?;
+        Some(Self { kind: KIND_INODE, text: format!("{} {}", status.ino(), birth_time.as_nanos()) })
     }
 
     fn of_device(directory: &Path) -> Option<Self> {

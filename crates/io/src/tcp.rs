@@ -72,7 +72,7 @@ pub struct StreamOptions {
 /// # Errors
 /// The address is in use or not ours.
 pub fn listener(address: SocketAddr, options: &StreamOptions) -> Result<OwnedFd, SocketError> {
-    let fail = |action| move |source: nix::Error| on_address(address, action, source.into());
+    let fail = |action| move |source: nix::Error| address_error(address, action, source.into());
     let socket = stream_socket(address).map_err(fail("create a socket for"))?;
     setsockopt(&socket, sockopt::ReuseAddr, &true).map_err(fail("reuse"))?;
     if address.is_ipv6() {
@@ -92,7 +92,7 @@ pub fn listener(address: SocketAddr, options: &StreamOptions) -> Result<OwnedFd,
 pub fn begin_listening(socket: &impl AsFd) -> Result<(), SocketError> {
     let result = Backlog::new(BACKLOG).and_then(|backlog| listen(socket, backlog));
     result.map_err(|error| match local_address(socket) {
-        Ok(address) => on_address(address, "listen on", error.into()),
+        Ok(address) => address_error(address, "listen on", error.into()),
         Err(unknown) => unknown,
     })
 }
@@ -104,7 +104,7 @@ pub fn begin_listening(socket: &impl AsFd) -> Result<(), SocketError> {
 /// The socket is not listening.
 pub fn stop_listening(socket: &impl AsFd) -> Result<(), SocketError> {
     // On Linux, shutting down a listening socket makes it stop listening.
-    shutdown(socket.as_fd().as_raw_fd(), Shutdown::Read).map_err(system("stop listening"))
+    shutdown(socket.as_fd().as_raw_fd(), Shutdown::Read).map_err(system_error("stop listening"))
 }
 
 /// Ends both directions of a connection; what waits on it completes. Does not block.
@@ -112,7 +112,7 @@ pub fn stop_listening(socket: &impl AsFd) -> Result<(), SocketError> {
 /// # Errors
 /// It is not connected.
 pub fn shut_down(socket: &impl AsFd) -> Result<(), SocketError> {
-    shutdown(socket.as_fd().as_raw_fd(), Shutdown::Both).map_err(system("shut down"))
+    shutdown(socket.as_fd().as_raw_fd(), Shutdown::Both).map_err(system_error("shut down"))
 }
 
 /// A socket ready to be connected to `peer`, from our address `source` with any port.
@@ -120,7 +120,7 @@ pub fn shut_down(socket: &impl AsFd) -> Result<(), SocketError> {
 /// # Errors
 /// `source` is not ours, or of another family than `peer`.
 pub fn connecting(peer: SocketAddr, source: Option<IpAddr>, options: &StreamOptions) -> Result<OwnedFd, SocketError> {
-    let fail = |action| move |error: nix::Error| on_address(peer, action, error.into());
+    let fail = |action| move |error: nix::Error| address_error(peer, action, error.into());
     let socket = stream_socket(peer).map_err(fail("create a socket for"))?;
     if let Some(source) = source {
         let mut address = SocketAddr::new(source, 0);
@@ -128,7 +128,7 @@ pub fn connecting(peer: SocketAddr, source: Option<IpAddr>, options: &StreamOpti
             // A link-local address can only be bound together with its interface, which is the one towards the peer.
             own.set_scope_id(peer.scope_id());
         }
-        let cannot = |action| move |error: nix::Error| on_address(address, action, error.into());
+        let cannot = |action| move |error: nix::Error| address_error(address, action, error.into());
         // The port is chosen at connect, where it only has to be unique for this peer.
         setsockopt(&socket, sockopt::IpBindAddressNoPort, &true).map_err(cannot("defer the port of"))?;
         bind(socket.as_raw_fd(), &SockaddrStorage::from(address)).map_err(cannot("connect from"))?;
@@ -142,17 +142,18 @@ pub fn connecting(peer: SocketAddr, source: Option<IpAddr>, options: &StreamOpti
 /// # Errors
 /// The kernel refused.
 pub fn configure(socket: &impl AsFd, options: &StreamOptions) -> Result<(), SocketError> {
-    setsockopt(socket, sockopt::TcpNoDelay, &true).map_err(system("set no-delay"))?;
+    setsockopt(socket, sockopt::TcpNoDelay, &true).map_err(system_error("set no-delay"))?;
     set_buffers(socket, options)?;
     if let Some(timeout) = options.user_timeout {
         let milliseconds = u32::try_from(timeout.as_millis()).unwrap_or(u32::MAX);
-        setsockopt(socket, sockopt::TcpUserTimeout, &milliseconds).map_err(system("limit unacknowledged time"))?;
+        setsockopt(socket, sockopt::TcpUserTimeout, &milliseconds)
+            .map_err(system_error("limit unacknowledged time"))?;
     }
     if let Some(interval) = options.keepalive {
         let seconds = u32::try_from(interval.as_secs()).unwrap_or(u32::MAX).clamp(1, 32_767);
-        setsockopt(socket, sockopt::KeepAlive, &true).map_err(system("keep alive"))?;
-        setsockopt(socket, sockopt::TcpKeepIdle, &seconds).map_err(system("keep alive"))?;
-        setsockopt(socket, sockopt::TcpKeepInterval, &seconds).map_err(system("keep alive"))?;
+        setsockopt(socket, sockopt::KeepAlive, &true).map_err(system_error("keep alive"))?;
+        setsockopt(socket, sockopt::TcpKeepIdle, &seconds).map_err(system_error("keep alive"))?;
+        setsockopt(socket, sockopt::TcpKeepInterval, &seconds).map_err(system_error("keep alive"))?;
     }
     Ok(())
 }
@@ -162,8 +163,9 @@ pub fn configure(socket: &impl AsFd, options: &StreamOptions) -> Result<(), Sock
 /// # Errors
 /// The socket is not connected.
 pub fn peer_address(socket: &impl AsFd) -> Result<SocketAddr, SocketError> {
-    let storage: SockaddrStorage = getpeername(socket.as_fd().as_raw_fd()).map_err(system("get the peer address"))?;
-    internet(&storage)
+    let storage: SockaddrStorage =
+        getpeername(socket.as_fd().as_raw_fd()).map_err(system_error("get the peer address"))?;
+    to_socket_addr(&storage)
         .ok_or(SocketError::System { action: "get the peer address", source: io::ErrorKind::Unsupported.into() })
 }
 
@@ -172,8 +174,9 @@ pub fn peer_address(socket: &impl AsFd) -> Result<SocketAddr, SocketError> {
 /// # Errors
 /// The socket has none.
 pub fn local_address(socket: &impl AsFd) -> Result<SocketAddr, SocketError> {
-    let storage: SockaddrStorage = getsockname(socket.as_fd().as_raw_fd()).map_err(system("get the local address"))?;
-    internet(&storage)
+    let storage: SockaddrStorage =
+        getsockname(socket.as_fd().as_raw_fd()).map_err(system_error("get the local address"))?;
+    to_socket_addr(&storage)
         .ok_or(SocketError::System { action: "get the local address", source: io::ErrorKind::Unsupported.into() })
 }
 
@@ -205,15 +208,15 @@ pub fn set_buffers(socket: &impl AsFd, options: &StreamOptions) -> Result<(), So
     if let Some(bytes) = options.send_buffer
         && setsockopt(socket, sockopt::SndBufForce, &bytes).is_err()
     {
-        setsockopt(socket, sockopt::SndBuf, &bytes).map_err(system("set the send buffer"))?;
-        let got = getsockopt(socket, sockopt::SndBuf).map_err(system("get the send buffer size"))?;
+        setsockopt(socket, sockopt::SndBuf, &bytes).map_err(system_error("set the send buffer"))?;
+        let got = getsockopt(socket, sockopt::SndBuf).map_err(system_error("get the send buffer size"))?;
         warn_of_limit(&SEND_WARNING, "net.core.wmem_max", bytes, got);
     }
     if let Some(bytes) = options.receive_buffer
         && setsockopt(socket, sockopt::RcvBufForce, &bytes).is_err()
     {
-        setsockopt(socket, sockopt::RcvBuf, &bytes).map_err(system("set the receive buffer"))?;
-        let got = getsockopt(socket, sockopt::RcvBuf).map_err(system("get the receive buffer size"))?;
+        setsockopt(socket, sockopt::RcvBuf, &bytes).map_err(system_error("set the receive buffer"))?;
+        let got = getsockopt(socket, sockopt::RcvBuf).map_err(system_error("get the receive buffer size"))?;
         warn_of_limit(&RECEIVE_WARNING, "net.core.rmem_max", bytes, got);
     }
     Ok(())
@@ -228,7 +231,7 @@ fn warn_of_limit(once: &Once, limit: &str, wanted: usize, got: usize) {
     }
 }
 
-fn internet(storage: &SockaddrStorage) -> Option<SocketAddr> {
+fn to_socket_addr(storage: &SockaddrStorage) -> Option<SocketAddr> {
     match storage.family()? {
         AddressFamily::Inet => storage.as_sockaddr_in().map(|address| SocketAddr::V4((*address).into())),
         AddressFamily::Inet6 => storage.as_sockaddr_in6().map(|address| SocketAddr::V6((*address).into())),
@@ -236,11 +239,11 @@ fn internet(storage: &SockaddrStorage) -> Option<SocketAddr> {
     }
 }
 
-fn on_address(address: SocketAddr, action: &'static str, source: io::Error) -> SocketError {
+fn address_error(address: SocketAddr, action: &'static str, source: io::Error) -> SocketError {
     SocketError::Address { address: address.to_string(), action, source }
 }
 
-pub(crate) fn system(action: &'static str) -> impl Fn(nix::Error) -> SocketError {
+pub(crate) fn system_error(action: &'static str) -> impl Fn(nix::Error) -> SocketError {
     move |source| SocketError::System { action, source: source.into() }
 }
 
@@ -300,8 +303,9 @@ mod tests {
         assert_eq!(local_address(&socket).unwrap().ip(), source);
         assert_eq!(peer_address(&socket).unwrap(), address);
         let usual = connecting(address, Some(source), &StreamOptions::default()).unwrap();
-        let room = |socket: &OwnedFd| nix::sys::socket::getsockopt(socket, nix::sys::socket::sockopt::SndBuf).unwrap();
-        assert!(room(&socket) > 4 * room(&usual), "{} and {}", room(&socket), room(&usual));
+        let buffer_size =
+            |socket: &OwnedFd| nix::sys::socket::getsockopt(socket, nix::sys::socket::sockopt::SndBuf).unwrap();
+        assert!(buffer_size(&socket) > 4 * buffer_size(&usual), "{} and {}", buffer_size(&socket), buffer_size(&usual));
     }
 
     #[test]

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair, sockopt};
 
-use super::tcp::{SocketError, system};
+use super::tcp::{SocketError, system_error};
 
 /// The mode of a listener's socket file: only the owner may connect.
 const OWNER_ONLY: u32 = 0o600;
@@ -23,17 +23,17 @@ const SEND_BUFFER_BYTES: usize = 256 << 10;
 /// # Errors
 /// The path is in use or cannot be created.
 pub fn listener(path: &Path) -> Result<OwnedFd, SocketError> {
-    let fail = |action| move |source| at(path, action, source);
+    let fail = |action| move |source| path_error(path, action, source);
     remove_stale(path)?;
     // Bind under a temporary name and set the mode first, so that other users can never connect at `path`.
-    let draft = path.with_extension(format!("{}.new", std::process::id()));
-    let _ = std::fs::remove_file(&draft);
-    let listener = UnixListener::bind(&draft).map_err(fail("listen at"))?;
-    let placed = std::fs::set_permissions(&draft, std::fs::Permissions::from_mode(OWNER_ONLY))
+    let temporary = path.with_extension(format!("{}.new", std::process::id()));
+    let _ = std::fs::remove_file(&temporary);
+    let listener = UnixListener::bind(&temporary).map_err(fail("listen at"))?;
+    let renamed = std::fs::set_permissions(&temporary, std::fs::Permissions::from_mode(OWNER_ONLY))
         // A hard link fails if the path exists by now; a rename would replace what another daemon has just made.
-        .and_then(|()| std::fs::hard_link(&draft, path));
-    let _ = std::fs::remove_file(&draft);
-    placed.map_err(fail("listen at"))?;
+        .and_then(|()| std::fs::hard_link(&temporary, path));
+    let _ = std::fs::remove_file(&temporary);
+    renamed.map_err(fail("listen at"))?;
     Ok(listener.into())
 }
 
@@ -42,14 +42,17 @@ pub fn listener(path: &Path) -> Result<OwnedFd, SocketError> {
 /// # Errors
 /// No process listens there.
 pub fn connect(path: &Path) -> Result<OwnedFd, SocketError> {
-    UnixStream::connect(path).map(OwnedFd::from).map_err(|source| at(path, "connect to", source))
+    UnixStream::connect(path).map(OwnedFd::from).map_err(|source| path_error(path, "connect to", source))
 }
 
 /// Enlarges a unix socket's send buffer, up to `net.core.wmem_max`. TCP does that automatically.
-pub fn widen(socket: &OwnedFd) {
+pub fn enlarge_send_buffer(socket: &OwnedFd) {
     // A failure only costs a little speed.
     let _ = setsockopt(socket, sockopt::SndBuf, &SEND_BUFFER_BYTES);
 }
+
+#[doc(hidden)]
+pub use self::enlarge_send_buffer as widen;
 
 /// Two connected stream sockets.
 ///
@@ -57,24 +60,24 @@ pub fn widen(socket: &OwnedFd) {
 /// Out of descriptors.
 pub fn pair() -> Result<(OwnedFd, OwnedFd), SocketError> {
     socketpair(AddressFamily::Unix, SockType::Stream, None, SockFlag::SOCK_CLOEXEC)
-        .map_err(system("make a socket pair"))
+        .map_err(system_error("make a socket pair"))
 }
 
 fn remove_stale(path: &Path) -> Result<(), SocketError> {
     let Ok(status) = std::fs::symlink_metadata(path) else { return Ok(()) };
     if !status.file_type().is_socket() {
-        return Err(at(path, "listen at", io::ErrorKind::AlreadyExists.into()));
+        return Err(path_error(path, "listen at", io::ErrorKind::AlreadyExists.into()));
     }
     match UnixStream::connect(path) {
         Err(error) if error.kind() == io::ErrorKind::ConnectionRefused => {
-            std::fs::remove_file(path).map_err(|source| at(path, "remove the old socket", source))
+            std::fs::remove_file(path).map_err(|source| path_error(path, "remove the old socket", source))
         }
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
-        Ok(_) | Err(_) => Err(at(path, "listen at", io::Error::from_raw_os_error(libc::EADDRINUSE))),
+        Ok(_) | Err(_) => Err(path_error(path, "listen at", io::Error::from_raw_os_error(libc::EADDRINUSE))),
     }
 }
 
-fn at(path: &Path, action: &'static str, source: io::Error) -> SocketError {
+fn path_error(path: &Path, action: &'static str, source: io::Error) -> SocketError {
     SocketError::Address { address: path.display().to_string(), action, source }
 }
 

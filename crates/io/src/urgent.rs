@@ -11,12 +11,15 @@ const NICENESS: i32 = -10;
 /// A high-priority runtime thread, which ends with its tasks when dropped. Do not start programs from it: they would
 /// inherit its priority.
 #[derive(Debug)]
-pub struct UrgentThread {
+pub struct PriorityThread {
     runtime: Handle,
     _end: oneshot::Sender<()>,
 }
 
-impl UrgentThread {
+#[doc(hidden)]
+pub use self::PriorityThread as UrgentThread;
+
+impl PriorityThread {
     /// Starts the thread. Without `CAP_SYS_NICE` it has normal priority.
     ///
     /// # Errors
@@ -40,12 +43,12 @@ impl UrgentThread {
 
 /// Runs long work on a new thread of ordinary priority.
 ///
-/// The blocking threads of an [`UrgentThread`]'s runtime inherit its priority. Seconds of work there would leave little processor
+/// The blocking threads of an [`PriorityThread`]'s runtime inherit its priority. Seconds of work there would leave little processor
 /// time for the daemon's other threads.
 ///
 /// # Errors
 /// No thread can be started, or the work has panicked.
-pub async fn run_unhurried<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
+pub async fn run_at_normal_priority<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> io::Result<T> {
     let (sender, receiver) = oneshot::channel();
     std::thread::Builder::new().name("unhurried".to_owned()).spawn(move || {
         set_niceness(0);

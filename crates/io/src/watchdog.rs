@@ -19,10 +19,10 @@ use nix::sys::stat::{major, minor};
 const MAGIC: &[u8] = b"V";
 
 /// The keepalive byte. Any byte but `V` works.
-const FOOD: &[u8] = b"\0";
+const KEEPALIVE: &[u8] = b"\0";
 
 /// How long to wait for SysRq to take effect before falling back to `reboot(2)`.
-const PATIENCE: Duration = Duration::from_secs(3);
+const SYSRQ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The kernel's `struct watchdog_info`: the driver's name and capabilities.
 #[repr(C)]
@@ -60,12 +60,12 @@ struct Driver {
 impl Driver {
     /// Reads the settings from sysfs. One that is not there counts as off.
     fn read(device: u64, name: &str, options: u32) -> Self {
-        let folder = match (major(device), minor(device)) {
+        let dir = match (major(device), minor(device)) {
             _ if name == IPMI => IPMI_PARAMETERS.to_owned(),
             LEGACY_DEVICE => "/sys/class/watchdog/watchdog0".to_owned(),
             (major, minor) => format!("/sys/dev/char/{major}:{minor}"),
         };
-        let setting = |name: &str| std::fs::read_to_string(Path::new(&folder).join(name)).unwrap_or_default();
+        let setting = |name: &str| std::fs::read_to_string(Path::new(&dir).join(name)).unwrap_or_default();
         Self {
             options,
             is_nowayout: matches!(setting("nowayout").trim(), "1" | "Y"),
@@ -198,7 +198,7 @@ impl Watchdog {
     /// # Errors
     /// The write fails. The machine then resets when the timer expires.
     pub fn feed(&mut self) -> Result<(), WatchdogError> {
-        self.write(FOOD, "feed the watchdog")
+        self.write(KEEPALIVE, "feed the watchdog")
     }
 
     /// Disarms the watchdog with a magic close.
@@ -233,20 +233,23 @@ impl Watchdog {
     }
 }
 
-/// Reboots (`starts_again`) or powers off this machine immediately, without stopping or syncing anything. Returns only
+/// Reboots (`should_reboot`) or powers off this machine immediately, without stopping or syncing anything. Returns only
 /// on failure.
 ///
 /// Tries SysRq first, because `reboot(2)` shuts down every driver, and a driver may be the cause of the failure.
 #[must_use]
-pub fn end_machine(starts_again: bool) -> io::Error {
-    let (key, command) = if starts_again { ("b", libc::RB_AUTOBOOT) } else { ("o", libc::RB_POWER_OFF) };
+pub fn reboot_or_power_off(should_reboot: bool) -> io::Error {
+    let (key, command) = if should_reboot { ("b", libc::RB_AUTOBOOT) } else { ("o", libc::RB_POWER_OFF) };
     if std::fs::write("/proc/sysrq-trigger", key).is_ok() {
-        super::clock::pause(PATIENCE);
+        super::clock::pause(SYSRQ_TIMEOUT);
     }
     // SAFETY: no pointers.
     unsafe { libc::reboot(command) };
     io::Error::last_os_error()
 }
+
+#[doc(hidden)]
+pub use self::reboot_or_power_off as end_machine;
 
 #[cfg(test)]
 mod tests {
@@ -267,9 +270,9 @@ mod tests {
         watchdog.feed().unwrap();
         assert_eq!((watchdog.timeout(), watchdog.can_stop()), (TIMEOUT, true));
         watchdog.stop().unwrap();
-        let mut said = Vec::new();
-        reader.read_to_end(&mut said).unwrap();
-        assert_eq!(said, b"\0\0V");
+        let mut written = Vec::new();
+        reader.read_to_end(&mut written).unwrap();
+        assert_eq!(written, b"\0\0V");
     }
 
     #[test]

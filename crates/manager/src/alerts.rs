@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use tokio::sync::{Semaphore, mpsc};
 
-use super::program::{self, Ending, Program};
-use shimai_cluster::alert::Call;
+use super::program::{self, Program, ProgramExit};
+use shimai_cluster::alert::AlertCall;
 
 /// The maximum number of concurrent alert programs, so that a hung one does not block the others.
 const RUNNING_MAX: usize = 16;
@@ -23,7 +23,7 @@ const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin
 /// A handle to the alert task, which ends when the last handle is dropped.
 #[derive(Clone, Debug)]
 pub(super) struct Alerts {
-    calls: mpsc::Sender<Call>,
+    calls: mpsc::Sender<AlertCall>,
 }
 
 impl Alerts {
@@ -35,44 +35,46 @@ impl Alerts {
     }
 
     /// Queues an alert program, or drops it with a warning if the queue is full.
-    pub(super) fn run(&self, call: Call) {
+    pub(super) fn run(&self, call: AlertCall) {
         if let Err(error) = self.calls.try_send(call) {
-            let Call { alert, path, .. } = error.into_inner();
+            let AlertCall { alert, path, .. } = error.into_inner();
             tracing::warn!(alert, "dropped an event for {path}: {WAITING_MAX} alert programs are already queued");
         }
     }
 }
 
-async fn serve(mut waiting: mpsc::Receiver<Call>) {
-    let places = Arc::new(Semaphore::new(RUNNING_MAX));
+async fn serve(mut waiting: mpsc::Receiver<AlertCall>) {
+    let slots = Arc::new(Semaphore::new(RUNNING_MAX));
     while let Some(call) = waiting.recv().await {
-        let place = Arc::clone(&places).acquire_owned().await.expect("nobody closes it");
+        let slot = Arc::clone(&slots).acquire_owned().await.expect("nobody closes it");
         tokio::spawn(async move {
             run(call).await;
-            drop(place);
+            drop(slot);
         });
     }
 }
 
-async fn run(call: Call) {
-    let Call { alert, recipient, path, mut environment, timeout } = call;
+async fn run(call: AlertCall) {
+    let AlertCall { alert, recipient, path, mut environment, timeout } = call;
     // An option of the alert may override `PATH`.
     environment.entry("PATH".into()).or_insert_with(|| PATH.into());
     let environment = environment.into_iter().map(|(name, value)| (name.into(), value.into())).collect();
     let program = Program { path: path.clone().into(), environment, ..Program::default() };
-    let answer = match program::run(program, timeout).await {
-        Ok(answer) => answer,
+    let result = match program::run(program, timeout).await {
+        Ok(result) => result,
         Err(error) => return tracing::warn!(alert, recipient, "{path} cannot be run: {error}"),
     };
-    let said = [answer.output, answer.errors].concat();
-    let said = String::from_utf8_lossy(&said);
-    let said = said.trim();
-    match answer.ending {
-        Ending::Exited(0) if said.is_empty() => tracing::debug!(alert, recipient, "{path} was told"),
-        Ending::Exited(0) => tracing::info!(alert, recipient, "{path}: {said}"),
-        Ending::Exited(code) => tracing::warn!(alert, recipient, "{path} has returned {code}: {said}"),
-        Ending::Signalled(signal) => tracing::warn!(alert, recipient, "{path} was killed by signal {signal}: {said}"),
-        Ending::TimedOut => tracing::warn!(alert, recipient, "{path} was killed after {timeout:?}: {said}"),
+    let output = [result.output, result.errors].concat();
+    let output = String::from_utf8_lossy(&output);
+    let output = output.trim();
+    match result.ending {
+        ProgramExit::Exited(0) if output.is_empty() => tracing::debug!(alert, recipient, "{path} was told"),
+        ProgramExit::Exited(0) => tracing::info!(alert, recipient, "{path}: {output}"),
+        ProgramExit::Exited(code) => tracing::warn!(alert, recipient, "{path} has returned {code}: {output}"),
+        ProgramExit::Signalled(signal) => {
+            tracing::warn!(alert, recipient, "{path} was killed by signal {signal}: {output}")
+        }
+        ProgramExit::TimedOut => tracing::warn!(alert, recipient, "{path} was killed after {timeout:?}: {output}"),
     }
 }
 
@@ -83,40 +85,41 @@ mod tests {
 
     use super::*;
 
-    const PATIENCE: Duration = Duration::from_secs(60);
+    const TEST_TIMEOUT: Duration = Duration::from_secs(60);
 
-    fn call(path: &str, timeout: Duration, variables: &[(&str, &str)]) -> Call {
+    fn call(path: &str, timeout: Duration, variables: &[(&str, &str)]) -> AlertCall {
         let variables = variables.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
         let environment: BTreeMap<String, String> = variables.collect();
-        Call { alert: "a".into(), recipient: "r".into(), path: path.into(), environment, timeout }
+        AlertCall { alert: "a".into(), recipient: "r".into(), path: path.into(), environment, timeout }
     }
 
     #[tokio::test]
     async fn hung_or_missing_alert_programs_do_not_block_others() {
         use std::os::unix::fs::PermissionsExt;
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let write = |name: &str, text: &str| {
-            let path = folder.path().join(name);
+            let path = dir.path().join(name);
             std::fs::write(&path, text).unwrap();
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
             path.to_str().unwrap().to_owned()
         };
-        let diary = folder.path().join("diary");
-        let hangs = write("hangs", "#!/bin/sh\nexec sleep 1000\n");
-        let tells = write("tells", "#!/bin/sh\necho \"$word\" >\"$diary.new\"; mv \"$diary.new\" \"$diary\"\n");
+        let log_file = dir.path().join("diary");
+        let hanging_script = write("hangs", "#!/bin/sh\nexec sleep 1000\n");
+        let reporting_script =
+            write("tells", "#!/bin/sh\necho \"$word\" >\"$diary.new\"; mv \"$diary.new\" \"$diary\"\n");
         let alerts = Alerts::start();
-        alerts.run(call("/nowhere/program", PATIENCE, &[]));
+        alerts.run(call("/nowhere/program", TEST_TIMEOUT, &[]));
         // Fill all slots, so that the last alert runs only after a hung one is killed.
         for _ in 0..RUNNING_MAX {
-            alerts.run(call(&hangs, Duration::from_millis(200), &[]));
+            alerts.run(call(&hanging_script, Duration::from_millis(200), &[]));
         }
-        alerts.run(call(&tells, PATIENCE, &[("word", "said"), ("diary", diary.to_str().unwrap())]));
-        let told = async {
-            while !diary.exists() {
+        alerts.run(call(&reporting_script, TEST_TIMEOUT, &[("word", "said"), ("diary", log_file.to_str().unwrap())]));
+        let wait_for_log = async {
+            while !log_file.exists() {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(PATIENCE, told).await.expect("it is told");
-        assert_eq!(std::fs::read_to_string(diary).unwrap(), "said\n");
+        tokio::time::timeout(TEST_TIMEOUT, wait_for_log).await.expect("it is told");
+        assert_eq!(std::fs::read_to_string(log_file).unwrap(), "said\n");
     }
 }

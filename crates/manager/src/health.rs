@@ -6,7 +6,7 @@ use serde::Serialize;
 
 use super::Manager;
 use super::outlook::now;
-use shimai_cluster::health::{self, CopyAdvice, Finding, Health};
+use shimai_cluster::health::{self, Health, HealthWarning, ReplicaAdvice};
 use shimai_cluster::isolation::Isolation;
 use shimai_cluster::overview::Overview;
 use shimai_cluster::{advice, effective, picture};
@@ -35,7 +35,7 @@ impl Manager {
 
     /// Warnings about replicated resources; none without quorum, because the reports are out of date then.
     #[must_use]
-    pub fn storage_findings(&self, advice: CopyAdvice<'_>) -> Vec<Finding> {
+    pub fn storage_findings(&self, advice: ReplicaAdvice<'_>) -> Vec<HealthWarning> {
         if self.isolation().is_some() {
             return Vec::new();
         }
@@ -48,7 +48,13 @@ impl Manager {
     pub fn advice_to_start(&self, resource: &str, node: &str) -> Option<String> {
         let state = self.consensus().latest();
         let (written, configuration) = (effective::written(&state), effective::configuration(&state));
-        advice::start_copy((&written, &configuration), &self.known(&state, &configuration), now(), resource, node)
+        advice::start_replica_command(
+            (&written, &configuration),
+            &self.scheduler_status(&state, &configuration),
+            now(),
+            resource,
+            node,
+        )
     }
 
     /// The text of `shimai status`: the health, then [`status`](Self::status). With `is_full`, also node attributes, fail

@@ -41,22 +41,26 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-use agents::Host;
+#[doc(hidden)]
+pub use self::AdminError as DeskError;
+#[doc(hidden)]
+pub use self::Progress as Tell;
+use agents::AgentHost;
 pub use agents::device::Device;
 use consensus::{Consensus, StartError};
-pub use desk::{DeskError, Tell};
-use fencing::agents::Agents;
-use fencing::service::Service;
+pub use desk::{AdminError, Progress};
+use fencing::agents::FenceAgents;
+use fencing::service::FencingService;
 pub use member::message::ROLLOUT;
-use member::{Ask, ControllerThread, Member, Surroundings};
-use shimai_cluster::controller::FORCE_PATIENCE;
-use shimai_cluster::controller::volumes::{Order, Word};
-use shimai_cluster::grants::{Grantee, Timing};
+use member::{ControllerThread, MemberContext, MemberRequest, MemberTask};
+use shimai_cluster::controller::FORCE_TIMEOUT;
+use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai_cluster::grants::{Grantee, LeaseTiming};
 use shimai_cluster::isolation::LocalResults;
-use shimai_cluster::quorum::Readiness;
+use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::state::ClusterState;
-use shimai_io::urgent::UrgentThread;
-pub use volumes::DEFINITION_QUESTION;
+use shimai_io::urgent::PriorityThread;
+pub use volumes::DEFINITION_REQUEST;
 
 /// The future of an entry point of this crate.
 ///
@@ -67,7 +71,7 @@ type Boxed<'a, T> = std::pin::Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
 /// A request from the manager to the component that runs a replicated resource.
 #[derive(Debug)]
-pub struct Errand {
+pub struct VolumeRequest {
     /// The resource's name.
     pub resource: String,
     /// The action to perform.
@@ -76,94 +80,97 @@ pub struct Errand {
     pub done: oneshot::Sender<Result<(), String>>,
 }
 
+#[doc(hidden)]
+pub use self::VolumeRequest as Errand;
+
 /// The number of retries for a forced promotion. With the pauses, they take three seconds.
-const FORCE_TRIES: u32 = 30;
-const FORCE_PAUSE: Duration = Duration::from_millis(100);
+const FORCE_ATTEMPTS: u32 = 30;
+const FORCE_RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// The settings for starting a manager.
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The directory with the member's certificate and log, created by `joining`.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The addresses to listen on for other members.
     pub listen: Vec<SocketAddr>,
     /// The heartbeat and election timeouts, which must be the same on all members.
-    pub patience: consensus::Timing,
+    pub patience: consensus::RaftTiming,
     /// The lease timing, which must be the same on all members.
-    pub timing: Timing,
+    pub timing: LeaseTiming,
     /// The local paths for running agents.
-    pub host: Host,
+    pub host: AgentHost,
 }
 
 /// The cluster manager of this node.
 #[derive(Debug)]
 pub struct Manager {
     consensus: Consensus,
-    host: Arc<Host>,
-    timing: Timing,
-    fencing: Service,
-    asks: mpsc::UnboundedSender<Ask>,
-    readiness: watch::Receiver<Readiness>,
+    host: Arc<AgentHost>,
+    timing: LeaseTiming,
+    fencing: FencingService,
+    requests: mpsc::UnboundedSender<MemberRequest>,
+    readiness: watch::Receiver<TiebreakerState>,
     local_results: watch::Receiver<LocalResults>,
-    work: ControllerThread,
+    controller_thread: ControllerThread,
     /// The dedicated thread of `consensus`, so that scheduling, agents and admin commands cannot delay a heartbeat.
-    _thread: UrgentThread,
+    _thread: PriorityThread,
 }
 
 impl Manager {
-    /// Starts the manager. It sends volume requests to `errands` and calls of the kind [`ROLLOUT`] to `rollouts`, both
-    /// for the component that runs the replicated volumes. That component sends replica events through `words`.
+    /// Starts the manager. It sends volume requests to `volume_requests` and calls of the kind [`ROLLOUT`] to `rollouts`, both
+    /// for the component that runs the replicated volumes. That component sends replica events through `replica_events`.
     ///
     /// # Errors
     /// The directory or the addresses cannot be used.
     pub async fn start(
         settings: Settings,
-        errands: mpsc::UnboundedSender<Errand>,
-        words: mpsc::UnboundedReceiver<Word>,
-        rollouts: mpsc::UnboundedSender<consensus::Call>,
+        volume_requests: mpsc::UnboundedSender<VolumeRequest>,
+        replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
+        rollouts: mpsc::UnboundedSender<consensus::MemberCall>,
     ) -> Result<Self, StartError> {
-        Self::start_boxed(settings, errands, words, rollouts).await
+        Self::start_boxed(settings, volume_requests, replica_events, rollouts).await
     }
 
     fn start_boxed(
         settings: Settings,
-        errands: mpsc::UnboundedSender<Errand>,
-        words: mpsc::UnboundedReceiver<Word>,
-        rollouts: mpsc::UnboundedSender<consensus::Call>,
+        volume_requests: mpsc::UnboundedSender<VolumeRequest>,
+        replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
+        rollouts: mpsc::UnboundedSender<consensus::MemberCall>,
     ) -> Boxed<'static, Result<Self, StartError>> {
         Box::pin(async move {
-            let Settings { folder, listen, patience, timing, host } = settings;
-            let thread = UrgentThread::start("consensus").map_err(StartError::Thread)?;
+            let Settings { dir, listen, patience: raft_timing, timing, host } = settings;
+            let thread = PriorityThread::start("consensus").map_err(StartError::Thread)?;
             let started =
-                thread.runtime().spawn(Consensus::start(consensus::Settings { folder, listen, timing: patience }));
+                thread.runtime().spawn(Consensus::start(consensus::Settings { dir, listen, timing: raft_timing }));
             let (consensus, calls) = started.await.map_err(|error| StartError::Thread(error.into()))??;
             let entries = consensus.entries();
-            let (fencing, reports) = Service::start(Agents::of_member(&consensus));
-            let (asks, asked) = mpsc::unbounded_channel();
-            let (told, readiness) = watch::channel(Readiness::default());
+            let (fencing, reports) = FencingService::start(FenceAgents::of_member(&consensus));
+            let (requests, request_receiver) = mpsc::unbounded_channel();
+            let (readiness_sender, readiness) = watch::channel(TiebreakerState::default());
             let (results, local_results) = watch::channel(LocalResults::default());
-            let surroundings = Surroundings {
+            let context = MemberContext {
                 timing,
                 host: host.clone(),
-                errands,
+                volume_requests,
                 rollouts,
                 fencing: (fencing.clone(), reports),
-                asks: asked,
-                readiness: told,
+                requests: request_receiver,
+                readiness: readiness_sender,
                 results,
             };
             let shared = consensus.clone();
-            let run = move |alarm| Member::run(shared, calls, entries, words, surroundings, alarm);
+            let run = move |alarm| MemberTask::run(shared, calls, entries, replica_events, context, alarm);
             let work = ControllerThread::start(run).map_err(StartError::Thread)?;
             Ok(Self {
                 consensus,
                 host: Arc::new(host),
                 timing,
                 fencing,
-                asks,
+                requests,
                 readiness,
                 local_results,
-                work,
+                controller_thread: work,
                 _thread: thread,
             })
         })
@@ -180,13 +187,13 @@ impl Manager {
     ///
     /// # Errors
     /// There is no leader or no usable local disk, or the grant is refused, as while its holder is alive.
-    pub async fn force(&self, resource: &str) -> Result<(), DeskError> {
-        self.ask_to_force(resource).await?;
+    pub async fn force(&self, resource: &str) -> Result<(), AdminError> {
+        self.request_force(resource).await?;
         let holder = |state: &ClusterState| state.grants.record(resource)?.holder.clone();
         let own = Grantee { node: self.consensus.node().to_owned(), incarnation: self.consensus.incarnation() };
         let mut states = self.consensus.state();
         let granted = states.wait_for(|state| holder(state).as_ref() == Some(&own));
-        if matches!(tokio::time::timeout(FORCE_PATIENCE, granted).await, Ok(Ok(_))) {
+        if matches!(tokio::time::timeout(FORCE_TIMEOUT, granted).await, Ok(Ok(_))) {
             return Ok(());
         }
         let why = match holder(&self.consensus.latest()) {
@@ -195,26 +202,26 @@ impl Manager {
             }
             None => "the leader was lost in the meantime; try again".into(),
         };
-        Err(DeskError::Unfit(format!("{resource} was not granted to this node: {why}")))
+        Err(AdminError::Unfit(format!("{resource} was not granted to this node: {why}")))
     }
 
-    async fn ask_to_force(&self, resource: &str) -> Result<(), DeskError> {
-        let mut tries = 0;
+    async fn request_force(&self, resource: &str) -> Result<(), AdminError> {
+        let mut attempts = 0;
         loop {
-            let (answer, outcome) = oneshot::channel();
-            let _ = self.asks.send(Ask::Force { resource: resource.to_owned(), answer });
+            let (reply, outcome) = oneshot::channel();
+            let _ = self.requests.send(MemberRequest::Force { resource: resource.to_owned(), reply });
             match outcome.await.unwrap_or_else(|_| Err("the manager has stopped".into())) {
                 // The disk was only just marked good, or an election may be in progress.
-                Err(_) if tries < FORCE_TRIES => tokio::time::sleep(FORCE_PAUSE).await,
-                outcome => return outcome.map_err(DeskError::Unfit),
+                Err(_) if attempts < FORCE_ATTEMPTS => tokio::time::sleep(FORCE_RETRY_DELAY).await,
+                outcome => return outcome.map_err(AdminError::Unfit),
             }
-            tries += 1;
+            attempts += 1;
         }
     }
 
     /// Stops the manager without a handover. Local services keep running, and other members see a lost node.
     pub async fn stop(&self) {
-        self.work.stop();
+        self.controller_thread.stop();
         self.consensus.clone().stop().await;
     }
 }

@@ -10,22 +10,22 @@ use super::consensus::{MemberStatus, PathState, PathStatus};
 use super::member::message;
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::fencing::unfencing;
-use shimai_cluster::forecast::{Trouble, forecast};
-use shimai_cluster::overview::{MemberLine, Overview, PathLine, Stranger, Work};
+use shimai_cluster::forecast::{SimulatedFailures, forecast};
+use shimai_cluster::overview::{LeaderActivity, MemberLine, Overview, PathLine, RejectedPeer};
 use shimai_cluster::plan::Plan;
-use shimai_cluster::quorum::Electorate;
+use shimai_cluster::quorum::VoterSet;
 use shimai_cluster::state::{ClusterState, MemberKind};
-use shimai_cluster::status::{Moment, Status};
+use shimai_cluster::status::{Status, Timestamp};
 use shimai_cluster::{differences, doubt, effective, picture, schedule, why_as_written};
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
 /// The silence after which the status shows a member as missing. The leader decides sooner, but a display is slightly
 /// stale anyway.
-const SILENCE: Duration = Duration::from_millis(1500);
+const MISSING_AFTER: Duration = Duration::from_millis(1500);
 
-pub(super) fn now() -> Moment {
-    Moment(clock::time_of_day().as_secs())
+pub(super) fn now() -> Timestamp {
+    Timestamp(clock::time_of_day().as_secs())
 }
 
 impl Manager {
@@ -33,56 +33,61 @@ impl Manager {
     pub(super) fn plan(&self) -> (Arc<ClusterState>, Configuration, Plan) {
         let state = self.consensus().state().borrow().clone();
         let configuration = effective::configuration(&state);
-        let plan = schedule(&configuration, &self.known(&state, &configuration), now());
+        let plan = schedule(&configuration, &self.scheduler_status(&state, &configuration), now());
         (state, configuration, plan)
     }
 
     /// Why a configuration should not come into force: it would move a volume to a copy that differs.
-    pub(super) fn objection_to_move(&self, state: &ClusterState, written: &Configuration) -> Option<String> {
+    pub(super) fn unsafe_move_reason(&self, state: &ClusterState, written: &Configuration) -> Option<String> {
         let configuration = effective::compiled(written);
-        let status = self.known(state, &configuration);
-        differences::objection_to_move(&configuration, &status, &schedule(&configuration, &status, now()))
+        let status = self.scheduler_status(state, &configuration);
+        differences::move_warning(&configuration, &status, &schedule(&configuration, &status, now()))
     }
 
     /// The scheduler's input status, as seen from this member.
-    pub(super) fn known(&self, state: &ClusterState, configuration: &Configuration) -> Status {
+    pub(super) fn scheduler_status(&self, state: &ClusterState, configuration: &Configuration) -> Status {
         let mut status = effective::status(state, *self.consensus().has_quorum().borrow());
         let leader = self.consensus().leadership().borrow().leader.clone();
         effective::add_cluster_attributes(&mut status, &state.name, leader.as_deref());
         let members = self.consensus().members().into_iter();
-        let heard = members.filter_map(|(name, member)| Some((name, member.heard?))).collect();
-        doubt::note(configuration, &mut status, &heard, (clock::now(), now()), self.timing);
+        let last_contacts = members.filter_map(|(name, member)| Some((name, member.last_contact?))).collect();
+        doubt::mark_possibly_running(configuration, &mut status, &last_contacts, (clock::now(), now()), self.timing);
         status
     }
 
-    /// The text of `status`: the services and members. `words` selects sections or services; empty selects all.
+    /// The text of `status`: the services and members. `selectors` selects sections or services; empty selects all.
     #[must_use]
-    pub fn status(&self, words: &[String]) -> String {
+    pub fn status(&self, selectors: &[String]) -> String {
         let (state, configuration, plan) = self.plan();
         let arbiters = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Arbiter);
-        let heading = picture::Heading {
+        let heading = picture::StatusHeader {
             cluster: state.name.clone(),
             leader: self.consensus().leadership().borrow().leader.clone(),
             has_quorum: *self.consensus().has_quorum().borrow(),
             arbiters: arbiters.map(|(name, _)| name.clone()).collect(),
             revision: state.revisions.last().map(|revision| {
-                (revision.number, shimai_io::date::date(revision.at.0), revision.by.clone(), revision.sentence.clone())
+                (
+                    revision.number,
+                    shimai_io::date::date(revision.at.0),
+                    revision.by.clone(),
+                    revision.description.clone(),
+                )
             }),
             warnings: [self.electorate(&state).warnings(), unfencing::warnings(&state.status)].concat(),
         };
         if let Some(isolation) = self.isolation() {
-            return isolation.draw(&heading, &configuration, &plan, words);
+            return isolation.render(&heading, &configuration, &plan, selectors);
         }
-        match words {
-            [] => picture::draw(&heading, &configuration, &state, &plan),
-            words => picture::draw_parts(&heading, &configuration, &plan, words),
+        match selectors {
+            [] => picture::render(&heading, &configuration, &state, &plan),
+            selectors => picture::render_sections(&heading, &configuration, &plan, selectors),
         }
     }
 
     /// The whole cluster status as structured data, including the leader's work in progress.
     pub async fn overview(&self) -> Overview {
         let seen = self.glance();
-        Overview { work: self.work().await, ..seen }
+        Overview { work: self.leader_work().await, ..seen }
     }
 
     /// The cluster status from local data only, without the leader's work in progress.
@@ -92,16 +97,16 @@ impl Manager {
         let (consensus, now) = (self.consensus(), clock::now());
         let leader = consensus.leadership().borrow().leader.clone();
         let ago = |at: Instant| now.since(at).as_secs_f64();
-        let (strangers, has_quorum) = (consensus.turned_away(), *consensus.has_quorum().borrow());
+        let (rejected, has_quorum) = (consensus.turned_away(), *consensus.has_quorum().borrow());
         let mut overview = Overview {
             seen_by: consensus.node().to_owned(),
             has_quorum,
             survives_any_loss: self.electorate(&state).survives_any_loss(),
             failure: consensus.failure(),
             members: consensus.members().into_iter().map(|(name, member)| member_line(now, name, &member)).collect(),
-            turned_away: strangers
+            turned_away: rejected
                 .into_iter()
-                .map(|(who, it)| Stranger { who, why: it.why, ago_s: ago(it.at) })
+                .map(|(caller, it)| RejectedPeer { peer: caller, why: it.why, ago_s: ago(it.at) })
                 .collect(),
             leader,
             ..Overview::default()
@@ -114,31 +119,31 @@ impl Manager {
     }
 
     /// Asks the leader for its work in progress.
-    pub(super) async fn work(&self) -> Work {
+    pub(super) async fn leader_work(&self) -> LeaderActivity {
         // A leader that is cut off still calls itself the leader.
         let leader = self.consensus().leadership().borrow().leader.clone();
         let leader = leader.filter(|_| self.isolation().is_none());
-        let idle = |why: String| Work { doing: Vec::new(), idle: Some(why) };
+        let idle = |why: String| LeaderActivity { doing: Vec::new(), idle: Some(why) };
         let Some(leader) = leader else {
             return idle("there is no leader; `shimai quorum status` lists the missing members".into());
         };
-        let answer = self.consensus().call(&leader, message::WORK, Vec::new(), message::PROMPT).await;
-        let work = answer.map_err(|error| error.to_string()).and_then(|body| message::decode(&body));
+        let reply = self.consensus().call(&leader, message::WORK, Vec::new(), message::QUICK_REPLY_TIMEOUT).await;
+        let work = reply.map_err(|error| error.to_string()).and_then(|body| message::decode(&body));
         work.unwrap_or_else(|why| idle(format!("the leader {leader} did not report its activity: {why}")))
     }
 
-    pub(super) fn electorate(&self, state: &ClusterState) -> Electorate {
+    pub(super) fn electorate(&self, state: &ClusterState) -> VoterSet {
         let now = clock::now();
         let members = self.consensus().members().into_iter();
-        let voters = members.map(|(name, it)| (name, (it.votes, is_heard(now, &it)))).collect();
-        Electorate::of(state, &voters, self.readiness.borrow().clone())
+        let voters = members.map(|(name, it)| (name, (it.votes, has_recent_contact(now, &it)))).collect();
+        VoterSet::of(state, &voters, self.readiness.borrow().clone())
     }
 
     /// The members from which this one has received nothing recently.
     #[must_use]
     pub fn missing(&self) -> Vec<String> {
         let members = self.consensus().members().into_iter();
-        members.filter(|(_, member)| !is_heard(clock::now(), member)).map(|(name, _)| name).collect()
+        members.filter(|(_, member)| !has_recent_contact(clock::now(), member)).map(|(name, _)| name).collect()
     }
 
     /// The quorum status as text: the votes and missing members. With `is_explained`, also the effect of losing one
@@ -152,7 +157,7 @@ impl Manager {
     /// Predicts the effect of lost members, cut links and failed disks, as text.
     pub(super) fn forecast(&self, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<String, String> {
         let state = self.consensus().state().borrow().clone();
-        let trouble = Trouble::parse(&state, lost, cuts, bad_disks)?;
+        let trouble = SimulatedFailures::parse(&state, lost, cuts, bad_disks)?;
         Ok(forecast(&state, &self.electorate(&state), &trouble, now()))
     }
 
@@ -174,12 +179,12 @@ impl Manager {
             return Some(format!("{known}\n  next: shimai quorum explain"));
         }
         let (written, configuration) = (effective::written(&state), effective::configuration(&state));
-        why_as_written((&written, &configuration), &self.known(&state, &configuration), now(), service)
+        why_as_written((&written, &configuration), &self.scheduler_status(&state, &configuration), now(), service)
     }
 }
 
-pub(super) fn is_heard(now: Instant, member: &MemberStatus) -> bool {
-    member.heard.is_some_and(|at| now.since(at) < SILENCE)
+pub(super) fn has_recent_contact(now: Instant, member: &MemberStatus) -> bool {
+    member.last_contact.is_some_and(|at| now.since(at) < MISSING_AFTER)
 }
 
 fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine {
@@ -190,8 +195,8 @@ fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine 
         is_arbiter: member.kind == MemberKind::Arbiter,
         is_voter: member.votes > 0,
         is_leaving: member.is_leaving,
-        is_heard: is_heard(now, member),
-        silent_for_s: member.heard.map(|at| now.since(at).as_secs_f64()),
+        is_heard: has_recent_contact(now, member),
+        silent_for_s: member.last_contact.map(|at| now.since(at).as_secs_f64()),
         paths: member.paths.iter().map(|path| path_line(now, path)).collect(),
     }
 }

@@ -21,10 +21,10 @@ use tokio::process::Command;
 use tokio::time::{Instant, timeout_at};
 
 use self::output::Capture;
-pub(crate) use self::output::Label;
+pub(crate) use self::output::LogLabel;
 
 /// How long to keep reading the pipes after the program has exited. Its own output has arrived by then.
-const LAST_WORDS: Duration = Duration::from_millis(100);
+const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
 /// A program to run, with its arguments, environment and input.
 #[derive(Clone, Debug, Default)]
@@ -41,7 +41,7 @@ pub struct Program {
 
 /// How a program ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum ProgramExit {
     /// The program exited with this code.
     Exited(i32),
     /// The program was killed by this signal, not by the timeout.
@@ -50,11 +50,14 @@ pub enum Ending {
     TimedOut,
 }
 
+#[doc(hidden)]
+pub use self::ProgramExit as Ending;
+
 /// The result of running a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Answer {
+pub struct ProgramResult {
     /// How the program ended.
-    pub ending: Ending,
+    pub ending: ProgramExit,
     /// The captured standard output.
     pub output: Vec<u8>,
     /// The captured standard error.
@@ -62,6 +65,9 @@ pub struct Answer {
     /// The program's running time.
     pub took: Duration,
 }
+
+#[doc(hidden)]
+pub use self::ProgramResult as Answer;
 
 /// Runs a shell command from the configuration, and returns its standard output.
 ///
@@ -74,12 +80,12 @@ pub async fn run_line(line: &str, input: Vec<u8>, limit: Duration) -> Result<Vec
         environment: vec![("PATH".into(), "/usr/sbin:/usr/bin:/sbin:/bin".into())],
         input,
     };
-    let how = match run(program, limit).await.map(|answer| (answer.ending, answer.output)) {
-        Ok((Ending::Exited(0), output)) => return Ok(output),
-        Ok((Ending::Exited(127), _)) => "is not installed".to_owned(),
-        Ok((Ending::Exited(code), _)) => format!("exited with {code}"),
-        Ok((Ending::Signalled(signal), _)) => format!("was killed by signal {signal}"),
-        Ok((Ending::TimedOut, _)) => format!("did not exit within {limit:?}"),
+    let how = match run(program, limit).await.map(|result| (result.ending, result.output)) {
+        Ok((ProgramExit::Exited(0), output)) => return Ok(output),
+        Ok((ProgramExit::Exited(127), _)) => "is not installed".to_owned(),
+        Ok((ProgramExit::Exited(code), _)) => format!("exited with {code}"),
+        Ok((ProgramExit::Signalled(signal), _)) => format!("was killed by signal {signal}"),
+        Ok((ProgramExit::TimedOut, _)) => format!("did not exit within {limit:?}"),
         Err(error) => format!("cannot be run: {error}"),
     };
     Err(format!("`{line}` {how}"))
@@ -89,13 +95,17 @@ pub async fn run_line(line: &str, input: Vec<u8>, limit: Duration) -> Result<Vec
 ///
 /// # Errors
 /// If it cannot be started.
-pub async fn run(program: Program, limit: Duration) -> io::Result<Answer> {
+pub async fn run(program: Program, limit: Duration) -> io::Result<ProgramResult> {
     run_labelled(program, limit, None).await
 }
 
 /// As [`run`]. With a label, the program's output goes to the log too.
-pub(crate) async fn run_labelled(program: Program, limit: Duration, label: Option<Label>) -> io::Result<Answer> {
-    let begun = Instant::now();
+pub(crate) async fn run_labelled(
+    program: Program,
+    limit: Duration,
+    label: Option<LogLabel>,
+) -> io::Result<ProgramResult> {
+    let started_at = Instant::now();
     let (capture, [stdout, stderr]) = Capture::start(label)?;
     let mut command = Command::new(&program.path);
     command.args(&program.arguments).env_clear().envs(program.environment).current_dir("/");
@@ -105,19 +115,19 @@ pub(crate) async fn run_labelled(program: Program, limit: Duration, label: Optio
     drop(command);
     let group = child.id().and_then(|id| i32::try_from(id).ok()).map(Pid::from_raw);
     let stdin = child.stdin.take();
-    let mut feed = Box::pin(async {
+    let mut write_input = Box::pin(async {
         if let Some(mut stdin) = stdin {
             // A program that does not read its input does not need it.
             let _ = stdin.write_all(&program.input).await;
         }
     });
-    let deadline = begun + limit;
-    let mut is_fed = false;
+    let deadline = started_at + limit;
+    let mut is_input_written = false;
     let waited = timeout_at(deadline, async {
         loop {
             tokio::select! {
                 status = child.wait() => break status,
-                () = &mut feed, if !is_fed => is_fed = true,
+                () = &mut write_input, if !is_input_written => is_input_written = true,
             }
         }
     })
@@ -126,25 +136,27 @@ pub(crate) async fn run_labelled(program: Program, limit: Duration, label: Optio
         Ok(status) => {
             use std::os::unix::process::ExitStatusExt;
             let status = status?;
-            status.code().map_or_else(|| Ending::Signalled(status.signal().unwrap_or_default()), Ending::Exited)
+            status
+                .code()
+                .map_or_else(|| ProgramExit::Signalled(status.signal().unwrap_or_default()), ProgramExit::Exited)
         }
         Err(_) => {
             if let Some(group) = group {
                 let _ = killpg(group, Signal::SIGKILL);
             }
             child.wait().await?;
-            Ending::TimedOut
+            ProgramExit::TimedOut
         }
     };
-    let [output, errors] = capture.finish(LAST_WORDS).await;
-    Ok(Answer { ending, output, errors, took: begun.elapsed() })
+    let [output, errors] = capture.finish(DRAIN_TIMEOUT).await;
+    Ok(ProgramResult { ending, output, errors, took: started_at.elapsed() })
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn shell(script: &str, input: &str, limit: Duration) -> Answer {
+    fn shell(script: &str, input: &str, limit: Duration) -> ProgramResult {
         let program = Program {
             path: "/bin/sh".into(),
             arguments: vec!["-c".into(), script.into()],
@@ -155,28 +167,28 @@ mod tests {
         runtime.block_on(run(program, limit)).unwrap()
     }
 
-    const LONG: Duration = Duration::from_secs(60);
+    const LONG_TIMEOUT: Duration = Duration::from_secs(60);
 
     #[test]
     fn program_gets_its_input_and_returns_output_and_status() {
-        let answer = shell("cat; echo $WORD; echo oh >&2; exit 7", "in\n", LONG);
-        assert_eq!(answer.ending, Ending::Exited(7));
-        assert_eq!((&answer.output[..], &answer.errors[..]), (&b"in\nsaid\n"[..], &b"oh\n"[..]));
-        assert_eq!(shell("kill -9 $$", "", LONG).ending, Ending::Signalled(9));
+        let result = shell("cat; echo $WORD; echo oh >&2; exit 7", "in\n", LONG_TIMEOUT);
+        assert_eq!(result.ending, ProgramExit::Exited(7));
+        assert_eq!((&result.output[..], &result.errors[..]), (&b"in\nsaid\n"[..], &b"oh\n"[..]));
+        assert_eq!(shell("kill -9 $$", "", LONG_TIMEOUT).ending, ProgramExit::Signalled(9));
     }
 
     #[test]
     fn large_output_is_drained_and_truncated() {
-        let answer = shell("head -c 3000000 /dev/zero; exit 3", &"x".repeat(3_000_000), LONG);
-        assert_eq!((answer.ending, answer.output.len()), (Ending::Exited(3), output::OUTPUT_MAX));
+        let result = shell("head -c 3000000 /dev/zero; exit 3", &"x".repeat(3_000_000), LONG_TIMEOUT);
+        assert_eq!((result.ending, result.output.len()), (ProgramExit::Exited(3), output::OUTPUT_MAX));
     }
 
     #[test]
     fn timeout_kills_the_whole_process_group() {
-        let answer = shell("sleep 1000 & echo $!; wait", "", Duration::from_millis(300));
-        assert_eq!(answer.ending, Ending::TimedOut);
-        let child = String::from_utf8(answer.output).unwrap();
-        let deadline = Instant::now() + LONG;
+        let result = shell("sleep 1000 & echo $!; wait", "", Duration::from_millis(300));
+        assert_eq!(result.ending, ProgramExit::TimedOut);
+        let child = String::from_utf8(result.output).unwrap();
+        let deadline = Instant::now() + LONG_TIMEOUT;
         loop {
             let stat = std::fs::read_to_string(format!("/proc/{}/stat", child.trim())).unwrap_or_default();
             if stat.is_empty() || stat.contains(") Z ") {
@@ -189,25 +201,25 @@ mod tests {
 
     #[test]
     fn a_server_that_holds_the_pipes_is_not_waited_for() {
-        let answer = shell("sleep 30 & echo $!", "", LONG);
-        assert_eq!(answer.ending, Ending::Exited(0));
-        let server: i32 = String::from_utf8(answer.output).unwrap().trim().parse().unwrap();
+        let result = shell("sleep 30 & echo $!", "", LONG_TIMEOUT);
+        assert_eq!(result.ending, ProgramExit::Exited(0));
+        let server: i32 = String::from_utf8(result.output).unwrap().trim().parse().unwrap();
         nix::sys::signal::kill(Pid::from_raw(server), Signal::SIGKILL).expect("it is still there");
-        assert!(answer.took < Duration::from_secs(20));
+        assert!(result.took < Duration::from_secs(20));
     }
 
     /// `shell` drops its runtime, which closes the pipes as the daemon's exit does.
     #[test]
     fn background_process_keeps_printing_after_the_daemon_has_exited() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let server = format!(
             "cd {} && until [ -e go ]; do sleep 0.05; done && head -c 300000 /dev/zero && head -c 300000 /dev/zero >&2 && touch done",
-            folder.path().display()
+            dir.path().display()
         );
-        assert_eq!(shell(&format!("({server}) &"), "", LONG).ending, Ending::Exited(0));
-        std::fs::write(folder.path().join("go"), "").unwrap();
-        let deadline = Instant::now() + LONG;
-        while !folder.path().join("done").exists() {
+        assert_eq!(shell(&format!("({server}) &"), "", LONG_TIMEOUT).ending, ProgramExit::Exited(0));
+        std::fs::write(dir.path().join("go"), "").unwrap();
+        let deadline = Instant::now() + LONG_TIMEOUT;
+        while !dir.path().join("done").exists() {
             assert!(Instant::now() < deadline, "the process died or blocked while printing");
             shimai_io::clock::pause(Duration::from_millis(10));
         }

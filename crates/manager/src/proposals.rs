@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use super::Manager;
 use super::consensus::ProposeError;
-use super::desk::DeskError;
+use super::desk::AdminError;
 use shimai_cluster::state::{Entry, Refusal, Revision};
 
 /// No new attempt begins after this time. It exceeds the 10 s that an attempt may wait for a leader that has died.
@@ -21,10 +21,10 @@ const RETRY_WINDOW: Duration = Duration::from_secs(12);
 const ELECTION_WINDOW: Duration = Duration::from_secs(35);
 
 /// The pause before another attempt.
-const RETRY_PAUSE: Duration = Duration::from_millis(100);
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// How long this member may take to apply a revision that the leader has.
-const CATCH_UP_MAX: Duration = Duration::from_secs(5);
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The result of the last attempt.
 #[derive(Debug, PartialEq, Eq)]
@@ -38,19 +38,19 @@ async fn repeat<F>(mut propose: impl FnMut() -> F, has_majority: impl Fn() -> bo
 where
     F: Future<Output = Result<Result<(), Refusal>, ProposeError>>,
 {
-    let (begun, mut unknown) = (Instant::now(), None);
-    let may_elect = || begun.elapsed() < ELECTION_WINDOW && has_majority();
+    let (started_at, mut unknown) = (Instant::now(), None);
+    let may_elect = || started_at.elapsed() < ELECTION_WINDOW && has_majority();
     loop {
         match propose().await {
             Ok(result) => return Ok(Attempts { result, is_repeated: unknown.is_some() }),
-            Err(error @ ProposeError::Unknown(_)) if begun.elapsed() < RETRY_WINDOW || may_elect() => {
+            Err(error @ ProposeError::Unknown(_)) if started_at.elapsed() < RETRY_WINDOW || may_elect() => {
                 unknown = Some(error)
             }
             Err(ProposeError::NoLeader) if may_elect() => {}
             // "No leader" would claim that nothing was written.
             Err(error) => return Err(unknown.unwrap_or(error)),
         }
-        sleep(RETRY_PAUSE).await;
+        sleep(RETRY_DELAY).await;
     }
 }
 
@@ -61,14 +61,14 @@ impl Manager {
     }
 
     /// Commits an entry that does no harm if it is applied twice.
-    pub(super) async fn commit(&self, entry: Entry) -> Result<(), DeskError> {
+    pub(super) async fn commit(&self, entry: Entry) -> Result<(), AdminError> {
         Ok(self.propose_repeatedly(&entry).await?.result?)
     }
 
     /// Commits a configuration, exactly once, as the revision after `from`.
     ///
     /// Fails with [`Refusal::Revision`] only if it is certain that another change took that place.
-    pub(super) async fn commit_revision(&self, from: u64, revision: Revision) -> Result<(), DeskError> {
+    pub(super) async fn commit_revision(&self, from: u64, revision: Revision) -> Result<(), AdminError> {
         let own = Revision { number: from + 1, ..revision.clone() };
         let entry = Entry::Configure { from, revision };
         let Attempts { result, is_repeated } = self.propose_repeatedly(&entry).await?;
@@ -76,7 +76,8 @@ impl Manager {
             return Ok(result?);
         }
         let mut states = self.consensus.state();
-        let _ = timeout(CATCH_UP_MAX, async { states.wait_for(|state| state.revision() > from).await.is_ok() }).await;
+        let _ =
+            timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|state| state.revision() > from).await.is_ok() }).await;
         if result.is_ok() || !is_repeated {
             return Ok(result?);
         }

@@ -16,40 +16,40 @@ use tokio::time::Instant as Deadline;
 
 /// A heartbeat signal that periodic tasks wait on. A member has one for Raft and one for its connections.
 #[derive(Debug, Default)]
-pub(super) struct Pulse {
+pub(super) struct HeartbeatSignal {
     /// The tasks that wait for a heartbeat, each with its deadline. `None` unless the cluster is idle.
-    resting: Mutex<Option<Vec<Sleeper>>>,
+    sleepers: Mutex<Option<Vec<Sleeper>>>,
 }
 
 type Sleeper = (Deadline, oneshot::Sender<()>);
 
 tokio::task_local! {
-    /// The `Pulse` of the Raft instance that owns the current task.
-    static PULSE: Option<Arc<Pulse>>;
+    /// The `HeartbeatSignal` of the Raft instance that owns the current task.
+    static HEARTBEAT: Option<Arc<HeartbeatSignal>>;
 }
 
-impl Pulse {
-    fn resting(&self) -> MutexGuard<'_, Option<Vec<Sleeper>>> {
-        self.resting.lock().unwrap_or_else(PoisonError::into_inner)
+impl HeartbeatSignal {
+    fn sleepers(&self) -> MutexGuard<'_, Option<Vec<Sleeper>>> {
+        self.sleepers.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Sets whether heartbeats arrive regularly. If not, all waiters return to their own timers.
-    pub(super) fn set_calm(&self, is_calm: bool) {
-        let mut resting = self.resting();
-        *resting = is_calm.then(|| resting.take().unwrap_or_default());
+    pub(super) fn set_idle(&self, is_idle: bool) {
+        let mut sleepers = self.sleepers();
+        *sleepers = is_idle.then(|| sleepers.take().unwrap_or_default());
     }
 
     /// Wakes the waiters whose deadline has passed.
     pub(super) fn beat(&self) {
         let now = Deadline::now();
-        self.resting().iter_mut().for_each(|resting| resting.retain(|(from, _)| *from > now));
+        self.sleepers().iter_mut().for_each(|sleepers| sleepers.retain(|(from, _)| *from > now));
     }
 
     /// Sleeps until `deadline` or, while the cluster is idle, until the first heartbeat after it.
-    pub(super) async fn rest_until(&self, deadline: Deadline) {
+    pub(super) async fn sleep_until(&self, deadline: Deadline) {
         let (sleeper, woken) = oneshot::channel();
-        match self.resting().as_mut() {
-            Some(resting) => resting.push((deadline, sleeper)),
+        match self.sleepers().as_mut() {
+            Some(sleepers) => sleepers.push((deadline, sleeper)),
             None => drop(sleeper),
         }
         // Dropping the sender wakes this task.
@@ -60,21 +60,21 @@ impl Pulse {
     }
 
     /// Runs `begin` so that a Raft instance that it starts ticks on this signal.
-    pub(super) async fn pace<T>(self: Arc<Self>, begin: impl Future<Output = T>) -> T {
-        PULSE.scope(Some(self), begin).await
+    pub(super) async fn scope<T>(self: Arc<Self>, begin: impl Future<Output = T>) -> T {
+        HEARTBEAT.scope(Some(self), begin).await
     }
 }
 
-fn current() -> Option<Arc<Pulse>> {
-    PULSE.try_with(Clone::clone).ok().flatten()
+fn current() -> Option<Arc<HeartbeatSignal>> {
+    HEARTBEAT.try_with(Clone::clone).ok().flatten()
 }
 
 /// The async runtime for openraft: tokio, except that `sleep_until` waits for a heartbeat. openraft uses that only
 /// between ticks.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Paced;
+pub(super) struct HeartbeatRuntime;
 
-impl AsyncRuntime for Paced {
+impl AsyncRuntime for HeartbeatRuntime {
     type JoinError = <TokioRuntime as AsyncRuntime>::JoinError;
     type JoinHandle<T: OptionalSend + 'static> = <TokioRuntime as AsyncRuntime>::JoinHandle<T>;
     type Sleep = Pin<Box<dyn Future<Output = ()> + Send + Sync>>;
@@ -91,7 +91,7 @@ impl AsyncRuntime for Paced {
         T: Future + OptionalSend + 'static,
         T::Output: OptionalSend + 'static,
     {
-        TokioRuntime::spawn(PULSE.scope(current(), future))
+        TokioRuntime::spawn(HEARTBEAT.scope(current(), future))
     }
 
     fn sleep(duration: Duration) -> Self::Sleep {
@@ -99,8 +99,8 @@ impl AsyncRuntime for Paced {
     }
 
     fn sleep_until(deadline: Deadline) -> Self::Sleep {
-        let pulse = current().unwrap_or_default();
-        Box::pin(async move { pulse.rest_until(deadline).await })
+        let heartbeat = current().unwrap_or_default();
+        Box::pin(async move { heartbeat.sleep_until(deadline).await })
     }
 
     fn timeout<R, F: Future<Output = R> + OptionalSend>(duration: Duration, future: F) -> Self::Timeout<R, F> {
@@ -128,25 +128,25 @@ impl AsyncRuntime for Paced {
 mod tests {
     use super::*;
 
-    const MOMENT: Duration = Duration::from_millis(5);
+    const SHORT_DELAY: Duration = Duration::from_millis(5);
 
-    async fn goes_on(rest: impl Future<Output = ()>) -> bool {
-        tokio::time::timeout(4 * MOMENT, rest).await.is_err()
+    async fn is_pending(sleep_future: impl Future<Output = ()>) -> bool {
+        tokio::time::timeout(4 * SHORT_DELAY, sleep_future).await.is_err()
     }
 
     #[tokio::test]
     async fn due_sleeper_wakes_on_a_heartbeat_or_when_idle_mode_ends() {
-        let pulse = Pulse::default();
-        pulse.rest_until(Deadline::now() + MOMENT).await;
-        let ends: [fn(&Pulse); 2] = [Pulse::beat, |pulse| pulse.set_calm(false)];
+        let heartbeat = HeartbeatSignal::default();
+        heartbeat.sleep_until(Deadline::now() + SHORT_DELAY).await;
+        let ends: [fn(&HeartbeatSignal); 2] = [HeartbeatSignal::beat, |heartbeat| heartbeat.set_idle(false)];
         for end in ends {
-            pulse.set_calm(true);
-            let mut due = Box::pin(pulse.rest_until(Deadline::now() + MOMENT));
-            let mut later = Box::pin(pulse.rest_until(Deadline::now() + Duration::from_secs(3600)));
-            assert!(goes_on(&mut due).await && goes_on(&mut later).await);
-            end(&pulse);
+            heartbeat.set_idle(true);
+            let mut due = Box::pin(heartbeat.sleep_until(Deadline::now() + SHORT_DELAY));
+            let mut later = Box::pin(heartbeat.sleep_until(Deadline::now() + Duration::from_secs(3600)));
+            assert!(is_pending(&mut due).await && is_pending(&mut later).await);
+            end(&heartbeat);
             due.await;
-            assert!(goes_on(later).await);
+            assert!(is_pending(later).await);
         }
     }
 }

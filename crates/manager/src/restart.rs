@@ -7,21 +7,21 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Manager;
-use super::desk::{DeskError, Tell};
+use super::desk::{AdminError, Progress};
 use shimai_cluster::domain::Restart;
 use shimai_cluster::effective;
-use shimai_cluster::plan::Fate;
+use shimai_cluster::plan::Placement;
 use shimai_io::clock;
 
 /// The timeout for the service to stop, and again for it to start.
-const PATIENCE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 
 /// The polling interval when the cluster state does not change.
-const LOOK: Duration = Duration::from_millis(500);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The service state to wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Goal {
+enum TargetState {
     Stopped,
     Started,
 }
@@ -33,57 +33,72 @@ impl Manager {
         service: String,
         node: Option<String>,
         by: String,
-        tell: Tell,
-    ) -> Result<String, DeskError> {
+        progress: Progress,
+    ) -> Result<String, AdminError> {
         let state = self.consensus().state().borrow().clone();
         let written = effective::written(&state);
         if let Some(outer) = effective::disabled(&written, &service) {
-            return Err(DeskError::Unfit(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
+            return Err(AdminError::Unfit(format!("{outer} is disabled; `shimai resource enable {outer}` starts it")));
         }
         let restart = Restart::new(&written, &self.plan().2, &service, node.as_deref())?;
-        self.amend(|it| restart.stop(it), &format!("resource restart {service}: stopping"), &by).await?;
-        let stopped = self.wait(&service, node.as_deref(), Goal::Stopped, &tell).await;
-        self.amend(|it| restart.start(it), &format!("resource restart {service}: starting"), &by).await?;
+        self.commit_change(|it| restart.stop(it), &format!("resource restart {service}: stopping"), &by).await?;
+        let stopped = self.wait(&service, node.as_deref(), TargetState::Stopped, &progress).await;
+        self.commit_change(|it| restart.start(it), &format!("resource restart {service}: starting"), &by).await?;
         stopped?;
-        self.wait(&service, node.as_deref(), Goal::Started, &tell).await?;
+        self.wait(&service, node.as_deref(), TargetState::Started, &progress).await?;
         let written = effective::written(&self.consensus().state().borrow());
         let mut finished = written.clone();
         restart.finish(&mut finished);
         if finished != written {
-            self.amend(|it| restart.finish(it), &format!("resource restart {service}: finished"), &by).await?;
+            self.commit_change(|it| restart.finish(it), &format!("resource restart {service}: finished"), &by).await?;
         }
         Ok(format!("{service} was restarted"))
     }
 
-    async fn wait(&self, service: &str, node: Option<&str>, goal: Goal, tell: &Tell) -> Result<(), DeskError> {
-        let (begun, mut states) = (clock::now(), self.consensus().state());
+    async fn wait(
+        &self,
+        service: &str,
+        node: Option<&str>,
+        goal: TargetState,
+        progress: &Progress,
+    ) -> Result<(), AdminError> {
+        let (started_at, mut states) = (clock::now(), self.consensus().state());
         loop {
             let (_, configuration, plan) = self.plan();
             let parts = effective::primitives(&configuration, service);
-            let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| parts.contains(&fate.service)).collect();
-            let Some(awaited) = awaited(&fates, node, goal)? else { return Ok(()) };
-            if clock::now().since(begun) >= PATIENCE {
-                return Err(DeskError::Unfit(format!("still waiting after {} s for {awaited}", PATIENCE.as_secs())));
+            let fates: Vec<&Placement> = plan.fates.iter().filter(|fate| parts.contains(&fate.service)).collect();
+            let Some(pending_reason) = pending_reason(&fates, node, goal)? else { return Ok(()) };
+            if clock::now().since(started_at) >= TIMEOUT {
+                return Err(AdminError::Unfit(format!(
+                    "still waiting after {} s for {pending_reason}",
+                    TIMEOUT.as_secs()
+                )));
             }
-            tell(awaited);
-            let _ = tokio::time::timeout(LOOK, states.changed()).await;
+            progress(pending_reason);
+            let _ = tokio::time::timeout(POLL_INTERVAL, states.changed()).await;
         }
     }
 }
 
 /// Describes what is still missing for `goal`, or returns `None` if it is reached. Fails if the service cannot start.
-fn awaited(fates: &[&Fate], node: Option<&str>, goal: Goal) -> Result<Option<String>, DeskError> {
+fn pending_reason(fates: &[&Placement], node: Option<&str>, goal: TargetState) -> Result<Option<String>, AdminError> {
     for fate in fates {
-        let Fate { service, before, after, reason } = fate;
-        let is_there =
+        let Placement { service, before, after, reason } = fate;
+        let is_on_node =
             |nodes: &[String]| node.map_or(!nodes.is_empty(), |node| nodes.iter().any(|other| other == node));
         match goal {
-            Goal::Stopped if is_there(&before.nodes) => return Ok(Some(format!("{service} to stop: it is {before}"))),
-            Goal::Started if before != after => return Ok(Some(format!("{service} to be {after}: it is {before}"))),
+            TargetState::Stopped if is_on_node(&before.nodes) => {
+                return Ok(Some(format!("{service} to stop: it is {before}")));
+            }
+            TargetState::Started if before != after => {
+                return Ok(Some(format!("{service} to be {after}: it is {before}")));
+            }
             // Check all instances, since a clone may have more of them than usable nodes.
-            Goal::Started if !fates.iter().any(|other| other.service == *service && is_there(&other.after.nodes)) => {
+            TargetState::Started
+                if !fates.iter().any(|other| other.service == *service && is_on_node(&other.after.nodes)) =>
+            {
                 let why = reason.as_ref().map_or("no node is allowed to run it".to_owned(), ToString::to_string);
-                return Err(DeskError::Unfit(format!(
+                return Err(AdminError::Unfit(format!(
                     "{service} stopped, but did not start again{}: {why}",
                     node.map_or("", |_| " there")
                 )));
@@ -98,34 +113,34 @@ fn awaited(fates: &[&Fate], node: Option<&str>, goal: Goal) -> Result<Option<Str
 mod tests {
     use super::*;
     use shimai_cluster::configuration::Role;
-    use shimai_cluster::plan::{Place, Reason};
+    use shimai_cluster::plan::{Assignment, Reason};
 
-    fn place(nodes: &[&str]) -> Place {
+    fn place(nodes: &[&str]) -> Assignment {
         let role = if nodes.is_empty() { Role::Stopped } else { Role::Started };
-        Place { nodes: nodes.iter().map(|node| (*node).to_owned()).collect(), role }
+        Assignment { nodes: nodes.iter().map(|node| (*node).to_owned()).collect(), role }
     }
 
-    fn fate(before: &[&str], after: &[&str], reason: Option<Reason>) -> Fate {
-        Fate { service: "web".into(), before: place(before), after: place(after), reason }
+    fn fate(before: &[&str], after: &[&str], reason: Option<Reason>) -> Placement {
+        Placement { service: "web".into(), before: place(before), after: place(after), reason }
     }
 
     #[test]
     fn restart_describes_what_it_waits_for() {
-        let case = |fate: &Fate, node: Option<&str>, goal: Goal| match awaited(&[fate], node, goal) {
+        let case = |fate: &Placement, node: Option<&str>, goal: TargetState| match pending_reason(&[fate], node, goal) {
             Ok(None) => "nothing".to_owned(),
-            Ok(Some(words)) => words,
+            Ok(Some(message)) => message,
             Err(error) => format!("error: {error}"),
         };
         let runs = fate(&["a"], &[], None);
-        assert_eq!(case(&runs, None, Goal::Stopped), "web to stop: it is Started on a");
-        assert_eq!(case(&runs, Some("a"), Goal::Stopped), "web to stop: it is Started on a");
-        assert_eq!(case(&runs, Some("b"), Goal::Stopped), "nothing", "another instance is not meant");
-        assert_eq!(case(&fate(&[], &["a"], None), None, Goal::Stopped), "nothing");
-        assert_eq!(case(&fate(&[], &["a"], None), None, Goal::Started), "web to be Started on a: it is Stopped");
-        assert_eq!(case(&fate(&["a"], &["a"], None), None, Goal::Started), "nothing");
-        let hopeless = fate(&[], &[], Some(Reason::FailedTooOften));
+        assert_eq!(case(&runs, None, TargetState::Stopped), "web to stop: it is Started on a");
+        assert_eq!(case(&runs, Some("a"), TargetState::Stopped), "web to stop: it is Started on a");
+        assert_eq!(case(&runs, Some("b"), TargetState::Stopped), "nothing", "another instance is not meant");
+        assert_eq!(case(&fate(&[], &["a"], None), None, TargetState::Stopped), "nothing");
+        assert_eq!(case(&fate(&[], &["a"], None), None, TargetState::Started), "web to be Started on a: it is Stopped");
+        assert_eq!(case(&fate(&["a"], &["a"], None), None, TargetState::Started), "nothing");
+        let blocked = fate(&[], &[], Some(Reason::FailedTooOften));
         assert_eq!(
-            case(&hopeless, None, Goal::Started),
+            case(&blocked, None, TargetState::Started),
             "error: web stopped, but did not start again: it has failed too often"
         );
     }

@@ -7,32 +7,32 @@ use std::time::Duration;
 
 use super::Manager;
 use super::consensus::Consensus;
-use super::desk::DeskError;
+use super::desk::AdminError;
 use super::member::message::{self, ROLLOUT};
-use super::outlook::is_heard;
-use shimai_cluster::agent::{Class, Native};
+use super::outlook::has_recent_contact;
+use shimai_cluster::agent::{AgentClass, Native};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::effective;
-use shimai_cluster::execution::{Demand, Wish};
+use shimai_cluster::execution::{NodeOperation, NodeRequest};
 use shimai_cluster::history::Report;
 use shimai_cluster::state::{ClusterState, Entry};
-use shimai_cluster::volume_definitions::{Definition, Definitions, new_references, undefined};
-use shimai_cluster::words::Change;
+use shimai_cluster::volume_definitions::{VolumeDefinition, VolumeDefinitions, new_references, undefined_resources};
+use shimai_cluster::words::ConfigurationChange;
 use shimai_io::clock;
 
-/// Followed by a resource's name, the body of a [`ROLLOUT`] call that a daemon answers with a [`Definition`] in JSON.
+/// Followed by a resource's name, the body of a [`ROLLOUT`] call that a daemon answers with a [`VolumeDefinition`] in JSON.
 /// A daemon that does not know it refuses the call.
-pub const DEFINITION_QUESTION: &str = "definition ";
+pub const DEFINITION_REQUEST: &str = "definition ";
 
 /// How long a daemon may take to read its files.
-const ASK_TIMEOUT: Duration = Duration::from_secs(5);
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How often a node reads its files again while it does not define a volume of the cluster.
 const RECHECK_INTERVAL: Duration = Duration::from_secs(5);
 
-async fn ask(consensus: &Consensus, node: &str, resource: &str) -> Option<Definition> {
-    let question = format!("{DEFINITION_QUESTION}{resource}").into_bytes();
-    message::decode(&consensus.call(node, ROLLOUT, question, ASK_TIMEOUT).await.ok()?).ok()
+async fn request_definition(consensus: &Consensus, node: &str, resource: &str) -> Option<VolumeDefinition> {
+    let request = format!("{DEFINITION_REQUEST}{resource}").into_bytes();
+    message::decode(&consensus.call(node, ROLLOUT, request, REQUEST_TIMEOUT).await.ok()?).ok()
 }
 
 impl Manager {
@@ -40,10 +40,10 @@ impl Manager {
     pub(super) async fn check_volumes(
         &self,
         before: &Configuration,
-        change: &mut Change,
+        change: &mut ConfigurationChange,
         is_forced: bool,
-    ) -> Result<(), DeskError> {
-        let mut replies: BTreeMap<String, Definitions> = BTreeMap::new();
+    ) -> Result<(), AdminError> {
+        let mut replies: BTreeMap<String, VolumeDefinitions> = BTreeMap::new();
         for reference in new_references(before, &change.configuration) {
             if !replies.contains_key(&reference.resource) {
                 replies.insert(reference.resource.clone(), self.definitions(before, &reference.resource).await);
@@ -52,18 +52,22 @@ impl Manager {
                 Ok(warnings) => change.hints.extend(warnings),
                 Err(why) if is_forced || change.forced.contains(&reference.service) => change.hints.push(why),
                 Err(why) => {
-                    return Err(DeskError::Unfit(format!("{why}; correct the name or the .res files, or add --force")));
+                    return Err(AdminError::Unfit(format!(
+                        "{why}; correct the name or the .res files, or add --force"
+                    )));
                 }
             }
         }
         Ok(())
     }
 
-    async fn definitions(&self, configuration: &Configuration, resource: &str) -> Definitions {
-        let (members, mut definitions) = (self.consensus.members(), Definitions::new());
+    async fn definitions(&self, configuration: &Configuration, resource: &str) -> VolumeDefinitions {
+        let (members, mut definitions) = (self.consensus.members(), VolumeDefinitions::new());
         for node in &configuration.nodes {
-            if members.get(&node.name).is_some_and(|member| is_heard(clock::now(), member)) {
-                definitions.extend(ask(&self.consensus, &node.name, resource).await.map(|it| (node.name.clone(), it)));
+            if members.get(&node.name).is_some_and(|member| has_recent_contact(clock::now(), member)) {
+                definitions.extend(
+                    request_definition(&self.consensus, &node.name, resource).await.map(|it| (node.name.clone(), it)),
+                );
             }
         }
         definitions
@@ -71,16 +75,16 @@ impl Manager {
 }
 
 /// The replicated resource that a request probes, if it is the probe of a volume.
-pub(crate) fn probed_resource(demand: &Demand) -> Option<String> {
-    let Wish::Call { call, .. } = &demand.wish else { return None };
+pub(crate) fn probed_resource(request: &NodeRequest) -> Option<String> {
+    let NodeOperation::Call { call, .. } = &request.wish else { return None };
     let is_probe = call.operation == "monitor" && call.interval.is_zero();
-    let is_volume = || call.name().is_ok_and(|name| name.class == Class::Native(Native::Volume));
+    let is_volume = || call.name().is_ok_and(|name| name.class == AgentClass::Native(Native::Volume));
     (is_probe && is_volume()).then(|| effective::resource_of(&call.service, &call.parameters))
 }
 
 /// Records in the log whether this node defines a resource. If that fails, a start here fails with the reason.
 pub(crate) async fn publish_definition(consensus: &Consensus, resource: &str) {
-    if let Some(definition) = ask(consensus, consensus.node(), resource).await {
+    if let Some(definition) = request_definition(consensus, consensus.node(), resource).await {
         let (name, value) = definition.attribute(resource);
         set_attribute(consensus, name, value).await;
     }
@@ -99,7 +103,7 @@ async fn set_attribute(consensus: &Consensus, name: String, value: Option<String
 pub(crate) async fn watch_undefined(consensus: Consensus) {
     let lacking = |state: &ClusterState| -> Vec<String> {
         let own = state.status.nodes.get(consensus.node());
-        own.into_iter().flat_map(|node| undefined(&node.attributes)).map(str::to_owned).collect()
+        own.into_iter().flat_map(|node| undefined_resources(&node.attributes)).map(str::to_owned).collect()
     };
     let mut states = consensus.state();
     while states.wait_for(|state| !lacking(state).is_empty()).await.is_ok() {
@@ -110,7 +114,7 @@ pub(crate) async fn watch_undefined(consensus: Consensus) {
             if volumes.values().any(|it| *it == resource) {
                 publish_definition(&consensus, &resource).await;
             } else {
-                set_attribute(&consensus, Definition::Missing(Vec::new()).attribute(&resource).0, None).await;
+                set_attribute(&consensus, VolumeDefinition::Missing(Vec::new()).attribute(&resource).0, None).await;
             }
         }
     }

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Manager;
-use super::desk::{DeskError, Tell};
+use super::desk::{AdminError, Progress};
 use super::outlook::now;
-use shimai_cluster::words::Wait;
+use shimai_cluster::words::WaitCondition;
 use shimai_cluster::{domain, effective};
 
 /// The shortest time between two checks, each of which runs the scheduler.
@@ -20,7 +20,12 @@ const CHECK_INTERVAL_MAX: Duration = Duration::from_secs(1);
 
 impl Manager {
     /// Waits until the cluster is idle at a revision after `from`, and returns lines that describe the result.
-    pub(super) async fn wait_until_idle(&self, wait: &Wait, from: u64, tell: &Tell) -> Result<Vec<String>, DeskError> {
+    pub(super) async fn wait_until_idle(
+        &self,
+        wait: &WaitCondition,
+        from: u64,
+        progress: &Progress,
+    ) -> Result<Vec<String>, AdminError> {
         let (mut states, mut pending) = (self.consensus.state(), String::new());
         let outcome = timeout(wait.timeout, async {
             loop {
@@ -28,7 +33,7 @@ impl Manager {
                     Ok(outcome) => return outcome,
                     Err(next) => pending = next,
                 }
-                tell(pending.clone());
+                progress(pending.clone());
                 if matches!(timeout(CHECK_INTERVAL_MAX, states.changed()).await, Ok(Err(_))) {
                     return Err("the cluster manager of this node has stopped".to_owned());
                 }
@@ -39,21 +44,21 @@ impl Manager {
         let limit = format!("{:?}", wait.timeout);
         match outcome {
             Ok(Ok(lines)) => Ok(lines),
-            Ok(Err(why)) => Err(DeskError::Unfit(format!("the change is saved, but has not taken effect: {why}"))),
-            Err(_) => Err(DeskError::Unfit(format!(
+            Ok(Err(why)) => Err(AdminError::Unfit(format!("the change is saved, but has not taken effect: {why}"))),
+            Err(_) => Err(AdminError::Unfit(format!(
                 "the change is saved, but the cluster is still busy after {limit}: {pending}; see `shimai cluster status`"
             ))),
         }
     }
 
     /// The outcome if the cluster is idle, or else what it is busy with.
-    fn idle_outcome(&self, wait: &Wait, from: u64) -> Result<Result<Vec<String>, String>, String> {
+    fn idle_outcome(&self, wait: &WaitCondition, from: u64) -> Result<Result<Vec<String>, String>, String> {
         let has_quorum = *self.consensus.has_quorum().borrow();
         let (state, configuration, plan) = self.plan();
         if !has_quorum || state.revision() <= from {
             return Err("waiting for quorum".into());
         }
-        if let Some(pending) = Wait::pending(&plan) {
+        if let Some(pending) = WaitCondition::pending(&plan) {
             return Err(pending);
         }
         let status = effective::status(&state, true);

@@ -89,11 +89,11 @@ fn a_target_is_written_as_it_is_read() {
 
 #[test]
 fn a_target_that_cannot_be_is_refused_in_words() {
-    for (text, complaint) in [
+    for (text, error_message) in [
         ("", "the name of a resource is missing"),
         ("data/x", "invalid volume number \"x\": expected 0 to 65535"),
         ("all/0", "`all` has no volumes; name a resource"),
     ] {
-        assert_eq!(text.parse::<Target>(), Err(complaint.to_owned()));
+        assert_eq!(text.parse::<Target>(), Err(error_message.to_owned()));
     }
 }

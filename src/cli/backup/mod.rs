@@ -27,15 +27,18 @@ use crate::control::{Request, Response, Verb};
 
 /// The commands about backups.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Backups {
+pub enum BackupCommand {
     /// Take a full or incremental backup of all volumes, preferably on the Secondary
     Backup(Backup),
     /// Overwrite the volumes with a backup; run it on the Primary
     Restore(Restore),
     /// Manage checkpoints for incremental backups with other programs
     #[command(subcommand)]
-    Checkpoint(Checkpoint),
+    Checkpoint(CheckpointCommand),
 }
+
+#[doc(hidden)]
+pub use self::BackupCommand as Backups;
 
 /// Options of `backup`.
 #[derive(Args, Clone, Debug)]
@@ -69,7 +72,7 @@ pub struct Restore {
 
 /// What there is to do about checkpoints.
 #[derive(Clone, Debug, Subcommand)]
-pub enum Checkpoint {
+pub enum CheckpointCommand {
     /// Start tracking changes, and export a read-only image of the volumes
     Create {
         /// Name of the resource
@@ -90,27 +93,33 @@ pub enum Checkpoint {
         json: bool,
     },
     /// Stop the exports of a checkpoint; they also stop after a minute without clients
-    Release(Named),
+    Release(CheckpointName),
     /// Delete a checkpoint on both nodes
-    Forget(Named),
+    Forget(CheckpointName),
 }
+
+#[doc(hidden)]
+pub use self::CheckpointCommand as Checkpoint;
 
 /// One checkpoint.
 #[derive(Args, Clone, Debug)]
-pub struct Named {
+pub struct CheckpointName {
     /// Name of the resource
     pub resource: String,
     /// Name of the checkpoint, from `checkpoint list`
     pub name: String,
 }
 
-impl Checkpoint {
+#[doc(hidden)]
+pub use self::CheckpointName as Named;
+
+impl CheckpointCommand {
     pub(super) fn request(&self) -> Request {
         let (verb, resource, name, json) = match self {
             Self::Create { resource, since, json } => (Verb::CheckpointCreate, resource, since.as_ref(), *json),
             Self::List { resource, json } => (Verb::CheckpointList, resource, None, *json),
-            Self::Release(Named { resource, name }) => (Verb::CheckpointRelease, resource, Some(name), false),
-            Self::Forget(Named { resource, name }) => (Verb::CheckpointForget, resource, Some(name), false),
+            Self::Release(CheckpointName { resource, name }) => (Verb::CheckpointRelease, resource, Some(name), false),
+            Self::Forget(CheckpointName { resource, name }) => (Verb::CheckpointForget, resource, Some(name), false),
         };
         let mut request = Request::new(verb, Some(resource));
         (request.options.checkpoint, request.options.json) = (name.cloned(), json);
@@ -121,29 +130,29 @@ impl Checkpoint {
 pub(super) use restore::restore;
 pub(super) use take::backup;
 
-fn ask(common: &Common, request: Request) -> Result<Vec<Response>> {
-    client::answered(&common.socket(), request, common.deadline(false).expect("none of them waits"))
+fn send_request(common: &Common, request: Request) -> Result<Vec<Response>> {
+    client::collect_responses(&common.socket(), request, common.deadline(false).expect("none of them waits"))
 }
 
 fn status(common: &Common, resource: &str) -> Result<ResourceStatus> {
-    let lines = ask(common, Request::new(Verb::Status, Some(resource)))?.into_iter();
+    let lines = send_request(common, Request::new(Verb::Status, Some(resource)))?.into_iter();
     let mut all = lines.filter_map(|line| if let Response::Status(all) = line { Some(all) } else { None }).flatten();
     all.next().with_context(|| format!("{resource} is not up"))
 }
 
 /// The directory that holds the backups of one resource.
-struct Shelf(PathBuf);
+struct BackupDirectory(PathBuf);
 
 /// The qcow2 backing chain of one volume in one backup, newest file first.
 type Chain = Vec<(PathBuf, Reader<File>)>;
 
-impl Shelf {
+impl BackupDirectory {
     /// Returns the number of the latest backup, or 0 if there is none.
     fn last_number(&self) -> Result<u32> {
         Ok(numbers(&self.0, |name| name.parse().ok())?.pop().unwrap_or(0))
     }
 
-    fn folder(&self, number: u32) -> PathBuf {
+    fn backup_dir(&self, number: u32) -> PathBuf {
         self.0.join(format!("{number:06}"))
     }
 
@@ -151,20 +160,20 @@ impl Shelf {
     fn chains(&self, number: u32) -> Result<Vec<(u16, Chain)>> {
         // If the limit stays too low, opening a file reports the error.
         let _ = crate::io::descriptor_limit::raise();
-        let folder = self.folder(number);
-        let volumes = numbers(&folder, |name| name.strip_prefix("volume-")?.strip_suffix(".qcow2")?.parse().ok())?;
-        ensure!(!volumes.is_empty(), "{} has no volume", folder.display());
+        let dir = self.backup_dir(number);
+        let volumes = numbers(&dir, |name| name.strip_prefix("volume-")?.strip_suffix(".qcow2")?.parse().ok())?;
+        ensure!(!volumes.is_empty(), "{} has no volume", dir.display());
         let chains =
             volumes.into_iter().map(|volume| Ok((volume, self.chain(number, volume)?))).collect::<Result<Vec<_>>>()?;
         let all = chains[0].1[0].1.label.volumes;
-        ensure!(chains.len() as u64 == all, "{} has {} of {all} volumes", folder.display(), chains.len());
+        ensure!(chains.len() as u64 == all, "{} has {} of {all} volumes", dir.display(), chains.len());
         Ok(chains)
     }
 
     fn chain(&self, number: u32, volume: u16) -> Result<Chain> {
         let mut chain = Chain::new();
         for number in (1..=number).rev() {
-            let path = self.folder(number).join(file_name(volume));
+            let path = self.backup_dir(number).join(file_name(volume));
             let reader = File::open(&path).and_then(Reader::new).with_context(|| path.display().to_string())?;
             let is_next = chain.last().is_none_or(|(_, child)| child.label.parent == Some(reader.label.checkpoint));
             ensure!(is_next, "{} is not the backup that the next one is based on", path.display());
@@ -183,9 +192,9 @@ fn file_name(volume: u16) -> String {
 }
 
 /// Parses the names in a directory with `number`, and returns the results sorted. Skips names that do not parse.
-fn numbers<T: Ord>(folder: &Path, number: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
+fn numbers<T: Ord>(dir: &Path, number: impl Fn(&str) -> Option<T>) -> Result<Vec<T>> {
     let entries: Vec<_> =
-        std::fs::read_dir(folder).and_then(Iterator::collect).with_context(|| folder.display().to_string())?;
+        std::fs::read_dir(dir).and_then(Iterator::collect).with_context(|| dir.display().to_string())?;
     let mut numbers: Vec<T> = entries.iter().filter_map(|entry| number(entry.file_name().to_str()?)).collect();
     numbers.sort_unstable();
     Ok(numbers)

@@ -11,46 +11,46 @@ use crate::cli::progress::{Progress, ProgressLine};
 use crate::nbd::client::{Client, ClientEvent};
 
 /// The reply timeout. It is longer than a failover delays requests.
-const PATIENCE: Duration = Duration::from_secs(300);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(300);
 
 pub(super) struct Pipeline {
     pub(super) connection: Connection,
     /// The cookies of the requests whose replies have not been taken yet.
-    open: std::ops::Range<u64>,
-    answers: BTreeMap<u64, Bytes>,
-    line: ProgressLine<std::io::Stderr>,
-    shown: Instant,
+    pending: std::ops::Range<u64>,
+    replies: BTreeMap<u64, Bytes>,
+    progress_line: ProgressLine<std::io::Stderr>,
+    progress_shown_at: Instant,
 }
 
 impl Pipeline {
     pub(super) fn new(connection: Connection) -> Self {
         Self {
             connection,
-            open: 0..0,
-            answers: BTreeMap::new(),
-            line: ProgressLine::on_stderr(80),
-            shown: Instant::now(),
+            pending: 0..0,
+            replies: BTreeMap::new(),
+            progress_line: ProgressLine::on_stderr(80),
+            progress_shown_at: Instant::now(),
         }
     }
 
-    pub(super) fn ask(&mut self, encode: impl FnOnce(&mut Client, u64, &mut BytesMut)) {
+    pub(super) fn submit(&mut self, encode: impl FnOnce(&mut Client, u64, &mut BytesMut)) {
         let (client, out) = self.connection.requests();
-        encode(client, self.open.end, out);
-        self.open.end += 1;
+        encode(client, self.pending.end, out);
+        self.pending.end += 1;
     }
 
     /// Waits for the reply to the oldest request. Fails if any request in flight has failed.
-    pub(super) fn take(&mut self) -> Result<Bytes> {
-        let oldest = self.open.next().expect("something was asked");
+    pub(super) fn next_reply(&mut self) -> Result<Bytes> {
+        let oldest = self.pending.next().expect("something was asked");
         loop {
-            if let Some(answer) = self.answers.remove(&oldest) {
-                return Ok(answer);
+            if let Some(reply) = self.replies.remove(&oldest) {
+                return Ok(reply);
             }
-            let events = self.connection.exchange(PATIENCE)?;
-            ensure!(!events.is_empty(), "no reply within {} s", PATIENCE.as_secs());
+            let events = self.connection.exchange(REPLY_TIMEOUT)?;
+            ensure!(!events.is_empty(), "no reply within {} s", REPLY_TIMEOUT.as_secs());
             for event in events {
                 if let ClientEvent::Reply { cookie, result } = event {
-                    self.answers.insert(cookie, result.map_err(|(errno, words)| anyhow!("{words} (error {errno})"))?);
+                    self.replies.insert(cookie, result.map_err(|(errno, words)| anyhow!("{words} (error {errno})"))?);
                 }
             }
         }
@@ -58,22 +58,22 @@ impl Pipeline {
 
     /// Takes and discards replies until at most `left` requests are outstanding.
     pub(super) fn drain(&mut self, left: u64) -> Result<()> {
-        (left..self.open.end - self.open.start).try_for_each(|_| self.take().map(drop))
+        (left..self.pending.end - self.pending.start).try_for_each(|_| self.next_reply().map(drop))
     }
 
     /// Updates the progress line to byte `at`, at most once a second.
-    pub(super) fn show(&mut self, sentence: &str, at: u64) {
-        if self.shown.elapsed() > Duration::from_secs(1) {
-            self.shown = Instant::now();
+    pub(super) fn show_progress(&mut self, message: &str, at: u64) {
+        if self.progress_shown_at.elapsed() > Duration::from_secs(1) {
+            self.progress_shown_at = Instant::now();
             let percent = Some(at as f64 * 100.0 / self.connection.bytes as f64);
             // Progress output is optional, so ignore write errors.
-            let _ = self.line.show(&Progress { sentence, percent, rate_bytes_per_s: None, seconds_left: None });
+            let _ = self.progress_line.show(&Progress { message, percent, rate_bytes_per_s: None, seconds_left: None });
         }
     }
 }
 
 impl Drop for Pipeline {
     fn drop(&mut self) {
-        let _ = self.line.clear();
+        let _ = self.progress_line.clear();
     }
 }

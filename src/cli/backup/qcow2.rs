@@ -33,7 +33,7 @@ const BYTES_MAX: u64 = 1 << 50;
 
 /// The header fields that identify the contents of a backup image.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Label {
+pub struct ImageLabel {
     /// The size of the volume.
     pub bytes: u64,
     /// The checkpoint at which the image was taken.
@@ -44,14 +44,17 @@ pub struct Label {
     pub volumes: u64,
 }
 
-impl Label {
+#[doc(hidden)]
+pub use self::ImageLabel as Label;
+
+impl ImageLabel {
     /// Returns the number of L2 tables needed to map the whole volume.
     #[must_use]
     pub fn tables(&self) -> u64 {
         self.bytes.div_ceil(TABLE_CLUSTERS * CLUSTER_BYTES)
     }
 
-    fn sum(&self) -> u32 {
+    fn checksum(&self) -> u32 {
         crc32c(&[self.bytes, self.checkpoint, self.parent.unwrap_or(0), self.volumes].map(u64::to_be_bytes).concat())
     }
 }
@@ -65,7 +68,7 @@ pub enum Cluster {
     At(u64),
 }
 
-fn add_to_sum(sum: u32, number: u64, data: &[u8]) -> u32 {
+fn update_checksum(sum: u32, number: u64, data: &[u8]) -> u32 {
     crc32c_append(crc32c_append(sum, &number.to_be_bytes()), data)
 }
 
@@ -73,7 +76,7 @@ fn add_to_sum(sum: u32, number: u64, data: &[u8]) -> u32 {
 #[derive(Debug)]
 pub struct Writer<F> {
     file: F,
-    label: Label,
+    label: ImageLabel,
     l1: Vec<u64>,
     /// The index and entries of the L2 table that is being filled.
     l2: Option<(u64, Vec<u64>)>,
@@ -84,9 +87,9 @@ pub struct Writer<F> {
 
 impl<F: Write + Seek> Writer<F> {
     /// Creates a writer for `file`, which must be empty.
-    pub fn new(file: F, label: Label) -> Self {
+    pub fn new(file: F, label: ImageLabel) -> Self {
         let clusters = 1 + label.tables().div_ceil(TABLE_CLUSTERS);
-        Self { file, label, l1: vec![0; label.tables() as usize], l2: None, clusters, sum: label.sum() }
+        Self { file, label, l1: vec![0; label.tables() as usize], l2: None, clusters, sum: label.checksum() }
     }
 
     /// Adds cluster `number` of the volume. Numbers must increase. The volume's last cluster may be short.
@@ -102,7 +105,7 @@ impl<F: Write + Seek> Writer<F> {
         let entry = if data.is_empty() { ZERO } else { self.append(data)? | COPIED };
         self.l2.get_or_insert_with(|| (table, vec![0; TABLE_CLUSTERS as usize])).1
             [(number % TABLE_CLUSTERS) as usize] = entry;
-        self.sum = add_to_sum(self.sum, number, data);
+        self.sum = update_checksum(self.sum, number, data);
         Ok(())
     }
 
@@ -124,7 +127,7 @@ impl<F: Write + Seek> Writer<F> {
         // No snapshots, no features.
         header.put_bytes(0, 36);
         let ours =
-            encoded(&[self.label.checkpoint, self.label.parent.unwrap_or(0), self.label.volumes, self.sum.into()]);
+            encode_table(&[self.label.checkpoint, self.label.parent.unwrap_or(0), self.label.volumes, self.sum.into()]);
         header
             .extend([u16::BITS.ilog2(), HEADER_BYTES, OUR_EXTENSION, ours.len() as u32].map(u32::to_be_bytes).concat());
         header.extend(ours);
@@ -136,12 +139,12 @@ impl<F: Write + Seek> Writer<F> {
         }
         header.resize(CLUSTER_BYTES as usize, 0);
         self.file.rewind()?;
-        self.file.write_all(&[header, encoded(&self.l1)].concat()).map(|()| self.file)
+        self.file.write_all(&[header, encode_table(&self.l1)].concat()).map(|()| self.file)
     }
 
     fn end_table(&mut self) -> io::Result<()> {
         let Some((table, entries)) = self.l2.take() else { return Ok(()) };
-        self.l1[table as usize] = self.append(&encoded(&entries))? | COPIED;
+        self.l1[table as usize] = self.append(&encode_table(&entries))? | COPIED;
         Ok(())
     }
 
@@ -155,7 +158,7 @@ impl<F: Write + Seek> Writer<F> {
         let block = |number: u64| self.append(&1u16.to_be_bytes().repeat(COUNTS.min(all - number * COUNTS) as usize));
         let mut table = (0..blocks).map(block).collect::<io::Result<Vec<_>>>()?;
         table.resize(blocks.next_multiple_of(TABLE_CLUSTERS) as usize, 0);
-        Ok((self.append(&encoded(&table))?, blocks.div_ceil(TABLE_CLUSTERS)))
+        Ok((self.append(&encode_table(&table))?, blocks.div_ceil(TABLE_CLUSTERS)))
     }
 
     fn append(&mut self, bytes: &[u8]) -> io::Result<u64> {
@@ -165,7 +168,7 @@ impl<F: Write + Seek> Writer<F> {
     }
 }
 
-fn encoded(numbers: &[u64]) -> Vec<u8> {
+fn encode_table(numbers: &[u64]) -> Vec<u8> {
     numbers.iter().flat_map(|number| number.to_be_bytes()).collect()
 }
 
@@ -174,12 +177,12 @@ fn encoded(numbers: &[u64]) -> Vec<u8> {
 pub struct Reader<F> {
     file: F,
     /// Identifies the contents of the image.
-    pub label: Label,
+    pub label: ImageLabel,
     l1: Vec<u64>,
     sum: u64,
 }
 
-fn damaged<T>(what: &str) -> io::Result<T> {
+fn corruption_error<T>(what: &str) -> io::Result<T> {
     Err(io::Error::new(io::ErrorKind::InvalidData, what))
 }
 
@@ -189,9 +192,11 @@ impl<F: Read + Seek> Reader<F> {
         let header = read_at(&mut file, 0, BACKING_NAME_OFFSET)?;
         let (bytes, mut ours) = ((&header[24..]).get_u64(), &header[HEADER_BYTES as usize..]);
         if !header.starts_with(MAGIC) || ours.get_u64() >> 32 != u64::from(OUR_EXTENSION) || bytes > BYTES_MAX {
-            return damaged("the file differs from what `shimai backup` wrote; `qemu-img convert` may still read it");
+            return corruption_error(
+                "the file differs from what `shimai backup` wrote; `qemu-img convert` may still read it",
+            );
         }
-        let label = Label {
+        let label = ImageLabel {
             bytes,
             checkpoint: ours.get_u64(),
             parent: Some(ours.get_u64()).filter(|it| *it != 0),
@@ -221,27 +226,32 @@ impl<F: Read + Seek> Reader<F> {
 
     /// Reads the whole image, and fails if a table is damaged or the checksum does not match.
     pub fn verify(&mut self) -> io::Result<()> {
-        let (mut sum, mut last) = (self.label.sum(), 0);
+        let (mut sum, mut last) = (self.label.checksum(), 0);
         // Offsets must increase, so that a small damaged file cannot take long to verify.
-        let mut follow =
-            |offset| if std::mem::replace(&mut last, offset) < offset { Ok(()) } else { damaged("a table is damaged") };
+        let mut follow = |offset| {
+            if std::mem::replace(&mut last, offset) < offset { Ok(()) } else { corruption_error("a table is damaged") }
+        };
         for (table, offset) in (0..).zip(self.l1.clone()).filter(|(_, offset)| *offset != 0) {
             for (number, cluster) in self.clusters(table)? {
                 if let Cluster::At(offset) = cluster {
                     follow(offset)?;
                 }
-                sum = add_to_sum(sum, number, &self.read(number, cluster)?);
+                sum = update_checksum(sum, number, &self.read(number, cluster)?);
             }
             follow(offset)?;
         }
-        if u64::from(sum) == self.sum { Ok(()) } else { damaged("its checksum is wrong") }
+        if u64::from(sum) == self.sum { Ok(()) } else { corruption_error("its checksum is wrong") }
     }
 }
 
 fn read_at(file: &mut (impl Read + Seek), offset: u64, bytes: u64) -> io::Result<Vec<u8>> {
     let mut read = Vec::with_capacity(bytes.min(CLUSTER_BYTES) as usize);
     file.seek(SeekFrom::Start(offset))?;
-    if file.take(bytes).read_to_end(&mut read)? as u64 == bytes { Ok(read) } else { damaged("it is truncated") }
+    if file.take(bytes).read_to_end(&mut read)? as u64 == bytes {
+        Ok(read)
+    } else {
+        corruption_error("it is truncated")
+    }
 }
 
 fn read_table(file: &mut (impl Read + Seek), offset: u64, entries: u64) -> io::Result<Vec<u64>> {

@@ -7,9 +7,9 @@ use anyhow::{Context, Result, ensure};
 
 use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
-use super::{Chain, Restore, Shelf, status};
+use super::{BackupDirectory, Chain, Restore, status};
 use crate::cli::arguments::Common;
-use crate::cli::client::to_manager;
+use crate::cli::client::manager_request;
 use crate::cli::consent;
 use crate::cli::nbd::Connection;
 use crate::cluster::storage::RESTORE_NOTE;
@@ -18,20 +18,22 @@ use crate::model::ids::CheckpointId;
 use crate::model::state::Role;
 
 /// The maximum number of writes in flight.
-const WRITES: u64 = 32;
+const WRITES_IN_FLIGHT_MAX: u64 = 32;
 
 pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     let path = options.backup.canonicalize().with_context(|| options.backup.display().to_string())?;
-    let (shelf, number) = match Shelf(path.clone()).last_number()? {
-        0 => (Shelf(path.with_file_name("")), path.file_name().and_then(|name| name.to_str()?.parse().ok())),
-        last => (Shelf(path.clone()), Some(last)),
+    let (backup_dir, number) = match BackupDirectory(path.clone()).last_number()? {
+        0 => (BackupDirectory(path.with_file_name("")), path.file_name().and_then(|name| name.to_str()?.parse().ok())),
+        last => (BackupDirectory(path.clone()), Some(last)),
     };
     let number = number
         .with_context(|| format!("{} is neither DIRECTORY/RESOURCE nor DIRECTORY/RESOURCE/NUMBER", path.display()))?;
-    let mut chains = shelf.chains(number)?;
+    let mut chains = backup_dir.chains(number)?;
     let checkpoint = chains[0].1[0].1.label.checkpoint;
-    let (name, backup) =
-        (&options.resource, format!("{} of {}", shelf.folder(number).display(), date(CheckpointId(checkpoint).made())));
+    let (name, backup) = (
+        &options.resource,
+        format!("{} of {}", backup_dir.backup_dir(number).display(), date(CheckpointId(checkpoint).made())),
+    );
     ensure!(
         chains.iter().all(|(_, chain)| chain[0].1.label.checkpoint == checkpoint),
         "{backup} contains a volume of another backup"
@@ -41,7 +43,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         let losses = Vec::from_iter(
             (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on both nodes")),
         );
-        if let Err(exit) = consent::agreed(&losses, "Restore it?", "restore --yes") {
+        if let Err(exit) = consent::require_confirmation(&losses, "Restore it?", "restore --yes") {
             return Ok(exit);
         }
     }
@@ -68,7 +70,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
 
 fn report_to_timeline(common: &Common, name: &str, outcome: &str, detail: &str) {
     // The outcome of the restore does not depend on it, and an older daemon refuses the request.
-    let _ = super::ask(common, to_manager([RESTORE_NOTE, name, outcome, detail]));
+    let _ = super::send_request(common, manager_request([RESTORE_NOTE, name, outcome, detail]));
 }
 
 /// Returns the NBD URI of each volume. Fails unless this node is Primary and the volumes match the backup, are unused
@@ -103,24 +105,24 @@ fn write(pipeline: &mut Pipeline, chain: &mut Chain) -> Result<()> {
             // The volume may have been larger when an older image of the chain was taken.
             data.truncate(CLUSTER_BYTES.min(label.bytes - at) as usize);
             if !data.is_empty() {
-                zero(pipeline, done, at)?;
-                pipeline.ask(|client, cookie, out| client.write(cookie, at, &data, false, out));
+                write_zeroes(pipeline, done, at)?;
+                pipeline.submit(|client, cookie, out| client.write(cookie, at, &data, false, out));
                 done = at + data.len() as u64;
             }
         }
         let end = label.bytes.min((table + 1) * TABLE_CLUSTERS * CLUSTER_BYTES);
-        zero(pipeline, std::mem::replace(&mut done, end), end)?;
+        write_zeroes(pipeline, std::mem::replace(&mut done, end), end)?;
         pipeline.drain(0)?;
     }
-    pipeline.ask(|client, cookie, out| client.flush(cookie, out));
+    pipeline.submit(|client, cookie, out| client.flush(cookie, out));
     pipeline.drain(0)
 }
 
 /// Zeroes a range that no image has data for, then waits until there is room for the next write.
-fn zero(pipeline: &mut Pipeline, from: u64, to: u64) -> Result<()> {
+fn write_zeroes(pipeline: &mut Pipeline, from: u64, to: u64) -> Result<()> {
     if from < to {
-        pipeline.ask(|client, cookie, out| client.zeroes(cookie, from, (to - from) as u32, true, false, out));
+        pipeline.submit(|client, cookie, out| client.zeroes(cookie, from, (to - from) as u32, true, false, out));
     }
-    pipeline.show("restore", to);
-    pipeline.drain(WRITES)
+    pipeline.show_progress("restore", to);
+    pipeline.drain(WRITES_IN_FLIGHT_MAX)
 }

@@ -22,14 +22,14 @@ pub(super) const BLOCK_BYTES: u64 = 4096;
 const BLOCKS: u64 = 16 << 10;
 /// The total size of those blocks.
 pub(super) const WRITTEN_BYTES: u64 = BLOCKS * BLOCK_BYTES;
-const DEPTH: usize = 16;
+const QUEUE_DEPTH: usize = 16;
 const FLUSH_EVERY: u64 = 256;
 const FUA_EVERY: u64 = 64;
-const PATIENCE: Duration = Duration::from_millis(20);
+const POLL_TIMEOUT: Duration = Duration::from_millis(20);
 /// The timeout for outstanding replies after the load is stopped.
-const LAST_ANSWERS: Duration = Duration::from_secs(30);
+const DRAIN_TIMEOUT: Duration = Duration::from_secs(30);
 /// Command for the load thread: keep writing.
-const GO: u8 = 0;
+const RUN: u8 = 0;
 /// Command for the load thread: send nothing more, and wait for the outstanding replies.
 const STOP: u8 = 1;
 /// Command for the load thread: return without waiting for replies.
@@ -39,7 +39,7 @@ const FLUSH: u64 = 1 << 63;
 
 /// The expected state of one block.
 #[derive(Clone, Copy, Debug, Default)]
-struct Block {
+struct BlockState {
     /// The last version that was submitted.
     version: u64,
     /// The last version that was acknowledged; 0: never written.
@@ -53,20 +53,20 @@ struct Block {
 pub(super) struct Load {
     seed: u64,
     random: Random,
-    blocks: Vec<Block>,
+    blocks: Vec<BlockState>,
     acknowledged: u64,
     /// The time of the first acknowledgement since the load was last started.
     first: Arc<OnceLock<Instant>>,
 }
 
 /// A handle to the thread that runs a load.
-pub(super) struct Running {
-    order: Arc<AtomicU8>,
+pub(super) struct LoadThread {
+    control: Arc<AtomicU8>,
     first: Arc<OnceLock<Instant>>,
     thread: JoinHandle<(Load, anyhow::Result<()>)>,
 }
 
-impl Running {
+impl LoadThread {
     /// When the first write was acknowledged.
     pub(super) fn first_acknowledged(&self) -> Option<Instant> {
         self.first.get().copied()
@@ -79,14 +79,14 @@ impl Running {
 
     /// Ends the load without waiting for outstanding replies. Use it after killing the server.
     pub(super) fn abandon(self) -> anyhow::Result<Load> {
-        self.order.store(ABANDON, Ordering::Relaxed);
+        self.control.store(ABANDON, Ordering::Relaxed);
         let (load, _) = self.thread.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))?;
         Ok(load)
     }
 
     /// Ends the load after the outstanding replies have arrived.
     pub(super) fn stop(self) -> anyhow::Result<Load> {
-        self.order.store(STOP, Ordering::Relaxed);
+        self.control.store(STOP, Ordering::Relaxed);
         let (load, result) = self.thread.join().map_err(|_| anyhow::anyhow!("the load generator panicked"))?;
         result.context("the load was interrupted")?;
         Ok(load)
@@ -95,7 +95,7 @@ impl Running {
 
 /// The result of reading the written blocks back.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) struct Verdict {
+pub(super) struct ReadBackResult {
     /// The number of blocks read.
     pub(super) blocks: u64,
     /// The number of blocks that do not hold the acknowledged data.
@@ -109,7 +109,7 @@ impl Load {
     }
 
     fn with_seed(seed: u64) -> Self {
-        let blocks = vec![Block::default(); BLOCKS as usize];
+        let blocks = vec![BlockState::default(); BLOCKS as usize];
         Self { seed, random: Random::new(seed), blocks, acknowledged: 0, first: Arc::default() }
     }
 
@@ -124,22 +124,22 @@ impl Load {
     }
 
     /// Starts writing to `connection` in a new thread.
-    pub(super) fn start(mut self, mut connection: Connection) -> Running {
-        let order = Arc::new(AtomicU8::new(GO));
-        let theirs = Arc::clone(&order);
+    pub(super) fn start(mut self, mut connection: Connection) -> LoadThread {
+        let control = Arc::new(AtomicU8::new(RUN));
+        let theirs = Arc::clone(&control);
         let first = Arc::new(OnceLock::new());
         self.first = Arc::clone(&first);
         let thread = std::thread::spawn(move || {
-            let result = self.work(&mut connection, &theirs);
+            let result = self.run(&mut connection, &theirs);
             (self, result)
         });
-        Running { order, first, thread }
+        LoadThread { control, first, thread }
     }
 
     /// Writes until asked to stop or the connection fails, then marks the writes still in flight as uncertain.
-    fn work(&mut self, connection: &mut Connection, order: &AtomicU8) -> anyhow::Result<()> {
+    fn run(&mut self, connection: &mut Connection, control: &AtomicU8) -> anyhow::Result<()> {
         let mut in_flight = BTreeMap::new();
-        let result = self.pump(connection, order, &mut in_flight);
+        let result = self.write_until_stopped(connection, control, &mut in_flight);
         for (block, version) in in_flight {
             if let Some(block) = self.blocks.get_mut(block as usize) {
                 block.uncertain = Some(version);
@@ -148,20 +148,20 @@ impl Load {
         result
     }
 
-    fn pump(
+    fn write_until_stopped(
         &mut self,
         connection: &mut Connection,
-        order: &AtomicU8,
+        control: &AtomicU8,
         in_flight: &mut BTreeMap<u64, u64>,
     ) -> anyhow::Result<()> {
         let (mut submitted, mut flush, mut stopped) = (0_u64, None, None);
         loop {
-            match order.load(Ordering::Relaxed) {
-                GO => {}
+            match control.load(Ordering::Relaxed) {
+                RUN => {}
                 ABANDON => return Ok(()),
                 _ => drop(stopped.get_or_insert_with(Instant::now)),
             }
-            while stopped.is_none() && in_flight.len() < DEPTH {
+            while stopped.is_none() && in_flight.len() < QUEUE_DEPTH {
                 self.submit(connection, in_flight, submitted);
                 submitted += 1;
                 if submitted.is_multiple_of(FLUSH_EVERY) && flush.is_none() {
@@ -172,13 +172,13 @@ impl Load {
             }
             match stopped {
                 Some(_) if in_flight.is_empty() && flush.is_none() => return Ok(()),
-                Some(since) if since.elapsed() > LAST_ANSWERS => bail!("{} writes got no reply", in_flight.len()),
+                Some(since) if since.elapsed() > DRAIN_TIMEOUT => bail!("{} writes got no reply", in_flight.len()),
                 _ => {}
             }
-            for event in connection.exchange(PATIENCE)? {
+            for event in connection.exchange(POLL_TIMEOUT)? {
                 let ClientEvent::Reply { cookie, result } = event else { continue };
-                if let Err((code, words)) = result {
-                    bail!("the server replied with error {code}: {words}");
+                if let Err((code, text)) = result {
+                    bail!("the server replied with error {code}: {text}");
                 }
                 match in_flight.remove(&cookie) {
                     Some(version) => self.acknowledge(cookie, version),
@@ -198,7 +198,7 @@ impl Load {
         let Some(state) = self.blocks.get_mut(block as usize) else { return };
         state.version += 1;
         in_flight.insert(block, state.version);
-        let payload = stamp(self.seed, block, state.version);
+        let payload = block_contents(self.seed, block, state.version);
         let (client, out) = connection.requests();
         client.write(block, block * BLOCK_BYTES, &payload, number.is_multiple_of(FUA_EVERY), out);
     }
@@ -213,14 +213,14 @@ impl Load {
     }
 
     /// Reads back every block that was ever written.
-    pub(super) fn verify(&mut self, mut connection: Connection) -> anyhow::Result<Verdict> {
-        let written = |block: &Block| block.version > 0;
+    pub(super) fn verify(&mut self, mut connection: Connection) -> anyhow::Result<ReadBackResult> {
+        let written = |block: &BlockState| block.version > 0;
         let wanted: Vec<u64> =
             (0..BLOCKS).filter(|&block| self.blocks.get(block as usize).is_some_and(written)).collect();
-        let mut verdict = Verdict::default();
+        let mut outcome = ReadBackResult::default();
         let (mut waiting, mut in_flight) = (wanted.into_iter(), 0);
         loop {
-            while in_flight < DEPTH
+            while in_flight < QUEUE_DEPTH
                 && let Some(block) = waiting.next()
             {
                 let (client, out) = connection.requests();
@@ -229,26 +229,26 @@ impl Load {
             }
             if in_flight == 0 {
                 connection.close();
-                return Ok(verdict);
+                return Ok(outcome);
             }
-            for event in connection.exchange(PATIENCE)? {
+            for event in connection.exchange(POLL_TIMEOUT)? {
                 let ClientEvent::Reply { cookie, result } = event else { continue };
                 in_flight -= 1;
-                verdict.blocks += 1;
-                let is_right = result.is_ok_and(|bytes| self.judge(cookie, &bytes));
-                verdict.wrong += u64::from(!is_right);
+                outcome.blocks += 1;
+                let is_valid = result.is_ok_and(|bytes| self.is_valid_block(cookie, &bytes));
+                outcome.wrong += u64::from(!is_valid);
             }
         }
     }
 
     /// True if `bytes` are valid contents for `block`. The first read decides whether an uncertain write took effect,
     /// and later reads must agree.
-    fn judge(&mut self, block: u64, bytes: &[u8]) -> bool {
+    fn is_valid_block(&mut self, block: u64, bytes: &[u8]) -> bool {
         let seed = self.seed;
         let Some(state) = self.blocks.get_mut(block as usize) else { return false };
         let holds = |version: u64| match version {
             0 => bytes.iter().all(|&byte| byte == 0),
-            version => bytes == stamp(seed, block, version),
+            version => bytes == block_contents(seed, block, version),
         };
         if let Some(version) = state.uncertain.take()
             && holds(version)
@@ -261,7 +261,7 @@ impl Load {
 }
 
 /// Generates a block's contents: the seed, block number and version, then pseudo-random data derived from them.
-fn stamp(seed: u64, block: u64, version: u64) -> Vec<u8> {
+fn block_contents(seed: u64, block: u64, version: u64) -> Vec<u8> {
     let mut random = Random::new(seed ^ block.wrapping_mul(0x9e37_79b9_7f4a_7c15) ^ version.rotate_left(32));
     let identity = [seed, block, version];
     let noise = std::iter::repeat_with(|| random.next());
@@ -275,21 +275,21 @@ mod tests {
     #[test]
     fn block_must_match_its_last_acknowledged_version() {
         let mut load = Load::with_seed(7);
-        load.blocks[3] = Block { version: 2, acknowledged: 2, uncertain: None };
-        assert!(load.judge(3, &stamp(7, 3, 2)));
-        assert!(!load.judge(3, &stamp(7, 3, 1)), "an old version is a lost write");
-        assert!(!load.judge(3, &stamp(7, 4, 2)), "another block's contents are a misplaced write");
-        let mut torn = stamp(7, 3, 2);
+        load.blocks[3] = BlockState { version: 2, acknowledged: 2, uncertain: None };
+        assert!(load.is_valid_block(3, &block_contents(7, 3, 2)));
+        assert!(!load.is_valid_block(3, &block_contents(7, 3, 1)), "an old version is a lost write");
+        assert!(!load.is_valid_block(3, &block_contents(7, 4, 2)), "another block's contents are a misplaced write");
+        let mut torn = block_contents(7, 3, 2);
         torn[4000] ^= 1;
-        assert!(!load.judge(3, &torn));
+        assert!(!load.is_valid_block(3, &torn));
     }
 
     #[test]
     fn both_nodes_must_agree_about_an_uncertain_write() {
         let mut load = Load::with_seed(7);
-        load.blocks[0] = Block { version: 5, acknowledged: 4, uncertain: Some(5) };
+        load.blocks[0] = BlockState { version: 5, acknowledged: 4, uncertain: Some(5) };
         load.blocks[1] = load.blocks[0];
-        assert!(load.judge(0, &stamp(7, 0, 5)) && !load.judge(0, &stamp(7, 0, 4)));
-        assert!(load.judge(1, &stamp(7, 1, 4)) && !load.judge(1, &stamp(7, 1, 5)));
+        assert!(load.is_valid_block(0, &block_contents(7, 0, 5)) && !load.is_valid_block(0, &block_contents(7, 0, 4)));
+        assert!(load.is_valid_block(1, &block_contents(7, 1, 4)) && !load.is_valid_block(1, &block_contents(7, 1, 5)));
     }
 }

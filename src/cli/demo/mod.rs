@@ -19,9 +19,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use self::load::{BLOCK_BYTES, Load, Verdict};
-use self::pair::{ALICE, BOB, NodeName, Pair};
-use self::timeline::Timeline;
+use self::load::{BLOCK_BYTES, Load, ReadBackResult};
+use self::pair::{ALICE, BOB, DemoPair, NodeName};
+use self::timeline::DemoLog;
 pub(super) use cluster::page::serve as serve_page;
 pub(super) use options::Demo;
 
@@ -29,7 +29,7 @@ use super::nbd::Connection;
 use crate::control::Verb;
 
 /// How long a takeover may take before the demonstration has failed.
-const TAKEOVER_PATIENCE: Duration = Duration::from_secs(30);
+const FAILOVER_TIMEOUT: Duration = Duration::from_secs(30);
 /// Exit code: an acknowledged write was lost.
 const EXIT_LOST: u8 = 42;
 
@@ -42,77 +42,80 @@ pub(super) fn demo(options: &Demo) -> anyhow::Result<u8> {
     if options.cluster {
         return cluster::demo(&options.manner, options.flaw);
     }
-    if !options.manner.is_ordinary() {
+    if !options.manner.is_default() {
         bail!("--only, --patience and --report need --cluster");
     }
-    let mut timeline = Timeline::begin("shimai demo: two nodes, one replicated volume");
-    let mut pair = Pair::new(options.keep)?;
+    let mut timeline = DemoLog::begin("shimai demo: two nodes, one replicated volume");
+    let mut pair = DemoPair::new(options.keep)?;
     let seconds = Duration::from_secs(options.seconds);
-    match play(&mut pair, &mut timeline, seconds) {
-        Ok(story) => {
-            let is_good = timeline.verdict(story.gap, story.acknowledged, &story.verdicts);
+    match run_demo(&mut pair, &mut timeline, seconds) {
+        Ok(result) => {
+            let passed = timeline.print_summary(result.failover_time, result.acknowledged, &result.read_backs);
             match options.keep {
-                true => pair.keep(),
-                false => pair.end().map_err(|error| ended_early(&mut pair, error))?,
+                true => pair.leave_running(),
+                false => pair.shut_down().map_err(|error| abort_demo(&mut pair, error))?,
             }
-            Ok(if is_good { 0 } else { EXIT_LOST })
+            Ok(if passed { 0 } else { EXIT_LOST })
         }
-        Err(error) => Err(ended_early(&mut pair, error)),
+        Err(error) => Err(abort_demo(&mut pair, error)),
     }
 }
 
 /// Kills the daemons, keeps their files for inspection, and adds the directory to `error`.
-fn ended_early(pair: &mut Pair, error: anyhow::Error) -> anyhow::Error {
-    pair.preserve();
-    let folder = pair.folder().display();
-    error.context(format!("the demo ended early; its files and logs are in {folder}"))
+fn abort_demo(pair: &mut DemoPair, error: anyhow::Error) -> anyhow::Error {
+    pair.stop_and_keep_files();
+    let dir = pair.directory().display();
+    error.context(format!("the demo ended early; its files and logs are in {dir}"))
 }
 
 /// The demo's results: the failover time, the number of acknowledged writes and each node's verification.
-struct Story {
-    gap: Duration,
+struct DemoResult {
+    failover_time: Duration,
     acknowledged: u64,
-    verdicts: Vec<(NodeName, Verdict)>,
+    read_backs: Vec<(NodeName, ReadBackResult)>,
 }
 
-fn play(pair: &mut Pair, timeline: &mut Timeline, seconds: Duration) -> anyhow::Result<Story> {
+fn run_demo(pair: &mut DemoPair, timeline: &mut DemoLog, seconds: Duration) -> anyhow::Result<DemoResult> {
     set_up(pair, timeline)?;
     let mut load = Load::new()?;
     let running = load.start(Connection::open(&pair.nbd(ALICE))?);
-    timeline.say("load", "4 KiB writes, 16 in flight, each with a sequence number, and occasional flushes");
-    let running = work(running, seconds)?;
+    timeline.info("load", "4 KiB writes, 16 in flight, each with a sequence number, and occasional flushes");
+    let running = run_load_for(running, seconds)?;
     let killed = Instant::now();
     pair.kill(ALICE)?;
     load = running.abandon()?;
     let before = load.acknowledged();
-    timeline.bad("alice", &format!("killed (SIGKILL); writes in flight: {}", load.uncertain()));
-    timeline.say("load", &format!("{} writes were acknowledged by alice", thousands(before)));
+    timeline.failure("alice", &format!("killed (SIGKILL); writes in flight: {}", load.uncertain()));
+    timeline.info("load", &format!("{} writes were acknowledged by alice", format_thousands(before)));
 
-    let (running, promoted) = take_over(pair, load, timeline)?;
-    let (running, first) = first_write(running)?;
-    let gap = first.saturating_duration_since(killed);
-    timeline.say(
+    let (running, promoted) = fail_over(pair, load, timeline)?;
+    let (running, first) = wait_for_first_write(running)?;
+    let failover_time = first.saturating_duration_since(killed);
+    timeline.info(
         "bob",
         &format!(
             "first write acknowledged {} ms after the kill (promotion {} ms)",
-            gap.as_millis(),
+            failover_time.as_millis(),
             promoted.as_millis()
         ),
     );
-    let running = work(running, seconds)?;
-    pair.bury(ALICE)?;
+    let running = run_load_for(running, seconds)?;
+    pair.reap(ALICE)?;
     pair.start(ALICE)?;
-    pair.ask(ALICE, Verb::Up)?;
-    timeline.say("alice", "restarted; its activity log lists the blocks that may differ");
-    let resync = resynchronise(pair, timeline)?;
+    pair.run_command(ALICE, Verb::Up)?;
+    timeline.info("alice", "restarted; its activity log lists the blocks that may differ");
+    let resync = wait_for_resync(pair, timeline)?;
     load = running.stop()?;
-    timeline.say("load", &format!("{} writes acknowledged by bob, {resync}", thousands(load.acknowledged() - before)));
-    let verdicts = check_both(pair, &mut load, timeline)?;
-    Ok(Story { gap, acknowledged: load.acknowledged(), verdicts })
+    timeline.info(
+        "load",
+        &format!("{} writes acknowledged by bob, {resync}", format_thousands(load.acknowledged() - before)),
+    );
+    let read_backs = verify_both_nodes(pair, &mut load, timeline)?;
+    Ok(DemoResult { failover_time, acknowledged: load.acknowledged(), read_backs })
 }
 
 /// Lets the load run for `seconds`. Fails if it stopped by itself.
-fn work(running: load::Running, seconds: Duration) -> anyhow::Result<load::Running> {
+fn run_load_for(running: load::LoadThread, seconds: Duration) -> anyhow::Result<load::LoadThread> {
     pause(seconds);
     if running.is_finished() {
         running.stop()?;
@@ -122,91 +125,96 @@ fn work(running: load::Running, seconds: Duration) -> anyhow::Result<load::Runni
 }
 
 /// Waits until the load has its first acknowledgement.
-fn first_write(mut running: load::Running) -> anyhow::Result<(load::Running, Instant)> {
-    let begun = Instant::now();
+fn wait_for_first_write(mut running: load::LoadThread) -> anyhow::Result<(load::LoadThread, Instant)> {
+    let started = Instant::now();
     loop {
         if let Some(first) = running.first_acknowledged() {
             return Ok((running, first));
         }
-        if begun.elapsed() > TAKEOVER_PATIENCE {
-            bail!("bob acknowledged nothing within {} s", TAKEOVER_PATIENCE.as_secs());
+        if started.elapsed() > FAILOVER_TIMEOUT {
+            bail!("bob acknowledged nothing within {} s", FAILOVER_TIMEOUT.as_secs());
         }
-        running = work(running, Duration::from_millis(1))?;
+        running = run_load_for(running, Duration::from_millis(1))?;
     }
 }
 
 /// Starts both nodes, connects them, marks them in sync and promotes alice.
-fn set_up(pair: &mut Pair, timeline: &mut Timeline) -> anyhow::Result<()> {
+fn set_up(pair: &mut DemoPair, timeline: &mut DemoLog) -> anyhow::Result<()> {
     pair.create_metadata()?;
-    timeline.say("disks", &format!("two sparse files of {} MiB in {}", Pair::DISK_MIB, pair.folder().display()));
+    timeline
+        .info("disks", &format!("two sparse files of {} MiB in {}", DemoPair::DISK_MIB, pair.directory().display()));
     for node in [ALICE, BOB] {
         pair.start(node)?;
-        pair.ask(node, Verb::Up)?;
+        pair.run_command(node, Verb::Up)?;
     }
-    timeline.say("nodes", &format!("two daemons: {}", pair.processes()));
-    pair.ask(ALICE, Verb::WaitConnect)?;
-    pair.declare_equal(ALICE)?;
-    pair.ask(ALICE, Verb::WaitSync)?;
-    timeline.say("link", "connected, protocol C; two blank disks are equal, so nothing is copied");
-    pair.ask(ALICE, Verb::Primary)?;
-    timeline.good("alice", &format!("Primary, serves {}", pair.uri(ALICE)));
+    timeline.info("nodes", &format!("two daemons: {}", pair.processes()));
+    pair.run_command(ALICE, Verb::WaitConnect)?;
+    pair.skip_initial_sync(ALICE)?;
+    pair.run_command(ALICE, Verb::WaitSync)?;
+    timeline.info("link", "connected, protocol C; two blank disks are equal, so nothing is copied");
+    pair.run_command(ALICE, Verb::Primary)?;
+    timeline.success("alice", &format!("Primary, serves {}", pair.uri(ALICE)));
     Ok(())
 }
 
 /// Promotes bob as soon as that is allowed, and restarts the load there. Also returns how long the promotion took.
-fn take_over(pair: &Pair, load: Load, timeline: &mut Timeline) -> anyhow::Result<(load::Running, Duration)> {
-    let begun = Instant::now();
+fn fail_over(pair: &DemoPair, load: Load, timeline: &mut DemoLog) -> anyhow::Result<(load::LoadThread, Duration)> {
+    let started = Instant::now();
     loop {
-        match pair.ask(BOB, Verb::Primary) {
+        match pair.run_command(BOB, Verb::Primary) {
             Ok(()) => break,
-            Err(error) if begun.elapsed() > TAKEOVER_PATIENCE => return Err(error.context("bob was not promoted")),
+            Err(error) if started.elapsed() > FAILOVER_TIMEOUT => return Err(error.context("bob was not promoted")),
             Err(_) => pause(Duration::from_millis(5)),
         }
     }
-    let promoted = begun.elapsed();
+    let promoted = started.elapsed();
     let running = load.start(Connection::open(&pair.nbd(BOB))?);
-    timeline.good("bob", &format!("Primary, serves {}", pair.uri(BOB)));
+    timeline.success("bob", &format!("Primary, serves {}", pair.uri(BOB)));
     Ok((running, promoted))
 }
 
 /// Waits for alice to resync while the load continues, and describes the amount copied.
-fn resynchronise(pair: &Pair, timeline: &mut Timeline) -> anyhow::Result<String> {
-    let begun = Instant::now();
-    pair.ask(ALICE, Verb::WaitConnect)?;
-    pair.ask(ALICE, Verb::WaitSync)?;
+fn wait_for_resync(pair: &DemoPair, timeline: &mut DemoLog) -> anyhow::Result<String> {
+    let started = Instant::now();
+    pair.run_command(ALICE, Verb::WaitConnect)?;
+    pair.run_command(ALICE, Verb::WaitSync)?;
     let received = pair.received_kib(ALICE)?;
-    let seconds = begun.elapsed().as_secs_f64();
-    timeline.good("alice", &format!("in sync again after {seconds:.1} s; bob kept writing during the resync"));
+    let seconds = started.elapsed().as_secs_f64();
+    timeline.success("alice", &format!("in sync again after {seconds:.1} s; bob kept writing during the resync"));
     Ok(format!("{} MiB were resynced to alice", received / 1024))
 }
 
 /// Verifies all written blocks on bob, then switches roles and verifies them on alice.
-fn check_both(pair: &Pair, load: &mut Load, timeline: &mut Timeline) -> anyhow::Result<Vec<(NodeName, Verdict)>> {
-    let mut verdicts = Vec::new();
+fn verify_both_nodes(
+    pair: &DemoPair,
+    load: &mut Load,
+    timeline: &mut DemoLog,
+) -> anyhow::Result<Vec<(NodeName, ReadBackResult)>> {
+    let mut read_backs = Vec::new();
     for node in [BOB, ALICE] {
         if node == ALICE {
             pair.demote(BOB)?;
-            pair.ask(ALICE, Verb::Primary)?;
-            timeline.say("roles", "roles switched: bob is Secondary, alice Primary");
+            pair.run_command(ALICE, Verb::Primary)?;
+            timeline.info("roles", "roles switched: bob is Secondary, alice Primary");
         }
-        let verdict = load.verify(Connection::open(&pair.nbd(node))?)?;
+        let read_back = load.verify(Connection::open(&pair.nbd(node))?)?;
         let text = format!(
             "{} blocks ({} MiB) read back, {} wrong",
-            thousands(verdict.blocks),
-            verdict.blocks * BLOCK_BYTES / (1 << 20),
-            verdict.wrong
+            format_thousands(read_back.blocks),
+            read_back.blocks * BLOCK_BYTES / (1 << 20),
+            read_back.wrong
         );
-        if verdict.wrong == 0 {
-            timeline.good(node.0, &text)
+        if read_back.wrong == 0 {
+            timeline.success(node.0, &text)
         } else {
-            timeline.bad(node.0, &text)
+            timeline.failure(node.0, &text)
         }
-        verdicts.push((node, verdict));
+        read_backs.push((node, read_back));
     }
-    if verdicts.iter().any(|(_, verdict)| verdict.blocks == 0) {
+    if read_backs.iter().any(|(_, read_back)| read_back.blocks == 0) {
         bail!("nothing was written, so the demo proved nothing");
     }
-    Ok(verdicts)
+    Ok(read_backs)
 }
 
 /// Sleeps, to let the load run or before a retry.
@@ -216,7 +224,7 @@ fn pause(duration: Duration) {
 }
 
 /// Formats `1234567` as `1,234,567`.
-fn thousands(number: u64) -> String {
+fn format_thousands(number: u64) -> String {
     let digits = number.to_string();
     let mut shown = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -234,6 +242,6 @@ mod tests {
 
     #[test]
     fn large_numbers_get_thousands_separators() {
-        assert_eq!([0, 999, 1000, 1_234_567].map(thousands), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!([0, 999, 1000, 1_234_567].map(format_thousands), ["0", "999", "1,000", "1,234,567"]);
     }
 }

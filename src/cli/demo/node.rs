@@ -10,9 +10,9 @@ use std::time::{Duration, Instant};
 use anyhow::Context;
 
 use super::pause;
-use crate::cli::client::answered;
+use crate::cli::client::collect_responses;
 use crate::control::{Request, Response, Verb};
-use crate::engine::offline::{MetadataPlace, NewMetadata, create_md};
+use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
 use crate::io::backend;
 use crate::io::block_file::{BlockFile, Create, Mode};
 use crate::metadata::layout::{Format, Placement};
@@ -20,19 +20,19 @@ use crate::metadata::layout::{Format, Placement};
 /// The name of the demo's resource.
 pub(super) const RESOURCE: &str = "data";
 /// How long a daemon may take to answer after its start.
-const START_PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A demo node, identified by its name and the directory that holds its files.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Node<'a> {
+pub(super) struct DemoNode<'a> {
     /// The directory of the whole demo.
-    pub(super) folder: &'a Path,
+    pub(super) directory: &'a Path,
     pub(super) name: &'a str,
 }
 
-impl Node<'_> {
+impl DemoNode<'_> {
     pub(super) fn run_dir(&self) -> PathBuf {
-        self.folder.join(self.name)
+        self.directory.join(self.name)
     }
 
     pub(super) fn socket(&self) -> PathBuf {
@@ -40,28 +40,28 @@ impl Node<'_> {
     }
 
     fn disk(&self) -> PathBuf {
-        self.folder.join(format!("{}.disk", self.name))
+        self.directory.join(format!("{}.disk", self.name))
     }
 
     /// Creates the node's run directory.
-    pub(super) fn make_folder(&self) -> anyhow::Result<()> {
+    pub(super) fn create_run_dir(&self) -> anyhow::Result<()> {
         std::fs::create_dir_all(self.run_dir()).context("cannot create a directory for the demo")
     }
 
     /// Creates the node's disk as a sparse file.
-    pub(super) fn make_disk(&self, bytes: u64) -> anyhow::Result<()> {
+    pub(super) fn create_disk(&self, bytes: u64) -> anyhow::Result<()> {
         BlockFile::open(self.disk(), Mode { create: Create::New { bytes }, ..Mode::default() })?;
         Ok(())
     }
 
     pub(super) fn create_metadata(&self) -> anyhow::Result<()> {
-        let place = MetadataPlace { path: self.disk(), placement: Placement::Internal };
-        create_md(&place, &NewMetadata::plain(Format::V09, 1))?;
+        let location = MetadataLocation { path: self.disk(), placement: Placement::Internal };
+        create_md(&location, &NewMetadata::plain(Format::V09, 1))?;
         Ok(())
     }
 
     /// Returns the node's `on` section for the configuration.
-    fn host(&self, id: usize, address: &str) -> String {
+    fn host_section(&self, id: usize, address: &str) -> String {
         format!(
             "    on {} {{\n        node-id {id};\n        address {address};\n        volume 0 {{\n            device minor 0;\n            \
              disk \"{}\";\n            meta-disk internal;\n        }}\n    }}\n",
@@ -77,17 +77,17 @@ impl Node<'_> {
         environment: &[(&str, OsString)],
         follows: bool,
     ) -> anyhow::Result<Child> {
-        let log = File::options().create(true).append(true).open(self.folder.join(format!("{}.log", self.name)))?;
+        let log = File::options().create(true).append(true).open(self.directory.join(format!("{}.log", self.name)))?;
         let mut command = daemon_command()?;
         command
             .arg("--config")
-            .arg(configuration(self.folder))
+            .arg(configuration_path(self.directory))
             .args(["--node", self.name, "--run-dir"])
             .arg(self.run_dir())
             .arg("--state-dir")
             .arg(self.run_dir().join("state"))
             .args(["--nbd-listen", nbd_listen])
-            .env(backend::VARIABLE, backend::preference()?.name())
+            .env(backend::ENV_VAR, backend::preference()?.name())
             .envs(environment.iter().map(|(name, value)| (name, value)))
             .stdin(Stdio::null())
             .stdout(log.try_clone()?)
@@ -102,12 +102,12 @@ impl Node<'_> {
     }
 
     /// Waits until the node's daemon replies to a request.
-    pub(super) fn wait(&self) -> anyhow::Result<()> {
-        let begun = Instant::now();
+    pub(super) fn wait_until_ready(&self) -> anyhow::Result<()> {
+        let started = Instant::now();
         loop {
-            match self.request(Request::new(Verb::Version, None), START_PATIENCE) {
+            match self.request(Request::new(Verb::Version, None), START_TIMEOUT) {
                 Ok(_) => return Ok(()),
-                Err(error) if begun.elapsed() > START_PATIENCE => {
+                Err(error) if started.elapsed() > START_TIMEOUT => {
                     return Err(error.context(format!("{}'s daemon does not answer", self.name)));
                 }
                 Err(_) => pause(Duration::from_millis(5)),
@@ -116,46 +116,46 @@ impl Node<'_> {
     }
 
     /// Sends a request to the node's daemon and returns the responses. A refusal is an error.
-    pub(super) fn request(&self, request: Request, patience: Duration) -> anyhow::Result<Vec<Response>> {
+    pub(super) fn request(&self, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
         let verb = request.verb;
-        answered(&self.socket(), request, patience).with_context(|| format!("{} {verb}", self.name))
+        collect_responses(&self.socket(), request, timeout).with_context(|| format!("{} {verb}", self.name))
     }
 }
 
 /// Returns the path of the configuration file that all nodes share.
-pub(super) fn configuration(folder: &Path) -> PathBuf {
-    folder.join("demo.res")
+pub(super) fn configuration_path(dir: &Path) -> PathBuf {
+    dir.join("demo.res")
 }
 
 /// Writes the configuration file for two nodes and their addresses.
-pub(super) fn write_configuration(folder: &Path, hosts: [(Node<'_>, String); 2]) -> anyhow::Result<()> {
-    let hosts = hosts.iter().enumerate().map(|(id, (node, address))| node.host(id, address));
+pub(super) fn write_configuration(dir: &Path, hosts: [(DemoNode<'_>, String); 2]) -> anyhow::Result<()> {
+    let hosts = hosts.iter().enumerate().map(|(id, (node, address))| node.host_section(id, address));
     let text = format!(
         "resource {RESOURCE} {{\n    net {{\n        protocol C;\n        # Looks for a sign of life every second.\n        \
          ping-int 1;\n    }}\n    disk {{\n        c-max-rate 1G;\n        resync-rate 100M;\n        # The resync does \
          not make way for applications.\n        c-min-rate 0;\n    }}\n{}}}\n",
         hosts.collect::<String>()
     );
-    std::fs::write(configuration(folder), text).context("cannot write the configuration")
+    std::fs::write(configuration_path(dir), text).context("cannot write the configuration")
 }
 
 /// Returns the command that starts a daemon: `shimaid` next to this program, or else this program with `daemon`.
 fn daemon_command() -> anyhow::Result<Command> {
     let me = std::env::current_exe().context("cannot find this program")?;
-    let sister = me.with_file_name("shimaid");
-    if sister.exists() && is_of_one_build(&me, &sister) {
-        return Ok(Command::new(sister));
+    let daemon_path = me.with_file_name("shimaid");
+    if daemon_path.exists() && is_same_build(&me, &daemon_path) {
+        return Ok(Command::new(daemon_path));
     }
     let mut command = Command::new(me);
     command.arg("daemon");
     Ok(command)
 }
 
-/// True unless `sister` is over ten minutes older than `me`. A stale `shimaid` could behave differently from this
+/// True unless `daemon_path` is over ten minutes older than `me`. A stale `shimaid` could behave differently from this
 /// build.
-fn is_of_one_build(me: &Path, sister: &Path) -> bool {
-    const APART_MAX: Duration = Duration::from_secs(600);
+fn is_same_build(me: &Path, daemon_path: &Path) -> bool {
+    const AGE_DIFFERENCE_MAX: Duration = Duration::from_secs(600);
     let modified = |path: &Path| path.metadata().and_then(|status| status.modified()).ok();
-    let (Some(mine), Some(theirs)) = (modified(me), modified(sister)) else { return true };
-    mine.duration_since(theirs).is_ok_and(|apart| apart <= APART_MAX) || theirs >= mine
+    let (Some(mine), Some(theirs)) = (modified(me), modified(daemon_path)) else { return true };
+    mine.duration_since(theirs).is_ok_and(|difference| difference <= AGE_DIFFERENCE_MAX) || theirs >= mine
 }

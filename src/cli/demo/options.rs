@@ -3,7 +3,7 @@
 use clap::Args;
 
 use super::cluster::Flaw;
-use crate::cli::drill::Manner;
+use crate::cli::drill::SharedOptions;
 
 /// Options of `demo`.
 #[derive(Args, Clone, Debug)]
@@ -22,5 +22,5 @@ pub struct Demo {
     pub flaw: Option<Flaw>,
     /// The options for running and reporting the drill.
     #[command(flatten)]
-    pub manner: Manner,
+    pub manner: SharedOptions,
 }

@@ -9,19 +9,19 @@ use anyhow::{Context, bail};
 use nix::sys::statvfs::statvfs;
 
 use super::load::WRITTEN_BYTES;
-use super::node::{Node, RESOURCE, configuration, write_configuration};
+use super::node::{DemoNode, RESOURCE, configuration_path, write_configuration};
 use super::pause;
-use super::remains::Remains;
+use super::remains::Cleanup;
 use crate::cli::client::ClientError;
-use crate::cli::nbd::{Address, Place};
+use crate::cli::nbd::{ExportAddress, ServerAddress};
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb};
 use crate::io::random::random_u64;
 
 /// How long a command may take.
-const COMMAND_PATIENCE: Duration = Duration::from_secs(60);
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a daemon may take to exit.
-const END_PATIENCE: Duration = Duration::from_secs(90);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(90);
 
 /// The name of one of the two demo nodes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -31,47 +31,47 @@ pub(super) const ALICE: NodeName = NodeName("alice");
 pub(super) const BOB: NodeName = NodeName("bob");
 
 /// The most disk space that a demo uses: the load's blocks on both disks, metadata and logs.
-const ROOM_BYTES: u64 = 2 * WRITTEN_BYTES + (16 << 20);
+const SPACE_NEEDED_BYTES: u64 = 2 * WRITTEN_BYTES + (16 << 20);
 
 /// The two nodes of the demo, with their files and daemons.
-pub(super) struct Pair {
-    folder: PathBuf,
+pub(super) struct DemoPair {
+    directory: PathBuf,
     nbd_ports: [u16; 2],
     is_kept: bool,
-    remains: Remains,
+    cleanup: Cleanup,
 }
 
-impl Pair {
+impl DemoPair {
     /// Size of each disk.
     pub(super) const DISK_MIB: u64 = 256;
 
     /// Creates the directory, the disks and the configuration.
     pub(super) fn new(is_kept: bool) -> anyhow::Result<Self> {
         let name = format!("shimai-demo-{:08x}", random_u64().context("cannot get random bytes")? as u32);
-        let folder = std::env::temp_dir().join(name);
+        let dir = std::env::temp_dir().join(name);
         let [link_alice, link_bob, nbd_alice, nbd_bob] = free_ports()?;
-        check_room(&std::env::temp_dir())?;
-        let remains = Remains::new(folder.clone());
-        remains.clear_when_interrupted();
-        let pair = Self { folder, nbd_ports: [nbd_alice, nbd_bob], is_kept, remains };
-        let places = [ALICE, BOB].map(|name| pair.place(name));
-        for place in places {
-            place.make_folder()?;
-            place.make_disk(Self::DISK_MIB << 20)?;
+        check_free_space(&std::env::temp_dir())?;
+        let cleanup = Cleanup::new(dir.clone());
+        cleanup.clean_up_on_interrupt();
+        let pair = Self { directory: dir, nbd_ports: [nbd_alice, nbd_bob], is_kept, cleanup };
+        let nodes = [ALICE, BOB].map(|name| pair.node(name));
+        for demo_node in nodes {
+            demo_node.create_run_dir()?;
+            demo_node.create_disk(Self::DISK_MIB << 20)?;
         }
-        let [alice, bob] = places;
+        let [alice, bob] = nodes;
         let at = |port: u16| format!("127.0.0.1:{port}");
-        write_configuration(&pair.folder, [(alice, at(link_alice)), (bob, at(link_bob))])?;
+        write_configuration(&pair.directory, [(alice, at(link_alice)), (bob, at(link_bob))])?;
         Ok(pair)
     }
 
     /// Returns the directory that holds all files of the demo.
-    pub(super) fn folder(&self) -> &Path {
-        &self.folder
+    pub(super) fn directory(&self) -> &Path {
+        &self.directory
     }
 
-    fn place(&self, node: NodeName) -> Node<'_> {
-        Node { folder: &self.folder, name: node.0 }
+    fn node(&self, node: NodeName) -> DemoNode<'_> {
+        DemoNode { directory: &self.directory, name: node.0 }
     }
 
     fn nbd_port(&self, node: NodeName) -> u16 {
@@ -81,7 +81,7 @@ impl Pair {
     /// Writes metadata on both disks.
     pub(super) fn create_metadata(&self) -> anyhow::Result<()> {
         for node in [ALICE, BOB] {
-            self.place(node).create_metadata()?;
+            self.node(node).create_metadata()?;
         }
         Ok(())
     }
@@ -90,16 +90,16 @@ impl Pair {
     pub(super) fn start(&mut self, node: NodeName) -> anyhow::Result<()> {
         let listen = format!("127.0.0.1:{}", self.nbd_port(node));
         // Spawn under the lock, so that the interrupt handler sees the new process.
-        let mut things = self.remains.lock();
-        things.processes[index(node)] = Some(self.place(node).spawn(&listen, &[], !self.is_kept)?);
-        drop(things);
-        self.place(node).wait()
+        let mut state = self.cleanup.lock();
+        state.processes[index(node)] = Some(self.node(node).spawn(&listen, &[], !self.is_kept)?);
+        drop(state);
+        self.node(node).wait_until_ready()
     }
 
     /// Lists the daemons' process IDs, as in `alice (process 12), bob (process 13)`.
     pub(super) fn processes(&self) -> String {
         let shown = |node: NodeName| {
-            let process = self.remains.lock().processes[index(node)].as_ref().map_or(0, Child::id);
+            let process = self.cleanup.lock().processes[index(node)].as_ref().map_or(0, Child::id);
             format!("{} (process {process})", node.0)
         };
         format!("{}, {}", shown(ALICE), shown(BOB))
@@ -108,35 +108,35 @@ impl Pair {
     /// Kills a node's daemon with SIGKILL. Does not wait for it, because the kernel may take a while to finish its
     /// pending I/O.
     pub(super) fn kill(&mut self, node: NodeName) -> anyhow::Result<()> {
-        let mut things = self.remains.lock();
-        let process = things.processes[index(node)].as_mut().context("the daemon is not running")?;
+        let mut state = self.cleanup.lock();
+        let process = state.processes[index(node)].as_mut().context("the daemon is not running")?;
         process.kill().context("cannot kill the daemon")
     }
 
     /// Waits until a killed daemon has exited, and reaps it.
-    pub(super) fn bury(&mut self, node: NodeName) -> anyhow::Result<()> {
-        let process = self.remains.lock().processes[index(node)].take();
+    pub(super) fn reap(&mut self, node: NodeName) -> anyhow::Result<()> {
+        let process = self.cleanup.lock().processes[index(node)].take();
         process.map_or(Ok(()), |mut process| Ok(process.wait().map(|_| ())?))
     }
 
     /// Runs an admin command for the demo resource on a node.
-    pub(super) fn ask(&self, node: NodeName, verb: Verb) -> anyhow::Result<()> {
-        self.request(node, Request::new(verb, Some(RESOURCE)), COMMAND_PATIENCE).map(|_| ())
+    pub(super) fn run_command(&self, node: NodeName, verb: Verb) -> anyhow::Result<()> {
+        self.request(node, Request::new(verb, Some(RESOURCE)), COMMAND_TIMEOUT).map(|_| ())
     }
 
     /// Declares the two blank disks identical, which skips the initial resync.
-    pub(super) fn declare_equal(&self, node: NodeName) -> anyhow::Result<()> {
+    pub(super) fn skip_initial_sync(&self, node: NodeName) -> anyhow::Result<()> {
         let mut request = Request::new(Verb::NewCurrentUuid, Some(RESOURCE));
         request.options.clear_bitmap = true;
-        self.request(node, request, COMMAND_PATIENCE).map(|_| ())
+        self.request(node, request, COMMAND_TIMEOUT).map(|_| ())
     }
 
     /// Demotes a node. Retries for up to 5 s, until the daemon has noticed that its last client disconnected.
     pub(super) fn demote(&self, node: NodeName) -> anyhow::Result<()> {
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            match self.ask(node, Verb::Secondary) {
-                Err(_) if begun.elapsed() < Duration::from_secs(5) => pause(Duration::from_millis(10)),
+            match self.run_command(node, Verb::Secondary) {
+                Err(_) if started.elapsed() < Duration::from_secs(5) => pause(Duration::from_millis(10)),
                 result => return result,
             }
         }
@@ -150,7 +150,7 @@ impl Pair {
     }
 
     fn status(&self, node: NodeName) -> anyhow::Result<ResourceStatus> {
-        let responses = self.request(node, Request::new(Verb::Status, Some(RESOURCE)), COMMAND_PATIENCE)?;
+        let responses = self.request(node, Request::new(Verb::Status, Some(RESOURCE)), COMMAND_TIMEOUT)?;
         let found = responses.into_iter().find_map(|response| match response {
             Response::Status(mut statuses) => statuses.pop(),
             _ => None,
@@ -159,13 +159,13 @@ impl Pair {
     }
 
     /// Sends a request to a node's daemon and returns the responses. A refusal is an error.
-    fn request(&self, node: NodeName, request: Request, patience: Duration) -> anyhow::Result<Vec<Response>> {
-        self.place(node).request(request, patience)
+    fn request(&self, node: NodeName, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {
+        self.node(node).request(request, timeout)
     }
 
     /// Returns the address of the node's NBD export.
-    pub(super) fn nbd(&self, node: NodeName) -> Address {
-        Address { place: Place::Tcp("127.0.0.1".into(), self.nbd_port(node)), export: RESOURCE.into() }
+    pub(super) fn nbd(&self, node: NodeName) -> ExportAddress {
+        ExportAddress { server: ServerAddress::Tcp("127.0.0.1".into(), self.nbd_port(node)), export: RESOURCE.into() }
     }
 
     /// Returns the node's NBD export as a URI, for display.
@@ -174,55 +174,55 @@ impl Pair {
     }
 
     /// Shuts both daemons down. The files are removed on drop.
-    pub(super) fn end(&mut self) -> anyhow::Result<()> {
+    pub(super) fn shut_down(&mut self) -> anyhow::Result<()> {
         for node in [BOB, ALICE] {
-            match self.request(node, Request::new(Verb::Shutdown, None), END_PATIENCE) {
+            match self.request(node, Request::new(Verb::Shutdown, None), EXIT_TIMEOUT) {
                 Ok(_) => {}
                 // The daemon may exit before its reply arrives.
                 Err(error) if matches!(error.downcast_ref(), Some(ClientError::Broken { .. })) => {}
                 Err(error) => return Err(error.context(format!("{}'s daemon does not exit", node.0))),
             }
-            self.wait_for_end(node)?;
+            self.wait_for_exit(node)?;
         }
         Ok(())
     }
 
-    fn wait_for_end(&mut self, node: NodeName) -> anyhow::Result<()> {
-        let begun = Instant::now();
-        while begun.elapsed() < END_PATIENCE {
-            let mut things = self.remains.lock();
-            let Some(process) = things.processes[index(node)].as_mut() else { return Ok(()) };
+    fn wait_for_exit(&mut self, node: NodeName) -> anyhow::Result<()> {
+        let started = Instant::now();
+        while started.elapsed() < EXIT_TIMEOUT {
+            let mut state = self.cleanup.lock();
+            let Some(process) = state.processes[index(node)].as_mut() else { return Ok(()) };
             if let Some(status) = process.try_wait()? {
-                things.processes[index(node)] = None;
+                state.processes[index(node)] = None;
                 if !status.success() {
                     bail!("{}'s daemon exited with {status}", node.0);
                 }
                 return Ok(());
             }
-            drop(things);
+            drop(state);
             pause(Duration::from_millis(5));
         }
-        bail!("{}'s daemon did not exit within {} s", node.0, END_PATIENCE.as_secs())
+        bail!("{}'s daemon did not exit within {} s", node.0, EXIT_TIMEOUT.as_secs())
     }
 
     /// Kills the daemons but keeps the files and logs.
-    pub(super) fn preserve(&mut self) {
-        let mut things = self.remains.lock();
-        things.kill();
-        things.leave();
+    pub(super) fn stop_and_keep_files(&mut self) {
+        let mut state = self.cleanup.lock();
+        state.kill();
+        state.cancel();
     }
 
     /// Leaves the daemons running and the files in place, and prints commands for using and stopping them.
-    pub(super) fn keep(&mut self) {
-        self.remains.lock().leave();
+    pub(super) fn leave_running(&mut self) {
+        self.cleanup.lock().cancel();
         let shimai = std::env::current_exe().unwrap_or_else(|_| "shimai".into());
-        let command = |node: NodeName, words: &str| {
+        let command = |node: NodeName, arguments: &str| {
             format!(
-                "{} --config {} --node {} --run-dir {} {words}",
+                "{} --config {} --node {} --run-dir {} {arguments}",
                 shimai.display(),
-                configuration(&self.folder).display(),
+                configuration_path(&self.directory).display(),
                 node.0,
-                self.place(node).run_dir().display()
+                self.node(node).run_dir().display()
             )
         };
         tell!("Both nodes keep running; alice is Primary and serves {}", self.uri(ALICE));
@@ -232,13 +232,13 @@ impl Pair {
         tell!("To stop them:");
         tell!("  {}", command(ALICE, "shutdown"));
         tell!("  {}", command(BOB, "shutdown"));
-        tell!("  rm -r {}", self.folder.display());
+        tell!("  rm -r {}", self.directory.display());
     }
 }
 
-impl Drop for Pair {
+impl Drop for DemoPair {
     fn drop(&mut self) {
-        self.remains.lock().clear();
+        self.cleanup.lock().clean_up();
     }
 }
 
@@ -247,18 +247,18 @@ fn index(node: NodeName) -> usize {
 }
 
 /// Fails if `folder` has too little free space for the demo.
-pub(super) fn check_room(folder: &Path) -> anyhow::Result<()> {
-    let found = statvfs(folder).with_context(|| format!("cannot check the free space in {}", folder.display()))?;
+pub(super) fn check_free_space(dir: &Path) -> anyhow::Result<()> {
+    let found = statvfs(dir).with_context(|| format!("cannot check the free space in {}", dir.display()))?;
     let free = found.blocks_available().saturating_mul(found.fragment_size());
-    enough_room(folder, free)
+    require_free_space(dir, free)
 }
 
-fn enough_room(folder: &Path, free: u64) -> anyhow::Result<()> {
-    if free < ROOM_BYTES {
+fn require_free_space(dir: &Path, free: u64) -> anyhow::Result<()> {
+    if free < SPACE_NEEDED_BYTES {
         bail!(
             "the demo needs {} MiB in {}, but only {} MiB are free; set TMPDIR to another directory",
-            ROOM_BYTES >> 20,
-            folder.display(),
+            SPACE_NEEDED_BYTES >> 20,
+            dir.display(),
             free >> 20
         );
     }
@@ -283,11 +283,11 @@ mod tests {
 
     #[test]
     fn low_disk_space_error_states_the_required_size() {
-        let error = enough_room(Path::new("/small"), 12 << 20).unwrap_err().to_string();
+        let error = require_free_space(Path::new("/small"), 12 << 20).unwrap_err().to_string();
         assert_eq!(
             error,
             "the demo needs 144 MiB in /small, but only 12 MiB are free; set TMPDIR to another directory"
         );
-        assert!(enough_room(Path::new("/large"), 1 << 40).is_ok());
+        assert!(require_free_space(Path::new("/large"), 1 << 40).is_ok());
     }
 }

@@ -18,47 +18,51 @@ const EXIT_SIGNAL: i32 = 128;
 
 /// The cleanup state, shared by the demo and the signal thread.
 #[derive(Clone, Debug)]
-pub(super) struct Remains(Arc<Mutex<Things>>);
+pub(super) struct Cleanup(Arc<Mutex<CleanupState>>);
 
 /// The processes and files to clean up.
 #[derive(Debug)]
-pub(super) struct Things {
+pub(super) struct CleanupState {
     /// The running daemons. A cluster has three.
     pub(super) processes: [Option<Child>; 3],
     /// The run directories of daemons that start services, whose cgroups must be cleared.
     pub(super) run_dirs: Vec<PathBuf>,
     /// The demo's directory, or `None` if it is to be kept.
-    folder: Option<PathBuf>,
+    directory: Option<PathBuf>,
 }
 
-impl Remains {
+impl Cleanup {
     /// Creates the cleanup state for a demo whose files will be in `folder`.
-    pub(super) fn new(folder: PathBuf) -> Self {
-        Self(Arc::new(Mutex::new(Things { processes: Default::default(), run_dirs: Vec::new(), folder: Some(folder) })))
+    pub(super) fn new(dir: PathBuf) -> Self {
+        Self(Arc::new(Mutex::new(CleanupState {
+            processes: Default::default(),
+            run_dirs: Vec::new(),
+            directory: Some(dir),
+        })))
     }
 
-    pub(super) fn lock(&self) -> MutexGuard<'_, Things> {
+    pub(super) fn lock(&self) -> MutexGuard<'_, CleanupState> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Starts a thread that cleans up and exits on an interrupt. Programs started later inherit the blocked signals;
     /// the daemon unblocks them.
-    pub(super) fn clear_when_interrupted(&self) {
+    pub(super) fn clean_up_on_interrupt(&self) {
         let signals: SigSet = INTERRUPTS.into_iter().collect();
         if signals.thread_block().is_err() {
             return;
         }
-        let remains = self.clone();
+        let cleanup = self.clone();
         std::thread::spawn(move || {
             let Ok(signal) = signals.wait() else { return };
-            let mut things = remains.lock();
-            remark!("\nshimai: interrupted ({signal}); {}", things.clear());
+            let mut state = cleanup.lock();
+            remark!("\nshimai: interrupted ({signal}); {}", state.clean_up());
             std::process::exit(EXIT_SIGNAL + signal as i32);
         });
     }
 }
 
-impl Things {
+impl CleanupState {
     /// Kills the daemons and waits for them.
     pub(super) fn kill(&mut self) {
         for mut process in self.processes.iter_mut().filter_map(Option::take) {
@@ -68,23 +72,23 @@ impl Things {
     }
 
     /// Kills the daemons and removes the files. Returns a message that describes the result.
-    pub(super) fn clear(&mut self) -> String {
+    pub(super) fn clean_up(&mut self) -> String {
         self.kill();
         self.run_dirs.drain(..).for_each(|run_dir| Cgroup::clear_all_of(&run_dir));
-        match self.folder.take() {
+        match self.directory.take() {
             None => "there was nothing to clean up".into(),
-            Some(folder) => match std::fs::remove_dir_all(&folder) {
+            Some(dir) => match std::fs::remove_dir_all(&dir) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => {
-                    format!("the daemons have stopped; cannot remove {}: {error}", folder.display())
+                    format!("the daemons have stopped; cannot remove {}: {error}", dir.display())
                 }
-                _ => format!("the daemons have stopped and {} was removed", folder.display()),
+                _ => format!("the daemons have stopped and {} was removed", dir.display()),
             },
         }
     }
 
     /// Cancels the cleanup, so that the files and any running daemons stay.
-    pub(super) fn leave(&mut self) {
-        self.folder = None;
+    pub(super) fn cancel(&mut self) {
+        self.directory = None;
         self.run_dirs.clear();
         // Dropping a `Child` does not kill the process.
         self.processes = Default::default();

@@ -3,9 +3,9 @@
 use std::io::IsTerminal;
 use std::time::{Duration, Instant};
 
-use super::load::Verdict;
+use super::format_thousands;
+use super::load::ReadBackResult;
 use super::pair::NodeName;
-use super::thousands;
 use crate::cli::language::translated;
 
 const RED: &str = "31";
@@ -14,36 +14,36 @@ const BOLD: &str = "1";
 const PLAIN: &str = "0";
 
 /// Prints the demo's events with the time since its start.
-pub(super) struct Timeline {
-    begun: Instant,
+pub(super) struct DemoLog {
+    started: Instant,
     is_terminal: bool,
 }
 
-impl Timeline {
+impl DemoLog {
     pub(super) fn begin(title: &str) -> Self {
-        let timeline = Self { begun: Instant::now(), is_terminal: std::io::stdout().is_terminal() };
+        let timeline = Self { started: Instant::now(), is_terminal: std::io::stdout().is_terminal() };
         emit!("{}\n", timeline.in_colour(BOLD, &translated(title)));
         timeline
     }
 
     /// Prints a neutral event.
-    pub(super) fn say(&mut self, who: &str, what: &str) {
-        self.line(PLAIN, who, what);
+    pub(super) fn info(&mut self, subject: &str, message: &str) {
+        self.line(PLAIN, subject, message);
     }
 
     /// Prints a success, in green on a terminal.
-    pub(super) fn good(&mut self, who: &str, what: &str) {
-        self.line(GREEN, who, what);
+    pub(super) fn success(&mut self, subject: &str, message: &str) {
+        self.line(GREEN, subject, message);
     }
 
     /// Prints a failure, in red on a terminal.
-    pub(super) fn bad(&mut self, who: &str, what: &str) {
-        self.line(RED, who, what);
+    pub(super) fn failure(&mut self, subject: &str, message: &str) {
+        self.line(RED, subject, message);
     }
 
-    fn line(&self, colour: &str, who: &str, what: &str) {
-        let seconds = self.begun.elapsed().as_secs_f64();
-        emit!("{seconds:>7.2} s  {:<6} {}", who, self.in_colour(colour, &translated(what)));
+    fn line(&self, colour: &str, subject: &str, message: &str) {
+        let seconds = self.started.elapsed().as_secs_f64();
+        emit!("{seconds:>7.2} s  {:<6} {}", subject, self.in_colour(colour, &translated(message)));
     }
 
     fn in_colour(&self, colour: &str, text: &str) -> String {
@@ -51,16 +51,21 @@ impl Timeline {
     }
 
     /// Prints the final summary. Returns true if no acknowledged write was lost.
-    pub(super) fn verdict(&self, gap: Duration, acknowledged: u64, verdicts: &[(NodeName, Verdict)]) -> bool {
-        let wrong: u64 = verdicts.iter().map(|(_, verdict)| verdict.wrong).sum();
+    pub(super) fn print_summary(
+        &self,
+        failover_time: Duration,
+        acknowledged: u64,
+        read_backs: &[(NodeName, ReadBackResult)],
+    ) -> bool {
+        let wrong: u64 = read_backs.iter().map(|(_, read_back)| read_back.wrong).sum();
         let colour = if wrong == 0 { GREEN } else { RED };
         emit!();
-        tell!("  writes acknowledged     {:>12}", thousands(acknowledged));
+        tell!("  writes acknowledged     {:>12}", format_thousands(acknowledged));
         emit!(
             "{}",
             self.in_colour(colour, &translated(&format!("  of which lost           {}", format_args!("{wrong:>12}"))))
         );
-        tell!("  gap without a Primary   {:>12}", format!("{} ms", gap.as_millis()));
+        tell!("  gap without a Primary   {:>12}", format!("{} ms", failover_time.as_millis()));
         emit!();
         wrong == 0
     }

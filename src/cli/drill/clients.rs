@@ -12,7 +12,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use crate::cli::nbd::{Address, Connection, connect_tcp};
+use crate::cli::nbd::{Connection, ExportAddress, connect_tcp};
 use crate::io::clock::pause;
 use crate::io::random::random_u64;
 use crate::nbd::client::ClientEvent;
@@ -25,38 +25,38 @@ const BLOCKS: u64 = 64;
 pub(super) const OVERWRITTEN_BYTES: u64 = BLOCKS * BLOCK_BYTES as u64;
 /// The timeout after which a client tries its next endpoint. A connection to a machine that lost power would hang
 /// forever.
-const PATIENCE: Duration = Duration::from_secs(2);
+const ENDPOINT_TIMEOUT: Duration = Duration::from_secs(2);
 /// The pause between requests, so that clients stay active without saturating the machine.
-const REST: Duration = Duration::from_millis(20);
+const REQUEST_PAUSE: Duration = Duration::from_millis(20);
 /// The timeout for reading the written blocks back.
-const LOOK_UP: Duration = Duration::from_secs(60);
+const READ_BACK_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// An endpoint that a client uses: an NBD export or an HTTP page.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Place {
-    Volume(Address),
+enum Endpoint {
+    Volume(ExportAddress),
     Page { host: String, port: u16, path: String },
 }
 
 /// A test client as given on the command line: one or more endpoints, separated by commas.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Client {
+pub struct ClientSpec {
     name: String,
-    places: Vec<Place>,
+    endpoints: Vec<Endpoint>,
 }
 
-impl FromStr for Client {
+impl FromStr for ClientSpec {
     type Err = anyhow::Error;
 
     fn from_str(text: &str) -> anyhow::Result<Self> {
-        let places = text.split(',').map(place).collect::<anyhow::Result<_>>()?;
-        Ok(Self { name: text.split(',').next().unwrap_or(text).to_owned(), places })
+        let endpoints = text.split(',').map(parse_endpoint).collect::<anyhow::Result<_>>()?;
+        Ok(Self { name: text.split(',').next().unwrap_or(text).to_owned(), endpoints })
     }
 }
 
-fn place(text: &str) -> anyhow::Result<Place> {
+fn parse_endpoint(text: &str) -> anyhow::Result<Endpoint> {
     let Some(rest) = text.strip_prefix("http://") else {
-        return text.parse().map(Place::Volume).context("expected nbd://HOST[:PORT]/EXPORT or http://HOST[:PORT]/…");
+        return text.parse().map(Endpoint::Volume).context("expected nbd://HOST[:PORT]/EXPORT or http://HOST[:PORT]/…");
     };
     let (server, path) = rest.split_once('/').unwrap_or((rest, ""));
     let (host, port) = match server.rsplit_once(':') {
@@ -69,19 +69,19 @@ fn place(text: &str) -> anyhow::Result<Place> {
         bail!("{text:?} names no host");
     }
     let host = host.trim_start_matches('[').trim_end_matches(']').to_owned();
-    Ok(Place::Page { host, port, path: format!("/{path}") })
+    Ok(Endpoint::Page { host, port, path: format!("/{path}") })
 }
 
 /// Tracks the times at which a client received replies.
 #[derive(Debug)]
-struct Pulse {
+struct ReplyGaps {
     last: Instant,
-    /// The longest gap between two replies since the last `look_out`.
+    /// The longest gap between two replies since the last `reset_gaps`.
     longest: Duration,
 }
 
-impl Pulse {
-    fn beat(&mut self, now: Instant) {
+impl ReplyGaps {
+    fn record_reply(&mut self, now: Instant) {
         self.longest = self.longest.max(now.saturating_duration_since(self.last));
         self.last = self.last.max(now);
     }
@@ -89,7 +89,7 @@ impl Pulse {
 
 /// The record of acknowledged writes, against which the volume is verified.
 #[derive(Debug, Default)]
-struct Ledger {
+struct WriteLedger {
     /// Distinguishes this drill's blocks from those of an earlier one.
     seed: u64,
     /// The last sequence number used. A larger number is always a later write.
@@ -99,7 +99,7 @@ struct Ledger {
     count: u64,
 }
 
-impl Ledger {
+impl WriteLedger {
     fn acknowledge(&mut self, block: u64, number: u64) {
         if let Some(known) = self.acknowledged.get_mut(block as usize) {
             *known = (*known).max(number);
@@ -109,54 +109,54 @@ impl Ledger {
 }
 
 /// Generates a block's contents: the seed, block number and sequence number, repeated so that a torn write is detected.
-fn stamp(seed: u64, block: u64, number: u64) -> Vec<u8> {
+fn block_contents(seed: u64, block: u64, number: u64) -> Vec<u8> {
     let words = [seed, block, number, seed ^ block ^ number].map(u64::to_le_bytes).concat();
     words.repeat(BLOCK_BYTES / words.len())
 }
 
 /// Returns the sequence number in a block, or `None` if the block is foreign, misplaced or torn.
-fn number_of(seed: u64, block: u64, bytes: &[u8]) -> Option<u64> {
+fn sequence_number(seed: u64, block: u64, bytes: &[u8]) -> Option<u64> {
     let number = u64::from_le_bytes(bytes.get(16..24)?.try_into().ok()?);
-    (bytes == stamp(seed, block, number)).then_some(number)
+    (bytes == block_contents(seed, block, number)).then_some(number)
 }
 
 /// The state shared between a client's thread and the drill.
-struct Shared {
-    client: Client,
-    pulse: Mutex<Pulse>,
+struct ClientState {
+    client: ClientSpec,
+    reply_gaps: Mutex<ReplyGaps>,
     /// The write ledger, if this client writes.
-    ledger: Option<Mutex<Ledger>>,
-    shall_stop: AtomicBool,
+    ledger: Option<Mutex<WriteLedger>>,
+    should_stop: AtomicBool,
 }
 
-impl Shared {
-    fn beat(&self) {
-        lock(&self.pulse).beat(Instant::now());
+impl ClientState {
+    fn record_reply(&self) {
+        lock(&self.reply_gaps).record_reply(Instant::now());
     }
 
-    fn is_over(&self) -> bool {
-        self.shall_stop.load(Ordering::Relaxed)
+    fn is_stopping(&self) -> bool {
+        self.should_stop.load(Ordering::Relaxed)
     }
 
     /// Runs the client: uses an endpoint for as long as it replies, then moves to the next.
-    fn work(&self) {
-        while !self.is_over() {
-            for place in &self.client.places {
+    fn run(&self) {
+        while !self.is_stopping() {
+            for endpoint in &self.client.endpoints {
                 // After any error, continue with the next endpoint.
-                let _ = match place {
-                    Place::Volume(address) => self.use_volume(address),
-                    Place::Page { host, port, path } => self.use_page(host, *port, path),
+                let _ = match endpoint {
+                    Endpoint::Volume(address) => self.use_volume(address),
+                    Endpoint::Page { host, port, path } => self.use_page(host, *port, path),
                 };
-                pause(REST);
+                pause(REQUEST_PAUSE);
             }
         }
     }
 
-    fn use_volume(&self, address: &Address) -> anyhow::Result<()> {
-        let mut connection = Connection::open_within(address, PATIENCE)?;
-        while !self.is_over() {
+    fn use_volume(&self, address: &ExportAddress) -> anyhow::Result<()> {
+        let mut connection = Connection::open_with_timeout(address, ENDPOINT_TIMEOUT)?;
+        while !self.is_stopping() {
             match &self.ledger {
-                None => drop(read_block(&mut connection, 0, PATIENCE)?),
+                None => drop(read_block(&mut connection, 0, ENDPOINT_TIMEOUT)?),
                 Some(ledger) => {
                     let (seed, number) = {
                         let mut ledger = lock(ledger);
@@ -165,40 +165,40 @@ impl Shared {
                     };
                     let block = number % BLOCKS;
                     let (client, out) = connection.requests();
-                    client.write(block, block * BLOCK_BYTES as u64, &stamp(seed, block, number), false, out);
-                    reply(&mut connection, block, PATIENCE)?;
+                    client.write(block, block * BLOCK_BYTES as u64, &block_contents(seed, block, number), false, out);
+                    wait_for_reply(&mut connection, block, ENDPOINT_TIMEOUT)?;
                     lock(ledger).acknowledge(block, number);
                 }
             }
-            self.beat();
-            pause(REST);
+            self.record_reply();
+            pause(REQUEST_PAUSE);
         }
         connection.close();
         Ok(())
     }
 
     fn use_page(&self, host: &str, port: u16, path: &str) -> anyhow::Result<()> {
-        while !self.is_over() {
+        while !self.is_stopping() {
             fetch(host, port, path)?;
-            self.beat();
-            pause(REST);
+            self.record_reply();
+            pause(REQUEST_PAUSE);
         }
         Ok(())
     }
 
     /// Returns the number of blocks that lack an acknowledged write.
-    fn lost(&self) -> anyhow::Result<u64> {
+    fn count_lost_blocks(&self) -> anyhow::Result<u64> {
         let Some(ledger) = &self.ledger else { return Ok(0) };
-        let begun = Instant::now();
+        let started = Instant::now();
         loop {
-            for place in &self.client.places {
-                let Place::Volume(address) = place else { continue };
-                match look_up(address, ledger) {
-                    Ok(lost) => return Ok(lost),
-                    Err(error) if begun.elapsed() > LOOK_UP => {
+            for endpoint in &self.client.endpoints {
+                let Endpoint::Volume(address) = endpoint else { continue };
+                match read_back(address, ledger) {
+                    Ok(lost_blocks) => return Ok(lost_blocks),
+                    Err(error) if started.elapsed() > READ_BACK_TIMEOUT => {
                         return Err(error.context("cannot read back the written data"));
                     }
-                    Err(_) => pause(REST),
+                    Err(_) => pause(REQUEST_PAUSE),
                 }
             }
         }
@@ -206,9 +206,9 @@ impl Shared {
 }
 
 /// Reads the written blocks back while the client keeps writing, and counts those that lack an acknowledged write.
-fn look_up(address: &Address, ledger: &Mutex<Ledger>) -> anyhow::Result<u64> {
-    let mut connection = Connection::open_within(address, PATIENCE)?;
-    let mut lost = 0;
+fn read_back(address: &ExportAddress, ledger: &Mutex<WriteLedger>) -> anyhow::Result<u64> {
+    let mut connection = Connection::open_with_timeout(address, ENDPOINT_TIMEOUT)?;
+    let mut lost_blocks = 0;
     for block in 0..BLOCKS {
         // A read that starts now must see every write acknowledged so far.
         let (seed, known) = {
@@ -216,31 +216,31 @@ fn look_up(address: &Address, ledger: &Mutex<Ledger>) -> anyhow::Result<u64> {
             (ledger.seed, ledger.acknowledged.get(block as usize).copied().unwrap_or_default())
         };
         if known > 0 {
-            let bytes = read_block(&mut connection, block, PATIENCE)?;
-            lost += u64::from(number_of(seed, block, &bytes).is_none_or(|number| number < known));
+            let bytes = read_block(&mut connection, block, ENDPOINT_TIMEOUT)?;
+            lost_blocks += u64::from(sequence_number(seed, block, &bytes).is_none_or(|number| number < known));
         }
     }
     connection.close();
-    Ok(lost)
+    Ok(lost_blocks)
 }
 
-fn read_block(connection: &mut Connection, block: u64, patience: Duration) -> anyhow::Result<Vec<u8>> {
+fn read_block(connection: &mut Connection, block: u64, timeout: Duration) -> anyhow::Result<Vec<u8>> {
     let (client, out) = connection.requests();
     client.read(block, block * BLOCK_BYTES as u64, BLOCK_BYTES as u32, out);
-    reply(connection, block, patience)
+    wait_for_reply(connection, block, timeout)
 }
 
 /// Waits for the answer to the only request in flight.
-fn reply(connection: &mut Connection, cookie: u64, patience: Duration) -> anyhow::Result<Vec<u8>> {
-    let deadline = Instant::now() + patience;
+fn wait_for_reply(connection: &mut Connection, cookie: u64, timeout: Duration) -> anyhow::Result<Vec<u8>> {
+    let deadline = Instant::now() + timeout;
     loop {
         let left = deadline.saturating_duration_since(Instant::now());
         if left.is_zero() {
-            bail!("no reply within {patience:?}");
+            bail!("no reply within {timeout:?}");
         }
         for event in connection.exchange(left)? {
-            if let ClientEvent::Reply { cookie: answered, result } = event
-                && answered == cookie
+            if let ClientEvent::Reply { cookie: reply_cookie, result } = event
+                && reply_cookie == cookie
             {
                 return match result {
                     Ok(bytes) => Ok(bytes.to_vec()),
@@ -252,14 +252,14 @@ fn reply(connection: &mut Connection, cookie: u64, patience: Duration) -> anyhow
 }
 
 fn fetch(host: &str, port: u16, path: &str) -> anyhow::Result<()> {
-    let mut stream = connect_tcp(host, port, PATIENCE)?;
-    stream.set_read_timeout(Some(PATIENCE))?;
-    stream.set_write_timeout(Some(PATIENCE))?;
+    let mut stream = connect_tcp(host, port, ENDPOINT_TIMEOUT)?;
+    stream.set_read_timeout(Some(ENDPOINT_TIMEOUT))?;
+    stream.set_write_timeout(Some(ENDPOINT_TIMEOUT))?;
     write!(stream, "GET {path} HTTP/1.1\r\nHost: {host}\r\nUser-Agent: shimai\r\nConnection: close\r\n\r\n")?;
-    let mut answer = Vec::new();
+    let mut response = Vec::new();
     // Only the start is needed; a longer page still counts as a reply.
-    stream.take(BLOCK_BYTES as u64).read_to_end(&mut answer)?;
-    let head = String::from_utf8_lossy(&answer);
+    stream.take(BLOCK_BYTES as u64).read_to_end(&mut response)?;
+    let head = String::from_utf8_lossy(&response);
     let status = head.strip_prefix("HTTP/1.").and_then(|rest| rest.split(' ').nth(1));
     match status.and_then(|status| status.parse::<u16>().ok()) {
         Some(200..=399) => Ok(()),
@@ -272,49 +272,50 @@ fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
 }
 
 /// The running test clients. Dropping this stops each of them within its timeout.
-pub(super) struct Clients(Vec<Arc<Shared>>);
+pub(super) struct RunningClients(Vec<Arc<ClientState>>);
 
-impl Clients {
+impl RunningClients {
     /// Starts each client in its own thread, in the calling thread's network namespace.
-    pub(super) fn begin(clients: &[Client], may_overwrite: bool) -> anyhow::Result<Self> {
+    pub(super) fn start(clients: &[ClientSpec], may_overwrite: bool) -> anyhow::Result<Self> {
         let mut all = Vec::new();
         for client in clients {
-            let writes = may_overwrite && client.places.iter().any(|place| matches!(place, Place::Volume(_)));
+            let writes =
+                may_overwrite && client.endpoints.iter().any(|endpoint| matches!(endpoint, Endpoint::Volume(_)));
             let seed = random_u64().context("cannot get random bytes")?;
-            let ledger = Ledger { seed, acknowledged: vec![0; BLOCKS as usize], ..Ledger::default() };
-            let shared = Arc::new(Shared {
+            let ledger = WriteLedger { seed, acknowledged: vec![0; BLOCKS as usize], ..WriteLedger::default() };
+            let shared = Arc::new(ClientState {
                 client: client.clone(),
-                pulse: Mutex::new(Pulse { last: Instant::now(), longest: Duration::ZERO }),
+                reply_gaps: Mutex::new(ReplyGaps { last: Instant::now(), longest: Duration::ZERO }),
                 ledger: writes.then(|| Mutex::new(ledger)),
-                shall_stop: AtomicBool::new(false),
+                should_stop: AtomicBool::new(false),
             });
             let theirs = Arc::clone(&shared);
-            std::thread::spawn(move || theirs.work());
+            std::thread::spawn(move || theirs.run());
             all.push(shared);
         }
         Ok(Self(all))
     }
 
     /// Resets the measurement of gaps between replies.
-    pub(super) fn look_out(&self) {
+    pub(super) fn reset_gaps(&self) {
         for shared in &self.0 {
-            let mut pulse = lock(&shared.pulse);
-            (pulse.last, pulse.longest) = (Instant::now(), Duration::ZERO);
+            let mut reply_gaps = lock(&shared.reply_gaps);
+            (reply_gaps.last, reply_gaps.longest) = (Instant::now(), Duration::ZERO);
         }
     }
 
-    /// Returns each client's longest time without a reply since the last `look_out`.
+    /// Returns each client's longest time without a reply since the last `reset_gaps`.
     pub(super) fn gaps(&self) -> Vec<(String, Duration)> {
-        let gap = |shared: &Arc<Shared>| {
-            let pulse = lock(&shared.pulse);
-            (shared.client.name.clone(), pulse.longest.max(pulse.last.elapsed()))
+        let gap = |shared: &Arc<ClientState>| {
+            let reply_gaps = lock(&shared.reply_gaps);
+            (shared.client.name.clone(), reply_gaps.longest.max(reply_gaps.last.elapsed()))
         };
         self.0.iter().map(gap).collect()
     }
 
     /// Returns the name of a client that has had no reply since `moment`, if any.
-    pub(super) fn unanswered_since(&self, moment: Instant) -> Option<&str> {
-        let waits = |shared: &&Arc<Shared>| lock(&shared.pulse).last <= moment;
+    pub(super) fn without_reply_since(&self, moment: Instant) -> Option<&str> {
+        let waits = |shared: &&Arc<ClientState>| lock(&shared.reply_gaps).last <= moment;
         self.0.iter().find(waits).map(|shared| shared.client.name.as_str())
     }
 
@@ -324,14 +325,14 @@ impl Clients {
     }
 
     /// How many blocks lack a write that was acknowledged.
-    pub(super) fn lost(&self) -> anyhow::Result<u64> {
-        self.0.iter().map(|shared| shared.lost()).sum()
+    pub(super) fn count_lost_blocks(&self) -> anyhow::Result<u64> {
+        self.0.iter().map(|shared| shared.count_lost_blocks()).sum()
     }
 }
 
-impl Drop for Clients {
+impl Drop for RunningClients {
     fn drop(&mut self) {
-        self.0.iter().for_each(|shared| shared.shall_stop.store(true, Ordering::Relaxed));
+        self.0.iter().for_each(|shared| shared.should_stop.store(true, Ordering::Relaxed));
     }
 }
 
@@ -341,39 +342,39 @@ mod tests {
 
     #[test]
     fn client_endpoints_are_parsed_and_invalid_ones_refused() {
-        let client: Client = "http://web.example:8080/health,http://[::1]".parse().unwrap();
-        let page = |host: &str, port, path: &str| Place::Page { host: host.into(), port, path: path.into() };
-        assert_eq!(client.places, [page("web.example", 8080, "/health"), page("::1", 80, "/")]);
-        let volume: Client = "nbd://10.0.0.1/data".parse().unwrap();
-        assert!(matches!(&volume.places[..], [Place::Volume(_)]));
+        let client: ClientSpec = "http://web.example:8080/health,http://[::1]".parse().unwrap();
+        let page = |host: &str, port, path: &str| Endpoint::Page { host: host.into(), port, path: path.into() };
+        assert_eq!(client.endpoints, [page("web.example", 8080, "/health"), page("::1", 80, "/")]);
+        let volume: ClientSpec = "nbd://10.0.0.1/data".parse().unwrap();
+        assert!(matches!(&volume.endpoints[..], [Endpoint::Volume(_)]));
         for bad in ["", "http://", "10.0.0.1", "http://a:b/", "nbd://a/data,"] {
-            assert!(bad.parse::<Client>().is_err(), "{bad:?}");
+            assert!(bad.parse::<ClientSpec>().is_err(), "{bad:?}");
         }
     }
 
     #[test]
     fn longest_gap_between_replies_is_recorded() {
-        let begun = Instant::now();
-        let after = |milliseconds| begun + Duration::from_millis(milliseconds);
-        let mut pulse = Pulse { last: begun, longest: Duration::ZERO };
-        [10, 30, 730, 740].into_iter().for_each(|moment| pulse.beat(after(moment)));
-        assert_eq!(pulse.longest, Duration::from_millis(700));
+        let started = Instant::now();
+        let after = |milliseconds| started + Duration::from_millis(milliseconds);
+        let mut reply_gaps = ReplyGaps { last: started, longest: Duration::ZERO };
+        [10, 30, 730, 740].into_iter().for_each(|moment| reply_gaps.record_reply(after(moment)));
+        assert_eq!(reply_gaps.longest, Duration::from_millis(700));
     }
 
     #[test]
     fn stamp_identifies_its_write_and_detects_damage() {
-        let mut bytes = stamp(7, 3, 99);
-        assert_eq!((bytes.len(), number_of(7, 3, &bytes)), (BLOCK_BYTES, Some(99)));
-        assert_eq!(number_of(7, 4, &bytes), None, "misplaced");
-        assert_eq!(number_of(8, 3, &bytes), None, "of an earlier drill");
+        let mut bytes = block_contents(7, 3, 99);
+        assert_eq!((bytes.len(), sequence_number(7, 3, &bytes)), (BLOCK_BYTES, Some(99)));
+        assert_eq!(sequence_number(7, 4, &bytes), None, "misplaced");
+        assert_eq!(sequence_number(8, 3, &bytes), None, "of an earlier drill");
         bytes[4000] ^= 1;
-        assert_eq!(number_of(7, 3, &bytes), None, "torn");
-        assert_eq!(number_of(7, 3, &[]), None);
+        assert_eq!(sequence_number(7, 3, &bytes), None, "torn");
+        assert_eq!(sequence_number(7, 3, &[]), None);
     }
 
     #[test]
     fn late_acknowledgement_does_not_lower_the_ledger() {
-        let mut ledger = Ledger { acknowledged: vec![0; 2], ..Ledger::default() };
+        let mut ledger = WriteLedger { acknowledged: vec![0; 2], ..WriteLedger::default() };
         ledger.acknowledge(1, 9);
         ledger.acknowledge(1, 7);
         assert_eq!((ledger.acknowledged, ledger.count), (vec![0, 9], 2));

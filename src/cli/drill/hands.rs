@@ -17,77 +17,78 @@ use super::plan::Fault;
 use crate::io::process;
 
 /// The timeout for the injector program. It is long because the program may power-cycle a machine.
-const PATIENCE: Duration = Duration::from_secs(300);
+const PROGRAM_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// A fault injector, which causes the faults that cluster commands cannot.
-pub(in crate::cli) trait Hands {
+pub(in crate::cli) trait FaultInjector {
     /// Returns the reason why the injector cannot cause `fault`, or `None` if it can.
-    fn lacks(&self, fault: Fault) -> Option<String>;
+    fn unsupported_reason(&self, fault: Fault) -> Option<String>;
 
     /// Causes `fault` on `node`. `part` is the affected volume or service.
-    fn cause(&mut self, fault: Fault, node: &str, part: &str) -> anyhow::Result<()>;
+    fn inject(&mut self, fault: Fault, node: &str, part: &str) -> anyhow::Result<()>;
 
     /// Reverts all faults, including the effects of the cluster's fence devices.
-    fn mend(&mut self) -> anyhow::Result<()>;
+    fn revert_all(&mut self) -> anyhow::Result<()>;
 }
 
 /// An injector that causes no faults, so that only scenarios based on cluster commands run.
-pub(super) struct NoHands;
+pub(super) struct NoInjector;
 
-impl Hands for NoHands {
-    fn lacks(&self, _: Fault) -> Option<String> {
+impl FaultInjector for NoInjector {
+    fn unsupported_reason(&self, _: Fault) -> Option<String> {
         Some("no shimai command causes this fault; see --hands".into())
     }
 
-    fn cause(&mut self, fault: Fault, _: &str, _: &str) -> anyhow::Result<()> {
-        bail!("the fault injector cannot {}", fault.word())
+    fn inject(&mut self, fault: Fault, _: &str, _: &str) -> anyhow::Result<()> {
+        bail!("the fault injector cannot {}", fault.name())
     }
 
-    fn mend(&mut self) -> anyhow::Result<()> {
+    fn revert_all(&mut self) -> anyhow::Result<()> {
         Ok(())
     }
 }
 
 /// A fault injector that runs the operator's program (`--hands`).
-pub(super) struct Program {
+pub(super) struct ProgramInjector {
     path: PathBuf,
-    offers: Vec<Fault>,
+    supported: Vec<Fault>,
 }
 
-impl Program {
-    /// Runs the program with `offers` to learn which faults it supports.
+impl ProgramInjector {
+    /// Runs the program with `supported` to learn which faults it supports.
     pub(super) fn new(path: &Path) -> anyhow::Result<Self> {
-        let text = called(path, &["offers"])?;
+        let text = run_program(path, &["offers"])?;
         let fault = |line: &str| {
-            Fault::named(line.trim())
+            Fault::from_name(line.trim())
                 .with_context(|| format!("{} offers {line:?}, which is not a known fault", path.display()))
         };
-        let offers = text.lines().filter(|line| !line.trim().is_empty()).map(fault).collect::<anyhow::Result<_>>()?;
-        Ok(Self { path: path.to_owned(), offers })
+        let supported =
+            text.lines().filter(|line| !line.trim().is_empty()).map(fault).collect::<anyhow::Result<_>>()?;
+        Ok(Self { path: path.to_owned(), supported })
     }
 }
 
-impl Hands for Program {
-    fn lacks(&self, fault: Fault) -> Option<String> {
-        let why = || format!("{} does not offer {}", self.path.display(), fault.word());
-        (!self.offers.contains(&fault)).then(why)
+impl FaultInjector for ProgramInjector {
+    fn unsupported_reason(&self, fault: Fault) -> Option<String> {
+        let why = || format!("{} does not offer {}", self.path.display(), fault.name());
+        (!self.supported.contains(&fault)).then(why)
     }
 
-    fn cause(&mut self, fault: Fault, node: &str, part: &str) -> anyhow::Result<()> {
-        called(&self.path, &["cause", fault.word(), node, part]).map(drop)
+    fn inject(&mut self, fault: Fault, node: &str, part: &str) -> anyhow::Result<()> {
+        run_program(&self.path, &["cause", fault.name(), node, part]).map(drop)
     }
 
-    fn mend(&mut self) -> anyhow::Result<()> {
-        called(&self.path, &["mend"]).map(drop)
+    fn revert_all(&mut self) -> anyhow::Result<()> {
+        run_program(&self.path, &["mend"]).map(drop)
     }
 }
 
-fn called(path: &Path, words: &[&str]) -> anyhow::Result<String> {
-    let arguments = std::iter::once(path.as_os_str().to_owned()).chain(words.iter().map(Into::into));
-    let report = process::run(&process::Command::new(arguments, PATIENCE))?;
+fn run_program(path: &Path, argument_list: &[&str]) -> anyhow::Result<String> {
+    let arguments = std::iter::once(path.as_os_str().to_owned()).chain(argument_list.iter().map(Into::into));
+    let report = process::run(&process::Command::new(arguments, PROGRAM_TIMEOUT))?;
     if !report.is_success() {
         let errors = String::from_utf8_lossy(&report.errors);
-        bail!("{} {}: {:?}: {}", path.display(), words.join(" "), report.exit, errors.trim());
+        bail!("{} {}: {:?}: {}", path.display(), argument_list.join(" "), report.exit, errors.trim());
     }
     Ok(String::from_utf8_lossy(&report.output).into_owned())
 }
@@ -100,9 +101,9 @@ mod tests {
 
     /// Writes an executable script through a child process. If this process had the file open for writing while another
     /// test forked, running it could fail.
-    fn script(folder: &Path, text: &str) -> PathBuf {
-        let path = folder.join("hands");
-        let write = process::Command::shell("cat >\"$HANDS\"", PATIENCE).variable("HANDS", &path);
+    fn write_script(dir: &Path, text: &str) -> PathBuf {
+        let path = dir.join("hands");
+        let write = process::Command::shell("cat >\"$HANDS\"", PROGRAM_TIMEOUT).variable("HANDS", &path);
         assert!(process::run(&process::Command { input: text.into(), ..write }).unwrap().is_success());
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         path
@@ -110,21 +111,23 @@ mod tests {
 
     #[test]
     fn injector_program_gets_the_fault_and_its_stderr_is_reported() {
-        let folder = tempfile::tempdir().unwrap();
+        let dir = tempfile::tempdir().unwrap();
         let text = "#!/bin/sh\n[ $1 = offers ] && echo unplug && exit 0\n\
                     [ $1 = mend ] && exit 0\necho \"cannot: $*\" >&2; exit 1\n";
-        let mut hands = Program::new(&script(folder.path(), text)).unwrap();
-        assert_eq!(hands.lacks(Fault::Unplug), None);
-        assert!(hands.lacks(Fault::LoseNode).unwrap().ends_with("does not offer lose-node"));
-        let error = hands.cause(Fault::Unplug, "alpha", "data").unwrap_err().to_string();
+        let mut injector = ProgramInjector::new(&write_script(dir.path(), text)).unwrap();
+        assert_eq!(injector.unsupported_reason(Fault::Unplug), None);
+        assert!(injector.unsupported_reason(Fault::LoseNode).unwrap().ends_with("does not offer lose-node"));
+        let error = injector.inject(Fault::Unplug, "alpha", "data").unwrap_err().to_string();
         assert!(error.ends_with("cannot: cause unplug alpha data"), "{error}");
-        hands.mend().unwrap();
+        injector.revert_all().unwrap();
     }
 
     #[test]
     fn injector_program_that_offers_an_unknown_fault_is_refused() {
-        let folder = tempfile::tempdir().unwrap();
-        let path = script(folder.path(), "#!/bin/sh\necho explode\n");
-        assert!(Program::new(&path).err().unwrap().to_string().contains("\"explode\", which is not a known fault"));
+        let dir = tempfile::tempdir().unwrap();
+        let path = write_script(dir.path(), "#!/bin/sh\necho explode\n");
+        assert!(
+            ProgramInjector::new(&path).err().unwrap().to_string().contains("\"explode\", which is not a known fault")
+        );
     }
 }

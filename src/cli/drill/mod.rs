@@ -25,21 +25,21 @@ use std::time::Duration;
 use anyhow::bail;
 use nix::sys::signal::{SigSet, Signal};
 
-pub(super) use clients::Client;
-pub(super) use desk::{Desk, Member, told};
-pub(super) use hands::Hands;
-use hands::{NoHands, Program};
-pub(super) use options::{DRILL, Drill, Manner};
+pub(super) use clients::ClientSpec;
+pub(super) use desk::{AdminClient, MemberSocket, run_on_member};
+pub(super) use hands::FaultInjector;
+use hands::{NoInjector, ProgramInjector};
+pub(super) use options::{DRILL_HELP, Drill, SharedOptions};
 pub(super) use plan::Fault;
-use plan::{Row, plan};
-pub(super) use report::Report;
-use scene::{Normal, Scene};
-use trial::Trial;
+use plan::{Scenario, plan};
+pub(super) use report::DrillReport;
+use scene::{Baseline, Topology};
+use trial::ScenarioRunner;
 
 use super::arguments::Common;
-use super::client::answered;
+use super::client::collect_responses;
 use crate::control::{Request, Verb};
-use clients::{Clients, OVERWRITTEN_BYTES};
+use clients::{OVERWRITTEN_BYTES, RunningClients};
 
 /// Exit code: the drill was not confirmed.
 const EXIT_REFUSED: u8 = 1;
@@ -47,148 +47,156 @@ const EXIT_REFUSED: u8 = 1;
 const EXIT_FAILED: u8 = 10;
 
 /// The admin access, clients and options that a drill runs with.
-pub(super) struct Setting<'a> {
-    pub(super) desk: &'a Desk,
-    pub(super) clients: &'a [Client],
+pub(super) struct DrillContext<'a> {
+    pub(super) admin: &'a AdminClient,
+    pub(super) clients: &'a [ClientSpec],
     pub(super) may_overwrite: bool,
     pub(super) gap_max: Option<Duration>,
-    pub(super) manner: &'a Manner,
+    pub(super) shared_options: &'a SharedOptions,
     pub(super) is_interrupted: &'a AtomicBool,
 }
 
 /// Runs a drill on the cluster that this node belongs to.
 pub(super) fn drill(common: &Common, options: &Drill) -> anyhow::Result<u8> {
-    let desk = Desk(vec![Member { name: here(common)?, socket: common.socket() }]);
-    let mut hands: Box<dyn Hands> = match &options.hands {
-        Some(path) => Box::new(Program::new(path)?),
-        None => Box::new(NoHands),
+    let admin = AdminClient(vec![MemberSocket { name: local_node_name(common)?, socket: common.socket() }]);
+    let mut injector: Box<dyn FaultInjector> = match &options.hands {
+        Some(path) => Box::new(ProgramInjector::new(path)?),
+        None => Box::new(NoInjector),
     };
-    let (scene, rows) = prepare(&desk, hands.as_ref(), options.resource.as_deref(), &options.manner)?;
-    need_rows(&rows, &options.manner)?;
-    if options.confirm.as_ref() != Some(&scene.cluster) {
-        tell!("{}", planned(&scene, &rows, options));
-        remark!("nothing was done; next: shimai drill … --confirm {}", scene.cluster);
+    let (topology, scenarios) = prepare(&admin, injector.as_ref(), options.resource.as_deref(), &options.manner)?;
+    require_scenarios(&scenarios, &options.manner)?;
+    if options.confirm.as_ref() != Some(&topology.cluster) {
+        tell!("{}", describe_plan(&topology, &scenarios, options));
+        remark!("nothing was done; next: shimai drill … --confirm {}", topology.cluster);
         return Ok(EXIT_REFUSED);
     }
-    let is_interrupted = end_when_interrupted();
-    let setting = Setting {
-        desk: &desk,
+    let is_interrupted = interrupt_flag();
+    let context = DrillContext {
+        admin: &admin,
         clients: &options.client,
         may_overwrite: options.overwrite,
         gap_max: options.gap_max.map(Duration::from_secs),
-        manner: &options.manner,
+        shared_options: &options.manner,
         is_interrupted: &is_interrupted,
     };
-    let report = run(setting, hands.as_mut(), scene, &rows)?;
-    if report.is_good() && options.manner.only.is_empty() && !is_interrupted.load(Ordering::Relaxed) {
-        let noted = answered(
+    let report = run(context, injector.as_mut(), topology, &scenarios)?;
+    if report.has_passed() && options.manner.only.is_empty() && !is_interrupted.load(Ordering::Relaxed) {
+        let recorded = collect_responses(
             &common.socket(),
             Request::new(Verb::DrillPassed, None),
             common.deadline(false).unwrap_or_default(),
         );
-        noted.err().inspect(|error| remark!("cannot record this drill for monitoring: {error}"));
+        recorded.err().inspect(|error| remark!("cannot record this drill for monitoring: {error}"));
     }
-    Ok(if report.is_good() { 0 } else { EXIT_FAILED })
+    Ok(if report.has_passed() { 0 } else { EXIT_FAILED })
 }
 
 /// Returns the node name of the local daemon.
-fn here(common: &Common) -> anyhow::Result<String> {
-    let member = Member { name: "this node".into(), socket: common.socket() };
-    Ok(Desk(vec![member]).overview(None)?.seen_by)
+fn local_node_name(common: &Common) -> anyhow::Result<String> {
+    let member = MemberSocket { name: "this node".into(), socket: common.socket() };
+    Ok(AdminClient(vec![member]).overview(None)?.seen_by)
 }
 
 /// Inspects the cluster, and returns its description and the scenarios that `--only` selects.
 pub(super) fn prepare(
-    desk: &Desk,
-    hands: &dyn Hands,
+    admin: &AdminClient,
+    injector: &dyn FaultInjector,
     resource: Option<&str>,
-    manner: &Manner,
-) -> anyhow::Result<(Scene, Vec<Row>)> {
-    let scene = Scene::read(&desk.overview(None)?, &desk.configuration()?.written_out(), resource)?;
-    let mut rows = plan(&scene, &|fault| hands.lacks(fault));
+    shared_options: &SharedOptions,
+) -> anyhow::Result<(Topology, Vec<Scenario>)> {
+    let topology = Topology::read(&admin.overview(None)?, &admin.configuration()?.written_out(), resource)?;
+    let mut scenarios = plan(&topology, &|fault| injector.unsupported_reason(fault));
     let has = |title: &str, word: &str| title.contains(word) || super::language::translated(title).contains(word);
-    let is_wanted = |row: &Row| manner.only.is_empty() || manner.only.iter().any(|word| has(&row.title(), word));
-    rows.retain(is_wanted);
-    Ok((scene, rows))
+    let is_wanted = |scenario: &Scenario| {
+        shared_options.only.is_empty() || shared_options.only.iter().any(|word| has(&scenario.title(), word))
+    };
+    scenarios.retain(is_wanted);
+    Ok((topology, scenarios))
 }
 
 /// Checks that a drill can start. The error names the missing precondition.
-pub(super) fn check(desk: &Desk, scene: &Scene) -> anyhow::Result<()> {
-    if !scene.arbiters.is_empty() && !scene.has_third_vote {
+pub(super) fn check(admin: &AdminClient, topology: &Topology) -> anyhow::Result<()> {
+    if !topology.arbiters.is_empty() && !topology.has_third_vote {
         bail!("the arbiter has no vote yet");
     }
-    Normal::found(&desk.overview(None)?, &scene.resource).map(drop)
+    Baseline::capture(&admin.overview(None)?, &topology.resource).map(drop)
 }
 
-fn need_rows(rows: &[Row], manner: &Manner) -> anyhow::Result<()> {
-    if rows.is_empty() {
-        bail!("no scenario matches {:?}", manner.only.join(","));
+fn require_scenarios(scenarios: &[Scenario], shared_options: &SharedOptions) -> anyhow::Result<()> {
+    if scenarios.is_empty() {
+        bail!("no scenario matches {:?}", shared_options.only.join(","));
     }
     Ok(())
 }
 
-fn planned(scene: &Scene, rows: &[Row], options: &Drill) -> String {
+fn describe_plan(topology: &Topology, scenarios: &[Scenario], options: &Drill) -> String {
     let mut text = format!(
         "The drill would run these scenarios on cluster {}, and interrupt the clients of {}:\n",
-        scene.cluster, scene.resource
+        topology.cluster, topology.resource
     );
-    for row in rows {
-        let note = row.left_out.as_ref().map(|why| format!(" (skipped: {why})")).unwrap_or_default();
-        text += &format!("  {:<46} {}{note}\n", row.title(), row.expected.sentence());
+    for scenario in scenarios {
+        let note = scenario.skip_reason.as_ref().map(|why| format!(" (skipped: {why})")).unwrap_or_default();
+        text += &format!("  {:<46} {}{note}\n", scenario.title(), scenario.expected.description());
     }
     if options.overwrite {
-        text += &format!("The first {} KiB of {} would be OVERWRITTEN.\n", OVERWRITTEN_BYTES >> 10, scene.resource);
+        text += &format!("The first {} KiB of {} would be OVERWRITTEN.\n", OVERWRITTEN_BYTES >> 10, topology.resource);
     }
     text
 }
 
 /// Runs all scenarios, prints each result as it completes, and writes the reports.
-pub(super) fn run(setting: Setting<'_>, hands: &mut dyn Hands, scene: Scene, rows: &[Row]) -> anyhow::Result<Report> {
-    need_rows(rows, setting.manner)?;
-    let normal = Normal::found(&setting.desk.overview(None)?, &scene.resource)?;
-    let mut report = Report { cluster: scene.cluster.clone(), volume: scene.resource.clone(), ..Report::default() };
-    let mut trial = Trial {
-        scene,
-        normal,
-        desk: setting.desk,
-        hands,
-        clients: Clients::begin(setting.clients, setting.may_overwrite)?,
-        patience: Duration::from_secs(setting.manner.patience),
-        gap_max: setting.gap_max,
-        is_interrupted: setting.is_interrupted,
+pub(super) fn run(
+    context: DrillContext<'_>,
+    injector: &mut dyn FaultInjector,
+    topology: Topology,
+    scenarios: &[Scenario],
+) -> anyhow::Result<DrillReport> {
+    require_scenarios(scenarios, context.shared_options)?;
+    let normal = Baseline::capture(&context.admin.overview(None)?, &topology.resource)?;
+    let mut report =
+        DrillReport { cluster: topology.cluster.clone(), volume: topology.resource.clone(), ..DrillReport::default() };
+    let mut runner = ScenarioRunner {
+        topology,
+        baseline: normal,
+        admin: context.admin,
+        injector,
+        clients: RunningClients::start(context.clients, context.may_overwrite)?,
+        timeout: Duration::from_secs(context.shared_options.patience),
+        gap_max: context.gap_max,
+        is_interrupted: context.is_interrupted,
     };
-    trial.go_home()?;
-    tell!("{}", report::head());
+    runner.move_back()?;
+    tell!("{}", report::table_header());
     let mut is_normal = true;
-    for row in rows {
-        let (finding, restored) = trial.carry_out(row);
-        report.findings.push(finding);
-        if let Some(finding) = report.findings.last() {
-            tell!("{}", finding.line(report.findings.len()));
+    for scenario in scenarios {
+        let (result, restored) = runner.run_scenario(scenario);
+        report.results.push(result);
+        if let Some(result) = report.results.last() {
+            tell!("{}", result.line(report.results.len()));
         }
         if let Err(error) = restored {
-            report.broken_off = Some(format!("{error:#}"));
+            report.abort_reason = Some(format!("{error:#}"));
             is_normal = false;
             break;
         }
-        if setting.is_interrupted.load(Ordering::Relaxed) {
-            report.broken_off = Some("interrupted; the injected faults were reverted".into());
+        if context.is_interrupted.load(Ordering::Relaxed) {
+            report.abort_reason = Some("interrupted; the injected faults were reverted".into());
             break;
         }
     }
-    if is_normal && let Err(error) = trial.go_home() {
-        report.broken_off.get_or_insert(format!("{error:#}"));
+    if is_normal && let Err(error) = runner.move_back() {
+        report.abort_reason.get_or_insert(format!("{error:#}"));
     }
-    report.acknowledged = trial.clients.acknowledged();
+    report.acknowledged = runner.clients.acknowledged();
     tell!("\n{}", report.summary());
-    for path in &setting.manner.report {
+    for path in &context.shared_options.report {
         report.write(path)?;
     }
     Ok(report)
 }
 
 /// Returns a flag that the first interrupt sets, to end the drill gracefully. A second interrupt exits immediately.
-fn end_when_interrupted() -> Arc<AtomicBool> {
+fn interrupt_flag() -> Arc<AtomicBool> {
     let is_interrupted = Arc::new(AtomicBool::new(false));
     let signals: SigSet = [Signal::SIGINT, Signal::SIGTERM, Signal::SIGHUP].into_iter().collect();
     if signals.thread_block().is_ok() {

@@ -4,29 +4,29 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::clients::Client;
+use super::clients::ClientSpec;
 
 /// The default of `--patience` in seconds, enough for a cluster on ordinary machines.
-const PATIENCE: u64 = 60;
+const TIMEOUT_DEFAULT_SECONDS: u64 = 60;
 
 /// Options that the drill and the cluster demo share.
 #[derive(Args, Clone, Debug)]
-pub struct Manner {
+pub struct SharedOptions {
     /// Run only the scenarios whose description has one of these words, such as `power,arbiter`
     #[arg(long, value_name = "WORDS", value_delimiter = ',')]
     pub only: Vec<String>,
     /// Time limit for the cluster to react to a failure, and to recover afterwards
-    #[arg(long, value_name = "SECONDS", default_value_t = PATIENCE, value_parser = clap::value_parser!(u64).range(5..=3600))]
+    #[arg(long, value_name = "SECONDS", default_value_t = TIMEOUT_DEFAULT_SECONDS, value_parser = clap::value_parser!(u64).range(5..=3600))]
     pub patience: u64,
     /// Write the report to this file: NAME.json, NAME.xml for JUnit, or text; can be repeated
     #[arg(long, value_name = "FILE")]
     pub report: Vec<PathBuf>,
 }
 
-impl Manner {
+impl SharedOptions {
     /// True if all these options have their default values.
-    pub(in crate::cli) fn is_ordinary(&self) -> bool {
-        self.only.is_empty() && self.report.is_empty() && self.patience == PATIENCE
+    pub(in crate::cli) fn is_default(&self) -> bool {
+        self.only.is_empty() && self.report.is_empty() && self.patience == TIMEOUT_DEFAULT_SECONDS
     }
 }
 
@@ -37,7 +37,7 @@ pub struct Drill {
     pub resource: Option<String>,
     /// URI that the test clients use, such as nbd://10.0.0.100/data or http://10.0.0.100/; can be repeated
     #[arg(long, value_name = "URL", required = true)]
-    pub client: Vec<Client>,
+    pub client: Vec<ClientSpec>,
     /// Name of the cluster, to confirm the drill; without it, only the plan is printed
     #[arg(long, value_name = "CLUSTER")]
     pub confirm: Option<String>,
@@ -52,11 +52,11 @@ pub struct Drill {
     pub gap_max: Option<u64>,
     /// The options for running and reporting the drill.
     #[command(flatten)]
-    pub manner: Manner,
+    pub manner: SharedOptions,
 }
 
 /// The long description in `drill --help`.
-pub(in crate::cli) const DRILL: &str = "\
+pub(in crate::cli) const DRILL_HELP: &str = "\
 Inject failures and check that clients are still served
 
 The drill inspects the cluster and runs a scenario for each possible failure. Moves and standby use ordinary commands. \

@@ -1,8 +1,8 @@
 //! The drill's scenarios: the parts of a cluster, and the faults that each can suffer.
 //!
-//! `hands` injects the faults, and `trial` checks the cluster's reaction.
+//! `unsupported_reason` injects the faults, and `trial` checks the cluster's reaction.
 
-use super::scene::Scene;
+use super::scene::Topology;
 
 /// A fault that the drill can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -14,17 +14,17 @@ pub(in crate::cli) enum Fault {
     /// The daemon gets SIGKILL, and the machine keeps running.
     KillDaemon,
     /// The daemon gets SIGSTOP: it keeps its resources open but stops responding.
-    HaltDaemon,
+    PauseDaemon,
     /// The node loses power: all its processes end without notifying their peers.
     LoseNode,
     /// The node keeps running, but its network is cut in both directions.
     Unplug,
     /// Packets from the other members to the node are dropped.
-    Deafen,
+    DropIncoming,
     /// Packets from the node to the other members are dropped.
-    Mute,
+    DropOutgoing,
     /// The two data nodes cannot reach each other.
-    Part,
+    Partition,
     /// The backing disk is gone.
     LoseDisk,
     /// A service's processes get SIGKILL.
@@ -40,12 +40,12 @@ const FAULTS: &[(Fault, &str, &str)] = &[
     (Fault::Move, "move", "the volume is moved away"),
     (Fault::Standby, "standby", "put in standby"),
     (Fault::KillDaemon, "kill-daemon", "its daemon is killed"),
-    (Fault::HaltDaemon, "halt-daemon", "its daemon stands still"),
+    (Fault::PauseDaemon, "halt-daemon", "its daemon stands still"),
     (Fault::LoseNode, "lose-node", "loses its power"),
     (Fault::Unplug, "unplug", "its network cable is pulled"),
-    (Fault::Deafen, "deafen", "receives from no other member"),
-    (Fault::Mute, "mute", "cannot send to any other member"),
-    (Fault::Part, "part", "cannot reach each other"),
+    (Fault::DropIncoming, "deafen", "receives from no other member"),
+    (Fault::DropOutgoing, "mute", "cannot send to any other member"),
+    (Fault::Partition, "part", "cannot reach each other"),
     (Fault::LoseDisk, "lose-disk", "loses its disk"),
     (Fault::KillService, "kill-service", "killed"),
     (Fault::StopService, "stop-service", "stopped"),
@@ -53,43 +53,46 @@ const FAULTS: &[(Fault, &str, &str)] = &[
 ];
 
 impl Fault {
-    fn row(self) -> &'static (Self, &'static str, &'static str) {
+    fn table_entry(self) -> &'static (Self, &'static str, &'static str) {
         FAULTS.iter().find(|(fault, ..)| *fault == self).expect("every fault has a row")
     }
 
     /// Returns the fault's name in the injector program's interface.
-    pub(in crate::cli) fn word(self) -> &'static str {
-        self.row().1
+    pub(in crate::cli) fn name(self) -> &'static str {
+        self.table_entry().1
     }
 
     /// Returns the fault's description for the report.
-    pub(super) fn sentence(self) -> &'static str {
-        self.row().2
+    pub(super) fn description(self) -> &'static str {
+        self.table_entry().2
     }
 
     /// The fault of that name.
-    pub(super) fn named(word: &str) -> Option<Self> {
+    pub(super) fn from_name(word: &str) -> Option<Self> {
         FAULTS.iter().find(|(_, other, _)| *other == word).map(|(fault, ..)| *fault)
     }
 
     /// True if cluster commands cause and revert this fault, so that it needs no injector.
-    fn is_a_command(self) -> bool {
+    fn is_cluster_command(self) -> bool {
         matches!(self, Self::Move | Self::Standby | Self::Fence)
     }
 
     /// True if the affected node's daemon stays reachable during this fault.
-    pub(super) fn spares_the_manager(self) -> bool {
-        matches!(self, Self::Move | Self::Standby | Self::Part | Self::LoseDisk | Self::KillService | Self::StopService)
+    pub(super) fn keeps_daemon_reachable(self) -> bool {
+        matches!(
+            self,
+            Self::Move | Self::Standby | Self::Partition | Self::LoseDisk | Self::KillService | Self::StopService
+        )
     }
 }
 
 /// The part of the cluster that a fault affects. The node in each role can change between scenarios.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Part {
+pub(super) enum FaultTarget {
     /// The node that serves the volume.
     Serving,
     /// A node that has a copy of the volume but does not serve it.
-    Standing,
+    Secondary,
     /// A member that only votes.
     Arbiter,
     /// Both nodes with the data.
@@ -98,12 +101,12 @@ pub(super) enum Part {
     Service(String),
 }
 
-impl Part {
+impl FaultTarget {
     /// Returns the part's name for the report.
     pub(super) fn name(&self) -> String {
         match self {
             Self::Serving => "serving node".into(),
-            Self::Standing => "standby node".into(),
+            Self::Secondary => "standby node".into(),
             Self::Arbiter => "arbiter".into(),
             Self::Nodes => "both nodes".into(),
             Self::Service(name) => format!("service {name}"),
@@ -113,126 +116,138 @@ impl Part {
 
 /// The cluster's expected reaction to a fault.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Expected {
+pub(super) enum ExpectedReaction {
     /// Another node takes over and serves the clients.
-    TakenOver,
+    Failover,
     /// The same node keeps serving the clients.
-    Unmoved,
+    NoFailover,
     /// The clients are served by either node.
     Served,
     /// The failure is detected, and the service restarts wherever its constraints place it.
     Recovered,
     /// The node is off, and the clients are still served.
-    Gone,
+    NodeOff,
 }
 
-impl Expected {
-    pub(super) fn sentence(self) -> &'static str {
+impl ExpectedReaction {
+    pub(super) fn description(self) -> &'static str {
         match self {
-            Self::TakenOver => "another node takes over",
-            Self::Unmoved => "the same node keeps serving",
+            Self::Failover => "another node takes over",
+            Self::NoFailover => "the same node keeps serving",
             Self::Served => "clients are served",
             Self::Recovered => "the failure is detected and the service restarts",
-            Self::Gone => "it is off, and clients are served",
+            Self::NodeOff => "it is off, and clients are served",
         }
     }
 }
 
 /// One drill scenario: a part, a fault and the expected reaction.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::cli) struct Row {
-    pub(super) part: Part,
+pub(in crate::cli) struct Scenario {
+    pub(super) part: FaultTarget,
     pub(super) fault: Fault,
-    pub(super) expected: Expected,
+    pub(super) expected: ExpectedReaction,
     /// The reason why the scenario is skipped, if it is.
-    pub(super) left_out: Option<String>,
+    pub(super) skip_reason: Option<String>,
 }
 
-impl Row {
+impl Scenario {
     /// Returns the scenario's title, which `--only` matches against.
     pub(super) fn title(&self) -> String {
-        format!("{}: {}", self.part.name(), self.fault.sentence())
+        format!("{}: {}", self.part.name(), self.fault.description())
     }
 }
 
 /// The scenarios for node faults. Those that move the volume come first, so that the normal state is restored quickly.
-const NODES: &[(Part, Fault, Expected)] = &[
-    (Part::Serving, Fault::Move, Expected::TakenOver),
-    (Part::Serving, Fault::Standby, Expected::TakenOver),
-    (Part::Serving, Fault::KillDaemon, Expected::TakenOver),
-    (Part::Serving, Fault::HaltDaemon, Expected::TakenOver),
-    (Part::Serving, Fault::LoseNode, Expected::TakenOver),
-    (Part::Serving, Fault::Unplug, Expected::TakenOver),
-    (Part::Serving, Fault::Deafen, Expected::TakenOver),
-    (Part::Serving, Fault::Mute, Expected::TakenOver),
-    (Part::Serving, Fault::LoseDisk, Expected::Served),
-    (Part::Standing, Fault::KillDaemon, Expected::Unmoved),
-    (Part::Standing, Fault::LoseNode, Expected::Unmoved),
-    (Part::Nodes, Fault::Part, Expected::Served),
-    (Part::Arbiter, Fault::LoseNode, Expected::Unmoved),
+const NODE_SCENARIOS: &[(FaultTarget, Fault, ExpectedReaction)] = &[
+    (FaultTarget::Serving, Fault::Move, ExpectedReaction::Failover),
+    (FaultTarget::Serving, Fault::Standby, ExpectedReaction::Failover),
+    (FaultTarget::Serving, Fault::KillDaemon, ExpectedReaction::Failover),
+    (FaultTarget::Serving, Fault::PauseDaemon, ExpectedReaction::Failover),
+    (FaultTarget::Serving, Fault::LoseNode, ExpectedReaction::Failover),
+    (FaultTarget::Serving, Fault::Unplug, ExpectedReaction::Failover),
+    (FaultTarget::Serving, Fault::DropIncoming, ExpectedReaction::Failover),
+    (FaultTarget::Serving, Fault::DropOutgoing, ExpectedReaction::Failover),
+    (FaultTarget::Serving, Fault::LoseDisk, ExpectedReaction::Served),
+    (FaultTarget::Secondary, Fault::KillDaemon, ExpectedReaction::NoFailover),
+    (FaultTarget::Secondary, Fault::LoseNode, ExpectedReaction::NoFailover),
+    (FaultTarget::Nodes, Fault::Partition, ExpectedReaction::Served),
+    (FaultTarget::Arbiter, Fault::LoseNode, ExpectedReaction::NoFailover),
 ];
 
-/// Lists all scenarios for this cluster. `hands` returns the reason why a fault cannot be injected, if there is one.
-pub(super) fn plan(scene: &Scene, hands: &dyn Fn(Fault) -> Option<String>) -> Vec<Row> {
-    let nodes = NODES.iter().filter(|(part, ..)| *part != Part::Arbiter || !scene.arbiters.is_empty()).cloned();
+/// Lists all scenarios for this cluster. `unsupported_reason` returns the reason why a fault cannot be injected, if there is one.
+pub(super) fn plan(topology: &Topology, unsupported_reason: &dyn Fn(Fault) -> Option<String>) -> Vec<Scenario> {
+    let nodes = NODE_SCENARIOS
+        .iter()
+        .filter(|(part, ..)| *part != FaultTarget::Arbiter || !topology.arbiters.is_empty())
+        .cloned();
     let service = |name: &String| {
-        [Fault::KillService, Fault::StopService].map(|fault| (Part::Service(name.clone()), fault, Expected::Recovered))
+        [Fault::KillService, Fault::StopService]
+            .map(|fault| (FaultTarget::Service(name.clone()), fault, ExpectedReaction::Recovered))
     };
-    let device = scene.has_devices.then_some((Part::Standing, Fault::Fence, Expected::Gone));
-    let all = nodes.chain(scene.programs.iter().flat_map(service)).chain(device);
-    let row = |(part, fault, expected): (Part, Fault, Expected)| {
-        let left_out = if fault.is_a_command() { None } else { hands(fault) };
+    let device = topology.has_fence_device.then_some((FaultTarget::Secondary, Fault::Fence, ExpectedReaction::NodeOff));
+    let all = nodes.chain(topology.process_services.iter().flat_map(service)).chain(device);
+    let scenario = |(part, fault, expected): (FaultTarget, Fault, ExpectedReaction)| {
+        let skip_reason = if fault.is_cluster_command() { None } else { unsupported_reason(fault) };
         // Without a third vote, no node may take over automatically.
-        let needs_third = !fault.is_a_command() && expected == Expected::TakenOver && !scene.has_third_vote;
-        let left_out = needs_third.then(|| "there is no third vote: see `shimai quorum explain`".into()).or(left_out);
-        Row { part, fault, expected, left_out }
+        let needs_third =
+            !fault.is_cluster_command() && expected == ExpectedReaction::Failover && !topology.has_third_vote;
+        let skip_reason =
+            needs_third.then(|| "there is no third vote: see `shimai quorum explain`".into()).or(skip_reason);
+        Scenario { part, fault, expected, skip_reason }
     };
-    all.map(row).collect()
+    all.map(scenario).collect()
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
 
-    fn scene() -> Scene {
-        Scene {
+    fn sample_topology() -> Topology {
+        Topology {
             cluster: "lab".into(),
             resource: "data".into(),
             service: "data-clone".into(),
             arbiters: vec!["c".into()],
-            programs: vec!["web".into()],
-            has_devices: true,
+            process_services: vec!["web".into()],
+            has_fence_device: true,
             has_third_vote: true,
         }
     }
 
     #[test]
     fn the_plan_follows_the_configuration() {
-        let titles = |scene: &Scene| plan(scene, &|_| None).iter().map(Row::title).collect::<Vec<_>>();
-        let all = titles(&scene());
+        let titles = |topology: &Topology| plan(topology, &|_| None).iter().map(Scenario::title).collect::<Vec<_>>();
+        let all = titles(&sample_topology());
         assert_eq!(all.len(), 16);
         for title in ["service web: killed", "service web: stopped", "standby node: fenced", "arbiter: loses its power"]
         {
             assert!(all.contains(&title.to_owned()), "{title} is not in {all:?}");
         }
-        let bare = Scene { arbiters: Vec::new(), programs: Vec::new(), has_devices: false, ..scene() };
+        let bare = Topology {
+            arbiters: Vec::new(),
+            process_services: Vec::new(),
+            has_fence_device: false,
+            ..sample_topology()
+        };
         assert_eq!(titles(&bare).len(), 12);
     }
 
     #[test]
     fn unavailable_faults_are_skipped_with_a_reason() {
-        let rows = plan(&scene(), &|_| Some("no hands".into()));
-        let tried: Vec<Fault> = rows.iter().filter(|row| row.left_out.is_none()).map(|row| row.fault).collect();
+        let scenarios = plan(&sample_topology(), &|_| Some("no hands".into()));
+        let tried: Vec<Fault> =
+            scenarios.iter().filter(|scenario| scenario.skip_reason.is_none()).map(|scenario| scenario.fault).collect();
         assert_eq!(tried, [Fault::Move, Fault::Standby, Fault::Fence], "commands need no hands");
-        let pair = plan(&Scene { has_third_vote: false, ..scene() }, &|_| None);
-        let killed = pair.iter().find(|row| row.title() == "serving node: its daemon is killed").unwrap();
-        assert!(killed.left_out.as_ref().is_some_and(|why| why.contains("third vote")));
+        let pair = plan(&Topology { has_third_vote: false, ..sample_topology() }, &|_| None);
+        let killed = pair.iter().find(|scenario| scenario.title() == "serving node: its daemon is killed").unwrap();
+        assert!(killed.skip_reason.as_ref().is_some_and(|why| why.contains("third vote")));
     }
 
     #[test]
     fn every_fault_has_a_unique_name() {
         for (fault, word, _) in FAULTS {
-            assert_eq!(Fault::named(word), Some(*fault));
+            assert_eq!(Fault::from_name(word), Some(*fault));
         }
     }
 }

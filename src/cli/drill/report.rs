@@ -9,35 +9,36 @@ use serde::Serialize;
 
 use crate::model::text::xml as escape;
 
-/// The outcome of a scenario. `LeftOut` means skipped.
+/// The outcome of a scenario. `Skipped` means skipped.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub(super) enum Verdict {
     Passed,
     Failed,
-    LeftOut,
+    #[serde(rename = "left-out")]
+    Skipped,
 }
 
 impl Verdict {
-    pub(super) fn word(self) -> &'static str {
+    pub(super) fn label(self) -> &'static str {
         match self {
             Self::Passed => "pass",
             Self::Failed => "FAIL",
-            Self::LeftOut => "skipped",
+            Self::Skipped => "skipped",
         }
     }
 }
 
 /// A client's longest time without a reply.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Gap {
+pub(super) struct ReplyGap {
     pub(super) client: String,
     pub(super) ms: u64,
 }
 
 /// The result of one scenario.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
-pub(super) struct Finding {
+pub(super) struct ScenarioResult {
     pub(super) part: String,
     pub(super) fault: String,
     /// The node that the fault affected.
@@ -45,15 +46,16 @@ pub(super) struct Finding {
     pub(super) expected: String,
     pub(super) verdict: Verdict,
     /// The observed reaction, or the reason why the scenario failed or was skipped.
-    pub(super) seen: String,
-    pub(super) gaps: Vec<Gap>,
+    #[serde(rename = "seen")]
+    pub(super) observed: String,
+    pub(super) gaps: Vec<ReplyGap>,
     /// The time from the fault until the normal state was restored.
     pub(super) normal_after_ms: Option<u64>,
     /// The number of blocks that lost an acknowledged write.
     pub(super) lost: u64,
 }
 
-impl Finding {
+impl ScenarioResult {
     /// Returns the longest time that any client had no reply.
     fn gap_ms(&self) -> Option<u64> {
         self.gaps.iter().map(|gap| gap.ms).max()
@@ -66,12 +68,12 @@ impl Finding {
             _ => format!("{}: {}", self.part, self.fault),
         };
         let gap = self.gap_ms().map_or_else(|| "-".into(), seconds);
-        format!("{number:>3}  {:<8}  {what:<52}  {gap:>7}  {}", self.verdict.word(), self.seen)
+        format!("{number:>3}  {:<8}  {what:<52}  {gap:>7}  {}", self.verdict.label(), self.observed)
     }
 }
 
 /// Returns the header row of the text table.
-pub(super) fn head() -> String {
+pub(super) fn table_header() -> String {
     format!("{:>3}  {:<8}  {:<52}  {:>7}  observation", "", "result", "scenario", "gap")
 }
 
@@ -81,39 +83,41 @@ fn seconds(milliseconds: u64) -> String {
 
 /// The results of a whole drill.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
-pub(in crate::cli) struct Report {
+pub(in crate::cli) struct DrillReport {
     pub(super) cluster: String,
     pub(super) volume: String,
     /// The number of writes acknowledged during the drill. It is 0 if the clients only read.
     pub(super) acknowledged: u64,
     /// The reason why the drill was aborted, if it was.
-    pub(super) broken_off: Option<String>,
-    pub(super) findings: Vec<Finding>,
+    #[serde(rename = "broken_off")]
+    pub(super) abort_reason: Option<String>,
+    #[serde(rename = "findings")]
+    pub(super) results: Vec<ScenarioResult>,
 }
 
-impl Report {
+impl DrillReport {
     fn count(&self, verdict: Verdict) -> usize {
-        self.findings.iter().filter(|finding| finding.verdict == verdict).count()
+        self.results.iter().filter(|result| result.verdict == verdict).count()
     }
 
     /// True if at least one scenario passed, none failed and the drill was not aborted.
-    pub(in crate::cli) fn is_good(&self) -> bool {
-        self.count(Verdict::Failed) == 0 && self.count(Verdict::Passed) > 0 && self.broken_off.is_none()
+    pub(in crate::cli) fn has_passed(&self) -> bool {
+        self.count(Verdict::Failed) == 0 && self.count(Verdict::Passed) > 0 && self.abort_reason.is_none()
     }
 
     /// Returns the summary that ends the text report.
     pub(super) fn summary(&self) -> String {
-        let [passed, failed, left_out] =
-            [Verdict::Passed, Verdict::Failed, Verdict::LeftOut].map(|verdict| self.count(verdict));
-        let mut text = format!("{passed} passed, {failed} failed, {left_out} skipped");
+        let [passed, failed, skipped] =
+            [Verdict::Passed, Verdict::Failed, Verdict::Skipped].map(|verdict| self.count(verdict));
+        let mut text = format!("{passed} passed, {failed} failed, {skipped} skipped");
         if self.acknowledged > 0 {
-            let lost: u64 = self.findings.iter().map(|finding| finding.lost).sum();
+            let lost: u64 = self.results.iter().map(|result| result.lost).sum();
             let _ = write!(text, "; {} writes acknowledged, {lost} lost", self.acknowledged);
         }
-        if let Some(gap) = self.findings.iter().filter_map(Finding::gap_ms).max() {
+        if let Some(gap) = self.results.iter().filter_map(ScenarioResult::gap_ms).max() {
             let _ = write!(text, "; longest gap {}", seconds(gap));
         }
-        if let Some(why) = &self.broken_off {
+        if let Some(why) = &self.abort_reason {
             let _ = write!(text, "\nThe drill was aborted: {why}");
         }
         text
@@ -121,12 +125,12 @@ impl Report {
 
     /// Renders the whole report as text.
     fn text(&self) -> String {
-        let lines = self.findings.iter().enumerate().map(|(index, finding)| finding.line(index + 1) + "\n");
+        let lines = self.results.iter().enumerate().map(|(index, result)| result.line(index + 1) + "\n");
         format!(
             "drill of cluster {}, volume {}\n\n{}\n{}\n{}\n",
             self.cluster,
             self.volume,
-            head(),
+            table_header(),
             lines.collect::<String>(),
             self.summary()
         )
@@ -142,28 +146,28 @@ impl Report {
             "<?xml version=\"1.0\" encoding=\"UTF-8\"?>\n<testsuite name=\"shimai drill {}\" tests=\"{}\" failures=\"{}\" \
              errors=\"{}\" skipped=\"{}\">\n",
             escape(&self.cluster),
-            self.findings.len(),
+            self.results.len(),
             self.count(Verdict::Failed),
-            usize::from(self.broken_off.is_some()),
-            self.count(Verdict::LeftOut)
+            usize::from(self.abort_reason.is_some()),
+            self.count(Verdict::Skipped)
         );
-        for finding in &self.findings {
-            let time = finding.normal_after_ms.unwrap_or_default();
+        for result in &self.results {
+            let time = result.normal_after_ms.unwrap_or_default();
             let _ = write!(
                 text,
                 "  <testcase classname=\"{}\" name=\"{}\" time=\"{:.3}\"",
-                escape(&finding.part),
-                escape(&finding.fault),
+                escape(&result.part),
+                escape(&result.fault),
                 Duration::from_millis(time).as_secs_f64()
             );
-            let seen = escape(&finding.seen);
-            let _ = match finding.verdict {
+            let observed = escape(&result.observed);
+            let _ = match result.verdict {
                 Verdict::Passed => writeln!(text, "/>"),
-                Verdict::Failed => writeln!(text, "><failure message=\"{seen}\"/></testcase>"),
-                Verdict::LeftOut => writeln!(text, "><skipped message=\"{seen}\"/></testcase>"),
+                Verdict::Failed => writeln!(text, "><failure message=\"{observed}\"/></testcase>"),
+                Verdict::Skipped => writeln!(text, "><skipped message=\"{observed}\"/></testcase>"),
             };
         }
-        if let Some(why) = &self.broken_off {
+        if let Some(why) = &self.abort_reason {
             let _ = writeln!(text, "  <system-err>{}</system-err>", escape(why));
         }
         text + "</testsuite>\n"
@@ -184,29 +188,33 @@ impl Report {
 mod tests {
     use super::*;
 
-    fn report() -> Report {
-        let finding = |verdict, seen: &str, gap| Finding {
+    fn report() -> DrillReport {
+        let result = |verdict, observed: &str, gap| ScenarioResult {
             part: "serving node".into(),
             fault: "loses its power".into(),
             node: Some("alpha".into()),
             expected: "another node takes over".into(),
             verdict,
-            seen: seen.into(),
-            gaps: vec![Gap { client: "nbd://192.0.2.1/data".into(), ms: gap }],
+            observed: observed.into(),
+            gaps: vec![ReplyGap { client: "nbd://192.0.2.1/data".into(), ms: gap }],
             normal_after_ms: Some(9500),
             lost: 0,
         };
-        let left_out =
-            Finding { node: None, gaps: Vec::new(), normal_after_ms: None, ..finding(Verdict::LeftOut, "no hands", 0) };
-        Report {
+        let skipped = ScenarioResult {
+            node: None,
+            gaps: Vec::new(),
+            normal_after_ms: None,
+            ..result(Verdict::Skipped, "no hands", 0)
+        };
+        DrillReport {
             cluster: "lab".into(),
             volume: "data".into(),
             acknowledged: 1200,
-            broken_off: None,
-            findings: vec![
-                finding(Verdict::Passed, "bravo serves", 2340),
-                finding(Verdict::Failed, "no answer for <60 s>", 60000),
-                left_out,
+            abort_reason: None,
+            results: vec![
+                result(Verdict::Passed, "bravo serves", 2340),
+                result(Verdict::Failed, "no answer for <60 s>", 60000),
+                skipped,
             ],
         }
     }
@@ -247,11 +255,11 @@ drill of cluster lab, volume data
     #[test]
     fn empty_or_aborted_drill_does_not_pass() {
         let mut report = report();
-        assert!(!report.is_good());
-        report.findings.remove(1);
-        assert!(report.is_good());
-        report.broken_off = Some("alpha did not come back".into());
-        assert!(!report.is_good());
-        assert!(!Report::default().is_good());
+        assert!(!report.has_passed());
+        report.results.remove(1);
+        assert!(report.has_passed());
+        report.abort_reason = Some("alpha did not come back".into());
+        assert!(!report.has_passed());
+        assert!(!DrillReport::default().has_passed());
     }
 }

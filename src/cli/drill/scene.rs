@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 
 use anyhow::{Context, bail};
 
-use crate::cluster::agent::{Class, Name, Native};
+use crate::cluster::agent::{AgentClass, AgentName, Native};
 use crate::cluster::configuration::{Configuration, Primitive, Service, ServiceKind};
 use crate::cluster::effective;
 use crate::cluster::overview::Overview;
 
 /// The parts and capabilities of a cluster, which determine the drill's scenarios.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(in crate::cli) struct Scene {
+pub(in crate::cli) struct Topology {
     pub(super) cluster: String,
     /// The replicated resource under test.
     pub(super) resource: String,
@@ -20,14 +20,14 @@ pub(in crate::cli) struct Scene {
     /// Members that only vote.
     pub(super) arbiters: Vec<String>,
     /// The services that have a process which can be killed.
-    pub(super) programs: Vec<String>,
+    pub(super) process_services: Vec<String>,
     /// True if a fence device is configured.
-    pub(super) has_devices: bool,
+    pub(super) has_fence_device: bool,
     /// True if a third vote lets one data node take over when the other is lost.
     pub(super) has_third_vote: bool,
 }
 
-impl Scene {
+impl Topology {
     /// Derives the scene from the status and the configuration. `wanted` selects the volume if there are several.
     pub(super) fn read(
         overview: &Overview,
@@ -47,17 +47,17 @@ impl Scene {
                 bail!("{} is not a volume of this cluster; the volumes are {}", wanted.unwrap_or_default(), known())
             }
         };
-        let outermost = configuration.services.iter().find(|service| holds(service, primitive));
+        let outermost = configuration.services.iter().find(|service| contains_service(service, primitive));
         let mut primitives = Vec::new();
-        configuration.services.iter().for_each(|service| collect(service, &mut primitives));
-        let programs = primitives.iter().filter(|(_, primitive)| is_program(primitive));
+        configuration.services.iter().for_each(|service| collect_primitives(service, &mut primitives));
+        let process_services = primitives.iter().filter(|(_, primitive)| has_process(primitive));
         Ok(Self {
             cluster: overview.cluster.clone(),
             resource: resource.clone(),
             service: outermost.context("a volume is defined")?.id.clone(),
             arbiters: overview.members.iter().filter(|member| member.is_arbiter).map(|it| it.name.clone()).collect(),
-            programs: programs.map(|(name, _)| (*name).to_owned()).collect(),
-            has_devices: primitives.iter().any(|(_, primitive)| primitive.is_device()),
+            process_services: process_services.map(|(name, _)| (*name).to_owned()).collect(),
+            has_fence_device: primitives.iter().any(|(_, primitive)| primitive.is_device()),
             has_third_vote: overview.survives_any_loss,
         })
     }
@@ -90,71 +90,71 @@ const WITHOUT_PROCESS: &[&str] = &[
 ];
 
 /// True if the service has a process that could be killed.
-fn is_program(primitive: &Primitive) -> bool {
-    primitive.agent.parse::<Name>().is_ok_and(|name| match name.class {
-        Class::Native(Native::Exec) => primitive.parameters.contains_key("start"),
-        Class::Native(_) | Class::Stonith | Class::Nagios => false,
-        Class::Ocf { .. } => !WITHOUT_PROCESS.contains(&name.kind.as_str()),
-        Class::Lsb | Class::Systemd | Class::Service => true,
+fn has_process(primitive: &Primitive) -> bool {
+    primitive.agent.parse::<AgentName>().is_ok_and(|name| match name.class {
+        AgentClass::Native(Native::Exec) => primitive.parameters.contains_key("start"),
+        AgentClass::Native(_) | AgentClass::Stonith | AgentClass::Nagios => false,
+        AgentClass::Ocf { .. } => !WITHOUT_PROCESS.contains(&name.kind.as_str()),
+        AgentClass::Lsb | AgentClass::Systemd | AgentClass::Service => true,
     })
 }
 
-fn holds(service: &Service, name: &str) -> bool {
+fn contains_service(service: &Service, name: &str) -> bool {
     service.id == name
         || match &service.kind {
             ServiceKind::Primitive(_) => false,
-            ServiceKind::Group(members) => members.iter().any(|member| holds(member, name)),
-            ServiceKind::Clone(inner) => holds(inner, name),
+            ServiceKind::Group(members) => members.iter().any(|member| contains_service(member, name)),
+            ServiceKind::Clone(inner) => contains_service(inner, name),
         }
 }
 
-fn collect<'a>(service: &'a Service, primitives: &mut Vec<(&'a str, &'a Primitive)>) {
+fn collect_primitives<'a>(service: &'a Service, primitives: &mut Vec<(&'a str, &'a Primitive)>) {
     match &service.kind {
         ServiceKind::Primitive(primitive) => primitives.push((&service.id, primitive)),
-        ServiceKind::Group(members) => members.iter().for_each(|member| collect(member, primitives)),
-        ServiceKind::Clone(inner) => collect(inner, primitives),
+        ServiceKind::Group(members) => members.iter().for_each(|member| collect_primitives(member, primitives)),
+        ServiceKind::Clone(inner) => collect_primitives(inner, primitives),
     }
 }
 
 /// The cluster's state before the drill, to which it must return after each scenario.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Normal {
+pub(super) struct Baseline {
     members: Vec<String>,
     /// The nodes in the volume's in-sync set.
-    pub(super) copies: BTreeSet<String>,
+    pub(super) in_sync_nodes: BTreeSet<String>,
     /// The node that served the volume at the start.
-    pub(super) home: String,
+    pub(super) original_primary: String,
     /// The services that were running.
     running: BTreeSet<String>,
 }
 
-impl Normal {
+impl Baseline {
     /// Records the current state as normal. Fails if the cluster is degraded.
-    pub(super) fn found(overview: &Overview, resource: &str) -> anyhow::Result<Self> {
+    pub(super) fn capture(overview: &Overview, resource: &str) -> anyhow::Result<Self> {
         let volume = overview.volumes.iter().find(|volume| volume.resource == resource);
         let volume = volume.with_context(|| format!("{resource} has no initial Primary yet"))?;
         let running = overview.services.iter().filter(|service| !service.nodes.is_empty());
-        let normal = Self {
+        let baseline = Self {
             members: overview.members.iter().map(|member| member.name.clone()).collect(),
-            copies: volume.current_on.iter().cloned().collect(),
-            home: volume.granted_to.clone().with_context(|| format!("no node serves {resource}"))?,
+            in_sync_nodes: volume.current_on.iter().cloned().collect(),
+            original_primary: volume.granted_to.clone().with_context(|| format!("no node serves {resource}"))?,
             running: running.map(|service| service.service.clone()).collect(),
         };
-        if normal.copies.len() < 2 {
+        if baseline.in_sync_nodes.len() < 2 {
             bail!("{resource} has only one in-sync copy, so no node could take over; see `shimai why {resource}`");
         }
-        match normal.lacks(overview, resource) {
+        match baseline.deviation(overview, resource) {
             Some(what) => bail!("the cluster is degraded, so a drill is unsafe: {what}"),
-            None => Ok(normal),
+            None => Ok(baseline),
         }
     }
 
     /// Describes the first deviation from the normal state, or returns `None` if there is none.
-    pub(super) fn lacks(&self, overview: &Overview, resource: &str) -> Option<String> {
+    pub(super) fn deviation(&self, overview: &Overview, resource: &str) -> Option<String> {
         if !overview.has_quorum {
             return Some(format!("{} has no quorum", overview.seen_by));
         }
-        if let Some(name) = self.members.iter().find(|name| !is_heard(overview, name)) {
+        if let Some(name) = self.members.iter().find(|name| !is_reachable(overview, name)) {
             return Some(format!("member {name} is unreachable"));
         }
         if let Some(node) = overview.nodes.iter().find(|node| node.state != "online") {
@@ -164,7 +164,7 @@ impl Normal {
         let Some(volume) = volume.filter(|volume| volume.granted_to.is_some()) else {
             return Some(format!("no node serves {resource}"));
         };
-        if let Some(name) = self.copies.iter().find(|name| !volume.current_on.contains(name)) {
+        if let Some(name) = self.in_sync_nodes.iter().find(|name| !volume.current_on.contains(name)) {
             return Some(format!("the copy of {resource} on {name} is not in sync"));
         }
         let runs = |name: &String| overview.services.iter().any(|it| it.service == *name && !it.nodes.is_empty());
@@ -179,18 +179,18 @@ impl Normal {
 }
 
 /// True if the status shows the member `name` as reachable.
-pub(super) fn is_heard(overview: &Overview, name: &str) -> bool {
+pub(super) fn is_reachable(overview: &Overview, name: &str) -> bool {
     overview.members.iter().any(|member| member.name == name && member.is_heard)
 }
 
 /// True if the daemon that the member ran in `before` has ended: the member is unreachable or has a new incarnation.
-pub(super) fn has_ended(before: &Overview, now: &Overview, name: &str) -> bool {
+pub(super) fn has_daemon_ended(before: &Overview, now: &Overview, name: &str) -> bool {
     let start = |seen: &Overview| seen.members.iter().find(|member| member.name == name)?.start.clone();
-    !is_heard(now, name) || start(before).zip(start(now)).is_some_and(|(old, new)| old != new)
+    !is_reachable(now, name) || start(before).zip(start(now)).is_some_and(|(old, new)| old != new)
 }
 
 /// Returns the node that holds the grant for `resource`.
-pub(super) fn serving<'a>(overview: &'a Overview, resource: &str) -> Option<&'a str> {
+pub(super) fn serving_node<'a>(overview: &'a Overview, resource: &str) -> Option<&'a str> {
     overview.volumes.iter().find(|volume| volume.resource == resource)?.granted_to.as_deref()
 }
 
@@ -258,38 +258,41 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
     #[test]
     fn the_parts_of_a_cluster_are_read_from_its_configuration() {
         let configuration = words::load(&Configuration::default(), CONFIGURATION).unwrap().configuration;
-        let scene = Scene::read(&overview(), &configuration, None).unwrap();
-        assert_eq!((scene.resource.as_str(), scene.service.as_str()), ("data", "data-clone"));
-        assert_eq!((scene.arbiters, scene.programs), (vec!["c".to_owned()], vec!["web".to_owned(), "shop".to_owned()]));
-        assert!(scene.has_devices && scene.has_third_vote);
-        let unknown = Scene::read(&overview(), &configuration, Some("other")).unwrap_err().to_string();
+        let topology = Topology::read(&overview(), &configuration, None).unwrap();
+        assert_eq!((topology.resource.as_str(), topology.service.as_str()), ("data", "data-clone"));
+        assert_eq!(
+            (topology.arbiters, topology.process_services),
+            (vec!["c".to_owned()], vec!["web".to_owned(), "shop".to_owned()])
+        );
+        assert!(topology.has_fence_device && topology.has_third_vote);
+        let unknown = Topology::read(&overview(), &configuration, Some("other")).unwrap_err().to_string();
         assert_eq!(unknown, "other is not a volume of this cluster; the volumes are data");
     }
 
     #[test]
     fn each_deviation_from_the_normal_state_is_described() {
-        let normal = Normal::found(&overview(), "data").unwrap();
-        let lacks = |change: fn(&mut Overview)| {
+        let baseline = Baseline::capture(&overview(), "data").unwrap();
+        let deviation = |change: fn(&mut Overview)| {
             let mut overview = overview();
             change(&mut overview);
-            normal.lacks(&overview, "data").unwrap_or_default()
+            baseline.deviation(&overview, "data").unwrap_or_default()
         };
-        assert_eq!(lacks(|_| ()), "");
-        assert_eq!(lacks(|seen| seen.members[2].is_heard = false), "member c is unreachable");
-        assert_eq!(lacks(|seen| seen.nodes[1].state = "standby".into()), "b is standby");
-        assert_eq!(lacks(|seen| drop(seen.volumes[0].current_on.pop())), "the copy of data on b is not in sync");
-        assert_eq!(lacks(|seen| seen.volumes[0].granted_to = None), "no node serves data");
-        assert_eq!(lacks(|seen| seen.services[1].nodes.clear()), "web is not running");
+        assert_eq!(deviation(|_| ()), "");
+        assert_eq!(deviation(|seen| seen.members[2].is_heard = false), "member c is unreachable");
+        assert_eq!(deviation(|seen| seen.nodes[1].state = "standby".into()), "b is standby");
+        assert_eq!(deviation(|seen| drop(seen.volumes[0].current_on.pop())), "the copy of data on b is not in sync");
+        assert_eq!(deviation(|seen| seen.volumes[0].granted_to = None), "no node serves data");
+        assert_eq!(deviation(|seen| seen.services[1].nodes.clear()), "web is not running");
     }
 
     #[test]
     fn drill_refuses_a_degraded_cluster() {
-        let mut lame = overview();
-        lame.members[1].is_heard = false;
-        assert!(Normal::found(&lame, "data").unwrap_err().to_string().ends_with("b is unreachable"));
+        let mut degraded = overview();
+        degraded.members[1].is_heard = false;
+        assert!(Baseline::capture(&degraded, "data").unwrap_err().to_string().ends_with("b is unreachable"));
         let mut alone = overview();
         alone.volumes[0].current_on.pop();
-        assert!(Normal::found(&alone, "data").unwrap_err().to_string().contains("one in-sync copy"));
+        assert!(Baseline::capture(&alone, "data").unwrap_err().to_string().contains("one in-sync copy"));
     }
 
     #[test]
@@ -297,6 +300,6 @@ stonith create power fence_ipmilan ip=192.0.2.9 username=ha pcmk_host_list=a,b
         let mut now = overview();
         now.members[1].start = Some("2".into());
         now.members[2].is_heard = false;
-        assert_eq!(["a", "b", "c"].map(|name| has_ended(&overview(), &now, name)), [false, true, true]);
+        assert_eq!(["a", "b", "c"].map(|name| has_daemon_ended(&overview(), &now, name)), [false, true, true]);
     }
 }

@@ -8,30 +8,30 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
-use super::clients::Clients;
-use super::desk::Desk;
-use super::hands::Hands;
-use super::plan::{Expected, Fault, Part, Row};
-use super::report::{Finding, Gap, Verdict};
-use super::scene::{Normal, Scene, has_ended, serving};
+use super::clients::RunningClients;
+use super::desk::AdminClient;
+use super::hands::FaultInjector;
+use super::plan::{ExpectedReaction, Fault, FaultTarget, Scenario};
+use super::report::{ReplyGap, ScenarioResult, Verdict};
+use super::scene::{Baseline, Topology, has_daemon_ended, serving_node};
 use crate::cluster::overview::Overview;
-use crate::cluster::timeline::{Happening, Kind};
+use crate::cluster::timeline::{EventKind, TimelineEvent};
 use crate::io::clock::pause;
 
 /// The interval for polling the cluster.
-const LOOK: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// The duration of a fault that should cause no failover. It spans several leases and more than one monitor interval.
-const HOLD: Duration = Duration::from_secs(5);
+const FAULT_DURATION: Duration = Duration::from_secs(5);
 
 /// The state of a running drill.
-pub(super) struct Trial<'a> {
-    pub(super) scene: Scene,
-    pub(super) normal: Normal,
-    pub(super) desk: &'a Desk,
-    pub(super) hands: &'a mut dyn Hands,
-    pub(super) clients: Clients,
+pub(super) struct ScenarioRunner<'a> {
+    pub(super) topology: Topology,
+    pub(super) baseline: Baseline,
+    pub(super) admin: &'a AdminClient,
+    pub(super) injector: &'a mut dyn FaultInjector,
+    pub(super) clients: RunningClients,
     /// The timeout for the expected reaction, and for the return to the normal state.
-    pub(super) patience: Duration,
+    pub(super) timeout: Duration,
     /// The longest acceptable time without a reply to a client.
     pub(super) gap_max: Option<Duration>,
     /// Set when the user interrupts the drill.
@@ -39,81 +39,83 @@ pub(super) struct Trial<'a> {
 }
 
 /// The cluster's state just before a fault, used to confirm that the fault had an effect.
-struct Outset {
+struct StateBeforeFault {
     overview: Overview,
     /// The number of the latest timeline event.
-    told: u64,
+    last_event: u64,
 }
 
-impl Trial<'_> {
+impl ScenarioRunner<'_> {
     /// Runs one scenario, and returns its result and the outcome of the recovery.
     ///
     /// # Errors
     /// The second value is an error if the normal state was not restored. The `Finding` still holds the earlier
     /// observations.
-    pub(super) fn carry_out(&mut self, row: &Row) -> (Finding, anyhow::Result<()>) {
-        let mut finding = Finding {
-            part: row.part.name(),
-            fault: row.fault.sentence().into(),
+    pub(super) fn run_scenario(&mut self, scenario: &Scenario) -> (ScenarioResult, anyhow::Result<()>) {
+        let mut result = ScenarioResult {
+            part: scenario.part.name(),
+            fault: scenario.fault.description().into(),
             node: None,
-            expected: row.expected.sentence().into(),
-            verdict: Verdict::LeftOut,
-            seen: row.left_out.clone().unwrap_or_default(),
+            expected: scenario.expected.description().into(),
+            verdict: Verdict::Skipped,
+            observed: scenario.skip_reason.clone().unwrap_or_default(),
             gaps: Vec::new(),
             normal_after_ms: None,
             lost: 0,
         };
-        if row.left_out.is_some() {
-            return (finding, Ok(()));
+        if scenario.skip_reason.is_some() {
+            return (result, Ok(()));
         }
-        let (serving, victim) = match self.victim(&row.part) {
-            Ok(both) if row.fault.spares_the_manager() || self.desk.sees_without(&both.1) => both,
+        let (serving, victim) = match self.select_victim(&scenario.part) {
+            Ok(both) if scenario.fault.keeps_daemon_reachable() || self.admin.can_query_without(&both.1) => both,
             Ok((_, victim)) => {
-                finding.seen =
+                result.observed =
                     format!("the drill is running on {victim}, the target of this fault; start it on the arbiter");
-                return (finding, Ok(()));
+                return (result, Ok(()));
             }
             Err(error) => {
-                (finding.verdict, finding.seen) = (Verdict::Failed, format!("{error:#}"));
-                return (finding, Ok(()));
+                (result.verdict, result.observed) = (Verdict::Failed, format!("{error:#}"));
+                return (result, Ok(()));
             }
         };
-        finding.node = (row.part != Part::Nodes).then(|| victim.clone());
-        self.clients.look_out();
-        let begun = Instant::now();
-        let caused = self.outset().and_then(|outset| self.cause(row, &victim).map(|()| outset));
-        let is_caused = caused.is_ok();
-        let seen = caused.and_then(|outset| self.watch(row, &outset, &serving, &victim));
+        result.node = (scenario.part != FaultTarget::Nodes).then(|| victim.clone());
+        self.clients.reset_gaps();
+        let started = Instant::now();
+        let injected =
+            self.capture_state().and_then(|before_fault| self.inject(scenario, &victim).map(|()| before_fault));
+        let is_injected = injected.is_ok();
+        let observed =
+            injected.and_then(|before_fault| self.wait_for_reaction(scenario, &before_fault, &serving, &victim));
         let gaps = self.clients.gaps();
-        let restored = self.restore(row, &victim, is_caused, seen.is_ok());
-        finding.normal_after_ms = restored.is_ok().then(|| milliseconds(begun.elapsed()));
-        let lost = if restored.is_ok() { self.clients.lost() } else { Ok(0) };
-        finding.lost = *lost.as_ref().unwrap_or(&0);
+        let restored = self.restore(scenario, &victim, is_injected, observed.is_ok());
+        result.normal_after_ms = restored.is_ok().then(|| milliseconds(started.elapsed()));
+        let lost = if restored.is_ok() { self.clients.count_lost_blocks() } else { Ok(0) };
+        result.lost = *lost.as_ref().unwrap_or(&0);
         let too_long = gaps.iter().find(|(_, gap)| self.gap_max.is_some_and(|max| *gap > max));
-        let judged = match (seen, lost, too_long) {
+        let outcome = match (observed, lost, too_long) {
             (_, Ok(lost @ 1..), _) => Err(anyhow::anyhow!("{lost} blocks lack an acknowledged write")),
             (Err(error), ..) | (_, Err(error), _) => Err(error),
             (_, _, Some((client, _))) => Err(anyhow::anyhow!("{client} waited too long for a reply")),
-            (Ok(seen), ..) => Ok(seen),
+            (Ok(observed), ..) => Ok(observed),
         };
-        (finding.verdict, finding.seen) = match judged {
-            Ok(seen) => (Verdict::Passed, seen),
+        (result.verdict, result.observed) = match outcome {
+            Ok(observed) => (Verdict::Passed, observed),
             Err(error) => (Verdict::Failed, format!("{error:#}")),
         };
-        finding.gaps = gaps.into_iter().map(|(client, gap)| Gap { client, ms: milliseconds(gap) }).collect();
-        (finding, restored)
+        result.gaps = gaps.into_iter().map(|(client, gap)| ReplyGap { client, ms: milliseconds(gap) }).collect();
+        (result, restored)
     }
 
     /// Returns the node that serves the volume, and the node that the fault will affect.
-    fn victim(&self, part: &Part) -> anyhow::Result<(String, String)> {
-        let seen = self.desk.overview(None)?;
-        let serving = serving(&seen, &self.scene.resource).context("no node serves the volume")?.to_owned();
+    fn select_victim(&self, part: &FaultTarget) -> anyhow::Result<(String, String)> {
+        let observed = self.admin.overview(None)?;
+        let serving = serving_node(&observed, &self.topology.resource).context("no node serves the volume")?.to_owned();
         let victim = match part {
-            Part::Serving | Part::Nodes => serving.clone(),
-            Part::Standing => self.other(&serving)?,
-            Part::Arbiter => self.scene.arbiters.first().cloned().context("there is no arbiter")?,
-            Part::Service(name) => {
-                let line = seen.services.iter().find(|line| line.service == *name);
+            FaultTarget::Serving | FaultTarget::Nodes => serving.clone(),
+            FaultTarget::Secondary => self.other_data_node(&serving)?,
+            FaultTarget::Arbiter => self.topology.arbiters.first().cloned().context("there is no arbiter")?,
+            FaultTarget::Service(name) => {
+                let line = observed.services.iter().find(|line| line.service == *name);
                 line.and_then(|line| line.nodes.first().cloned()).with_context(|| format!("{name} is not running"))?
             }
         };
@@ -121,53 +123,63 @@ impl Trial<'_> {
     }
 
     /// Returns a node other than `node` that has a copy of the volume.
-    fn other(&self, node: &str) -> anyhow::Result<String> {
-        self.normal.copies.iter().find(|name| *name != node).cloned().context("there is no other copy")
+    fn other_data_node(&self, node: &str) -> anyhow::Result<String> {
+        self.baseline.in_sync_nodes.iter().find(|name| *name != node).cloned().context("there is no other copy")
     }
 
-    fn outset(&self) -> anyhow::Result<Outset> {
-        Ok(Outset {
-            overview: self.desk.overview(None)?,
-            told: self.desk.happenings(0)?.last().map_or(0, |last| last.number),
+    fn capture_state(&self) -> anyhow::Result<StateBeforeFault> {
+        Ok(StateBeforeFault {
+            overview: self.admin.overview(None)?,
+            last_event: self.admin.events_after(0)?.last().map_or(0, |last| last.number),
         })
     }
 
-    fn cause(&mut self, row: &Row, victim: &str) -> anyhow::Result<()> {
-        let caused = match row.fault {
-            Fault::Move => self.move_to(&self.other(victim)?),
-            Fault::Standby => self.surely(&["node", "standby", victim]),
-            Fault::Fence => self.desk.order(Some(victim), &["stonith", "fence", victim]).map(drop),
+    fn inject(&mut self, scenario: &Scenario, victim: &str) -> anyhow::Result<()> {
+        let injected = match scenario.fault {
+            Fault::Move => self.move_to(&self.other_data_node(victim)?),
+            Fault::Standby => self.retry_command(&["node", "standby", victim]),
+            Fault::Fence => self.admin.run_command(Some(victim), &["stonith", "fence", victim]).map(drop),
             fault => {
-                let part = match &row.part {
-                    Part::Service(name) => name,
-                    _ => &self.scene.resource,
+                let part = match &scenario.part {
+                    FaultTarget::Service(name) => name,
+                    _ => &self.topology.resource,
                 };
-                self.hands.cause(fault, victim, part)
+                self.injector.inject(fault, victim, part)
             }
         };
-        caused.context("the fault could not be injected")
+        injected.context("the fault could not be injected")
     }
 
     /// Waits for the expected reaction, and returns a description of it.
-    fn watch(&self, row: &Row, outset: &Outset, before: &str, victim: &str) -> anyhow::Result<String> {
-        if let Part::Service(name) = &row.part {
-            until(self.patience, Some(self.is_interrupted), || recovered(&self.desk.happenings(outset.told)?, name))?;
-        } else if row.expected != Expected::TakenOver {
-            self.hold()?;
+    fn wait_for_reaction(
+        &self,
+        scenario: &Scenario,
+        before_fault: &StateBeforeFault,
+        before: &str,
+        victim: &str,
+    ) -> anyhow::Result<String> {
+        if let FaultTarget::Service(name) = &scenario.part {
+            poll_until(self.timeout, Some(self.is_interrupted), || {
+                check_recovered(&self.admin.events_after(before_fault.last_event)?, name)
+            })?;
+        } else if scenario.expected != ExpectedReaction::Failover {
+            self.wait_fault_duration()?;
         }
-        let blind = if row.fault.spares_the_manager() { None } else { Some(victim) };
+        let excluded = if scenario.fault.keeps_daemon_reachable() { None } else { Some(victim) };
         let mut known = (before.to_owned(), Instant::now());
-        until(self.patience, Some(self.is_interrupted), || {
-            let seen = self.desk.overview(blind)?;
-            let holder = serving(&seen, &self.scene.resource).context("no node serves the volume")?;
-            let lives_on = !has_ended(&outset.overview, &seen, victim);
-            match row.expected {
-                Expected::TakenOver if holder == victim => bail!("{victim} still serves the volume"),
-                Expected::Unmoved if holder != before => bail!("{holder} serves the volume instead of {before}"),
-                Expected::Gone if lives_on => {
+        poll_until(self.timeout, Some(self.is_interrupted), || {
+            let observed = self.admin.overview(excluded)?;
+            let holder = serving_node(&observed, &self.topology.resource).context("no node serves the volume")?;
+            let is_still_running = !has_daemon_ended(&before_fault.overview, &observed, victim);
+            match scenario.expected {
+                ExpectedReaction::Failover if holder == victim => bail!("{victim} still serves the volume"),
+                ExpectedReaction::NoFailover if holder != before => {
+                    bail!("{holder} serves the volume instead of {before}")
+                }
+                ExpectedReaction::NodeOff if is_still_running => {
                     bail!("{victim} is reported as fenced but is alive, so its fencing device does not work")
                 }
-                _ if lives_on && matches!(row.fault, Fault::KillDaemon | Fault::LoseNode) => {
+                _ if is_still_running && matches!(scenario.fault, Fault::KillDaemon | Fault::LoseNode) => {
                     bail!("the daemon of {victim} is unaffected, so the fault had no effect")
                 }
                 _ => {}
@@ -175,7 +187,7 @@ impl Trial<'_> {
             if holder != known.0 {
                 known = (holder.to_owned(), Instant::now());
             }
-            match self.clients.unanswered_since(known.1) {
+            match self.clients.without_reply_since(known.1) {
                 Some(client) => bail!("{client} gets no replies, although {holder} serves the volume"),
                 None if holder == before => Ok(format!("{holder} keeps serving")),
                 None => Ok(format!("{holder} serves")),
@@ -183,77 +195,78 @@ impl Trial<'_> {
         })
     }
 
-    /// Waits for `HOLD`, while a fault that should cause no failover is in effect.
-    fn hold(&self) -> anyhow::Result<()> {
-        let begun = Instant::now();
-        while begun.elapsed() < HOLD {
+    /// Waits for `FAULT_DURATION`, while a fault that should cause no failover is in effect.
+    fn wait_fault_duration(&self) -> anyhow::Result<()> {
+        let started = Instant::now();
+        while started.elapsed() < FAULT_DURATION {
             if self.is_interrupted.load(Ordering::Relaxed) {
                 bail!(INTERRUPTED);
             }
-            pause(LOOK);
+            pause(POLL_INTERVAL);
         }
         Ok(())
     }
 
     /// Reverts the fault and waits for the normal state.
-    fn restore(&mut self, row: &Row, victim: &str, is_caused: bool, is_good: bool) -> anyhow::Result<()> {
-        self.hands.mend().context("the injected fault could not be reverted")?;
-        match row.fault {
-            Fault::Move if is_caused => self.stay()?,
-            Fault::Standby => self.surely(&["node", "unstandby", victim])?,
+    fn restore(&mut self, scenario: &Scenario, victim: &str, is_injected: bool, passed: bool) -> anyhow::Result<()> {
+        self.injector.revert_all().context("the injected fault could not be reverted")?;
+        match scenario.fault {
+            Fault::Move if is_injected => self.clear_move_constraint()?,
+            Fault::Standby => self.retry_command(&["node", "unstandby", victim])?,
             _ => {}
         }
         // After a failed scenario, move the volume back to its original node, where it is known to work.
-        let restored = if is_good { self.wait_normal() } else { self.go_home() };
+        let restored = if passed { self.wait_for_baseline() } else { self.move_back() };
         restored.context("the cluster did not return to its normal state")
     }
 
     /// Moves the volume back to the node that served it at the start, and waits for the normal state.
-    pub(super) fn go_home(&self) -> anyhow::Result<()> {
-        let (resource, home) = (&self.scene.resource, &self.normal.home);
-        if serving(&self.desk.overview(None)?, resource) != Some(home.as_str()) {
+    pub(super) fn move_back(&self) -> anyhow::Result<()> {
+        let (resource, home) = (&self.topology.resource, &self.baseline.original_primary);
+        if serving_node(&self.admin.overview(None)?, resource) != Some(home.as_str()) {
             self.move_to(home)?;
-            let arrived = until(self.patience, None, || match serving(&self.desk.overview(None)?, resource) {
-                Some(node) if node == home => Ok(()),
-                _ => bail!("{resource} did not return to {home}"),
-            });
-            self.stay()?;
+            let arrived =
+                poll_until(self.timeout, None, || match serving_node(&self.admin.overview(None)?, resource) {
+                    Some(node) if node == home => Ok(()),
+                    _ => bail!("{resource} did not return to {home}"),
+                });
+            self.clear_move_constraint()?;
             arrived?;
         }
-        self.wait_normal()
+        self.wait_for_baseline()
     }
 
     fn move_to(&self, node: &str) -> anyhow::Result<()> {
-        self.surely(&["resource", "move", &self.scene.service, node, "--promoted"])
+        self.retry_command(&["resource", "move", &self.topology.service, node, "--promoted"])
     }
 
     /// Clears the constraint that a move created, so that any node may serve the volume again.
-    fn stay(&self) -> anyhow::Result<()> {
-        self.surely(&["resource", "clear", &self.scene.service])
+    fn clear_move_constraint(&self) -> anyhow::Result<()> {
+        self.retry_command(&["resource", "clear", &self.topology.service])
     }
 
     /// Repeats an idempotent cluster command until it succeeds. Just after a leader election, members may not know
     /// whether it was committed.
-    fn surely(&self, words: &[&str]) -> anyhow::Result<()> {
-        until(self.patience, None, || self.desk.order(None, words).map(drop))
+    fn retry_command(&self, arguments: &[&str]) -> anyhow::Result<()> {
+        poll_until(self.timeout, None, || self.admin.run_command(None, arguments).map(drop))
     }
 
     /// Waits until the cluster is in its normal state and every client gets replies. Ignores interrupts.
-    fn wait_normal(&self) -> anyhow::Result<()> {
-        let (mut well_since, mut cleaned) = (None, None::<Instant>);
-        until(self.patience, None, || {
-            let seen = self.desk.overview(None)?;
+    fn wait_for_baseline(&self) -> anyhow::Result<()> {
+        let (mut healthy_since, mut cleaned) = (None, None::<Instant>);
+        poll_until(self.timeout, None, || {
+            let observed = self.admin.overview(None)?;
             // Clear the failures that the drill caused, so that they do not count against a node later.
-            if !seen.failures.is_empty() && cleaned.is_none_or(|cleaned| cleaned.elapsed() > HOLD) {
-                self.desk.order(None, &["resource", "cleanup"])?;
+            if !observed.failures.is_empty() && cleaned.is_none_or(|cleaned| cleaned.elapsed() > FAULT_DURATION) {
+                self.admin.run_command(None, &["resource", "cleanup"])?;
                 cleaned = Some(Instant::now());
                 bail!("failures are still recorded");
             }
-            if let Some(what) = self.normal.lacks(&seen, &self.scene.resource) {
-                well_since = None;
+            if let Some(what) = self.baseline.deviation(&observed, &self.topology.resource) {
+                healthy_since = None;
                 bail!(what);
             }
-            match self.clients.unanswered_since(*well_since.get_or_insert_with(Instant::now)) {
+            match self.clients.without_reply_since(*healthy_since.get_or_insert_with(Instant::now)) {
                 Some(client) => bail!("{client} gets no replies"),
                 None => Ok(()),
             }
@@ -263,12 +276,12 @@ impl Trial<'_> {
 
 /// Succeeds if the timeline shows a failure, followed by a start of `service`. A dependent check may be the first to
 /// detect the failure.
-fn recovered(happenings: &[Happening], service: &str) -> anyhow::Result<()> {
-    let Some(failure) = happenings.iter().position(|it| it.kind == Kind::Failed) else {
+fn check_recovered(events: &[TimelineEvent], service: &str) -> anyhow::Result<()> {
+    let Some(failure) = events.iter().position(|it| it.kind == EventKind::Failed) else {
         bail!("no failure of {service} was detected: the fault had no effect, or no monitor detects it")
     };
-    let is_start = |it: &Happening| it.kind == Kind::Started && it.services == [service];
-    if !happenings[failure..].iter().any(is_start) {
+    let is_start = |it: &TimelineEvent| it.kind == EventKind::Started && it.services == [service];
+    if !events[failure..].iter().any(is_start) {
         bail!("{service} was not restarted");
     }
     Ok(())
@@ -276,23 +289,23 @@ fn recovered(happenings: &[Happening], service: &str) -> anyhow::Result<()> {
 
 const INTERRUPTED: &str = "interrupted";
 
-/// Polls `look` until it succeeds. Fails on an interrupt, or with the last error after the timeout `patience`.
-fn until<T>(
-    patience: Duration,
+/// Polls `probe` until it succeeds. Fails on an interrupt, or with the last error after the timeout `timeout`.
+fn poll_until<T>(
+    timeout: Duration,
     is_interrupted: Option<&AtomicBool>,
-    mut look: impl FnMut() -> anyhow::Result<T>,
+    mut probe: impl FnMut() -> anyhow::Result<T>,
 ) -> anyhow::Result<T> {
-    let begun = Instant::now();
+    let started = Instant::now();
     loop {
-        match look() {
+        match probe() {
             Ok(found) => return Ok(found),
             Err(_) if is_interrupted.is_some_and(|is_interrupted| is_interrupted.load(Ordering::Relaxed)) => {
                 bail!(INTERRUPTED)
             }
-            Err(error) if begun.elapsed() > patience => {
-                return Err(error.context(format!("not within {} s", patience.as_secs())));
+            Err(error) if started.elapsed() > timeout => {
+                return Err(error.context(format!("not within {} s", timeout.as_secs())));
             }
-            Err(_) => pause(LOOK),
+            Err(_) => pause(POLL_INTERVAL),
         }
     }
 }

@@ -17,30 +17,34 @@ use std::sync::{LazyLock, OnceLock};
 use clap::Command;
 use clap::builder::{Resettable, StyledStr};
 
-use self::catalogue::Catalogue;
+use self::catalogue::MessageCatalogue;
 use crate::cluster::timeline::Language;
 use crate::model::text::printable;
 
-static JAPANESE: LazyLock<Catalogue> = LazyLock::new(|| Catalogue::read(include_str!("../../../po/ja.po")));
+static JAPANESE: LazyLock<MessageCatalogue> =
+    LazyLock::new(|| MessageCatalogue::parse(include_str!("../../../po/ja.po")));
 
 /// The output language, which is process-wide like a locale.
-static SPOKEN: OnceLock<Language> = OnceLock::new();
+static OUTPUT_LANGUAGE: OnceLock<Language> = OnceLock::new();
 
 /// Sets the output language from `LC_ALL`, `LC_MESSAGES` or `LANG`. Without this call, messages are in English.
-pub fn follow_environment() {
-    SPOKEN.get_or_init(|| of_environment(|name| std::env::var(name).ok()));
+pub fn set_from_environment() {
+    OUTPUT_LANGUAGE.get_or_init(|| from_environment(|name| std::env::var(name).ok()));
 }
 
-fn of_environment(variable: impl Fn(&str) -> Option<String>) -> Language {
-    let said = ["LC_ALL", "LC_MESSAGES", "LANG"].into_iter().filter_map(variable).find(|code| !code.is_empty());
-    Language::of(&said.unwrap_or_default())
+#[doc(hidden)]
+pub use self::set_from_environment as follow_environment;
+
+fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Language {
+    let locale = ["LC_ALL", "LC_MESSAGES", "LANG"].into_iter().filter_map(variable).find(|code| !code.is_empty());
+    Language::of(&locale.unwrap_or_default())
 }
 
-pub(super) fn spoken() -> Language {
-    SPOKEN.get().copied().unwrap_or_default()
+pub(super) fn output_language() -> Language {
+    OUTPUT_LANGUAGE.get().copied().unwrap_or_default()
 }
 
-fn catalogue(language: Language) -> Option<&'static Catalogue> {
+fn catalogue(language: Language) -> Option<&'static MessageCatalogue> {
     (language == Language::Japanese).then(|| &*JAPANESE)
 }
 
@@ -52,24 +56,24 @@ pub fn translate(language: Language, text: &str) -> String {
 
 /// Prepares a message for printing: translates it into the user's language, and escapes control characters.
 pub(super) fn translated(text: &str) -> String {
-    translate(spoken(), &printable(text))
+    translate(output_language(), &printable(text))
 }
 
 /// Translates a message template, keeping its placeholders. Returns an unknown message unchanged.
-pub(super) fn wording(language: Language, message: &str) -> String {
-    catalogue(language).and_then(|it| it.wording(message)).unwrap_or_else(|| message.to_owned())
+pub(super) fn translate_template(language: Language, message: &str) -> String {
+    catalogue(language).and_then(|it| it.translate_template(message)).unwrap_or_else(|| message.to_owned())
 }
 
 /// Returns `command` with its help translated. This must happen before the help is wrapped into lines.
-pub(super) fn explained_in(language: Language, command: Command) -> Command {
+pub(super) fn translate_help(language: Language, command: Command) -> Command {
     let Some(catalogue) = catalogue(language) else { return command };
-    let say = |help: Option<&StyledStr>| -> Resettable<StyledStr> {
+    let translate_text = |help: Option<&StyledStr>| -> Resettable<StyledStr> {
         help.map(|it| catalogue.translate(&it.to_string()).into()).into()
     };
-    let [short, long] = [command.get_about(), command.get_long_about()].map(say);
+    let [short, long] = [command.get_about(), command.get_long_about()].map(translate_text);
     let command = command.about(short).long_about(long).mut_args(|argument| {
-        let [short, long] = [argument.get_help(), argument.get_long_help()].map(say);
+        let [short, long] = [argument.get_help(), argument.get_long_help()].map(translate_text);
         argument.help(short).long_help(long)
     });
-    command.mut_subcommands(|inner| explained_in(language, inner))
+    command.mut_subcommands(|inner| translate_help(language, inner))
 }

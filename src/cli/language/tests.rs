@@ -8,14 +8,15 @@ use proptest::prelude::*;
 use super::catalogue::Format;
 use super::*;
 use crate::cli::arguments::Arguments;
-use crate::cluster::status::Moment;
-use crate::cluster::timeline::{Happening, Kind, tell};
-use crate::cluster::words::VERBS;
+use crate::cluster::status::Timestamp;
+use crate::cluster::timeline::{EventKind, TimelineEvent, format_events};
+use crate::cluster::words::COMMANDS;
 
 #[test]
 fn first_non_empty_locale_variable_selects_the_language() {
-    let found =
-        |all: &[(&str, &str)]| of_environment(|name| Some(all.iter().find(|(known, _)| *known == name)?.1.to_owned()));
+    let found = |all: &[(&str, &str)]| {
+        from_environment(|name| Some(all.iter().find(|(known, _)| *known == name)?.1.to_owned()))
+    };
     assert_eq!(found(&[("LANG", "ja_JP.UTF-8")]), Language::Japanese);
     assert_eq!(found(&[("LANG", "ja_JP.UTF-8"), ("LC_ALL", "C")]), Language::English);
     assert_eq!(found(&[("LANG", "ja"), ("LC_ALL", "")]), Language::Japanese);
@@ -33,7 +34,7 @@ fn a_sentence_is_taken_apart_into_its_messages() {
     ];
     let head = include_str!("../../../po/ja.po").split_inclusive("\n\n").next().unwrap().to_owned();
     let catalogue =
-        Catalogue::read(&(head + &messages.map(|(a, b)| format!("msgid {a:?}\nmsgstr {b:?}\n\n")).concat()));
+        MessageCatalogue::parse(&(head + &messages.map(|(a, b)| format!("msgid {a:?}\nmsgstr {b:?}\n\n")).concat()));
     for (english, expected) in [
         ("data: cannot write /x: it is in use\n", "data: /x に書けません: 使用中です\n"),
         ("cannot write /x: nobody knows this", "/x に書けません: nobody knows this"),
@@ -44,9 +45,10 @@ fn a_sentence_is_taken_apart_into_its_messages() {
     ] {
         assert_eq!(catalogue.translate(english), expected);
     }
-    for stays in ["it is in use no more", "cannot write a b: c", "x=\"a: it is in use; b\"", "node add a: it is in use"]
+    for verbatim in
+        ["it is in use no more", "cannot write a b: c", "x=\"a: it is in use; b\"", "node add a: it is in use"]
     {
-        assert_eq!(catalogue.translate(stays), stays);
+        assert_eq!(catalogue.translate(verbatim), verbatim);
     }
 }
 
@@ -66,16 +68,18 @@ fn foreign_text_that_resembles_a_message_is_not_translated() {
 
 #[test]
 fn trailing_clause_is_not_absorbed_by_the_last_placeholder() {
-    let said = JAPANESE.translate("a changed 4 KiB without b since 2026-01-01 10:00:00 UTC, generation A1");
-    assert_eq!(said, "a は b と切断されている間に 4 KiB を変更しました (2026-01-01 10:00:00 UTC 以降)。世代 A1");
+    let translated = JAPANESE.translate("a changed 4 KiB without b since 2026-01-01 10:00:00 UTC, generation A1");
+    assert_eq!(translated, "a は b と切断されている間に 4 KiB を変更しました (2026-01-01 10:00:00 UTC 以降)。世代 A1");
 }
 
 #[test]
 fn translation_keeps_placeholders_commands_and_options() {
-    let holes = |format: &Format| format.holes.iter().map(|(hole, _)| hole.name.clone()).collect::<BTreeSet<_>>();
+    let placeholders = |format: &Format| {
+        format.placeholders.iter().map(|(placeholder, _)| placeholder.name.clone()).collect::<BTreeSet<_>>()
+    };
     for message in JAPANESE.messages() {
         let (english, translation) = (message.english.open(), message.translation.open());
-        assert_eq!(holes(&message.english), holes(&message.translation), "{english}");
+        assert_eq!(placeholders(&message.english), placeholders(&message.translation), "{english}");
         let options = english.split(|it: char| !it.is_ascii_lowercase() && it != '-').filter(|it| it.starts_with("--"));
         for kept in english.split('`').skip(1).step_by(2).chain(options) {
             assert!(translation.contains(kept), "{translation} lacks {kept}");
@@ -86,12 +90,13 @@ fn translation_keeps_placeholders_commands_and_options() {
 /// Two messages that can produce the same text must have the same translation.
 #[test]
 fn no_message_is_taken_for_another_one() {
-    let mistaken = JAPANESE.messages().filter(|it| !it.english.holes.is_empty()).filter_map(|message| {
-        let follows_a_hole = |name: &str| message.english.open().contains(&["}{", name, "}"].concat());
-        let fill = |name: &str| format!("{}_{name}_", if follows_a_hole(name) { " " } else { "" });
-        let [english, meant] = [&message.english, &message.translation].map(|it| it.filled(fill));
-        let said = JAPANESE.translate(&english);
-        (said != meant).then(|| format!("{}\n    {meant}\n    {said}\n", message.english.open()))
+    let mistaken = JAPANESE.messages().filter(|it| !it.english.placeholders.is_empty()).filter_map(|message| {
+        let follows_placeholder = |name: &str| message.english.open().contains(&["}{", name, "}"].concat());
+        let fill = |name: &str| format!("{}_{name}_", if follows_placeholder(name) { " " } else { "" });
+        let [english, translation] = [&message.english, &message.translation].map(|it| it.substitute(fill));
+        let translated = JAPANESE.translate(&english);
+        (translated != translation)
+            .then(|| format!("{}\n    {translation}\n    {translated}\n", message.english.open()))
     });
     let mistaken: String = mistaken.collect();
     assert!(mistaken.is_empty(), "{mistaken}");
@@ -99,7 +104,7 @@ fn no_message_is_taken_for_another_one() {
 
 #[test]
 fn suggested_commands_are_never_translated() {
-    let mut commands: Vec<_> = VERBS.iter().map(|verb| format!("shimai {} {}", verb.path, verb.example)).collect();
+    let mut commands: Vec<_> = COMMANDS.iter().map(|verb| format!("shimai {} {}", verb.path, verb.example)).collect();
     commands.extend(Arguments::command().get_subcommands().map(|it| format!("shimai {it} data")));
     for command in commands {
         assert_eq!(JAPANESE.translate(&command), command);
@@ -109,13 +114,13 @@ fn suggested_commands_are_never_translated() {
 
 #[test]
 fn all_help_is_translated() {
-    fn helps(command: &Command) -> Vec<String> {
+    fn help_texts(command: &Command) -> Vec<String> {
         let own =
             command.get_arguments().map(clap::Arg::get_help).chain([command.get_about(), command.get_long_about()]);
-        own.flatten().map(ToString::to_string).chain(command.get_subcommands().flat_map(helps)).collect()
+        own.flatten().map(ToString::to_string).chain(command.get_subcommands().flat_map(help_texts)).collect()
     }
-    let mut all = helps(&explained_in(Language::Japanese, Arguments::command()));
-    all.extend(VERBS.iter().map(|verb| JAPANESE.translate(verb.sentence)));
+    let mut all = help_texts(&translate_help(Language::Japanese, Arguments::command()));
+    all.extend(COMMANDS.iter().map(|verb| JAPANESE.translate(verb.description)));
     all.retain(|help| help.is_ascii() && help.contains(' '));
     assert_eq!(all, [""; 0]);
 }
@@ -123,11 +128,20 @@ fn all_help_is_translated() {
 /// Users' monitoring matches these phrases too.
 #[test]
 fn the_japanese_phrases_of_the_timeline_stay_as_they_are() {
-    let all = Kind::ALL.map(|kind| {
+    let all = EventKind::ALL.map(|kind| {
         let services = vec!["S".into(), "T".into()];
-        Happening { number: 1, cause: None, at: Moment(7), kind, node: "N".into(), services, detail: "{node}".into() }
+        TimelineEvent {
+            number: 1,
+            cause: None,
+            at: Timestamp(7),
+            kind,
+            node: "N".into(),
+            services,
+            detail: "{node}".into(),
+        }
     });
-    let told: Vec<_> = tell(&all, &|it| wording(Language::Japanese, it)).into_iter().map(|it| it.1).collect();
+    let texts: Vec<_> =
+        format_events(&all, &|it| translate_template(Language::Japanese, it)).into_iter().map(|it| it.1).collect();
     let expected = "\
 ノード N が参加しました
 ノード N が応答しなくなりました
@@ -144,7 +158,7 @@ S, T が N で降格しました
 S, T が {node} から N に移動しました
 S, T が N で失敗しました: {node}
 N が設定を変更しました: {node}";
-    assert_eq!(told.join("\n"), expected);
+    assert_eq!(texts.join("\n"), expected);
 }
 
 #[test]
@@ -157,9 +171,9 @@ fn translation_gives_up_on_text_with_too_many_parses() {
 proptest! {
     #[test]
     fn no_name_is_lost_from_messages_within_messages(outer: prop::sample::Index, inner: prop::sample::Index) {
-        let all: Vec<_> = JAPANESE.messages().map(|it| &it.english).filter(|it| !it.holes.is_empty()).collect();
-        let english = outer.get(&all).filled(|a| inner.get(&all).filled(|b| format!("«{a}/{b}»")));
-        let said = JAPANESE.translate(&english);
-        prop_assert!(english.split(['«', '»']).skip(1).step_by(2).all(|name| said.contains(name)), "{english}\n{said}");
+        let all: Vec<_> = JAPANESE.messages().map(|it| &it.english).filter(|it| !it.placeholders.is_empty()).collect();
+        let english = outer.get(&all).substitute(|a| inner.get(&all).substitute(|b| format!("«{a}/{b}»")));
+        let translated = JAPANESE.translate(&english);
+        prop_assert!(english.split(['«', '»']).skip(1).step_by(2).all(|name| translated.contains(name)), "{english}\n{translated}");
     }
 }

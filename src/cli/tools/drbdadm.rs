@@ -1,8 +1,8 @@
 //! Parses a `drbdadm` command line: general options in any position, a command, targets and the command's options.
 
 use super::shell::Query;
-use super::wait::Typed;
-use super::{Asked, Complaint, OWN_OPTIONS, Tool, flag, option, refuse_unserved, take_net_timeout};
+use super::wait::WaitOptions;
+use super::{OWN_OPTIONS, Tool, ToolCommand, ToolError, convert_flag, option, refuse_unsupported, take_net_timeout};
 use crate::config::options::{Kind, Settable};
 
 /// Exit code: wrong usage.
@@ -62,7 +62,7 @@ const RENAMED: [(&str, &str); 7] = [
 const WITHOUT_TARGET: [&str; 3] = ["status", "dump", "dump-xml"];
 
 /// The unsupported commands, each with the reason and the alternative.
-const REFUSED: [(&[&str], &str); 5] = [
+const UNSUPPORTED: [(&[&str], &str); 5] = [
     (
         &["new-resource", "new-minor", "new-peer", "new-path"],
         "is a step of configuring the kernel module, which shimai does not use: use `up` to start a resource and \
@@ -101,7 +101,7 @@ const REFUSED: [(&[&str], &str); 5] = [
 ];
 
 /// The command options that take a value, which may be a separate argument.
-const VALUED: [&str; 12] = [
+const OPTIONS_WITH_VALUE: [&str; 12] = [
     "max-peers",
     "al-stripes",
     "al-stripe-size-kB",
@@ -128,7 +128,7 @@ DRBDADM_VERSION=9.22.0
 
 /// The arguments of a command line, grouped by kind.
 #[derive(Default)]
-struct Words {
+struct SortedArguments {
     common: Vec<String>,
     verb: Option<String>,
     /// An argument with colons before the command: the generation identifiers for `set-gi`.
@@ -142,97 +142,99 @@ struct Words {
 }
 
 /// Parses the arguments of `drbdadm`.
-pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
-    let mut sorted = Words::default();
-    let mut rest = words.iter();
-    while let Some(word) = rest.next() {
+pub(super) fn parse(arguments: &[String]) -> Result<ToolCommand, ToolError> {
+    let mut sorted = SortedArguments::default();
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
         let next = |value: Option<&str>, name: &str, rest: &mut std::slice::Iter<'_, String>| {
             let value = value.map(str::to_owned).or_else(|| rest.next().cloned());
-            value.ok_or_else(|| usage(format!("option {name} needs a value")))
+            value.ok_or_else(|| usage_error(format!("option {name} needs a value")))
         };
-        if let Some((name, value)) = option(word) {
+        if let Some((name, value)) = option(argument) {
             match name {
-                "version" => return Ok(Asked::Text(VERSIONS.into())),
-                "help" => return Ok(Asked::Text(help())),
+                "version" => return Ok(ToolCommand::Text(VERSIONS.into())),
+                "help" => return Ok(ToolCommand::Text(help())),
                 "dry-run" => sorted.is_dry_run = true,
                 "verbose" => sorted.is_verbose = true,
-                "stacked" => return Err(stacked()),
-                "config-file" => sorted.configuration(next(value, word, &mut rest)?),
-                "peer" => sorted.peer = Some(next(value, word, &mut rest)?),
-                "sh-varname" => drop(next(value, word, &mut rest)?),
+                "stacked" => return Err(stacked_error()),
+                "config-file" => sorted.configuration(next(value, argument, &mut rest)?),
+                "peer" => sorted.peer = Some(next(value, argument, &mut rest)?),
+                "sh-varname" => drop(next(value, argument, &mut rest)?),
                 "config-to-test" | "config-to-exclude" | "drbdsetup" | "drbdmeta" | "drbd-proxy-ctl"
-                | "setup-option" => return Err(foreign(word)),
+                | "setup-option" => return Err(unknown_option_error(argument)),
                 own if OWN_OPTIONS.contains(&own) => {
-                    sorted.common.extend([format!("--{own}"), next(value, word, &mut rest)?]);
+                    sorted.common.extend([format!("--{own}"), next(value, argument, &mut rest)?]);
                 }
-                valued if VALUED.contains(&valued) || is_setting(valued) => {
-                    let value = next(value, word, &mut rest)?;
+                valued if OPTIONS_WITH_VALUE.contains(&valued) || is_setting(valued) => {
+                    let value = next(value, argument, &mut rest)?;
                     sorted.options.push(format!("--{valued}={value}"));
                 }
                 // The spelling of DRBD 8.4 and earlier.
                 "overwrite-data-of-peer" => sorted.options.push("--force".into()),
-                _ => sorted.options.extend(flag(word)),
+                _ => sorted.options.extend(convert_flag(argument)),
             }
-        } else if let Some(letters) = word.strip_prefix('-').filter(|letters| !letters.is_empty() && *letters != "-") {
+        } else if let Some(letters) =
+            argument.strip_prefix('-').filter(|letters| !letters.is_empty() && *letters != "-")
+        {
             for (at, letter) in letters.char_indices() {
                 let attached = Some(letters.get(at + letter.len_utf8()..).unwrap_or_default());
                 let attached = attached.filter(|text| !text.is_empty());
                 match letter {
-                    'V' => return Ok(Asked::Text(VERSIONS.into())),
-                    'h' => return Ok(Asked::Text(help())),
+                    'V' => return Ok(ToolCommand::Text(VERSIONS.into())),
+                    'h' => return Ok(ToolCommand::Text(help())),
                     'd' => sorted.is_dry_run = true,
                     'v' => sorted.is_verbose = true,
-                    'S' => return Err(stacked()),
-                    'c' => sorted.configuration(next(attached, word, &mut rest)?),
-                    'n' => drop(next(attached, word, &mut rest)?),
-                    'P' => sorted.peer = Some(next(attached, word, &mut rest)?),
-                    't' | 'E' | 's' | 'm' | 'p' | 'W' => return Err(foreign(word)),
-                    _ => return Err(usage(format!("invalid option -- '{letter}'"))),
+                    'S' => return Err(stacked_error()),
+                    'c' => sorted.configuration(next(attached, argument, &mut rest)?),
+                    'n' => drop(next(attached, argument, &mut rest)?),
+                    'P' => sorted.peer = Some(next(attached, argument, &mut rest)?),
+                    't' | 'E' | 's' | 'm' | 'p' | 'W' => return Err(unknown_option_error(argument)),
+                    _ => return Err(usage_error(format!("invalid option -- '{letter}'"))),
                 }
                 if matches!(letter, 'c' | 'n' | 'P') {
                     break;
                 }
             }
-        } else if word == "--" {
+        } else if argument == "--" {
             // The command's options follow. They are recognized in the same way as before `--`.
-        } else if sorted.verb.is_none() && word.contains(':') {
-            sorted.identifiers = Some(word.clone());
+        } else if sorted.verb.is_none() && argument.contains(':') {
+            sorted.identifiers = Some(argument.clone());
         } else if sorted.verb.is_none() {
-            sorted.verb = Some(word.clone());
+            sorted.verb = Some(argument.clone());
         } else {
-            sorted.targets.push(word.clone());
+            sorted.targets.push(argument.clone());
         }
     }
-    sorted.asked()
+    sorted.into_command()
 }
 
-impl Words {
+impl SortedArguments {
     fn configuration(&mut self, path: String) {
         self.common.extend(["--config".to_owned(), path]);
     }
 
-    fn asked(mut self) -> Result<Asked, Complaint> {
-        let Some(verb) = self.verb.take() else { return Err(usage("a command is missing".into())) };
+    fn into_command(mut self) -> Result<ToolCommand, ToolError> {
+        let Some(verb) = self.verb.take() else { return Err(usage_error("a command is missing".into())) };
         if verb == "help" {
-            return Ok(Asked::Text(help()));
+            return Ok(ToolCommand::Text(help()));
         }
         if let Some(peer) = &self.peer {
-            self.targets.iter_mut().for_each(|target| *target = towards(target, peer));
+            self.targets.iter_mut().for_each(|target| *target = with_peer(target, peer));
         }
         if let Some(query) = Query::named(&verb) {
             if let Some(option) = self.options.first() {
-                return Err(usage(format!("{verb} has no option {option}")));
+                return Err(usage_error(format!("{verb} has no option {option}")));
             }
             if self.targets.is_empty() && query.needs_target() {
-                return Err(usage("No resource names specified".into()));
+                return Err(usage_error("No resource names specified".into()));
             }
-            return Ok(Asked::Shell { query, common: self.common, targets: self.targets });
+            return Ok(ToolCommand::Shell { query, common: self.common, targets: self.targets });
         }
-        if let Some((_, why)) = REFUSED.iter().find(|(verbs, _)| verbs.contains(&verb.as_str())) {
-            return Err(usage(format!("{verb} {why}")));
+        if let Some((_, why)) = UNSUPPORTED.iter().find(|(verbs, _)| verbs.contains(&verb.as_str())) {
+            return Err(usage_error(format!("{verb} {why}")));
         }
         if verb == "hidden-commands" {
-            return Ok(Asked::Text(help()));
+            return Ok(ToolCommand::Text(help()));
         }
         if verb == "wait-con-int" {
             // This command runs at boot and waits for all resources.
@@ -240,16 +242,16 @@ impl Words {
         }
         let renamed = RENAMED.iter().find(|(name, _)| *name == verb).map(|(_, name)| *name);
         let Some(command) = renamed.or_else(|| VERBS.iter().copied().find(|name| *name == verb)) else {
-            return Err(usage(format!("Unknown command '{verb}'")));
+            return Err(usage_error(format!("Unknown command '{verb}'")));
         };
         if self.targets.is_empty() && !WITHOUT_TARGET.contains(&command) {
-            return Err(usage("No resource names specified".into()));
+            return Err(usage_error("No resource names specified".into()));
         }
         if self.is_dry_run {
             match command {
                 "adjust" => self.options.push("--dry-run".into()),
                 "dump" | "dump-xml" => {}
-                _ => return Err(dry_run(command)),
+                _ => return Err(dry_run_error(command)),
             }
         }
         if verb == "sh-status" {
@@ -257,30 +259,32 @@ impl Words {
         } else if self.is_verbose && command == "status" {
             self.options.push("--verbose".into());
         }
-        refuse_unserved(command, &self.options).map_err(usage)?;
+        refuse_unsupported(command, &self.options).map_err(usage_error)?;
         take_net_timeout(command, &mut self.common, &mut self.options);
-        let has_own_limit = self.common.iter().any(|word| word == "--timeout");
+        let has_own_limit = self.common.iter().any(|argument| argument == "--timeout");
         if command.starts_with("wait-") && !has_own_limit {
             return self.wait(command);
         }
         match (&self.identifiers, command) {
             (None, "set-gi") => {
-                return Err(usage("set-gi needs identifiers: drbdadm -- IDENTIFIERS set-gi RESOURCE/VOLUME".into()));
+                return Err(usage_error(
+                    "set-gi needs identifiers: drbdadm -- IDENTIFIERS set-gi RESOURCE/VOLUME".into(),
+                ));
             }
-            (Some(word), other) if other != "set-gi" => {
-                return Err(usage(format!("{word:?} must come after {other}")));
+            (Some(argument), other) if other != "set-gi" => {
+                return Err(usage_error(format!("{argument:?} must come after {other}")));
             }
             _ => {}
         }
         let whole = |target: Option<&String>| {
-            let mut words = self.common.clone();
-            words.push(command.into());
-            words.extend(self.options.iter().cloned());
-            words.extend(target.cloned());
-            words.extend(self.identifiers.clone());
-            words
+            let mut arguments = self.common.clone();
+            arguments.push(command.into());
+            arguments.extend(self.options.iter().cloned());
+            arguments.extend(target.cloned());
+            arguments.extend(self.identifiers.clone());
+            arguments
         };
-        Ok(Asked::Commands(match &self.targets[..] {
+        Ok(ToolCommand::Commands(match &self.targets[..] {
             [] => vec![whole(None)],
             targets => targets.iter().map(|target| whole(Some(target))).collect(),
         }))
@@ -288,7 +292,7 @@ impl Words {
 }
 
 /// Rewrites a target as `RESOURCE:PEER[/VOLUME]`, unless it already names a peer or names no resource.
-fn towards(target: &str, peer: &str) -> String {
+fn with_peer(target: &str, peer: &str) -> String {
     if target.contains(':') || target == "all" || target.starts_with("minor-") {
         return target.to_owned();
     }
@@ -305,27 +309,29 @@ fn is_setting(name: &str) -> bool {
     found.is_some_and(|spec| spec.kind != Kind::Boolean)
 }
 
-fn usage(sentence: String) -> Complaint {
-    Complaint { sentence, exit: EXIT_USAGE }
+fn usage_error(message: String) -> ToolError {
+    ToolError { message, exit: EXIT_USAGE }
 }
 
-fn stacked() -> Complaint {
-    usage("stacked resources are not supported, so there is nothing to do in stacked mode".into())
+fn stacked_error() -> ToolError {
+    usage_error("stacked resources are not supported, so there is nothing to do in stacked mode".into())
 }
 
-fn foreign(word: &str) -> Complaint {
-    usage(format!("option {word} is not supported: shimai calls no other tool and reads one configuration (-c)"))
+fn unknown_option_error(argument: &str) -> ToolError {
+    usage_error(format!(
+        "option {argument} is not supported: shimai calls no other tool and reads one configuration (-c)"
+    ))
 }
 
-fn dry_run(verb: &str) -> Complaint {
-    usage(format!("{verb} has no dry run, because it runs no other commands; `adjust --dry-run` has one"))
+fn dry_run_error(verb: &str) -> ToolError {
+    usage_error(format!("{verb} has no dry run, because it runs no other commands; `adjust --dry-run` has one"))
 }
 
-impl Words {
+impl SortedArguments {
     /// Builds a wait command, whose timeouts come from its options or else the configuration.
-    fn wait(self, command: &'static str) -> Result<Asked, Complaint> {
-        let typed = Typed::of(command, &self.options).map_err(usage)?;
-        Ok(Asked::Wait { tool: Tool::Drbdadm, command, typed, common: self.common, targets: self.targets })
+    fn wait(self, command: &'static str) -> Result<ToolCommand, ToolError> {
+        let wait_options = WaitOptions::parse(command, &self.options).map_err(usage_error)?;
+        Ok(ToolCommand::Wait { tool: Tool::Drbdadm, command, wait_options, common: self.common, targets: self.targets })
     }
 }
 
@@ -348,17 +354,17 @@ mod tests {
     use crate::cli::arguments::Arguments;
     use clap::{CommandFactory, Parser};
 
-    fn asked(line: &str) -> Result<Asked, Complaint> {
-        understood(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    fn parse_line(line: &str) -> Result<ToolCommand, ToolError> {
+        parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
     /// Returns the `shimai` commands that `line` translates to, separated by slashes.
     fn commands(line: &str) -> String {
-        match asked(line) {
-            Ok(Asked::Commands(commands)) => {
-                commands.iter().map(|words| words.join(" ")).collect::<Vec<_>>().join(" / ")
+        match parse_line(line) {
+            Ok(ToolCommand::Commands(commands)) => {
+                commands.iter().map(|arguments| arguments.join(" ")).collect::<Vec<_>>().join(" / ")
             }
-            Ok(Asked::Wait { command, targets, .. }) => format!("{command} {}", targets.join(" ")),
+            Ok(ToolCommand::Wait { command, targets, .. }) => format!("{command} {}", targets.join(" ")),
             other => panic!("{line}: {other:?}"),
         }
     }
@@ -405,19 +411,20 @@ mod tests {
     fn translated_drbdadm_commands_are_valid_shimai_commands() {
         for verb in VERBS.iter().chain(RENAMED.iter().map(|(name, _)| name)) {
             let identifiers = if *verb == "set-gi" { "1:2 " } else { "" };
-            let words = commands(&format!("{identifiers}{verb} data"));
-            let known = words.split(' ').next().and_then(|name| Arguments::command().find_subcommand(name).cloned());
-            assert!(known.is_some(), "{words}");
+            let arguments = commands(&format!("{identifiers}{verb} data"));
+            let known =
+                arguments.split(' ').next().and_then(|name| Arguments::command().find_subcommand(name).cloned());
+            assert!(known.is_some(), "{arguments}");
         }
         for line in ["status --json --verbose --statistics --color=never data", "create-md --max-peers 3 data"] {
-            let words = format!("shimai {}", commands(line));
-            assert!(Arguments::try_parse_from(words.split(' ')).is_ok(), "{words}");
+            let arguments = format!("shimai {}", commands(line));
+            assert!(Arguments::try_parse_from(arguments.split(' ')).is_ok(), "{arguments}");
         }
     }
 
     #[test]
     fn invalid_command_line_is_refused_with_a_message() {
-        for (line, complaint) in [
+        for (line, error_message) in [
             ("", "a command is missing"),
             ("nosuch data", "Unknown command 'nosuch'"),
             ("bench data", "Unknown command 'bench'"),
@@ -433,35 +440,41 @@ mod tests {
             ("1:2 role data", "\"1:2\" must come after role"),
             ("wait-sync --force data", "wait-sync has no option --force; it has --wfc-timeout"),
         ] {
-            assert_eq!(asked(line), Err(Complaint { sentence: complaint.into(), exit: 1 }), "{line}");
+            assert_eq!(parse_line(line), Err(ToolError { message: error_message.into(), exit: 1 }), "{line}");
         }
-        assert!(asked("secondary --force=yes data").unwrap_err().sentence.contains("stop them first"));
-        for (verbs, why) in REFUSED {
-            assert!(verbs.iter().all(|verb| asked(verb) == Err(usage(format!("{verb} {why}")))), "{verbs:?}");
+        assert!(parse_line("secondary --force=yes data").unwrap_err().message.contains("stop them first"));
+        for (verbs, why) in UNSUPPORTED {
+            assert!(
+                verbs.iter().all(|verb| parse_line(verb) == Err(usage_error(format!("{verb} {why}")))),
+                "{verbs:?}"
+            );
         }
-        for word in ["-t", "--config-to-test=x", "--drbdsetup", "-W"] {
-            let complaint = asked(&format!("dump {word} x")).unwrap_err();
-            assert!(complaint.sentence.contains(&format!("option {word}")), "{complaint:?}");
+        for argument in ["-t", "--config-to-test=x", "--drbdsetup", "-W"] {
+            let error_message = parse_line(&format!("dump {argument} x")).unwrap_err();
+            assert!(error_message.message.contains(&format!("option {argument}")), "{error_message:?}");
         }
     }
 
     #[test]
     fn a_wait_has_the_limit_that_was_typed_or_the_configured_one() {
-        let typed = |line: &str| match asked(line) {
-            Ok(Asked::Wait { tool: Tool::Drbdadm, typed, .. }) => typed,
+        let wait_options = |line: &str| match parse_line(line) {
+            Ok(ToolCommand::Wait { tool: Tool::Drbdadm, wait_options, .. }) => wait_options,
             other => panic!("{line}: {other:?}"),
         };
         assert_eq!(commands("wait-connect data logs"), "wait-connect data logs");
         assert_eq!(commands("wait-con-int"), "wait-connect all");
-        assert_eq!(typed("wait-con-int"), Typed::default());
-        assert_ne!(typed("-- --wfc-timeout=7 wait-sync data"), Typed::default());
-        assert_eq!(typed("wait-sync data --degr-wfc-timeout 7"), typed("-- --degr-wfc-timeout=7 wait-sync data"));
+        assert_eq!(wait_options("wait-con-int"), WaitOptions::default());
+        assert_ne!(wait_options("-- --wfc-timeout=7 wait-sync data"), WaitOptions::default());
+        assert_eq!(
+            wait_options("wait-sync data --degr-wfc-timeout 7"),
+            wait_options("-- --degr-wfc-timeout=7 wait-sync data")
+        );
     }
 
     #[test]
     fn version_output_consists_of_key_value_lines() {
         for line in ["--version", "-V", "status -V"] {
-            let Ok(Asked::Text(text)) = asked(line) else { panic!("{line}") };
+            let Ok(ToolCommand::Text(text)) = parse_line(line) else { panic!("{line}") };
             assert!(text.lines().all(|line| line.split_once('=').is_some()), "{text}");
         }
     }

@@ -1,15 +1,15 @@
 //! Parses a `drbdsetup` command line, for queries and state changes. It identifies resources by name, volumes by minor
 //! number and peers by node ID.
 
-use super::wait::Typed;
-use super::{Asked, Complaint, OWN_OPTIONS, Tool, flag, option, refuse_unserved, take_net_timeout};
+use super::wait::WaitOptions;
+use super::{OWN_OPTIONS, Tool, ToolCommand, ToolError, convert_flag, option, refuse_unsupported, take_net_timeout};
 
 /// Exit code: wrong usage. It differs from that of `drbdadm`.
 const EXIT_USAGE: u8 = 20;
 
 /// The positional arguments that a command takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Form {
+enum ArgumentForm {
     /// `[RESOURCE|all]`
     Any,
     /// `RESOURCE`, or the `MINOR` of 8.4.
@@ -23,47 +23,47 @@ enum Form {
 }
 
 /// Each `drbdsetup` command, with its `shimai` equivalent and its argument form.
-const COMMANDS: [(&str, &str, Form); 36] = [
-    ("status", "status", Form::Any),
-    ("events2", "events2", Form::Any),
-    ("sh-status", "status", Form::Any),
-    ("role", "role", Form::Resource),
-    ("state", "role", Form::Resource),
-    ("primary", "primary", Form::Resource),
-    ("secondary", "secondary", Form::Resource),
-    ("down", "down", Form::Resource),
-    ("wait-connect-resource", "wait-connect", Form::Resource),
-    ("wait-sync-resource", "wait-sync", Form::Resource),
-    ("cstate", "cstate", Form::Peer),
-    ("connect", "connect", Form::Peer),
-    ("disconnect", "disconnect", Form::Peer),
-    ("wait-connect-connection", "wait-connect", Form::Peer),
-    ("wait-sync-connection", "wait-sync", Form::Peer),
-    ("show-gi", "show-gi", Form::PeerVolume),
-    ("get-gi", "get-gi", Form::PeerVolume),
-    ("invalidate-remote", "invalidate-remote", Form::PeerVolume),
-    ("pause-sync", "pause-sync", Form::PeerVolume),
-    ("resume-sync", "resume-sync", Form::PeerVolume),
-    ("wait-connect-volume", "wait-connect", Form::PeerVolume),
-    ("wait-sync-volume", "wait-sync", Form::PeerVolume),
-    ("wait-connect", "wait-connect", Form::Minor),
-    ("dstate", "dstate", Form::Minor),
-    ("detach", "detach", Form::Minor),
-    ("invalidate", "invalidate", Form::Minor),
-    ("outdate", "outdate", Form::Minor),
-    ("resize", "resize", Form::Minor),
-    ("check-resize", "check-resize", Form::Minor),
-    ("suspend-io", "suspend-io", Form::Minor),
-    ("resume-io", "resume-io", Form::Minor),
-    ("new-current-uuid", "new-current-uuid", Form::Minor),
-    ("disk-options", "disk-options", Form::Minor),
-    ("net-options", "net-options", Form::Peer),
-    ("resource-options", "resource-options", Form::Resource),
-    ("peer-device-options", "peer-device-options", Form::PeerVolume),
+const COMMANDS: [(&str, &str, ArgumentForm); 36] = [
+    ("status", "status", ArgumentForm::Any),
+    ("events2", "events2", ArgumentForm::Any),
+    ("sh-status", "status", ArgumentForm::Any),
+    ("role", "role", ArgumentForm::Resource),
+    ("state", "role", ArgumentForm::Resource),
+    ("primary", "primary", ArgumentForm::Resource),
+    ("secondary", "secondary", ArgumentForm::Resource),
+    ("down", "down", ArgumentForm::Resource),
+    ("wait-connect-resource", "wait-connect", ArgumentForm::Resource),
+    ("wait-sync-resource", "wait-sync", ArgumentForm::Resource),
+    ("cstate", "cstate", ArgumentForm::Peer),
+    ("connect", "connect", ArgumentForm::Peer),
+    ("disconnect", "disconnect", ArgumentForm::Peer),
+    ("wait-connect-connection", "wait-connect", ArgumentForm::Peer),
+    ("wait-sync-connection", "wait-sync", ArgumentForm::Peer),
+    ("show-gi", "show-gi", ArgumentForm::PeerVolume),
+    ("get-gi", "get-gi", ArgumentForm::PeerVolume),
+    ("invalidate-remote", "invalidate-remote", ArgumentForm::PeerVolume),
+    ("pause-sync", "pause-sync", ArgumentForm::PeerVolume),
+    ("resume-sync", "resume-sync", ArgumentForm::PeerVolume),
+    ("wait-connect-volume", "wait-connect", ArgumentForm::PeerVolume),
+    ("wait-sync-volume", "wait-sync", ArgumentForm::PeerVolume),
+    ("wait-connect", "wait-connect", ArgumentForm::Minor),
+    ("dstate", "dstate", ArgumentForm::Minor),
+    ("detach", "detach", ArgumentForm::Minor),
+    ("invalidate", "invalidate", ArgumentForm::Minor),
+    ("outdate", "outdate", ArgumentForm::Minor),
+    ("resize", "resize", ArgumentForm::Minor),
+    ("check-resize", "check-resize", ArgumentForm::Minor),
+    ("suspend-io", "suspend-io", ArgumentForm::Minor),
+    ("resume-io", "resume-io", ArgumentForm::Minor),
+    ("new-current-uuid", "new-current-uuid", ArgumentForm::Minor),
+    ("disk-options", "disk-options", ArgumentForm::Minor),
+    ("net-options", "net-options", ArgumentForm::Peer),
+    ("resource-options", "resource-options", ArgumentForm::Resource),
+    ("peer-device-options", "peer-device-options", ArgumentForm::PeerVolume),
 ];
 
 /// The unsupported commands, each with the alternative.
-const REFUSED: [(&str, &str); 2] = [
+const UNSUPPORTED: [(&str, &str); 2] = [
     (
         "show",
         "is not supported: `drbdadm dump` prints the configuration, and `drbdadm -d adjust` shows how the running \
@@ -72,7 +72,7 @@ const REFUSED: [(&str, &str); 2] = [
     ("events", "is not supported: it is a DRBD 8.4 command, so use `events2` instead"),
 ];
 
-impl Form {
+impl ArgumentForm {
     const fn text(self) -> &'static str {
         match self {
             Self::Any => "[RESOURCE|all]",
@@ -85,32 +85,34 @@ impl Form {
 }
 
 /// Parses the arguments of `drbdsetup`.
-pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
+pub(super) fn parse(arguments: &[String]) -> Result<ToolCommand, ToolError> {
     let (mut common, mut options, mut positional) = (Vec::new(), Vec::new(), Vec::new());
-    let mut rest = words.iter();
-    while let Some(word) = rest.next() {
-        match option(word) {
-            Some(("help", _)) => return Ok(Asked::Text(help())),
+    let mut rest = arguments.iter();
+    while let Some(argument) = rest.next() {
+        match option(argument) {
+            Some(("help", _)) => return Ok(ToolCommand::Text(help())),
             Some((own, value)) if OWN_OPTIONS.contains(&own) || own == "config" => {
                 let value = value.map(str::to_owned).or_else(|| rest.next().cloned());
-                let value = value.ok_or_else(|| usage(format!("option --{own} needs a value")))?;
+                let value = value.ok_or_else(|| usage_error(format!("option --{own} needs a value")))?;
                 common.extend([format!("--{own}"), value]);
             }
             Some(("color", value)) => options.extend(color(value)?),
-            Some(_) => options.extend(flag(word)),
-            None if word.starts_with('-') => return Err(usage(format!("invalid option {word}"))),
-            None => positional.push(word.as_str()),
+            Some(_) => options.extend(convert_flag(argument)),
+            None if argument.starts_with('-') => return Err(usage_error(format!("invalid option {argument}"))),
+            None => positional.push(argument.as_str()),
         }
     }
-    let Some((&command, about)) = positional.split_first() else { return Err(usage("a command is missing".into())) };
+    let Some((&command, about)) = positional.split_first() else {
+        return Err(usage_error("a command is missing".into()));
+    };
     if command == "help" {
-        return Ok(Asked::Text(help()));
+        return Ok(ToolCommand::Text(help()));
     }
-    if let Some((_, why)) = REFUSED.iter().find(|(name, _)| *name == command) {
-        return Err(usage(format!("{command} {why}")));
+    if let Some((_, why)) = UNSUPPORTED.iter().find(|(name, _)| *name == command) {
+        return Err(usage_error(format!("{command} {why}")));
     }
     let Some(&(_, verb, form)) = COMMANDS.iter().find(|(name, ..)| *name == command) else {
-        return Err(usage(format!(
+        return Err(usage_error(format!(
             "unknown command {command:?}: see `drbdsetup help`; bring resources up with `drbdadm up`"
         )));
     };
@@ -121,64 +123,72 @@ pub(super) fn understood(words: &[String]) -> Result<Asked, Complaint> {
     if command == "sh-status" {
         options.push("--shell".to_owned());
     }
-    refuse_unserved(verb, &options).map_err(usage)?;
+    refuse_unsupported(verb, &options).map_err(usage_error)?;
     take_net_timeout(verb, &mut common, &mut options);
-    let has_own_limit = common.iter().any(|word| word == "--timeout");
+    let has_own_limit = common.iter().any(|argument| argument == "--timeout");
     let waits = verb.starts_with("wait-") && !has_own_limit;
-    let typed = waits.then(|| Typed::of(command, &options)).transpose().map_err(usage)?;
+    let wait_options = waits.then(|| WaitOptions::parse(command, &options)).transpose().map_err(usage_error)?;
     let named = |target: String| {
         let common = common.clone();
-        if let Some(typed) = typed {
-            return Asked::Wait { tool: Tool::Drbdsetup, command: verb, typed, common, targets: vec![target] };
+        if let Some(wait_options) = wait_options {
+            return ToolCommand::Wait {
+                tool: Tool::Drbdsetup,
+                command: verb,
+                wait_options,
+                common,
+                targets: vec![target],
+            };
         }
-        let words = common.into_iter().chain([verb.to_owned()]).chain(options.iter().cloned());
-        Asked::Commands(vec![words.chain([target]).collect()])
+        let arguments = common.into_iter().chain([verb.to_owned()]).chain(options.iter().cloned());
+        ToolCommand::Commands(vec![arguments.chain([target]).collect()])
     };
-    let wrong = || usage(format!("{command} needs {}", form.text()));
-    let number = |word: &str| word.parse().map_err(|_| usage(format!("invalid node id {word:?}: expected 0 to 31")));
+    let wrong = || usage_error(format!("{command} needs {}", form.text()));
+    let number = |argument: &str| {
+        argument.parse().map_err(|_| usage_error(format!("invalid node id {argument:?}: expected 0 to 31")))
+    };
     match (form, about) {
-        (Form::Any, []) => Ok(named("all".into())),
-        (Form::Any, [resource]) => Ok(named((*resource).into())),
-        (Form::Resource | Form::Peer | Form::PeerVolume | Form::Minor, [only]) => {
+        (ArgumentForm::Any, []) => Ok(named("all".into())),
+        (ArgumentForm::Any, [resource]) => Ok(named((*resource).into())),
+        (ArgumentForm::Resource | ArgumentForm::Peer | ArgumentForm::PeerVolume | ArgumentForm::Minor, [only]) => {
             let target = match (minor(only), form) {
                 (Some(minor), _) => format!("minor-{minor}"),
-                (None, Form::Resource) => (*only).into(),
+                (None, ArgumentForm::Resource) => (*only).into(),
                 _ => return Err(wrong()),
             };
             Ok(named(target))
         }
-        (Form::Peer, [resource, peer]) => Ok(Asked::OfPeer {
+        (ArgumentForm::Peer, [resource, peer]) => Ok(ToolCommand::OfPeer {
             peer: number(peer)?,
             resource: (*resource).into(),
             common: common.clone(),
-            asked: Box::new(named((*resource).into())),
+            command_to_run: Box::new(named((*resource).into())),
         }),
-        (Form::PeerVolume, [resource, peer, volume]) => Ok(Asked::OfPeer {
+        (ArgumentForm::PeerVolume, [resource, peer, volume]) => Ok(ToolCommand::OfPeer {
             peer: number(peer)?,
             resource: (*resource).into(),
             common: common.clone(),
-            asked: Box::new(named(format!("{resource}/{volume}"))),
+            command_to_run: Box::new(named(format!("{resource}/{volume}"))),
         }),
         _ => Err(wrong()),
     }
 }
 
 /// Parses a minor number, written as `N` or `/dev/drbdN`.
-fn minor(word: &str) -> Option<u32> {
-    word.strip_prefix("/dev/drbd").unwrap_or(word).parse().ok()
+fn minor(argument: &str) -> Option<u32> {
+    argument.strip_prefix("/dev/drbd").unwrap_or(argument).parse().ok()
 }
 
-fn color(value: Option<&str>) -> Result<Option<String>, Complaint> {
+fn color(value: Option<&str>) -> Result<Option<String>, ToolError> {
     match value {
         None | Some("always" | "yes") => Ok(Some("--color=always".into())),
         Some("never" | "no") => Ok(Some("--color=never".into())),
         Some("auto") => Ok(Some("--color=auto".into())),
-        Some(other) => Err(usage(format!("invalid colour mode {other:?}: expected always, auto or never"))),
+        Some(other) => Err(usage_error(format!("invalid colour mode {other:?}: expected always, auto or never"))),
     }
 }
 
-fn usage(sentence: String) -> Complaint {
-    Complaint { sentence, exit: EXIT_USAGE }
+fn usage_error(message: String) -> ToolError {
+    ToolError { message, exit: EXIT_USAGE }
 }
 
 fn help() -> String {
@@ -197,26 +207,29 @@ mod tests {
     use crate::cli::arguments::Arguments;
     use clap::{CommandFactory, Parser};
 
-    fn asked(line: &str) -> Result<Asked, Complaint> {
-        understood(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
+    fn parse_line(line: &str) -> Result<ToolCommand, ToolError> {
+        parse(&line.split_whitespace().map(str::to_owned).collect::<Vec<_>>())
     }
 
     /// Returns the `shimai` command that `line` translates to, followed by `@` and the required peer, if any.
     fn command(line: &str) -> String {
-        fn words(asked: Asked) -> String {
-            match asked {
-                Asked::Commands(commands) => commands.concat().join(" "),
-                Asked::Wait { tool: Tool::Drbdsetup, command, targets, .. } => {
+        fn command_text(tool_command: ToolCommand) -> String {
+            match tool_command {
+                ToolCommand::Commands(commands) => commands.concat().join(" "),
+                ToolCommand::Wait { tool: Tool::Drbdsetup, command, targets, .. } => {
                     format!("{command} {}", targets.join(" "))
                 }
-                Asked::OfPeer { peer, asked, .. } => format!("{} @{peer}", words(*asked)),
+                ToolCommand::OfPeer { peer, command_to_run: tool_command, .. } => {
+                    format!("{} @{peer}", command_text(*tool_command))
+                }
                 other => panic!("{other:?}"),
             }
         }
-        let words = words(asked(line).unwrap_or_else(|complaint| panic!("{line}: {complaint:?}")));
-        let parsed = format!("shimai {}", words.split(" @").next().unwrap_or_default());
+        let arguments =
+            command_text(parse_line(line).unwrap_or_else(|error_message| panic!("{line}: {error_message:?}")));
+        let parsed = format!("shimai {}", arguments.split(" @").next().unwrap_or_default());
         assert!(Arguments::try_parse_from(parsed.split(' ')).is_ok(), "{parsed}");
-        words
+        arguments
     }
 
     #[test]
@@ -266,7 +279,7 @@ mod tests {
 
     #[test]
     fn invalid_command_line_is_refused_with_a_message() {
-        for (line, complaint) in [
+        for (line, error_message) in [
             ("", "a command is missing"),
             ("cstate data", "cstate needs RESOURCE PEER_NODE_ID, or a minor number"),
             ("dstate data", "dstate needs a minor number"),
@@ -276,13 +289,13 @@ mod tests {
             ("status -x", "invalid option -x"),
             ("status --color=blue", "invalid colour mode \"blue\": expected always, auto or never"),
         ] {
-            assert_eq!(asked(line), Err(Complaint { sentence: complaint.into(), exit: 20 }), "{line}");
+            assert_eq!(parse_line(line), Err(ToolError { message: error_message.into(), exit: 20 }), "{line}");
         }
         for line in ["attach 0 /dev/a /dev/a internal", "new-resource data 0", "lint"] {
-            assert!(asked(line).unwrap_err().sentence.contains("unknown command"), "{line}");
+            assert!(parse_line(line).unwrap_err().message.contains("unknown command"), "{line}");
         }
-        for (name, why) in REFUSED {
-            assert_eq!(asked(name), Err(usage(format!("{name} {why}"))));
+        for (name, why) in UNSUPPORTED {
+            assert_eq!(parse_line(name), Err(usage_error(format!("{name} {why}"))));
         }
     }
 }

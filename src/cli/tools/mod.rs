@@ -1,6 +1,6 @@
 //! Emulates DRBD's tools, which monitoring and resource agents call, and the Pacemaker tools that agents call.
 //!
-//! A `drbdadm` or `drbdsetup` command line is either translated into `shimai` command lines ([`Asked::Commands`]) or is
+//! A `drbdadm` or `drbdsetup` command line is either translated into `run_shimai` command lines ([`ToolCommand::Commands`]) or is
 //! a configuration query (`shell`). Commands that manage the kernel module have no equivalent and are refused.
 
 mod drbdadm;
@@ -16,7 +16,7 @@ use std::process::ExitCode;
 
 use super::arguments::{Arguments, Command};
 use super::changes::NET_TIMEOUT;
-use super::dispatch::{carry_out, understood};
+use super::dispatch::{run_with_exit_code, try_parse_arguments};
 use crate::cluster::agent;
 
 /// A tool that the program emulates when it is invoked under that name.
@@ -49,20 +49,21 @@ impl Tool {
         }
     }
 
-    /// Runs the tool. `words` excludes the program name.
+    /// Runs the tool. `command_line` excludes the program name.
     #[must_use]
-    pub fn run(self, words: impl IntoIterator<Item = OsString>) -> ExitCode {
-        let words: Vec<String> = words.into_iter().map(|word| word.to_string_lossy().into_owned()).collect();
-        let asked = match self {
-            Self::Drbdadm => drbdadm::understood(&words),
-            Self::Drbdsetup => drbdsetup::understood(&words),
-            Self::OfManager(tool) => return ExitCode::from(pacemaker::run(tool.name(), &words)),
+    pub fn run(self, command_line: impl IntoIterator<Item = OsString>) -> ExitCode {
+        let command_line: Vec<String> =
+            command_line.into_iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
+        let command_to_run = match self {
+            Self::Drbdadm => drbdadm::parse(&command_line),
+            Self::Drbdsetup => drbdsetup::parse(&command_line),
+            Self::OfManager(tool) => return ExitCode::from(pacemaker::run(tool.name(), &command_line)),
         };
-        match asked.and_then(Asked::done) {
+        match command_to_run.and_then(ToolCommand::run) {
             Ok(exit) => ExitCode::from(exit),
-            Err(Complaint { sentence, exit }) => {
-                if !sentence.is_empty() {
-                    remark!("{}: {sentence}", self.name());
+            Err(ToolError { message, exit }) => {
+                if !message.is_empty() {
+                    remark!("{}: {message}", self.name());
                 }
                 ExitCode::from(exit)
             }
@@ -72,40 +73,49 @@ impl Tool {
 
 /// Runs the program as a tool of DRBD or Pacemaker, if it was started under the name of one.
 #[must_use]
-pub fn run_as_tool(program: &OsStr, words: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
+pub fn run_as_tool(program: &OsStr, command_line: impl IntoIterator<Item = OsString>) -> Option<ExitCode> {
     if let Some(tool) = Tool::named(program) {
-        return Some(tool.run(words));
+        return Some(tool.run(command_line));
     }
     let name = agent::tools::Invocation::programs().find(|name| Path::new(program).ends_with(name))?;
-    let words: Vec<String> = words.into_iter().map(|word| word.to_string_lossy().into_owned()).collect();
-    Some(ExitCode::from(pacemaker::run(name, &words)))
+    let command_line: Vec<String> =
+        command_line.into_iter().map(|argument| argument.to_string_lossy().into_owned()).collect();
+    Some(ExitCode::from(pacemaker::run(name, &command_line)))
 }
 
 /// A parsed command line of an emulated tool.
 #[derive(Debug, PartialEq, Eq)]
-enum Asked {
-    /// `shimai` command lines without the program name, one per target. The highest exit code is returned.
+enum ToolCommand {
+    /// `run_shimai` command lines without the program name, one per target. The highest exit code is returned.
     Commands(Vec<Vec<String>>),
     /// A wait command with timeouts. Timeouts that were not given come from the configuration, if the tool reads it.
-    Wait { tool: Tool, command: &'static str, typed: wait::Typed, common: Vec<String>, targets: Vec<String> },
-    /// Runs `asked` after checking that the resource has a peer with this node ID.
-    OfPeer { peer: u8, resource: String, common: Vec<String>, asked: Box<Self> },
+    Wait {
+        tool: Tool,
+        command: &'static str,
+        wait_options: wait::WaitOptions,
+        common: Vec<String>,
+        targets: Vec<String>,
+    },
+    /// Runs `command_to_run` after checking that the resource has a peer with this node ID.
+    OfPeer { peer: u8, resource: String, common: Vec<String>, command_to_run: Box<Self> },
     /// A query about the configuration (`drbdadm sh-…`).
     Shell { query: shell::Query, common: Vec<String>, targets: Vec<String> },
     /// Prints this text.
     Text(String),
 }
 
-impl Asked {
-    fn done(self) -> Result<u8, Complaint> {
+impl ToolCommand {
+    fn run(self) -> Result<u8, ToolError> {
         match self {
-            Self::Commands(commands) => Ok(commands.into_iter().map(shimai).max().unwrap_or(0)),
-            Self::Wait { tool, command, typed, common, targets } => wait::wait(tool, command, typed, &common, &targets),
-            Self::OfPeer { peer, resource, common, asked } => {
-                shell::has_peer(&arguments(common)?.common, &resource, peer)?;
-                asked.done()
+            Self::Commands(commands) => Ok(commands.into_iter().map(run_shimai).max().unwrap_or(0)),
+            Self::Wait { tool, command, wait_options, common, targets } => {
+                wait::wait(tool, command, wait_options, &common, &targets)
             }
-            Self::Shell { query, common, targets } => shell::answer(&arguments(common)?.common, query, &targets),
+            Self::OfPeer { peer, resource, common, command_to_run } => {
+                shell::check_peer(&arguments(common)?.common, &resource, peer)?;
+                command_to_run.run()
+            }
+            Self::Shell { query, common, targets } => shell::run_query(&arguments(common)?.common, query, &targets),
             Self::Text(text) => {
                 let _ = std::io::stdout().write_all(text.as_bytes());
                 Ok(0)
@@ -114,9 +124,9 @@ impl Asked {
     }
 }
 
-/// Runs `words` as a `shimai` command line, and returns the exit code.
-fn shimai(words: Vec<String>) -> u8 {
-    understood(full(words)).map_or_else(
+/// Runs `command_line` as a `run_shimai` command line, and returns the exit code.
+fn run_shimai(command_line: Vec<String>) -> u8 {
+    try_parse_arguments(with_program_name(command_line)).map_or_else(
         |exit| exit,
         |mut arguments: Arguments| {
             // Scripts written for DRBD's tools do not expect a prompt.
@@ -127,46 +137,48 @@ fn shimai(words: Vec<String>) -> u8 {
                 Command::Status(options) => options.volumes = true,
                 _ => {}
             }
-            carry_out(&arguments)
+            run_with_exit_code(&arguments)
         },
     )
 }
 
-/// Parses only the common options and environment variables of `shimai`, using a dummy command.
-fn arguments(common: Vec<String>) -> Result<Arguments, Complaint> {
-    let words = full(common.into_iter().chain(["sample-config".to_owned()]).collect());
-    understood(words).map_err(|exit| Complaint { sentence: String::new(), exit })
+/// Parses only the common options and environment variables of `run_shimai`, using a dummy command.
+fn arguments(common: Vec<String>) -> Result<Arguments, ToolError> {
+    let command_line = with_program_name(common.into_iter().chain(["sample-config".to_owned()]).collect());
+    try_parse_arguments(command_line).map_err(|exit| ToolError { message: String::new(), exit })
 }
 
-fn full(words: Vec<String>) -> impl Iterator<Item = OsString> {
-    ["shimai".to_owned()].into_iter().chain(words).map(OsString::from)
+fn with_program_name(command_line: Vec<String>) -> impl Iterator<Item = OsString> {
+    ["shimai".to_owned()].into_iter().chain(command_line).map(OsString::from)
 }
 
 /// An error that ends the command, with its message and exit code.
 #[derive(Debug, PartialEq, Eq)]
-struct Complaint {
+struct ToolError {
     /// The message, or empty if it has already been printed.
-    sentence: String,
+    message: String,
     exit: u8,
 }
 
-/// Splits `--name[=value]` into its name and value. Returns `None` if `word` is not a long option.
-fn option(word: &str) -> Option<(&str, Option<&str>)> {
-    let name = word.strip_prefix("--").filter(|name| !name.is_empty())?;
+/// Splits `--name[=value]` into its name and value. Returns `None` if `argument` is not a long option.
+fn option(argument: &str) -> Option<(&str, Option<&str>)> {
+    let name = argument.strip_prefix("--").filter(|name| !name.is_empty())?;
     Some(name.split_once('=').map_or((name, None), |(name, value)| (name, Some(value))))
 }
 
 /// The unsupported options of DRBD's tools: command, option and reason.
-const UNSERVED: [(&str, &str, &str); 4] = [
+const UNSUPPORTED_OPTIONS: [(&str, &str, &str); 4] = [
     ("secondary", "--force", "it would remove the volume while applications have it open; stop them first"),
     ("connect", "--tentative", "`why` shows what a connection would decide"),
     ("adjust", "--skip-net", "use `attach` for the disks only"),
     ("adjust", "--skip-disk", "use `connect` for the connection only"),
 ];
 
-/// Refuses an option listed in `UNSERVED`, with the alternative.
-fn refuse_unserved(command: &str, options: &[String]) -> Result<(), String> {
-    let found = UNSERVED.iter().find(|(of, option, _)| *of == command && options.iter().any(|typed| typed == option));
+/// Refuses an option listed in `UNSUPPORTED_OPTIONS`, with the alternative.
+fn refuse_unsupported(command: &str, options: &[String]) -> Result<(), String> {
+    let found = UNSUPPORTED_OPTIONS
+        .iter()
+        .find(|(of, option, _)| *of == command && options.iter().any(|wait_options| wait_options == option));
     found.map_or(Ok(()), |(_, option, why)| Err(format!("{command} {option} is not supported: {why}")))
 }
 
@@ -175,26 +187,26 @@ fn take_net_timeout(command: &str, common: &mut Vec<String>, options: &mut Vec<S
     if command != "net-options" {
         return;
     }
-    while let Some(at) = common.iter().position(|word| word == "--timeout") {
+    while let Some(at) = common.iter().position(|argument| argument == "--timeout") {
         let taken: Vec<String> = common.drain(at..(at + 2).min(common.len())).collect();
         options.extend(taken.last().map(|value| format!("--{NET_TIMEOUT}={value}")));
     }
 }
 
-/// Options that take `yes` or `no` in DRBD's tools, but are plain flags in `shimai`.
+/// Options that take `yes` or `no` in DRBD's tools, but are plain flags in `run_shimai`.
 const FLAGS: [&str; 6] =
     ["force", "discard-my-data", "clear-bitmap", "assume-clean", "assume-peer-has-space", "tentative"];
 
-/// Converts an option to `shimai`'s form. Returns `None` for a flag set to `no`.
-fn flag(word: &str) -> Option<String> {
-    match option(word) {
+/// Converts an option to `run_shimai`'s form. Returns `None` for a flag set to `no`.
+fn convert_flag(argument: &str) -> Option<String> {
+    match option(argument) {
         Some((name, Some("yes"))) if FLAGS.contains(&name) => Some(format!("--{name}")),
         Some((name, Some("no"))) if FLAGS.contains(&name) => None,
-        _ => Some(word.to_owned()),
+        _ => Some(argument.to_owned()),
     }
 }
 
-/// The `shimai` options that the emulated tools also accept. Each takes a value.
+/// The `run_shimai` options that the emulated tools also accept. Each takes a value.
 const OWN_OPTIONS: [&str; 3] = ["node", "run-dir", "timeout"];
 
 #[cfg(test)]

@@ -2,8 +2,8 @@
 
 use std::io::{ErrorKind, Write};
 
-use super::Complaint;
-use super::wait::Patience;
+use super::ToolError;
+use super::wait::WaitTimeouts;
 use crate::cli::arguments::{Common, Target};
 use crate::cli::{configuration, named};
 use crate::config::{MetaDisk, ResolveError, Resource, Volume};
@@ -88,19 +88,19 @@ impl Query {
     }
 
     /// Returns the query's output lines for one volume.
-    fn of_volume(self, resource: &Resource, volume: &Volume) -> Result<Vec<String>, Complaint> {
+    fn of_volume(self, resource: &Resource, volume: &Volume) -> Result<Vec<String>, ToolError> {
         let device = volume.device_name.clone().unwrap_or_else(|| format!("drbd{}", volume.minor));
         let name = &resource.name;
         let disk = volume.disk.as_deref();
         let needs_disk = || {
-            let sentence =
+            let message =
                 format!("The {} command requires a local disk, but the configuration gives none.", self.name());
-            Complaint { sentence, exit: EXIT_CONFIGURATION }
+            ToolError { message, exit: EXIT_CONFIGURATION }
         };
         Ok(match self {
             Self::Nothing | Self::Resources | Self::ModuleParameters | Self::Resource => vec![name.clone()],
             Self::LowerResource => {
-                return Err(usage("sh-lr-of is for stacked resources, which are not supported".into()));
+                return Err(usage_error("sh-lr-of is for stacked resources, which are not supported".into()));
             }
             Self::Device => vec![format!("/dev/{device}")],
             Self::Minor => vec![volume.minor.to_string()],
@@ -145,26 +145,26 @@ impl Query {
 }
 
 /// Prints the query's result for each target, and returns the exit code.
-pub(super) fn answer(common: &Common, query: Query, targets: &[String]) -> Result<u8, Complaint> {
+pub(super) fn run_query(common: &Common, query: Query, targets: &[String]) -> Result<u8, ToolError> {
     let everything = Target { resource: None, volume: None };
     if !query.needs_target() {
         if !targets.is_empty() {
             remark!("This command will ignore resource names!");
         }
         // The targets are ignored, but must still exist.
-        for typed in targets {
-            let target = parsed(common, typed)?;
-            each(common, &target, |resource| match (target.volume, &resource.volumes[..]) {
+        for argument in targets {
+            let target = parse_target(common, argument)?;
+            for_each_resource(common, &target, |resource| match (target.volume, &resource.volumes[..]) {
                 (None, _) => Ok(()),
                 (Some(number), [only]) if only.number.0 == number => Ok(()),
-                (Some(_), _) => Err(usage(format!(
+                (Some(_), _) => Err(usage_error(format!(
                     "{} operates on whole resources, but you specified a specific volume!",
                     query.name()
                 ))),
             })?;
         }
         let mut lines = Vec::new();
-        let exit = each(common, &everything, |resource| {
+        let exit = for_each_resource(common, &everything, |resource| {
             lines.push(resource.name.clone());
             Ok(())
         })?;
@@ -176,74 +176,79 @@ pub(super) fn answer(common: &Common, query: Query, targets: &[String]) -> Resul
         return Ok(exit);
     }
     let mut highest = 0;
-    for typed in targets {
-        let target = parsed(common, typed)?;
+    for argument in targets {
+        let target = parse_target(common, argument)?;
         if query == Query::Udev && target.volume.is_none() && target.resource.is_none() {
-            return Err(usage("volume not specified".into()));
+            return Err(usage_error("volume not specified".into()));
         }
-        highest = highest.max(each(common, &target, |resource| tell(query, resource, target.volume))?);
+        highest = highest
+            .max(for_each_resource(common, &target, |resource| print_query_result(query, resource, target.volume))?);
     }
     Ok(highest)
 }
 
-pub(super) fn parsed(common: &Common, typed: &str) -> Result<Target, Complaint> {
-    named::plain(common, typed.parse().map_err(usage)?).map_err(execution)?.map_err(said)
+pub(super) fn parse_target(common: &Common, argument: &str) -> Result<Target, ToolError> {
+    named::resolve_target(common, argument.parse().map_err(usage_error)?)
+        .map_err(execution_error)?
+        .map_err(already_reported)
 }
 
 /// Prints the query's result for a resource, or for its volume `number`.
-fn tell(query: Query, resource: &Resource, number: Option<u16>) -> Result<(), Complaint> {
+fn print_query_result(query: Query, resource: &Resource, number: Option<u16>) -> Result<(), ToolError> {
     let name = &resource.name;
-    let is_meant = |volume: &&Volume| number.is_none_or(|number| number == volume.number.0);
-    let volumes: Vec<&Volume> = resource.volumes.iter().filter(is_meant).collect();
+    let is_selected = |volume: &&Volume| number.is_none_or(|number| number == volume.number.0);
+    let volumes: Vec<&Volume> = resource.volumes.iter().filter(is_selected).collect();
     match (number, query) {
-        (Some(number), _) if volumes.is_empty() => Err(usage(format!("Resource '{name}' has no volume {number}"))),
-        (_, Query::Resource) => print(std::slice::from_ref(name)),
-        (None, Query::Udev) if volumes.len() != 1 => {
-            Err(usage(format!("sh-udev needs one volume: try sh-udev minor-<minor_number> or sh-udev {name}/<vnr>")))
+        (Some(number), _) if volumes.is_empty() => {
+            Err(usage_error(format!("Resource '{name}' has no volume {number}")))
         }
+        (_, Query::Resource) => print(std::slice::from_ref(name)),
+        (None, Query::Udev) if volumes.len() != 1 => Err(usage_error(format!(
+            "sh-udev needs one volume: try sh-udev minor-<minor_number> or sh-udev {name}/<vnr>"
+        ))),
         // Print the results of earlier volumes even if a later one fails.
         _ => volumes.into_iter().try_for_each(|volume| print(&query.of_volume(resource, volume)?)),
     }
 }
 
 /// Runs `act` on each target resource. Returns the exit code caused by resources that could not be resolved.
-fn each(
+fn for_each_resource(
     common: &Common,
     target: &Target,
-    mut act: impl FnMut(&Resource) -> Result<(), Complaint>,
-) -> Result<u8, Complaint> {
-    let node = configuration::node(common).map_err(execution)?;
-    let config = configuration::load(common).map_err(said)?;
+    mut act: impl FnMut(&Resource) -> Result<(), ToolError>,
+) -> Result<u8, ToolError> {
+    let node = configuration::node(common).map_err(execution_error)?;
+    let config = configuration::load(common).map_err(already_reported)?;
     if let Some(name) = &target.resource {
         return match config.resolve(name, &node) {
             Ok(resource) => act(&resource).map(|()| 0),
             Err(ResolveError::UnknownResource { .. } | ResolveError::NotForThisNode { .. }) => {
-                Err(usage(format!("'{name}' not defined in your config (for this host).")))
+                Err(usage_error(format!("'{name}' not defined in your config (for this host).")))
             }
-            Err(error) => Err(Complaint { sentence: error.to_string(), exit: EXIT_CONFIGURATION }),
+            Err(error) => Err(ToolError { message: error.to_string(), exit: EXIT_CONFIGURATION }),
         };
     }
-    let meant = configuration::resources(common, target).map_err(execution)?.map_err(said)?;
-    meant.resources.iter().try_for_each(act)?;
-    Ok(meant.exit)
+    let selected = configuration::resources(common, target).map_err(execution_error)?.map_err(already_reported)?;
+    selected.resources.iter().try_for_each(act)?;
+    Ok(selected.exit)
 }
 
 /// Returns the `minor_count` parameter that the kernel module would get.
-fn minor_count(common: &Common) -> Result<u32, Complaint> {
+fn minor_count(common: &Common) -> Result<u32, ToolError> {
     const DEFAULT: u32 = 32;
-    let config = configuration::load(common).map_err(said)?;
+    let config = configuration::load(common).map_err(already_reported)?;
     let line = config.document().global.as_ref().and_then(|global| global.line("minor-count").cloned());
     Ok(line.and_then(|line| line.value.parse().ok()).unwrap_or(DEFAULT))
 }
 
 /// Expands `targets` to single resources or volumes, each with its configured wait timeouts.
-pub(super) fn waits(common: &Common, targets: &[String]) -> Result<Vec<(Target, Patience)>, Complaint> {
+pub(super) fn wait_timeouts(common: &Common, targets: &[String]) -> Result<Vec<(Target, WaitTimeouts)>, ToolError> {
     let mut found = Vec::new();
-    for typed in targets {
-        let target = parsed(common, typed)?;
-        each(common, &target, |resource| {
-            let meant = Target { resource: Some(resource.name.clone()), volume: target.volume };
-            found.push((meant, Patience::from(&resource.startup)));
+    for argument in targets {
+        let target = parse_target(common, argument)?;
+        for_each_resource(common, &target, |resource| {
+            let selected = Target { resource: Some(resource.name.clone()), volume: target.volume };
+            found.push((selected, WaitTimeouts::from(&resource.startup)));
             Ok(())
         })?;
     }
@@ -251,38 +256,38 @@ pub(super) fn waits(common: &Common, targets: &[String]) -> Result<Vec<(Target, 
 }
 
 /// Checks that the resource has a peer with this node ID.
-pub(super) fn has_peer(common: &Common, name: &str, peer: u8) -> Result<(), Complaint> {
+pub(super) fn check_peer(common: &Common, name: &str, peer: u8) -> Result<(), ToolError> {
     let target = Target { resource: Some(name.into()), volume: None };
-    each(common, &target, |resource| {
+    for_each_resource(common, &target, |resource| {
         let known: Vec<String> = resource.peers.iter().map(|peer| peer.node_id.to_string()).collect();
         if known.contains(&peer.to_string()) {
             return Ok(());
         }
-        let sentence = format!("{name} has no peer with node id {peer}; it has {}", known.join(", "));
-        Err(Complaint { sentence, exit: EXIT_CONFIGURATION })
+        let message = format!("{name} has no peer with node id {peer}; it has {}", known.join(", "));
+        Err(ToolError { message, exit: EXIT_CONFIGURATION })
     })
     .map(|_| ())
 }
 
-fn usage(sentence: String) -> Complaint {
-    Complaint { sentence, exit: EXIT_USAGE }
+fn usage_error(message: String) -> ToolError {
+    ToolError { message, exit: EXIT_USAGE }
 }
 
-fn execution(error: anyhow::Error) -> Complaint {
-    Complaint { sentence: format!("{error:#}"), exit: EXIT_EXECUTION }
+fn execution_error(error: anyhow::Error) -> ToolError {
+    ToolError { message: format!("{error:#}"), exit: EXIT_EXECUTION }
 }
 
 /// Builds the error for a failure whose message has already been printed.
-fn said(exit: u8) -> Complaint {
-    Complaint { sentence: String::new(), exit }
+fn already_reported(exit: u8) -> ToolError {
+    ToolError { message: String::new(), exit }
 }
 
 /// Prints `lines`, ignoring a closed pipe.
-fn print(lines: &[String]) -> Result<(), Complaint> {
+fn print(lines: &[String]) -> Result<(), ToolError> {
     let text: String = lines.iter().map(|line| format!("{line}\n")).collect();
     match std::io::stdout().write_all(crate::cli::administer::escaped_on_terminal(&text).as_bytes()) {
         Err(error) if error.kind() != ErrorKind::BrokenPipe => {
-            Err(Complaint { sentence: format!("cannot write: {error}"), exit: EXIT_EXECUTION })
+            Err(ToolError { message: format!("cannot write: {error}"), exit: EXIT_EXECUTION })
         }
         _ => Ok(()),
     }

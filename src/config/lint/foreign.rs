@@ -45,85 +45,87 @@ impl Text<'_> {
     }
 }
 
-struct Rule {
+struct ScriptRule {
     code: &'static str,
-    is_broken: fn(&Text<'_>, usize) -> bool,
-    sentence: &'static str,
+    is_violated: fn(&Text<'_>, usize) -> bool,
+    message: &'static str,
 }
 
-const RULES: &[Rule] = &[
-    Rule {
+const RULES: &[ScriptRule] = &[
+    ScriptRule {
         code: "UNSAFE-2NODE",
-        is_broken: |text, at| text.lines[at].has(&["no-quorum-policy=ignore"]) && text.has(&["stonith-enabled=false"]),
-        sentence: "with stonith-enabled=false every node starts every service if the link fails; add an arbiter or fencing",
+        is_violated: |text, at| {
+            text.lines[at].has(&["no-quorum-policy=ignore"]) && text.has(&["stonith-enabled=false"])
+        },
+        message: "with stonith-enabled=false every node starts every service if the link fails; add an arbiter or fencing",
     },
-    Rule {
+    ScriptRule {
         code: "BLIND-INVALIDATE",
-        is_broken: |text, at| text.lines[at].has(&["invalidate-remote"]),
-        sentence: BLIND_INVALIDATE,
+        is_violated: |text, at| text.lines[at].has(&["invalidate-remote"]),
+        message: INVALIDATE_WARNING,
     },
-    Rule {
+    ScriptRule {
         code: "VRRP-PASSWORD",
-        is_broken: |text, at| text.lines[at].after("auth_pass").is_some_and(|word| word.len() > VRRP_PASSWORD_MAX),
-        sentence: "keepalived uses only 8 characters of auth_pass and sends them in clear text; a `vip` needs no password",
+        is_violated: |text, at| text.lines[at].after("auth_pass").is_some_and(|word| word.len() > VRRP_PASSWORD_MAX),
+        message: "keepalived uses only 8 characters of auth_pass and sends them in clear text; a `vip` needs no password",
     },
-    Rule {
+    ScriptRule {
         code: "VRRP-ONE-SIDED",
-        is_broken: is_silent_backup,
-        sentence: "this backup node has no notify_master, so it takes the address but starts no service; give both nodes \
+        is_violated: is_silent_backup,
+        message: "this backup node has no notify_master, so it takes the address but starts no service; give both nodes \
              the same scripts",
     },
-    Rule {
+    ScriptRule {
         code: "SECRET",
-        is_broken: |text, at| has_password(&text.lines[at]),
-        sentence: "a password on a command line is visible in the shell history and the process list; read it from a file",
+        is_violated: |text, at| has_password(&text.lines[at]),
+        message: "a password on a command line is visible in the shell history and the process list; read it from a file",
     },
-    Rule {
+    ScriptRule {
         code: "HOST-ADDRESS",
-        is_broken: is_other_address,
-        sentence: "this host name has a different address in the resources; correct the wrong one",
+        is_violated: is_other_address,
+        message: "this host name has a different address in the resources; correct the wrong one",
     },
-    Rule {
+    ScriptRule {
         code: "NO-AUTH",
-        is_broken: |text, at| [["secauth:", "off"], ["crypto_hash:", "none"]].iter().any(|it| text.lines[at].has(it)),
-        sentence: "any host that reaches Corosync's port can join the cluster; set secauth: on",
+        is_violated: |text, at| [["secauth:", "off"], ["crypto_hash:", "none"]].iter().any(|it| text.lines[at].has(it)),
+        message: "any host that reaches Corosync's port can join the cluster; set secauth: on",
     },
-    Rule {
+    ScriptRule {
         code: "NOT-AT-BOOT",
-        is_broken: |text, at| {
+        is_violated: |text, at| {
             text.lines[at].has(&["pcs", "cluster", "start"])
                 && !text.has(&["cluster", "enable"])
                 && !text.has(&["--enable"])
         },
-        sentence: "the cluster is started but not enabled, so it stays down after a reboot; add `pcs cluster enable --all`",
+        message: "the cluster is started but not enabled, so it stays down after a reboot; add `pcs cluster enable --all`",
     },
-    Rule {
+    ScriptRule {
         code: "PROC-DRBD",
-        is_broken: |text, at| text.lines[at].words.iter().any(|word| word.contains("/proc/drbd")),
-        sentence: "DRBD 9 has no states in /proc/drbd, and shimai has no such file; `shimai proc` prints them in the 8.4 \
+        is_violated: |text, at| text.lines[at].words.iter().any(|word| word.contains("/proc/drbd")),
+        message: "DRBD 9 has no states in /proc/drbd, and shimai has no such file; `shimai proc` prints them in the 8.4 \
              format",
     },
-    Rule {
+    ScriptRule {
         code: "VIP-OF-REPLICAS",
-        is_broken: |text, at| text.lines[at].words.iter().any(|word| word.starts_with("master_ip=")),
-        sentence: "the standbys connect to this address, which starts only after a promotion; order it after promote \
+        is_violated: |text, at| text.lines[at].words.iter().any(|word| word.starts_with("master_ip=")),
+        message: "the standbys connect to this address, which starts only after a promotion; order it after promote \
              with symmetrical=false",
     },
-    Rule {
+    ScriptRule {
         code: "WRONG-RULE",
-        is_broken: |text, at| has_wrong_rule(&text.lines[at]),
-        sentence: "a majority is more than half of the votes; disable is always allowed, and is the only operation \
+        is_violated: |text, at| has_wrong_rule(&text.lines[at]),
+        message: "a majority is more than half of the votes; disable is always allowed, and is the only operation \
              allowed on a failed service",
     },
-    Rule {
+    ScriptRule {
         code: "OLD-WORDS",
-        is_broken: |text, at| has_old_words(&text.lines[at]),
-        sentence: "these terms are deprecated; newer versions of pcs use promotable, Promoted and Unpromoted",
+        is_violated: |text, at| has_old_role_names(&text.lines[at]),
+        message: "these terms are deprecated; newer versions of pcs use promotable, Promoted and Unpromoted",
     },
 ];
 
 /// The `invalidate-remote` warning, which is also used for handlers that run it.
-pub(super) const BLIND_INVALIDATE: &str =
+pub(super) const INVALIDATE_WARNING: &str =
     "invalidate-remote discards the peer's data even if it is newer; run `shimai why` for a safe command";
 
 fn is_silent_backup(text: &Text<'_>, at: usize) -> bool {
@@ -158,13 +160,13 @@ fn is_other_address(text: &Text<'_>, at: usize) -> bool {
 
 /// True if the line repeats an incorrect rule from a translated manual, which runbooks have copied.
 fn has_wrong_rule(line: &Line<'_>) -> bool {
-    let says = |part: &str| line.words.iter().any(|word| word.contains(part));
-    says("半数以上") && says("定足数")
-        || says("失敗状態にある場合にのみ許可")
-        || line.has(&["at", "least", "half"]) && says("quorum")
+    let contains = |part: &str| line.words.iter().any(|word| word.contains(part));
+    contains("半数以上") && contains("定足数")
+        || contains("失敗状態にある場合にのみ許可")
+        || line.has(&["at", "least", "half"]) && contains("quorum")
 }
 
-fn has_old_words(line: &Line<'_>) -> bool {
+fn has_old_role_names(line: &Line<'_>) -> bool {
     let is_old_role = |word: &&str| word.ends_with("role=Master") || word.ends_with("role=Slave");
     line.has(&["pcs", "resource", "master"]) || line.words.iter().any(is_old_role)
 }
@@ -173,20 +175,16 @@ fn has_old_words(line: &Line<'_>) -> bool {
 #[must_use]
 pub fn lint_foreign(file: &str, text: &str, hosts: &[(String, IpAddr)]) -> Vec<Lint> {
     let lines = (1..).zip(text.lines()).map(|(number, line)| {
-        let typed = line.trim_start().strip_prefix("# ").filter(|rest| TOOLS.iter().any(|tool| rest.starts_with(tool)));
-        let words = typed.unwrap_or(line).split_whitespace().take_while(|word| !word.starts_with('#'));
+        let command =
+            line.trim_start().strip_prefix("# ").filter(|rest| TOOLS.iter().any(|tool| rest.starts_with(tool)));
+        let words = command.unwrap_or(line).split_whitespace().take_while(|word| !word.starts_with('#'));
         Line { number, words: words.map(|word| word.trim_matches(['"', '\'', '`', ';'])).collect() }
     });
     let text = Text { lines: lines.collect(), hosts };
     let mut found = Vec::new();
     for (at, line) in text.lines.iter().enumerate() {
-        for Rule { code, sentence, .. } in RULES.iter().filter(|rule| (rule.is_broken)(&text, at)) {
-            found.push(Lint {
-                file: file.into(),
-                line: line.number,
-                column: 1,
-                sentence: format!("{code}: {sentence}"),
-            });
+        for ScriptRule { code, message, .. } in RULES.iter().filter(|rule| (rule.is_violated)(&text, at)) {
+            found.push(Lint { file: file.into(), line: line.number, column: 1, message: format!("{code}: {message}") });
         }
     }
     found
@@ -200,7 +198,7 @@ mod tests {
     fn each_hazard_is_reported_and_its_fix_is_not() {
         let hosts = [("ha01".to_owned(), IpAddr::from([10, 10, 10, 1]))];
         let backup = "vrrp_instance A {\nnotify_master /up\n}\nvrrp_instance B {\nstate BACKUP\n";
-        for (code, line, dangerous, cured) in [
+        for (code, line, dangerous, fixed) in [
             (
                 "UNSAFE-2NODE",
                 2,
@@ -223,9 +221,12 @@ mod tests {
         ] {
             let found = lint_foreign("f", dangerous, &hosts);
             let [remark] = &found[..] else { panic!("{dangerous}: {found:?}") };
-            let said = remark.to_string();
-            assert!(said.starts_with(&format!("f:{line}:1: {code}: ")) && !said.contains("mypassword"), "{said}");
-            assert_eq!(lint_foreign("f", cured, &hosts), [], "{cured}");
+            let message = remark.to_string();
+            assert!(
+                message.starts_with(&format!("f:{line}:1: {code}: ")) && !message.contains("mypassword"),
+                "{message}"
+            );
+            assert_eq!(lint_foreign("f", fixed, &hosts), [], "{fixed}");
         }
     }
 }

@@ -8,146 +8,158 @@
 use std::fmt::Write as _;
 
 use super::Lints;
-use crate::config::fill::Settings;
+use crate::config::fill::MergedOptions;
 use crate::config::options::Section;
 use crate::config::syntax::{Document, OptionLine, Options, ResourceConfig, Sections};
 use crate::config::value::{Fencing, Quorum};
 
 /// The effective options of one scope, which the rules inspect.
 struct Scope<'a> {
-    options: Settings<'a>,
-    net: Settings<'a>,
-    disk: Settings<'a>,
-    startup: Settings<'a>,
-    handlers: Settings<'a>,
+    options: MergedOptions<'a>,
+    net: MergedOptions<'a>,
+    disk: MergedOptions<'a>,
+    startup: MergedOptions<'a>,
+    handlers: MergedOptions<'a>,
     /// The number of hosts in the resource, or `None` if the scope has no resource.
     hosts: Option<usize>,
 }
 
 /// A lint rule: the options that it concerns, most relevant first, and a check that returns a message on violation.
-struct Rule {
-    about: &'static [(Section, &'static str)],
-    fault: fn(&Scope) -> Option<String>,
+struct RelationRule {
+    options: &'static [(Section, &'static str)],
+    check: fn(&Scope) -> Option<String>,
 }
 
 use Section::{Disk, Handlers, Net, Options as Resource, Startup};
 
-const RULES: &[Rule] = &[
-    Rule {
-        about: &[(Net, "timeout"), (Net, "connect-int")],
-        fault: |scope| below(&scope.net, "timeout", "connect-int"),
+const RULES: &[RelationRule] = &[
+    RelationRule {
+        options: &[(Net, "timeout"), (Net, "connect-int")],
+        check: |scope| check_shorter(&scope.net, "timeout", "connect-int"),
     },
-    Rule { about: &[(Net, "timeout"), (Net, "ping-int")], fault: |scope| below(&scope.net, "timeout", "ping-int") },
-    Rule {
-        about: &[(Net, "ping-timeout"), (Net, "ping-int")],
-        fault: |scope| below(&scope.net, "ping-timeout", "ping-int"),
+    RelationRule {
+        options: &[(Net, "timeout"), (Net, "ping-int")],
+        check: |scope| check_shorter(&scope.net, "timeout", "ping-int"),
     },
-    Rule {
-        about: &[(Net, "allow-two-primaries"), (Net, "protocol")],
-        fault: |scope| {
+    RelationRule {
+        options: &[(Net, "ping-timeout"), (Net, "ping-int")],
+        check: |scope| check_shorter(&scope.net, "ping-timeout", "ping-int"),
+    },
+    RelationRule {
+        options: &[(Net, "allow-two-primaries"), (Net, "protocol")],
+        check: |scope| {
             let protocol = scope.net.text("protocol")?;
-            let is_wrong = scope.net.yes("allow-two-primaries") && protocol != "C";
+            let is_wrong = scope.net.is_enabled("allow-two-primaries") && protocol != "C";
             is_wrong.then(|| format!("allow-two-primaries needs protocol C, and this is protocol {protocol}"))
         },
     },
-    Rule {
-        about: &[(Net, "on-congestion"), (Net, "protocol")],
-        fault: |scope| {
+    RelationRule {
+        options: &[(Net, "on-congestion"), (Net, "protocol")],
+        check: |scope| {
             let protocol = scope.net.text("protocol")?;
             let policy = scope.net.text("on-congestion").filter(|policy| *policy != "block")?;
             let is_wrong = protocol != "A";
             is_wrong.then(|| format!("on-congestion {policy} needs protocol A, and this is protocol {protocol}"))
         },
     },
-    Rule {
-        about: &[(Net, "fencing"), (Disk, "fencing"), (Net, "protocol")],
-        fault: |scope| {
+    RelationRule {
+        options: &[(Net, "fencing"), (Disk, "fencing"), (Net, "protocol")],
+        check: |scope| {
             let is_wrong = fencing(scope) == Some("resource-and-stonith") && scope.net.text("protocol") == Some("A");
             is_wrong.then(|| "fencing resource-and-stonith needs protocol B or C, and this is protocol A".to_owned())
         },
     },
-    Rule {
-        about: &[(Net, "fencing"), (Disk, "fencing")],
-        fault: |scope| {
+    RelationRule {
+        options: &[(Net, "fencing"), (Disk, "fencing")],
+        check: |scope| {
             let policy = fencing(scope).filter(|policy| *policy != "dont-care")?;
-            let is_wrong = scope.handlers.written("fence-peer").is_none();
+            let is_wrong = scope.handlers.explicit("fence-peer").is_none();
             is_wrong.then(|| format!("fencing {policy} needs a fence-peer handler, and none is configured"))
         },
     },
-    Rule {
-        about: &[(Handlers, "fence-peer")],
-        fault: |scope| {
+    RelationRule {
+        options: &[(Handlers, "fence-peer")],
+        check: |scope| {
             let is_wrong = fencing(scope).is_none_or(|policy| policy == "dont-care");
             is_wrong.then(|| "the fence-peer handler is never called while fencing is dont-care".to_owned())
         },
     },
-    Rule {
-        about: &[(Net, "cram-hmac-alg"), (Net, "shared-secret")],
-        fault: |scope| match (scope.net.written("cram-hmac-alg"), scope.net.written("shared-secret")) {
+    RelationRule {
+        options: &[(Net, "cram-hmac-alg"), (Net, "shared-secret")],
+        check: |scope| match (scope.net.explicit("cram-hmac-alg"), scope.net.explicit("shared-secret")) {
             (Some(_), None) => Some("cram-hmac-alg without shared-secret: the peers need both".to_owned()),
             (None, Some(_)) => Some("shared-secret without cram-hmac-alg: the peer is not authenticated".to_owned()),
             _ => None,
         },
     },
-    Rule {
-        about: &[(Net, "csums-after-crash-only")],
-        fault: |scope| {
-            let is_wrong = scope.net.yes("csums-after-crash-only") && scope.net.written("csums-alg").is_none();
+    RelationRule {
+        options: &[(Net, "csums-after-crash-only")],
+        check: |scope| {
+            let is_wrong = scope.net.is_enabled("csums-after-crash-only") && scope.net.explicit("csums-alg").is_none();
             is_wrong.then(|| "csums-after-crash-only has no effect without csums-alg".to_owned())
         },
     },
-    Rule { about: &[(Disk, "c-min-rate"), (Disk, "c-max-rate")], fault: |scope| rates(scope, "c-min-rate") },
-    Rule { about: &[(Disk, "resync-rate"), (Disk, "c-max-rate")], fault: |scope| rates(scope, "resync-rate") },
-    Rule {
-        about: &[(Disk, "c-fill-target"), (Disk, "c-plan-ahead")],
-        fault: |scope| unplanned(scope, "c-fill-target"),
+    RelationRule {
+        options: &[(Disk, "c-min-rate"), (Disk, "c-max-rate")],
+        check: |scope| check_rate(scope, "c-min-rate"),
     },
-    Rule { about: &[(Disk, "c-max-rate"), (Disk, "c-plan-ahead")], fault: |scope| unplanned(scope, "c-max-rate") },
-    Rule {
-        about: &[(Disk, "c-delay-target")],
-        fault: |scope| {
+    RelationRule {
+        options: &[(Disk, "resync-rate"), (Disk, "c-max-rate")],
+        check: |scope| check_rate(scope, "resync-rate"),
+    },
+    RelationRule {
+        options: &[(Disk, "c-fill-target"), (Disk, "c-plan-ahead")],
+        check: |scope| check_controller_option(scope, "c-fill-target"),
+    },
+    RelationRule {
+        options: &[(Disk, "c-max-rate"), (Disk, "c-plan-ahead")],
+        check: |scope| check_controller_option(scope, "c-max-rate"),
+    },
+    RelationRule {
+        options: &[(Disk, "c-delay-target")],
+        check: |scope| {
             let is_unused = scope.disk.number("c-fill-target") != 0;
-            unplanned(scope, "c-delay-target")
+            check_controller_option(scope, "c-delay-target")
                 .or_else(|| is_unused.then(|| "c-delay-target applies only while c-fill-target is 0".to_owned()))
         },
     },
-    Rule {
-        about: &[(Disk, "discard-granularity"), (Disk, "block-size")],
-        fault: |scope| {
+    RelationRule {
+        options: &[(Disk, "discard-granularity"), (Disk, "block-size")],
+        check: |scope| {
             let (granularity, block) = (scope.disk.number("discard-granularity"), scope.disk.number("block-size"));
             let is_wrong = block > 0 && !granularity.is_multiple_of(block);
             is_wrong.then(|| format!("discard-granularity {granularity} is not a multiple of block-size {block}"))
         },
     },
-    Rule {
-        about: &[(Startup, "degr-wfc-timeout"), (Startup, "wfc-timeout")],
-        fault: |scope| patience(scope, "degr-wfc-timeout", "wfc-timeout"),
+    RelationRule {
+        options: &[(Startup, "degr-wfc-timeout"), (Startup, "wfc-timeout")],
+        check: |scope| check_startup_timeout(scope, "degr-wfc-timeout", "wfc-timeout"),
     },
-    Rule {
-        about: &[(Startup, "outdated-wfc-timeout"), (Startup, "degr-wfc-timeout"), (Startup, "wfc-timeout")],
-        fault: |scope| {
-            patience(scope, "outdated-wfc-timeout", "degr-wfc-timeout")
-                .or_else(|| patience(scope, "outdated-wfc-timeout", "wfc-timeout"))
+    RelationRule {
+        options: &[(Startup, "outdated-wfc-timeout"), (Startup, "degr-wfc-timeout"), (Startup, "wfc-timeout")],
+        check: |scope| {
+            check_startup_timeout(scope, "outdated-wfc-timeout", "degr-wfc-timeout")
+                .or_else(|| check_startup_timeout(scope, "outdated-wfc-timeout", "wfc-timeout"))
         },
     },
-    Rule {
-        about: &[(Startup, "become-primary-on"), (Net, "allow-two-primaries")],
-        fault: |scope| {
-            let is_wrong =
-                scope.startup.written("become-primary-on") == Some("both") && !scope.net.yes("allow-two-primaries");
+    RelationRule {
+        options: &[(Startup, "become-primary-on"), (Net, "allow-two-primaries")],
+        check: |scope| {
+            let is_wrong = scope.startup.explicit("become-primary-on") == Some("both")
+                && !scope.net.is_enabled("allow-two-primaries");
             is_wrong.then(|| "become-primary-on both needs allow-two-primaries".to_owned())
         },
     },
-    Rule { about: &[(Net, "after-sb-0pri")], fault: |scope| discards(scope, "after-sb-0pri") },
-    Rule { about: &[(Net, "after-sb-1pri")], fault: |scope| discards(scope, "after-sb-1pri") },
-    Rule { about: &[(Resource, "quorum")], fault: |scope| countable(scope, "quorum") },
-    Rule {
-        about: &[(Resource, "quorum-minimum-redundancy")],
-        fault: |scope| countable(scope, "quorum-minimum-redundancy").or_else(|| redundancy(scope)),
+    RelationRule { options: &[(Net, "after-sb-0pri")], check: |scope| check_discard_policy(scope, "after-sb-0pri") },
+    RelationRule { options: &[(Net, "after-sb-1pri")], check: |scope| check_discard_policy(scope, "after-sb-1pri") },
+    RelationRule { options: &[(Resource, "quorum")], check: |scope| check_quorum_count(scope, "quorum") },
+    RelationRule {
+        options: &[(Resource, "quorum-minimum-redundancy")],
+        check: |scope| check_quorum_count(scope, "quorum-minimum-redundancy").or_else(|| check_redundancy(scope)),
     },
-    Rule {
-        about: &[(Resource, "on-suspended-primary-outdated"), (Resource, "on-no-quorum")],
-        fault: |scope| {
+    RelationRule {
+        options: &[(Resource, "on-suspended-primary-outdated"), (Resource, "on-no-quorum")],
+        check: |scope| {
             let is_wrong = scope.options.text("on-suspended-primary-outdated") == Some("force-secondary")
                 && scope.options.text("on-no-quorum") == Some("io-error");
             is_wrong.then(|| {
@@ -160,39 +172,39 @@ const RULES: &[Rule] = &[
 
 /// Reports a split-brain policy that discards acknowledged writes automatically while no fencing prevents split brains.
 /// Policies that defer to `after-sb-0pri` are covered by the check of that option.
-fn discards(scope: &Scope, name: &str) -> Option<String> {
+fn check_discard_policy(scope: &Scope, name: &str) -> Option<String> {
     let loses = |policy: &&str| policy.starts_with("discard-") && *policy != "discard-zero-changes";
     let policy = scope.net.text(name).filter(loses)?;
-    let cure = "configure fencing, use the cluster manager, or set it to disconnect";
+    let fix = "configure fencing, use the cluster manager, or set it to disconnect";
     fencing(scope).is_none_or(|fencing| fencing == "dont-care").then(|| {
-        format!("SB-DISCARD: {name} {policy} without fencing discards one node's writes without confirmation; {cure}")
+        format!("SB-DISCARD: {name} {policy} without fencing discards one node's writes without confirmation; {fix}")
     })
 }
 
 /// Reports a time option `name` that is not shorter than `other`.
-fn below(net: &Settings, name: &str, other: &str) -> Option<String> {
+fn check_shorter(net: &MergedOptions, name: &str, other: &str) -> Option<String> {
     let (own, limit) = (net.duration(name), net.duration(other));
     (own >= limit)
         .then(|| format!("{name} ({} s) must be lower than {other} ({} s)", own.as_secs_f64(), limit.as_secs_f64()))
 }
 
 /// Reports a resync rate above `c-max-rate`. A fixed rate has no such limit.
-fn rates(scope: &Scope, name: &str) -> Option<String> {
+fn check_rate(scope: &Scope, name: &str) -> Option<String> {
     let (own, ceiling) = (scope.disk.number(name), scope.disk.number("c-max-rate"));
     let is_wrong = scope.disk.number("c-plan-ahead") != 0 && ceiling != 0 && own > ceiling;
     is_wrong.then(|| format!("{name} ({own} KiB/s) is above c-max-rate ({ceiling} KiB/s)"))
 }
 
 /// Reports a resync controller option that is set while the controller is off.
-fn unplanned(scope: &Scope, name: &str) -> Option<String> {
-    let is_fixed = scope.disk.written(name).is_some() && scope.disk.number("c-plan-ahead") == 0;
+fn check_controller_option(scope: &Scope, name: &str) -> Option<String> {
+    let is_fixed = scope.disk.explicit(name).is_some() && scope.disk.number("c-plan-ahead") == 0;
     is_fixed.then(|| format!("{name} applies only with c-plan-ahead; while that is 0, resync-rate sets the rate"))
 }
 
 /// Reports a startup timeout that is longer than `limit`, which DRBD's tools would shorten. 0 means no limit.
-fn patience(scope: &Scope, name: &str, limit: &str) -> Option<String> {
+fn check_startup_timeout(scope: &Scope, name: &str, limit: &str) -> Option<String> {
     let of = |name| Some(scope.startup.duration(name).as_secs()).filter(|seconds| *seconds > 0);
-    let written = scope.startup.written(name)?;
+    let written = scope.startup.explicit(name)?;
     let limit_seconds = of(limit)?;
     let is_wrong = of(name).is_none_or(|own| own > limit_seconds);
     is_wrong.then(|| {
@@ -202,7 +214,7 @@ fn patience(scope: &Scope, name: &str, limit: &str) -> Option<String> {
 }
 
 /// Reports a quorum count that exceeds the number of hosts.
-fn countable(scope: &Scope, name: &str) -> Option<String> {
+fn check_quorum_count(scope: &Scope, name: &str) -> Option<String> {
     let hosts = scope.hosts?;
     match scope.options.quorum(name) {
         Quorum::Count(count) if usize::from(count) > hosts => {
@@ -212,7 +224,7 @@ fn countable(scope: &Scope, name: &str) -> Option<String> {
     }
 }
 
-fn redundancy(scope: &Scope) -> Option<String> {
+fn check_redundancy(scope: &Scope) -> Option<String> {
     let name = "quorum-minimum-redundancy";
     if scope.options.quorum("quorum") == Quorum::Off && scope.options.quorum(name) != Quorum::Off {
         return Some(format!("{name} has no effect without quorum"));
@@ -223,15 +235,15 @@ fn redundancy(scope: &Scope) -> Option<String> {
 
 /// Returns the strictest `fencing` policy from `net` (DRBD 9) and `disk` (DRBD 8.4).
 fn fencing<'a>(scope: &Scope<'a>) -> Option<&'a str> {
-    let written = [scope.net.written("fencing"), scope.disk.written("fencing")];
+    let written = [scope.net.explicit("fencing"), scope.disk.explicit("fencing")];
     written.into_iter().flatten().max_by_key(|word| Fencing::from_word(word))
 }
 
 impl<'a> Scope<'a> {
-    fn new(places: &[&'a Sections], net: &[&'a Options], disk: &[&'a Options], hosts: Option<usize>) -> Self {
+    fn new(layers: &[&'a Sections], net: &[&'a Options], disk: &[&'a Options], hosts: Option<usize>) -> Self {
         let settings = |section, of: fn(&Sections) -> &Options, more: &[&'a Options]| {
-            let all: Vec<&Options> = places.iter().map(|place| of(place)).chain(more.iter().copied()).collect();
-            Settings::new(section, &all)
+            let all: Vec<&Options> = layers.iter().map(|place| of(place)).chain(more.iter().copied()).collect();
+            MergedOptions::new(section, &all)
         };
         Self {
             options: settings(Resource, |place| &place.options, &[]),
@@ -255,16 +267,15 @@ impl<'a> Scope<'a> {
         settings.line(name)
     }
 
-    fn judge(&self, lints: &mut Lints) {
+    fn apply_rules(&self, lints: &mut Lints) {
         for rule in RULES {
-            let mut written = rule.about.iter().filter_map(|(section, name)| self.line(*section, name));
+            let mut written = rule.options.iter().filter_map(|(section, name)| self.line(*section, name));
             let Some(first) = written.next() else { continue };
-            if let Some(mut sentence) = (rule.fault)(self) {
+            if let Some(mut message) = (rule.check)(self) {
                 for other in written.filter(|other| other.place != first.place) {
-                    write!(sentence, "; {} is written at {}", other.spec.name, other.place)
-                        .expect("a String takes all");
+                    write!(message, "; {} is written at {}", other.spec.name, other.place).expect("a String takes all");
                 }
-                lints.say_once(&first.place, sentence);
+                lints.report_once(&first.place, message);
             }
         }
     }
@@ -275,7 +286,7 @@ pub(super) fn document(document: &Document, only: Option<&str>, lints: &mut Lint
     if document.resources.is_empty()
         && let Some(common) = &document.common
     {
-        Scope::new(&[common], &[], &[], None).judge(lints);
+        Scope::new(&[common], &[], &[], None).apply_rules(lints);
     }
     for resource in document.resources.iter().filter(|resource| only.is_none_or(|name| resource.name == name)) {
         scopes(document, resource, lints);
@@ -292,13 +303,13 @@ fn names(document: &Document, resource: &ResourceConfig, lints: &mut Lints) {
         let name = line.value.split('/').next().unwrap_or_default();
         let is_minor = name == "-1" || name.bytes().all(|byte| byte.is_ascii_digit());
         if !is_minor && !is_resource(name) {
-            lints.say(&line.place, format!("resync-after names {name:?}, which is not a resource"));
+            lints.report(&line.place, format!("resync-after names {name:?}, which is not a resource"));
         }
     }
     if let Some(line) = resource.sections.startup.line("become-primary-on").filter(|line| line.value != "both") {
         let is_host = |name: &str| resource.hosts.iter().any(|host| host.is_named(name));
         for name in line.value.split(' ').filter(|name| !is_host(name)) {
-            lints.say(&line.place, format!("become-primary-on names {name:?}, which is not a host of the resource"));
+            lints.report(&line.place, format!("become-primary-on names {name:?}, which is not a host of the resource"));
         }
     }
 }
@@ -308,9 +319,10 @@ fn scopes(document: &Document, resource: &ResourceConfig, lints: &mut Lints) {
         Some((_, template)) => Some(&**template),
         None => document.common.as_ref(),
     };
-    let places: Vec<&Sections> = inherited.into_iter().chain([&resource.sections]).collect();
+    let layers: Vec<&Sections> = inherited.into_iter().chain([&resource.sections]).collect();
     let hosts = Some(resource.hosts.len());
-    let mut judge = |net: &[&Options], disk: &[&Options]| Scope::new(&places, net, disk, hosts).judge(lints);
+    let mut check_scope =
+        |net: &[&Options], disk: &[&Options]| Scope::new(&layers, net, disk, hosts).apply_rules(lints);
     let links: Vec<(&Options, &Options)> = resource
         .connections
         .iter()
@@ -318,14 +330,14 @@ fn scopes(document: &Document, resource: &ResourceConfig, lints: &mut Lints) {
         .chain(resource.meshes.iter().map(|mesh| (&mesh.net, &mesh.disk)))
         .collect();
     for (net, disk) in &links {
-        judge(&[net], &[disk]);
+        check_scope(&[net], &[disk]);
     }
     let volumes = resource.volumes.iter().chain(resource.hosts.iter().flat_map(|host| &host.volumes));
     for volume in volumes.filter(|volume| !volume.disk_options.0.is_empty()) {
-        judge(&[], &[&volume.disk_options]);
+        check_scope(&[], &[&volume.disk_options]);
     }
     // Without explicit connections, check the resource's own options.
     if links.is_empty() {
-        judge(&[], &[]);
+        check_scope(&[], &[]);
     }
 }

@@ -33,7 +33,7 @@ pub struct EventOptions {
 #[must_use]
 pub fn initial(resources: &[ResourceStatus], options: EventOptions) -> Vec<String> {
     let objects = objects(resources);
-    let lines = objects.iter().map(|object| object.whole("exists", None, options));
+    let lines = objects.iter().map(|object| object.full_line("exists", None, options));
     lines.chain(["exists -".to_owned()]).collect()
 }
 
@@ -46,7 +46,7 @@ pub fn changes(before: &[ResourceStatus], after: &[ResourceStatus], options: Eve
     let gone = before.iter().rev().filter(|old| !new.contains_key(&*old.identity));
     let mut lines: Vec<String> = gone.map(|old| format!("destroy {}", old.identity)).collect();
     lines.extend(after.iter().filter_map(|new| match old.get(&*new.identity) {
-        None => Some(new.whole("create", None, options)),
+        None => Some(new.full_line("create", None, options)),
         Some(old) => new.change(old, options),
     }));
     lines
@@ -115,7 +115,7 @@ struct Field {
 
 impl Object {
     /// Formats a line with all state fields, and with the counters if the options ask for them.
-    fn whole(&self, action: &str, old: Option<&Self>, options: EventOptions) -> String {
+    fn full_line(&self, action: &str, old: Option<&Self>, options: EventOptions) -> String {
         let with_counters = options.statistics || options.full;
         self.line(action, old, options, |at| with_counters || !self.fields[at].is_counter)
     }
@@ -131,16 +131,22 @@ impl Object {
             return None;
         }
         if options.full {
-            return Some(self.whole("change", Some(old), options));
+            return Some(self.full_line("change", Some(old), options));
         }
-        let is_told = |at: usize| changed(at) || options.statistics && self.fields[at].is_counter;
-        Some(self.line("change", Some(old), options, is_told))
+        let is_included = |at: usize| changed(at) || options.statistics && self.fields[at].is_counter;
+        Some(self.line("change", Some(old), options, is_included))
     }
 
-    fn line(&self, action: &str, old: Option<&Self>, options: EventOptions, is_told: impl Fn(usize) -> bool) -> String {
+    fn line(
+        &self,
+        action: &str,
+        old: Option<&Self>,
+        options: EventOptions,
+        is_included: impl Fn(usize) -> bool,
+    ) -> String {
         let mut line = format!("{action} {}", self.identity);
-        let told = self.fields.iter().enumerate().filter(|(at, field)| is_told(*at) && !field.text.is_empty());
-        for (at, field) in told {
+        let included = self.fields.iter().enumerate().filter(|(at, field)| is_included(*at) && !field.text.is_empty());
+        for (at, field) in included {
             line.push(' ');
             match options.diff && !field.is_counter {
                 true => line.push_str(&field.since(old.and_then(|old| old.fields.get(at)))),

@@ -154,13 +154,13 @@ impl<'a> Connection<'a> {
 /// A connection's network path. DRBD writes these keys with underscores.
 #[derive(Serialize)]
 struct Path {
-    this_host: End,
-    remote_host: End,
+    this_host: Endpoint,
+    remote_host: Endpoint,
     established: bool,
 }
 
 #[derive(Serialize)]
-struct End {
+struct Endpoint {
     address: String,
     port: u16,
     family: &'static str,
@@ -168,11 +168,11 @@ struct End {
 
 impl Path {
     fn of(status: &PathStatus, established: bool) -> Self {
-        Self { this_host: End::of(status.this_host), remote_host: End::of(status.remote_host), established }
+        Self { this_host: Endpoint::of(status.this_host), remote_host: Endpoint::of(status.remote_host), established }
     }
 }
 
-impl End {
+impl Endpoint {
     fn of(address: SocketAddr) -> Self {
         let family = if address.is_ipv4() { "ipv4" } else { "ipv6" };
         Self { address: address.ip().to_string(), port: address.port(), family }

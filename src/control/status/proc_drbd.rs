@@ -36,16 +36,16 @@ pub fn proc_drbd(resources: &[ResourceStatus]) -> String {
 
 fn entry(page: &mut String, resource: &ResourceStatus, volume: &VolumeStatus) {
     let peer = resource.peers.first();
-    let there = peer.and_then(|peer| peer.volume(volume.number));
-    let connection = there.map_or(ConnectionState::StandAlone, |there| there.replication);
+    let peer_volume = peer.and_then(|peer| peer.volume(volume.number));
+    let connection = peer_volume.map_or(ConnectionState::StandAlone, |peer_volume| peer_volume.replication);
     let is_unconfigured = connection == ConnectionState::StandAlone
         && volume.disk == DiskState::Diskless
         && resource.role == Role::Secondary;
     if is_unconfigured {
-        put(page, format_args!("{:2}: cs:Unconfigured\n", volume.minor));
+        put_line(page, format_args!("{:2}: cs:Unconfigured\n", volume.minor));
         return;
     }
-    put(
+    put_line(
         page,
         format_args!(
             "{:2}: cs:{connection} ro:{}/{} ds:{}/{} {} {}\n",
@@ -53,13 +53,13 @@ fn entry(page: &mut String, resource: &ResourceStatus, volume: &VolumeStatus) {
             resource.role,
             peer.map_or(Role::Unknown, |peer| peer.role),
             volume.disk,
-            there.map_or(DiskState::Unknown, |there| there.peer_disk),
+            peer_volume.map_or(DiskState::Unknown, |peer_volume| peer_volume.peer_disk),
             peer.and_then(|peer| peer.protocol).unwrap_or(' '),
-            flags(resource, peer, there),
+            flags(resource, peer, peer_volume),
         ),
     );
-    counters(page, resource, volume, peer, there);
-    if let Some(sync) = there.and_then(|there| there.sync)
+    counters(page, resource, volume, peer, peer_volume);
+    if let Some(sync) = peer_volume.and_then(|peer_volume| peer_volume.sync)
         && (ConnectionState::SyncSource..=ConnectionState::VerifyT).contains(&connection)
     {
         progress(page, connection, sync);
@@ -68,8 +68,8 @@ fn entry(page: &mut String, resource: &ResourceStatus, volume: &VolumeStatus) {
 
 /// Returns the six I/O flags: running or suspended, resync paused by a dependency, by the peer and by the operator,
 /// congestion, and activity log suspended.
-fn flags(resource: &ResourceStatus, peer: Option<&PeerStatus>, there: Option<&PeerVolumeStatus>) -> String {
-    let held = there.map(|there| there.resync_suspended).unwrap_or_default();
+fn flags(resource: &ResourceStatus, peer: Option<&PeerStatus>, peer_volume: Option<&PeerVolumeStatus>) -> String {
+    let held = peer_volume.map(|peer_volume| peer_volume.resync_suspended).unwrap_or_default();
     let mark = |is_set: bool, mark: char| if is_set { mark } else { '-' };
     [
         if resource.suspended.any() { 's' } else { 'r' },
@@ -89,26 +89,26 @@ fn counters(
     resource: &ResourceStatus,
     volume: &VolumeStatus,
     peer: Option<&PeerStatus>,
-    there: Option<&PeerVolumeStatus>,
+    peer_volume: Option<&PeerVolumeStatus>,
 ) {
-    let count = |counter: fn(&PeerVolumeStatus) -> u64| there.map_or(0, counter);
-    put(
+    let count = |counter: fn(&PeerVolumeStatus) -> u64| peer_volume.map_or(0, counter);
+    put_line(
         page,
         format_args!(
             "    ns:{} nr:{} dw:{} dr:{} al:{} bm:{} lo:{} pe:{} ua:{} ap:{} ep:{} wo:{} oos:{}\n",
-            count(|there| there.sent_kib),
-            count(|there| there.received_kib),
+            count(|peer_volume| peer_volume.sent_kib),
+            count(|peer_volume| peer_volume.received_kib),
             volume.written_kib,
             volume.read_kib,
             volume.al_writes,
             volume.bm_writes,
             volume.lower_pending,
-            count(|there| there.pending),
-            count(|there| there.unacked),
+            count(|peer_volume| peer_volume.pending),
+            count(|peer_volume| peer_volume.unacked),
             volume.upper_pending,
             peer.map_or(0, |peer| peer.epochs),
             resource.write_ordering.chars().next().unwrap_or('n'),
-            count(|there| there.out_of_sync_kib),
+            count(|peer_volume| peer_volume.out_of_sync_kib),
         ),
     );
 }
@@ -118,7 +118,7 @@ fn progress(page: &mut String, connection: ConnectionState, sync: SyncStatus) {
     let thousandths = (sync.done_percent * 10.0).clamp(0.0, 1000.0) as usize;
     let twentieths = thousandths / 50;
     let (shift, unit) = if sync.total_kib > MEGABYTES_FROM_KIB { (10, 'M') } else { (0, 'K') };
-    put(
+    put_line(
         page,
         format_args!(
             "\t[{}>{}] {}{:3}.{}% ({}/{}){unit}\n",
@@ -132,23 +132,23 @@ fn progress(page: &mut String, connection: ConnectionState, sync: SyncStatus) {
         ),
     );
     let left = sync.seconds_left.unwrap_or(0);
-    put(
+    put_line(
         page,
         format_args!(
             "\tfinish: {}:{:02}:{:02} speed: {} ({}) K/sec{}{}\n",
             left / 3600,
             left / 60 % 60,
             left % 60,
-            thousands(sync.rate_kib_per_s),
-            thousands(sync.average_kib_per_s),
-            sync.want_kib_per_s.map_or(String::new(), |want| format!(" want: {}", thousands(want))),
+            format_thousands(sync.rate_kib_per_s),
+            format_thousands(sync.average_kib_per_s),
+            sync.want_kib_per_s.map_or(String::new(), |want| format!(" want: {}", format_thousands(want))),
             if sync.stalled { " (stalled)" } else { "" },
         ),
     );
 }
 
 /// Formats a number with commas as thousands separators.
-fn thousands(value: u64) -> String {
+fn format_thousands(value: u64) -> String {
     let digits = value.to_string();
     let mut text = String::new();
     for (index, digit) in digits.chars().enumerate() {
@@ -160,7 +160,7 @@ fn thousands(value: u64) -> String {
     text
 }
 
-fn put(page: &mut String, line: std::fmt::Arguments<'_>) {
+fn put_line(page: &mut String, line: std::fmt::Arguments<'_>) {
     page.write_fmt(line).expect("writing to a string cannot fail");
 }
 
@@ -230,6 +230,6 @@ mod tests {
 
     #[test]
     fn numbers_get_a_comma_after_three_digits() {
-        assert_eq!([0, 999, 1000, 1_234_567].map(thousands), ["0", "999", "1,000", "1,234,567"]);
+        assert_eq!([0, 999, 1000, 1_234_567].map(format_thousands), ["0", "999", "1,000", "1,234,567"]);
     }
 }

@@ -16,12 +16,14 @@ pub fn shell(resources: &[ResourceStatus]) -> String {
 
 fn block(resource: &ResourceStatus, volume: &VolumeStatus) -> String {
     let peer = resource.peers.first();
-    let there = peer.and_then(|peer| peer.volume(volume.number));
-    let connection = there.map(|there| there.replication).filter(|state| *state >= ConnectionState::Connected);
+    let peer_volume = peer.and_then(|peer| peer.volume(volume.number));
+    let connection =
+        peer_volume.map(|peer_volume| peer_volume.replication).filter(|state| *state >= ConnectionState::Connected);
     let connection = connection.or(peer.map(|peer| peer.connection)).unwrap_or(ConnectionState::StandAlone);
     let suspended = &resource.suspended;
-    let is_held = |of: fn(&PeerVolumeStatus) -> bool| there.is_some_and(of);
-    let percent = there.and_then(|there| there.sync.as_ref()).map(|sync| format!("{:.1}", sync.done_percent));
+    let is_held = |of: fn(&PeerVolumeStatus) -> bool| peer_volume.is_some_and(of);
+    let percent =
+        peer_volume.and_then(|peer_volume| peer_volume.sync.as_ref()).map(|sync| format!("{:.1}", sync.done_percent));
     let rows = [
         ("minor", volume.minor.to_string()),
         ("res_name", quoted(&resource.name)),
@@ -31,11 +33,11 @@ fn block(resource: &ResourceStatus, volume: &VolumeStatus) -> String {
         ("role", resource.role.to_string()),
         ("peer", peer.map_or(Role::Unknown, |peer| peer.role).to_string()),
         ("disk", volume.disk.to_string()),
-        ("pdsk", there.map_or(DiskState::Unknown, |there| there.peer_disk).to_string()),
+        ("pdsk", peer_volume.map_or(DiskState::Unknown, |peer_volume| peer_volume.peer_disk).to_string()),
         ("flags_susp", flag(suspended.user || suspended.no_data || suspended.fencing)),
-        ("flags_aftr_isp", flag(is_held(|there| there.resync_suspended.dependency))),
-        ("flags_peer_isp", flag(is_held(|there| there.resync_suspended.peer))),
-        ("flags_user_isp", flag(is_held(|there| there.resync_suspended.user))),
+        ("flags_aftr_isp", flag(is_held(|peer_volume| peer_volume.resync_suspended.dependency))),
+        ("flags_peer_isp", flag(is_held(|peer_volume| peer_volume.resync_suspended.peer))),
+        ("flags_user_isp", flag(is_held(|peer_volume| peer_volume.resync_suspended.user))),
         ("resynced_percent", percent.unwrap_or_default()),
     ];
     let lines: String = rows.iter().map(|(name, value)| format!("_{name}={value}\n")).collect();

@@ -52,7 +52,7 @@ pub fn text(resources: &[ResourceStatus], options: RenderOptions) -> String {
     }
     let mut sorted: Vec<&ResourceStatus> = resources.iter().collect();
     sorted.sort_by(|a, b| a.name.cmp(&b.name));
-    let mut page = Page { text: String::new(), indent: 0, column: 0, options };
+    let mut page = StatusWriter { text: String::new(), indent: 0, column: 0, options };
     for resource in sorted {
         page.resource(resource);
         page.text.push('\n');
@@ -62,7 +62,7 @@ pub fn text(resources: &[ResourceStatus], options: RenderOptions) -> String {
 
 /// The severity of a value, which selects its colour.
 #[derive(Clone, Copy)]
-enum Tone {
+enum Severity {
     Plain,
     Good,
     Warning,
@@ -70,24 +70,28 @@ enum Tone {
 }
 
 /// The status text under construction. It tracks the column in order to wrap lines.
-struct Page {
+struct StatusWriter {
     text: String,
     indent: usize,
     column: usize,
     options: RenderOptions,
 }
 
-impl Page {
+impl StatusWriter {
     fn resource(&mut self, resource: &ResourceStatus) {
         self.begin(0);
-        self.word(&resource.name, Tone::Plain);
+        self.word(&resource.name, Severity::Plain);
         if self.options.verbose {
             self.item("node-id", resource.node_id);
         }
-        self.toned("role", resource.role, if resource.role == Role::Primary { Tone::Good } else { Tone::Plain });
+        self.colored_item(
+            "role",
+            resource.role,
+            if resource.role == Role::Primary { Severity::Good } else { Severity::Plain },
+        );
         if self.options.verbose || resource.suspended.any() {
-            let tone = if resource.suspended.any() { Tone::Bad } else { Tone::Plain };
-            self.toned("suspended", resource.suspended.list(), tone);
+            let severity = if resource.suspended.any() { Severity::Bad } else { Severity::Plain };
+            self.colored_item("suspended", resource.suspended.list(), severity);
         }
         self.end();
         if self.options.verbose && self.options.statistics {
@@ -112,7 +116,7 @@ impl Page {
         if self.options.verbose {
             self.item("minor", volume.minor);
         }
-        self.toned("disk", volume.disk, disk_tone(volume.disk));
+        self.colored_item("disk", volume.disk, disk_severity(volume.disk));
         if volume.client || self.options.verbose && volume.disk == DiskState::Diskless {
             self.item("client", yes_no(volume.client));
         }
@@ -147,15 +151,19 @@ impl Page {
 
     fn peer(&mut self, peer: &PeerStatus, is_trivial: bool) {
         self.begin(2);
-        self.word(if self.options.verbose { &peer.name } else { "peer" }, Tone::Plain);
+        self.word(if self.options.verbose { &peer.name } else { "peer" }, Severity::Plain);
         if self.options.verbose {
             self.item("node-id", peer.node_id);
         }
         if self.options.verbose || !peer.is_connected() {
-            self.toned("connection", peer.connection_name(), connection_tone(peer));
+            self.colored_item("connection", peer.connection_name(), connection_severity(peer));
         }
         if self.options.verbose || peer.is_connected() {
-            self.toned("role", peer.role, if peer.role == Role::Primary { Tone::Good } else { Tone::Plain });
+            self.colored_item(
+                "role",
+                peer.role,
+                if peer.role == Role::Primary { Severity::Good } else { Severity::Plain },
+            );
         }
         if self.options.verbose || peer.congested {
             self.item("congested", yes_no(peer.congested));
@@ -181,10 +189,10 @@ impl Page {
             self.item("volume", volume.number);
         }
         if self.options.verbose || !is_off || is_bare {
-            self.toned("replication", volume.replication_name(), replication_tone(volume.replication));
+            self.colored_item("replication", volume.replication_name(), replication_severity(volume.replication));
         }
         if self.options.verbose || !is_off || volume.peer_disk != DiskState::Unknown || is_bare {
-            self.toned("peer-disk", volume.peer_disk, disk_tone(volume.peer_disk));
+            self.colored_item("peer-disk", volume.peer_disk, disk_severity(volume.peer_disk));
         }
         if let Some(sync) = volume.sync {
             self.item("done", format_args!("{:.2}", sync.done_percent));
@@ -225,23 +233,23 @@ impl Page {
     }
 
     fn item(&mut self, key: &str, value: impl Display) {
-        self.toned(key, value, Tone::Plain);
+        self.colored_item(key, value, Severity::Plain);
     }
 
-    fn toned(&mut self, key: &str, value: impl Display, tone: Tone) {
-        self.place(key.len() + 1 + value.to_string().chars().count());
+    fn colored_item(&mut self, key: &str, value: impl Display, severity: Severity) {
+        self.separate(key.len() + 1 + value.to_string().chars().count());
         self.text.push_str(key);
         self.text.push(':');
-        self.paint(&value.to_string(), tone);
+        self.write_colored(&value.to_string(), severity);
     }
 
-    fn word(&mut self, word: &str, tone: Tone) {
-        self.place(word.chars().count());
-        self.paint(word, tone);
+    fn word(&mut self, word: &str, severity: Severity) {
+        self.separate(word.chars().count());
+        self.write_colored(word, severity);
     }
 
     /// Writes the indentation, space or line break that must precede an item of width `columns`.
-    fn place(&mut self, columns: usize) {
+    fn separate(&mut self, columns: usize) {
         if self.column == 0 {
             self.text.push_str(&" ".repeat(self.indent));
             self.column = self.indent + columns;
@@ -256,13 +264,13 @@ impl Page {
         }
     }
 
-    fn paint(&mut self, value: &str, tone: Tone) {
-        let code = match tone {
+    fn write_colored(&mut self, value: &str, severity: Severity) {
+        let code = match severity {
             _ if !self.options.color => None,
-            Tone::Plain => None,
-            Tone::Good => Some(32),
-            Tone::Warning => Some(33),
-            Tone::Bad => Some(31),
+            Severity::Plain => None,
+            Severity::Good => Some(32),
+            Severity::Warning => Some(33),
+            Severity::Bad => Some(31),
         };
         match code {
             Some(code) => self.text.push_str(&format!("\x1b[{code}m{value}\x1b[0m")),
@@ -271,24 +279,24 @@ impl Page {
     }
 }
 
-fn disk_tone(disk: DiskState) -> Tone {
+fn disk_severity(disk: DiskState) -> Severity {
     match disk {
-        DiskState::UpToDate => Tone::Good,
-        DiskState::Diskless | DiskState::Failed | DiskState::Inconsistent | DiskState::Outdated => Tone::Bad,
-        _ => Tone::Warning,
+        DiskState::UpToDate => Severity::Good,
+        DiskState::Diskless | DiskState::Failed | DiskState::Inconsistent | DiskState::Outdated => Severity::Bad,
+        _ => Severity::Warning,
     }
 }
 
-fn connection_tone(peer: &PeerStatus) -> Tone {
+fn connection_severity(peer: &PeerStatus) -> Severity {
     match peer.connection {
-        ConnectionState::StandAlone => Tone::Bad,
-        _ if peer.is_connected() => Tone::Good,
-        _ => Tone::Warning,
+        ConnectionState::StandAlone => Severity::Bad,
+        _ if peer.is_connected() => Severity::Good,
+        _ => Severity::Warning,
     }
 }
 
-fn replication_tone(replication: ConnectionState) -> Tone {
-    if replication == ConnectionState::Connected { Tone::Good } else { Tone::Warning }
+fn replication_severity(replication: ConnectionState) -> Severity {
+    if replication == ConnectionState::Connected { Severity::Good } else { Severity::Warning }
 }
 
 #[cfg(test)]

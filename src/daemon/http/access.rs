@@ -26,13 +26,13 @@ pub(super) enum UsersError {
 }
 
 #[derive(Clone, Debug)]
-pub(super) struct User {
+pub(super) struct HttpUser {
     pub(super) name: String,
     pub(super) is_operator: bool,
 }
 
 /// The HTTP users, each stored with the SHA-256 digest of `NAME:PASSWORD` so that comparisons take constant time.
-pub(super) struct Users(Vec<([u8; 32], User)>);
+pub(super) struct Users(Vec<([u8; 32], HttpUser)>);
 
 impl Users {
     pub(super) fn read(path: &Path) -> Result<Self, UsersError> {
@@ -53,16 +53,16 @@ impl Users {
             if password.chars().count() < PASSWORD_CHARACTERS_MIN {
                 return Err(UsersError::Short(number));
             }
-            Ok((Sha256::digest(rest.trim()).into(), User { name: name.into(), is_operator: role == "operator" }))
+            Ok((Sha256::digest(rest.trim()).into(), HttpUser { name: name.into(), is_operator: role == "operator" }))
         });
         users.collect::<Result<_, _>>().map(Self)
     }
 
     /// Returns the user whose credentials match this `Authorization` header.
-    pub(super) fn find(&self, header: &str) -> Option<User> {
+    pub(super) fn find(&self, header: &str) -> Option<HttpUser> {
         let (_, encoded) = header.split_once(' ').filter(|(scheme, _)| scheme.eq_ignore_ascii_case("basic"))?;
-        let shown = Sha256::digest(BASE64_STANDARD.decode(encoded.trim()).ok()?);
-        self.0.iter().find(|(known, _)| known[..].ct_eq(&shown).into()).map(|(_, user)| user.clone())
+        let presented = Sha256::digest(BASE64_STANDARD.decode(encoded.trim()).ok()?);
+        self.0.iter().find(|(known, _)| known[..].ct_eq(&presented).into()).map(|(_, user)| user.clone())
     }
 }
 

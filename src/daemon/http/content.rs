@@ -10,18 +10,18 @@ use tokio::sync::mpsc::Receiver;
 
 use crate::control::Response;
 
-pub(super) enum Content {
-    Whole(Bytes),
+pub(super) enum ResponseBody {
+    Full(Bytes),
     Lines(Receiver<Response>),
 }
 
-impl Body for Content {
+impl Body for ResponseBody {
     type Data = Bytes;
     type Error = Infallible;
 
     fn poll_frame(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<Result<Frame<Bytes>, Infallible>>> {
         let next = match self.get_mut() {
-            Self::Whole(bytes) => Poll::Ready(Some(std::mem::take(bytes)).filter(|bytes| !bytes.is_empty())),
+            Self::Full(bytes) => Poll::Ready(Some(std::mem::take(bytes)).filter(|bytes| !bytes.is_empty())),
             Self::Lines(lines) => lines.poll_recv(context).map(|line| match line {
                 Some(Response::Text(line)) => Some(Bytes::from(line + "\n")),
                 _ => None,
@@ -32,7 +32,7 @@ impl Body for Content {
 
     fn size_hint(&self) -> SizeHint {
         match self {
-            Self::Whole(bytes) => SizeHint::with_exact(bytes.len() as u64),
+            Self::Full(bytes) => SizeHint::with_exact(bytes.len() as u64),
             Self::Lines(_) => SizeHint::new(),
         }
     }

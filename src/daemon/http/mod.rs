@@ -37,18 +37,18 @@ use super::{callers, certificates, lookout};
 use crate::watch::check::agent_line;
 
 /// The timeout for the TLS handshake, and for the headers of each request.
-const PATIENCE: Duration = Duration::from_secs(10);
+const HEADER_TIMEOUT: Duration = Duration::from_secs(10);
 /// The maximum size of a request's headers. It leaves room for cookies set by other services on the same host.
-const HEAD_BYTES_MAX: usize = 16 << 10;
+const HEADER_BYTES_MAX: usize = 16 << 10;
 /// The maximum number of concurrent event streams. Each one polls all resources five times per second.
 const STREAMS_MAX: usize = 8;
 /// The timeout for the resource name in an agent-check. HAProxy sends its `agent-send` string immediately or not at
 /// all.
-const NAME_PATIENCE: Duration = Duration::from_millis(100);
+const NAME_TIMEOUT: Duration = Duration::from_millis(100);
 /// The read limit for the name in an agent-check. It exceeds the longest resource name.
 const NAME_BYTES_MAX: u64 = 256;
 
-pub(super) struct Gate {
+pub(super) struct HttpServer {
     node: Arc<Node>,
     secrets: watch::Sender<Secrets>,
     streams: Arc<Semaphore>,
@@ -72,26 +72,27 @@ impl Secrets {
 trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 
-impl Gate {
+impl HttpServer {
     /// Starts serving the HTTP and agent-check ports that are configured.
     pub(super) async fn open(node: &Arc<Node>) -> anyhow::Result<Arc<Self>> {
         let secrets = watch::Sender::new(Secrets::read(node.arguments())?);
-        let gate = Arc::new(Self { node: Arc::clone(node), secrets, streams: Arc::new(Semaphore::new(STREAMS_MAX)) });
+        let http_server =
+            Arc::new(Self { node: Arc::clone(node), secrets, streams: Arc::new(Semaphore::new(STREAMS_MAX)) });
         let bind = async |address: SocketAddr, option: &str| {
             TcpListener::bind(address).await.with_context(|| format!("cannot listen on {option} {address}"))
         };
         if let Some(address) = node.arguments().http_listen {
-            let (gate, listener) = (Arc::clone(&gate), bind(address, "--http-listen").await?);
-            tokio::spawn(callers::serve(listener, move |stream| Arc::clone(&gate).converse(stream)));
+            let (http_server, listener) = (Arc::clone(&http_server), bind(address, "--http-listen").await?);
+            tokio::spawn(callers::serve(listener, move |stream| Arc::clone(&http_server).serve_connection(stream)));
         }
         if let Some(address) = node.arguments().agent_listen {
             let (node, listener) = (Arc::clone(node), bind(address, "--agent-listen").await?);
-            tokio::spawn(callers::serve(listener, move |stream| answer_agent(Arc::clone(&node), stream)));
+            tokio::spawn(callers::serve(listener, move |stream| serve_agent_check(Arc::clone(&node), stream)));
         }
-        Ok(gate)
+        Ok(http_server)
     }
 
-    pub(super) fn read_again(&self) {
+    pub(super) fn reload(&self) {
         match Secrets::read(self.node.arguments()) {
             Ok(secrets) => drop(self.secrets.send_replace(secrets)),
             Err(error) => {
@@ -100,33 +101,33 @@ impl Gate {
         }
     }
 
-    async fn converse(self: Arc<Self>, stream: TcpStream) {
+    async fn serve_connection(self: Arc<Self>, stream: TcpStream) {
         let tls = self.secrets.borrow().tls.clone();
         let stream: Box<dyn Stream> = match tls {
             None => Box::new(stream),
-            Some(config) => match timeout(PATIENCE, TlsAcceptor::from(config).accept(stream)).await {
+            Some(config) => match timeout(HEADER_TIMEOUT, TlsAcceptor::from(config).accept(stream)).await {
                 Ok(Ok(stream)) => Box::new(stream),
                 _ => return,
             },
         };
-        let gate = &*self;
+        let http_server = &*self;
         let service = service_fn(|request: hyper::Request<_>| {
             let (head, _) = request.into_parts();
-            async move { Ok::<_, Infallible>(routes::answer(gate, &head).await) }
+            async move { Ok::<_, Infallible>(routes::handle_request(http_server, &head).await) }
         });
         let mut server = http1::Builder::new();
-        server.timer(TokioTimer::new()).header_read_timeout(PATIENCE).max_buf_size(HEAD_BYTES_MAX);
+        server.timer(TokioTimer::new()).header_read_timeout(HEADER_TIMEOUT).max_buf_size(HEADER_BYTES_MAX);
         if let Err(error) = server.serve_connection(TokioIo::new(stream), service).await {
             tracing::debug!(%error, "an HTTP client is gone");
         }
     }
 }
 
-async fn answer_agent(node: Arc<Node>, mut stream: TcpStream) {
+async fn serve_agent_check(node: Arc<Node>, mut stream: TcpStream) {
     let mut name = Vec::new();
     let _ =
-        timeout(NAME_PATIENCE, BufReader::new((&mut stream).take(NAME_BYTES_MAX)).read_until(b'\n', &mut name)).await;
+        timeout(NAME_TIMEOUT, BufReader::new((&mut stream).take(NAME_BYTES_MAX)).read_until(b'\n', &mut name)).await;
     let name = String::from_utf8_lossy(name.trim_ascii());
-    let report = lookout::report(&node, lookout::FRESH).await;
+    let report = lookout::report(&node, lookout::REPORT_CACHE_TIME).await;
     let _ = stream.write_all(agent_line(&report, Some(&*name).filter(|name| !name.is_empty())).as_bytes()).await;
 }

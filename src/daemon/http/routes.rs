@@ -10,18 +10,18 @@ use hyper::http::request::Parts;
 use hyper::{Method, StatusCode as Code};
 use tokio::sync::mpsc;
 
-use super::Gate;
-use super::access::{User, is_own_host};
-use super::content::Content;
+use super::HttpServer;
+use super::access::{HttpUser, is_own_host};
+use super::content::ResponseBody;
 use crate::control::{Request, Verb};
-use crate::daemon::lookout::{FRESH, report};
-use crate::daemon::server::Out;
+use crate::daemon::lookout::{REPORT_CACHE_TIME, report};
+use crate::daemon::server::ReplySink;
 use crate::daemon::verbs;
-use crate::watch::check::{Check, Scope, lag_bytes, objection};
+use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};
 use crate::watch::metrics;
 
-type Response = hyper::Response<Content>;
-type Refusal = (Code, String);
+type Response = hyper::Response<ResponseBody>;
+type HttpError = (Code, String);
 
 const PLAIN: &str = "text/plain; charset=utf-8";
 
@@ -42,60 +42,62 @@ const ACTIONS: &[(&str, Verb, &[&str])] = &[
     ("unstandby", Verb::Cluster, &["node", "unstandby"]),
     ("cleanup", Verb::Cluster, &["resource", "cleanup"]),
 ];
-const ACTION_PATIENCE: Duration = Duration::from_secs(30);
+const ACTION_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The request header that must repeat an action's target. It prevents CSRF, because another site cannot make a browser
 /// send it.
 const CONFIRM: &str = "shimai-confirm";
 
-pub(super) async fn answer(gate: &Gate, head: &Parts) -> Response {
-    let mut response = route(gate, head).await.unwrap_or_else(|(code, why)| whole(code, PLAIN, why + "\n"));
-    let particular = match response.status() {
+pub(super) async fn handle_request(server: &HttpServer, head: &Parts) -> Response {
+    let mut response = route(server, head).await.unwrap_or_else(|(code, why)| full_response(code, PLAIN, why + "\n"));
+    let specific_headers = match response.status() {
         Code::UNAUTHORIZED => Some((header::WWW_AUTHENTICATE, "Basic realm=\"shimai\", charset=\"UTF-8\"")),
         Code::METHOD_NOT_ALLOWED => Some((header::ALLOW, "GET, HEAD, OPTIONS")),
         _ => None,
     };
-    let always = [
+    let common_headers = [
         (header::CACHE_CONTROL, "no-store"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
         (header::CONTENT_SECURITY_POLICY, "default-src 'self'; img-src data:; frame-ancestors 'none'; base-uri 'none'"),
     ];
-    for (name, value) in always.into_iter().chain(particular) {
+    for (name, value) in common_headers.into_iter().chain(specific_headers) {
         response.headers_mut().insert(name, HeaderValue::from_static(value));
     }
     response
 }
 
-async fn route(gate: &Gate, head: &Parts) -> Result<Response, Refusal> {
+async fn route(server: &HttpServer, head: &Parts) -> Result<Response, HttpError> {
     let path = head.uri.path();
-    if field(head, "content-length").is_some_and(|length| length != "0")
+    if header_value(head, "content-length").is_some_and(|length| length != "0")
         || head.headers.contains_key("transfer-encoding")
     {
         return Err((Code::PAYLOAD_TOO_LARGE, "requests must not have a body".into()));
     }
     if let (Some(action), &Method::POST) = (path.strip_prefix("/actions/"), &head.method) {
-        return act(gate, head, action).await;
+        return run_action(server, head, action).await;
     }
     if !matches!(head.method, Method::GET | Method::HEAD | Method::OPTIONS) {
         return Err((Code::METHOD_NOT_ALLOWED, "this route is read-only".into()));
     }
     if let Some(check) = path.strip_prefix('/').and_then(Check::named) {
-        return probe(gate, head, check).await;
+        return probe(server, head, check).await;
     }
-    let user = admit(gate, head)?;
+    let user = authenticate(server, head)?;
     if let Some((_, kind, text)) = FILES.iter().find(|(known, ..)| *known == path) {
-        return Ok(whole(Code::OK, kind, *text));
+        return Ok(full_response(Code::OK, kind, *text));
     }
     match path {
-        "/metrics" => {
-            Ok(whole(Code::OK, "text/plain; version=0.0.4", metrics::render(&*report(&gate.node, FRESH).await)))
-        }
-        "/report" => Ok(json(&*report(&gate.node, FRESH).await)),
+        "/metrics" => Ok(full_response(
+            Code::OK,
+            "text/plain; version=0.0.4",
+            metrics::render(&*report(&server.node, REPORT_CACHE_TIME).await),
+        )),
+        "/report" => Ok(json(&*report(&server.node, REPORT_CACHE_TIME).await)),
         "/actions" => {
             let allowed = ACTIONS.iter().filter(|_| user.as_ref().is_some_and(|user| user.is_operator));
             Ok(json(&allowed.map(|(name, ..)| name).collect::<Vec<_>>()))
         }
-        "/events" => events(gate),
+        "/events" => events(server),
         _ => Err((
             Code::NOT_FOUND,
             "unknown route; the routes include /, /health, /primary, /replica, /metrics, /report and /events".into(),
@@ -104,37 +106,41 @@ async fn route(gate: &Gate, head: &Parts) -> Result<Response, Refusal> {
 }
 
 /// Checks the `Host` header and authenticates the request. Returns the user, or `None` if no users are configured.
-fn admit(gate: &Gate, head: &Parts) -> Result<Option<User>, Refusal> {
-    let names = gate.node.arguments().http_host.iter().map(String::as_str).chain([gate.node.name()]);
-    if !field(head, "host").is_some_and(|host| is_own_host(host, names)) {
+fn authenticate(server: &HttpServer, head: &Parts) -> Result<Option<HttpUser>, HttpError> {
+    let names = server.node.arguments().http_host.iter().map(String::as_str).chain([server.node.name()]);
+    if !header_value(head, "host").is_some_and(|host| is_own_host(host, names)) {
         return Err((
             Code::MISDIRECTED_REQUEST,
             "unknown Host header; use this node's address, or start shimaid with --http-host NAME".into(),
         ));
     }
-    let Some(users) = &gate.secrets.borrow().users else { return Ok(None) };
-    let user = field(head, "authorization").and_then(|shown| users.find(shown));
+    let Some(users) = &server.secrets.borrow().users else { return Ok(None) };
+    let user = header_value(head, "authorization").and_then(|shown| users.find(shown));
     user.map(Some).ok_or((Code::UNAUTHORIZED, "this route needs a user name and password from --http-users".into()))
 }
 
-async fn probe(gate: &Gate, head: &Parts, check: Check) -> Result<Response, Refusal> {
+async fn probe(server: &HttpServer, head: &Parts, check: Check) -> Result<Response, HttpError> {
     let [resource, lag] = parameters(head, ["resource", "lag"])?;
     let lag_bytes =
         lag.as_deref().map(lag_bytes).transpose().map_err(|error| (Code::BAD_REQUEST, error.to_string()))?;
-    match objection(&*report(&gate.node, FRESH).await, check, Scope { resource: resource.as_deref(), lag_bytes }) {
-        None => Ok(whole(Code::OK, PLAIN, "ok\n")),
+    match failure_reason(
+        &*report(&server.node, REPORT_CACHE_TIME).await,
+        check,
+        CheckScope { resource: resource.as_deref(), lag_bytes },
+    ) {
+        None => Ok(full_response(Code::OK, PLAIN, "ok\n")),
         Some(why) => Err((Code::SERVICE_UNAVAILABLE, why)),
     }
 }
 
-fn events(gate: &Gate) -> Result<Response, Refusal> {
-    let place = Arc::clone(&gate.streams).try_acquire_owned();
+fn events(server: &HttpServer) -> Result<Response, HttpError> {
+    let place = Arc::clone(&server.streams).try_acquire_owned();
     let place = place.map_err(|_| {
         (Code::SERVICE_UNAVAILABLE, "too many clients are following the events; try again later".into())
     })?;
-    let (node, (sender, lines)) = (Arc::clone(&gate.node), mpsc::channel(1));
+    let (node, (sender, lines)) = (Arc::clone(&server.node), mpsc::channel(1));
     tokio::spawn(async move {
-        let (mut request, out) = (Request::new(Verb::Events, None), Out::new(sender.clone(), "events"));
+        let (mut request, out) = (Request::new(Verb::Events, None), ReplySink::new(sender.clone(), "events"));
         request.options.json = true;
         tokio::select! {
             _ = crate::daemon::events::watch(&node, &request, &out) => {}
@@ -142,38 +148,39 @@ fn events(gate: &Gate) -> Result<Response, Refusal> {
         }
         drop(place);
     });
-    Ok(respond(Code::OK, "application/x-ndjson", Content::Lines(lines)))
+    Ok(respond(Code::OK, "application/x-ndjson", ResponseBody::Lines(lines)))
 }
 
-async fn act(gate: &Gate, head: &Parts, action: &str) -> Result<Response, Refusal> {
-    let user = admit(gate, head)?.filter(|user| user.is_operator);
+async fn run_action(server: &HttpServer, head: &Parts, action: &str) -> Result<Response, HttpError> {
+    let user = authenticate(server, head)?.filter(|user| user.is_operator);
     let user = user.ok_or((Code::FORBIDDEN, "only an operator in --http-users may run actions".into()))?;
     let known = ACTIONS.iter().find(|(name, ..)| *name == action);
-    let (_, verb, words) = known.ok_or((Code::NOT_FOUND, "unknown action; /actions lists the actions".into()))?;
+    let (_, verb, arguments) = known.ok_or((Code::NOT_FOUND, "unknown action; /actions lists the actions".into()))?;
     let [target] = parameters(head, ["target"])?;
     // The manager would parse such a target as an option.
     let target = target.filter(|it| !it.is_empty() && !it.starts_with('-') && !it.contains('='));
     let target = target.ok_or((Code::BAD_REQUEST, "target= must name a resource, a service or a node".into()))?;
-    if field(head, CONFIRM) != Some(&target) {
+    if header_value(head, CONFIRM) != Some(&target) {
         return Err((Code::PRECONDITION_REQUIRED, format!("the header {CONFIRM} must repeat the target")));
     }
     tracing::info!(user = user.name, "over HTTP: {action} {target}");
-    let mut request = Request::new(*verb, words.is_empty().then_some(&target));
-    request.options.timeout_ms = Some(ACTION_PATIENCE.as_millis() as u64);
-    if !words.is_empty() {
-        request.options.words = words.iter().map(|word| (*word).to_owned()).chain([target]).collect();
+    let mut request = Request::new(*verb, arguments.is_empty().then_some(&target));
+    request.options.timeout_ms = Some(ACTION_TIMEOUT.as_millis() as u64);
+    if !arguments.is_empty() {
+        request.options.words = arguments.iter().map(|argument| (*argument).to_owned()).chain([target]).collect();
     }
-    let complaint = verbs::answer(&gate.node, &request, &Arc::new(Out::unread())).await.complaint();
-    complaint.map_or_else(|| Ok(whole(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
+    let error_response =
+        verbs::handle_request(&server.node, &request, &Arc::new(ReplySink::discarding())).await.complaint();
+    error_response.map_or_else(|| Ok(full_response(Code::OK, PLAIN, "done\n")), |why| Err((Code::CONFLICT, why)))
 }
 
-fn field<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
+fn header_value<'a>(head: &'a Parts, name: &str) -> Option<&'a str> {
     head.headers.get(name)?.to_str().ok()
 }
 
 /// Returns the values of the named query parameters. An unknown parameter is refused, because ignoring a typo would
 /// answer a different question.
-fn parameters<const N: usize>(head: &Parts, names: [&str; N]) -> Result<[Option<String>; N], Refusal> {
+fn parameters<const N: usize>(head: &Parts, names: [&str; N]) -> Result<[Option<String>; N], HttpError> {
     let mut values = [const { None }; N];
     for (name, value) in form_urlencoded::parse(head.uri.query().unwrap_or_default().as_bytes()) {
         let place = names.iter().position(|known| *known == name);
@@ -185,14 +192,14 @@ fn parameters<const N: usize>(head: &Parts, names: [&str; N]) -> Result<[Option<
 }
 
 fn json(value: &impl serde::Serialize) -> Response {
-    whole(Code::OK, "application/json", serde_json::to_string(value).expect("it has text for keys"))
+    full_response(Code::OK, "application/json", serde_json::to_string(value).expect("it has text for keys"))
 }
 
-fn whole(code: Code, kind: &'static str, bytes: impl Into<Bytes>) -> Response {
-    respond(code, kind, Content::Whole(bytes.into()))
+fn full_response(code: Code, kind: &'static str, bytes: impl Into<Bytes>) -> Response {
+    respond(code, kind, ResponseBody::Full(bytes.into()))
 }
 
-fn respond(code: Code, kind: &'static str, content: Content) -> Response {
+fn respond(code: Code, kind: &'static str, content: ResponseBody) -> Response {
     let response = hyper::Response::builder().status(code).header(header::CONTENT_TYPE, kind);
     response.body(content).expect("the types are ours")
 }

@@ -9,13 +9,13 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::{ASK_TIMEOUT, QUESTION, Table, update};
+use super::{PortTable, REQUEST_TIMEOUT, TABLE_REQUEST, update};
 use crate::daemon::node::Node;
 use crate::manager::consensus::CallError;
 use crate::manager::{Manager, ROLLOUT};
 
 /// The pause before a member that has not replied is called again.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_DELAY: Duration = Duration::from_secs(1);
 
 /// Runs until the manager ends.
 pub(in crate::daemon) async fn share(node: Weak<Node>, manager: Weak<Manager>) {
@@ -30,7 +30,7 @@ pub(in crate::daemon) async fn share(node: Weak<Node>, manager: Weak<Manager>) {
         let is_running = tokio::select! {
             result = changed.changed() => result.is_ok(),
             is_running = members_changed => is_running,
-            () = tokio::time::sleep(RETRY), if !is_complete => true,
+            () = tokio::time::sleep(RETRY_DELAY), if !is_complete => true,
         };
         if !is_running {
             return;
@@ -44,23 +44,23 @@ async fn exchange(
     node: &Weak<Node>,
     manager: &Weak<Manager>,
     members: &[String],
-    delivered: &mut BTreeMap<String, Table>,
+    delivered: &mut BTreeMap<String, PortTable>,
 ) -> Option<bool> {
     let (node, consensus) = (node.upgrade()?, manager.upgrade()?.consensus().clone());
     // The start of a resource reports a damaged file.
     let Ok(own) = update(&node, None, |_| {}).await.map(|table| table.served()) else { return Some(true) };
-    let body = [QUESTION, &serde_json::to_vec(&own).expect("the keys are text")].concat();
+    let body = [TABLE_REQUEST, &serde_json::to_vec(&own).expect("the keys are text")].concat();
     let mut calls = JoinSet::new();
     for member in members.iter().filter(|member| *member != node.name() && delivered.get(*member) != Some(&own)) {
         let (consensus, member, body) = (consensus.clone(), member.clone(), body.clone());
-        calls.spawn(async move { (consensus.call(&member, ROLLOUT, body, ASK_TIMEOUT).await, member) });
+        calls.spawn(async move { (consensus.call(&member, ROLLOUT, body, REQUEST_TIMEOUT).await, member) });
     }
     let mut is_complete = true;
     while let Some(Ok((reply, member))) = calls.join_next().await {
-        match reply.map(|bytes| serde_json::from_slice::<Table>(&bytes)) {
+        match reply.map(|bytes| serde_json::from_slice::<PortTable>(&bytes)) {
             Ok(Ok(theirs)) => {
-                if let Err(problem) = update(&node, None, |table| table.adopt(&theirs)).await {
-                    tracing::error!("{problem}");
+                if let Err(error) = update(&node, None, |table| table.adopt(&theirs)).await {
+                    tracing::error!("{error}");
                 }
             }
             // An older release refuses the call. After its upgrade it calls this member itself.

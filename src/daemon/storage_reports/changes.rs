@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::cluster::status::Moment;
-use crate::cluster::storage::{Condition, Event, Problem};
+use crate::cluster::status::Timestamp;
+use crate::cluster::storage::{StorageCondition, StorageEvent, StorageProblem};
 use crate::cluster::timeline::StorageKind as Kind;
 use crate::control::split_brain::size;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus, VolumeStatus};
@@ -12,8 +12,8 @@ use crate::model::state::{ConnectionState as C, DiskState};
 
 /// An event, and which node reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Change {
-    pub(super) event: Event,
+pub(super) struct StorageChange {
+    pub(super) event: StorageEvent,
     /// Whether the peer reports it, provided that the peer is a cluster member. The source of a resync or verify does.
     pub(super) is_left_to_peer: bool,
 }
@@ -31,19 +31,19 @@ struct TrackedVolume {
     /// The disk's state while it is in use.
     disk: Option<DiskState>,
     size_sectors: u64,
-    activity: Option<Activity>,
+    activity: Option<SyncActivity>,
     /// What was marked as out of sync when the running verify started.
     marked_kib: u64,
 }
 
 /// A running resync or verify.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Activity {
+enum SyncActivity {
     Resync { is_source: bool },
     Verify { is_source: bool },
 }
 
-impl Activity {
+impl SyncActivity {
     const fn of(state: C) -> Option<Self> {
         match state {
             C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS => Some(Self::Resync { is_source: true }),
@@ -58,34 +58,34 @@ impl Activity {
 }
 
 /// Collects the changes of one observation.
-struct Changes<'a> {
+struct ChangeCollector<'a> {
     status: &'a ResourceStatus,
     peer: &'a str,
-    at: Moment,
-    found: Vec<Change>,
+    at: Timestamp,
+    found: Vec<StorageChange>,
 }
 
-impl Changes<'_> {
+impl ChangeCollector<'_> {
     fn add(&mut self, kind: Kind, subject: &str, detail: &str) {
-        let event = Event::new(kind, self.at, subject, &self.status.node_name, detail);
-        self.found.push(Change { event, is_left_to_peer: false });
+        let event = StorageEvent::new(kind, self.at, subject, &self.status.node_name, detail);
+        self.found.push(StorageChange { event, is_left_to_peer: false });
     }
 
     /// Adds an event of a resync or verify, whose node is the source. Without a `result` its detail is the target.
     fn add_of_source(&mut self, is_source: bool, kind: Kind, subject: &str, result: Option<&str>) {
         let own = self.status.node_name.as_str();
         let (source, target) = if is_source { (own, self.peer) } else { (self.peer, own) };
-        let event = Event::new(kind, self.at, subject, source, result.unwrap_or(target));
-        self.found.push(Change { event, is_left_to_peer: !is_source });
+        let event = StorageEvent::new(kind, self.at, subject, source, result.unwrap_or(target));
+        self.found.push(StorageChange { event, is_left_to_peer: !is_source });
     }
 }
 
 impl Tracker {
     /// The events between the previous observation and this one.
-    pub(super) fn observe(&mut self, observation: &Observation, at: Moment) -> Vec<Change> {
+    pub(super) fn observe(&mut self, observation: &Observation, at: Timestamp) -> Vec<StorageChange> {
         let Observation { status, volumes } = observation;
         let peer = status.peers.first();
-        let mut changes = Changes { status, peer: peer.map_or("", |peer| &peer.name), at, found: Vec::new() };
+        let mut changes = ChangeCollector { status, peer: peer.map_or("", |peer| &peer.name), at, found: Vec::new() };
         self.observe_link(observation, &mut changes);
         for (volume, observed) in status.volumes.iter().zip(volumes) {
             let subject = format!("{}/{}", status.name, volume.number);
@@ -99,7 +99,7 @@ impl Tracker {
         changes.found
     }
 
-    fn observe_link(&mut self, Observation { status, volumes }: &Observation, changes: &mut Changes<'_>) {
+    fn observe_link(&mut self, Observation { status, volumes }: &Observation, changes: &mut ChangeCollector<'_>) {
         let Some(peer) = status.peers.first() else { return };
         // An attach repeats the handshake on a connection that stays up.
         let is_connected = peer.connection >= C::Connected || (self.is_connected && peer.is_connected());
@@ -124,7 +124,7 @@ impl TrackedVolume {
         volume: &VolumeStatus,
         observed: &ObservedVolume,
         link: Option<&PeerVolumeStatus>,
-        changes: &mut Changes<'_>,
+        changes: &mut ChangeCollector<'_>,
     ) {
         let in_use = Some(volume.disk).filter(|disk| *disk > DiskState::Negotiating);
         let is_idle = link.is_none_or(|link| link.replication <= C::Connected);
@@ -142,7 +142,7 @@ impl TrackedVolume {
         }
     }
 
-    fn observe_size(&mut self, subject: &str, volume: &VolumeStatus, changes: &mut Changes<'_>) {
+    fn observe_size(&mut self, subject: &str, volume: &VolumeStatus, changes: &mut ChangeCollector<'_>) {
         // The size is 0 while it is not known.
         if volume.size_sectors > 0 {
             let before = std::mem::replace(&mut self.size_sectors, volume.size_sectors);
@@ -159,20 +159,20 @@ impl TrackedVolume {
         volume: &VolumeStatus,
         observed: &ObservedVolume,
         link: &PeerVolumeStatus,
-        changes: &mut Changes<'_>,
+        changes: &mut ChangeCollector<'_>,
     ) {
-        let activity = Activity::of(link.replication);
+        let activity = SyncActivity::of(link.replication);
         let before = std::mem::replace(&mut self.activity, activity);
         if before == activity {
             return;
         }
         let is_in_sync = link.replication >= C::Connected && [volume.disk, link.peer_disk] == [DiskState::UpToDate; 2];
         match before {
-            Some(Activity::Resync { is_source }) => {
+            Some(SyncActivity::Resync { is_source }) => {
                 let kind = if is_in_sync { Kind::ResyncFinished } else { Kind::ResyncInterrupted };
                 changes.add_of_source(is_source, kind, subject, None);
             }
-            Some(Activity::Verify { is_source }) => {
+            Some(SyncActivity::Verify { is_source }) => {
                 if let Some((kind, result)) = self.verify_result(is_in_sync, observed, link.out_of_sync_kib) {
                     changes.add_of_source(is_source, kind, subject, Some(&result));
                 }
@@ -180,10 +180,10 @@ impl TrackedVolume {
             None => {}
         }
         match activity {
-            Some(Activity::Resync { is_source }) => {
+            Some(SyncActivity::Resync { is_source }) => {
                 changes.add_of_source(is_source, Kind::ResyncStarted, subject, None)
             }
-            Some(Activity::Verify { .. }) => self.marked_kib = link.out_of_sync_kib,
+            Some(SyncActivity::Verify { .. }) => self.marked_kib = link.out_of_sync_kib,
             None => {}
         }
     }
@@ -205,25 +205,26 @@ fn link_of<'a>(status: &'a ResourceStatus, volume: &VolumeStatus) -> Option<&'a 
 }
 
 /// The current problems of a resource.
-pub(super) fn condition(Observation { status, volumes }: &Observation) -> Condition {
+pub(super) fn condition(Observation { status, volumes }: &Observation) -> StorageCondition {
     let peer = status.peers.first();
     let mut problems = Vec::new();
     if volumes.iter().any(|volume| volume.is_split_brain) {
-        problems.push(Problem::SplitBrain);
+        problems.push(StorageProblem::SplitBrain);
     } else if peer.is_some_and(|peer| peer.connection < C::Connected) {
-        problems.push(Problem::Disconnected);
+        problems.push(StorageProblem::Disconnected);
     }
-    problems.extend(status.suspended.user.then_some(Problem::Suspended));
+    problems.extend(status.suspended.user.then_some(StorageProblem::Suspended));
     for state in status.volumes.iter().filter(|volume| !volume.client) {
-        let (volume, activity) = (state.number, link_of(status, state).and_then(|link| Activity::of(link.replication)));
+        let (volume, activity) =
+            (state.number, link_of(status, state).and_then(|link| SyncActivity::of(link.replication)));
         problems.push(match state.disk {
             DiskState::UpToDate => continue,
-            disk if disk <= DiskState::Failed => Problem::NoDisk { volume, reason: state.reason.clone() },
-            _ if activity == Some(Activity::Resync { is_source: false }) => Problem::Resync { volume },
-            disk => Problem::NotUpToDate { volume, disk: disk.name().into() },
+            disk if disk <= DiskState::Failed => StorageProblem::NoDisk { volume, reason: state.reason.clone() },
+            _ if activity == Some(SyncActivity::Resync { is_source: false }) => StorageProblem::Resync { volume },
+            disk => StorageProblem::NotUpToDate { volume, disk: disk.name().into() },
         });
     }
-    Condition::up(peer.map(|peer| peer.name.clone()), problems)
+    StorageCondition::up(peer.map(|peer| peer.name.clone()), problems)
 }
 
 #[cfg(test)]
@@ -247,8 +248,8 @@ mod tests {
     /// The kinds of event that this node reports for these states, starting from a healthy one.
     fn events(states: &[Observation]) -> Vec<Kind> {
         let mut tracker = Tracker::default();
-        tracker.observe(&healthy(), Moment(0));
-        let changes = states.iter().flat_map(|state| tracker.observe(state, Moment(0)));
+        tracker.observe(&healthy(), Timestamp(0));
+        let changes = states.iter().flat_map(|state| tracker.observe(state, Timestamp(0)));
         changes.filter(|change| !change.is_left_to_peer).map(|change| change.event.kind).collect()
     }
 
@@ -258,7 +259,7 @@ mod tests {
         let mut states = disks.map(|disk| observation(disk, C::Connected, D::UpToDate)).to_vec();
         states.extend([observation(D::Inconsistent, C::SyncTarget, D::UpToDate), healthy()]);
         assert_eq!(events(&states), [Kind::DiskFailed, Kind::DiskAttached]);
-        assert_eq!(condition(&states[4]).problems, [Problem::Resync { volume: 0 }]);
+        assert_eq!(condition(&states[4]).problems, [StorageProblem::Resync { volume: 0 }]);
         assert_eq!(condition(&states[5]).problems, []);
     }
 
@@ -299,7 +300,7 @@ mod tests {
         let mut split = observation(D::UpToDate, C::StandAlone, D::Unknown);
         split.volumes[0].is_split_brain = true;
         assert_eq!(events(&[split.clone(), split.clone()]), [Kind::LinkLost, Kind::SplitBrain]);
-        assert_eq!(condition(&split).problems, [Problem::SplitBrain]);
+        assert_eq!(condition(&split).problems, [StorageProblem::SplitBrain]);
         let sized = |sectors| {
             let mut state = healthy();
             state.status.volumes[0].size_sectors = sectors;

@@ -11,15 +11,15 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use self::changes::{Change, Tracker};
+use self::changes::{StorageChange, Tracker};
 use super::member;
 use super::node::Node;
-use crate::cluster::agent::tools::{Reply, Request, Subject};
+use crate::cluster::agent::tools::{AttributeScope, ToolReply, ToolRequest};
 use crate::cluster::state::ClusterState;
-use crate::cluster::status::Moment;
-use crate::cluster::storage::{self, Condition, Event, StorageReport};
+use crate::cluster::status::Timestamp;
+use crate::cluster::storage::{self, StorageCondition, StorageEvent, StorageReport};
 use crate::cluster::timeline::StorageKind;
-use crate::engine::Observe;
+use crate::engine::ObserverCallback;
 use crate::io::clock;
 use crate::manager::Manager;
 
@@ -36,18 +36,18 @@ pub(super) struct StorageReports {
 
 #[derive(Debug, Default)]
 struct Queue {
-    condition: Condition,
+    condition: StorageCondition,
     /// Observed, and not yet part of a report.
-    waiting: VecDeque<Change>,
+    waiting: VecDeque<StorageChange>,
     /// Proposed, and not known to be committed. They keep their numbers, which start at `first`.
-    proposed: Vec<Event>,
+    proposed: Vec<StorageEvent>,
     first: u64,
     /// Whether the node has been without quorum since the last report.
-    was_cut_off: bool,
+    has_lost_quorum: bool,
 }
 
 impl Queue {
-    fn push(&mut self, change: Change) {
+    fn push(&mut self, change: StorageChange) {
         if self.waiting.len() == QUEUE_MAX {
             self.waiting.pop_front();
         }
@@ -57,7 +57,7 @@ impl Queue {
     /// The report that is due, if the log lacks anything.
     fn report(&mut self, state: &ClusterState, stored: Option<&StorageReport>, run: u64) -> Option<StorageReport> {
         let has_member_peer = self.condition.peer.as_ref().is_some_and(|peer| state.members.contains_key(peer));
-        if std::mem::take(&mut self.was_cut_off) && has_member_peer {
+        if std::mem::take(&mut self.has_lost_quorum) && has_member_peer {
             self.forget_ended_link_losses();
         }
         if self.proposed.is_empty() {
@@ -73,10 +73,10 @@ impl Queue {
     fn forget_ended_link_losses(&mut self) {
         let reconnect = self.waiting.iter().rposition(|change| change.event.kind == StorageKind::LinkConnected);
         let numbered = std::mem::take(&mut self.waiting).into_iter().enumerate();
-        let is_ended = |place: usize, change: &Change| {
-            change.event.kind == StorageKind::LinkLost && reconnect.is_some_and(|reconnect| place < reconnect)
+        let is_ended = |index: usize, change: &StorageChange| {
+            change.event.kind == StorageKind::LinkLost && reconnect.is_some_and(|reconnect| index < reconnect)
         };
-        self.waiting = numbered.filter(|(place, change)| !is_ended(*place, change)).map(|(_, change)| change).collect();
+        self.waiting = numbered.filter(|(index, change)| !is_ended(*index, change)).map(|(_, change)| change).collect();
     }
 
     fn on_committed(&mut self) {
@@ -96,8 +96,8 @@ impl Drop for Registration {
     }
 }
 
-fn now() -> Moment {
-    Moment(clock::time_of_day().as_secs())
+fn now() -> Timestamp {
+    Timestamp(clock::time_of_day().as_secs())
 }
 
 impl StorageReports {
@@ -111,7 +111,7 @@ impl StorageReports {
     }
 
     /// The observer for a resource that is starting.
-    pub(super) fn observer(self: &Arc<Self>, resource: &str) -> Observe {
+    pub(super) fn observer(self: &Arc<Self>, resource: &str) -> ObserverCallback {
         let (registration, mut tracker) = (Registration(Arc::clone(self), resource.to_owned()), Tracker::default());
         Box::new(move |observation| {
             let Registration(reports, resource) = &registration;
@@ -125,8 +125,8 @@ impl StorageReports {
 
     /// Adds an event that the resource's thread cannot see, such as a restore.
     pub(super) fn add(&self, kind: StorageKind, resource: &str, node: &str, detail: &str) {
-        let event = Event::new(kind, now(), resource, node, detail);
-        self.update(resource, |queue| queue.push(Change { event, is_left_to_peer: false }));
+        let event = StorageEvent::new(kind, now(), resource, node, detail);
+        self.update(resource, |queue| queue.push(StorageChange { event, is_left_to_peer: false }));
     }
 
     async fn commit(&self, manager: &Arc<Manager>) {
@@ -138,14 +138,14 @@ impl StorageReports {
             let has_quorum = *consensus.has_quorum().borrow();
             let stored = StorageReport::stored(&state.status, node, &name);
             let report = self.resources().get_mut(&name).and_then(|queue| {
-                queue.was_cut_off |= !has_quorum;
+                queue.has_lost_quorum |= !has_quorum;
                 let may_report = has_quorum && state.joins_of(node, start).is_some();
                 may_report.then(|| queue.report(&state, stored.as_ref(), start.random))?
             });
             let Some(report) = report else { continue };
-            let subject = Subject::Node { name: None, is_for_good: false };
-            let request = Request::Write { subject, name: storage::attribute(&name), value: Some(report.encode()) };
-            if matches!(manager.answer_tool(request).await, Reply::Done) {
+            let subject = AttributeScope::Node { name: None, is_for_good: false };
+            let request = ToolRequest::Write { subject, name: storage::attribute(&name), value: Some(report.encode()) };
+            if matches!(manager.answer_tool(request).await, ToolReply::Done) {
                 self.resources().entry(name).and_modify(Queue::on_committed);
             }
         }
@@ -157,9 +157,9 @@ pub(super) async fn publish(node: Arc<Node>) {
     let reports = &node.storage_reports;
     loop {
         let _ = tokio::time::timeout(CHECK_INTERVAL, reports.changed.notified()).await;
-        match node.manager_now() {
+        match node.try_manager() {
             Some(manager) => reports.commit(&manager).await,
-            None if member::is_one(&node) => {}
+            None if member::is_member(&node) => {}
             // A cluster that this node joins later has no use for what happened before.
             None => reports.resources().values_mut().for_each(|queue| queue.waiting.clear()),
         }
@@ -173,7 +173,10 @@ mod tests {
     fn queue(kinds: &[StorageKind]) -> Queue {
         let mut queue = Queue::default();
         for kind in kinds {
-            queue.push(Change { event: Event::new(*kind, Moment(0), "r", "a", ""), is_left_to_peer: false });
+            queue.push(StorageChange {
+                event: StorageEvent::new(*kind, Timestamp(0), "r", "a", ""),
+                is_left_to_peer: false,
+            });
         }
         queue
     }

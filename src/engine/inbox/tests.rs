@@ -14,9 +14,9 @@ fn nbd_frame(bytes: u32, seed: u8) -> Vec<u8> {
     frame
 }
 
-/// Builds a DRBD packet: data after a digest of `lead` bytes, or a barrier if `bytes` is 0.
-fn link_frame(bytes: u32, lead: u32, seed: u8) -> Vec<u8> {
-    let length = if bytes > 0 { 24 + lead + bytes } else { 8 };
+/// Builds a DRBD packet: data after a digest of `digest_bytes` bytes, or a barrier if `bytes` is 0.
+fn link_frame(bytes: u32, digest_bytes: u32, seed: u8) -> Vec<u8> {
+    let length = if bytes > 0 { 24 + digest_bytes + bytes } else { 8 };
     let mut frame = vec![0x86, 0x20, 0xec, 0x20, 0, 0, 0, if bytes > 0 { 0 } else { 3 }];
     frame.extend(length.to_be_bytes());
     frame.extend([0; 4]);
@@ -28,14 +28,14 @@ fn link_frame(bytes: u32, lead: u32, seed: u8) -> Vec<u8> {
 #[derive(Default)]
 struct Received {
     out: Vec<Bytes>,
-    put: Vec<Bytes>,
+    buffers: Vec<Bytes>,
 }
 
 impl Received {
     /// Whether this range of the stream was output without a copy.
     fn is_in_place(&self, range: Range<usize>) -> bool {
-        let place = |pieces: &[Bytes], at| address(pieces, at);
-        [range.start, range.end - 1].into_iter().all(|at| place(&self.out, at) == place(&self.put, at))
+        let address_at = |pieces: &[Bytes], at| address(pieces, at);
+        [range.start, range.end - 1].into_iter().all(|at| address_at(&self.out, at) == address_at(&self.buffers, at))
     }
 }
 
@@ -50,7 +50,7 @@ fn address(pieces: &[Bytes], at: usize) -> Option<usize> {
 }
 
 /// Feeds a stream to the inbox as a kernel would, in receives whose sizes `portions` supplies.
-fn receive_and_watch(inbox: &mut Inbox, stream: &[u8], portions: &mut dyn FnMut() -> usize) -> Received {
+fn receive_and_record(inbox: &mut Inbox, stream: &[u8], portions: &mut dyn FnMut() -> usize) -> Received {
     let (socket, _) = unix::pair().unwrap();
     let socket = Descriptor::from(socket);
     let mut received = Received::default();
@@ -58,7 +58,7 @@ fn receive_and_watch(inbox: &mut Inbox, stream: &[u8], portions: &mut dyn FnMut(
     while !rest.is_empty() {
         let mut operation = inbox.receive(socket.clone());
         let (now, later) = rest.split_at(portions().clamp(1, rest.len()));
-        let unused = fill(&mut operation, now, &mut received.put);
+        let unused = fill(&mut operation, now, &mut received.buffers);
         rest = &stream[stream.len() - later.len() - unused..];
         inbox.on_received(operation, &mut received.out);
     }
@@ -66,16 +66,16 @@ fn receive_and_watch(inbox: &mut Inbox, stream: &[u8], portions: &mut dyn FnMut(
 }
 
 fn receive(inbox: &mut Inbox, stream: &[u8], portions: &mut dyn FnMut() -> usize) -> Vec<Bytes> {
-    receive_and_watch(inbox, stream, portions).out
+    receive_and_record(inbox, stream, portions).out
 }
 
 /// Copies bytes into a receive operation's buffers. Returns the number that did not fit.
-fn fill(operation: &mut Operation, mut bytes: &[u8], places: &mut Vec<Bytes>) -> usize {
+fn fill(operation: &mut Operation, mut bytes: &[u8], buffers: &mut Vec<Bytes>) -> usize {
     let mut put = |chunk: &mut Chunk, len: usize| {
         let (now, later) = bytes.split_at(len.min(chunk.remaining()).min(bytes.len()));
         let start = chunk.filled();
         chunk.append(now);
-        places.extend(chunk.bytes(start..chunk.filled()));
+        buffers.extend(chunk.bytes(start..chunk.filled()));
         bytes = later;
     };
     match operation {
@@ -92,7 +92,7 @@ fn fill(operation: &mut Operation, mut bytes: &[u8], places: &mut Vec<Bytes>) ->
 fn copied(framing: Framing, frames: &[Vec<u8>]) -> usize {
     let mut inbox = Inbox::new(&BufferPool::new(), framing);
     let mut first = Some(frames[0].len());
-    let received = receive_and_watch(&mut inbox, &frames.concat(), &mut || first.take().unwrap_or(100_000));
+    let received = receive_and_record(&mut inbox, &frames.concat(), &mut || first.take().unwrap_or(100_000));
     assert_eq!(received.out.concat(), frames.concat());
     let head = if framing == Framing::Nbd { 28 } else { 40 };
     let mut at = 0;
@@ -112,22 +112,23 @@ fn copied(framing: Framing, frames: &[Vec<u8>]) -> usize {
 fn among_long_payloads_none_is_copied_whatever_the_sizes_and_the_order() {
     let sizes = [4096, 8192, 0, 512, 0, 0, 65_536, 4096, 4096, 8192, 0, 12_288, 1 << 20, 16_384];
     let of = |at: usize| match at % SINGLE_FRAMES {
-        0 => LONG_BYTES as u32,
+        0 => LARGE_PAYLOAD_BYTES as u32,
         _ => sizes[(at * 5 + at / 14 * 3) % sizes.len()],
     };
     let nbd: Vec<_> = (0..200).map(|at| nbd_frame(of(at), at as u8)).collect();
     assert_eq!(copied(Framing::Nbd, &nbd), 0);
-    for lead in [0, 20] {
-        let link: Vec<_> = (0..200).map(|at| link_frame(of(at), lead, at as u8)).collect();
-        assert_eq!(copied(Framing::Link, &link), 0, "digests of {lead} bytes");
+    for digest_bytes in [0, 20] {
+        let link: Vec<_> = (0..200).map(|at| link_frame(of(at), digest_bytes, at as u8)).collect();
+        assert_eq!(copied(Framing::Link, &link), 0, "digests of {digest_bytes} bytes");
     }
 }
 
 #[test]
 fn short_frames_share_their_receives_however_they_are_mixed() {
     let of = |at: usize| if at == 0 { 1 << 20 } else { [4096, 0, 8192, 512, 0, 0, 4096][at % 7] };
-    for (framing, lead) in [(Framing::Nbd, 0), (Framing::Link, 0), (Framing::Link, 4)] {
-        let frame = |at| if framing == Framing::Nbd { nbd_frame(of(at), 1) } else { link_frame(of(at), lead, 1) };
+    for (framing, digest_bytes) in [(Framing::Nbd, 0), (Framing::Link, 0), (Framing::Link, 4)] {
+        let frame =
+            |at| if framing == Framing::Nbd { nbd_frame(of(at), 1) } else { link_frame(of(at), digest_bytes, 1) };
         let (stream, mut receives) = ((0..2000).flat_map(frame).collect::<Vec<_>>(), 0);
         receive(&mut Inbox::new(&BufferPool::new(), framing), &stream, &mut || {
             receives += 1;
@@ -150,8 +151,8 @@ fn released_buffer_is_reused_for_the_next_frame() {
 #[test]
 fn long_payloads_are_aligned_and_whole() {
     for (framing, frame) in [
-        (Framing::Nbd, nbd_frame(LONG_BYTES as u32, 1)),
-        (Framing::Link, link_frame(LONG_BYTES as u32, 0, 1)),
+        (Framing::Nbd, nbd_frame(LARGE_PAYLOAD_BYTES as u32, 1)),
+        (Framing::Link, link_frame(LARGE_PAYLOAD_BYTES as u32, 0, 1)),
         (Framing::Nbd, nbd_frame(1 << 20, 1)),
     ] {
         let mut inbox = Inbox::new(&BufferPool::new(), framing);
@@ -206,11 +207,11 @@ proptest! {
     fn every_stream_comes_out_as_it_went_in_and_no_payload_is_cut(
         frames in prop::collection::vec((prop::sample::select(vec![0, 0, 512, 4096, 4096, 4096, 65_536, 300_000]), any::<u8>()), 1..40),
         sizes in prop::collection::vec(prop::sample::select(vec![1usize, 27, 28, 29, 40, 4096, 4124, 50_000, 300_000]), 1..20),
-        lead in prop::sample::select(vec![0, 0, 4, 20]),
+        digest_bytes in prop::sample::select(vec![0, 0, 4, 20]),
         is_link: bool,
     ) {
         let framing = if is_link { Framing::Link } else { Framing::Nbd };
-        let frame = |(bytes, seed): &(u32, u8)| if is_link { link_frame(*bytes, lead, *seed) } else { nbd_frame(*bytes, *seed) };
+        let frame = |(bytes, seed): &(u32, u8)| if is_link { link_frame(*bytes, digest_bytes, *seed) } else { nbd_frame(*bytes, *seed) };
         let stream: Vec<u8> = frames.iter().flat_map(frame).collect();
         let mut inbox = Inbox::new(&BufferPool::new(), framing);
         let mut sizes = sizes.into_iter().cycle();

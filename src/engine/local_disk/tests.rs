@@ -14,27 +14,28 @@ fn write(block: u64, preflush: bool, fua: bool) -> DiskOperation {
     DiskOperation::Write { area: Area::Data, offset: block * 4096, payload: vec![1; 4096].into(), preflush, fua }
 }
 
-fn refusal() -> RingError {
+fn ring_error() -> RingError {
     RingError::System { operation: "it", source: std::io::ErrorKind::StorageFull.into() }
 }
 
 /// The test fixture: one volume's disk, its ring, and the events produced so far.
-struct Bench {
+struct Fixture {
     directory: tempfile::TempDir,
     ring: Ring,
     disks: LocalDisks,
     events: VecDeque<Event>,
 }
 
-impl Bench {
+impl Fixture {
     fn new(direct: bool) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let data = directory.path().join("disk");
         std::fs::File::create(&data).unwrap().set_len(DISK_BYTES).unwrap();
-        let opened = Opened::open(&BackingPaths { data, metadata: None, slot: None }, direct, Duration::ZERO).unwrap();
+        let opened =
+            OpenStores::open(&BackingPaths { data, metadata: None, slot: None }, direct, Duration::ZERO).unwrap();
         let mut ring = Ring::new(64).unwrap();
         let mut disks = LocalDisks::new(1, BufferPool::new());
-        disks.place(0, opened, &mut ring);
+        disks.install(0, opened, &mut ring);
         Self { directory, ring, disks, events: VecDeque::new() }
     }
 
@@ -68,7 +69,7 @@ impl Bench {
         steps.collect()
     }
 
-    fn tell(&mut self, steps: Vec<(u64, Completion)>) {
+    fn deliver(&mut self, steps: Vec<(u64, Completion)>) {
         for (job, completion) in steps {
             self.disks.on_completion(job, completion, &mut self.ring, &mut self.events);
         }
@@ -79,7 +80,7 @@ impl Bench {
     fn fail_first(&mut self, error: RingError) {
         let mut steps = self.reap();
         steps[0].1.result = Err(error);
-        self.tell(steps);
+        self.deliver(steps);
     }
 
     /// Returns the tickets of the operations that have succeeded since the last call.
@@ -96,7 +97,7 @@ impl Bench {
         while !self.disks.is_idle() {
             assert!(self.disks.jobs.len() <= JOBS_MAX);
             let steps = self.reap();
-            self.tell(steps);
+            self.deliver(steps);
         }
         self.succeeded()
     }
@@ -104,99 +105,99 @@ impl Bench {
 
 #[test]
 fn requests_arriving_during_a_sync_share_the_next_one() {
-    let mut bench = Bench::new(true);
+    let mut fixture = Fixture::new(true);
     for (ticket, operation) in (0..).zip([write(0, false, true), FLUSH, FLUSH, write(1, false, true)]) {
-        bench.submit(ticket, operation);
+        fixture.submit(ticket, operation);
     }
     let syncs = |(_, step): &&(u64, Completion)| {
         matches!(step.operation, Operation::Fsync { .. } | Operation::WriteAt { durable: true, .. })
     };
     // The last write's completion is handled only after the second sync has started.
     for ended in [vec![0], vec![1, 2], vec![3]] {
-        let steps = bench.reap();
+        let steps = fixture.reap();
         assert_eq!(steps.iter().filter(syncs).count(), 1);
-        bench.tell(steps);
-        assert_eq!(Vec::from_iter(bench.succeeded()), ended);
+        fixture.deliver(steps);
+        assert_eq!(Vec::from_iter(fixture.succeeded()), ended);
     }
 }
 
 #[test]
 fn failed_sync_fails_all_concurrent_writes_and_flushes() {
-    let mut bench = Bench::new(true);
+    let mut fixture = Fixture::new(true);
     let operations = [FLUSH, FLUSH, write(0, true, true), write(1, false, true), write(2, false, false)];
     for (ticket, operation) in (0..).zip(operations) {
-        bench.submit(ticket, operation);
+        fixture.submit(ticket, operation);
     }
-    bench.read(5);
-    bench.fail_first(refusal());
-    assert_eq!((bench.events.len(), bench.finish()), (6, [5].into()));
-    assert_eq!(std::fs::read(bench.directory.path().join("disk")).unwrap()[0], 0, "its preflush has failed");
+    fixture.read(5);
+    fixture.fail_first(ring_error());
+    assert_eq!((fixture.events.len(), fixture.finish()), (6, [5].into()));
+    assert_eq!(std::fs::read(fixture.directory.path().join("disk")).unwrap()[0], 0, "its preflush has failed");
 }
 
 #[test]
 fn syncs_succeed_again_only_after_the_replica_sees_the_failure() {
-    let mut bench = Bench::new(true);
-    bench.submit(0, FLUSH);
-    bench.fail_first(refusal());
-    bench.submit(1, FLUSH);
-    bench.disks.on_failure_heard(Ticket(0));
-    bench.submit(2, FLUSH);
-    assert_eq!(bench.finish(), [2].into());
+    let mut fixture = Fixture::new(true);
+    fixture.submit(0, FLUSH);
+    fixture.fail_first(ring_error());
+    fixture.submit(1, FLUSH);
+    fixture.disks.on_failure_reported(Ticket(0));
+    fixture.submit(2, FLUSH);
+    assert_eq!(fixture.finish(), [2].into());
 }
 
 #[test]
 fn a_write_fails_alone_unless_it_is_its_sync_that_fails() {
     let of_sync = RingError::NotDurable(std::io::ErrorKind::StorageFull.into());
-    for (fua, error, spared) in [(false, refusal(), 1), (true, refusal(), 1), (true, of_sync, 0)] {
-        let mut bench = Bench::new(true);
-        bench.submit(0, write(0, false, fua));
-        bench.submit(1, FLUSH);
-        bench.fail_first(error);
-        assert_eq!(bench.finish().len(), spared);
+    for (fua, error, unaffected) in [(false, ring_error(), 1), (true, ring_error(), 1), (true, of_sync, 0)] {
+        let mut fixture = Fixture::new(true);
+        fixture.submit(0, write(0, false, fua));
+        fixture.submit(1, FLUSH);
+        fixture.fail_first(error);
+        assert_eq!(fixture.finish().len(), unaffected);
     }
 }
 
 #[test]
 fn operations_beyond_the_ring_capacity_are_queued() {
-    let mut bench = Bench::new(true);
+    let mut fixture = Fixture::new(true);
     let tickets = 0..OPERATIONS_MAX as u64 + 5000;
-    tickets.clone().for_each(|ticket| bench.read(ticket));
-    assert_eq!(bench.ring.len(), JOBS_MAX);
-    assert_eq!(bench.finish(), tickets.collect());
+    tickets.clone().for_each(|ticket| fixture.read(ticket));
+    assert_eq!(fixture.ring.len(), JOBS_MAX);
+    assert_eq!(fixture.finish(), tickets.collect());
 }
 
 #[test]
 fn a_full_ring_is_no_error_of_the_disk() {
-    let mut bench = Bench::new(true);
-    while !bench.ring.is_full() {
-        bench.ring.push(Operation::Timeout { after: Duration::ZERO }).unwrap();
+    let mut fixture = Fixture::new(true);
+    while !fixture.ring.is_full() {
+        fixture.ring.push(Operation::Timeout { after: Duration::ZERO }).unwrap();
     }
-    (0..3).for_each(|ticket| bench.read(ticket));
-    assert!(bench.events.is_empty());
-    assert_eq!(bench.finish(), [0, 1, 2].into());
+    (0..3).for_each(|ticket| fixture.read(ticket));
+    assert!(fixture.events.is_empty());
+    assert_eq!(fixture.finish(), [0, 1, 2].into());
 }
 
 #[test]
 fn dirty_page_cache_is_written_back_at_the_threshold() {
     let payload = Bytes::from(vec![7; DISK_BYTES as usize]);
     for (direct, gathered) in [(false, [DIRTY_BYTES_MAX - DISK_BYTES, 0]), (true, [0, 0])] {
-        let mut bench = Bench::new(direct);
-        if direct != bench.disks.disks[0].as_ref().unwrap().data.is_direct() {
+        let mut fixture = Fixture::new(direct);
+        if direct != fixture.disks.disks[0].as_ref().unwrap().data.is_direct() {
             continue;
         }
-        (1..DIRTY_BYTES_MAX / DISK_BYTES).for_each(|ticket| bench.write(ticket, payload.clone()));
-        assert_eq!(bench.disks.dirty_bytes[0], gathered[0]);
-        bench.write(0, payload.clone());
-        assert_eq!(bench.disks.dirty_bytes[0], gathered[1]);
-        assert_eq!(bench.finish().len() as u64, DIRTY_BYTES_MAX / DISK_BYTES);
+        (1..DIRTY_BYTES_MAX / DISK_BYTES).for_each(|ticket| fixture.write(ticket, payload.clone()));
+        assert_eq!(fixture.disks.dirty_bytes[0], gathered[0]);
+        fixture.write(0, payload.clone());
+        assert_eq!(fixture.disks.dirty_bytes[0], gathered[1]);
+        assert_eq!(fixture.finish().len() as u64, DIRTY_BYTES_MAX / DISK_BYTES);
     }
 }
 
 #[test]
 fn queued_operations_fail_when_the_disk_is_released() {
-    let mut bench = Bench::new(true);
-    (0..JOBS_MAX as u64 + 2).for_each(|ticket| bench.read(ticket));
-    let gone = bench.disks.release(0, &mut bench.ring);
+    let mut fixture = Fixture::new(true);
+    (0..JOBS_MAX as u64 + 2).for_each(|ticket| fixture.read(ticket));
+    let gone = fixture.disks.release(0, &mut fixture.ring);
     let gone: Vec<u64> = gone
         .into_iter()
         .map(|event| match event {
@@ -205,25 +206,25 @@ fn queued_operations_fail_when_the_disk_is_released() {
         })
         .collect();
     assert_eq!(gone, [JOBS_MAX as u64, JOBS_MAX as u64 + 1]);
-    assert_eq!(bench.finish().len(), JOBS_MAX);
+    assert_eq!(fixture.finish().len(), JOBS_MAX);
 }
 
 #[test]
 fn failed_inline_copy_spares_its_batch_and_next_flush_syncs_the_rest() {
-    let mut bench = Bench::new(false);
-    bench.disks.disks[0].as_mut().unwrap().inline = Punted::All;
-    bench.submit(100, FLUSH);
-    bench.finish();
+    let mut fixture = Fixture::new(false);
+    fixture.disks.disks[0].as_mut().unwrap().inline = Punted::All;
+    fixture.submit(100, FLUSH);
+    fixture.finish();
     let read = |offset| DiskOperation::Read { area: Area::Data, offset, bytes: 4096 };
     let operations = (0..70).map(|block| write(block, false, false)).chain([read(DISK_BYTES), read(69 * 4096), FLUSH]);
     for (ticket, operation) in (0..).zip(operations) {
-        bench.disks.submit(0, Ticket(ticket), operation);
+        fixture.disks.submit(0, Ticket(ticket), operation);
     }
-    bench.tell(Vec::new());
-    assert_eq!(bench.events.len(), 71);
-    assert!(matches!(bench.events.back(), Some(Event::Disk { result: Ok(read), .. }) if read[..] == [1; 4096]));
-    let steps = bench.reap();
+    fixture.deliver(Vec::new());
+    assert_eq!(fixture.events.len(), 71);
+    assert!(matches!(fixture.events.back(), Some(Event::Disk { result: Ok(read), .. }) if read[..] == [1; 4096]));
+    let steps = fixture.reap();
     assert!(steps.iter().any(|(_, step)| matches!(step.operation, Operation::Fsync { .. })));
-    bench.tell(steps);
-    assert_eq!(bench.finish(), (0..73).filter(|ticket| *ticket != 70).collect());
+    fixture.deliver(steps);
+    assert_eq!(fixture.finish(), (0..73).filter(|ticket| *ticket != 70).collect());
 }

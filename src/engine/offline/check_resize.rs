@@ -5,8 +5,8 @@
 
 use std::path::Path;
 
-use super::device::{Device, unnamed};
-use super::{MetadataPlace, OfflineError, Said};
+use super::device::{MetadataDevice, encode_without_magic};
+use super::{CommandOutput, MetadataLocation, OfflineError};
 use crate::engine::remembered;
 use crate::metadata::layout::{Layout, Placement};
 use crate::metadata::superblock::Superblock;
@@ -18,14 +18,19 @@ use crate::replica::event::RememberedSizes;
 ///
 /// # Errors
 /// There is no metadata, there is metadata in two places, or there is no room for it at the end.
-pub fn check_resize(place: &MetadataPlace, state_dir: &Path, minor: u32, forget: bool) -> Result<Said, OfflineError> {
+pub fn check_resize(
+    location: &MetadataLocation,
+    state_dir: &Path,
+    minor: u32,
+    forget: bool,
+) -> Result<CommandOutput, OfflineError> {
     let kept = &remembered::file(state_dir, minor);
-    if place.placement != Placement::Internal {
+    if location.placement != Placement::Internal {
         return Ok("The metadata is on a separate device, so there is nothing to move.\n".to_owned().into());
     }
-    super::on_device(place, false, async |device| {
+    super::with_device(location, false, async |device| {
         let size = device.size();
-        let remembered = remembered::read(kept, &place.path).filter(|_| !forget);
+        let remembered = remembered::read(kept, &location.path).filter(|_| !forget);
         let sizes: Vec<u64> = remembered
             .into_iter()
             .flat_map(|sizes| [Some(sizes.newest), sizes.older])
@@ -45,11 +50,11 @@ pub fn check_resize(place: &MetadataPlace, state_dir: &Path, minor: u32, forget:
         if is_absent
             && older.is_none()
             && !forget
-            && let Some(known) = super::find_old_end(&place.path, state_dir, minor)
+            && let Some(known) = super::find_old_end(&location.path, state_dir, minor)
         {
             older = Some((known, device.read_superblock_at(known).await?));
         }
-        let keep = |sizes| remembered::write(kept, &place.path, sizes).map_err(|source| keep_error(kept, source));
+        let keep = |sizes| remembered::write(kept, &location.path, sizes).map_err(|source| record_error(kept, source));
         let is_moving = remembered.is_some_and(|sizes| sizes.older.is_some());
         match (at_end, older) {
             (Ok(_), Some((known, _))) if !is_moving => Err(OfflineError::TwoPlaces { path: device.path(), known }),
@@ -64,7 +69,7 @@ pub fn check_resize(place: &MetadataPlace, state_dir: &Path, minor: u32, forget:
                 Ok(format!("The metadata is at the end of the disk, at byte {}.\n", layout.superblock).into())
             }
             (Err(_), Some((known, (superblock, old)))) => {
-                let new = follow(device, superblock, (known, &old), &keep).await?;
+                let new = move_to_end(device, superblock, (known, &old), &keep).await?;
                 Ok(format!(
                     "The disk has grown from {known} to {size} bytes: its metadata was moved from byte {} to byte {}.\n",
                     old.superblock, new.superblock
@@ -76,8 +81,8 @@ pub fn check_resize(place: &MetadataPlace, state_dir: &Path, minor: u32, forget:
     })
 }
 
-async fn follow(
-    device: &Device,
+async fn move_to_end(
+    device: &MetadataDevice,
     mut superblock: Superblock,
     (old_size, old): (u64, &Layout),
     keep: &impl Fn(RememberedSizes) -> Result<(), OfflineError>,
@@ -90,19 +95,19 @@ async fn follow(
     let log = device.read_log(old).await?;
     let slots = device.read_bitmap(&superblock, old).await?;
     superblock.move_to(&new);
-    device.check_sound(&superblock)?;
+    device.check_valid(&superblock)?;
     device.remove_superblock(&new).await?;
     keep(RememberedSizes { newest: size, older: Some(old_size) })?;
     let bytes = new.bitmap_words_bytes_for(superblock.effective_size_sectors);
     device.write_bitmap(&new, &slots, bytes).await?;
     device.write_log(&new, &log).await?;
-    device.write_block(new.superblock, unnamed(&superblock)).await?;
+    device.write_block(new.superblock, encode_without_magic(&superblock)).await?;
     device.write_superblock(&new, &superblock).await?;
     device.remove_superblock(old).await?;
     keep(RememberedSizes::only(size))?;
     Ok(new)
 }
 
-fn keep_error(path: &Path, source: std::io::Error) -> OfflineError {
+fn record_error(path: &Path, source: std::io::Error) -> OfflineError {
     OfflineError::Keep { path: path.to_owned(), source }
 }

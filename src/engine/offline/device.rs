@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::{MetadataPlace, OfflineError, layout_on};
+use super::{MetadataLocation, OfflineError, layout_on};
 use crate::engine::backing::slot_claim;
 use crate::io::block_file::{BlockFile, Mode};
 use crate::io::buffer::{AlignedBuffer, BufferPool};
@@ -33,11 +33,11 @@ const TAIL_BYTES: u64 = 64 << 10;
 const SEARCH_BYTES_MAX: u64 = 1 << 30;
 
 /// The timeout for a device that is in use. A killed daemon holds it until its last write completes.
-const LOCK_PATIENCE: Duration = Duration::from_secs(1);
+const LOCK_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The existing contents that prevent creating metadata on a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Found {
+pub enum Obstacle {
     /// DRBD's metadata of that format.
     Metadata(Format),
     /// DRBD metadata of an unsupported version.
@@ -50,7 +50,7 @@ pub enum Found {
     Unknown,
 }
 
-impl fmt::Display for Found {
+impl fmt::Display for Obstacle {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Metadata(format) => write!(f, "DRBD metadata ({format})"),
@@ -63,37 +63,37 @@ impl fmt::Display for Found {
 }
 
 /// The metadata found at the expected location on a device.
-pub(super) enum Existing {
+pub(super) enum ExistingMetadata {
     /// Valid metadata that matches this device.
-    Sound(Box<Superblock>, Layout),
+    Valid(Box<Superblock>, Layout),
     /// Metadata with a known magic number that is inconsistent with itself or with the device.
-    Torn(Format),
+    Inconsistent(Format),
     /// Metadata of an unsupported version.
-    Foreign,
+    Unsupported,
 }
 
-impl Existing {
+impl ExistingMetadata {
     pub(super) fn format(&self) -> Option<Format> {
         match self {
-            Self::Sound(superblock, _) => Some(superblock.format),
-            Self::Torn(format) => Some(*format),
-            Self::Foreign => None,
+            Self::Valid(superblock, _) => Some(superblock.format),
+            Self::Inconsistent(format) => Some(*format),
+            Self::Unsupported => None,
         }
     }
 
-    pub(super) fn found(&self) -> Found {
-        self.format().map_or(Found::ForeignMetadata, Found::Metadata)
+    pub(super) fn obstacle(&self) -> Obstacle {
+        self.format().map_or(Obstacle::ForeignMetadata, Obstacle::Metadata)
     }
 }
 
 /// The result of probing a device's contents, with the first read error, if any.
-struct Looked {
-    existing: Option<Existing>,
+struct ProbeResult {
+    existing: Option<ExistingMetadata>,
     contents: Contents,
     unreadable: Option<OfflineError>,
 }
 
-pub(super) struct Device {
+pub(super) struct MetadataDevice {
     file: BlockFile,
     placement: Placement,
     /// The owner label of the superblock that was read last. A changed superblock keeps it; new metadata has none.
@@ -102,15 +102,15 @@ pub(super) struct Device {
     record: RefCell<Option<DiskRecord>>,
 }
 
-impl Device {
-    pub(super) fn open(place: &MetadataPlace, read_only: bool) -> Result<Self, OfflineError> {
-        let slot = match place.placement {
+impl MetadataDevice {
+    pub(super) fn open(location: &MetadataLocation, read_only: bool) -> Result<Self, OfflineError> {
+        let slot = match location.placement {
             Placement::Indexed(slot) => Some(slot),
             Placement::Internal | Placement::FlexibleExternal => None,
         };
         let mode = Mode { read_only, direct: true, claim: slot_claim(slot), ..Mode::default() };
-        let file = BlockFile::open_unused(&place.path, mode, LOCK_PATIENCE)?;
-        Ok(Self { file, placement: place.placement, label: RefCell::default(), record: RefCell::default() })
+        let file = BlockFile::open_unused(&location.path, mode, LOCK_TIMEOUT)?;
+        Ok(Self { file, placement: location.placement, label: RefCell::default(), record: RefCell::default() })
     }
 
     pub(super) fn path(&self) -> PathBuf {
@@ -132,11 +132,11 @@ impl Device {
         OfflineError::NoMetadata { path: self.path(), reason }
     }
 
-    /// Checks, before a superblock is written, that [`Device::read_superblock`] would accept it.
-    pub(super) fn check_sound(&self, superblock: &Superblock) -> Result<(), OfflineError> {
-        let judged = UnverifiedSuperblock::decode(&superblock.encode())
+    /// Checks, before a superblock is written, that [`MetadataDevice::read_superblock`] would accept it.
+    pub(super) fn check_valid(&self, superblock: &Superblock) -> Result<(), OfflineError> {
+        let validated = UnverifiedSuperblock::decode(&superblock.encode())
             .and_then(|unverified| unverified.judge(self.placement, self.file.size()));
-        judged.map(|_| ()).map_err(|reason| OfflineError::Unusable { path: self.path(), reason })
+        validated.map(|_| ()).map_err(|reason| OfflineError::Unusable { path: self.path(), reason })
     }
 
     /// Reads and validates the superblock, and returns it with its layout.
@@ -162,19 +162,19 @@ impl Device {
     }
 
     /// Returns the existing metadata, valid or not, or `None` if there is none.
-    pub(super) async fn find_metadata(&self) -> Result<Option<Existing>, OfflineError> {
+    pub(super) async fn find_metadata(&self) -> Result<Option<ExistingMetadata>, OfflineError> {
         if superblock_offset(self.placement, self.file.size()).is_none() {
             return Ok(None);
         }
         let block = self.superblock_block().await?;
         Ok(match UnverifiedSuperblock::decode(&block) {
             Err(error) if error.is_absence() => None,
-            Err(_) => Some(Existing::Foreign),
+            Err(_) => Some(ExistingMetadata::Unsupported),
             Ok(unverified) => {
                 let format = unverified.format();
-                let judged = unverified.judge(self.placement, self.file.size());
-                Some(judged.map_or(Existing::Torn(format), |(superblock, layout)| {
-                    Existing::Sound(Box::new(superblock), layout)
+                let validated = unverified.judge(self.placement, self.file.size());
+                Some(validated.map_or(ExistingMetadata::Inconsistent(format), |(superblock, layout)| {
+                    ExistingMetadata::Valid(Box::new(superblock), layout)
                 }))
             }
         })
@@ -238,12 +238,12 @@ impl Device {
     /// contents that occupy an external metadata device.
     pub(super) async fn check_free(&self, layout: &Layout, force: bool) -> Result<(), OfflineError> {
         let occupied = |found| Err(OfflineError::Occupied { path: self.path(), found });
-        let Looked { existing, contents, unreadable } = self.look(layout).await;
+        let ProbeResult { existing, contents, unreadable } = self.probe_contents(layout).await;
         if let Some(existing) = existing.filter(|_| !force) {
-            return occupied(existing.found());
+            return occupied(existing.obstacle());
         }
         if let Contents::Data(finding) = contents {
-            self.check_spared(layout, finding)?;
+            self.check_not_overwritten(layout, finding)?;
         }
         // With `force`, unreadable areas may be overwritten.
         if force {
@@ -251,18 +251,18 @@ impl Device {
         }
         match (unreadable, contents) {
             (Some(error), _) => return Err(error),
-            (None, Contents::Data(finding)) => return occupied(Found::Data(finding.name)),
-            (None, Contents::Unknown) => return occupied(Found::Unknown),
+            (None, Contents::Data(finding)) => return occupied(Obstacle::Data(finding.name)),
+            (None, Contents::Unknown) => return occupied(Obstacle::Unknown),
             (None, Contents::Blank) => {}
         }
         match self.first_data(layout).await? {
-            Some((name, at)) => occupied(Found::DataAt(name, at)),
+            Some((name, at)) => occupied(Obstacle::DataAt(name, at)),
             None => Ok(()),
         }
     }
 
     /// Probes the device for existing metadata, and for signatures at its start and end.
-    async fn look(&self, layout: &Layout) -> Looked {
+    async fn probe_contents(&self, layout: &Layout) -> ProbeResult {
         let mut unreadable = None;
         let mut note = |error| {
             unreadable.get_or_insert(error);
@@ -294,7 +294,7 @@ impl Device {
                 Err(error) => note(error),
             }
         }
-        Looked { existing, contents, unreadable }
+        ProbeResult { existing, contents, unreadable }
     }
 
     /// Finds the first non-zero byte in the metadata area, or anywhere in a file. Returns a description and its offset.
@@ -326,7 +326,7 @@ impl Device {
             let end = data.end.next_multiple_of(BLOCK).min(range.end).min(start.saturating_add(budget));
             let mut found = None;
             bulk::read_pieces(&self.file, start..end, |offset, piece| {
-                found = found.or_else(|| first_in(offset, piece));
+                found = found.or_else(|| first_nonzero(offset, piece));
                 found.is_none()
             })
             .await?;
@@ -340,15 +340,15 @@ impl Device {
     }
 
     /// Fails if metadata with this layout would irreversibly damage the detected contents.
-    fn check_spared(&self, layout: &Layout, Finding { name, extent }: Finding) -> Result<(), OfflineError> {
+    fn check_not_overwritten(&self, layout: &Layout, Finding { name, extent }: Finding) -> Result<(), OfflineError> {
         let usable_bytes = layout.usable_sectors * SECTOR_BYTES;
-        let is_spared = match (self.placement, extent) {
+        let is_preserved = match (self.placement, extent) {
             (_, Extent::Unknown) => true,
             (Placement::Internal, Extent::Bytes(bytes)) => bytes <= usable_bytes,
             (Placement::Internal, Extent::Whole) => false,
             (Placement::FlexibleExternal | Placement::Indexed(_), Extent::Bytes(_) | Extent::Whole) => false,
         };
-        match (is_spared, self.placement) {
+        match (is_preserved, self.placement) {
             (true, _) => Ok(()),
             (false, Placement::Internal) => Err(OfflineError::CutOff { path: self.path(), name, extent, usable_bytes }),
             (false, _) => Err(OfflineError::InTheWay { path: self.path(), name }),
@@ -460,14 +460,14 @@ impl Device {
 
 /// Encodes a superblock without its magic number, so it is not recognized as one. Once this is on disk, writing the
 /// real superblock changes only one sector.
-pub(super) fn unnamed(superblock: &Superblock) -> [u8; METADATA_BLOCK_BYTES] {
+pub(super) fn encode_without_magic(superblock: &Superblock) -> [u8; METADATA_BLOCK_BYTES] {
     let mut block = superblock.encode();
     block[MAGIC].fill(0);
     block
 }
 
 /// Finds the first non-zero byte in a piece. Returns a description of its block, and its offset on the device.
-fn first_in(offset: u64, piece: &[u8]) -> Option<(&'static str, u64)> {
+fn first_nonzero(offset: u64, piece: &[u8]) -> Option<(&'static str, u64)> {
     let at = piece.iter().position(|byte| *byte != 0)?;
     let block = &piece[at / METADATA_BLOCK_BYTES * METADATA_BLOCK_BYTES..];
     let is_metadata = UnverifiedSuperblock::is_metadata(block);

@@ -6,18 +6,18 @@ use super::*;
 
 const DEVICE_BYTES: u64 = 64 << 20;
 
-fn place(directory: &tempfile::TempDir) -> MetadataPlace {
+fn sample_location(directory: &tempfile::TempDir) -> MetadataLocation {
     let path = directory.path().join("disk");
     std::fs::File::create(&path).unwrap().set_len(DEVICE_BYTES).unwrap();
-    MetadataPlace { path, placement: Placement::Internal }
+    MetadataLocation { path, placement: Placement::Internal }
 }
 
 fn new(format: Format, max_peers: u32) -> NewMetadata {
     NewMetadata::plain(format, max_peers)
 }
 
-fn poke(place: &MetadataPlace, offset: u64, bytes: &[u8]) {
-    let mut file = std::fs::OpenOptions::new().write(true).open(&place.path).unwrap();
+fn write_at(location: &MetadataLocation, offset: u64, bytes: &[u8]) {
+    let mut file = std::fs::OpenOptions::new().write(true).open(&location.path).unwrap();
     file.seek(SeekFrom::Start(offset)).unwrap();
     file.write_all(bytes).unwrap();
 }
@@ -33,27 +33,27 @@ fn new_metadata_has_the_just_created_generation() {
         ),
     ] {
         let directory = tempfile::tempdir().unwrap();
-        let place = place(&directory);
-        let error = get_gi(&place, 0).unwrap_err();
+        let location = sample_location(&directory);
+        let error = get_gi(&location, 0).unwrap_err();
         assert_eq!(error.exit_code(), 1, "{error}");
-        create_md(&place, &new(format, max_peers)).unwrap();
-        assert_eq!(get_gi(&place, usize::from(format == Format::V09)).unwrap(), line);
-        assert!(show_gi(&place, 0).unwrap().contains("clean"));
+        create_md(&location, &new(format, max_peers)).unwrap();
+        assert_eq!(get_gi(&location, usize::from(format == Format::V09)).unwrap(), line);
+        assert!(show_gi(&location, 0).unwrap().contains("clean"));
     }
 }
 
 #[test]
 fn existing_contents_are_overwritten_only_with_force() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
-    create_md(&place, &new(Format::V08, 1)).unwrap();
-    let error = create_md(&place, &new(Format::V09, 2)).unwrap_err();
+    let location = sample_location(&directory);
+    create_md(&location, &new(Format::V08, 1)).unwrap();
+    let error = create_md(&location, &new(Format::V09, 2)).unwrap_err();
     assert_eq!((error.exit_code(), error.to_string().contains("DRBD metadata (v08)")), (1, true), "{error}");
-    create_md(&place, &NewMetadata { force: true, ..new(Format::V09, 2) }).unwrap();
-    wipe_md(&place).unwrap();
-    assert_eq!(get_gi(&place, 0).unwrap_err().exit_code(), 1);
-    poke(&place, 0, b"XFSB");
-    let error = create_md(&place, &NewMetadata { force: false, ..new(Format::V08, 1) }).unwrap_err();
+    create_md(&location, &NewMetadata { force: true, ..new(Format::V09, 2) }).unwrap();
+    wipe_md(&location).unwrap();
+    assert_eq!(get_gi(&location, 0).unwrap_err().exit_code(), 1);
+    write_at(&location, 0, b"XFSB");
+    let error = create_md(&location, &NewMetadata { force: false, ..new(Format::V08, 1) }).unwrap_err();
     assert_eq!((error.exit_code(), error.to_string().contains("XFS")), (40, true), "{error}");
 }
 
@@ -66,39 +66,43 @@ fn xfs_of(bytes: u64) -> Vec<u8> {
 #[test]
 fn not_even_force_cuts_off_the_end_of_a_file_system() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
+    let location = sample_location(&directory);
     let forced = NewMetadata { force: true, ..new(Format::V09, 1) };
     // Superblock, log and bitmap take 40 KiB at the end.
     let usable_bytes = DEVICE_BYTES - (40 << 10);
-    poke(&place, 0, &xfs_of(usable_bytes + 4096));
+    write_at(&location, 0, &xfs_of(usable_bytes + 4096));
     for new in [forced, new(Format::V09, 1)] {
-        let error = create_md(&place, &new).unwrap_err();
+        let error = create_md(&location, &new).unwrap_err();
         let expected = "found an XFS file system of 65500 KiB; internal metadata would leave 65496 KiB";
         assert_eq!((error.exit_code(), error.to_string().contains(expected)), (40, true), "{error}");
-        assert_eq!(get_gi(&place, 1).unwrap_err().exit_code(), 1, "nothing was written");
+        assert_eq!(get_gi(&location, 1).unwrap_err().exit_code(), 1, "nothing was written");
     }
-    poke(&place, 0, &xfs_of(usable_bytes));
-    assert_eq!(create_md(&place, &new(Format::V09, 1)).unwrap_err().exit_code(), 40, "it fits, but nobody was asked");
-    create_md(&place, &forced).unwrap();
+    write_at(&location, 0, &xfs_of(usable_bytes));
+    assert_eq!(
+        create_md(&location, &new(Format::V09, 1)).unwrap_err().exit_code(),
+        40,
+        "it fits, but nobody was asked"
+    );
+    create_md(&location, &forced).unwrap();
     let more = NewMetadata { max_peers: 31, ..forced };
-    assert_eq!(create_md(&place, &more).unwrap_err().exit_code(), 40, "more slots take more room");
-    let dump = dump_md(&place, true).unwrap();
-    poke(&place, 0, &xfs_of(DEVICE_BYTES));
-    assert_eq!(restore_md(&place, &dump, true).unwrap_err().exit_code(), 40);
+    assert_eq!(create_md(&location, &more).unwrap_err().exit_code(), 40, "more slots take more room");
+    let dump = dump_md(&location, true).unwrap();
+    write_at(&location, 0, &xfs_of(DEVICE_BYTES));
+    assert_eq!(restore_md(&location, &dump, true).unwrap_err().exit_code(), 40);
 }
 
 #[test]
 fn a_file_system_is_spared_although_the_end_of_its_device_cannot_be_read() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
-    poke(&place, 0, &xfs_of(DEVICE_BYTES));
-    let device = Device::open(&place, false).unwrap();
+    let location = sample_location(&directory);
+    write_at(&location, 0, &xfs_of(DEVICE_BYTES));
+    let device = MetadataDevice::open(&location, false).unwrap();
     let layout = device.layout(Format::V09, 1, Striping::default(), 4096).unwrap();
     // Truncate the file, so that reads at its old end fail like a bad sector.
-    std::fs::File::options().write(true).open(&place.path).unwrap().set_len(1 << 20).unwrap();
+    std::fs::File::options().write(true).open(&location.path).unwrap().set_len(1 << 20).unwrap();
     let error = bulk::run(device.check_free(&layout, true)).unwrap().unwrap_err();
     assert!(matches!(error, OfflineError::CutOff { .. }), "{error}");
-    poke(&place, 0, &[0; 4096]);
+    write_at(&location, 0, &[0; 4096]);
     bulk::run(device.check_free(&layout, true)).unwrap().unwrap();
     let error = bulk::run(device.check_free(&layout, false)).unwrap().unwrap_err();
     assert_eq!(error.exit_code(), 20, "{error}");
@@ -108,62 +112,62 @@ fn a_file_system_is_spared_although_the_end_of_its_device_cannot_be_read() {
 fn not_even_force_puts_external_metadata_over_a_file_system() {
     let directory = tempfile::tempdir().unwrap();
     for placement in [Placement::FlexibleExternal, Placement::Indexed(0)] {
-        let place = MetadataPlace { placement, ..place(&directory) };
-        std::fs::File::options().write(true).open(&place.path).unwrap().set_len(128 << 20).unwrap();
-        poke(&place, 0, &xfs_of(1 << 20));
-        let error = create_md(&place, &NewMetadata { force: true, ..new(Format::V08, 1) }).unwrap_err();
+        let location = MetadataLocation { placement, ..sample_location(&directory) };
+        std::fs::File::options().write(true).open(&location.path).unwrap().set_len(128 << 20).unwrap();
+        write_at(&location, 0, &xfs_of(1 << 20));
+        let error = create_md(&location, &NewMetadata { force: true, ..new(Format::V08, 1) }).unwrap_err();
         assert_eq!((error.exit_code(), error.to_string().contains("would destroy")), (40, true), "{error}");
-        poke(&place, 0, &[1; 4096]);
-        create_md(&place, &NewMetadata { force: true, ..new(Format::V08, 1) }).unwrap();
+        write_at(&location, 0, &[1; 4096]);
+        create_md(&location, &NewMetadata { force: true, ..new(Format::V08, 1) }).unwrap();
     }
 }
 
 #[test]
 fn dump_round_trips_through_restore() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
-    create_md(&place, &new(Format::V08, 1)).unwrap();
+    let location = sample_location(&directory);
+    create_md(&location, &new(Format::V08, 1)).unwrap();
     let line = "1234567890ABCDEE:0000000000000000:1111111111111110:2222222222222220:1:1:0:0:0:0:0";
-    assert!(set_gi(&place, 0, line).unwrap().ends_with(&format!("set GI to  {line}\n")));
-    let text = dump_md(&place, false).unwrap().replace("la-size-sect 0;", "la-size-sect 100000;");
+    assert!(set_gi(&location, 0, line).unwrap().ends_with(&format!("set GI to  {line}\n")));
+    let text = dump_md(&location, false).unwrap().replace("la-size-sect 0;", "la-size-sect 100000;");
     assert!(text.contains("0x1234567890ABCDEE"), "{text}");
     let text = text.replace("bm {\n", "bm {\n    0x0000000000000001; 0x8000000000000000;\n");
-    assert_eq!(restore_md(&place, &text, false).unwrap_err().exit_code(), 1);
-    restore_md(&place, &text, true).unwrap();
-    let again = dump_md(&place, false).unwrap();
+    assert_eq!(restore_md(&location, &text, false).unwrap_err().exit_code(), 1);
+    restore_md(&location, &text, true).unwrap();
+    let again = dump_md(&location, false).unwrap();
     assert!(again.contains("0x0000000000000001; 0x8000000000000000;"), "{again}");
     assert!(again.contains("# bits-set 2;"), "{again}");
-    restore_md(&place, &again, true).unwrap();
-    assert_eq!(dump_md(&place, false).unwrap(), again);
-    assert_eq!(restore_md(&place, "nonsense", true).unwrap_err().exit_code(), 10);
+    restore_md(&location, &again, true).unwrap();
+    assert_eq!(dump_md(&location, false).unwrap(), again);
+    assert_eq!(restore_md(&location, "nonsense", true).unwrap_err().exit_code(), 10);
 }
 
 #[test]
 fn unclean_metadata_is_dumped_only_by_force_and_cleaned_by_applying_the_log() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
-    create_md(&place, &new(Format::V08, 1)).unwrap();
-    change(&place, |superblock, _| {
+    let location = sample_location(&directory);
+    create_md(&location, &new(Format::V08, 1)).unwrap();
+    modify_superblock(&location, |superblock, _| {
         superblock.set_clean(false);
         superblock.flags.insert(DeviceFlags::PRIMARY_IND);
         Ok(String::new())
     })
     .unwrap();
-    assert_eq!(dump_md(&place, false).unwrap_err().exit_code(), 1);
-    let text = dump_md(&place, true).unwrap();
-    assert_eq!(restore_md(&place, &text, true).unwrap_err().exit_code(), 10, "nobody restores that");
-    assert_eq!(apply_al_md(&place).unwrap(), Said::default());
-    dump_md(&place, false).unwrap();
-    assert_eq!(outdate(&place).unwrap_err().exit_code(), 5);
+    assert_eq!(dump_md(&location, false).unwrap_err().exit_code(), 1);
+    let text = dump_md(&location, true).unwrap();
+    assert_eq!(restore_md(&location, &text, true).unwrap_err().exit_code(), 10, "nobody restores that");
+    assert_eq!(apply_al_md(&location).unwrap(), CommandOutput::default());
+    dump_md(&location, false).unwrap();
+    assert_eq!(outdate(&location).unwrap_err().exit_code(), 5);
 }
 
 #[test]
 fn a_device_in_use_is_refused_with_its_user() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
-    let daemon = crate::io::block_file::BlockFile::open(&place.path, Default::default()).unwrap();
+    let location = sample_location(&directory);
+    let daemon = crate::io::block_file::BlockFile::open(&location.path, Default::default()).unwrap();
     daemon.lock().unwrap();
-    let error = create_md(&place, &new(Format::V08, 1)).unwrap_err();
+    let error = create_md(&location, &new(Format::V08, 1)).unwrap_err();
     assert_eq!(error.exit_code(), 20);
     assert!(error.to_string().contains(&format!("process {}", std::process::id())), "{error}");
 }
@@ -173,32 +177,32 @@ fn data_anywhere_in_the_metadata_area_is_detected() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("large");
     std::fs::File::create(&path).unwrap().set_len(1 << 40).unwrap();
-    let place = MetadataPlace { path, placement: Placement::Internal };
+    let location = MetadataLocation { path, placement: Placement::Internal };
     // The bitmap of 1 TiB begins 32 MiB before the end.
     let at = (1 << 40) - (16 << 20);
-    poke(&place, at, &[7; 65536]);
-    let error = create_md(&place, &new(Format::V09, 1)).unwrap_err();
+    write_at(&location, at, &[7; 65536]);
+    let error = create_md(&location, &new(Format::V09, 1)).unwrap_err();
     let expected = format!("found unrecognised data at byte {at}");
     assert_eq!((error.exit_code(), error.to_string().contains(&expected)), (40, true), "{error}");
-    create_md(&place, &NewMetadata { force: true, ..new(Format::V09, 1) }).unwrap();
+    create_md(&location, &NewMetadata { force: true, ..new(Format::V09, 1) }).unwrap();
 }
 
 #[test]
 fn data_anywhere_in_a_file_is_detected() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
-    poke(&place, 20 << 20, &[1]);
-    let error = create_md(&place, &new(Format::V09, 1)).unwrap_err();
+    let location = sample_location(&directory);
+    write_at(&location, 20 << 20, &[1]);
+    let error = create_md(&location, &new(Format::V09, 1)).unwrap_err();
     assert!(error.to_string().contains("unrecognised data at byte 20971520"), "{error}");
 }
 
 #[test]
 fn metadata_at_the_former_end_of_a_file_that_grew_is_noticed() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
-    create_md(&place, &new(Format::V09, 1)).unwrap();
-    std::fs::File::options().write(true).open(&place.path).unwrap().set_len(2 * DEVICE_BYTES).unwrap();
-    let error = create_md(&place, &new(Format::V09, 1)).unwrap_err();
+    let location = sample_location(&directory);
+    create_md(&location, &new(Format::V09, 1)).unwrap();
+    std::fs::File::options().write(true).open(&location.path).unwrap().set_len(2 * DEVICE_BYTES).unwrap();
+    let error = create_md(&location, &new(Format::V09, 1)).unwrap_err();
     assert_eq!(error.exit_code(), 40, "{error}");
 }
 
@@ -211,11 +215,11 @@ fn metadata_of_other_versions_is_named_and_kept() {
         (0x8374_026A, "metadata of an older version (v07 or before, magic 0x8374026a)"),
         (0x8374_0300, "no metadata found (magic 0x83740300)"),
     ] {
-        let place = place(&directory);
-        poke(&place, DEVICE_BYTES - 4096 + 0x3C, &magic.to_be_bytes());
-        let error = dump_md(&place, true).unwrap_err();
+        let location = sample_location(&directory);
+        write_at(&location, DEVICE_BYTES - 4096 + 0x3C, &magic.to_be_bytes());
+        let error = dump_md(&location, true).unwrap_err();
         assert_eq!((error.exit_code(), error.to_string().contains(words)), (1, true), "{error}");
-        let error = create_md(&place, &NewMetadata { format: None, ..new(Format::V08, 1) }).unwrap_err();
+        let error = create_md(&location, &NewMetadata { format: None, ..new(Format::V08, 1) }).unwrap_err();
         let expected = if magic == 0x8374_0300 { "unrecognised data" } else { "DRBD metadata of another version" };
         assert!(error.to_string().contains(expected), "{error}");
     }
@@ -224,37 +228,37 @@ fn metadata_of_other_versions_is_named_and_kept() {
 #[test]
 fn existing_format_is_kept_by_default_even_if_corrupt() {
     let directory = tempfile::tempdir().unwrap();
-    let place = place(&directory);
+    let location = sample_location(&directory);
     let keep = NewMetadata { format: None, force: true, ..new(Format::V09, 1) };
-    create_md(&place, &new(Format::V08, 1)).unwrap();
-    create_md(&place, &keep).unwrap();
-    assert!(dump_md(&place, false).unwrap().contains("version \"v08\""));
-    poke(&place, DEVICE_BYTES - 4096 + 0x44, &[1]);
-    assert_eq!(dump_md(&place, false).unwrap_err().exit_code(), 1);
-    create_md(&place, &keep).unwrap();
-    assert!(dump_md(&place, false).unwrap().contains("version \"v08\""));
-    let daemon = crate::io::block_file::BlockFile::open(&place.path, Default::default()).unwrap();
+    create_md(&location, &new(Format::V08, 1)).unwrap();
+    create_md(&location, &keep).unwrap();
+    assert!(dump_md(&location, false).unwrap().contains("version \"v08\""));
+    write_at(&location, DEVICE_BYTES - 4096 + 0x44, &[1]);
+    assert_eq!(dump_md(&location, false).unwrap_err().exit_code(), 1);
+    create_md(&location, &keep).unwrap();
+    assert!(dump_md(&location, false).unwrap().contains("version \"v08\""));
+    let daemon = crate::io::block_file::BlockFile::open(&location.path, Default::default()).unwrap();
     daemon.lock().unwrap();
-    assert_eq!(create_md(&place, &keep).unwrap_err().exit_code(), 20, "the lock is not overlooked");
+    assert_eq!(create_md(&location, &keep).unwrap_err().exit_code(), 20, "the lock is not overlooked");
     drop(daemon);
-    wipe_md(&place).unwrap();
-    create_md(&place, &keep).unwrap();
-    assert!(dump_md(&place, false).unwrap().contains("version \"v09\""));
+    wipe_md(&location).unwrap();
+    create_md(&location, &keep).unwrap();
+    assert!(dump_md(&location, false).unwrap().contains("version \"v09\""));
 }
 
 #[test]
 fn slots_of_a_shared_device_are_independent_of_each_other() {
     let directory = tempfile::tempdir().unwrap();
-    let first = MetadataPlace { placement: Placement::Indexed(0), ..place(&directory) };
-    let second = MetadataPlace { placement: Placement::Indexed(1), ..first.clone() };
+    let first = MetadataLocation { placement: Placement::Indexed(0), ..sample_location(&directory) };
+    let second = MetadataLocation { placement: Placement::Indexed(1), ..first.clone() };
     let error = create_md(&second, &new(Format::V08, 1)).unwrap_err();
     assert!(error.to_string().contains("too small for metadata in slot 1"), "{error}");
     std::fs::File::options().write(true).open(&first.path).unwrap().set_len(256 << 20).unwrap();
     create_md(&first, &new(Format::V08, 1)).unwrap();
     create_md(&second, &new(Format::V09, 1)).unwrap();
-    for place in [&first, &second] {
-        assert_eq!(create_md(place, &new(Format::V08, 1)).unwrap_err().exit_code(), 1);
-        dump_md(place, false).unwrap();
+    for location in [&first, &second] {
+        assert_eq!(create_md(location, &new(Format::V08, 1)).unwrap_err().exit_code(), 1);
+        dump_md(location, false).unwrap();
     }
     // While a daemon uses one slot, the other remains available.
     let claim = crate::io::block_file::Claim::Part { start: 0, bytes: 128 << 20 };
@@ -266,12 +270,12 @@ fn slots_of_a_shared_device_are_independent_of_each_other() {
         verb(&second, 0).unwrap();
     }
     wipe_md(&second).unwrap();
-    let whole = MetadataPlace { placement: Placement::FlexibleExternal, ..first.clone() };
+    let whole = MetadataLocation { placement: Placement::FlexibleExternal, ..first.clone() };
     assert_eq!(get_gi(&whole, 0).unwrap_err().exit_code(), 20);
     drop(daemon);
     // A file system on the whole device also covers slot 1.
     wipe_md(&first).unwrap();
-    poke(&first, 0, &xfs_of(1 << 20));
+    write_at(&first, 0, &xfs_of(1 << 20));
     let error = create_md(&second, &new(Format::V08, 1)).unwrap_err();
     assert!(error.to_string().contains("would destroy"), "{error}");
 }

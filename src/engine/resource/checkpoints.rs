@@ -13,8 +13,8 @@ use super::ResourceLoop;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::engine::exports::image_name;
-use crate::engine::handle::{Answer, Control};
-use crate::engine::image::{Done, Image, Source};
+use crate::engine::handle::{Control, ReplyCallback};
+use crate::engine::image::{Image, ImageResult, ImageSource};
 use crate::model::ids::{CheckpointId, CommandId};
 use crate::model::time::Instant;
 use crate::model::units::SECTOR_BYTES;
@@ -25,48 +25,48 @@ use crate::replica::refusal::Refusal;
 
 /// How long images are kept while no client has them open. They slow down writes, and the backup that requested them
 /// may have died.
-const UNUSED_PATIENCE: Duration = Duration::from_secs(60);
+const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The longest that a write waits for its old data to be copied.
-const HOLD_PATIENCE: Duration = Duration::from_secs(5);
+const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The images of all volumes for one checkpoint.
 pub(in crate::engine) struct Images {
     pub(in crate::engine) id: CheckpointId,
     pub(in crate::engine) volumes: Vec<Image>,
     unused_until: Instant,
-    hold_patience: Duration,
+    hold_timeout: Duration,
 }
 
 impl Images {
     pub(super) fn deadline(&self) -> Instant {
         let oldest = self.volumes.iter().filter_map(|image| image.held.front());
-        oldest.map(|(since, ..)| *since + self.hold_patience).fold(self.unused_until, Instant::min)
+        oldest.map(|(since, ..)| *since + self.hold_timeout).fold(self.unused_until, Instant::min)
     }
 }
 
-fn refusal(sentence: impl Into<String>) -> Refusal {
-    Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence)
+fn refusal(message: impl Into<String>) -> Refusal {
+    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
 }
 
 impl ResourceLoop {
     /// Creates a checkpoint and its images. With `since`, the images preserve and serve only the blocks changed since
     /// that checkpoint.
-    pub(super) fn make_checkpoint(
+    pub(super) fn create_checkpoint(
         &mut self,
         command: CommandId,
         id: CheckpointId,
         since: Option<CheckpointId>,
-        answer: Answer,
+        callback: ReplyCallback,
     ) {
         self.handle_events();
         let name = &self.spec.settings.name;
         if let Some(images) = self.images.as_ref().filter(|_| self.nbd.has_image_readers()) {
             let next = format!("checkpoint release {name} {}    (ends that backup)", images.id);
-            return answer(Err(refusal(format!("checkpoint {} is being read", images.id)).next(next)));
+            return callback(Err(refusal(format!("checkpoint {} is being read", images.id)).next(next)));
         }
         if let Some(since) = since.filter(|since| !self.has_checkpoint(*since)) {
-            return answer(Err(
+            return callback(Err(
                 refusal(format!("there is no checkpoint {since} here")).next(format!("checkpoint list {name}"))
             ));
         }
@@ -74,49 +74,49 @@ impl ResourceLoop {
         // The oldest checkpoint would be evicted, but this request needs it.
         if all.len() >= CHECKPOINTS_MAX && all.range(..id.min(since.unwrap_or(id))).next().is_none() {
             let next = format!("checkpoint forget {name} NAME");
-            return answer(Err(refusal(format!("there are already {CHECKPOINTS_MAX} checkpoints")).next(next)));
+            return callback(Err(refusal(format!("there are already {CHECKPOINTS_MAX} checkpoints")).next(next)));
         }
         self.end_images("another checkpoint was made");
-        let (sender, made) = std::sync::mpsc::channel();
-        self.answers.insert(command, Box::new(move |result| drop(sender.send(result))));
+        let (sender, created) = std::sync::mpsc::channel();
+        self.callbacks.insert(command, Box::new(move |result| drop(sender.send(result))));
         // Writes that the replica starts right after its reply are both in the images and marked as changed, which is
         // harmless.
         self.handle(Event::Command { id: command, command: Command::Checkpoint(id) });
-        answer(made.try_recv().expect("it is answered at once").and_then(|()| {
+        callback(created.try_recv().expect("it is answered at once").and_then(|()| {
             let volumes = (0..self.spec.settings.volumes.len()).map(|volume| self.begin_image(volume, id, since));
             let volumes = volumes.collect::<Result<_, _>>()?;
             self.images = Some(Images {
                 id,
                 volumes,
-                unused_until: self.now + UNUSED_PATIENCE,
-                hold_patience: self.hold_patience(),
+                unused_until: self.now + UNUSED_TIMEOUT,
+                hold_timeout: self.hold_timeout(),
             });
             Ok(())
         }));
     }
 
-    /// Returns how long a write may be held: at most `HOLD_PATIENCE`, and half of any timeout that would drop the disk
+    /// Returns how long a write may be held: at most `HOLD_TIMEOUT`, and half of any timeout that would drop the disk
     /// or the connection.
-    fn hold_patience(&self) -> Duration {
+    fn hold_timeout(&self) -> Duration {
         let disks = self.spec.settings.volumes.iter().map(|volume| volume.disk_timeout);
         let all = disks.chain(self.spec.settings.peers.iter().map(|peer| peer.timeout * peer.ko_count));
-        all.filter(|limit| !limit.is_zero()).map(|limit| limit / 2).fold(HOLD_PATIENCE, Duration::min)
+        all.filter(|limit| !limit.is_zero()).map(|limit| limit / 2).fold(HOLD_TIMEOUT, Duration::min)
     }
 
     fn begin_image(&self, volume: usize, id: CheckpointId, since: Option<CheckpointId>) -> Result<Image, Refusal> {
         let mut changes = self.resource.checkpoints(volume).clone();
         changes.remove(&id);
-        let source = Source {
+        let source = ImageSource {
             disk: self.disks.data(volume).expect("it is UpToDate").clone(),
             bytes: self.resource.device_sectors(volume) * SECTOR_BYTES,
             needed: since.and_then(|since| changes.get(&since).cloned()).unwrap_or_else(|| Changes::new(0)),
             changes,
-            place: self.spec.undo.clone().ok_or_else(|| refusal("there is no state directory"))?,
+            scratch_spec: self.spec.undo.clone().ok_or_else(|| refusal("there is no state directory"))?,
             pool: self.pool.clone(),
         };
-        let post = self.post.clone();
-        Image::begin(source, self.disks.unfinished(volume), move |done| {
-            post.deliver(Control::Image { id, volume, done })
+        let mailbox = self.mailbox.clone();
+        Image::begin(source, self.disks.tickets_in_flight(volume), move |done| {
+            mailbox.send_blocking(Control::Image { id, volume, done })
         })
         .map_err(|error| refusal(format!("cannot start a thread for an image: {error}")))
     }
@@ -125,30 +125,30 @@ impl ResourceLoop {
         (0..self.spec.settings.volumes.len()).all(|volume| self.resource.checkpoints(volume).contains_key(&id))
     }
 
-    pub(super) fn on_image(&mut self, id: CheckpointId, volume: usize, done: Done) {
+    pub(super) fn on_image_result(&mut self, id: CheckpointId, volume: usize, done: ImageResult) {
         let Some(images) = self.images.as_mut().filter(|images| images.id == id) else { return };
         match done {
-            Done::Saved => {
+            ImageResult::Saved => {
                 let (ticket, operation) = images.volumes[volume].on_saved();
                 self.disks.submit(volume, ticket, operation);
             }
-            Done::Answered(request, reply) => {
-                images.volumes[volume].asked.remove(&request);
-                self.nbd.answer(request, reply);
+            ImageResult::Replied(request, reply) => {
+                images.volumes[volume].pending_requests.remove(&request);
+                self.nbd.send_reply(request, reply);
             }
-            Done::Failed(error) => self.end_images(&error.to_string()),
+            ImageResult::Failed(error) => self.end_images(&error.to_string()),
         }
     }
 
     /// Forwards clients' commands to the images, and ends images that are invalid, unused or too slow. Runs once per
     /// pass, after all events.
-    pub(super) fn tend_images(&mut self) {
+    pub(super) fn service_images(&mut self) {
         let Some(images) = &mut self.images else { return };
         for (volume, id, command) in self.nbd.image_commands.drain(..) {
-            images.volumes[volume].ask(id, command);
+            images.volumes[volume].submit_command(id, command);
         }
         if self.nbd.has_image_readers() {
-            images.unused_until = self.now + UNUSED_PATIENCE;
+            images.unused_until = self.now + UNUSED_TIMEOUT;
         }
         let is_whole = |(volume, image): (usize, &Image)| {
             self.resource.checkpoints(volume).get(&images.id).is_some_and(|since| since.known_bytes() == image.bytes)
@@ -167,14 +167,14 @@ impl ResourceLoop {
         let Some(Images { id, volumes, .. }) = self.images.take() else { return };
         let reason = format!("the image of checkpoint {id} was closed: {reason}");
         tracing::info!("{reason}");
-        let mut asked: Vec<_> = self.nbd.image_commands.drain(..).map(|(_, id, _)| id).collect();
+        let mut commands: Vec<_> = self.nbd.image_commands.drain(..).map(|(_, id, _)| id).collect();
         for (volume, image) in volumes.into_iter().enumerate() {
-            asked.extend(image.asked);
+            commands.extend(image.pending_requests);
             for (_, ticket, operation) in image.held {
                 self.disks.submit(volume, ticket, operation);
             }
         }
-        asked.into_iter().for_each(|id| self.nbd.answer(id, Reply::Error(NbdErrno::EIO, reason.clone())));
+        commands.into_iter().for_each(|id| self.nbd.send_reply(id, Reply::Error(NbdErrno::EIO, reason.clone())));
         self.nbd.close_images(&reason);
         self.ended_images = Some((id, reason));
     }
@@ -209,7 +209,7 @@ impl ResourceLoop {
 
     /// Saves a volume's checkpoints to their file. Call this while the disk is still locked. The file is not synced;
     /// its checksum detects damage from a power failure.
-    pub(super) fn keep_checkpoints(&self, volume: usize) {
+    pub(super) fn save_checkpoints(&self, volume: usize) {
         if let Some((kept, file)) = self.resource.kept_checkpoints(volume).zip(self.checkpoints_file(volume))
             && let Err(error) = fs::write(&file, kept)
         {
@@ -219,7 +219,7 @@ impl ResourceLoop {
 }
 
 /// Reads and deletes a saved checkpoints file. This blocks.
-pub(super) fn take_kept(file: &Path) -> Option<Bytes> {
+pub(super) fn take_saved(file: &Path) -> Option<Bytes> {
     let kept = fs::read(file).ok()?;
     // A file that cannot be removed is harmless, because it will not match the disk a second time.
     let _ = fs::remove_file(file);

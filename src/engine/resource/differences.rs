@@ -1,19 +1,19 @@
 //! Passes requests about verify's differences to the machine, and reports when their size changes.
 
-use super::{ResourceLoop, Stopping, stopped};
-use crate::engine::handle::{Answer, DifferenceWatcher};
+use super::{ResourceLoop, StopPhase, stopping_refusal};
+use crate::engine::handle::{DifferenceWatcher, ReplyCallback};
 use crate::model::ids::CommandId;
 use crate::replica::{DifferenceRequest, Differences};
 
 /// The receiver of updates on the size of the differences, and the last size that it was sent.
-pub(super) struct Watcher {
+pub(super) struct DifferenceReporter {
     notify: DifferenceWatcher,
-    told: Option<u64>,
+    last_sent: Option<u64>,
 }
 
-impl Watcher {
+impl DifferenceReporter {
     pub(super) fn new(notify: DifferenceWatcher) -> Self {
-        Self { notify, told: None }
+        Self { notify, last_sent: None }
     }
 }
 
@@ -23,14 +23,14 @@ impl ResourceLoop {
         id: CommandId,
         volume: usize,
         request: DifferenceRequest,
-        answer: Answer,
+        callback: ReplyCallback,
     ) {
-        if !matches!(self.stopping, Stopping::No) {
-            return answer(Err(stopped()));
+        if !matches!(self.stopping, StopPhase::Running) {
+            return callback(Err(stopping_refusal()));
         }
         // The request must not overtake earlier commands.
         self.handle_events();
-        self.answers.insert(id, answer);
+        self.callbacks.insert(id, callback);
         let mut actions = Vec::new();
         self.resource.handle_difference_request(self.now, id, volume, request, &mut actions);
         actions.into_iter().for_each(|action| self.perform(action));
@@ -42,10 +42,10 @@ impl ResourceLoop {
     }
 
     /// Called after each pass of the loop.
-    pub(super) fn tell_differences(&mut self) {
+    pub(super) fn report_differences(&mut self) {
         if let Some(watcher) = &mut self.difference_watcher
             && let Some(bytes) = self.resource.settled_difference_bytes()
-            && watcher.told.replace(bytes) != Some(bytes)
+            && watcher.last_sent.replace(bytes) != Some(bytes)
         {
             (watcher.notify)(bytes);
         }

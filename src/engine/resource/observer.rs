@@ -2,7 +2,7 @@
 //!
 //! Polling the status would miss a short resync, so the loop compares a few fields after each pass.
 
-use super::{ResourceLoop, Stopping};
+use super::{ResourceLoop, StopPhase};
 use crate::control::status::ResourceStatus;
 use crate::replica::VolumeCondition;
 
@@ -27,25 +27,25 @@ pub(crate) struct ObservedVolume {
 }
 
 /// Called on the resource's thread. It is dropped when that thread ends.
-pub(crate) type Observe = Box<dyn FnMut(Observation) + Send>;
+pub(crate) type ObserverCallback = Box<dyn FnMut(Observation) + Send>;
 
 pub(super) struct Observer {
-    notify: Observe,
-    seen: Vec<VolumeCondition>,
+    notify: ObserverCallback,
+    last_conditions: Vec<VolumeCondition>,
 }
 
 impl Observer {
-    pub(super) fn new(notify: Observe) -> Self {
-        Self { notify, seen: Vec::new() }
+    pub(super) fn new(notify: ObserverCallback) -> Self {
+        Self { notify, last_conditions: Vec::new() }
     }
 }
 
 impl ResourceLoop {
     /// Called after each pass of the loop. The steps of `down` are not reported.
     pub(super) fn notify_observer(&mut self) {
-        let is_running = matches!(self.stopping, Stopping::No) && !self.reasons.is_going_down();
+        let is_running = matches!(self.stopping, StopPhase::Running) && !self.reasons.is_going_down();
         let Some(observer) = self.observer.as_ref().filter(|_| is_running) else { return };
-        if self.resource.conditions().eq(observer.seen.iter().copied()) {
+        if self.resource.conditions().eq(observer.last_conditions.iter().copied()) {
             return;
         }
         let conditions: Vec<VolumeCondition> = self.resource.conditions().collect();
@@ -53,7 +53,7 @@ impl ResourceLoop {
             let was_detached = self.reasons.is_detached(index);
             ObservedVolume {
                 is_split_brain: condition.is_split_brain,
-                was_verified: condition.verified != observer.seen.get(index).and_then(|seen| seen.verified),
+                was_verified: condition.verified != observer.last_conditions.get(index).and_then(|seen| seen.verified),
                 error: self.reasons.of(index).filter(|_| !was_detached).map(str::to_owned),
                 was_detached,
             }
@@ -61,7 +61,7 @@ impl ResourceLoop {
         let volumes = conditions.iter().enumerate().map(observed).collect();
         let status = self.status();
         if let Some(observer) = &mut self.observer {
-            observer.seen = conditions;
+            observer.last_conditions = conditions;
             (observer.notify)(Observation { status, volumes });
         }
     }

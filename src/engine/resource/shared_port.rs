@@ -1,24 +1,24 @@
 //! A resource's side of the shared NBD port: it describes its exports and takes clients over.
 
 use super::ResourceLoop;
-use crate::engine::access::Guarded;
-use crate::engine::shared_port::FromSharedPort;
-use crate::nbd::Catalogue;
+use crate::engine::access::FilteredExports;
+use crate::engine::shared_port::SharedPortMessage;
+use crate::nbd::ExportLookup;
 
 impl ResourceLoop {
-    pub(super) fn on_shared_port(&mut self, message: FromSharedPort) {
+    pub(super) fn on_shared_port(&mut self, message: SharedPortMessage) {
         match message {
-            FromSharedPort::Describe { name, certificate, answer } => {
+            SharedPortMessage::Describe { name, certificate, reply } => {
                 let allowed = self.spec.nbd_tls.as_ref().map(|tls| tls.allowed.clone()).unwrap_or_default();
                 let found = self.with_exports(|_, exports, _, _| {
-                    let guarded = Guarded { exports, allowed: &allowed, certificate: certificate.as_ref() };
+                    let guarded = FilteredExports { exports, allowed: &allowed, certificate: certificate.as_ref() };
                     name.map_or_else(|| guarded.exports(), |name| guarded.find(&name).into_iter().collect())
                 });
                 // The client may have gone meanwhile.
-                let _ = answer.send(found);
+                let _ = reply.send(found);
             }
-            FromSharedPort::Client { socket, negotiated } => {
-                self.with_exports(|nbd, exports, _, ring| nbd.take_over(socket, *negotiated, exports, ring));
+            SharedPortMessage::Client { socket, negotiated } => {
+                self.with_exports(|nbd, exports, _, ring| nbd.adopt_client(socket, *negotiated, exports, ring));
             }
         }
     }

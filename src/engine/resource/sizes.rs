@@ -4,12 +4,12 @@ use super::ResourceLoop;
 use crate::engine::handle::SizeWatcher;
 
 /// The receiver of the reports, and the total size at the last check.
-pub(super) struct Watcher {
+pub(super) struct SizeReporter {
     notify: SizeWatcher,
     sectors: u64,
 }
 
-impl Watcher {
+impl SizeReporter {
     pub(super) fn new(notify: SizeWatcher) -> Self {
         Self { notify, sectors: 0 }
     }

@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 
 use super::ResourceLoop;
-use crate::engine::backing::Opened;
+use crate::engine::backing::OpenStores;
 use crate::engine::handle::Control;
 use crate::engine::owner_record;
-use crate::engine::store_watch::{Finding, StoreWatch};
+use crate::engine::store_watch::{StoreFinding, StoreWatch};
 use crate::io::block_file::BlockFile;
 use crate::io::buffer::BufferPool;
 use crate::io::random::random_u64;
@@ -35,7 +35,11 @@ impl ResourceLoop {
     }
 
     /// Returns a function that inspects the volume's open stores. It blocks, so the attach's helper thread calls it.
-    pub(super) fn store_inspector(&self, volume: usize, force: bool) -> impl FnOnce(&Opened) -> OpenedStore + use<> {
+    pub(super) fn store_inspector(
+        &self,
+        volume: usize,
+        force: bool,
+    ) -> impl FnOnce(&OpenStores) -> OpenedStore + use<> {
         let settings = &self.spec.settings;
         let (node, file) = (settings.node_name.clone(), self.owner_file(volume));
         let (name, number) = (settings.name.clone(), settings.volumes[volume].number.0);
@@ -58,9 +62,10 @@ impl ResourceLoop {
     }
 
     /// Prepares the machine and the watch for stores that are about to be attached.
-    pub(super) fn on_stores_opened(&mut self, volume: usize, opened: &mut Opened) {
-        let post = self.post.clone();
-        match StoreWatch::start(opened, move |finding| post.deliver(Control::StoreFinding { volume, finding })) {
+    pub(super) fn on_stores_opened(&mut self, volume: usize, opened: &mut OpenStores) {
+        let mailbox = self.mailbox.clone();
+        match StoreWatch::start(opened, move |finding| mailbox.send_blocking(Control::StoreFinding { volume, finding }))
+        {
             Ok(watch) => opened.watch = Some(watch),
             Err(error) => tracing::warn!(%error, "cannot start the thread that watches the backing store"),
         }
@@ -82,7 +87,7 @@ impl ResourceLoop {
         }
     }
 
-    pub(super) fn on_store_finding(&mut self, volume: usize, finding: Finding) {
+    pub(super) fn on_store_finding(&mut self, volume: usize, finding: StoreFinding) {
         if let Some(warning) = self.disks.watch_mut(volume).and_then(|watch| watch.on_finding(finding)) {
             tracing::warn!(resource = self.spec.settings.name, "{warning}");
         }
@@ -92,7 +97,7 @@ impl ResourceLoop {
     pub(super) fn fail_damaged_disks(&mut self) {
         for volume in 0..self.spec.settings.volumes.len() {
             if let Some(damage) = self.disks.watch_mut(volume).and_then(StoreWatch::take_damage) {
-                self.reasons.failed(volume, true, &damage.reason);
+                self.reasons.record_error(volume, true, &damage.reason);
                 self.handle_store(volume, StoreEvent::Damaged(damage));
             }
         }

@@ -6,7 +6,7 @@ use super::ResourceLoop;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::split_brain::{Divergence, KeptState, SplitBrainReport, SplitBrainVolume};
 use crate::engine::exports::undo_names;
-use crate::engine::handle::Answer;
+use crate::engine::handle::ReplyCallback;
 use crate::model::ids::Ticket;
 use crate::model::units::{BLOCK_BYTES, BlockIndex};
 use crate::replica::divergence::SplitBrain;
@@ -15,7 +15,7 @@ use crate::replica::refusal::{Code, Refusal};
 use crate::replica::snapshot::StoreOperation;
 
 /// The longest interval between expiry checks. Expiry uses the wall clock, which may be changed.
-const LOOK_INTERVAL: Duration = Duration::from_secs(3600);
+const EXPIRY_CHECK_INTERVAL: Duration = Duration::from_secs(3600);
 /// The retry interval for an expired snapshot that could not be deleted because it is still being made.
 const RETRY_INTERVAL: Duration = Duration::from_secs(60);
 
@@ -29,22 +29,22 @@ impl ResourceLoop {
     }
 
     /// Expires old undo snapshots, and ends the exports of deleted ones.
-    pub(super) fn tend_snapshots(&mut self) {
-        let (over, left) = self.snapshots.expired();
-        let retry = (!over.is_empty()).then_some(RETRY_INTERVAL);
-        let next = left.map(|left| left.min(LOOK_INTERVAL)).into_iter().chain(retry).min();
+    pub(super) fn expire_snapshots(&mut self) {
+        let (expired, left) = self.snapshots.expired();
+        let retry = (!expired.is_empty()).then_some(RETRY_INTERVAL);
+        let next = left.map(|left| left.min(EXPIRY_CHECK_INTERVAL)).into_iter().chain(retry).min();
         self.snapshot_expires_at = next.map(|next| self.now + next);
-        self.events.extend(over.into_iter().map(|(volume, number)| Event::SnapshotExpired { volume, number }));
+        self.events.extend(expired.into_iter().map(|(volume, number)| Event::SnapshotExpired { volume, number }));
         self.end_stale_exports();
     }
 
     pub(super) fn end_stale_exports(&mut self) {
-        if self.undo_shown.is_empty() {
+        if self.exported_undo.is_empty() {
             return;
         }
-        for volume in std::mem::take(&mut self.undo_shown) {
+        for volume in std::mem::take(&mut self.exported_undo) {
             if self.resource.snapshot(volume).is_some_and(|snapshot| snapshot.is_whole) {
-                self.undo_shown.insert(volume);
+                self.exported_undo.insert(volume);
             } else {
                 self.nbd.close_undo(volume, "the undo snapshot was deleted");
             }
@@ -52,24 +52,24 @@ impl ResourceLoop {
     }
 
     /// Starts exporting a volume's undo snapshot if `show` is set, and otherwise stops the export.
-    pub(super) fn show_undo(&mut self, volume: usize, show: bool, answer: Answer) {
+    pub(super) fn set_undo_exported(&mut self, volume: usize, show: bool, callback: ReplyCallback) {
         if !show {
-            self.undo_shown.remove(&volume);
+            self.exported_undo.remove(&volume);
             self.nbd.close_undo(volume, "an operator ended the export");
-            return answer(Ok(()));
+            return callback(Ok(()));
         }
         if self.resource.snapshot(volume).is_none_or(|snapshot| !snapshot.is_whole) {
             let number = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
-            let sentence = format!("volume {number} has no undo snapshot");
+            let message = format!("volume {number} has no undo snapshot");
             let code = Code::Configuration(ConfigurationRefusal::InvalidRequest);
-            return answer(Err(Refusal { code, sentence, next: None }));
+            return callback(Err(Refusal { code, sentence: message, next: None }));
         }
-        self.undo_shown.insert(volume);
-        answer(Ok(()));
+        self.exported_undo.insert(volume);
+        callback(Ok(()));
     }
 
     /// Builds the split-brain report, with at most `ranges_max` local ranges per volume.
-    pub(super) fn split_brain(&self, ranges_max: usize) -> SplitBrainReport {
+    pub(super) fn split_brain_report(&self, ranges_max: usize) -> SplitBrainReport {
         let settings = &self.spec.settings;
         let connection = self.resource.volume_facts(0).connection;
         SplitBrainReport {
@@ -97,21 +97,21 @@ impl ResourceLoop {
         let known = self.resource.split_brain(volume);
         let theirs = known.map(|SplitBrain { theirs, divergence }| Divergence {
             generation: format!("{:016X}", theirs.current.masked()),
-            since: divergence.as_ref().and_then(|told| told.since),
+            since: divergence.as_ref().and_then(|reported| reported.since),
             bytes: theirs.changed_blocks * BLOCK_BYTES,
-            ranges: divergence.as_ref().map_or(Vec::new(), |told| in_bytes(&told.ranges)),
-            ranges_left: divergence.as_ref().map_or(0, |told| told.ranges_left),
+            ranges: divergence.as_ref().map_or(Vec::new(), |reported| in_bytes(&reported.ranges)),
+            ranges_left: divergence.as_ref().map_or(0, |reported| reported.ranges_left),
         });
-        SplitBrainVolume { number, is_split: known.is_some(), ours, theirs, kept: self.kept(volume) }
+        SplitBrainVolume { number, is_split: known.is_some(), ours, theirs, kept: self.undo_status(volume) }
     }
 
-    fn kept(&self, volume: usize) -> Option<KeptState> {
+    fn undo_status(&self, volume: usize) -> Option<KeptState> {
         let snapshot = self.resource.snapshot(volume)?;
-        let (header, until) = self.snapshots.about(volume, snapshot.number)?;
-        let names = undo_names(&self.spec.settings, &self.undo_shown);
+        let (header, until) = self.snapshots.header_and_expiry(volume, snapshot.number)?;
+        let names = undo_names(&self.spec.settings, &self.exported_undo);
         let own = self.spec.peers.first().map(|peer| peer.mine.ip());
-        let places = names.iter().filter(|(_, named)| *named == volume);
-        let exports = places.flat_map(|(name, _)| self.nbd.uris(name, own)).collect();
+        let addresses = names.iter().filter(|(_, named)| *named == volume);
+        let exports = addresses.flat_map(|(name, _)| self.nbd.uris(name, own)).collect();
         Some(KeptState {
             number: snapshot.number,
             is_whole: snapshot.is_whole,

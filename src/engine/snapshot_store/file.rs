@@ -13,15 +13,16 @@ use std::os::unix::fs::{FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 
 use super::format::{
-    BLOCK_BYTES, DURABLE_AT, HEAD_BYTES, HEADER_BYTES, Head, Kind, SnapshotHeader, block_is_whole, decode_head,
-    decode_header, decode_marks, encode_blocks, encode_durable, encode_header, encode_marks, peek_head, zeroes,
+    BLOCK_BYTES, DURABLE_OFFSET, HEAD_BYTES, HEADER_BYTES, RecordHeader, RecordKind, SnapshotHeader, decode_head,
+    decode_header, decode_marks, encode_blocks, encode_durable, encode_header, encode_marks, is_block_intact,
+    peek_head, zeroes,
 };
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
 use crate::replica::snapshot::{DiskMark, FoundSnapshot};
 
 /// The location in the file of a run of saved blocks.
 #[derive(Clone, Copy, Debug)]
-struct Place {
+struct BlockRun {
     blocks: u64,
     /// The file offset of the blocks' record, or `None` if the blocks are all zero.
     offset: Option<u64>,
@@ -37,7 +38,7 @@ pub(super) struct StoreFile {
     end: u64,
     /// The length of the file's durable prefix.
     durable: u64,
-    index: BTreeMap<u64, Place>,
+    index: BTreeMap<u64, BlockRun>,
     marks: Vec<DiskMark>,
     is_sealed: bool,
 }
@@ -80,25 +81,25 @@ impl StoreFile {
         if !store.is_sealed {
             return Ok(None);
         }
-        store.file.set_len(store.end).map_err(|error| store.text(&error))?;
+        store.file.set_len(store.end).map_err(|error| store.error_text(&error))?;
         store.sync()?;
         Ok(Some(store))
     }
 
-    fn text(&self, error: &io::Error) -> String {
+    fn error_text(&self, error: &io::Error) -> String {
         format!("{}: {error}", self.path.display())
     }
 
     fn read(&self, offset: u64, bytes: u64) -> Result<Vec<u8>, String> {
         let mut buffer = zeroes(bytes);
-        self.file.read_exact_at(&mut buffer, offset).map_err(|error| self.text(&error))?;
+        self.file.read_exact_at(&mut buffer, offset).map_err(|error| self.error_text(&error))?;
         Ok(buffer)
     }
 
     /// Builds the index from the records, up to the first incomplete one. Fails if that lies within the durable part.
     fn read_index(&mut self, length: u64) -> Result<(), String> {
         while let Some(head) = self.head_at(self.end, length)?
-            && self.take_record(self.end, &head)?
+            && self.index_record(self.end, &head)?
         {
             self.end += head.record_bytes();
         }
@@ -109,7 +110,7 @@ impl StoreFile {
         Ok(())
     }
 
-    fn head_at(&self, at: u64, length: u64) -> Result<Option<Head>, String> {
+    fn head_at(&self, at: u64, length: u64) -> Result<Option<RecordHeader>, String> {
         if at + HEAD_BYTES as u64 > length {
             return Ok(None);
         }
@@ -123,36 +124,36 @@ impl StoreFile {
 
     /// Adds a record to the index, or returns false if it is incomplete. Blocks in the durable part are verified only
     /// when they are read.
-    fn take_record(&mut self, at: u64, head: &Head) -> Result<bool, String> {
+    fn index_record(&mut self, at: u64, head: &RecordHeader) -> Result<bool, String> {
         let is_durable = at + head.record_bytes() <= self.durable;
         let payload_at = at + HEAD_BYTES as u64 + head.table_bytes();
         match head.kind {
-            Kind::Zeroes => self.place(head, None),
-            Kind::Blocks => {
-                if !is_durable && !self.blocks_are_whole(at, head)? {
+            RecordKind::Zeroes => self.index_run(head, None),
+            RecordKind::Blocks => {
+                if !is_durable && !self.are_blocks_intact(at, head)? {
                     return Ok(false);
                 }
-                self.place(head, Some(at));
+                self.index_run(head, Some(at));
             }
-            Kind::Seal | Kind::Mark => {
+            RecordKind::Seal | RecordKind::Mark => {
                 let payload = self.read(payload_at, head.payload_bytes())?;
                 let Some(marks) = decode_marks(&self.read(at, HEAD_BYTES as u64)?, &payload) else { return Ok(false) };
                 self.marks = marks;
-                self.is_sealed |= head.kind == Kind::Seal;
+                self.is_sealed |= head.kind == RecordKind::Seal;
             }
         }
         Ok(true)
     }
 
-    fn blocks_are_whole(&self, at: u64, head: &Head) -> Result<bool, String> {
+    fn are_blocks_intact(&self, at: u64, head: &RecordHeader) -> Result<bool, String> {
         let bytes = self.read(at, head.record_bytes())?;
         let Some((_, table)) = decode_head(&bytes) else { return Ok(false) };
         let blocks = bytes[HEAD_BYTES + table.len()..].chunks_exact(BLOCK_BYTES as usize);
-        Ok(blocks.zip(0..).all(|(block, index)| block_is_whole(table, index, block)))
+        Ok(blocks.zip(0..).all(|(block, index)| is_block_intact(table, index, block)))
     }
 
-    fn place(&mut self, head: &Head, offset: Option<u64>) {
-        self.index.insert(head.first, Place { blocks: head.count, offset });
+    fn index_run(&mut self, head: &RecordHeader, offset: Option<u64>) {
+        self.index.insert(head.first, BlockRun { blocks: head.count, offset });
     }
 
     pub(super) fn header(&self) -> &SnapshotHeader {
@@ -160,8 +161,8 @@ impl StoreFile {
     }
 
     /// Describes the snapshot for the replica.
-    pub(super) fn found(&self, number: u64) -> FoundSnapshot {
-        let saved = self.index.iter().map(|(first, place)| (*first, place.blocks)).collect();
+    pub(super) fn describe(&self, number: u64) -> FoundSnapshot {
+        let saved = self.index.iter().map(|(first, run)| (*first, run.blocks)).collect();
         FoundSnapshot { number, sectors: self.header.sectors, marks: self.marks.clone(), saved }
     }
 
@@ -170,7 +171,7 @@ impl StoreFile {
         if let Err(error) = self.file.write_all_at(record, at) {
             // Remove the partial record, so that the next one starts at the same offset.
             let _ = self.file.set_len(at);
-            return Err(self.text(&error));
+            return Err(self.error_text(&error));
         }
         self.end += record.len() as u64;
         Ok(at)
@@ -181,7 +182,7 @@ impl StoreFile {
         let mut record = Vec::with_capacity(payload.len() + (BLOCK_BYTES as usize));
         let head = encode_blocks(first, payload, &mut record);
         let at = self.append(&record)?;
-        self.place(&head, (head.kind == Kind::Blocks).then_some(at));
+        self.index_run(&head, (head.kind == RecordKind::Blocks).then_some(at));
         Ok(())
     }
 
@@ -189,16 +190,16 @@ impl StoreFile {
     /// durable.
     pub(super) fn seal(&mut self, mark: DiskMark) -> Result<(), String> {
         self.is_sealed = true;
-        self.write_marks(Kind::Seal, &[mark])?;
+        self.write_marks(RecordKind::Seal, &[mark])?;
         self.sync()
     }
 
     /// Appends a record of the disk's generation and clean flag.
     pub(super) fn mark(&mut self, marks: &[DiskMark]) -> Result<(), String> {
-        self.write_marks(Kind::Mark, marks)
+        self.write_marks(RecordKind::Mark, marks)
     }
 
-    fn write_marks(&mut self, kind: Kind, marks: &[DiskMark]) -> Result<(), String> {
+    fn write_marks(&mut self, kind: RecordKind, marks: &[DiskMark]) -> Result<(), String> {
         let mut record = Vec::new();
         encode_marks(kind, marks, &mut record);
         self.marks = marks.to_vec();
@@ -207,9 +208,9 @@ impl StoreFile {
 
     /// Makes all earlier records durable, and then writes the new durable length to the header.
     pub(super) fn sync(&mut self) -> Result<(), String> {
-        self.file.sync_data().map_err(|error| self.text(&error))?;
+        self.file.sync_data().map_err(|error| self.error_text(&error))?;
         self.durable = self.end;
-        self.file.write_all_at(&encode_durable(self.end), DURABLE_AT).map_err(|error| self.text(&error))
+        self.file.write_all_at(&encode_durable(self.end), DURABLE_OFFSET).map_err(|error| self.error_text(&error))
     }
 
     /// Reads `bytes` bytes of saved data from sector `start`, and verifies their checksums.
@@ -220,11 +221,11 @@ impl StoreFile {
         while sector < end {
             let block = sector / BLOCK_SECTORS;
             let found = self.index.range(..=block).next_back();
-            let (first, place) = found
-                .filter(|(first, place)| block < *first + place.blocks)
+            let (first, run) = found
+                .filter(|(first, run)| block < *first + run.blocks)
                 .ok_or_else(|| format!("{}: block {block} was never saved", self.path.display()))?;
-            let stop = (first + place.blocks).min(end.div_ceil(BLOCK_SECTORS));
-            let blocks = self.read_blocks(*first, place, block..stop)?;
+            let stop = (first + run.blocks).min(end.div_ceil(BLOCK_SECTORS));
+            let blocks = self.read_blocks(*first, run, block..stop)?;
             let from = ((sector - block * BLOCK_SECTORS) * SECTOR_BYTES) as usize;
             let to = ((end.min(stop * BLOCK_SECTORS) - block * BLOCK_SECTORS) * SECTOR_BYTES) as usize;
             out.extend_from_slice(&blocks[from..to]);
@@ -233,16 +234,16 @@ impl StoreFile {
         Ok(out)
     }
 
-    fn read_blocks(&self, first: u64, place: &Place, range: std::ops::Range<u64>) -> Result<Vec<u8>, String> {
+    fn read_blocks(&self, first: u64, run: &BlockRun, range: std::ops::Range<u64>) -> Result<Vec<u8>, String> {
         let (skipped, count) = (range.start - first, range.end - range.start);
-        let Some(at) = place.offset else { return Ok(zeroes(count * BLOCK_BYTES)) };
-        let head_bytes = self.read(at, HEAD_BYTES as u64 + 4 * place.blocks)?;
+        let Some(at) = run.offset else { return Ok(zeroes(count * BLOCK_BYTES)) };
+        let head_bytes = self.read(at, HEAD_BYTES as u64 + 4 * run.blocks)?;
         let (_, table) = decode_head(&head_bytes)
             .ok_or_else(|| format!("{}: the record at byte {at} is damaged", self.path.display()))?;
         let data = at + head_bytes.len() as u64 + skipped * BLOCK_BYTES;
         let bytes = self.read(data, count * BLOCK_BYTES)?;
         for (block, index) in bytes.chunks_exact(BLOCK_BYTES as usize).zip(skipped..) {
-            if !block_is_whole(table, index, block) {
+            if !is_block_intact(table, index, block) {
                 return Err(format!("{}: block {} is damaged", self.path.display(), first + index));
             }
         }

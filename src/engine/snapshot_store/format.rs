@@ -23,7 +23,7 @@ pub(super) const BLOCK_BYTES: u64 = 4096;
 /// The size of the file header, which is also the offset of the first record.
 pub(super) const HEADER_BYTES: u64 = 4096;
 /// The offset of the durable length. Its twelve bytes are within one sector, so they are never torn.
-pub(super) const DURABLE_AT: u64 = HEADER_BYTES - DURABLE_BYTES as u64;
+pub(super) const DURABLE_OFFSET: u64 = HEADER_BYTES - DURABLE_BYTES as u64;
 /// The size of a record's header, in bytes.
 pub(super) const HEAD_BYTES: usize = 32;
 /// The maximum number of blocks in one record.
@@ -63,7 +63,7 @@ pub struct SnapshotHeader {
 
 /// The kinds of records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Kind {
+pub(super) enum RecordKind {
     /// The old contents of a run of blocks.
     Blocks,
     /// A run of blocks whose old contents were all zero.
@@ -74,32 +74,32 @@ pub(super) enum Kind {
     Mark,
 }
 
-impl Kind {
+impl RecordKind {
     const ALL: [Self; 4] = [Self::Blocks, Self::Zeroes, Self::Seal, Self::Mark];
 }
 
 /// The header of a record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Head {
-    pub(super) kind: Kind,
+pub(super) struct RecordHeader {
+    pub(super) kind: RecordKind,
     /// The first block's index, or 0 in a seal or mark record.
     pub(super) first: u64,
     /// The number of blocks or marks.
     pub(super) count: u64,
 }
 
-impl Head {
+impl RecordHeader {
     /// The size of the checksum table between the header and the payload.
     pub(super) fn table_bytes(&self) -> u64 {
-        if self.kind == Kind::Blocks { 4 * self.count } else { 0 }
+        if self.kind == RecordKind::Blocks { 4 * self.count } else { 0 }
     }
 
     /// The size of the blocks or marks, in bytes.
     pub(super) fn payload_bytes(&self) -> u64 {
         match self.kind {
-            Kind::Blocks => BLOCK_BYTES * self.count,
-            Kind::Zeroes => 0,
-            Kind::Seal | Kind::Mark => MARK_BYTES as u64 * self.count,
+            RecordKind::Blocks => BLOCK_BYTES * self.count,
+            RecordKind::Zeroes => 0,
+            RecordKind::Seal | RecordKind::Mark => MARK_BYTES as u64 * self.count,
         }
     }
 
@@ -117,10 +117,10 @@ pub(super) fn encode_header(header: &SnapshotHeader) -> Result<Vec<u8>, String> 
         bytes.extend_from_slice(&number.to_le_bytes());
     }
     bytes.extend_from_slice(&json);
-    if bytes.len() as u64 > DURABLE_AT {
+    if bytes.len() as u64 > DURABLE_OFFSET {
         return Err("the names are too long for a snapshot's header".to_owned());
     }
-    bytes.resize(DURABLE_AT as usize, 0);
+    bytes.resize(DURABLE_OFFSET as usize, 0);
     bytes.extend_from_slice(&encode_durable(HEADER_BYTES));
     Ok(bytes)
 }
@@ -134,7 +134,7 @@ pub(super) fn encode_durable(bytes: u64) -> [u8; DURABLE_BYTES] {
 }
 
 fn decode_durable(header: &[u8]) -> Option<u64> {
-    let found = header.get(DURABLE_AT as usize..HEADER_BYTES as usize)?;
+    let found = header.get(DURABLE_OFFSET as usize..HEADER_BYTES as usize)?;
     let bytes = u64::from_le_bytes(found[..8].try_into().ok()?);
     (found == encode_durable(bytes)).then_some(bytes)
 }
@@ -146,14 +146,14 @@ pub(super) fn decode_header(bytes: &[u8]) -> Option<(SnapshotHeader, u64)> {
     let number = |at: usize| Some(u32::from_le_bytes(rest.get(at..at + 4)?.try_into().ok()?));
     let (version, length, digest) = (number(0)?, number(4)? as usize, number(8)?);
     let json = rest.get(12..12usize.checked_add(length)?)?;
-    let is_whole = version == VERSION && crc32c::crc32c(json) == digest;
-    let header = is_whole.then(|| serde_json::from_slice(json).ok())??;
+    let is_intact = version == VERSION && crc32c::crc32c(json) == digest;
+    let header = is_intact.then(|| serde_json::from_slice(json).ok())??;
     Some((header, durable))
 }
 
-fn encode_head(head: &Head, payload_digest: u32, table: &[u8], out: &mut Vec<u8>) {
+fn encode_head(head: &RecordHeader, payload_digest: u32, table: &[u8], out: &mut Vec<u8>) {
     let start = out.len();
-    let kind = Kind::ALL.iter().position(|kind| *kind == head.kind).unwrap_or_default() as u32;
+    let kind = RecordKind::ALL.iter().position(|kind| *kind == head.kind).unwrap_or_default() as u32;
     out.extend_from_slice(&RECORD_MAGIC.to_le_bytes());
     out.extend_from_slice(&kind.to_le_bytes());
     out.extend_from_slice(&head.first.to_le_bytes());
@@ -165,14 +165,14 @@ fn encode_head(head: &Head, payload_digest: u32, table: &[u8], out: &mut Vec<u8>
 }
 
 /// Encodes a record of old block contents. The last block is padded with zeroes.
-pub(super) fn encode_blocks(first: u64, payload: &[u8], out: &mut Vec<u8>) -> Head {
+pub(super) fn encode_blocks(first: u64, payload: &[u8], out: &mut Vec<u8>) -> RecordHeader {
     let count = (payload.len() as u64).div_ceil(BLOCK_BYTES);
     if is_zero(payload) {
-        let head = Head { kind: Kind::Zeroes, first, count };
+        let head = RecordHeader { kind: RecordKind::Zeroes, first, count };
         encode_head(&head, 0, &[], out);
         return head;
     }
-    let head = Head { kind: Kind::Blocks, first, count };
+    let head = RecordHeader { kind: RecordKind::Blocks, first, count };
     let mut blocks = payload.to_vec();
     blocks.resize((count * BLOCK_BYTES) as usize, 0);
     let digests = blocks.chunks_exact(BLOCK_BYTES as usize).map(crc32c::crc32c);
@@ -183,31 +183,31 @@ pub(super) fn encode_blocks(first: u64, payload: &[u8], out: &mut Vec<u8>) -> He
 }
 
 /// Encodes a seal or mark record.
-pub(super) fn encode_marks(kind: Kind, marks: &[DiskMark], out: &mut Vec<u8>) -> Head {
+pub(super) fn encode_marks(kind: RecordKind, marks: &[DiskMark], out: &mut Vec<u8>) -> RecordHeader {
     let mut payload = Vec::new();
     for mark in marks {
         payload.extend_from_slice(&mark.generation.to_le_bytes());
         payload.push(u8::from(mark.is_clean));
     }
-    let head = Head { kind, first: 0, count: marks.len() as u64 };
+    let head = RecordHeader { kind, first: 0, count: marks.len() as u64 };
     encode_head(&head, crc32c::crc32c(&payload), &[], out);
     out.extend_from_slice(&payload);
     head
 }
 
 /// Decodes a record header without verifying its checksum. Returns `None` if the bytes are not a plausible header.
-pub(super) fn peek_head(bytes: &[u8]) -> Option<Head> {
+pub(super) fn peek_head(bytes: &[u8]) -> Option<RecordHeader> {
     let number = |at: usize| Some(u64::from_le_bytes(bytes.get(at..at + 8)?.try_into().ok()?));
     let word = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
-    let kind = *Kind::ALL.get(word(4)? as usize)?;
-    let head = Head { kind, first: number(8)?, count: number(16)? };
-    let most = if matches!(kind, Kind::Blocks | Kind::Zeroes) { BLOCKS_MAX } else { MARKS_MAX };
+    let kind = *RecordKind::ALL.get(word(4)? as usize)?;
+    let head = RecordHeader { kind, first: number(8)?, count: number(16)? };
+    let most = if matches!(kind, RecordKind::Blocks | RecordKind::Zeroes) { BLOCKS_MAX } else { MARKS_MAX };
     let is_sane = (1..=most).contains(&head.count) && head.first.checked_add(head.count).is_some();
     (word(0)? == RECORD_MAGIC && is_sane).then_some(head)
 }
 
 /// Decodes a record header and its checksum table. Returns `None` if the header's checksum does not match.
-pub(super) fn decode_head(bytes: &[u8]) -> Option<(Head, &[u8])> {
+pub(super) fn decode_head(bytes: &[u8]) -> Option<(RecordHeader, &[u8])> {
     let head = peek_head(bytes)?;
     let table = bytes.get(HEAD_BYTES..HEAD_BYTES + head.table_bytes() as usize)?;
     let digest = u32::from_le_bytes(bytes.get(HEAD_BYTES - 4..HEAD_BYTES)?.try_into().ok()?);
@@ -216,7 +216,7 @@ pub(super) fn decode_head(bytes: &[u8]) -> Option<(Head, &[u8])> {
 }
 
 /// Whether a block matches the checksum at `index` in its record's table.
-pub(super) fn block_is_whole(table: &[u8], index: u64, block: &[u8]) -> bool {
+pub(super) fn is_block_intact(table: &[u8], index: u64, block: &[u8]) -> bool {
     let at = 4 * index as usize;
     table.get(at..at + 4).is_some_and(|digest| digest == crc32c::crc32c(block).to_le_bytes())
 }

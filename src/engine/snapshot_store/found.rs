@@ -12,18 +12,18 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::file::StoreFile;
-use super::{Key, seconds_now, sync_names};
+use super::{SnapshotKey, seconds_now, sync_directory};
 use crate::engine::specification::UndoSpec;
 use crate::replica::settings::Settings;
 
 const SUFFIX: &str = "undo";
-const SUFFIX_ASIDE: &str = "unusable";
+const SUFFIX_UNUSABLE: &str = "unusable";
 
 /// The result of scanning a resource's snapshot files.
 #[derive(Debug, Default)]
-pub(super) struct Found {
+pub(super) struct ScanResult {
     /// The complete, current snapshots, at most one per volume.
-    pub(super) stores: BTreeMap<Key, StoreFile>,
+    pub(super) stores: BTreeMap<SnapshotKey, StoreFile>,
     /// The highest snapshot number among each volume's files, including invalid ones.
     pub(super) last: BTreeMap<usize, u64>,
 }
@@ -43,33 +43,33 @@ pub(super) fn parse_name(name: &str) -> Option<(&str, u16, u64, bool)> {
     let (rest, suffix) = name.rsplit_once('.')?;
     let (rest, number) = rest.rsplit_once('.')?;
     let (resource, volume) = rest.rsplit_once('.')?;
-    let is_aside = suffix == SUFFIX_ASIDE;
-    (is_aside || suffix == SUFFIX).then_some((resource, volume.parse().ok()?, number.parse().ok()?, is_aside))
+    let is_unusable = suffix == SUFFIX_UNUSABLE;
+    (is_unusable || suffix == SUFFIX).then_some((resource, volume.parse().ok()?, number.parse().ok()?, is_unusable))
 }
 
 /// The classification of a snapshot file, which decides whether it is kept, deleted or renamed.
 #[derive(Debug)]
-enum Verdict {
-    Whole(StoreFile),
+enum FileState {
+    Complete(StoreFile),
     /// The snapshot has expired, or a newer one has superseded it.
-    Over(StoreFile),
+    Obsolete(StoreFile),
     Unfinished,
     Unusable(String),
 }
 
 /// The state of a volume's newer snapshot file, which determines what happens to an older one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Younger {
+enum NewerFile {
     /// The newer snapshot is complete, so it supersedes the older one.
-    Whole,
+    Complete,
     /// The newer snapshot is unusable, so it is unknown whether it superseded the older one.
     Unusable,
 }
 
 /// Opens a resource's current snapshots. Deletes or renames all its other snapshot files.
-pub(super) fn find(spec: &UndoSpec, settings: &Settings) -> Found {
+pub(super) fn scan(spec: &UndoSpec, settings: &Settings) -> ScanResult {
     let (directory, resource) = (directory(spec), &settings.name);
-    let files = files_of(settings, &directory).unwrap_or_else(|error| {
+    let files = list_files(settings, &directory).unwrap_or_else(|error| {
         let directory = directory.display();
         tracing::error!(
             resource,
@@ -77,66 +77,70 @@ pub(super) fn find(spec: &UndoSpec, settings: &Settings) -> Found {
         );
         Vec::new()
     });
-    let (mut found, mut younger) = (Found::default(), BTreeMap::new());
-    for File { key, path, is_aside } in files.iter().rev() {
+    let (mut found, mut newer) = (ScanResult::default(), BTreeMap::new());
+    for SnapshotFile { key, path, is_unusable } in files.iter().rev() {
         found.last.entry(key.0).or_insert(key.1);
-        if *is_aside {
-            younger.insert(key.0, Younger::Unusable);
-            remove_aged(path, spec.retention);
+        if *is_unusable {
+            newer.insert(key.0, NewerFile::Unusable);
+            remove_if_expired(path, spec.retention);
             continue;
         }
-        match judge(path, spec.retention, younger.get(&key.0).copied()) {
-            Verdict::Whole(store) => {
-                younger.insert(key.0, Younger::Whole);
+        match classify(path, spec.retention, newer.get(&key.0).copied()) {
+            FileState::Complete(store) => {
+                newer.insert(key.0, NewerFile::Complete);
                 found.stores.insert(*key, store);
             }
-            Verdict::Over(store) => {
+            FileState::Obsolete(store) => {
                 tracing::info!(resource, path = %path.display(), "a snapshot has expired");
-                younger.insert(key.0, Younger::Whole);
+                newer.insert(key.0, NewerFile::Complete);
                 store.remove();
             }
-            Verdict::Unfinished => {
+            FileState::Unfinished => {
                 tracing::info!(resource, path = %path.display(), "removed an incomplete snapshot");
                 let _ = std::fs::remove_file(path);
             }
-            Verdict::Unusable(reason) => {
-                younger.insert(key.0, Younger::Unusable);
-                set_aside(resource, path, &reason);
+            FileState::Unusable(reason) => {
+                newer.insert(key.0, NewerFile::Unusable);
+                mark_unusable(resource, path, &reason);
             }
         }
     }
     if !files.is_empty()
-        && let Err(error) = sync_names(&directory)
+        && let Err(error) = sync_directory(&directory)
     {
         tracing::warn!(resource, %error, "expired snapshots may reappear after a power failure");
     }
     found
 }
 
-fn judge(path: &Path, retention: Duration, younger: Option<Younger>) -> Verdict {
-    if younger == Some(Younger::Unusable) {
-        return Verdict::Unusable(format!("{}: an unusable snapshot may have replaced it", path.display()));
+fn classify(path: &Path, retention: Duration, newer: Option<NewerFile>) -> FileState {
+    if newer == Some(NewerFile::Unusable) {
+        return FileState::Unusable(format!("{}: an unusable snapshot may have replaced it", path.display()));
     }
     match StoreFile::open(path) {
         Ok(Some(store)) => {
             let end = store.header().created.saturating_add(retention.as_secs());
-            if younger.is_some() || end <= seconds_now() { Verdict::Over(store) } else { Verdict::Whole(store) }
+            if newer.is_some() || end <= seconds_now() {
+                FileState::Obsolete(store)
+            } else {
+                FileState::Complete(store)
+            }
         }
-        Ok(None) => Verdict::Unfinished,
-        Err(reason) => Verdict::Unusable(reason),
+        Ok(None) => FileState::Unfinished,
+        Err(reason) => FileState::Unusable(reason),
     }
 }
 
 /// A file with a snapshot's name.
 #[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
-struct File {
-    key: Key,
+struct SnapshotFile {
+    key: SnapshotKey,
     path: PathBuf,
-    is_aside: bool,
+    is_unusable: bool,
 }
 
 /// Lists the snapshot files of a resource, sorted by volume and then from oldest to newest.
-fn files_of(settings: &Settings, directory: &Path) -> io::Result<Vec<File>> {
+fn list_files(settings: &Settings, directory: &Path) -> io::Result<Vec<SnapshotFile>> {
     let entries = match std::fs::read_dir(directory) {
         Err(error) if matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory) => {
             return Ok(Vec::new());
@@ -147,10 +151,10 @@ fn files_of(settings: &Settings, directory: &Path) -> io::Result<Vec<File>> {
     for entry in entries {
         let path = entry?.path();
         let name = path.file_name().map(|name| name.to_string_lossy().into_owned()).unwrap_or_default();
-        let Some((resource, number_of_volume, number, is_aside)) = parse_name(&name) else { continue };
+        let Some((resource, number_of_volume, number, is_unusable)) = parse_name(&name) else { continue };
         let volume = settings.volumes.iter().position(|volume| volume.number.0 == number_of_volume);
         if let Some(volume) = volume.filter(|_| resource == settings.name) {
-            files.push(File { key: (volume, number), path, is_aside });
+            files.push(SnapshotFile { key: (volume, number), path, is_unusable });
         }
     }
     files.sort();
@@ -158,14 +162,14 @@ fn files_of(settings: &Settings, directory: &Path) -> io::Result<Vec<File>> {
 }
 
 /// Renames a snapshot file to `.unusable`, so that it is never treated as complete.
-pub(super) fn set_aside(resource: &str, path: &Path, reason: &str) {
-    let aside = path.with_extension(SUFFIX_ASIDE);
-    match std::fs::rename(path, &aside) {
+pub(super) fn mark_unusable(resource: &str, path: &Path, reason: &str) {
+    let new_path = path.with_extension(SUFFIX_UNUSABLE);
+    match std::fs::rename(path, &new_path) {
         Ok(()) => tracing::error!(
             resource,
             "a snapshot is unusable, so the writes that this node lost in the split brain cannot be recovered: \
              {reason}. It is kept as {}",
-            aside.display()
+            new_path.display()
         ),
         Err(error) => tracing::error!(
             resource,
@@ -176,7 +180,7 @@ pub(super) fn set_aside(resource: &str, path: &Path, reason: &str) {
 }
 
 /// Deletes an `.unusable` file if it has not been modified for `retention`.
-fn remove_aged(path: &Path, retention: Duration) {
+fn remove_if_expired(path: &Path, retention: Duration) {
     let modified = path.metadata().and_then(|found| found.modified());
     if modified.is_ok_and(|at| at.elapsed().is_ok_and(|age| age >= retention)) {
         let _ = std::fs::remove_file(path);

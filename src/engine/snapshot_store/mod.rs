@@ -30,9 +30,9 @@ use bytes::Bytes;
 
 use self::file::StoreFile;
 pub use self::format::SnapshotHeader;
-use self::found::{Found, directory, file_name};
-use self::notes::Notes;
-use super::handle::{Control, Post};
+use self::found::{ScanResult, directory, file_name};
+use self::notes::GenerationTimes;
+use super::handle::{Control, ResourceMailbox};
 use super::specification::UndoSpec;
 use crate::io::{clock, files};
 use crate::model::generation_id::GenerationId;
@@ -43,17 +43,17 @@ use crate::replica::snapshot::{SnapshotFacts, StoreOperation};
 
 /// The maximum number of operations that are synced together.
 const BATCH_MAX: usize = 256;
-/// How long a stopping resource waits for the worker thread. `LAST_WORK_STEP` is the polling interval.
-const LAST_WORK_PATIENCE: Duration = Duration::from_secs(5);
-const LAST_WORK_STEP: Duration = Duration::from_millis(2);
+/// How long a stopping resource waits for the worker thread. `STOP_POLL_INTERVAL` is the polling interval.
+const STOP_TIMEOUT: Duration = Duration::from_secs(5);
+const STOP_POLL_INTERVAL: Duration = Duration::from_millis(2);
 
 /// A volume's index and a snapshot's number.
-type Key = (usize, u64);
+type SnapshotKey = (usize, u64);
 
 /// An operation for the worker thread.
 #[derive(Debug)]
 struct Job {
-    key: Key,
+    key: SnapshotKey,
     ticket: Ticket,
     work: Work,
 }
@@ -62,12 +62,12 @@ struct Job {
 enum Work {
     Begin(Box<SnapshotHeader>),
     /// Write the generation start times. They are only informational, so no result is reported.
-    Note(Notes),
+    WriteTimes(GenerationTimes),
     Other(StoreOperation),
 }
 
 /// The results of a batch of operations, each with its ticket.
-pub(super) type Stored = Vec<(Ticket, Result<Bytes, String>)>;
+pub(super) type BatchResults = Vec<(Ticket, Result<Bytes, String>)>;
 
 /// The event loop's handle to a resource's undo snapshots and their worker thread.
 #[derive(Debug)]
@@ -75,9 +75,9 @@ pub(super) struct SnapshotStore {
     spec: Option<UndoSpec>,
     sender: Option<mpsc::Sender<Job>>,
     thread: Option<JoinHandle<()>>,
-    headers: BTreeMap<Key, SnapshotHeader>,
+    headers: BTreeMap<SnapshotKey, SnapshotHeader>,
     /// The start times of this node's generations, for each volume.
-    notes: BTreeMap<usize, Notes>,
+    generation_times: BTreeMap<usize, GenerationTimes>,
 }
 
 impl Drop for SnapshotStore {
@@ -86,11 +86,11 @@ impl Drop for SnapshotStore {
     fn drop(&mut self) {
         self.sender = None;
         let Some(thread) = self.thread.take() else { return };
-        for _ in 0..LAST_WORK_PATIENCE.as_millis() / LAST_WORK_STEP.as_millis() {
+        for _ in 0..STOP_TIMEOUT.as_millis() / STOP_POLL_INTERVAL.as_millis() {
             if thread.is_finished() {
                 return;
             }
-            clock::pause(LAST_WORK_STEP);
+            clock::pause(STOP_POLL_INTERVAL);
         }
         tracing::warn!("the state directory is not responding; abandoning the pending snapshot work");
     }
@@ -99,20 +99,27 @@ impl Drop for SnapshotStore {
 impl SnapshotStore {
     /// Scans the existing snapshots and starts the worker. The replica must receive the returned events before any
     /// others.
-    pub(super) fn open(spec: Option<UndoSpec>, settings: &Settings, post: &Post) -> (Self, Vec<Event>) {
+    pub(super) fn open(spec: Option<UndoSpec>, settings: &Settings, mailbox: &ResourceMailbox) -> (Self, Vec<Event>) {
         let Some(undo) = &spec else {
-            let (headers, notes) = (BTreeMap::new(), BTreeMap::new());
-            return (Self { spec, sender: None, thread: None, headers, notes }, Vec::new());
+            let (headers, generation_times) = (BTreeMap::new(), BTreeMap::new());
+            return (Self { spec, sender: None, thread: None, headers, generation_times }, Vec::new());
         };
-        let Found { stores, last } = found::find(undo, settings);
-        let mut headers: BTreeMap<Key, SnapshotHeader> =
+        let ScanResult { stores, last } = found::scan(undo, settings);
+        let mut headers: BTreeMap<SnapshotKey, SnapshotHeader> =
             stores.iter().map(|(key, store)| (*key, store.header().clone())).collect();
         let numbers = last.into_iter().map(|(volume, last)| Event::SnapshotNumbersTaken { volume, last });
-        let whole = stores.iter().map(|(key, store)| Event::SnapshotFound { volume: key.0, found: store.found(key.1) });
+        let whole =
+            stores.iter().map(|(key, store)| Event::SnapshotFound { volume: key.0, found: store.describe(key.1) });
         let mut events: Vec<Event> = numbers.chain(whole).collect();
         let (sender, receiver) = mpsc::channel();
         let reserve_bytes = undo.reserve_bytes;
-        let worker = Worker { directory: directory(undo), stores, post: post.clone(), reserve_bytes, room_bytes: 0 };
+        let worker = SnapshotWorker {
+            directory: directory(undo),
+            stores,
+            mailbox: mailbox.clone(),
+            reserve_bytes,
+            free_bytes: 0,
+        };
         let thread = std::thread::Builder::new().name(format!("undo-{}", settings.name));
         let (sender, thread) = match thread.spawn(move || worker.run(&receiver)) {
             Ok(thread) => (Some(sender), Some(thread)),
@@ -121,15 +128,17 @@ impl SnapshotStore {
                 tracing::error!(resource = settings.name, "{reason}");
                 for ((_, number), header) in std::mem::take(&mut headers) {
                     let path = directory(undo).join(file_name(&header.resource, header.volume, number));
-                    found::set_aside(&header.resource, &path, &reason);
+                    found::mark_unusable(&header.resource, &path, &reason);
                 }
                 events.retain(|event| !matches!(event, Event::SnapshotFound { .. }));
                 (None, None)
             }
         };
-        let notes = load_notes(undo, settings);
-        events.extend(notes.iter().map(|(volume, notes)| noted(*volume, notes)));
-        (Self { spec, sender, thread, headers, notes }, events)
+        let generation_times = load_generation_times(undo, settings);
+        events.extend(
+            generation_times.iter().map(|(volume, generation_times)| generation_times_event(*volume, generation_times)),
+        );
+        (Self { spec, sender, thread, headers, generation_times }, events)
     }
 
     /// Queues an operation, which completes with `Event::Stored`. Returns that event directly if the operation cannot
@@ -137,7 +146,7 @@ impl SnapshotStore {
     pub(super) fn submit(
         &mut self,
         settings: &Settings,
-        key: Key,
+        key: SnapshotKey,
         ticket: Ticket,
         operation: StoreOperation,
     ) -> Option<Event> {
@@ -161,17 +170,17 @@ impl SnapshotStore {
 
     /// Records the start time of a local generation. The returned event has it immediately, and the file is written in
     /// the background.
-    pub(super) fn note_generation(
+    pub(super) fn record_generation_start(
         &mut self,
         settings: &Settings,
         volume: usize,
         generation: GenerationId,
         began: Option<u64>,
     ) -> Option<Event> {
-        let notes = self.notes.get_mut(&volume)?;
-        notes.add(GenerationId(generation.masked()), began.unwrap_or_else(seconds_now));
-        let event = noted(volume, notes);
-        let (key, ticket, work) = ((volume, 0), Ticket::default(), Work::Note(notes.clone()));
+        let generation_times = self.generation_times.get_mut(&volume)?;
+        generation_times.add(GenerationId(generation.masked()), began.unwrap_or_else(seconds_now));
+        let event = generation_times_event(volume, generation_times);
+        let (key, ticket, work) = ((volume, 0), Ticket::default(), Work::WriteTimes(generation_times.clone()));
         if self.sender.as_ref().is_none_or(|sender| sender.send(Job { key, ticket, work }).is_err()) {
             tracing::debug!(resource = settings.name, volume, "nobody writes down when the generation began");
         }
@@ -179,30 +188,30 @@ impl SnapshotStore {
     }
 
     /// Returns a snapshot's header, and its expiry time in seconds since 1970.
-    pub(super) fn about(&self, volume: usize, number: u64) -> Option<(&SnapshotHeader, u64)> {
+    pub(super) fn header_and_expiry(&self, volume: usize, number: u64) -> Option<(&SnapshotHeader, u64)> {
         let header = self.headers.get(&(volume, number))?;
         Some((header, header.created.saturating_add(self.spec.as_ref()?.retention.as_secs())))
     }
 
     /// Returns the expired snapshots, and the time until the next one expires.
-    pub(super) fn expired(&self) -> (Vec<Key>, Option<Duration>) {
+    pub(super) fn expired(&self) -> (Vec<SnapshotKey>, Option<Duration>) {
         let now = seconds_now();
-        let ends = self.headers.keys().filter_map(|key| Some((*key, self.about(key.0, key.1)?.1)));
-        let (over, left): (Vec<_>, Vec<_>) = ends.partition(|(_, end)| *end <= now);
+        let ends = self.headers.keys().filter_map(|key| Some((*key, self.header_and_expiry(key.0, key.1)?.1)));
+        let (expired, left): (Vec<_>, Vec<_>) = ends.partition(|(_, end)| *end <= now);
         let next = left.into_iter().map(|(_, end)| Duration::from_secs(end - now)).min();
-        (over.into_iter().map(|(key, _)| key).collect(), next)
+        (expired.into_iter().map(|(key, _)| key).collect(), next)
     }
 }
 
-fn load_notes(undo: &UndoSpec, settings: &Settings) -> BTreeMap<usize, Notes> {
+fn load_generation_times(undo: &UndoSpec, settings: &Settings) -> BTreeMap<usize, GenerationTimes> {
     let directory = undo.state_directory.join("generations");
     let path = |number: VolumeNumber| directory.join(format!("{}.{number}", settings.name));
     let volumes = settings.volumes.iter().enumerate();
-    volumes.map(|(index, volume)| (index, Notes::load(path(volume.number)))).collect()
+    volumes.map(|(index, volume)| (index, GenerationTimes::load(path(volume.number)))).collect()
 }
 
-fn noted(volume: usize, notes: &Notes) -> Event {
-    Event::GenerationsNoted { volume, began: notes.began().to_vec() }
+fn generation_times_event(volume: usize, generation_times: &GenerationTimes) -> Event {
+    Event::GenerationsNoted { volume, began: generation_times.start_times().to_vec() }
 }
 
 /// Returns the current time in seconds since 1970.
@@ -226,82 +235,82 @@ fn header(settings: &Settings, volume: usize, facts: &SnapshotFacts) -> Snapshot
 }
 
 /// Syncs a directory, so that file creations, renames and deletions are durable.
-fn sync_names(directory: &Path) -> io::Result<()> {
+fn sync_directory(directory: &Path) -> io::Result<()> {
     std::fs::File::open(directory)?.sync_all()
 }
 
-fn no_room(directory: &Path, reserve_bytes: u64) -> String {
+fn no_space_message(directory: &Path, reserve_bytes: u64) -> String {
     let (directory, mebibytes) = (directory.display(), reserve_bytes >> 20);
     format!("{directory} would have less than the reserved {mebibytes} MiB free (split-brain-undo-reserve)")
 }
 
 /// The state of the thread that reads and writes the snapshot files.
-struct Worker {
+struct SnapshotWorker {
     directory: PathBuf,
-    stores: BTreeMap<Key, StoreFile>,
-    post: Post,
+    stores: BTreeMap<SnapshotKey, StoreFile>,
+    mailbox: ResourceMailbox,
     /// The space that must stay free on the file system.
     reserve_bytes: u64,
     /// The free space beyond the reserve. It is measured again for each batch.
-    room_bytes: u64,
+    free_bytes: u64,
 }
 
-impl Worker {
+impl SnapshotWorker {
     fn run(mut self, jobs: &mpsc::Receiver<Job>) {
         while let Ok(first) = jobs.recv() {
             let batch: Vec<Job> = std::iter::once(first).chain(jobs.try_iter().take(BATCH_MAX - 1)).collect();
             // Complete the queued work even if the resource has stopped.
             let stored = self.perform(batch);
-            self.post.deliver(Control::Stored(stored));
+            self.mailbox.send_blocking(Control::SnapshotResults(stored));
         }
     }
 
-    fn perform(&mut self, batch: Vec<Job>) -> Stored {
-        let mut results: Vec<(Ticket, Key, Result<Bytes, String>)> = Vec::new();
+    fn perform(&mut self, batch: Vec<Job>) -> BatchResults {
+        let mut results: Vec<(Ticket, SnapshotKey, Result<Bytes, String>)> = Vec::new();
         let mut touched = BTreeSet::new();
-        self.look_for_room();
+        self.update_free_bytes();
         for Job { key, ticket, work } in batch {
-            if let Work::Note(notes) = work {
-                notes.store();
+            if let Work::WriteTimes(generation_times) = work {
+                generation_times.store();
                 continue;
             }
             let result = self.begin(key, work, &mut touched);
             results.push((ticket, key, result));
         }
-        let failed: BTreeMap<Key, String> =
+        let failed: BTreeMap<SnapshotKey, String> =
             touched.into_iter().filter_map(|key| Some((key, self.stores.get_mut(&key)?.sync().err()?))).collect();
-        let finish = |(ticket, key, result): (Ticket, Key, Result<Bytes, String>)| match failed.get(&key) {
+        let finish = |(ticket, key, result): (Ticket, SnapshotKey, Result<Bytes, String>)| match failed.get(&key) {
             Some(error) => (ticket, result.and(Err(error.clone()))),
             None => (ticket, result),
         };
         results.into_iter().map(finish).collect()
     }
 
-    fn begin(&mut self, key: Key, work: Work, touched: &mut BTreeSet<Key>) -> Result<Bytes, String> {
+    fn begin(&mut self, key: SnapshotKey, work: Work, touched: &mut BTreeSet<SnapshotKey>) -> Result<Bytes, String> {
         let nothing = Bytes::new();
         let operation = match work {
             Work::Begin(header) => {
-                self.make(key, *header)?;
+                self.create(key, *header)?;
                 touched.insert(key);
                 return Ok(nothing);
             }
             Work::Other(StoreOperation::Remove) => {
                 if let Some(store) = self.stores.remove(&key) {
                     store.remove();
-                    if let Err(error) = sync_names(&self.directory) {
+                    if let Err(error) = sync_directory(&self.directory) {
                         tracing::warn!(%error, "an expired snapshot may reappear after a power failure");
                     }
                 }
                 return Ok(nothing);
             }
-            Work::Note(_) => return Ok(nothing),
+            Work::WriteTimes(_) => return Ok(nothing),
             Work::Other(operation) => operation,
         };
         let store = self.stores.get_mut(&key).ok_or("there is no such snapshot")?;
         match operation {
             StoreOperation::Save { first, payload } => {
-                let left = self.room_bytes.checked_sub(payload.len() as u64);
-                self.room_bytes = left.ok_or_else(|| no_room(&self.directory, self.reserve_bytes))?;
+                let left = self.free_bytes.checked_sub(payload.len() as u64);
+                self.free_bytes = left.ok_or_else(|| no_space_message(&self.directory, self.reserve_bytes))?;
                 store.save(first.0, &payload)?;
             }
             StoreOperation::Seal(mark) => store.seal(mark)?,
@@ -313,25 +322,25 @@ impl Worker {
         Ok(nothing)
     }
 
-    fn make(&mut self, key: Key, header: SnapshotHeader) -> Result<(), String> {
+    fn create(&mut self, key: SnapshotKey, header: SnapshotHeader) -> Result<(), String> {
         let directory = self.directory.clone();
         let text = |error: io::Error| format!("{}: {error}", directory.display());
         DirBuilder::new().recursive(true).mode(0o700).create(&self.directory).map_err(text)?;
-        self.look_for_room();
-        if self.room_bytes == 0 {
-            return Err(no_room(&self.directory, self.reserve_bytes));
+        self.update_free_bytes();
+        if self.free_bytes == 0 {
+            return Err(no_space_message(&self.directory, self.reserve_bytes));
         }
         let path = self.directory.join(file_name(&header.resource, header.volume, key.1));
         let store = StoreFile::create(&path, header)?;
         // The directory entry must be as durable as the file's contents.
-        let synced = sync_names(&self.directory);
+        let synced = sync_directory(&self.directory);
         self.stores.insert(key, store);
         synced.map_err(text)
     }
 
-    /// Updates `room_bytes`. If the free space cannot be determined, it is assumed to be sufficient.
-    fn look_for_room(&mut self) {
+    /// Updates `free_bytes`. If the free space cannot be determined, it is assumed to be sufficient.
+    fn update_free_bytes(&mut self) {
         let free = files::free_bytes(&self.directory).unwrap_or(u64::MAX);
-        self.room_bytes = free.saturating_sub(self.reserve_bytes);
+        self.free_bytes = free.saturating_sub(self.reserve_bytes);
     }
 }

@@ -10,13 +10,13 @@ use crate::io::files;
 use crate::model::generation_id::GenerationId;
 
 /// The number of most recent entries that are kept.
-const NOTES_MAX: usize = 16;
+const ENTRIES_MAX: usize = 16;
 
 /// The recorded generation start times of one volume.
 #[derive(Clone, Debug)]
-pub(super) struct Notes {
+pub(super) struct GenerationTimes {
     path: PathBuf,
-    began: Vec<(GenerationId, u64)>,
+    start_times: Vec<(GenerationId, u64)>,
 }
 
 fn parse(line: &str) -> Option<(GenerationId, u64)> {
@@ -24,22 +24,22 @@ fn parse(line: &str) -> Option<(GenerationId, u64)> {
     Some((GenerationId(u64::from_str_radix(generation, 16).ok()?), seconds.parse().ok()?))
 }
 
-impl Notes {
+impl GenerationTimes {
     /// Loads the entries from `path`. An unreadable file counts as empty.
     pub(super) fn load(path: PathBuf) -> Self {
         let text = std::fs::read_to_string(&path).unwrap_or_default();
-        Self { path, began: text.lines().filter_map(parse).collect() }
+        Self { path, start_times: text.lines().filter_map(parse).collect() }
     }
 
     pub(super) fn add(&mut self, generation: GenerationId, seconds: u64) {
-        self.began.push((generation, seconds));
-        let surplus = self.began.len().saturating_sub(NOTES_MAX);
-        self.began.drain(..surplus);
+        self.start_times.push((generation, seconds));
+        let surplus = self.start_times.len().saturating_sub(ENTRIES_MAX);
+        self.start_times.drain(..surplus);
     }
 
     /// Returns the generations with their start times, newest last.
-    pub(super) fn began(&self) -> &[(GenerationId, u64)] {
-        &self.began
+    pub(super) fn start_times(&self) -> &[(GenerationId, u64)] {
+        &self.start_times
     }
 
     /// Writes the entries to their file, and logs any error.
@@ -53,7 +53,7 @@ impl Notes {
         if let Some(directory) = self.path.parent() {
             std::fs::create_dir_all(directory)?;
         }
-        let lines = self.began.iter().map(|(generation, seconds)| format!("{generation} {seconds}\n"));
+        let lines = self.start_times.iter().map(|(generation, seconds)| format!("{generation} {seconds}\n"));
         files::replace(&self.path, lines.collect::<String>().as_bytes())
     }
 }
@@ -66,12 +66,12 @@ mod tests {
     fn the_youngest_notes_are_found_again() {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("generations/data.0");
-        let mut notes = Notes::load(path.clone());
-        (0..20).for_each(|number| notes.add(GenerationId(number), 100 + number));
-        notes.store();
+        let mut times = GenerationTimes::load(path.clone());
+        (0..20).for_each(|number| times.add(GenerationId(number), 100 + number));
+        times.store();
         let expected: Vec<_> = (4..20).map(|number| (GenerationId(number), 100 + number)).collect();
-        assert_eq!(Notes::load(path.clone()).began(), expected);
+        assert_eq!(GenerationTimes::load(path.clone()).start_times(), expected);
         std::fs::write(&path, "nonsense\n10 x\n000000000000000A 7\n").unwrap();
-        assert_eq!(Notes::load(path).began(), [(GenerationId(10), 7)]);
+        assert_eq!(GenerationTimes::load(path).start_times(), [(GenerationId(10), 7)]);
     }
 }

@@ -8,9 +8,9 @@ use std::time::Duration;
 use proptest::prelude::*;
 
 use super::file::StoreFile;
-use super::format::{DURABLE_AT, HEADER_BYTES, SnapshotHeader, encode_durable};
-use super::found::{Found, file_name, find, parse_name};
-use super::{Job, Post, Work, Worker, seconds_now};
+use super::format::{DURABLE_OFFSET, HEADER_BYTES, SnapshotHeader, encode_durable};
+use super::found::{ScanResult, file_name, parse_name, scan};
+use super::{Job, ResourceMailbox, SnapshotWorker, Work, seconds_now};
 use crate::engine::specification::UndoSpec;
 use crate::io::wake::Mailbox;
 use crate::model::ids::{NodeId, Ticket, VolumeNumber};
@@ -57,16 +57,16 @@ fn steps() -> impl Strategy<Value = Vec<Step>> {
 
 /// The expected contents of a snapshot file.
 #[derive(Clone, Debug, Default, PartialEq)]
-struct Known {
+struct ExpectedContents {
     blocks: BTreeMap<u64, u8>,
     marks: Vec<DiskMark>,
     is_sealed: bool,
 }
 
 /// Runs the steps on a new file. Returns the file length and the expected contents after each sync.
-fn play(path: &Path, steps: &[Step]) -> Vec<(u64, Known)> {
+fn run_steps(path: &Path, steps: &[Step]) -> Vec<(u64, ExpectedContents)> {
     let mut store = StoreFile::create(path, header()).unwrap();
-    let (mut known, mut next) = (Known::default(), 5);
+    let (mut known, mut next) = (ExpectedContents::default(), 5);
     let mut durable = Vec::new();
     for step in steps {
         match step {
@@ -97,13 +97,13 @@ fn play(path: &Path, steps: &[Step]) -> Vec<(u64, Known)> {
 }
 
 /// Asserts that the file opens with at least the contents `at_least`.
-fn expect(path: &Path, at_least: &Known) {
+fn assert_contains(path: &Path, at_least: &ExpectedContents) {
     let found = StoreFile::open(path).unwrap();
     let Some(store) = found else {
         assert!(!at_least.is_sealed, "a whole snapshot is found");
         return;
     };
-    let saved: BTreeMap<u64, u64> = store.found(1).saved.into_iter().collect();
+    let saved: BTreeMap<u64, u64> = store.describe(1).saved.into_iter().collect();
     for (block, byte) in &at_least.blocks {
         let bytes = store.read_sectors(block * 8, BLOCK as u64).unwrap();
         assert!(bytes.iter().all(|found| found == byte), "block {block}");
@@ -128,7 +128,7 @@ proptest! {
         steps.insert(0, Step::Seal);
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("store");
-        let durable = play(&path, &steps);
+        let durable = run_steps(&path, &steps);
         let whole = std::fs::read(&path).unwrap();
         let first = durable[0].0 as usize;
         let length = first + ((whole.len() - first) as f64 * cut) as usize;
@@ -136,10 +136,10 @@ proptest! {
         bytes.extend(&garbage);
         let last = durable.iter().rposition(|(end, _)| *end <= length as u64).unwrap();
         // The recorded durable length lags by one sync.
-        bytes[DURABLE_AT as usize..HEADER_BYTES as usize]
+        bytes[DURABLE_OFFSET as usize..HEADER_BYTES as usize]
             .copy_from_slice(&encode_durable(durable[last.saturating_sub(1)].0));
         std::fs::write(&path, &bytes).unwrap();
-        expect(&path, &durable[last].1);
+        assert_contains(&path, &durable[last].1);
         // Simulate a power failure by corrupting arbitrary bytes after the last sync.
         let (end, known) = &durable[durable.len() - 1];
         let mut bytes = whole.clone();
@@ -149,7 +149,7 @@ proptest! {
             }
         }
         std::fs::write(&path, &bytes).unwrap();
-        expect(&path, known);
+        assert_contains(&path, known);
         // The recovered file accepts further records.
         let mut store = StoreFile::open(&path).unwrap().unwrap();
         store.save(1 << 16, &[3; BLOCK]).unwrap();
@@ -157,7 +157,7 @@ proptest! {
         drop(store);
         let mut known = known.clone();
         known.blocks.insert(1 << 16, 3);
-        expect(&path, &known);
+        assert_contains(&path, &known);
     }
 }
 
@@ -165,7 +165,7 @@ proptest! {
 fn unsealed_snapshot_is_ignored() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
-    play(&path, &[Step::Save(3, 1), Step::Sync]);
+    run_steps(&path, &[Step::Save(3, 1), Step::Sync]);
     assert!(StoreFile::open(&path).unwrap().is_none());
     std::fs::write(&path, [0; 100]).unwrap();
     assert!(StoreFile::open(&path).unwrap().is_none());
@@ -175,7 +175,7 @@ fn unsealed_snapshot_is_ignored() {
 fn reading_a_corrupt_block_fails() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
-    play(&path, &[Step::Seal, Step::Save(2, 0xa7), Step::Sync, Step::Save(1, 0x55), Step::Sync]);
+    run_steps(&path, &[Step::Seal, Step::Save(2, 0xa7), Step::Sync, Step::Save(1, 0x55), Step::Sync]);
     let mut bytes = std::fs::read(&path).unwrap();
     let at = bytes.iter().rposition(|byte| *byte == 0xa7).unwrap();
     bytes[at] ^= 1;
@@ -192,7 +192,7 @@ fn corruption_in_the_durable_part_fails_open() {
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("store");
     let steps = [Step::Save(2, 0xa7), Step::Sync, Step::Seal, Step::Save(1, 0x55), Step::Sync];
-    let durable = play(&path, &steps);
+    let durable = run_steps(&path, &steps);
     let whole = std::fs::read(&path).unwrap();
     let heads = [0, 20, 4090, 4096, durable[0].0 as usize, durable[1].0 as usize + 8];
     for at in heads {
@@ -225,12 +225,12 @@ fn settings() -> Settings {
 }
 
 /// The test fixture: a state directory for the snapshot files, and its `UndoSpec`.
-struct Files {
+struct Fixture {
     directory: tempfile::TempDir,
     spec: UndoSpec,
 }
 
-impl Files {
+impl Fixture {
     fn new() -> Self {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("snapshots")).unwrap();
@@ -243,7 +243,7 @@ impl Files {
     }
 
     /// Creates a sealed snapshot file with this number.
-    fn make(&self, number: u64) -> PathBuf {
+    fn create_sealed(&self, number: u64) -> PathBuf {
         let path = self.path(&file_name("data", 0, number));
         let mut store = StoreFile::create(&path, SnapshotHeader { created: seconds_now(), ..header() }).unwrap();
         store.seal(DiskMark { generation: 9, is_clean: false }).unwrap();
@@ -252,8 +252,8 @@ impl Files {
     }
 
     /// Runs the scan. Returns the current snapshots' numbers, the highest number, and the remaining file names.
-    fn find(&self) -> (Vec<u64>, Option<u64>, Vec<String>) {
-        let Found { stores, last } = find(&self.spec, &settings());
+    fn scan(&self) -> (Vec<u64>, Option<u64>, Vec<String>) {
+        let ScanResult { stores, last } = scan(&self.spec, &settings());
         let entries = std::fs::read_dir(self.path("")).unwrap();
         let mut names: Vec<String> = entries.map(|entry| entry.unwrap().file_name().into_string().unwrap()).collect();
         names.sort();
@@ -263,38 +263,38 @@ impl Files {
 
 #[test]
 fn snapshot_found_unusable_once_is_never_used_again() {
-    let files = Files::new();
-    let path = files.make(3);
+    let files = Fixture::new();
+    let path = files.create_sealed(3);
     let whole = std::fs::read(&path).unwrap();
     std::fs::write(&path, [1; 5000]).unwrap();
     let aside = vec!["data.0.3.unusable".to_owned()];
-    assert_eq!(files.find(), (vec![], Some(3), aside.clone()));
+    assert_eq!(files.scan(), (vec![], Some(3), aside.clone()));
     // The file becomes readable again, but its disk has been written in the meantime.
     std::fs::write(files.path(&aside[0]), whole).unwrap();
-    assert_eq!(files.find(), (vec![], Some(3), aside));
+    assert_eq!(files.scan(), (vec![], Some(3), aside));
     // The file is deleted after the retention time.
     let file = std::fs::File::options().write(true).open(files.path("data.0.3.unusable")).unwrap();
     file.set_modified(std::time::SystemTime::UNIX_EPOCH).unwrap();
-    assert_eq!(files.find(), (vec![], Some(3), vec![]));
+    assert_eq!(files.scan(), (vec![], Some(3), vec![]));
 }
 
 #[test]
 fn newest_snapshot_is_used_and_possibly_superseded_ones_are_not() {
-    let files = Files::new();
-    (9..=11).for_each(|number| drop(files.make(number)));
-    assert_eq!(files.find(), (vec![11], Some(11), vec!["data.0.11.undo".to_owned()]));
+    let files = Fixture::new();
+    (9..=11).for_each(|number| drop(files.create_sealed(number)));
+    assert_eq!(files.scan(), (vec![11], Some(11), vec!["data.0.11.undo".to_owned()]));
     // An unfinished snapshot does not supersede the older one.
     StoreFile::create(&files.path("data.0.12.undo"), header()).unwrap();
-    assert_eq!(files.find(), (vec![11], Some(12), vec!["data.0.11.undo".to_owned()]));
+    assert_eq!(files.scan(), (vec![11], Some(12), vec!["data.0.11.undo".to_owned()]));
     std::fs::write(files.path("data.0.12.undo"), [1; 5000]).unwrap();
     let aside = ["data.0.11.unusable", "data.0.12.unusable"].map(str::to_owned);
-    assert_eq!(files.find(), (vec![], Some(12), aside.to_vec()));
+    assert_eq!(files.scan(), (vec![], Some(12), aside.to_vec()));
 }
 
 #[test]
 fn create_never_overwrites_an_existing_file() {
-    let files = Files::new();
-    let path = files.make(1);
+    let files = Fixture::new();
+    let path = files.create_sealed(1);
     let before = std::fs::read(&path).unwrap();
     assert!(StoreFile::create(&path, header()).unwrap_err().contains("exists"));
     assert_eq!(std::fs::read(&path).unwrap(), before);
@@ -325,9 +325,14 @@ fn file_name_encodes_resource_volume_and_number() {
 fn store_refuses_to_use_the_reserved_space() {
     let directory = tempfile::tempdir().unwrap();
     let snapshots = directory.path().join("snapshots");
-    let post = Post { mailbox: Mailbox::new(1).unwrap(), is_closed: Arc::default() };
-    let mut worker =
-        Worker { directory: snapshots.clone(), stores: BTreeMap::new(), post, reserve_bytes: 0, room_bytes: 0 };
+    let mailbox = ResourceMailbox { mailbox: Mailbox::new(1).unwrap(), is_closed: Arc::default() };
+    let mut worker = SnapshotWorker {
+        directory: snapshots.clone(),
+        stores: BTreeMap::new(),
+        mailbox,
+        reserve_bytes: 0,
+        free_bytes: 0,
+    };
     let mut perform = |reserve_bytes, work| {
         worker.reserve_bytes = reserve_bytes;
         worker.perform(vec![Job { key: (0, 1), ticket: Ticket::default(), work }]).remove(0).1

@@ -9,8 +9,8 @@ use std::sync::mpsc;
 
 use nix::sys::socket::SockaddrStorage;
 
-use super::client::NbdClient;
-use super::node::{NBD_CLIENTS_MAX, Node, addresses};
+use super::client::TestClient;
+use super::node::{NBD_CLIENTS_MAX, TestNode, addresses};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::engine::NbdListen;
 use crate::io::tcp::{self, StreamOptions};
@@ -22,8 +22,8 @@ use crate::model::state::{DiskState, Role};
 use crate::replica::event::Command;
 use crate::replica::refusal::Code;
 
-fn primary() -> Node {
-    let node = Node::new(0, addresses());
+fn primary() -> TestNode {
+    let node = TestNode::new(0, addresses());
     node.attach().unwrap();
     node.command(Command::Primary { force: true }).unwrap();
     node
@@ -79,7 +79,7 @@ fn clients_that_ask_for_more_than_a_ring_holds_wait_and_lose_nothing() {
 
 #[test]
 fn secondary_refuses_clients_with_a_message() {
-    let node = Node::new(0, addresses());
+    let node = TestNode::new(0, addresses());
     assert_eq!(node.open("data").err().unwrap(), "data is Secondary here");
     assert!(node.open("other").is_err());
     node.attach().unwrap();
@@ -101,7 +101,7 @@ fn an_open_export_keeps_the_node_primary() {
 #[test]
 fn a_volume_is_attached_once_and_only_one_daemon_has_it() {
     let addresses = addresses();
-    let node = Node::new(0, addresses);
+    let node = TestNode::new(0, addresses);
     node.attach().unwrap();
     let refusal = node.attach().unwrap_err();
     assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::AlreadyAttached));
@@ -114,7 +114,7 @@ fn a_volume_is_attached_once_and_only_one_daemon_has_it() {
 /// Holding the disk's lock simulates a hung disk.
 #[test]
 fn disk_still_being_opened_is_reported_and_can_be_detached() {
-    let node = Node::new(0, addresses());
+    let node = TestNode::new(0, addresses());
     let disk = crate::io::block_file::BlockFile::open(node.disk(), Default::default()).unwrap();
     disk.lock().unwrap();
     let attach = || {
@@ -122,13 +122,13 @@ fn disk_still_being_opened_is_reported_and_can_be_detached() {
         let id = node.handle.attach(0, Box::new(move |result| drop(sender.send(result)))).unwrap();
         (id, receiver)
     };
-    let sentence = || node.attach().unwrap_err().sentence;
+    let message = || node.attach().unwrap_err().sentence;
     let (_, first) = attach();
-    assert!(sentence().ends_with("is being opened for a pending attach"), "{}", sentence());
+    assert!(message().ends_with("is being opened for a pending attach"), "{}", message());
     assert!(node.status().volumes[0].reason.as_deref().unwrap().contains("being opened"));
     node.command(Command::Detach { volume: 0, force: false }).unwrap();
     assert_eq!(first.recv().unwrap().unwrap_err().sentence, "detached while it was being opened");
-    assert!(sentence().ends_with("is still being opened for an attach that was cancelled"), "{}", sentence());
+    assert!(message().ends_with("is still being opened for an attach that was cancelled"), "{}", message());
     drop(disk);
     node.wait("the helper is back", |status| {
         !status.volumes[0].reason.as_deref().unwrap().contains("still being opened")
@@ -169,16 +169,16 @@ fn clients_that_close_during_a_stop_do_not_hold_it_up() {
     let [mut asking, mut half, writing] = [(); 3].map(|()| node.open("data").unwrap());
     let negotiating = UnixStream::connect(node.socket()).unwrap();
     for client in [&mut asking, &mut half] {
-        client.ask_without_listening(16, 256 << 10);
-        assert_eq!(client.listen(1), 1);
+        client.send_reads_only(16, 256 << 10);
+        assert_eq!(client.read_replies(1), 1);
     }
-    writing.vanish_in_a_write();
+    writing.disconnect_mid_write();
     let (sender, stopped) = mpsc::channel();
     node.handle.stop_gracefully(Box::new(move |result| drop(sender.send(result)))).unwrap();
     assert!(node.status().volumes[0].open, "the stop has begun, and waits for them");
     drop((asking, negotiating));
-    half.close_own_half();
-    assert_eq!(half.listen(15), 15);
+    half.shut_down_sending();
+    assert_eq!(half.read_replies(15), 15);
     assert_eq!(stopped.recv().unwrap(), Ok(()));
 }
 
@@ -199,7 +199,7 @@ fn a_client_that_does_not_read_its_replies_is_not_read_from() {
     let node = primary();
     let mut client = node.open("data").unwrap();
     // This requests 8 GiB of replies, which the server must not buffer.
-    client.ask_without_listening(1024, 8 << 20);
+    client.send_reads_only(1024, 8 << 20);
     let mut other = node.open("data").unwrap();
     other.write(0, &[1; 4096], false).unwrap();
     assert_eq!(other.read(0, 4096).unwrap(), vec![1; 4096]);
@@ -217,10 +217,10 @@ fn a_client_that_does_not_read_its_replies_is_not_read_from() {
 fn client_that_reads_late_gets_all_replies() {
     let node = primary();
     let mut client = node.open("data").unwrap();
-    client.ask_without_listening(4096, 4096);
+    client.send_reads_only(4096, 4096);
     let mut other = node.open("data").unwrap();
     other.write(0, &[1; 4096], false).unwrap();
-    assert_eq!(client.listen(4096), 4096);
+    assert_eq!(client.read_replies(4096), 4096);
     assert_eq!(client.read(0, 4096).unwrap(), vec![1; 4096]);
 }
 
@@ -242,7 +242,7 @@ fn silent_connections_do_not_lock_out_a_new_client() {
 #[test]
 fn client_is_rejected_at_the_limit_and_accepted_once_a_slot_frees() {
     let node = primary();
-    let mut clients: Vec<NbdClient> = (0..NBD_CLIENTS_MAX).map(|_| node.open("data").unwrap()).collect();
+    let mut clients: Vec<TestClient> = (0..NBD_CLIENTS_MAX).map(|_| node.open("data").unwrap()).collect();
     assert!(node.open("data").is_err());
     assert_eq!(clients[0].read(0, 512).unwrap(), vec![0; 512], "the others stay");
     drop(clients.pop());
@@ -251,12 +251,13 @@ fn client_is_rejected_at_the_limit_and_accepted_once_a_slot_frees() {
 
 #[test]
 fn one_host_cannot_take_all_connection_slots() {
-    let node = Node::tuned(0, addresses(), |spec| spec.nbd.push(NbdListen::Tcp("127.0.0.1:0".parse().unwrap())));
+    let node =
+        TestNode::with_spec(0, addresses(), |spec| spec.nbd.push(NbdListen::Tcp("127.0.0.1:0".parse().unwrap())));
     node.attach().unwrap();
     node.command(Command::Primary { force: true }).unwrap();
-    let server = tcp_place(&node);
-    let open = || NbdClient::open_tcp(server, "data");
-    let mut clients: Vec<NbdClient> = (0..NBD_CLIENTS_MAX / 2).map(|_| open().unwrap()).collect();
+    let server = tcp_address(&node);
+    let open = || TestClient::open_tcp(server, "data");
+    let mut clients: Vec<TestClient> = (0..NBD_CLIENTS_MAX / 2).map(|_| open().unwrap()).collect();
     assert!(open().is_err());
     let other = tcp::connecting(server, Some([127, 0, 0, 2].into()), &StreamOptions::default()).unwrap();
     tcp::set_nonblocking(&other, false).unwrap();
@@ -271,28 +272,29 @@ fn half_closed_client_gets_its_replies_and_is_then_closed() {
     let node = primary();
     let mut client = node.open("data").unwrap();
     // The replies exceed the socket's buffer.
-    client.ask_without_listening(64, 64 << 10);
-    client.close_own_half();
-    assert_eq!(client.listen(64), 64);
+    client.send_reads_only(64, 64 << 10);
+    client.shut_down_sending();
+    assert_eq!(client.read_replies(64), 64);
     node.wait("the volume is closed", |_| node.command(Command::Secondary).is_ok());
 }
 
 /// Returns the timer field from `/proc/self/net/tcp` for each established server-side socket. `02` means keepalive.
 fn timers(server: SocketAddr) -> Vec<String> {
     let table = std::fs::read_to_string("/proc/self/net/tcp").unwrap();
-    let place = format!("0100007F:{:04X}", server.port());
+    let location = format!("0100007F:{:04X}", server.port());
     let rows = table.lines().map(|line| line.split_whitespace().collect::<Vec<_>>());
     // The columns are: slot, local address, remote address, state (01 is established), queues, timer.
-    rows.filter(|row| row[1] == place && row[3] == "01").map(|row| row[5][..2].to_owned()).collect()
+    rows.filter(|row| row[1] == location && row[3] == "01").map(|row| row[5][..2].to_owned()).collect()
 }
 
 #[test]
 fn idle_tcp_client_has_a_keepalive_timer() {
-    let node = Node::tuned(0, addresses(), |spec| spec.nbd.push(NbdListen::Tcp("127.0.0.1:0".parse().unwrap())));
+    let node =
+        TestNode::with_spec(0, addresses(), |spec| spec.nbd.push(NbdListen::Tcp("127.0.0.1:0".parse().unwrap())));
     node.attach().unwrap();
     node.command(Command::Primary { force: true }).unwrap();
-    let server = tcp_place(&node);
-    let mut client = NbdClient::open_tcp(server, "data").unwrap();
+    let server = tcp_address(&node);
+    let mut client = TestClient::open_tcp(server, "data").unwrap();
     client.write(0, &[1; 512], false).unwrap();
     node.wait("asking", |_| timers(server) == ["02"]);
 }
@@ -301,9 +303,9 @@ fn idle_tcp_client_has_a_keepalive_timer() {
 fn a_client_that_vanishes_leaves_nothing_behind() {
     let node = primary();
     for _ in 0..5 {
-        node.open("data").unwrap().vanish_in_a_write();
+        node.open("data").unwrap().disconnect_mid_write();
         let mut client = node.open("data").unwrap();
-        client.ask_without_listening(20, 1 << 20);
+        client.send_reads_only(20, 1 << 20);
     }
     node.wait("closed", |status| !status.volumes[0].open);
     let mut client = node.open("data").unwrap();
@@ -314,20 +316,20 @@ fn a_client_that_vanishes_leaves_nothing_behind() {
 }
 
 /// Returns the NBD TCP address of a node that listens on TCP as well.
-fn tcp_place(node: &Node) -> SocketAddr {
-    let places = node.status().volumes.remove(0).nbd;
-    places[1].strip_prefix("nbd://").and_then(|uri| uri.strip_suffix("/data")).unwrap().parse().unwrap()
+fn tcp_address(node: &TestNode) -> SocketAddr {
+    let addresses = node.status().volumes.remove(0).nbd;
+    addresses[1].strip_prefix("nbd://").and_then(|uri| uri.strip_suffix("/data")).unwrap().parse().unwrap()
 }
 
 #[test]
 fn clients_come_over_tcp_too_and_the_page_cache_may_be_used() {
-    let node = Node::tuned(0, addresses(), |spec| {
+    let node = TestNode::with_spec(0, addresses(), |spec| {
         spec.nbd.push(NbdListen::Tcp("127.0.0.1:0".parse().unwrap()));
         spec.direct = false;
     });
     node.attach().unwrap();
     node.command(Command::Primary { force: true }).unwrap();
-    let mut client = NbdClient::open_tcp(tcp_place(&node), "").unwrap();
+    let mut client = TestClient::open_tcp(tcp_address(&node), "").unwrap();
     client.write(512, &[1; 70_144], true).unwrap();
     client.flush().unwrap();
     assert_eq!(node.open("data").unwrap().read(512, 70_144).unwrap(), vec![1; 70_144]);
@@ -336,7 +338,7 @@ fn clients_come_over_tcp_too_and_the_page_cache_may_be_used() {
 #[test]
 fn standalone_node_refuses_peer_connections() {
     let addresses = addresses();
-    let node = Node::new(0, addresses);
+    let node = TestNode::new(0, addresses);
     let is_refused = || {
         let result = TcpStream::connect(addresses[0]);
         result.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
@@ -352,10 +354,10 @@ fn standalone_node_refuses_peer_connections() {
 }
 
 /// Writes a superblock and an empty activity log to the node's disk, as another program might have left them.
-fn plant(node: &Node, bytes_per_bit: u32, max_peers: u32, change: impl FnOnce(&mut Superblock)) -> Layout {
-    let (place, bytes) = (Placement::Internal, std::fs::metadata(node.disk()).unwrap().len());
+fn write_metadata(node: &TestNode, bytes_per_bit: u32, max_peers: u32, change: impl FnOnce(&mut Superblock)) -> Layout {
+    let (location, bytes) = (Placement::Internal, std::fs::metadata(node.disk()).unwrap().len());
     let layout =
-        Layout::compute_coarse(Format::V09, place, bytes, max_peers, Striping::default(), bytes_per_bit).unwrap();
+        Layout::compute_coarse(Format::V09, location, bytes, max_peers, Striping::default(), bytes_per_bit).unwrap();
     let mut superblock = Superblock::fresh(&layout);
     change(&mut superblock);
     write_at(node, layout.superblock, &superblock.encode());
@@ -363,11 +365,11 @@ fn plant(node: &Node, bytes_per_bit: u32, max_peers: u32, change: impl FnOnce(&m
     layout
 }
 
-fn write_at(node: &Node, offset: u64, bytes: &[u8]) {
+fn write_at(node: &TestNode, offset: u64, bytes: &[u8]) {
     std::fs::File::options().write(true).open(node.disk()).unwrap().write_all_at(bytes, offset).unwrap();
 }
 
-fn superblock_of(node: &Node, layout: &Layout) -> Superblock {
+fn superblock_of(node: &TestNode, layout: &Layout) -> Superblock {
     let mut block = [0; 4096];
     std::fs::File::open(node.disk()).unwrap().read_exact_at(&mut block, layout.superblock).unwrap();
     let bytes = std::fs::metadata(node.disk()).unwrap().len();
@@ -376,8 +378,8 @@ fn superblock_of(node: &Node, layout: &Layout) -> Superblock {
 
 #[test]
 fn a_coarse_bitmap_is_not_attached() {
-    let node = Node::new(0, addresses());
-    plant(&node, 65536, 1, |_| ());
+    let node = TestNode::new(0, addresses());
+    write_metadata(&node, 65536, 1, |_| ());
     let before = std::fs::read(node.disk()).unwrap();
     let refusal = node.attach().unwrap_err();
     assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::NoMetadata));
@@ -388,8 +390,8 @@ fn a_coarse_bitmap_is_not_attached() {
 
 #[test]
 fn peer_is_assigned_a_free_bitmap_slot() {
-    let node = Node::new(0, addresses());
-    let layout = plant(&node, 4096, 3, |superblock| {
+    let node = TestNode::new(0, addresses());
+    let layout = write_metadata(&node, 4096, 3, |superblock| {
         superblock.node_id = NodeId::new(0);
         superblock.peers[5].bitmap_index = Some(0);
         superblock.peers[7].bitmap_index = Some(2);
@@ -406,8 +408,8 @@ fn peer_is_assigned_a_free_bitmap_slot() {
 
 #[test]
 fn a_disk_whose_slots_all_belong_to_others_is_refused() {
-    let node = Node::new(0, addresses());
-    plant(&node, 4096, 1, |superblock| superblock.peers[5].bitmap_index = Some(0));
+    let node = TestNode::new(0, addresses());
+    write_metadata(&node, 4096, 1, |superblock| superblock.peers[5].bitmap_index = Some(0));
     let refusal = node.attach().unwrap_err();
     let expected = "bitmap slots: 1 needed for the configured peers, 0 free of 1";
     assert_eq!(refusal.sentence, format!("{expected}: {}", node.disk().display()));
@@ -416,8 +418,8 @@ fn a_disk_whose_slots_all_belong_to_others_is_refused() {
 
 #[test]
 fn metadata_that_cannot_be_read_is_not_to_be_replaced() {
-    let node = Node::new(0, addresses());
-    let layout = plant(&node, 4096, 1, |_| ());
+    let node = TestNode::new(0, addresses());
+    let layout = write_metadata(&node, 4096, 1, |_| ());
     for (at, bytes, words, next) in [
         (0x44, &[1][..], "al_offset", None),
         (0x3C, &0x8374_026E_u32.to_be_bytes(), "metadata of a newer version (magic 0x8374026e)", None),

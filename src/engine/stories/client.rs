@@ -11,34 +11,34 @@ use bytes::{Bytes, BytesMut};
 
 use crate::nbd::client::{Client, ClientError, ClientEvent};
 
-pub(super) struct NbdClient {
+pub(super) struct TestClient {
     socket: UnixStream,
     client: Client,
     cookie: u64,
     /// Replies that have been received but not yet returned.
-    early: Vec<ClientEvent>,
+    received: Vec<ClientEvent>,
     pub(super) bytes: u64,
 }
 
-impl NbdClient {
+impl TestClient {
     /// Opens an export over a Unix socket. Returns the server's message if it refuses.
     pub(super) fn open(path: &Path, export: &str) -> Result<Self, String> {
-        Self::over(UnixStream::connect(path).map_err(|error| error.to_string())?, export)
+        Self::negotiate(UnixStream::connect(path).map_err(|error| error.to_string())?, export)
     }
 
     /// As `open`, over TCP.
     pub(super) fn open_tcp(address: SocketAddr, export: &str) -> Result<Self, String> {
         let socket = TcpStream::connect(address).map_err(|error| error.to_string())?;
         // Wrapping a TCP socket as a `UnixStream` works, because only reads and writes are used.
-        Self::over(OwnedFd::from(socket).into(), export)
+        Self::negotiate(OwnedFd::from(socket).into(), export)
     }
 
-    fn over(mut socket: UnixStream, export: &str) -> Result<Self, String> {
+    fn negotiate(mut socket: UnixStream, export: &str) -> Result<Self, String> {
         socket.set_read_timeout(Some(Duration::from_secs(100))).unwrap();
         let (client, hello) = Client::connect_bytes(export);
         // A server that turns the client away may already have closed the socket.
         socket.write_all(&hello).map_err(|error| error.to_string())?;
-        let mut this = Self { socket, client, cookie: 0, early: Vec::new(), bytes: 0 };
+        let mut this = Self { socket, client, cookie: 0, received: Vec::new(), bytes: 0 };
         match this.next_event() {
             Ok(ClientEvent::Ready { bytes, .. }) => {
                 this.bytes = bytes;
@@ -50,23 +50,23 @@ impl NbdClient {
     }
 
     pub(super) fn write(&mut self, offset: u64, payload: &[u8], fua: bool) -> Result<Bytes, (u32, String)> {
-        self.ask(|client, cookie, out| client.write(cookie, offset, payload, fua, out))
+        self.request(|client, cookie, out| client.write(cookie, offset, payload, fua, out))
     }
 
     pub(super) fn read(&mut self, offset: u64, bytes: u32) -> Result<Bytes, (u32, String)> {
-        self.ask(|client, cookie, out| client.read(cookie, offset, bytes, out))
+        self.request(|client, cookie, out| client.read(cookie, offset, bytes, out))
     }
 
     pub(super) fn flush(&mut self) -> Result<Bytes, (u32, String)> {
-        self.ask(|client, cookie, out| client.flush(cookie, out))
+        self.request(|client, cookie, out| client.flush(cookie, out))
     }
 
     pub(super) fn trim(&mut self, offset: u64, bytes: u32) -> Result<Bytes, (u32, String)> {
-        self.ask(|client, cookie, out| client.trim(cookie, offset, bytes, true, out))
+        self.request(|client, cookie, out| client.trim(cookie, offset, bytes, true, out))
     }
 
     pub(super) fn zeroes(&mut self, offset: u64, bytes: u32) -> Result<Bytes, (u32, String)> {
-        self.ask(|client, cookie, out| client.zeroes(cookie, offset, bytes, false, false, out))
+        self.request(|client, cookie, out| client.zeroes(cookie, offset, bytes, false, false, out))
     }
 
     /// Sends many concurrent writes, each with its own contents. Returns the number that succeeded.
@@ -78,8 +78,8 @@ impl NbdClient {
         }
         let mut socket = self.socket.try_clone().unwrap();
         let sender = std::thread::spawn(move || socket.write_all(&out));
-        let answers = offsets.iter().map(|_| self.next_event().unwrap());
-        let done = answers.filter(|event| matches!(event, ClientEvent::Reply { result: Ok(_), .. })).count();
+        let replies = offsets.iter().map(|_| self.next_event().unwrap());
+        let done = replies.filter(|event| matches!(event, ClientEvent::Reply { result: Ok(_), .. })).count();
         sender.join().unwrap().unwrap();
         done
     }
@@ -90,7 +90,7 @@ impl NbdClient {
     }
 
     /// Sends `reads` read requests without reading their replies.
-    pub(super) fn ask_without_listening(&mut self, reads: u64, bytes: u32) {
+    pub(super) fn send_reads_only(&mut self, reads: u64, bytes: u32) {
         let mut out = BytesMut::new();
         for _ in 0..reads {
             self.cookie += 1;
@@ -100,25 +100,25 @@ impl NbdClient {
     }
 
     /// Shuts down the sending side, and keeps the receiving side open.
-    pub(super) fn close_own_half(&self) {
+    pub(super) fn shut_down_sending(&self) {
         self.socket.shutdown(std::net::Shutdown::Write).unwrap();
     }
 
-    /// Reads `answers` replies, and returns the number of successful ones.
-    pub(super) fn listen(&mut self, answers: u64) -> u64 {
-        let answers = (0..answers).map(|_| self.next_event().unwrap());
-        answers.filter(|event| matches!(event, ClientEvent::Reply { result: Ok(_), .. })).count() as u64
+    /// Reads `replies` replies, and returns the number of successful ones.
+    pub(super) fn read_replies(&mut self, replies: u64) -> u64 {
+        let replies = (0..replies).map(|_| self.next_event().unwrap());
+        replies.filter(|event| matches!(event, ClientEvent::Reply { result: Ok(_), .. })).count() as u64
     }
 
     /// Sends only part of a write, and then closes the connection.
-    pub(super) fn vanish_in_a_write(mut self) {
+    pub(super) fn disconnect_mid_write(mut self) {
         self.cookie += 1;
         let mut out = BytesMut::new();
         self.client.write(self.cookie, 0, &[1; 8192], false, &mut out);
         self.socket.write_all(&out[..5000]).unwrap();
     }
 
-    fn ask(&mut self, encode: impl FnOnce(&mut Client, u64, &mut BytesMut)) -> Result<Bytes, (u32, String)> {
+    fn request(&mut self, encode: impl FnOnce(&mut Client, u64, &mut BytesMut)) -> Result<Bytes, (u32, String)> {
         self.cookie += 1;
         let mut out = BytesMut::new();
         encode(&mut self.client, self.cookie, &mut out);
@@ -141,9 +141,9 @@ impl NbdClient {
                 Err(ClientError::Refused { message, .. }) => return Err(message),
                 result => result.unwrap(),
             }
-            self.early.append(&mut events);
-            if !self.early.is_empty() {
-                return Ok(self.early.remove(0));
+            self.received.append(&mut events);
+            if !self.received.is_empty() {
+                return Ok(self.received.remove(0));
             }
             let count = match self.socket.read(&mut buffer) {
                 Err(error) if error.kind() == ErrorKind::Interrupted => continue,

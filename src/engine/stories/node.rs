@@ -9,11 +9,11 @@ use std::time::{Duration, Instant};
 
 use tokio::sync::broadcast;
 
-use super::client::NbdClient;
+use super::client::TestClient;
 use crate::control::status::ResourceStatus;
-use crate::engine::offline::{MetadataPlace, NewMetadata, create_md};
+use crate::engine::offline::{MetadataLocation, NewMetadata, create_md};
 use crate::engine::{
-    Answer, BackingPaths, NbdLimits, NbdListen, PeerAddresses, ResourceHandle, ResourceSpec, ResyncOrder,
+    BackingPaths, NbdLimits, NbdListen, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec, ResyncOrder,
 };
 use crate::io::tcp::StreamOptions;
 use crate::metadata::layout::{Format, Placement};
@@ -28,9 +28,9 @@ pub(super) const NBD_CLIENTS_MAX: usize = 128;
 const DISK_BYTES: u64 = 16 << 20;
 
 /// The timeout for an expected event. A busy machine's disk may stall for half a minute.
-const PATIENCE: Duration = Duration::from_secs(100);
+const EVENT_TIMEOUT: Duration = Duration::from_secs(100);
 
-pub(super) struct Node {
+pub(super) struct TestNode {
     directory: tempfile::TempDir,
     spec: ResourceSpec,
     pub(super) handle: ResourceHandle,
@@ -38,26 +38,26 @@ pub(super) struct Node {
 
 /// Returns loopback addresses for two nodes that no other running test or process uses.
 pub(super) fn addresses() -> [SocketAddr; 2] {
-    static STORIES: AtomicU8 = AtomicU8::new(0);
-    let story = STORIES.fetch_add(1, Ordering::Relaxed);
+    static NEXT_SCENARIO: AtomicU8 = AtomicU8::new(0);
+    let scenario = NEXT_SCENARIO.fetch_add(1, Ordering::Relaxed);
     let process = (std::process::id() % 250) as u8 + 1;
-    [1, 2].map(|host| SocketAddr::from(([127, process, story, host], 7789)))
+    [1, 2].map(|host| SocketAddr::from(([127, process, scenario, host], 7789)))
 }
 
-impl Node {
+impl TestNode {
     /// Starts node 0 or 1 of a pair, with fresh metadata and its disk not yet attached.
     pub(super) fn new(number: u8, addresses: [SocketAddr; 2]) -> Self {
-        Self::tuned(number, addresses, |_| ())
+        Self::with_spec(number, addresses, |_| ())
     }
 
     /// As `new`, with the specification modified by `tune`.
-    pub(super) fn tuned(number: u8, addresses: [SocketAddr; 2], tune: impl FnOnce(&mut ResourceSpec)) -> Self {
+    pub(super) fn with_spec(number: u8, addresses: [SocketAddr; 2], tune: impl FnOnce(&mut ResourceSpec)) -> Self {
         let directory = tempfile::tempdir().unwrap();
         let disk = directory.path().join("disk");
         std::fs::File::create(&disk).unwrap().set_len(DISK_BYTES).unwrap();
-        let place = MetadataPlace { path: disk, placement: Placement::Internal };
+        let location = MetadataLocation { path: disk, placement: Placement::Internal };
         let new = NewMetadata::plain(Format::V08, 1);
-        create_md(&place, &new).unwrap();
+        create_md(&location, &new).unwrap();
         let mut spec = spec(&directory, number, addresses);
         tune(&mut spec);
         let handle = ResourceHandle::spawn(spec.clone()).unwrap();
@@ -86,40 +86,40 @@ impl Node {
     }
 
     pub(super) fn attach(&self) -> Result<(), Refusal> {
-        self.ask(|answer| self.handle.attach(0, answer).map(|_| ()).unwrap())
+        self.request(|callback| self.handle.attach(0, callback).map(|_| ()).unwrap())
     }
 
     pub(super) fn command(&self, command: Command) -> Result<(), Refusal> {
-        self.ask(|answer| self.handle.command(command, answer).map(|_| ()).unwrap())
+        self.request(|callback| self.handle.command(command, callback).map(|_| ()).unwrap())
     }
 
     /// Exports the volume's undo snapshot.
-    pub(super) fn show_undo(&self) -> Result<(), Refusal> {
-        self.ask(|answer| self.handle.undo(0, true, answer).unwrap())
+    pub(super) fn export_undo(&self) -> Result<(), Refusal> {
+        self.request(|callback| self.handle.undo(0, true, callback).unwrap())
     }
 
     pub(super) fn stop(&self) -> Result<(), Refusal> {
-        self.ask(|answer| self.handle.stop_gracefully(answer).unwrap())
+        self.request(|callback| self.handle.stop_gracefully(callback).unwrap())
     }
 
-    fn ask(&self, begin: impl FnOnce(Answer)) -> Result<(), Refusal> {
+    fn request(&self, begin: impl FnOnce(ReplyCallback)) -> Result<(), Refusal> {
         let (sender, receiver) = mpsc::channel();
         begin(Box::new(move |result| drop(sender.send(result))));
-        receiver.recv_timeout(PATIENCE).unwrap_or_else(|_| panic!("no answer; {:#?}", self.status()))
+        receiver.recv_timeout(EVENT_TIMEOUT).unwrap_or_else(|_| panic!("no answer; {:#?}", self.status()))
     }
 
     pub(super) fn status(&self) -> ResourceStatus {
         let (sender, receiver) = mpsc::channel();
         self.handle.status(Box::new(move |status| drop(sender.send(status)))).unwrap();
-        receiver.recv_timeout(PATIENCE).unwrap()
+        receiver.recv_timeout(EVENT_TIMEOUT).unwrap()
     }
 
-    /// Polls the status until `is_so` holds. Panics after `PATIENCE`.
-    pub(super) fn wait(&self, what: &str, is_so: impl Fn(&ResourceStatus) -> bool) {
-        let deadline = Instant::now() + PATIENCE;
+    /// Polls the status until `condition` holds. Panics after `EVENT_TIMEOUT`.
+    pub(super) fn wait(&self, what: &str, condition: impl Fn(&ResourceStatus) -> bool) {
+        let deadline = Instant::now() + EVENT_TIMEOUT;
         loop {
             let status = self.status();
-            if is_so(&status) {
+            if condition(&status) {
                 return;
             }
             assert!(Instant::now() < deadline, "never {what}: {status:#?}");
@@ -131,8 +131,8 @@ impl Node {
         self.directory.path().join("nbd")
     }
 
-    pub(super) fn open(&self, export: &str) -> Result<NbdClient, String> {
-        NbdClient::open(&self.socket(), export)
+    pub(super) fn open(&self, export: &str) -> Result<TestClient, String> {
+        TestClient::open(&self.socket(), export)
     }
 }
 
@@ -168,7 +168,7 @@ fn spec(directory: &tempfile::TempDir, number: u8, addresses: [SocketAddr; 2]) -
         resync_order: ResyncOrder::default(),
         manager: None,
         handler_calls: broadcast::Sender::new(1),
-        lock_patience: PATIENCE,
+        lock_timeout: EVENT_TIMEOUT,
         undo: None,
     }
 }

@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
-use super::node::{Node, addresses};
+use super::node::{TestNode, addresses};
 use crate::control::refusal::StateRefusal;
 use crate::control::status::ResourceStatus;
 use crate::engine::{ResourceSpec, UndoSpec};
@@ -24,13 +24,13 @@ fn is_in_sync(status: &ResourceStatus) -> bool {
 }
 
 /// Two nodes with fresh disks, connected.
-fn connected(tune: impl Fn(&mut PeerSettings)) -> [Node; 2] {
-    connected_as(|spec| spec.settings.peers.iter_mut().for_each(&tune))
+fn connected(tune: impl Fn(&mut PeerSettings)) -> [TestNode; 2] {
+    connected_with_spec(|spec| spec.settings.peers.iter_mut().for_each(&tune))
 }
 
-fn connected_as(tune: impl Fn(&mut ResourceSpec)) -> [Node; 2] {
+fn connected_with_spec(tune: impl Fn(&mut ResourceSpec)) -> [TestNode; 2] {
     let addresses = addresses();
-    let nodes = [0, 1].map(|number| Node::tuned(number, addresses, &tune));
+    let nodes = [0, 1].map(|number| TestNode::with_spec(number, addresses, &tune));
     for node in &nodes {
         node.attach().unwrap();
         node.command(CONNECT).unwrap();
@@ -42,16 +42,16 @@ fn connected_as(tune: impl Fn(&mut ResourceSpec)) -> [Node; 2] {
 }
 
 /// As `connected`, with the first node Primary and the initial resync complete.
-fn in_sync() -> [Node; 2] {
+fn in_sync() -> [TestNode; 2] {
     in_sync_with(|_| ())
 }
 
-fn in_sync_with(tune: impl Fn(&mut PeerSettings)) -> [Node; 2] {
-    filled(connected(tune))
+fn in_sync_with(tune: impl Fn(&mut PeerSettings)) -> [TestNode; 2] {
+    promote_and_sync(connected(tune))
 }
 
 /// Force-promotes the first node, and waits for the initial resync.
-fn filled(nodes: [Node; 2]) -> [Node; 2] {
+fn promote_and_sync(nodes: [TestNode; 2]) -> [TestNode; 2] {
     nodes[0].command(Command::Primary { force: true }).unwrap();
     for node in &nodes {
         node.wait("in sync", is_in_sync);
@@ -60,14 +60,14 @@ fn filled(nodes: [Node; 2]) -> [Node; 2] {
 }
 
 /// Asserts that both disks hold the same data.
-fn assert_equal(nodes: &[Node; 2]) {
+fn assert_equal(nodes: &[TestNode; 2]) {
     let bytes = nodes[0].status().volumes[0].size_sectors as usize * 512;
     let images = nodes.each_ref().map(|node| std::fs::read(node.disk()).unwrap());
     let differs = (0..bytes).step_by(4096).filter(|at| images[0][*at..at + 4096] != images[1][*at..at + 4096]);
     assert_eq!(differs.collect::<Vec<_>>(), Vec::<usize>::new(), "offsets of blocks that differ");
 }
 
-fn demote(node: &Node) {
+fn demote(node: &TestNode) {
     node.wait("closed", |status| !status.volumes[0].open);
     node.command(Command::Secondary).unwrap();
 }
@@ -83,7 +83,7 @@ fn fresh_nodes_connect_and_report_role_and_disk_state() {
 #[test]
 fn two_blank_disks_are_declared_equal_as_soon_as_one_sees_the_other() {
     let addresses = addresses();
-    let nodes = [0, 1].map(|number| Node::new(number, addresses));
+    let nodes = [0, 1].map(|number| TestNode::new(number, addresses));
     for node in &nodes {
         node.attach().unwrap();
         node.command(CONNECT).unwrap();
@@ -175,9 +175,9 @@ fn peer_takes_over_from_a_crashed_primary_which_then_resyncs() {
 
 /// Returns a state directory and a pair whose second node has lost a split brain. Its undo snapshot is kept in that
 /// directory for `retention`.
-fn after_a_loss(retention: Duration) -> (tempfile::TempDir, [Node; 2]) {
+fn after_lost_split_brain(retention: Duration) -> (tempfile::TempDir, [TestNode; 2]) {
     let state = tempfile::tempdir().unwrap();
-    let nodes = filled(connected_as(|spec| {
+    let nodes = promote_and_sync(connected_with_spec(|spec| {
         let state_directory = state.path().join(&spec.settings.node_name);
         spec.undo = Some(UndoSpec { state_directory, retention, reserve_bytes: 0 });
     }));
@@ -196,21 +196,21 @@ fn after_a_loss(retention: Duration) -> (tempfile::TempDir, [Node; 2]) {
     (state, nodes)
 }
 
-fn snapshots_of_the_loser(state: &tempfile::TempDir) -> Vec<PathBuf> {
+fn loser_snapshots(state: &tempfile::TempDir) -> Vec<PathBuf> {
     let entries = std::fs::read_dir(state.path().join("bob/snapshots")).expect("something was kept");
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
 #[test]
 fn undo_snapshot_made_while_running_expires_after_its_retention() {
-    let (state, nodes) = after_a_loss(Duration::from_secs(2));
-    nodes[1].wait("removed at its age", |_| snapshots_of_the_loser(&state).is_empty());
+    let (state, nodes) = after_lost_split_brain(Duration::from_secs(2));
+    nodes[1].wait("removed at its age", |_| loser_snapshots(&state).is_empty());
 }
 
 #[test]
 fn unreadable_snapshot_does_not_block_attach_and_is_never_exported() {
-    let (state, mut nodes) = after_a_loss(Duration::from_secs(10_000));
-    let [path] = snapshots_of_the_loser(&state).try_into().expect("one is kept");
+    let (state, mut nodes) = after_lost_split_brain(Duration::from_secs(10_000));
+    let [path] = loser_snapshots(&state).try_into().expect("one is kept");
     let whole = std::fs::read(&path).unwrap();
     nodes[1].stop_now();
     std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
@@ -222,8 +222,8 @@ fn unreadable_snapshot_does_not_block_attach_and_is_never_exported() {
             node.wait("in sync", is_in_sync);
         }
         nodes[0].open("data").unwrap().write(5 << 20, &[7; 4096], true).unwrap();
-        assert!(nodes[1].show_undo().is_err());
-        let [aside] = snapshots_of_the_loser(&state).try_into().expect("it is kept");
+        assert!(nodes[1].export_undo().is_err());
+        let [aside] = loser_snapshots(&state).try_into().expect("it is kept");
         assert_eq!(aside, path.with_extension("unusable"));
         nodes[1].stop_now();
         // Make the file readable again for the second round.
@@ -270,17 +270,17 @@ fn check_replicates(tune: impl Fn(&mut PeerSettings)) {
 }
 
 /// Whether no I/O is in flight on the disk or the link.
-fn is_quiet(status: &ResourceStatus) -> bool {
+fn is_idle(status: &ResourceStatus) -> bool {
     let (volume, peer) = (&status.volumes[0], &status.peers[0]);
-    let there = &peer.volumes[0];
-    (volume.upper_pending, volume.lower_pending, there.pending, there.unacked) == (0, 0, 0, 0)
+    let peer_volume = &peer.volumes[0];
+    (volume.upper_pending, volume.lower_pending, peer_volume.pending, peer_volume.unacked) == (0, 0, 0, 0)
         && (peer.ap_in_flight, peer.rs_in_flight, peer.epochs) == (0, 0, 0)
 }
 
 #[test]
 fn status_counters_match_the_io_performed() {
     let nodes = in_sync();
-    let quiet = || nodes.each_ref().map(|node| (node.wait("quiet", is_quiet), node.status()).1);
+    let quiet = || nodes.each_ref().map(|node| (node.wait("quiet", is_idle), node.status()).1);
     let before = quiet();
     let mut client = nodes[0].open("data").unwrap();
     let offsets: Vec<u64> = (0..100).map(|index| index * 8192).collect();
@@ -292,8 +292,8 @@ fn status_counters_match_the_io_performed() {
     let after = quiet();
     let counted = |side: usize| {
         let of = |status: &ResourceStatus| {
-            let (volume, there) = (&status.volumes[0], &status.peers[0].volumes[0]);
-            [volume.written_kib, volume.read_kib, there.sent_kib, there.received_kib]
+            let (volume, peer_volume) = (&status.volumes[0], &status.peers[0].volumes[0]);
+            [volume.written_kib, volume.read_kib, peer_volume.sent_kib, peer_volume.received_kib]
         };
         let (before, after) = (of(&before[side]), of(&after[side]));
         [0, 1, 2, 3].map(|index| after[index] - before[index])

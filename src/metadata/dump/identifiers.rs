@@ -15,22 +15,22 @@ const FLAGS_COLUMN: usize = IDENTIFIERS * 17;
 
 /// One flag of the `get-gi` line: where it is stored, and its description.
 struct Column {
-    place: Place,
-    sentence: &'static str,
+    location: FlagLocation,
+    description: &'static str,
 }
 
 #[derive(Clone, Copy)]
-enum Place {
+enum FlagLocation {
     Device(DeviceFlags),
     Peer(PeerFlags),
 }
 
-const fn device(flag: DeviceFlags, sentence: &'static str) -> Column {
-    Column { place: Place::Device(flag), sentence }
+const fn device(flag: DeviceFlags, description: &'static str) -> Column {
+    Column { location: FlagLocation::Device(flag), description }
 }
 
-const fn peer(flag: PeerFlags, sentence: &'static str) -> Column {
-    Column { place: Place::Peer(flag), sentence }
+const fn peer(flag: PeerFlags, description: &'static str) -> Column {
+    Column { location: FlagLocation::Peer(flag), description }
 }
 
 const CONSISTENT: &str = "data is consistent";
@@ -109,7 +109,7 @@ pub fn get_gi(superblock: &Superblock, peer_index: usize) -> String {
     let bitmap = generations.bitmap.get(peer_index).copied().unwrap_or_default();
     let mut line = format!("{}:{}:{}:{}", generations.current, bitmap, generations.history[0], generations.history[1]);
     for column in columns(superblock.format) {
-        line.push_str(if is_set(superblock, peer_index, column.place) { ":1" } else { ":0" });
+        line.push_str(if is_set(superblock, peer_index, column.location) { ":1" } else { ":0" });
     }
     line
 }
@@ -122,10 +122,10 @@ fn entry(superblock: &Superblock, peer_index: usize) -> usize {
     }
 }
 
-fn is_set(superblock: &Superblock, peer_index: usize, place: Place) -> bool {
-    match place {
-        Place::Device(flag) => superblock.flags.contains(flag),
-        Place::Peer(flag) => superblock.peer_flag(peer_index, flag),
+fn is_set(superblock: &Superblock, peer_index: usize, location: FlagLocation) -> bool {
+    match location {
+        FlagLocation::Device(flag) => superblock.flags.contains(flag),
+        FlagLocation::Peer(flag) => superblock.peer_flag(peer_index, flag),
     }
 }
 
@@ -142,7 +142,7 @@ pub fn set_gi(superblock: &mut Superblock, peer_index: usize, line: &str) -> Res
     }
     for (index, field) in line.split(':').enumerate().filter(|(_, field)| !field.is_empty()) {
         match columns.get(index.wrapping_sub(IDENTIFIERS)) {
-            Some(column) => set_flag(&mut changed, peer_index, column.place, field)?,
+            Some(column) => set_flag(&mut changed, peer_index, column.location, field)?,
             None => set_identifier(&mut changed, peer_index, index, field)?,
         }
     }
@@ -153,7 +153,7 @@ pub fn set_gi(superblock: &mut Superblock, peer_index: usize, line: &str) -> Res
 fn set_flag(
     superblock: &mut Superblock,
     peer_index: usize,
-    place: Place,
+    location: FlagLocation,
     field: &str,
 ) -> Result<(), GenerationLineError> {
     let on = match field {
@@ -161,9 +161,9 @@ fn set_flag(
         "1" => true,
         _ => return Err(GenerationLineError::Flag { found: field.to_owned() }),
     };
-    match place {
-        Place::Device(flag) => superblock.flags.set(flag, on),
-        Place::Peer(flag) => superblock.set_peer_flag(peer_index, flag, on),
+    match location {
+        FlagLocation::Device(flag) => superblock.flags.set(flag, on),
+        FlagLocation::Peer(flag) => superblock.set_peer_flag(peer_index, flag, on),
     }
     Ok(())
 }
@@ -202,7 +202,7 @@ pub fn show_gi(superblock: &Superblock, peer_index: usize) -> String {
     let _ = writeln!(page, "{:FLAGS_COLUMN$}{}", "", vec!["^"; columns.len()].join(" "));
     for (index, column) in columns.iter().enumerate() {
         let stems = " |".repeat(columns.len() - 1 - index);
-        let _ = writeln!(page, "{:>width$} --'{stems}", column.sentence, width = FLAGS_COLUMN + 2 * index - 3);
+        let _ = writeln!(page, "{:>width$} --'{stems}", column.description, width = FLAGS_COLUMN + 2 * index - 3);
     }
     page.push('\n');
     summarise(superblock, peer_index, &mut page);
@@ -223,7 +223,7 @@ fn summarise(superblock: &Superblock, peer_index: usize, page: &mut String) {
     match superblock.effective_size_sectors {
         0 => page.push_str("no size agreed with a peer yet\n"),
         sectors => {
-            let size = readable(sectors / (1024 / SECTOR_BYTES));
+            let size = format_size(sectors / (1024 / SECTOR_BYTES));
             let _ = writeln!(page, "last agreed size: {size} ({sectors} sectors)");
             let _ = writeln!(page, "last agreed max bio size: {} Byte", superblock.la_peer_max_bio_size);
         }
@@ -250,7 +250,7 @@ fn disk(superblock: &Superblock) -> &'static str {
 }
 
 /// A size in the smallest unit that needs no more than four digits, rounded to the nearest.
-fn readable(kibibytes: u64) -> String {
+fn format_size(kibibytes: u64) -> String {
     const UNITS: [&str; 5] = ["KB", "MB", "GB", "TB", "PB"];
     let (mut value, mut unit) = (kibibytes, 0);
     while value >= 10_000 && unit + 1 < UNITS.len() {
@@ -328,7 +328,7 @@ last agreed max bio size: 0 Byte
     fn sizes_keep_four_digits() {
         let cases = [(9999, "9999 KB"), (10000, "10 MB"), (65400, "64 MB"), (u64::MAX >> 10, "16384 PB")];
         for (kibibytes, expected) in cases {
-            assert_eq!(readable(kibibytes), expected);
+            assert_eq!(format_size(kibibytes), expected);
         }
     }
 }

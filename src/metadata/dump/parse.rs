@@ -77,7 +77,7 @@ pub fn parse(text: &str) -> Result<Dump, DumpError> {
     input.word("version")?;
     let format = input.version()?;
     input.punctuation(';')?;
-    let mut superblock = Superblock::unplaced(format);
+    let mut superblock = Superblock::without_layout(format);
     match format {
         Format::V08 => parse_v08_head(&mut input, &mut superblock)?,
         Format::V09 => parse_v09_head(&mut input, &mut superblock)?,

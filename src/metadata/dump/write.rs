@@ -40,7 +40,7 @@ pub fn write(superblock: &Superblock, layout: &Layout, slots: &[&[u64]], out: &m
     writeln!(out, "# bits-set {bits_set};")
 }
 
-fn write_places(layout: &Layout, out: &mut impl Write) -> fmt::Result {
+fn write_offsets(layout: &Layout, out: &mut impl Write) -> fmt::Result {
     writeln!(out, "# md_size_sect {}", layout.md_size_sectors)?;
     writeln!(out, "# md_offset {}", layout.superblock)?;
     writeln!(out, "# al_offset {}", layout.activity_log)?;
@@ -48,7 +48,7 @@ fn write_places(layout: &Layout, out: &mut impl Write) -> fmt::Result {
 }
 
 fn write_v08_head(superblock: &Superblock, layout: &Layout, out: &mut impl Write) -> fmt::Result {
-    write_places(layout, out)?;
+    write_offsets(layout, out)?;
     let generations = &superblock.generations;
     writeln!(out, "uuid {{")?;
     let four = [generations.current, generations.bitmap[0], generations.history[0], generations.history[1]];
@@ -58,7 +58,7 @@ fn write_v08_head(superblock: &Superblock, layout: &Layout, out: &mut impl Write
 
 fn write_v09_head(superblock: &Superblock, layout: &Layout, out: &mut impl Write) -> fmt::Result {
     writeln!(out, "max-peers {};", superblock.max_peers)?;
-    write_places(layout, out)?;
+    write_offsets(layout, out)?;
     writeln!(out, "node-id {};", superblock.node_id.map_or(-1, |id| i32::from(id.number())))?;
     writeln!(out, "current-uuid 0x{};", superblock.generations.current)?;
     writeln!(out, "flags 0x{:08X};", superblock.flags.0)?;

@@ -70,21 +70,21 @@ impl UnverifiedSuperblock {
             fields.striping,
             fields.bytes_per_bit,
         )?;
-        judge_offsets(&fields, &layout)?;
-        judge_agreed_size(&fields, &layout)?;
+        check_offsets(&fields, &layout)?;
+        check_agreed_size(&fields, &layout)?;
         if fields.format == Format::V09 {
-            fields.node_id = judge_node_id(node_id)?;
+            fields.node_id = check_node_id(node_id)?;
             for (peer, (entry, index)) in fields.peers.iter_mut().zip(bitmap_indexes).enumerate() {
-                entry.bitmap_index = judge_bitmap_index(peer, index, fields.max_peers, fields.node_id)?;
+                entry.bitmap_index = check_bitmap_index(peer, index, fields.max_peers, fields.node_id)?;
             }
-            judge_owners(&fields.peers)?;
+            check_slot_owners(&fields.peers)?;
         }
         Ok((fields, layout))
     }
 }
 
 fn decode_v08(block: &[u8; METADATA_BLOCK_BYTES], unclean_magic: bool) -> UnverifiedSuperblock {
-    let (mut input, mut fields) = (&block[..], Superblock::unplaced(Format::V08));
+    let (mut input, mut fields) = (&block[..], Superblock::without_layout(Format::V08));
     fields.unclean_magic = unclean_magic;
     fields.effective_size_sectors = input.get_u64();
     fields.generations.current = GenerationId(input.get_u64());
@@ -104,7 +104,7 @@ fn decode_v08(block: &[u8; METADATA_BLOCK_BYTES], unclean_magic: bool) -> Unveri
 }
 
 fn decode_v09(block: &[u8; METADATA_BLOCK_BYTES]) -> UnverifiedSuperblock {
-    let (mut input, mut fields) = (&block[..], Superblock::unplaced(Format::V09));
+    let (mut input, mut fields) = (&block[..], Superblock::without_layout(Format::V09));
     let mut bitmap_indexes = [-1; PEER_ENTRIES];
     fields.effective_size_sectors = input.get_u64();
     fields.generations.current = GenerationId(input.get_u64());
@@ -140,7 +140,7 @@ fn decode_geometry(input: &mut &[u8], fields: &mut Superblock) {
     fields.la_peer_max_bio_size = input.get_u32();
 }
 
-fn judge_offsets(fields: &Superblock, layout: &Layout) -> Result<(), SuperblockError> {
+fn check_offsets(fields: &Superblock, layout: &Layout) -> Result<(), SuperblockError> {
     let rows = [
         ("al_offset", i64::from(layout.al_offset_sectors), i64::from(fields.al_offset_sectors)),
         ("bm_offset", i64::from(layout.bm_offset_sectors), i64::from(fields.bm_offset_sectors)),
@@ -154,7 +154,7 @@ fn judge_offsets(fields: &Superblock, layout: &Layout) -> Result<(), SuperblockE
     Ok(())
 }
 
-fn judge_agreed_size(fields: &Superblock, layout: &Layout) -> Result<(), SuperblockError> {
+fn check_agreed_size(fields: &Superblock, layout: &Layout) -> Result<(), SuperblockError> {
     let (found, max) = (fields.effective_size_sectors, layout.usable_sectors);
     if found > max {
         let field = if fields.format == Format::V08 { "la_size_sect" } else { "effective_size" };
@@ -165,7 +165,7 @@ fn judge_agreed_size(fields: &Superblock, layout: &Layout) -> Result<(), Superbl
     Ok(())
 }
 
-fn judge_node_id(found: i32) -> Result<Option<NodeId>, SuperblockError> {
+fn check_node_id(found: i32) -> Result<Option<NodeId>, SuperblockError> {
     if found == -1 {
         return Ok(None);
     }
@@ -176,7 +176,7 @@ fn judge_node_id(found: i32) -> Result<Option<NodeId>, SuperblockError> {
 
 /// Validates a peer's bitmap index. This node's own entry must have none, or the kernel would treat the slot as a
 /// peer's.
-fn judge_bitmap_index(
+fn check_bitmap_index(
     peer: usize,
     found: i32,
     max_peers: u32,
@@ -192,7 +192,7 @@ fn judge_bitmap_index(
 }
 
 /// Checks that no bitmap slot has two owners. A torn write that moved a slot between distant entries can cause that.
-fn judge_owners(peers: &[PeerEntry; PEER_ENTRIES]) -> Result<(), SuperblockError> {
+fn check_slot_owners(peers: &[PeerEntry; PEER_ENTRIES]) -> Result<(), SuperblockError> {
     let mut owners = [None; PEER_ENTRIES];
     for (second, entry) in peers.iter().enumerate() {
         let Some(slot) = entry.bitmap_index else { continue };

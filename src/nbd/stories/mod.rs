@@ -13,9 +13,9 @@ use super::*;
 
 const MIB: usize = 1 << 20;
 
-struct Shelf(Vec<Export>);
+struct TestExports(Vec<Export>);
 
-impl Catalogue for Shelf {
+impl ExportLookup for TestExports {
     fn exports(&self) -> Vec<Export> {
         self.0.clone()
     }
@@ -42,9 +42,9 @@ fn export(name: &str) -> Export {
     }
 }
 
-fn shelf() -> Shelf {
+fn test_exports() -> TestExports {
     let refusal = Some("logs is Secondary here; alice is Primary".to_owned());
-    Shelf(vec![export("data"), Export { refusal, ..export("logs") }])
+    TestExports(vec![export("data"), Export { refusal, ..export("logs") }])
 }
 
 fn session_with(limits: Limits) -> Session {
@@ -60,7 +60,7 @@ fn session() -> Session {
 fn feed(session: &mut Session, bytes: impl Into<Bytes>) -> Vec<Output> {
     let mut out = Vec::new();
     session.push(bytes.into());
-    session.handle(&shelf(), &mut out);
+    session.handle(&test_exports(), &mut out);
     session.check();
     out
 }

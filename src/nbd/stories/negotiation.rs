@@ -109,8 +109,8 @@ fn transcripts_of_negotiation() {
     for (fact, client, server) in table {
         let mut session = session();
         feed(&mut session, hex("00000003"));
-        let answer = sent(&feed(&mut session, hex(client)));
-        assert_eq!(answer, hex(server), "{fact}");
+        let reply = sent(&feed(&mut session, hex(client)));
+        assert_eq!(reply, hex(server), "{fact}");
         assert_eq!(session.is_closed(), fact.starts_with("abort"), "{fact}");
     }
 }
@@ -199,7 +199,7 @@ fn the_last_option_allowed_may_open() {
     assert!(session.export().is_some());
 }
 
-fn greeted(tls: Tls) -> Session {
+fn session_after_greeting(tls: Tls) -> Session {
     let mut session = Session::with_tls(Limits::default(), tls);
     feed(&mut session, hex("00000003"));
     session
@@ -207,7 +207,7 @@ fn greeted(tls: Tls) -> Session {
 
 #[test]
 fn required_tls_refuses_options_before_starttls() {
-    let mut session = greeted(Tls::Required);
+    let mut session = session_after_greeting(Tls::Required);
     for kind in [3, 6, 7, 8, 9, 10, 11, 99].map(OptionKind) {
         assert_eq!(sent(&feed(&mut session, option(kind, &[0; 6])))[12..16], hex("80000005"), "{kind}");
     }
@@ -217,12 +217,15 @@ fn required_tls_refuses_options_before_starttls() {
 #[test]
 fn plain_text_behind_starttls_ends_the_session() {
     let bytes = [OptionKind::STARTTLS, OptionKind::EXPORT_NAME].map(|kind| option(kind, b"")).concat();
-    assert_eq!(feed(&mut greeted(Tls::Required), bytes), [Output::Close(CloseReason::PlainTextBehindStartTls)]);
+    assert_eq!(
+        feed(&mut session_after_greeting(Tls::Required), bytes),
+        [Output::Close(CloseReason::PlainTextBehindStartTls)]
+    );
 }
 
 #[test]
 fn starttls_works_once_and_resets_negotiated_options() {
-    let mut session = greeted(Tls::Optional);
+    let mut session = session_after_greeting(Tls::Optional);
     feed(&mut session, option(OptionKind::EXTENDED_HEADERS, b""));
     let granted = Output::Send(hex("0003e889045565a9 00000005 00000001 00000000"));
     assert_eq!(feed(&mut session, option(OptionKind::STARTTLS, b"")), [granted, Output::StartTls]);

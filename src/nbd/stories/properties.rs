@@ -16,7 +16,7 @@ impl Model {
         self.session.push(chunk);
         loop {
             let mut out = Vec::new();
-            self.session.handle(&shelf(), &mut out);
+            self.session.handle(&test_exports(), &mut out);
             self.session.check();
             let mut commands = Vec::new();
             for output in out {
@@ -62,7 +62,7 @@ impl Model {
 }
 
 #[derive(Clone, Debug)]
-enum Work {
+enum Operation {
     Read(u64, u32),
     Write(u64, u32, u8),
     Zeroes(u64, u32),
@@ -70,14 +70,14 @@ enum Work {
     Flush,
 }
 
-fn work() -> impl Strategy<Value = Work> {
-    let place = || (0..130u64, 0..40u32).prop_map(|(offset, count)| (offset * 8192, count * 512));
+fn any_operation() -> impl Strategy<Value = Operation> {
+    let any_range = || (0..130u64, 0..40u32).prop_map(|(offset, count)| (offset * 8192, count * 512));
     prop_oneof![
-        place().prop_map(|(offset, bytes)| Work::Read(offset, bytes)),
-        (place(), any::<u8>()).prop_map(|((offset, bytes), fill)| Work::Write(offset, bytes, fill)),
-        place().prop_map(|(offset, bytes)| Work::Zeroes(offset, bytes)),
-        place().prop_map(|(offset, bytes)| Work::Trim(offset, bytes)),
-        Just(Work::Flush),
+        any_range().prop_map(|(offset, bytes)| Operation::Read(offset, bytes)),
+        (any_range(), any::<u8>()).prop_map(|((offset, bytes), fill)| Operation::Write(offset, bytes, fill)),
+        any_range().prop_map(|(offset, bytes)| Operation::Zeroes(offset, bytes)),
+        any_range().prop_map(|(offset, bytes)| Operation::Trim(offset, bytes)),
+        Just(Operation::Flush),
     ]
 }
 
@@ -86,7 +86,7 @@ fn in_range(offset: u64, bytes: u32) -> bool {
 }
 
 /// Sends `bytes` to the server and its replies to the client, cycling through the chunk `sizes`.
-fn talk(
+fn exchange(
     client: &mut Client,
     model: &mut Model,
     bytes: &[u8],
@@ -102,11 +102,11 @@ fn talk(
     while !rest.is_empty() {
         let (chunk, later) = rest.split_at(size().min(rest.len()));
         rest = later;
-        let answer = model.serve(Bytes::copy_from_slice(chunk));
-        let mut answer = &answer[..];
-        while !answer.is_empty() {
-            let (chunk, later) = answer.split_at(size().min(answer.len()));
-            answer = later;
+        let reply = model.serve(Bytes::copy_from_slice(chunk));
+        let mut reply = &reply[..];
+        while !reply.is_empty() {
+            let (chunk, later) = reply.split_at(size().min(reply.len()));
+            reply = later;
             client.push(Bytes::copy_from_slice(chunk));
             client.handle(events).expect("our server is sane");
         }
@@ -117,7 +117,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(128))]
 
     #[test]
-    fn client_and_server_agree_on_a_disk(works in prop::collection::vec(work(), 1..20),
+    fn client_and_server_agree_on_a_disk(operations in prop::collection::vec(any_operation(), 1..20),
                                          sizes in prop::collection::vec(1..9000usize, 1..6)) {
         let (mut client, hello) = Client::connect_bytes("data");
         let mut greeting = Vec::new();
@@ -126,10 +126,10 @@ proptest! {
         let (mut events, mut next) = (Vec::new(), 0);
         client.push(sent(&greeting));
         client.handle(&mut events).expect("our server is sane");
-        talk(&mut client, &mut model, &hello, &sizes, &mut next, &mut events);
+        exchange(&mut client, &mut model, &hello, &sizes, &mut next, &mut events);
         prop_assert_eq!(events.pop(), Some(ClientEvent::Ready { bytes: MIB as u64, flags: 0x0ded }));
         let mut oracle = vec![0; MIB];
-        for (cookie, work) in works.into_iter().enumerate() {
+        for (cookie, operation) in operations.into_iter().enumerate() {
             let cookie = cookie as u64;
             let mut out = BytesMut::new();
             let mut fill = |offset: u64, bytes: u32, value: u8| {
@@ -139,33 +139,33 @@ proptest! {
                 }
                 fits
             };
-            let expected = match work {
-                Work::Read(offset, bytes) => {
+            let expected = match operation {
+                Operation::Read(offset, bytes) => {
                     client.read(cookie, offset, bytes, &mut out);
                     in_range(offset, bytes).then(|| oracle[offset as usize..][..bytes as usize].to_vec())
                 }
-                Work::Write(offset, bytes, value) => {
+                Operation::Write(offset, bytes, value) => {
                     client.write(cookie, offset, &vec![value; bytes as usize], value % 2 == 0, &mut out);
                     fill(offset, bytes, value).then(Vec::new)
                 }
-                Work::Zeroes(offset, bytes) => {
+                Operation::Zeroes(offset, bytes) => {
                     client.zeroes(cookie, offset, bytes, true, false, &mut out);
                     fill(offset, bytes, 0).then(Vec::new)
                 }
-                Work::Trim(offset, bytes) => {
+                Operation::Trim(offset, bytes) => {
                     client.trim(cookie, offset, bytes, false, &mut out);
                     fill(offset, bytes, 0).then(Vec::new)
                 }
-                Work::Flush => {
+                Operation::Flush => {
                     client.flush(cookie, &mut out);
                     Some(Vec::new())
                 }
             };
-            talk(&mut client, &mut model, &out, &sizes, &mut next, &mut events);
-            let Some(ClientEvent::Reply { cookie: answered, result }) = events.pop() else {
+            exchange(&mut client, &mut model, &out, &sizes, &mut next, &mut events);
+            let Some(ClientEvent::Reply { cookie: reply_cookie, result }) = events.pop() else {
                 panic!("every request is answered");
             };
-            prop_assert_eq!((answered, result.ok().map(|data| data.to_vec())), (cookie, expected));
+            prop_assert_eq!((reply_cookie, result.ok().map(|data| data.to_vec())), (cookie, expected));
         }
         prop_assert_eq!((model.disk, client.in_flight()), (oracle, 0));
     }

@@ -2,8 +2,8 @@
 
 use super::image::Image;
 use super::machine::{Machine, Place};
-use super::room::{CHARLIE, NAMES, Room, soon};
-use super::{CLIENTS, Server, file};
+use super::room::{CHARLIE, NAMES, Testbed, poll_slowly};
+use super::{CLIENTS, Server, doc_file};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::{run, spawn};
@@ -14,7 +14,7 @@ use std::path::PathBuf;
 pub(super) const PACEMAKER: &str = include_str!("../../../docs/guide/pacemaker.md");
 
 /// A script that loops in one qemu-io, verifying the previous round's write before the next. It exits with its parent.
-const ROUNDS: &str = r#"exec qemu-io --image-opts "$0" < <(n=1; echo "write -P 1 0 64k"
+const VERIFY_LOOP: &str = r#"exec qemu-io --image-opts "$0" < <(n=1; echo "write -P 1 0 64k"
     while echo "read -P $n 0 64k" && n=$((n % 250 + 1)) && echo "write -P $n 0 64k" && echo "sleep 20"; do :; done)"#;
 
 /// A qemu-io client that writes and verifies, with the documented settings, in the switch's namespace.
@@ -24,26 +24,26 @@ pub(super) struct Verifier {
 }
 
 impl Verifier {
-    pub(super) fn start(room: &Room, host: &str) -> Self {
-        Self::at(&room.network.hub, room.folder.path().join("qemu-io.log"), host)
+    pub(super) fn start(testbed: &Testbed, host: &str) -> Self {
+        Self::at(&testbed.network.hub, testbed.dir.path().join("qemu-io.log"), host)
     }
 
     fn at(namespace: &str, log: PathBuf, host: &str) -> Self {
         let lines = commands(section(CLIENTS, "QEMU"));
         run(inside(namespace, "sh").args(["-c", &lines[0]]));
-        let image = lines[1].split(' ').find(|word| word.starts_with("driver=")).unwrap().replace("10.77.0.100", host);
+        let image = lines[1].split(' ').find(|arg| arg.starts_with("driver=")).unwrap().replace("10.77.0.100", host);
         // The earlier package in the upgrade test may not support client names.
         let name = if std::env::var_os("SHIMAI_EARLIER_PACKAGE").is_some() { "" } else { "/client=verifier" };
         let image = image.replace("/client=$(hostname)-$$", name);
         let verifier =
-            Self { _process: Server(spawn(inside(namespace, "bash").args(["-c", ROUNDS, &image]), &log)), log };
-        verifier.goes_on();
+            Self { _process: Server(spawn(inside(namespace, "bash").args(["-c", VERIFY_LOOP, &image]), &log)), log };
+        verifier.assert_progress();
         verifier
     }
 
     /// Waits for three more writes, and asserts that no I/O error or data mismatch has occurred.
-    pub(super) fn goes_on(&self) {
-        grows("qemu-io writes", || {
+    pub(super) fn assert_progress(&self) {
+        wait_for_increase("qemu-io writes", || {
             let log = fs::read_to_string(&self.log).unwrap();
             assert_eq!(log.lines().find(|line| line.contains("failed") || line.contains("qemu-io:")), None);
             log.matches("wrote").count()
@@ -51,9 +51,9 @@ impl Verifier {
     }
 }
 
-pub(super) fn grows(what: &str, mut count: impl FnMut() -> usize) {
+pub(super) fn wait_for_increase(what: &str, mut count: impl FnMut() -> usize) {
     let goal = count() + 3;
-    soon(what, || if count() >= goal { Ok(()) } else { Err("it does not".into()) });
+    poll_slowly(what, || if count() >= goal { Ok(()) } else { Err("it does not".into()) });
 }
 
 /// The client connects to the node's own address, like a load balancer, so it would receive any error reply.
@@ -61,12 +61,12 @@ pub(super) fn grows(what: &str, mut count: impl FnMut() -> usize) {
 fn node_that_loses_its_lease_disconnects_clients_without_an_error_reply() {
     let lab = crate::lab::Lab::new();
     let client = Verifier::at(&lab.network.hub, lab.scratch().join("qemu-io.log"), "10.77.0.1");
-    (1..3).for_each(|other| lab.network.part(0, other));
+    (1..3).for_each(|other| lab.network.partition(0, other));
     lab.wait_served_by(1);
     lab.network.heal();
     lab.wait_in_sync();
-    lab.types(0, "resource move data-clone alpha --promoted");
-    client.goes_on();
+    lab.run(0, "resource move data-clone alpha --promoted");
+    client.assert_progress();
 }
 
 /// The volume size. Each client has its own part: `map` the first 16 MiB, then PostgreSQL, libnbd at 176, and
@@ -92,7 +92,7 @@ for number in range(10**9):
 const FILES: &str = "mkdir /$d && mkfs.ext4 -q -E nodiscard /dev/$d 14M && mount /dev/$d /$d && touch /$d.written &&
     { (n=0; while [ ! -e /enough ] && echo $n | dd of=/$d/$n conv=fsync 2>&-; do echo $n; n=$((n + 1)); sleep 0.5; done; touch /$d.ended) >/$d.written & }";
 
-const FILES_ARE_THERE: &str =
+const CHECK_FILES: &str =
     "touch /enough; until [ -e /$d.ended ]; do sleep 1; done; umount /$d && echo 3 >/proc/sys/vm/drop_caches &&
     fsck.ext4 -fn /dev/$d && mount /dev/$d /$d && (cd /$d && xargs cat </$d.written | cmp - /$d.written) && umount /$d";
 
@@ -102,13 +102,13 @@ const DEVICES: [&str; 2] = ["nbd0", "nbd1"];
 
 #[test]
 fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
-    let mut room = Room::of(3, VOLUME_MIB).clustered();
-    room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
-    let kernel = emulated(&room, 16);
-    ["QEMU", "libnbd"].iter().for_each(|title| drop(room.follow(CLIENTS, title)));
-    room.sh(CHARLIE, DATABASE);
-    let (program, log) = (file(CLIENTS, "reconnecting.py") + BLOCKS, room.folder.path().join("libnbd.log"));
-    let _libnbd = Server(spawn(inside(&room.network.hub, "/usr/bin/python3").args(["-c", &program]), &log));
+    let mut testbed = Testbed::new(3, VOLUME_MIB).clustered();
+    testbed.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
+    let kernel = boot_vm(&testbed, 16);
+    ["QEMU", "libnbd"].iter().for_each(|title| drop(testbed.run_section(CLIENTS, title)));
+    testbed.sh(CHARLIE, DATABASE);
+    let (program, log) = (doc_file(CLIENTS, "reconnecting.py") + BLOCKS, testbed.dir.path().join("libnbd.log"));
+    let _libnbd = Server(spawn(inside(&testbed.network.hub, "/usr/bin/python3").args(["-c", &program]), &log));
     let follow = |title| {
         for line in commands(section(CLIENTS, title)) {
             let line = line.replace("--fork", &format!("--fork --offset={}", 177 << 20));
@@ -119,44 +119,46 @@ fn ext4_and_postgresql_go_on_through_a_move_and_a_failover() {
     ["QEMU", "Kernel block device", "nbd-client"].into_iter().for_each(follow);
     let on_both = |line| DEVICES.iter().for_each(|device| drop(kernel.sh(&format!("d={device}; {line}"))));
     on_both(FILES);
-    let rows = |room: &Room| room.sh(CHARLIE, "cat /committed").matches("INSERT").count();
-    let all_go_on = |room: &Room| {
-        grows("PostgreSQL commits", || rows(room));
-        grows("libnbd writes", || {
+    let rows = |testbed: &Testbed| testbed.sh(CHARLIE, "cat /committed").matches("INSERT").count();
+    let all_progress = |testbed: &Testbed| {
+        wait_for_increase("PostgreSQL commits", || rows(testbed));
+        wait_for_increase("libnbd writes", || {
             let log = fs::read_to_string(&log).unwrap();
             assert!(!log.contains("Traceback"), "{}", log.replace("wrote\n", ""));
             log.lines().count()
         });
         for device in DEVICES {
-            grows(&format!("{device} takes files"), || kernel.sh(&format!("cat /{device}.written")).lines().count());
+            wait_for_increase(&format!("{device} takes files"), || {
+                kernel.sh(&format!("cat /{device}.written")).lines().count()
+            });
         }
     };
-    all_go_on(&room);
-    let next = 1 - room.serving();
-    room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
-    room.wait(next, "shimai check health");
-    all_go_on(&room);
+    all_progress(&testbed);
+    let next = 1 - testbed.wait_until_serving();
+    testbed.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
+    testbed.wait(next, "shimai check health");
+    all_progress(&testbed);
     // A restarted `map`, which did not create the device, must handle the failover.
     kernel.sh(KILL_MAP);
     follow("Kernel block device");
-    room.pull_plug(room.serving());
-    all_go_on(&room);
+    testbed.power_off(testbed.wait_until_serving());
+    all_progress(&testbed);
 
     // Drop the database's and the kernel's caches, so that reads come from the volume.
-    let committed = rows(&room);
-    let anew = "runuser -u postgres -- /usr/lib/postgresql/15/bin/pg_ctl -D /mnt/main -l /tmp/log -t 200";
-    room.sh(CHARLIE, &format!("{anew} stop"));
-    room.wait(CHARLIE, "umount /mnt");
-    room.wait(CHARLIE, "umount /run/data");
-    room.follow(CLIENTS, "libnbd");
-    room.sh(
+    let committed = rows(&testbed);
+    let pg_ctl = "runuser -u postgres -- /usr/lib/postgresql/15/bin/pg_ctl -D /mnt/main -l /tmp/log -t 200";
+    testbed.sh(CHARLIE, &format!("{pg_ctl} stop"));
+    testbed.wait(CHARLIE, "umount /mnt");
+    testbed.wait(CHARLIE, "umount /run/data");
+    testbed.run_section(CLIENTS, "libnbd");
+    testbed.sh(
         CHARLIE,
-        &format!("e2fsck -fn '/run/data?offset=16777216' && mount -o loop,offset=16M /run/data /mnt && {anew} start"),
+        &format!("e2fsck -fn '/run/data?offset=16777216' && mount -o loop,offset=16M /run/data /mnt && {pg_ctl} start"),
     );
     let found =
-        room.sh(CHARLIE, &format!("psql -U postgres -Atc 'SELECT count(*) FROM book WHERE number <= {committed}'"));
+        testbed.sh(CHARLIE, &format!("psql -U postgres -Atc 'SELECT count(*) FROM book WHERE number <= {committed}'"));
     assert_eq!(found, committed.to_string());
-    on_both(FILES_ARE_THERE);
+    on_both(CHECK_FILES);
     kernel.sh("! dmesg | grep -i 'I/O error'");
     kernel.sh("shimai map nbd://10.77.0.100/data /dev/nbd0 2>&1 | grep 'another .shimai map'");
     kernel.sh(KILL_MAP);
@@ -203,14 +205,14 @@ const DEVICE: &str = r#"set -ex
     shimai detach-device own; [ ! -L /dev/drbd7 ]; [ -e /sys/block/nbd0/pid ]"#;
 
 /// Boots a VM on the switch, with two disks of `disk_mib` MiB.
-pub(super) fn emulated(room: &Room, disk_mib: u64) -> Machine {
-    let (namespace, folder) = (room.network.hub.clone(), room.folder.path());
+pub(super) fn boot_vm(testbed: &Testbed, disk_mib: u64) -> Machine {
+    let (namespace, dir) = (testbed.network.hub.clone(), testbed.dir.path());
     run(inside(&namespace, "sh").args(["-c", "ip tuntap add tap0 mode tap && ip link set tap0 master switch up"]));
-    ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&folder.join(name), disk_mib << 20));
+    ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.join(name), disk_mib << 20));
     Machine::boot(
         "delta",
         &Image::build(),
-        folder,
+        dir,
         Place { namespace, interface: "tap0".into(), address: "10.77.0.4/24".into() },
     )
 }

@@ -5,8 +5,8 @@
 //! test plus its libraries.
 
 use super::clients::Verifier;
-use super::room::{CHARLIE, Room};
-use super::{INSTALL, LoopDevice, TUTORIAL, own};
+use super::room::{CHARLIE, Testbed};
+use super::{INSTALL, LoopDevice, TUTORIAL, repo_path};
 use crate::harness::tools::find;
 use crate::site::{commands, section};
 use std::fs;
@@ -19,13 +19,14 @@ const PODMAN: &str = r#"cd /etc/containers
 const SOURCE: &str = r#"set -e; mkdir -p /source/packaging/container /source/libraries /etc/drbd.d; ln -s /source /usr/src/shimai
     dpkg-deb -x shimai.deb /tmp/package; mv /tmp/package/usr/bin/shimai /source; rm -r /tmp/package"#;
 
-fn prepare(room: &Room, side: usize) -> LoopDevice {
-    let read = |name| fs::read_to_string(own("packaging/container").join(name)).unwrap();
-    let put = |name, text: String| fs::write(room.path(side, "/source/packaging/container").join(name), text).unwrap();
-    [PODMAN, SOURCE].iter().for_each(|lines| drop(room.sh(side, lines)));
+fn prepare(testbed: &Testbed, side: usize) -> LoopDevice {
+    let read = |name| fs::read_to_string(repo_path("packaging/container").join(name)).unwrap();
+    let put =
+        |name, text: String| fs::write(testbed.path(side, "/source/packaging/container").join(name), text).unwrap();
+    [PODMAN, SOURCE].iter().for_each(|lines| drop(testbed.sh(side, lines)));
     match std::env::var("SHIMAI_STATIC_PROGRAM") {
-        Ok(path) => _ = fs::copy(own(&path), room.path(side, "/source/shimai")).unwrap(),
-        Err(_) => _ = room.sh(side, "cp --parents $(ldd /source/shimai | grep -o '/[^ ]*') /source/libraries"),
+        Ok(path) => _ = fs::copy(repo_path(&path), testbed.path(side, "/source/shimai")).unwrap(),
+        Err(_) => _ = testbed.sh(side, "cp --parents $(ldd /source/shimai | grep -o '/[^ ]*') /source/libraries"),
     }
     let recipe = read("Containerfile");
     let last = &recipe[recipe.rfind("\nFROM ").unwrap()..];
@@ -35,33 +36,33 @@ fn prepare(room: &Room, side: usize) -> LoopDevice {
     );
     put("compose.yaml", read("compose.yaml").replace("ulimits:", "#"));
     // The container needs a block device, not a file.
-    let disk = LoopDevice::of(&room.disk(side));
-    room.sh(side, &format!("umount /dev/vg/data && ln -sf {} /dev/vg/data", disk.0));
+    let disk = LoopDevice::attach(&testbed.disk(side));
+    testbed.sh(side, &format!("umount /dev/vg/data && ln -sf {} /dev/vg/data", disk.0));
     disk
 }
 
 #[test]
 fn a_volume_and_its_address_fail_over_between_containers() {
     ["podman", "docker-compose"].into_iter().for_each(|program| drop(find(program)));
-    let mut room = Room::of(3, 32);
-    let _disks = [0, 1].map(|side| prepare(&room, side));
+    let mut testbed = Testbed::new(3, 32);
+    let _disks = [0, 1].map(|side| prepare(&testbed, side));
     // Without the package there is no group `shimai`.
-    room.sh(0, &commands(section(TUTORIAL, "Replicate a disk"))[1].replace(" -g shimai", ""));
-    room.put("/etc/drbd.d/data.res", &room.sh(0, "cat /etc/drbd.d/data.res"));
-    room.follow(INSTALL, "Containers");
-    room.follow(&TUTORIAL.replace("systemctl disable --now shimai@data", ":"), "Create the cluster");
-    room.sh(CHARLIE, "shimai resource create address vip address=10.77.0.100/24 --with data");
-    let client = Verifier::start(&room, "10.77.0.100");
-    room.both("podman healthcheck run shimai && grep 'CapEff.*0003000$' /proc/$(podman inspect -f {{.State.Pid}} shimai)/status");
-    let first = room.serving();
-    room.sh(first, "podman stop shimai && [ $(podman inspect -f {{.State.ExitCode}} shimai) = 0 ]");
-    client.goes_on();
-    room.sh(first, "podman start shimai");
-    let lost = room.serving();
-    room.pull_plug(lost);
-    client.goes_on();
-    room.switch_on(lost);
+    testbed.sh(0, &commands(section(TUTORIAL, "Replicate a disk"))[1].replace(" -g shimai", ""));
+    testbed.write_file("/etc/drbd.d/data.res", &testbed.sh(0, "cat /etc/drbd.d/data.res"));
+    testbed.run_section(INSTALL, "Containers");
+    testbed.run_section(&TUTORIAL.replace("systemctl disable --now shimai@data", ":"), "Create the cluster");
+    testbed.sh(CHARLIE, "shimai resource create address vip address=10.77.0.100/24 --with data");
+    let client = Verifier::start(&testbed, "10.77.0.100");
+    testbed.sh_on_both("podman healthcheck run shimai && grep 'CapEff.*0003000$' /proc/$(podman inspect -f {{.State.Pid}} shimai)/status");
+    let first = testbed.wait_until_serving();
+    testbed.sh(first, "podman stop shimai && [ $(podman inspect -f {{.State.ExitCode}} shimai) = 0 ]");
+    client.assert_progress();
+    testbed.sh(first, "podman start shimai");
+    let lost = testbed.wait_until_serving();
+    testbed.power_off(lost);
+    client.assert_progress();
+    testbed.power_on(lost);
     // The unit belongs to `default.target`, which these machines do not reach.
-    room.sh(lost, "systemctl start podman-restart");
-    room.serving();
+    testbed.sh(lost, "systemctl start podman-restart");
+    testbed.wait_until_serving();
 }

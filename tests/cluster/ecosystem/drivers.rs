@@ -1,7 +1,7 @@
 //! The kernel's NBD and softdog drivers, on the emulated machine.
 
-use super::clients::emulated;
-use super::room::{Room, soon};
+use super::clients::boot_vm;
+use super::room::{Testbed, poll_slowly};
 use std::fs;
 use std::path::Path;
 
@@ -31,14 +31,14 @@ const ARM: &str = r#"set -ex; state=/sys/class/watchdog/watchdog0/state; modprob
 
 #[test]
 fn nbd_device_grows_while_mounted_and_softdog_resets_the_machine_after_a_crash() {
-    let room = Room::of(1, 1);
-    let machine = emulated(&room, 16);
+    let testbed = Testbed::new(1, 1);
+    let machine = boot_vm(&testbed, 16);
     machine.sh(GROW);
     machine.sh(ARM);
-    let read = |name: &str| fs::read_to_string(room.folder.path().join(name)).unwrap();
+    let read = |name: &str| fs::read_to_string(testbed.dir.path().join(name)).unwrap();
     let emulator = Path::new("/proc").join(read("qemu.pid").trim()).join("exe");
     machine.sh("kill -9 $(cat /run/shimai/shimaid.lock)");
     // The emulator exits when the machine resets.
-    soon("the machine resets", || if emulator.exists() { Err(read("console")) } else { Ok(()) });
+    poll_slowly("the machine resets", || if emulator.exists() { Err(read("console")) } else { Ok(()) });
     assert!(read("console").contains("softdog: Initiating system reboot"), "{}", read("console"));
 }

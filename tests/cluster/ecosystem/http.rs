@@ -1,7 +1,7 @@
 //! Tests of the HTTP port: authentication, authorization and misbehaving clients.
 
 use super::Server;
-use super::room::soon;
+use super::room::poll_slowly;
 use crate::harness::network::inside;
 use crate::harness::tools::{output, run, spawn, tool};
 use crate::harness::{Cluster, Node, Options};
@@ -14,8 +14,8 @@ pub(super) fn listen(node: &mut Node) {
     node.daemon_arguments.extend(["--http-listen".into(), "0.0.0.0:9942".into()]);
 }
 
-pub(super) fn admit_users(node: &mut Node) {
-    let path = node.folder.join("users");
+pub(super) fn add_users(node: &mut Node) {
+    let path = node.dir.join("users");
     fs::write(&path, "viewer vera:only-looks-at-things\noperator otto:may-also-do-things\n").unwrap();
     fs::set_permissions(&path, fs::Permissions::from_mode(0o600)).unwrap();
     node.daemon_arguments.extend(["--http-users".into(), path.display().to_string()]);
@@ -26,7 +26,7 @@ pub(super) fn pair(prepare: impl FnOnce(&mut Node)) -> Cluster {
     let mut cluster = Cluster::new(Options { disk_mib: 8, net: vec!["verify-alg crc32c"], ..Options::default() });
     [&mut cluster.a, &mut cluster.b].into_iter().for_each(listen);
     prepare(&mut cluster.a);
-    let cluster = cluster.made_ready();
+    let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", "data"]);
     cluster
 }
@@ -34,21 +34,20 @@ pub(super) fn pair(prepare: impl FnOnce(&mut Node)) -> Cluster {
 /// Runs curl and returns the response body followed by the status code.
 fn curl(node: &Node, line: &str) -> String {
     let mut command = inside(&node.namespace, "curl");
-    let done = output(
-        command.args(["-s", "--path-as-is", "-w", "%{http_code}"]).args(line.split(' ')).current_dir(&node.folder),
-    );
+    let done =
+        output(command.args(["-s", "--path-as-is", "-w", "%{http_code}"]).args(line.split(' ')).current_dir(&node.dir));
     String::from_utf8_lossy(&done.stdout).into_owned()
 }
 
 #[test]
 fn checks_are_public_views_need_a_password_actions_a_confirming_operator() {
     let cluster = pair(|node| {
-        let words = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout server-key.pem -out server-cert.pem";
-        run(tool("openssl").args(words.split(' ')).current_dir(&node.folder));
-        node.daemon_arguments.extend(["--http-tls-certificates".into(), node.folder.display().to_string()]);
-        admit_users(node);
+        let args = "req -x509 -newkey ed25519 -nodes -subj /CN=localhost -keyout server-key.pem -out server-cert.pem";
+        run(tool("openssl").args(args.split(' ')).current_dir(&node.dir));
+        node.daemon_arguments.extend(["--http-tls-certificates".into(), node.dir.display().to_string()]);
+        add_users(node);
     });
-    let ask = |line: &str| {
+    let request = |line: &str| {
         let line =
             line.replace("VERA", "-u vera:only-looks-at-things").replace("OTTO", "-XPOST -u otto:may-also-do-things");
         curl(&cluster.a, &format!("--cacert server-cert.pem https://localhost:9942{line}"))
@@ -84,22 +83,22 @@ fn checks_are_public_views_need_a_password_actions_a_confirming_operator() {
         ("/actions/verify?target=other OTTO -HShimai-Confirm:other", "409"),
         ("/actions/pause-sync?target=data OTTO -HShimai-Confirm:data", "200"),
     ] {
-        let answer = ask(line);
+        let result = request(line);
         // The server closes an oversized request, sometimes before curl reads the 431.
-        assert!(answer.ends_with(end) || (end, &*answer) == ("431", "000"), "{line:.80}: {answer}");
+        assert!(result.ends_with(end) || (end, &*result) == ("431", "000"), "{line:.80}: {result}");
     }
     assert!(cluster.a.status().peers[0].volumes[0].resync_suspended.user);
     assert_eq!(curl(&cluster.a, "http://localhost:9942/health"), "000");
     assert!(
         curl(&cluster.b, "localhost:9942/actions/verify?target=data -XPOST -HShimai-Confirm:data").ends_with("403")
     );
-    fs::write(cluster.a.folder.join("users"), "").unwrap();
+    fs::write(cluster.a.dir.join("users"), "").unwrap();
     cluster.a.signal(Signal::SIGHUP);
-    soon("vera is forgotten", || ask("/ VERA").ends_with("401").then_some(()).ok_or("she is not".into()));
+    poll_slowly("vera is forgotten", || request("/ VERA").ends_with("401").then_some(()).ok_or("she is not".into()));
 }
 
 /// A script that opens 500 connections with incomplete requests, and exits when the last one is closed.
-const DAWDLER: &str = r#"trap '' PIPE; for _ in {1..500}; do exec {last}<>/dev/tcp/10.77.0.1/9942; printf 'GET /hea' >&$last; done
+const SLOW_CLIENT: &str = r#"trap '' PIPE; for _ in {1..500}; do exec {last}<>/dev/tcp/10.77.0.1/9942; printf 'GET /hea' >&$last; done
     echo held; cat <&$last; echo closed"#;
 
 #[test]
@@ -107,7 +106,7 @@ fn slow_http_clients_do_not_block_checks_or_the_event_stream() {
     let cluster = pair(|_| ());
     let (a, log) = (&cluster.a, |name: &str| cluster.scratch().join(name));
     let line = |name: &str, part: &str| {
-        soon(part, || {
+        poll_slowly(part, || {
             fs::read_to_string(log(name))
                 .unwrap()
                 .lines()
@@ -118,7 +117,7 @@ fn slow_http_clients_do_not_block_checks_or_the_event_stream() {
     };
     let _reader = Server(spawn(inside(&a.namespace, "curl").args(["-sN", "localhost:9942/events"]), &log("events")));
     line("events", r#""object":"-""#);
-    let _dawdler = Server(spawn(inside(&cluster.b.namespace, "bash").args(["-c", DAWDLER]), &log("dawdler")));
+    let _slow_client = Server(spawn(inside(&cluster.b.namespace, "bash").args(["-c", SLOW_CLIENT]), &log("dawdler")));
     line("dawdler", "held");
     assert_eq!(curl(a, "localhost:9942/health"), "ok\n200");
     assert!(fs::read_dir(format!("/proc/{}/fd", a.process())).unwrap().count() < 200);

@@ -38,19 +38,19 @@ const OPERATIONS: &str = include_str!("../../../docs/guide/operations.md");
 const CLIENTS: &str = include_str!("../../../docs/guide/clients.md");
 const MONITORING: &str = include_str!("../../../docs/guide/monitoring.md");
 
-fn failovers(usual: usize, full: usize) -> usize {
-    if std::env::var_os("SHIMAI_ECOSYSTEM_FULL").is_some() { full } else { usual }
+fn failover_count(default: usize, full: usize) -> usize {
+    if std::env::var_os("SHIMAI_ECOSYSTEM_FULL").is_some() { full } else { default }
 }
 
 /// Returns the absolute path of a file in the repository, or of one fetched by xtask.
-fn own(path: &str) -> PathBuf {
+fn repo_path(path: &str) -> PathBuf {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join(path);
     assert!(path.exists(), "{} is missing; `cargo xtask test ecosystem-packages` fetches it", path.display());
     path
 }
 
 /// Returns the code block of `page` that starts with `comment`, without that line and adapted to the test network.
-fn file(page: &str, comment: &str) -> String {
+fn doc_file(page: &str, comment: &str) -> String {
     let (_, rest) = page
         .split_once(&format!("\n# {comment}"))
         .and_then(|(_, rest)| rest.split_once('\n'))
@@ -71,8 +71,8 @@ impl Drop for Server {
 struct LoopDevice(String);
 
 impl LoopDevice {
-    fn of(file: &Path) -> Self {
-        Self(run(tool("losetup").args(["--find", "--show"]).arg(file)).trim().into())
+    fn attach(backing_file: &Path) -> Self {
+        Self(run(tool("losetup").args(["--find", "--show"]).arg(backing_file)).trim().into())
     }
 }
 

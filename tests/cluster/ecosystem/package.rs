@@ -1,8 +1,8 @@
 //! Tests of the Debian package: installation, the tutorial, upgrade and removal.
 
 use super::clients::Verifier;
-use super::room::{CHARLIE, PACKAGE, Room, package};
-use super::{CLIENTS, MONITORING, OPERATIONS, TUTORIAL, own};
+use super::room::{CHARLIE, PACKAGE, Testbed, package};
+use super::{CLIENTS, MONITORING, OPERATIONS, TUTORIAL, repo_path};
 use crate::harness::clients::qemu_io;
 use crate::harness::tools::{run, tool};
 use crate::site::{commands, section};
@@ -14,64 +14,70 @@ const CLEAN: &str = "target/debian";
 #[test]
 fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing() {
     assert!(commands(section(TUTORIAL, "Replicate a disk")).len() <= 6);
-    let mut room = Room::with(2, 32, &own(CLEAN), &PACKAGE);
-    room.follow(TUTORIAL, "Replicate a disk");
-    let uri =
-        |room: &Room, side| format!("nbd+unix:///data?socket={}", room.path(side, "/run/shimai/data.nbd").display());
-    qemu_io(&uri(&room, 0), &["write -P 7 0 1M"]);
-    room.both(
+    let mut testbed = Testbed::with_system(2, 32, &repo_path(CLEAN), &PACKAGE);
+    testbed.run_section(TUTORIAL, "Replicate a disk");
+    let uri = |testbed: &Testbed, side| {
+        format!("nbd+unix:///data?socket={}", testbed.path(side, "/run/shimai/data.nbd").display())
+    };
+    qemu_io(&uri(&testbed, 0), &["write -P 7 0 1M"]);
+    testbed.sh_on_both(
         "grep -E 'shared-secret \"[0-9a-f]{32}\"' /etc/drbd.d/data.res && ! runuser -u nobody cat /etc/drbd.d/data.res",
     );
-    let status = room.sh(0, "cat /proc/$(systemctl show -P MainPID shimaid)/status");
+    let status = testbed.sh(0, "cat /proc/$(systemctl show -P MainPID shimaid)/status");
     // CAP_NET_ADMIN and CAP_NET_RAW, and CAP_SYS_RESOURCE if the host can grant it.
     let own = fs::read_to_string("/proc/self/status").unwrap();
     let bounding = own.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:\t")?, 16).ok()).unwrap();
     let capabilities = format!("CapEff:\t{:016x}", 0x3000 | (bounding & (1 << 24)));
     assert!(status.contains(&capabilities) && !status.contains("Uid:\t0"), "{status}");
-    room.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
-    room.sh(0, "ls /usr/share/man/man8/shimai-primary.8.gz && bash /usr/share/bash-completion/completions/shimai");
-    room.sh(0, "cd /usr/share && grep -q primary zsh/vendor-completions/_shimai && grep -q primary fish/vendor_completions.d/shimai.fish");
+    testbed.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
+    testbed.sh(0, "ls /usr/share/man/man8/shimai-primary.8.gz && bash /usr/share/bash-completion/completions/shimai");
+    testbed.sh(0, "cd /usr/share && grep -q primary zsh/vendor-completions/_shimai && grep -q primary fish/vendor_completions.d/shimai.fish");
     run(tool("xmllint")
         .args(["--xpath", "/service/port[@port=7780]"])
-        .arg(room.path(0, "/usr/lib/firewalld/services/shimai.xml")));
+        .arg(testbed.path(0, "/usr/lib/firewalld/services/shimai.xml")));
 
     // systemd restarts a hung daemon, and the volume comes back after a power loss.
-    room.put("/run/systemd/system/shimaid.service.d/quick.conf", "[Service]\nWatchdogSec=5\nWatchdogSignal=KILL\n");
-    let fed = room
+    testbed.write_file(
+        "/run/systemd/system/shimaid.service.d/quick.conf",
+        "[Service]\nWatchdogSec=5\nWatchdogSignal=KILL\n",
+    );
+    let fed = testbed
         .sh(1, "systemctl daemon-reload && systemctl restart shimaid && systemctl show -P WatchdogTimestamp shimaid");
-    room.wait(1, &format!("[ \"$(systemctl show -P WatchdogTimestamp shimaid)\" != '{fed}' ]"));
-    room.sh(1, "[ $(systemctl show -P NRestarts shimaid) = 0 ] && systemctl kill --signal STOP shimaid");
-    room.wait(1, "[ $(systemctl show -P NRestarts shimaid) = 1 ] && shimai check replica");
-    room.pull_plug(1);
-    room.switch_on(1);
-    room.wait(1, "shimai check replica");
+    testbed.wait(1, &format!("[ \"$(systemctl show -P WatchdogTimestamp shimaid)\" != '{fed}' ]"));
+    testbed.sh(1, "[ $(systemctl show -P NRestarts shimaid) = 0 ] && systemctl kill --signal STOP shimaid");
+    testbed.wait(1, "[ $(systemctl show -P NRestarts shimaid) = 1 ] && shimai check replica");
+    testbed.power_off(1);
+    testbed.power_on(1);
+    testbed.wait(1, "shimai check replica");
 
-    room.both("dpkg --purge shimai && ! systemctl is-active shimaid && ! command -v shimai");
-    room.both("dpkg -i shimai.deb");
-    room.wait(1, "shimai check replica && shimai primary data");
-    qemu_io(&uri(&room, 1), &["read -P 7 0 1M"]);
+    testbed.sh_on_both("dpkg --purge shimai && ! systemctl is-active shimaid && ! command -v shimai");
+    testbed.sh_on_both("dpkg -i shimai.deb");
+    testbed.wait(1, "shimai check replica && shimai primary data");
+    qemu_io(&uri(&testbed, 1), &["read -P 7 0 1M"]);
 }
 
 /// Upgrades from the current binaries under a lower version number, unless `cargo xtask full upgrade` has built an
 /// earlier package.
 #[test]
 fn an_upgrade_is_no_error_for_a_client_also_from_a_damaged_state() {
-    let earlier = std::env::var("SHIMAI_EARLIER_PACKAGE").map_or_else(|_| package("0.0.1"), |path| own(&path));
-    let room = Room::with(3, 32, &own(CLEAN), &earlier).clustered();
-    room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
-    let client = Verifier::start(&room, "10.77.0.100");
-    (0..3).for_each(|side| _ = fs::copy(&*PACKAGE, room.path(side, "/shimai.deb")).unwrap());
-    room.sh(1, "cd /var/lib/shimai && echo '{' >proofs.json && head -c 200 /dev/urandom | dd of=cluster/log bs=1 seek=40 conv=notrunc");
-    assert_eq!(room.follow(OPERATIONS, "Upgrade").matches("shimaid keeps running the old version").count(), 3);
-    room.sh(1, "journalctl -p err -u shimaid | grep cluster/log");
-    room.both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
-    client.goes_on();
-    room.both("p=$(systemctl show -P MainPID shimaid) && dpkg -i shimai.deb && readlink /proc/$p/exe | grep deleted");
+    let earlier = std::env::var("SHIMAI_EARLIER_PACKAGE").map_or_else(|_| package("0.0.1"), |path| repo_path(&path));
+    let testbed = Testbed::with_system(3, 32, &repo_path(CLEAN), &earlier).clustered();
+    testbed.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
+    let client = Verifier::start(&testbed, "10.77.0.100");
+    (0..3).for_each(|side| _ = fs::copy(&*PACKAGE, testbed.path(side, "/shimai.deb")).unwrap());
+    testbed.sh(1, "cd /var/lib/shimai && echo '{' >proofs.json && head -c 200 /dev/urandom | dd of=cluster/log bs=1 seek=40 conv=notrunc");
+    assert_eq!(testbed.run_section(OPERATIONS, "Upgrade").matches("shimaid keeps running the old version").count(), 3);
+    testbed.sh(1, "journalctl -p err -u shimaid | grep cluster/log");
+    testbed.sh_on_both("readlink /proc/$(systemctl show -P MainPID shimaid)/exe | grep -x /usr/sbin/shimaid");
+    client.assert_progress();
+    testbed.sh_on_both(
+        "p=$(systemctl show -P MainPID shimaid) && dpkg -i shimai.deb && readlink /proc/$p/exe | grep deleted",
+    );
     // The runbook's indented commands are safe to run at any time. The first one fails if the cluster is unhealthy.
-    let runbook = room.sh(0, "shimai runbook");
+    let runbook = testbed.sh(0, "shimai runbook");
     assert!(runbook.contains("    shimai node standby alpha") && runbook.contains("/dev/vg/data"), "{runbook}");
-    runbook.lines().filter(|line| line.starts_with("    ")).for_each(|line| drop(room.wait(0, line)));
-    client.goes_on();
+    runbook.lines().filter(|line| line.starts_with("    ")).for_each(|line| drop(testbed.wait(0, line)));
+    client.assert_progress();
 }
 
 /// A stub for the `aws` CLI that records route changes.
@@ -79,24 +85,24 @@ const AWS: &str = "#!/bin/sh\ncase $2 in replace-route) echo \"$4 $6 $8\" >>/rou
 
 #[test]
 fn the_tutorials_database_survives_its_machine_and_a_route_follows() {
-    let mut room = Room::of(3, 192);
-    ["Replicate a disk", "Create the cluster"].iter().for_each(|title| drop(room.follow(TUTORIAL, title)));
-    room.serving();
-    room.follow_all(TUTORIAL, "Run PostgreSQL");
-    room.sh(
+    let mut testbed = Testbed::new(3, 192);
+    ["Replicate a disk", "Create the cluster"].iter().for_each(|title| drop(testbed.run_section(TUTORIAL, title)));
+    testbed.wait_until_serving();
+    testbed.run_all_blocks(TUTORIAL, "Run PostgreSQL");
+    testbed.sh(
         CHARLIE,
         "PGPASSWORD=wrong psql -h 10.77.0.100 -U postgres -l 2>&1 | grep 'password authentication failed'",
     );
-    room.put("/usr/local/sbin/aws", AWS);
-    room.both("ln -sf /usr/local/sbin/aws /usr/sbin/aws && echo eni-$(hostname) >/etc/shimai/interface");
-    room.follow(CLIENTS, "Cloud routes");
-    let lost = room.serving();
-    room.pull_plug(lost);
-    assert!(room.follow(TUTORIAL, "Test a failover").contains(" 42\n"));
-    room.wait(1 - lost, "[ \"$(cat /routes)\" = \"rtb-0123 192.168.9.9/32 eni-$(hostname)\" ]");
-    room.switch_on(lost);
-    room.wait(CHARLIE, "shimai top -1");
-    let journal = room.follow(MONITORING, "Journal");
+    testbed.write_file("/usr/local/sbin/aws", AWS);
+    testbed.sh_on_both("ln -sf /usr/local/sbin/aws /usr/sbin/aws && echo eni-$(hostname) >/etc/shimai/interface");
+    testbed.run_section(CLIENTS, "Cloud routes");
+    let lost = testbed.wait_until_serving();
+    testbed.power_off(lost);
+    assert!(testbed.run_section(TUTORIAL, "Test a failover").contains(" 42\n"));
+    testbed.wait(1 - lost, "[ \"$(cat /routes)\" = \"rtb-0123 192.168.9.9/32 eni-$(hostname)\" ]");
+    testbed.power_on(lost);
+    testbed.wait(CHARLIE, "shimai top -1");
+    let journal = testbed.run_section(MONITORING, "Journal");
     assert!(
         journal.contains("up resource=data") && journal.contains(" is lost") && !journal.contains("run directory"),
         "{journal}"

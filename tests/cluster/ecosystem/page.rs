@@ -3,9 +3,9 @@
 //!
 //! `SHIMAI_SCREENSHOTS=$PWD/docs` regenerates the screenshots in the documentation.
 
-use super::http::{admit_users, listen};
-use super::room::soon;
-use super::{Server, own};
+use super::http::{add_users, listen};
+use super::room::poll_slowly;
+use super::{Server, repo_path};
 use crate::harness::clients::qemu_io;
 use crate::harness::network::inside;
 use crate::harness::node::SHIMAI;
@@ -17,16 +17,16 @@ use std::process::Stdio;
 /// Writes `text` as both nodes' configuration and applies it on bravo, which sends the resync rate to its peer.
 fn configure(lab: &Lab, text: &str) {
     lab.nodes[..2].iter().for_each(|node| std::fs::write(node.config(), text).expect("the folder is ours"));
-    lab.types(1, "adjust data");
+    lab.run(1, "adjust data");
 }
 
 #[test]
 fn the_page_and_the_terminal_follow_a_failover() {
-    let mut lab = Lab::apart();
+    let mut lab = Lab::unstarted();
     listen(&mut lab.nodes[1]);
-    admit_users(&mut lab.nodes[1]);
-    let mut lab = lab.begun();
-    lab.types(1, "resource create spare Dummy fake=hunter2 --disabled");
+    add_users(&mut lab.nodes[1]);
+    let mut lab = lab.started();
+    lab.run(1, "resource create spare Dummy fake=hunter2 --disabled");
     let (screen, line) = (lab.scratch().join("screen"), format!("stty cols 100 rows 40; exec {SHIMAI} top"));
     let _top = Server(spawn(
         tool("script").args(["-qfc", &line, "/dev/null"]).env("SHIMAI_RUN_DIR", lab.nodes[1].run_dir()),
@@ -34,8 +34,8 @@ fn the_page_and_the_terminal_follow_a_failover() {
     ));
     let mut command = inside(&lab.network.hub, "node");
     command
-        .arg(own("tests/tools/page/follow.js"))
-        .args([own("target/page"), find("chromium")])
+        .arg(repo_path("tests/tools/page/follow.js"))
+        .args([repo_path("target/page"), find("chromium")])
         .arg("http://10.77.0.2:9942/");
     let mut browser = Server(command.env("TMPDIR", lab.scratch()).stdout(Stdio::piped()).spawn().unwrap());
     let mut writer = None;
@@ -53,7 +53,7 @@ fn the_page_and_the_terminal_follow_a_failover() {
                 lab.start(0);
             }
             "hold the resync" => {
-                lab.types(1, "pause-sync data");
+                lab.run(1, "pause-sync data");
                 configure(&lab, &quick);
             }
             "lose bravo" => lab.kill(1),
@@ -61,15 +61,15 @@ fn the_page_and_the_terminal_follow_a_failover() {
         }
     }
     assert!(browser.0.wait().unwrap().success());
-    for words in [
+    for texts in [
         "data: bravo Secondary ── Connected ── alpha Primary\x1b[K",
         "data: bravo Primary",
         "Node alpha is lost",
         "No answer",
     ] {
-        soon(words, || {
+        poll_slowly(texts, || {
             std::fs::read_to_string(&screen)
-                .is_ok_and(|it| it.contains(words))
+                .is_ok_and(|it| it.contains(texts))
                 .then_some(())
                 .ok_or("top lacks it".into())
         });

@@ -1,14 +1,14 @@
 //! Test machines that boot systemd (`tests/tools/boot`) on one switch, each with a copy of the Debian package. They can
 //! be powered off and on.
 
-use super::{MONITORING, PREFIX, TUTORIAL, own};
+use super::{MONITORING, PREFIX, TUTORIAL, repo_path};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{assert_root, output, run, tool};
 use crate::harness::wait::{LONG, SHORT, until};
 use crate::network::Network;
-use crate::site::{commands, further, section};
+use crate::site::{after_first_block, commands, section};
 use std::cell::OnceCell;
 use std::fs;
 use std::io::{BufRead, BufReader};
@@ -25,13 +25,13 @@ pub(super) static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| package(env!("CA
 
 pub(super) fn package(version: &str) -> PathBuf {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("shimai_{version}.deb"));
-    let mut command = Command::new(own("packaging/build-deb"));
+    let mut command = Command::new(repo_path("packaging/build-deb"));
     command.arg(Path::new(SHIMAI).parent().expect("it is in a folder")).arg(&file).arg(version);
     run(command.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
     file
 }
 
-pub(super) struct Room {
+pub(super) struct Testbed {
     /// For each powered machine: the process whose standard input acts as the power switch, and the PID of its systemd.
     machines: Vec<Option<(Child, String)>>,
     pub(super) network: Network,
@@ -39,27 +39,27 @@ pub(super) struct Room {
     cgroup: PathBuf,
     /// The machines' writable overlay layers, in memory. An upper layer cannot lie inside its lower tree.
     memory: TempDir,
-    pub(super) folder: TempDir,
+    pub(super) dir: TempDir,
 }
 
-impl Room {
+impl Testbed {
     /// Boots `count` machines that use the host's root as their base system.
-    pub(super) fn of(count: usize, disk_mib: u64) -> Self {
-        Self::with(count, disk_mib, Path::new("/"), &PACKAGE)
+    pub(super) fn new(count: usize, disk_mib: u64) -> Self {
+        Self::with_system(count, disk_mib, Path::new("/"), &PACKAGE)
     }
 
-    pub(super) fn with(count: usize, disk_mib: u64, system: &Path, package: &Path) -> Self {
+    pub(super) fn with_system(count: usize, disk_mib: u64, system: &Path, package: &Path) -> Self {
         assert_root();
-        let network = Network::of(count);
-        let [memory, folder] =
+        let network = Network::new(count);
+        let [memory, dir] =
             ["/dev/shm".into(), std::env::temp_dir()].map(|it: PathBuf| TempDir::with_prefix_in(PREFIX, it).unwrap());
         let cgroups = run(tool("findmnt").args(["--first-only", "-n", "-t", "cgroup2", "-o", "TARGET"]));
         let (cgroup, machines) = (Path::new(cgroups.trim()).join(&network.hub), (0..count).map(|_| None).collect());
-        let mut room = Self { machines, network, system: system.into(), cgroup, memory, folder };
+        let mut testbed = Self { machines, network, system: system.into(), cgroup, memory, dir };
         for side in 0..count {
-            room.set_up(side, disk_mib << 20, package);
+            testbed.set_up(side, disk_mib << 20, package);
         }
-        room
+        testbed
     }
 
     /// Boots a new machine that has a blank disk and a copy of the package file.
@@ -67,14 +67,14 @@ impl Room {
         let (disk, home) = (self.disk(side), self.memory.path().join(NAMES[side]));
         make_sparse(&disk, disk_bytes);
         fs::create_dir(&home).and_then(|()| std::os::unix::fs::symlink(disk, home.join("disk"))).unwrap();
-        self.switch_on(side);
+        self.power_on(side);
         self.sh(side, "chgrp disk /dev/vg/data && chmod 660 /dev/vg/data");
         fs::copy(package, self.path(side, "/shimai.deb")).unwrap();
     }
 
     /// Powers a machine off and boots a new one with the same name and address.
     pub(super) fn replace(&mut self, side: usize) {
-        self.pull_plug(side);
+        self.power_off(side);
         let disk_bytes = fs::metadata(self.disk(side)).unwrap().len();
         fs::remove_file(self.disk(side)).unwrap();
         fs::remove_dir_all(self.memory.path().join(NAMES[side])).unwrap();
@@ -83,16 +83,16 @@ impl Room {
 
     /// Sets up the tutorial's cluster, with its ports open.
     pub(super) fn clustered(self) -> Self {
-        self.follow(TUTORIAL, "Replicate a disk");
-        self.follow(MONITORING, "Health checks");
-        self.follow(TUTORIAL, "Create the cluster");
-        self.serving();
+        self.run_section(TUTORIAL, "Replicate a disk");
+        self.run_section(MONITORING, "Health checks");
+        self.run_section(TUTORIAL, "Create the cluster");
+        self.wait_until_serving();
         self
     }
 
-    pub(super) fn switch_on(&mut self, side: usize) {
+    pub(super) fn power_on(&mut self, side: usize) {
         let mut command = inside(&self.network.namespaces[side], "unshare");
-        command.arg("--mount").arg(own("tests/tools/boot")).arg(NAMES[side]);
+        command.arg("--mount").arg(repo_path("tests/tools/boot")).arg(NAMES[side]);
         command.args([&self.memory.path().join(NAMES[side]), &self.system, &self.cgroup]);
         let (mut keeper, mut process) =
             (command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap(), String::new());
@@ -107,7 +107,7 @@ impl Room {
     }
 
     /// Powers a machine off. Its link goes down first, so peers do not even see connections close.
-    pub(super) fn pull_plug(&mut self, side: usize) {
+    pub(super) fn power_off(&mut self, side: usize) {
         if let Some((mut keeper, _)) = self.machines[side].take() {
             run(inside(&self.network.namespaces[side], "ip").args(["link", "set", "wire0", "down"]));
             keeper.wait().unwrap();
@@ -120,25 +120,25 @@ impl Room {
     }
 
     /// Returns the machine's cgroup. Killing it powers the machine off.
-    pub(super) fn power(&self, side: usize) -> PathBuf {
+    pub(super) fn cgroup_of(&self, side: usize) -> PathBuf {
         self.cgroup.join(NAMES[side])
     }
 
     pub(super) fn disk(&self, side: usize) -> PathBuf {
-        self.folder.path().join(NAMES[side])
+        self.dir.path().join(NAMES[side])
     }
 
-    fn process(&self, side: usize) -> &str {
+    fn pid(&self, side: usize) -> &str {
         &self.machines[side].as_ref().expect("it has power").1
     }
 
     /// Returns the host path of a file inside a machine.
     pub(super) fn path(&self, side: usize, path: &str) -> PathBuf {
-        format!("/proc/{}/root{path}", self.process(side)).into()
+        format!("/proc/{}/root{path}", self.pid(side)).into()
     }
 
     /// Writes a file on alpha and bravo.
-    pub(super) fn put(&self, path: &str, text: &str) {
+    pub(super) fn write_file(&self, path: &str, text: &str) {
         for side in 0..2 {
             self.sh(
                 side,
@@ -151,7 +151,7 @@ impl Room {
     /// Runs a shell command on a machine. Returns its output, or on failure its exit status and all output.
     pub(super) fn try_sh(&self, side: usize, line: &str) -> Result<String, String> {
         let mut command = tool("nsenter");
-        command.args(["--all", "--target", self.process(side), "env", "-i", "HOME=/", "PATH=/usr/sbin:/usr/bin"]);
+        command.args(["--all", "--target", self.pid(side), "env", "-i", "HOME=/", "PATH=/usr/sbin:/usr/bin"]);
         let done = output(command.args(["LC_ALL=C.UTF-8", "timeout", &LONG.as_secs().to_string(), "sh", "-c", line]));
         let [out, errors] = [&done.stdout, &done.stderr].map(|bytes| String::from_utf8_lossy(bytes).trim().to_owned());
         if done.status.success() { Ok(out) } else { Err(format!("{}: {out}\n{errors}", done.status)) }
@@ -162,85 +162,85 @@ impl Room {
     }
 
     /// Runs a shell command on alpha, then on bravo.
-    pub(super) fn both(&self, line: &str) {
+    pub(super) fn sh_on_both(&self, line: &str) {
         (0..2).for_each(|side| drop(self.sh(side, line)));
     }
 
     /// Repeats a shell command until it succeeds, and returns its output.
     pub(super) fn wait(&self, side: usize, line: &str) -> String {
-        soon(&format!("{}: {line}", NAMES[side]), || self.try_sh(side, line))
+        poll_slowly(&format!("{}: {line}", NAMES[side]), || self.try_sh(side, line))
     }
 
     /// Runs the first command block of a documentation section on the machines that it names, by default alpha. Returns
     /// the output.
-    pub(super) fn follow(&self, page: &str, title: &str) -> String {
-        self.follow_on(NAMES[0], page, title)
+    pub(super) fn run_section(&self, page: &str, title: &str) -> String {
+        self.run_section_on(NAMES[0], page, title)
     }
 
-    /// Runs every block of commands in a section; `follow` runs only the first.
-    pub(super) fn follow_all(&self, page: &str, title: &str) {
+    /// Runs every block of commands in a section; `run_section` runs only the first.
+    pub(super) fn run_all_blocks(&self, page: &str, title: &str) {
         let mut rest = section(page, title);
         while rest.contains("```sh") {
-            self.follow(rest, "");
-            rest = further(rest);
+            self.run_section(rest, "");
+            rest = after_first_block(rest);
         }
     }
 
-    /// Like `follow`, but runs a command on the machines in `usual` unless its comment names machines or `Primary`.
-    pub(super) fn follow_on(&self, usual: &str, page: &str, title: &str) -> String {
+    /// Like `run_section`, but runs a command on the machines in `default_machines` unless its comment names machines or `Primary`.
+    pub(super) fn run_section_on(&self, default_machines: &str, page: &str, title: &str) -> String {
         let (mut printed, primary) = (String::new(), OnceCell::new());
         for line in commands(section(page, title)) {
             println!("{line}");
             let (command, comment) = line.split_once(" # ").unwrap_or((&line, ""));
             let comment = comment.split(':').next().unwrap_or_default();
             let machines = match comment {
-                "Primary" => NAMES[*primary.get_or_init(|| self.primary())],
+                "Primary" => NAMES[*primary.get_or_init(|| self.wait_for_primary())],
                 names if names.split(", ").all(|it| NAMES.contains(&it)) => names,
-                _ => usual,
+                _ => default_machines,
             };
             let (command, remote) = command.split_once(" | ssh ").unwrap_or((command, ""));
             for side in (0..NAMES.len()).filter(|side| machines.contains(NAMES[*side])) {
                 // A reader would not type the next command before the daemon is up, so wait for it.
-                let said = match command.trim_end().strip_suffix('&') {
+                let output = match command.trim_end().strip_suffix('&') {
                     Some(daemon) => self
                         .sh(side, &format!("systemd-cat {daemon} & until shimai check liveness; do sleep 0.1; done")),
                     None => self.sh(side, command),
                 };
                 if let Some((name, command)) = remote.split_once(' ') {
-                    let line = format!("printf '%s\\n' '{}' | {command}", said.replace('\'', r"'\''"));
+                    let line = format!("printf '%s\\n' '{}' | {command}", output.replace('\'', r"'\''"));
                     self.sh(NAMES.iter().position(|it| *it == name).unwrap(), &line);
                 }
-                printed += &said;
+                printed += &output;
             }
         }
         printed
     }
 
     /// Waits until one node is a healthy Primary and the other is in sync. Returns the Primary.
-    pub(super) fn primary(&self) -> usize {
-        soon("one is Primary, and the other its replica", || {
+    pub(super) fn wait_for_primary(&self) -> usize {
+        poll_slowly("one is Primary, and the other its replica", || {
             let side = usize::from(self.try_sh(0, "shimai check primary").is_err());
             self.try_sh(side, "shimai check health").and(self.try_sh(1 - side, "shimai check replica")).map(|_| side)
         })
     }
 
     /// Like `primary`, but also waits until both copies are in the in-sync set and all three members vote.
-    pub(super) fn serving(&self) -> usize {
-        self.primary();
+    pub(super) fn wait_until_serving(&self) -> usize {
+        self.wait_for_primary();
         self.wait(
             CHARLIE,
             "shimai status | grep -F 'up to date on [ alpha bravo ]' && shimai quorum status | grep '3 of 3'",
         );
-        self.primary()
+        self.wait_for_primary()
     }
 }
 
 /// Like `until`, but polls slowly, for checks that start processes.
-pub(super) fn soon<T>(what: &str, mut look: impl FnMut() -> Result<T, String>) -> T {
-    until(what, 2 * SHORT, || look().inspect_err(|_| crate::pause(std::time::Duration::from_millis(250))))
+pub(super) fn poll_slowly<T>(what: &str, mut check: impl FnMut() -> Result<T, String>) -> T {
+    until(what, 2 * SHORT, || check().inspect_err(|_| crate::pause(std::time::Duration::from_millis(250))))
 }
 
-impl Drop for Room {
+impl Drop for Testbed {
     fn drop(&mut self) {
         for (side, name) in NAMES.iter().enumerate().take(self.machines.len()) {
             if std::thread::panicking() && self.has_power(side) {
@@ -254,7 +254,7 @@ impl Drop for Room {
                 );
             }
         }
-        (0..self.machines.len()).for_each(|side| self.pull_plug(side));
+        (0..self.machines.len()).for_each(|side| self.power_off(side));
         let _ = fs::remove_dir(&self.cgroup);
     }
 }

@@ -2,36 +2,36 @@
 //!
 //! They keep two CPUs busy for minutes, so they are among the long runs: `cargo xtask full ecosystem-packages units`.
 
-use super::clients::{PACEMAKER, emulated, grows};
+use super::clients::{PACEMAKER, boot_vm, wait_for_increase};
 use super::image::Image;
 use super::machine::{Machine, SYSTEM};
-use super::room::{NAMES, PACKAGE, Room, soon};
-use super::{CLIENTS, INSTALL, own};
+use super::room::{NAMES, PACKAGE, Testbed, poll_slowly};
+use super::{CLIENTS, INSTALL, repo_path};
 use crate::site::{commands, section};
 
-struct System(Machine);
+struct SystemdVm(Machine);
 
-impl System {
-    fn beside(room: &Room) -> Self {
-        std::os::unix::fs::symlink("/", room.folder.path().join(SYSTEM)).unwrap();
-        Self::on(emulated(room, 1024))
+impl SystemdVm {
+    fn attached_to(testbed: &Testbed) -> Self {
+        std::os::unix::fs::symlink("/", testbed.dir.path().join(SYSTEM)).unwrap();
+        Self::boot_on(boot_vm(testbed, 1024))
     }
 
-    fn on(machine: Machine) -> Self {
-        machine.sh(&format!("system boot '{}' '{}'", PACKAGE.display(), own("target/udev.deb").display()));
+    fn boot_on(machine: Machine) -> Self {
+        machine.sh(&format!("system boot '{}' '{}'", PACKAGE.display(), repo_path("target/udev.deb").display()));
         let system = Self(machine);
         system.wait("systemctl is-active basic.target");
         system
     }
 
-    fn after_a_power_cut(self) -> Self {
-        let (name, (folder, place)) = (self.0.name, self.0.unplugged());
-        Self::on(Machine::boot(name, &Image::build(), &folder, place))
+    fn power_cycled(self) -> Self {
+        let (name, (dir, attachment)) = (self.0.name, self.0.power_off());
+        Self::boot_on(Machine::boot(name, &Image::build(), &dir, attachment))
     }
 
     fn try_sh(&self, line: &str) -> Result<String, String> {
-        let ran = self.0.try_sh(&format!("system run <<'END'\n{line}\nEND"));
-        if ran.exit == 0 { Ok(ran.out.trim().into()) } else { Err(ran.out) }
+        let result = self.0.try_sh(&format!("system run <<'END'\n{line}\nEND"));
+        if result.exit == 0 { Ok(result.out.trim().into()) } else { Err(result.out) }
     }
 
     fn sh(&self, line: &str) -> String {
@@ -42,10 +42,10 @@ impl System {
     }
 
     fn wait(&self, line: &str) {
-        soon(line, || self.try_sh(line));
+        poll_slowly(line, || self.try_sh(line));
     }
 
-    fn follow(&self, page: &str, title: &str) {
+    fn run_section(&self, page: &str, title: &str) {
         commands(section(page, title)).iter().for_each(|line| drop(self.sh(line)));
     }
 }
@@ -54,32 +54,32 @@ const PSQL: &str = "runuser -u postgres -- psql -v ON_ERROR_STOP=1 -At";
 
 #[test]
 fn postgresql_on_the_kernels_device_stays_through_a_failover_and_is_back_after_a_power_cut() {
-    let mut room = Room::of(3, 192).clustered();
-    room.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
-    let client = System::beside(&room);
-    client.follow(CLIENTS, "Mapping at boot");
+    let mut testbed = Testbed::new(3, 192).clustered();
+    testbed.sh(0, "shimai resource create address vip address=10.77.0.100/24 --with data");
+    let client = SystemdVm::attached_to(&testbed);
+    client.run_section(CLIENTS, "Mapping at boot");
     client.sh(&format!("{PSQL} -c 'CREATE TABLE book (number serial)' && sync"));
     // One connection, which ends at the first error.
     client.sh(&format!("yes 'INSERT INTO book DEFAULT VALUES; SELECT pg_sleep(0.1);' | {PSQL} >/run/committed 2>&1 &"));
     let rows = || client.sh("cat /run/committed").matches("INSERT").count();
-    grows("PostgreSQL commits", rows);
+    wait_for_increase("PostgreSQL commits", rows);
 
-    let next = 1 - room.serving();
-    room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
-    room.wait(next, "shimai check health");
-    grows("it does after a move", rows);
+    let next = 1 - testbed.wait_until_serving();
+    testbed.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
+    testbed.wait(next, "shimai check health");
+    wait_for_increase("it does after a move", rows);
     client.sh("systemctl kill --signal KILL shimai-map@nbd0");
-    room.pull_plug(room.serving());
-    grows("it does after a failover, with another `map`", rows);
+    testbed.power_off(testbed.wait_until_serving());
+    wait_for_increase("it does after a failover, with another `map`", rows);
     client.sh("! dmesg | grep -i 'I/O error'");
 
     // The client boots before any node serves the volume.
     let committed = rows();
-    room.pull_plug(1 - next);
-    let client = client.after_a_power_cut();
+    testbed.power_off(1 - next);
+    let client = client.power_cycled();
     client.wait("journalctl -b -u shimai-map@nbd0 | grep '/dev/nbd0: '");
     client.sh("systemctl is-active shimai-map@nbd0 | grep activating && ! systemctl is-active postgresql@15-book");
-    (0..2).for_each(|side| room.switch_on(side));
+    (0..2).for_each(|side| testbed.power_on(side));
     client.wait(&format!("{PSQL} -c 'SELECT 1'"));
     let found = client.sh(&format!("{PSQL} -c 'SELECT count(*) FROM book WHERE number <= {committed}'"));
     assert_eq!(found, committed.to_string());
@@ -91,13 +91,13 @@ fn postgresql_on_the_kernels_device_stays_through_a_failover_and_is_back_after_a
 
 #[test]
 fn pacemaker_waits_for_the_watchdog_for_longer_than_its_unit_may_take() {
-    let room = Room::of(1, 1);
-    let node = System::beside(&room);
+    let testbed = Testbed::new(1, 1);
+    let node = SystemdVm::attached_to(&testbed);
     node.0.sh("modprobe softdog");
     let gate = PACEMAKER.split('`').find(|it| it.starts_with("ExecStartPre=")).unwrap();
     let file = "/etc/systemd/system/pacemaker.service.d/gate.conf";
     node.sh(&format!("printf '[Service]\\n%s\\n' \"{gate}\" | install -D -m 644 /dev/stdin {file}"));
-    node.follow(INSTALL, "Privileges");
+    node.run_section(INSTALL, "Privileges");
     // Debian's default Corosync configuration is a one-node cluster.
     node.sh("shimai cluster init own --address 10.77.0.4 && systemctl start corosync && systemctl start --no-block pacemaker");
     node.wait("sleep 5; journalctl -u pacemaker | grep 'timed out'");

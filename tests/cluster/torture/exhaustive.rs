@@ -8,7 +8,7 @@ use crate::harness::wait::{SHORT, until};
 use crate::harness::{Cluster, Format, Options};
 use crate::rack::client::{Client, sectors};
 use crate::rack::disk::{Disk, Health};
-use crate::rack::variable;
+use crate::rack::env_number;
 use nix::sys::signal::Signal;
 
 type Request = fn(&mut Client, &mut Nbd) -> Result<(), String>;
@@ -22,7 +22,7 @@ const REQUESTS: [(&str, Request); 5] = [
     ("flush", Client::flush),
 ];
 
-struct Bench {
+struct PowerLossRig {
     disks: [Disk; 2],
     cluster: Cluster,
     client: Client,
@@ -30,7 +30,7 @@ struct Bench {
     sectors_undone: u64,
 }
 
-impl Bench {
+impl PowerLossRig {
     /// Promotes alpha, verifies the data left by the last power loss, and returns the connection.
     fn open(&mut self) -> Nbd {
         self.cluster.assert_in_sync_and_identical();
@@ -62,8 +62,8 @@ impl Bench {
             is_stalled
         });
         self.losses += 1;
-        client.promises.excuse_unflushed();
-        cluster.nodes().iter().for_each(|node| client.judge_disk(&node.disks[0]));
+        client.legal.allow_unflushed_loss();
+        cluster.nodes().iter().for_each(|node| client.check_disk(&node.disks[0]));
         cluster.a.kill9();
         cluster.b.kill9();
         cluster.start();
@@ -76,23 +76,23 @@ impl Bench {
 fn what_was_flushed_survives_a_loss_of_power_at_any_flush() {
     let cluster = Cluster::new(Options { disk_mib: 32, formats: Format::MIXED, ..Options::default() });
     let disks = [0, 1].map(|side: usize| Disk::over(&cluster.nodes()[side].disks[0], side as u64));
-    let mut bench =
-        Bench { disks, cluster: cluster.made_ready(), client: Client::default(), losses: 0, sectors_undone: 0 };
+    let mut rig =
+        PowerLossRig { disks, cluster: cluster.into_ready(), client: Client::default(), losses: 0, sectors_undone: 0 };
     let kinds = REQUESTS.len();
-    let numbers = (0..kinds.pow(3)).step_by(variable("SHIMAI_TORTURE_STRIDE", 41) as usize);
+    let numbers = (0..kinds.pow(3)).step_by(env_number("SHIMAI_TORTURE_STRIDE", 41) as usize);
     for number in numbers.clone() {
         let workload = [0, 1, 2].map(|place| REQUESTS[number / kinds.pow(place) % kinds]);
         for side in 0..2 {
-            let flushes = (0..).take_while(|flushes| bench.interrupt(workload.map(|it| it.1), side, *flushes)).count();
+            let flushes = (0..).take_while(|flushes| rig.interrupt(workload.map(|it| it.1), side, *flushes)).count();
             println!("{:?}: disk {side} sees {flushes} flushes", workload.map(|it| it.0));
         }
     }
-    bench.open();
+    rig.open();
     println!(
         "TOTAL {} workloads, {} losses of power, {} sectors undone",
         numbers.count(),
-        bench.losses,
-        bench.sectors_undone
+        rig.losses,
+        rig.sectors_undone
     );
-    assert!(bench.sectors_undone > 0, "no cache has lost anything");
+    assert!(rig.sectors_undone > 0, "no cache has lost anything");
 }

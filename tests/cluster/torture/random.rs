@@ -7,16 +7,16 @@
 use crate::faketime;
 use crate::harness::clients::fio_verify;
 use crate::harness::configuration::RESOURCE;
-use crate::harness::load::Dice;
+use crate::harness::load::Rng;
 use crate::harness::nbd::Nbd;
 use crate::harness::tools::tool;
 use crate::harness::wait::until;
-use crate::lab::{Lab, PATIENCE};
+use crate::lab::{Lab, WAIT_TIMEOUT};
 use crate::pause;
 use crate::rack::client::Client;
 use crate::rack::disk::{Disk, Health};
+use crate::rack::env_number;
 use crate::rack::faults::{self, FAULTS, Fault};
-use crate::rack::variable;
 use crate::store_faults::{StateDirectories, damage_store, exhaust_reserve, wait_for_votes};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;
@@ -25,7 +25,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, Weak};
 use std::time::{Duration, Instant};
 
-const REST: Duration = Duration::from_millis(3);
+const PAUSE: Duration = Duration::from_millis(3);
 
 /// fio options for the pass before a fault that would break its connection. `VERIFYING` is for the pass after it.
 const WRITING: &[&str] = &["--rw=randwrite", "--do_verify=0", "--end_fsync=1"];
@@ -34,83 +34,83 @@ const VERIFYING: &[&str] = &["--rw=read", "--verify_fatal=1"];
 /// A fault of a machine, a link or a data disk, or one of a state directory.
 #[derive(Clone, Copy, Debug)]
 enum AnyFault {
-    Rack(Fault),
+    Rig(Fault),
     StateDirectoryFull,
     StoreDamagedWhileRunning,
     StoreDamagedAtStart,
 }
 
-struct Rack {
+struct CrashRig {
     disks: [Disk; 2],
     directories: StateDirectories,
     lab: Lab,
     /// The verifying client. It has no request in flight while another thread holds the lock.
     client: Arc<Mutex<Client>>,
-    dice: Dice,
+    rng: Rng,
     sectors_undone: u64,
 }
 
-fn held(client: &Mutex<Client>) -> MutexGuard<'_, Client> {
+fn lock_client(client: &Mutex<Client>) -> MutexGuard<'_, Client> {
     client.lock().expect("the client has found no promise broken")
 }
 
 /// The client thread: connects to the serving node, verifies all data, then issues random requests. It exits when the
 /// `Rack` is dropped.
-fn keep_working(client: &Weak<Mutex<Client>>, sockets: &[PathBuf; 2], mut dice: Dice) {
+fn run_client(client: &Weak<Mutex<Client>>, sockets: &[PathBuf; 2], mut rng: Rng) {
     for socket in sockets.iter().cycle().take_while(|_| client.strong_count() > 0) {
-        pause(3 * REST);
+        pause(3 * PAUSE);
         let Ok(mut nbd) = Nbd::open(socket, RESOURCE) else { continue };
-        let mut outcome = client.upgrade().map(|client| held(&client).read_all(&mut nbd));
+        let mut outcome = client.upgrade().map(|client| lock_client(&client).read_all(&mut nbd));
         while outcome == Some(Ok(())) {
-            pause(REST);
-            outcome = client.upgrade().map(|client| held(&client).work(&mut nbd, &mut dice));
+            pause(PAUSE);
+            outcome = client.upgrade().map(|client| lock_client(&client).run_operation(&mut nbd, &mut rng));
         }
     }
 }
 
-impl Rack {
+impl CrashRig {
     fn new(seed: u64) -> Self {
-        let mut lab = Lab::apart();
-        lab.nodes[..2].iter_mut().for_each(faults::give_calendar);
+        let mut lab = Lab::unstarted();
+        lab.nodes[..2].iter_mut().for_each(faults::enable_fake_clock);
         let disks = [0, 1].map(|side: usize| Disk::over(&lab.nodes[side].disks[0], 2 * seed + side as u64));
         let directories = StateDirectories::mount(&lab);
         let (client, sockets) = (Arc::default(), [0, 1].map(|side: usize| lab.nodes[side].nbd_socket()));
         let worker = Arc::downgrade(&client);
-        std::thread::spawn(move || keep_working(&worker, &sockets, Dice::new(!seed)));
-        Self { disks, directories, lab: lab.begun(), client, dice: Dice::new(seed), sectors_undone: 0 }
+        std::thread::spawn(move || run_client(&worker, &sockets, Rng::new(!seed)));
+        Self { disks, directories, lab: lab.started(), client, rng: Rng::new(seed), sectors_undone: 0 }
     }
 
-    fn suffer(&mut self, seed: u64, fault: AnyFault) {
-        let sides = if matches!(fault, AnyFault::Rack(_)) { 2 } else { 3 };
-        let (side, primary) = (self.dice.below(sides) as usize, self.lab.serving());
-        let length = faults::draw_length(&mut self.dice);
+    fn run_fault(&mut self, seed: u64, fault: AnyFault) {
+        let sides = if matches!(fault, AnyFault::Rig(_)) { 2 } else { 3 };
+        let (side, primary) = (self.rng.below(sides) as usize, self.lab.serving());
+        let length = faults::random_duration(&mut self.rng);
         let [victim, server] = [side, primary].map(|side| self.lab.nodes[side].name);
         println!("seed {seed}: {fault:?} for {length:?} on {victim}; {server} serves");
         // fio cannot reconnect. It runs during faults that leave the Primary in place, and otherwise before and after.
         let is_unnoticed =
-            matches!(fault, AnyFault::Rack(Fault::Disk(_) | Fault::PowerLoss | Fault::Kill)) && side != primary;
-        let (uri, folder) = (self.lab.nodes[primary].nbd_uri(0), self.lab.scratch().to_owned());
-        let fio = is_unnoticed.then(|| std::thread::spawn(move || fio_verify(&uri, &folder, 1, 4 << 20, None)));
-        let pattern = (!is_unnoticed).then(|| self.dice.below(1 << 32));
+            matches!(fault, AnyFault::Rig(Fault::Disk(_) | Fault::PowerLoss | Fault::Kill)) && side != primary;
+        let (uri, dir) = (self.lab.nodes[primary].nbd_uri(0), self.lab.scratch().to_owned());
+        let fio = is_unnoticed.then(|| std::thread::spawn(move || fio_verify(&uri, &dir, 1, 4 << 20, None)));
+        let pattern = (!is_unnoticed).then(|| self.rng.below(1 << 32));
         pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, WRITING));
-        pause(Duration::from_millis(self.dice.below(400)));
+        pause(Duration::from_millis(self.rng.below(400)));
         match fault {
-            AnyFault::Rack(fault) => self.strike(fault, side, length),
+            AnyFault::Rig(fault) => self.inject(fault, side, length),
             AnyFault::StateDirectoryFull => {
                 self.directories.fill(side);
                 exhaust_reserve(&self.lab, (side + 1) % 3);
                 pause(length);
                 self.directories.free(side);
             }
-            AnyFault::StoreDamagedWhileRunning => damage_store(&mut self.lab, side, false, &mut self.dice),
-            AnyFault::StoreDamagedAtStart => damage_store(&mut self.lab, side, true, &mut self.dice),
+            AnyFault::StoreDamagedWhileRunning => damage_store(&mut self.lab, side, false, &mut self.rng),
+            AnyFault::StoreDamagedAtStart => damage_store(&mut self.lab, side, true, &mut self.rng),
         }
-        faketime::sweep();
-        self.lab.recover_while(|| held(&self.client).acknowledged);
+        faketime::remove_stale_memory();
+        self.lab.recover_while(|| lock_client(&self.client).acknowledged);
         wait_for_votes(&mut self.lab, 3);
         fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
         pattern.into_iter().for_each(|pattern| self.fio_pass(pattern, VERIFYING));
-        let mut client = held(&self.client);
+        let mut client = lock_client(&self.client);
         self.lab.check_copies();
         // If the volume is about to move, the client's next session does this check.
         let nbd = Nbd::open(&self.lab.nodes[self.lab.serving()].nbd_socket(), RESOURCE);
@@ -119,7 +119,7 @@ impl Rack {
 
     /// Runs fio over the first MiB on the serving node, and retries if the volume moves.
     fn fio_pass(&self, pattern: u64, task: &[&str]) {
-        until("fio comes to its end", PATIENCE, || {
+        until("fio comes to its end", WAIT_TIMEOUT, || {
             let mut fio = tool("fio");
             fio.current_dir(self.lab.scratch())
                 .args(["--name=pass", "--ioengine=nbd", "--size=1m", "--bs=32k"])
@@ -129,31 +129,31 @@ impl Rack {
                 .args(["--verify=pattern", &format!("--verify_pattern={pattern:#010x}%o")])
                 .output()
                 .expect("fio runs");
-            let said = String::from_utf8_lossy(&output.stderr).into_owned();
-            assert!(!said.contains("verify failed"), "fio does not find what it has flushed: {said}");
-            if output.status.success() { Ok(()) } else { Err(said) }
+            let stderr = String::from_utf8_lossy(&output.stderr).into_owned();
+            assert!(!stderr.contains("verify failed"), "fio does not find what it has flushed: {stderr}");
+            if output.status.success() { Ok(()) } else { Err(stderr) }
         });
     }
 
-    fn strike(&mut self, fault: Fault, side: usize, length: Duration) {
+    fn inject(&mut self, fault: Fault, side: usize, length: Duration) {
         match fault {
             Fault::Kill => self.lab.kill(side),
-            Fault::Stop => self.lab.stand_still(side, true),
+            Fault::Stop => self.lab.set_frozen(side, true),
             Fault::PowerLoss => self.lose_power(&[side]),
             Fault::SitePowerLoss => {
                 self.lose_power(&[0, 1]);
-                held(&self.client).promises.excuse_unflushed();
+                lock_client(&self.client).legal.allow_unflushed_loss();
             }
             Fault::Cut => self.lab.network.unplug(side),
-            Fault::OneWayCut => self.lab.network.lose(side, 1 - side),
+            Fault::OneWayCut => self.lab.network.drop_packets(side, 1 - side),
             Fault::Disk(health) => self.disks[side].set(health),
             Fault::MemoryLimit => faults::limit_memory(&self.lab.nodes[side], "0"),
-            Fault::ClockShift => faults::shift_calendar(&self.lab.nodes[side], &mut self.dice),
+            Fault::ClockShift => faults::shift_clock(&self.lab.nodes[side], &mut self.rng),
         }
         pause(length);
         match fault {
-            Fault::Stop => self.lab.stand_still(side, false),
-            Fault::Disk(_) => self.disks[side].set(Health::Well),
+            Fault::Stop => self.lab.set_frozen(side, false),
+            Fault::Disk(_) => self.disks[side].set(Health::Healthy),
             Fault::MemoryLimit => faults::limit_memory(&self.lab.nodes[side], "unlimited"),
             _ => {}
         }
@@ -171,34 +171,34 @@ impl Rack {
 }
 
 /// `begun` counts the faults of all clusters.
-fn torture(seed: u64, length: Duration, begun: &AtomicU64) {
+fn torture(seed: u64, length: Duration, fault_count: &AtomicU64) {
     let of_store = [AnyFault::StateDirectoryFull, AnyFault::StoreDamagedWhileRunning, AnyFault::StoreDamagedAtStart];
-    let all: Vec<AnyFault> = FAULTS.into_iter().map(AnyFault::Rack).chain(of_store).collect();
-    let (mut rack, mut dice, started) = (Rack::new(seed), Dice::new(seed << 32), Instant::now());
-    wait_for_votes(&mut rack.lab, 3);
-    let goal = variable("SHIMAI_TORTURE_FAULTS", 0);
-    let more = std::iter::repeat_with(|| all[dice.below(all.len() as u64) as usize]);
-    let more = more.take_while(|_| started.elapsed() < length || begun.load(Ordering::Relaxed) < goal);
+    let all: Vec<AnyFault> = FAULTS.into_iter().map(AnyFault::Rig).chain(of_store).collect();
+    let (mut rig, mut rng, started) = (CrashRig::new(seed), Rng::new(seed << 32), Instant::now());
+    wait_for_votes(&mut rig.lab, 3);
+    let goal = env_number("SHIMAI_TORTURE_FAULTS", 0);
+    let more = std::iter::repeat_with(|| all[rng.below(all.len() as u64) as usize]);
+    let more = more.take_while(|_| started.elapsed() < length || fault_count.load(Ordering::Relaxed) < goal);
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     for fault in all.iter().copied().chain(more) {
-        begun.fetch_add(1, Ordering::Relaxed);
-        rack.suffer(seed, fault);
+        fault_count.fetch_add(1, Ordering::Relaxed);
+        rig.run_fault(seed, fault);
         *counts.entry(format!("{fault:?}")).or_default() += 1;
     }
     let (seconds, faults) = (started.elapsed().as_secs(), counts.values().sum::<u64>());
-    let (writes, undone) = (held(&rack.client).acknowledged, rack.sectors_undone);
+    let (writes, undone) = (lock_client(&rig.client).acknowledged, rig.sectors_undone);
     println!("TOTAL seed {seed}: {seconds} s, {faults} faults {counts:?}, {writes} writes, {undone} sectors undone");
 }
 
 #[test]
 fn no_guaranteed_data_is_lost_under_random_disk_and_machine_faults() {
-    let (first, length) = (variable("SHIMAI_CLUSTER_SEED", 1), variable("SHIMAI_TORTURE_SECONDS", 0));
-    let begun = &AtomicU64::new(0);
+    let (first, length) = (env_number("SHIMAI_CLUSTER_SEED", 1), env_number("SHIMAI_TORTURE_SECONDS", 0));
+    let fault_count = &AtomicU64::new(0);
     std::thread::scope(|scope| {
-        for seed in first..first + variable("SHIMAI_TORTURE_CLUSTERS", 1) {
+        for seed in first..first + env_number("SHIMAI_TORTURE_CLUSTERS", 1) {
             let thread = std::thread::Builder::new().name(format!("torture-{seed}"));
             thread
-                .spawn_scoped(scope, move || torture(seed, Duration::from_secs(length), begun))
+                .spawn_scoped(scope, move || torture(seed, Duration::from_secs(length), fault_count))
                 .expect("there are threads");
         }
     });

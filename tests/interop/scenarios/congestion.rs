@@ -1,7 +1,7 @@
 //! Tests of `on-congestion`, when writes outpace the link.
 
 use crate::harness::Options;
-use crate::harness::cluster::moved_kib;
+use crate::harness::cluster::transferred_kib;
 use crate::pair::{Lab, Pair, Side, bytes, options};
 
 const MIB: u64 = 1 << 20;
@@ -15,15 +15,15 @@ fn serving<'a>(lab: &'a mut Lab, actor: Side, policy: &'static str) -> Pair<'a> 
 /// Waits until `actor` is Ahead. The peer's disk is then Consistent, or Inconsistent during a resync.
 fn wait_ahead(pair: &Pair, actor: Side) {
     pair.wait("ahead", |ours, theirs| match actor {
-        Side::Ours => ours.starts_with("Ahead Primary UpToDate/"),
-        Side::Kernels => theirs.connection == "Ahead",
+        Side::Shimai => ours.starts_with("Ahead Primary UpToDate/"),
+        Side::Kernel => theirs.connection == "Ahead",
     });
 }
 
 fn wait_behind(pair: &Pair, actor: Side) {
     pair.wait("behind", |ours, theirs| match actor {
-        Side::Ours => theirs.connection == "Behind",
-        Side::Kernels => ours.starts_with("Behind Secondary"),
+        Side::Shimai => theirs.connection == "Behind",
+        Side::Kernel => ours.starts_with("Behind Secondary"),
     });
 }
 
@@ -32,7 +32,7 @@ pub(crate) fn pull_ahead(lab: &mut Lab, actor: Side) {
     let pair = serving(lab, actor, "on-congestion pull-ahead");
     pair.write(actor, 0, &bytes(1, MIB as usize));
     pair.assert_identical();
-    let before = moved_kib(&pair.ours);
+    let before = transferred_kib(&pair.shimai);
     pair.cut();
     (0..8).for_each(|number| pair.write(actor, number * 7 * MIB + (64 << 10), &bytes(number, 64 << 10)));
     wait_ahead(&pair, actor);
@@ -43,17 +43,17 @@ pub(crate) fn pull_ahead(lab: &mut Lab, actor: Side) {
     pair.heal();
     wait_behind(&pair, actor);
     pair.assert_identical();
-    let moved = moved_kib(&pair.ours) - before;
+    let moved = transferred_kib(&pair.shimai) - before;
     // Data sent before the congestion is transferred at most once more.
     assert!((8 * 64..=9 * 64 + 16).contains(&moved), "{moved} KiB moved");
 }
 
 /// Kernel log messages from a race in the kernel, when shimai goes Ahead just as the last resync block arrives. Two
 /// kernel threads change the state, and it is Connected until the next packet. It still marks the out-of-sync blocks.
-const OWN_RACE: [&str; 2] = ["expected: WFSyncUUID|WFBitMapT|Behind", "(n_oos - device->rs_failed) == 0"];
+const KERNEL_RACE: [&str; 2] = ["expected: WFSyncUUID|WFBitMapT|Behind", "(n_oos - device->rs_failed) == 0"];
 
 /// Congests the link repeatedly, including during the resync that follows.
-pub(crate) fn again_and_again(lab: &mut Lab, actor: Side) {
+pub(crate) fn repeated_pull_ahead(lab: &mut Lab, actor: Side) {
     let pair = serving(lab, actor, "on-congestion pull-ahead");
     for round in 0..4 {
         pair.cut();
@@ -62,20 +62,20 @@ pub(crate) fn again_and_again(lab: &mut Lab, actor: Side) {
         pair.wait("ahead, or held up by a resync", |ours, theirs| match actor {
             // A write that overlaps a resync block waits for that block's acknowledgement, which cannot arrive on a cut
             // link.
-            Side::Ours => ours.starts_with("Ahead") || (round > 0 && ours.starts_with("WFConnection")),
+            Side::Shimai => ours.starts_with("Ahead") || (round > 0 && ours.starts_with("WFConnection")),
             // The kernel does not count unsent data as congestion. If resync blocks fill its socket, writes wait until
             // the connection is dropped.
-            Side::Kernels => theirs.connection == "Ahead" || (round > 0 && theirs.connection != "Connected"),
+            Side::Kernel => theirs.connection == "Ahead" || (round > 0 && theirs.connection != "Connected"),
         });
         pair.heal();
         pair.wait("past it", |ours, theirs| match actor {
-            Side::Ours => !ours.starts_with("Ahead"),
-            Side::Kernels => theirs.connection != "Ahead",
+            Side::Shimai => !ours.starts_with("Ahead"),
+            Side::Kernel => theirs.connection != "Ahead",
         });
         // The link is fast, so these writes only sometimes overlap the resync.
         (0..8).for_each(|number| pair.write(actor, (number * 5 + round) * MIB + 4096, &bytes(number, 128 << 10)));
     }
-    pair.assert_identical_despite(&OWN_RACE);
+    pair.assert_identical_ignoring(&KERNEL_RACE);
 }
 
 /// With `on-congestion disconnect`, the actor goes StandAlone until the operator reconnects it.
@@ -84,10 +84,10 @@ pub(crate) fn disconnect(lab: &mut Lab, actor: Side) {
     pair.cut();
     (0..4).for_each(|number| pair.write(actor, number * 7 * MIB, &bytes(number, 64 << 10)));
     pair.wait("given up", |ours, theirs| match actor {
-        Side::Ours => ours.starts_with("StandAlone"),
-        Side::Kernels => theirs.connection == "StandAlone",
+        Side::Shimai => ours.starts_with("StandAlone"),
+        Side::Kernel => theirs.connection == "StandAlone",
     });
     pair.heal();
-    pair.act(actor, "connect data");
+    pair.run_admin(actor, "connect data");
     pair.assert_identical();
 }

@@ -4,7 +4,7 @@ use crate::harness::wait::{SHORT, until};
 use crate::pair::{Lab, Pair, Side, options};
 
 /// Event fields that DRBD 9 and shimai have, but 8.4 lacks.
-const ONLY_OURS: [&str; 10] = [
+const SHIMAI_ONLY_FIELDS: [&str; 10] = [
     "force-io-failures",
     "may_promote",
     "promotion_score",
@@ -21,33 +21,33 @@ const ONLY_OURS: [&str; 10] = [
 fn comparable(text: &str) -> Vec<String> {
     let lines = text.lines().filter(|line| line.split(' ').nth(1) != Some("path"));
     let mut lines: Vec<String> =
-        lines.map(|line| line.split(' ').filter_map(word).collect::<Vec<_>>().join(" ")).collect();
+        lines.map(|line| line.split(' ').filter_map(comparable_field).collect::<Vec<_>>().join(" ")).collect();
     lines.sort();
     lines
 }
 
-fn word(word: &str) -> Option<String> {
-    match word.split_once(':').map(|(key, _)| key) {
-        Some(key) if ONLY_OURS.contains(&key) => None,
+fn comparable_field(field: &str) -> Option<String> {
+    match field.split_once(':').map(|(key, _)| key) {
+        Some(key) if SHIMAI_ONLY_FIELDS.contains(&key) => None,
         Some(key @ ("peer-node-id" | "conn-name")) => Some(format!("{key}:-")),
-        _ => Some(word.to_owned()),
+        _ => Some(field.to_owned()),
     }
 }
 
 /// Strips the values from event lines, because counters differ between the nodes.
 fn keys(lines: &[String]) -> Vec<String> {
-    let key = |word: &str| word.split(':').next().unwrap_or_default().to_owned();
+    let key = |field: &str| field.split(':').next().unwrap_or_default().to_owned();
     lines.iter().map(|line| line.split(' ').map(key).collect::<Vec<_>>().join(" ")).collect()
 }
 
 /// Checks that both implementations report the same events in each role, with statistics, and on a role change.
-pub(crate) fn told_alike(lab: &mut Lab, actor: Side) {
+pub(crate) fn same_events(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
-    let ours = |words: &str| pair.ours.ok(&words.split(' ').collect::<Vec<_>>());
-    let kernels = |words: &str| pair.kernel().sh(&format!("drbdsetup {words}"));
+    let ours = |args: &str| pair.shimai.ok(&args.split(' ').collect::<Vec<_>>());
+    let kernels = |args: &str| pair.kernel().sh(&format!("drbdsetup {args}"));
     let dump = |side: Side| match side {
-        Side::Ours => comparable(&ours("events2 data --now")),
-        Side::Kernels => comparable(&kernels("events2 data --now")),
+        Side::Shimai => comparable(&ours("events2 data --now")),
+        Side::Kernel => comparable(&kernels("events2 data --now")),
     };
     pair.wait_in_sync();
     let (primary, secondary) = (dump(actor), dump(actor.other()));
@@ -59,7 +59,7 @@ pub(crate) fn told_alike(lab: &mut Lab, actor: Side) {
     let seen = |line: &str| {
         until(&format!("the kernel tells {line}"), SHORT, || {
             let text = pair.kernel().sh("cat /run/events");
-            if comparable(&text).iter().any(|told| told == line) { Ok(()) } else { Err(text) }
+            if comparable(&text).iter().any(|reported| reported == line) { Ok(()) } else { Err(text) }
         });
     };
     seen("exists -");
@@ -71,8 +71,8 @@ pub(crate) fn told_alike(lab: &mut Lab, actor: Side) {
         if now == (secondary.clone(), primary.clone()) { Ok(()) } else { Err(format!("{now:#?}")) }
     });
     let [own, of_peer] = match actor {
-        Side::Ours => ["role:Primary", "role:Secondary"],
-        Side::Kernels => ["role:Secondary", "role:Primary"],
+        Side::Shimai => ["role:Primary", "role:Secondary"],
+        Side::Kernel => ["role:Secondary", "role:Primary"],
     };
     // These are the same lines that shimai's own tests expect.
     seen(&format!("change resource name:data {own}"));

@@ -17,7 +17,7 @@ pub(crate) fn initial_sync(lab: &mut Lab, actor: Side) {
     for (seed, side) in [(7, actor), (8, actor.other())] {
         write_at(&pair.file(side), 20 << 20, &bytes(seed, 3 << 20));
     }
-    pair.act(actor, "primary --force data");
+    pair.run_admin(actor, "primary --force data");
     pair.write(actor, 1 << 20, &bytes(2, 1 << 20));
     pair.assert_identical();
     assert!(
@@ -39,24 +39,24 @@ pub(crate) fn with_another_secret(lab: &mut Lab, actor: Side) {
     let mut pair = Pair::new(lab, &Options { net, ..options() });
     pair.create_md();
     match actor {
-        Side::Ours => pair.ours.edit_config("a secret of both", "a secret of alpha"),
-        Side::Kernels => _ = pair.kernel().sh("sed -i 's/a secret of both/a secret of bravo/' /etc/drbd.conf"),
+        Side::Shimai => pair.shimai.edit_config("a secret of both", "a secret of alpha"),
+        Side::Kernel => _ = pair.kernel().sh("sed -i 's/a secret of both/a secret of bravo/' /etc/drbd.conf"),
     }
     pair.start();
     pair.wait("alone", |ours, theirs| ours.starts_with("WFConnection") && theirs.connection == "StandAlone");
-    let reason = pair.ours.status().peers[0].reason.clone().unwrap_or_default();
+    let reason = pair.shimai.status().peers[0].reason.clone().unwrap_or_default();
     assert!(reason.contains("authentication") || reason.contains("secret"), "{reason}");
 }
 
 /// Swaps roles repeatedly, with writes while the Secondary is disconnected in each round.
-pub(crate) fn roles_and_partings(lab: &mut Lab, actor: Side) {
+pub(crate) fn roles_and_disconnects(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     let mut primary = actor;
     for round in 0..4 {
         pair.write(primary, round << 20, &bytes(round, 64 << 10));
-        pair.act(primary.other(), "disconnect data");
+        pair.run_admin(primary.other(), "disconnect data");
         pair.write(primary, (round + 8) << 20, &bytes(round + 8, 16 << 10));
-        pair.act(primary.other(), "connect data");
+        pair.run_admin(primary.other(), "connect data");
         pair.wait_in_sync();
         pair.demote(primary);
         primary = primary.other();
@@ -69,13 +69,13 @@ pub(crate) fn roles_and_partings(lab: &mut Lab, actor: Side) {
 pub(crate) fn second_primary(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     match actor.other() {
-        Side::Ours => {
-            let words = pair.ours.refused(&["primary", "data"], 11);
-            assert!(words.contains("Multiple primaries not allowed by config"), "{words}");
+        Side::Shimai => {
+            let error = pair.shimai.refused(&["primary", "data"], 11);
+            assert!(error.contains("Multiple primaries not allowed by config"), "{error}");
         }
-        Side::Kernels => {
-            let ran = pair.kernel().try_sh("drbdadm primary data");
-            assert_eq!(ran.exit, 11, "{}", ran.out);
+        Side::Kernel => {
+            let result = pair.kernel().try_sh("drbdadm primary data");
+            assert_eq!(result.exit, 11, "{}", result.out);
         }
     }
     pair.write(actor, 0, &bytes(4, 4096));
@@ -87,10 +87,10 @@ pub(crate) fn failover(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(5, 1 << 20));
     pair.demote(actor);
-    pair.act(actor, "down data");
-    pair.wait_parted(actor.other());
+    pair.run_admin(actor, "down data");
+    pair.wait_disconnected(actor.other());
     pair.promote(actor.other());
     pair.write(actor.other(), 8 << 20, &bytes(6, 1 << 20));
-    pair.act(actor, "up data");
+    pair.run_admin(actor, "up data");
     pair.assert_identical();
 }

@@ -1,14 +1,14 @@
 //! Swaps disks between the kernel and shimai. Each must attach the other's disk, and resync only what differs.
 
-use crate::harness::cluster::moved_kib;
+use crate::harness::cluster::transferred_kib;
 use crate::pair::{Lab, Pair, Side, bytes, options};
 use std::fs;
 
 const MIB: u64 = 1 << 20;
 
 /// Swaps the contents of the two disks, data and metadata. Both resources must be down.
-fn exchange_disks(pair: &Pair) {
-    let (ours, theirs) = (&pair.ours.disks[0], pair.kernel().disk(0));
+fn swap_disks(pair: &Pair) {
+    let (ours, theirs) = (&pair.shimai.disks[0], pair.kernel().disk(0));
     pair.kernel().sh("sync; blockdev --flushbufs /dev/vda");
     let ours_now = fs::read(ours).expect("the file is ours");
     fs::copy(&theirs, ours).expect("there is room");
@@ -26,13 +26,13 @@ pub(crate) fn equal_disks(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     (0..8).for_each(|number| pair.write(actor, number * 5 * MIB, &bytes(number, 256 << 10)));
     pair.demote(actor);
-    pair.act(actor, "down data");
-    pair.act(actor.other(), "down data");
-    exchange_disks(&pair);
-    pair.act(actor, "up data");
-    pair.act(actor.other(), "up data");
+    pair.run_admin(actor, "down data");
+    pair.run_admin(actor.other(), "down data");
+    swap_disks(&pair);
+    pair.run_admin(actor, "up data");
+    pair.run_admin(actor.other(), "up data");
     pair.wait_in_sync();
-    assert_eq!(moved_kib(&pair.ours), 0, "nothing is copied");
+    assert_eq!(transferred_kib(&pair.shimai), 0, "nothing is copied");
     pair.promote(actor);
     assert!(pair.read(actor, 35 * MIB, 256 << 10) == bytes(7, 256 << 10), "the data is there");
     pair.write(actor, MIB, &bytes(9, 4096));
@@ -43,16 +43,16 @@ pub(crate) fn equal_disks(lab: &mut Lab, actor: Side) {
 pub(crate) fn old_disk(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
-    pair.act(actor.other(), "down data");
-    pair.wait_parted(actor);
+    pair.run_admin(actor.other(), "down data");
+    pair.wait_disconnected(actor);
     (0..4).for_each(|number| pair.write(actor, (10 + number) * MIB, &bytes(number, 64 << 10)));
     pair.demote(actor);
-    pair.act(actor, "down data");
-    exchange_disks(&pair);
-    pair.act(actor, "up data");
-    pair.act(actor.other(), "up data");
+    pair.run_admin(actor, "down data");
+    swap_disks(&pair);
+    pair.run_admin(actor, "up data");
+    pair.run_admin(actor.other(), "up data");
     pair.assert_identical();
-    assert_eq!(moved_kib(&pair.ours), 4 * 64, "KiB copied");
+    assert_eq!(transferred_kib(&pair.shimai), 4 * 64, "KiB copied");
     pair.promote(actor);
     assert!(pair.read(actor, 13 * MIB, 64 << 10) == bytes(3, 64 << 10), "the newer data is there");
 }
@@ -62,20 +62,20 @@ pub(crate) fn crashed_disk(lab: &mut Lab, actor: Side) {
     let mut pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
     match actor {
-        Side::Ours => pair.ours.kill9(),
-        Side::Kernels => pair.pull_the_plug(),
+        Side::Shimai => pair.shimai.kill9(),
+        Side::Kernel => pair.power_cycle(),
     }
-    pair.wait_parted(actor.other());
-    if actor == Side::Ours {
-        pair.ours.wait_until_buried();
-        pair.ours.start();
+    pair.wait_disconnected(actor.other());
+    if actor == Side::Shimai {
+        pair.shimai.wait_for_disk_release();
+        pair.shimai.start();
     }
-    pair.act(actor.other(), "down data");
-    exchange_disks(&pair);
-    pair.act(actor, "up data");
-    pair.act(actor.other(), "up data");
+    pair.run_admin(actor.other(), "down data");
+    swap_disks(&pair);
+    pair.run_admin(actor, "up data");
+    pair.run_admin(actor.other(), "up data");
     pair.assert_identical();
     // One activity log extent is active, although its first MiB is already equal.
-    let moved = moved_kib(&pair.ours);
+    let moved = transferred_kib(&pair.shimai);
     assert!((1..=8192).contains(&moved), "{moved} KiB copied");
 }

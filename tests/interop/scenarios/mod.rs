@@ -23,9 +23,9 @@ pub(crate) struct Row {
     pub(crate) scenario: &'static str,
     /// The node that is Primary, is the resync source, or issues the command.
     pub(crate) actor: Side,
-    pub(crate) play: fn(&mut Lab, Side),
+    pub(crate) run: fn(&mut Lab, Side),
     /// True if the scenario needs a second VM.
-    pub(crate) wants_twin: bool,
+    pub(crate) needs_second_vm: bool,
 }
 
 impl Row {
@@ -39,17 +39,17 @@ impl Row {
 macro_rules! both_ways {
     ($($scenario:literal $play:path $(=> $machines:ident)?,)+; $($only:literal $part:path,)+; $($own:literal $act:path,)+) => {
         &[$(
-            Row { scenario: $scenario, actor: Side::Ours, play: $play, wants_twin: false },
+            Row { scenario: $scenario, actor: Side::Shimai, run: $play, needs_second_vm: false },
             Row {
                 scenario: $scenario,
-                actor: Side::Kernels,
-                play: $play,
-                wants_twin: !stringify!($($machines)?).is_empty(),
+                actor: Side::Kernel,
+                run: $play,
+                needs_second_vm: !stringify!($($machines)?).is_empty(),
             },
         )+ $(
-            Row { scenario: $only, actor: Side::Kernels, play: $part, wants_twin: true },
+            Row { scenario: $only, actor: Side::Kernel, run: $part, needs_second_vm: true },
         )+ $(
-            Row { scenario: $own, actor: Side::Ours, play: $act, wants_twin: false },
+            Row { scenario: $own, actor: Side::Shimai, run: $act, needs_second_vm: false },
         )+]
     };
 }
@@ -60,18 +60,18 @@ pub(crate) const TABLE: &[Row] = both_ways![
     "initial sync" meeting::initial_sync,
     "handshake with a secret" meeting::with_a_secret,
     "handshake with another secret" meeting::with_another_secret,
-    "roles and partings" meeting::roles_and_partings,
+    "roles and partings" meeting::roles_and_disconnects,
     "a second Primary" meeting::second_primary,
     "failover" meeting::failover,
-    "events" events::told_alike,
-    "partings with fencing" fencing::partings,
-    "frozen until the peer is back" fencing::frozen_and_back,
+    "events" events::same_events,
+    "partings with fencing" fencing::disconnects,
+    "frozen until the peer is back" fencing::suspend_and_resume,
     "two Primaries, the same blocks" two_primaries::same_blocks,
     "two Primaries, any blocks" two_primaries::any_blocks,
     "protocol A" writes::protocol_a,
     "protocol B" writes::protocol_b,
     "protocol C" writes::protocol_c,
-    "flush and FUA" writes::made_durable,
+    "flush and FUA" writes::flush_and_fua,
     "random load" writes::random_load,
     "data-integrity-alg" writes::integrity,
     "options that change while connected" writes::changed_options,
@@ -88,10 +88,10 @@ pub(crate) const TABLE: &[Row] = both_ways![
     "invalidate" resync::invalidate,
     "invalidate-remote" resync::invalidate_remote,
     "kill -9 of our daemon" resync::killed_daemon,
-    "power loss of the kernel" resync::pulled_plug,
-    "split brain by every policy, two of a kind" split_brain_table::of_one_kind => two_machines,
-    "split brain by every policy, one of each" split_brain_table::of_both_kinds,
-    "split brain by every policy, cut off" split_brain_table::cut_off,
+    "power loss of the kernel" resync::power_loss,
+    "split brain by every policy, two of a kind" split_brain_table::same_implementation => two_machines,
+    "split brain by every policy, one of each" split_brain_table::mixed_implementations,
+    "split brain by every policy, cut off" split_brain_table::interrupted_handshake,
     "split brain, discard-my-data" split_brain::discard_my_data,
     "equal disks change hands" migration::equal_disks,
     "an old disk changes hands" migration::old_disk,
@@ -103,8 +103,8 @@ pub(crate) const TABLE: &[Row] = both_ways![
     "everything at random" soak::soak,
     "torture" torture::torture,
     "congestion, pull-ahead" congestion::pull_ahead,
-    "congestion, pull-ahead again and again" congestion::again_and_again,
-    "online verify with planted differences" verify::planted_differences,
+    "congestion, pull-ahead again and again" congestion::repeated_pull_ahead,
+    "online verify with planted differences" verify::injected_differences,
     "online verify of a part under load" verify::a_part_under_load,
     "online verify without an algorithm" verify::without_an_algorithm,
     ;

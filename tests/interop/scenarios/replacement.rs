@@ -14,7 +14,7 @@ use crate::harness::configuration::{Files, Options};
 use crate::harness::disks::first_difference;
 use crate::harness::wait::{LONG, until};
 use crate::machine::Machine;
-use crate::pair::{KERNEL_ALPHA, Lab, OUR_ALPHA, Side, options};
+use crate::pair::{KERNEL_ALPHA, Lab, SHIMAI_ALPHA, Side, options};
 use std::path::PathBuf;
 
 const PORT: u16 = 10809;
@@ -24,14 +24,14 @@ const VOLUME: &str = "$(blockdev --getsz /dev/drbd0)";
 /// large.
 const COPIED_KIB_MAX: u64 = 16 << 10;
 
-fn text(two_primaries: bool) -> String {
+fn config_text(two_primaries: bool) -> String {
     let disk = PathBuf::from("/dev/vda");
     let files = [0, 1].map(|_| vec![Files { disk: disk.clone(), metadata: disk.clone() }]);
     let mut options = Options { net: vec!["ping-int 1", "connect-int 1"], ..options() };
     if two_primaries {
         options.net.push("allow-two-primaries yes");
     }
-    options.text(&files).replace(OUR_ALPHA, KERNEL_ALPHA)
+    options.text(&files).replace(SHIMAI_ALPHA, KERNEL_ALPHA)
 }
 
 /// Repeats `command` until its output contains all parts of `what`, which are separated by " and ".
@@ -42,31 +42,31 @@ fn wait(machine: &Machine, command: &str, what: &str) {
     });
 }
 
-const KERNELS: &str = "cat /proc/drbd";
-const OURS: &str = "shimai proc";
+const KERNEL_STATUS: &str = "cat /proc/drbd";
+const SHIMAI_STATUS: &str = "shimai proc";
 
 /// Replaces kernel DRBD with shimai on a VM, using the same configuration file and disk.
 fn replace(machine: &Machine, address: &str) {
     machine.sh("drbdadm down data");
-    machine.put("/etc/drbd.conf", text(true).as_bytes());
+    machine.put("/etc/drbd.conf", config_text(true).as_bytes());
     // cpio skips existing files, so libraries in use are not overwritten.
     machine.sh("cd / && { cpio -id < /dev/vdc 2> /dev/null; [ -x /usr/sbin/shimai ]; }");
     machine.sh("modprobe vsock_loopback");
     machine.sh(&format!("shimai daemon --nbd-listen {address}:{PORT} --nbd-vsock {PORT} > /run/shimaid.log 2>&1 &"));
     wait(machine, "shimai version 2>&1; ls /run/shimai", "control.sock");
     machine.sh("shimai up data");
-    wait(machine, OURS, "cs:Connected and ds:UpToDate/UpToDate and oos:0");
+    wait(machine, SHIMAI_STATUS, "cs:Connected and ds:UpToDate/UpToDate and oos:0");
 }
 
 /// Switches the device mapper target under the mounted file system to `device`. Writes wait meanwhile.
-fn exchange(machine: &Machine, device: &str) {
+fn switch_device(machine: &Machine, device: &str) {
     machine.sh(&format!(
         "dmsetup suspend data && dmsetup load data --table \"0 $(cat /run/sectors) linear {device} 0\" && dmsetup resume data"
     ));
 }
 
 /// Waits until the writer has written more files.
-fn writes_on(machine: &Machine) {
+fn wait_for_writes(machine: &Machine) {
     let written = || machine.sh("wc -l < /run/sums").trim().parse::<u64>().expect("a number");
     let before = written();
     until("the writer goes on", LONG, || {
@@ -76,55 +76,55 @@ fn writes_on(machine: &Machine) {
 }
 
 pub(crate) fn under_a_mount(lab: &mut Lab, _: Side) {
-    let (alpha, bravo) = (lab.twin(), lab.kernel());
+    let (alpha, bravo) = (lab.second_vm(), lab.kernel());
     for machine in [alpha, bravo] {
         machine.take_resource_down();
         machine.sh(
             "rm -f /run/helper.* /run/stop; /usr/sbin/blkdiscard -f /dev/vda; dmesg -c > /dev/null; modprobe dm-mod",
         );
-        machine.put("/etc/drbd.conf", text(false).as_bytes());
+        machine.put("/etc/drbd.conf", config_text(false).as_bytes());
         machine.sh("drbdadm --force create-md data && drbdadm up data");
     }
-    wait(bravo, KERNELS, "cs:Connected");
+    wait(bravo, KERNEL_STATUS, "cs:Connected");
     bravo.sh("drbdadm new-current-uuid --clear-bitmap data/0");
-    wait(bravo, KERNELS, "ds:UpToDate/UpToDate");
+    wait(bravo, KERNEL_STATUS, "ds:UpToDate/UpToDate");
     bravo.sh("drbdadm primary data");
     bravo.sh(&format!("echo {VOLUME} > /run/sectors; dmsetup create data --table \"0 {VOLUME} linear /dev/drbd0 0\""));
     bravo.sh("mkfs.ext4 -q -F /dev/dm-0 && mount -t ext4 /dev/dm-0 /mnt");
     bravo.put("/run/writer", WRITER.as_bytes());
     bravo.sh(": > /run/sums");
     bravo.sh("/run/writer > /run/writer.log 2>&1 &");
-    writes_on(bravo);
+    wait_for_writes(bravo);
 
     // 1: replace the Secondary. Meanwhile, allow two Primaries on the Primary.
     alpha.sh("drbdadm down data");
-    bravo.put("/etc/drbd.conf", text(true).as_bytes());
+    bravo.put("/etc/drbd.conf", config_text(true).as_bytes());
     bravo.sh("drbdadm adjust data");
     replace(alpha, KERNEL_ALPHA);
-    wait(bravo, KERNELS, "cs:Connected and ds:UpToDate/UpToDate");
-    writes_on(bravo);
+    wait(bravo, KERNEL_STATUS, "cs:Connected and ds:UpToDate/UpToDate");
+    wait_for_writes(bravo);
 
     // 2: move the mount to alpha's volume.
     alpha.sh("shimai primary data");
     bravo.sh(&format!("nbd-client {KERNEL_ALPHA} {PORT} /dev/nbd0 -N data"));
-    exchange(bravo, "/dev/nbd0");
-    writes_on(bravo);
+    switch_device(bravo, "/dev/nbd0");
+    wait_for_writes(bravo);
 
     // 3: replace the former Primary.
     replace(bravo, "127.0.0.1");
-    writes_on(bravo);
+    wait_for_writes(bravo);
 
     // 4: move the mount back, leaving one Primary.
     bravo.sh("shimai primary data && nbd-client -unix /run/shimai/data.nbd /dev/nbd1 -N data");
-    exchange(bravo, "/dev/nbd1");
+    switch_device(bravo, "/dev/nbd1");
     bravo.sh("nbd-client -d /dev/nbd0");
     alpha.sh("shimai secondary data && shimai disconnect data");
     for machine in [bravo, alpha] {
-        machine.put("/etc/drbd.conf", text(false).as_bytes());
+        machine.put("/etc/drbd.conf", config_text(false).as_bytes());
         machine.sh("shimai adjust data");
     }
-    wait(alpha, OURS, "cs:Connected ro:Secondary/Primary ds:UpToDate/UpToDate and oos:0");
-    writes_on(bravo);
+    wait(alpha, SHIMAI_STATUS, "cs:Connected ro:Secondary/Primary ds:UpToDate/UpToDate and oos:0");
+    wait_for_writes(bravo);
 
     bravo.sh("touch /run/stop");
     until("the writer ends", LONG, || {

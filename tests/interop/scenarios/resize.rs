@@ -10,37 +10,37 @@ const GROWN_MIB: u64 = 96;
 const GROWN_SECTORS: u64 = 196_528;
 const SHRUNK_SECTORS: u64 = 40 * 2048;
 
-fn resize(pair: &Pair, actor: Side, words: &str) {
+fn resize(pair: &Pair, actor: Side, text: &str) {
     match actor {
-        Side::Ours => {
+        Side::Shimai => {
             let mut arguments = vec!["resize"];
-            arguments.extend(words.split(' ').filter(|word| !word.is_empty()));
+            arguments.extend(text.split(' ').filter(|word| !word.is_empty()));
             arguments.push("data");
-            pair.ours.ok(&arguments);
+            pair.shimai.ok(&arguments);
         }
-        Side::Kernels => _ = pair.kernel().sh(&format!("drbdsetup resize 0 {words}")),
+        Side::Kernel => _ = pair.kernel().sh(&format!("drbdsetup resize 0 {text}")),
     }
 }
 
-/// Waits until the kernel log contains `words`, and returns the whole log.
-fn logged(pair: &Pair, words: &str) -> String {
-    until(words, SHORT, || {
+/// Waits until the kernel log contains `text`, and returns the whole log.
+fn wait_for_kernel_log(pair: &Pair, text: &str) -> String {
+    until(text, SHORT, || {
         let log = pair.kernel().sh("dmesg");
-        if log.contains(words) { Ok(log) } else { Err(log) }
+        if log.contains(text) { Ok(log) } else { Err(log) }
     })
 }
 
 /// Returns the agreed size that `drbdmeta` reads from shimai's disk, which must not be in use.
 fn agreed_sectors(pair: &Pair) -> u64 {
     let mut command = tool("drbdmeta");
-    command.args(["--force", "-", "v08"]).arg(&pair.ours.disks[0]).args(["internal", "dump-md"]);
+    command.args(["--force", "-", "v08"]).arg(&pair.shimai.disks[0]).args(["internal", "dump-md"]);
     let dump = run(&mut command);
     let line = dump.lines().find_map(|line| line.strip_prefix("la-size-sect ")).unwrap_or_else(|| panic!("{dump}"));
     line.trim_end_matches(';').parse().expect("a number")
 }
 
 /// Checks that the new end of the volume is usable on both nodes, and that drbdmeta reads the new size.
-fn use_all(pair: &Pair, primary: Side, sectors: u64) {
+fn check_new_size(pair: &Pair, primary: Side, sectors: u64) {
     pair.wait_sizes(sectors);
     pair.wait_in_sync();
     let end = sectors * 512 - 65_536;
@@ -51,7 +51,7 @@ fn use_all(pair: &Pair, primary: Side, sectors: u64) {
     pair.promote(primary.other());
     assert_eq!(pair.read(primary.other(), end, 65_536), bytes(7, 65_536));
     pair.demote(primary.other());
-    pair.act(Side::Ours, "down data");
+    pair.run_admin(Side::Shimai, "down data");
     assert_eq!(agreed_sectors(pair), sectors);
 }
 
@@ -65,10 +65,10 @@ pub(crate) fn grown(lab: &mut Lab, actor: Side) {
         resize(&pair, actor, "");
         pair.wait_sizes(GROWN_SECTORS);
         pair.wait_in_sync();
-        let log = logged(&pair, "Resync of new storage after online grow");
-        let direction = if primary == Side::Kernels { "SyncSource" } else { "SyncTarget" };
+        let log = wait_for_kernel_log(&pair, "Resync of new storage after online grow");
+        let direction = if primary == Side::Kernel { "SyncSource" } else { "SyncTarget" };
         assert!(log.contains(&format!("-> {direction} )")), "{log}");
-        use_all(&pair, primary, GROWN_SECTORS);
+        check_new_size(&pair, primary, GROWN_SECTORS);
     }
 }
 
@@ -77,7 +77,7 @@ pub(crate) fn assumed_clean(lab: &mut Lab, actor: Side) {
     pair.set_disk_sizes(GROWN_MIB);
     resize(&pair, actor, "--assume-clean");
     pair.wait_sizes(GROWN_SECTORS);
-    logged(&pair, "Resync of new storage suppressed with --assume-clean");
+    wait_for_kernel_log(&pair, "Resync of new storage suppressed with --assume-clean");
     pair.wait_in_sync();
     // The new area holds each node's old metadata, so the disks differ. That is the operator's responsibility.
     let end = GROWN_SECTORS * 512 - 65_536;
@@ -100,7 +100,7 @@ pub(crate) fn shrunk(lab: &mut Lab, actor: Side) {
         pair.assert_identical();
         resize(&pair, actor, "");
         pair.wait_sizes(before);
-        use_all(&pair, primary, before);
+        check_new_size(&pair, primary, before);
     }
 }
 
@@ -110,8 +110,8 @@ pub(crate) fn grown_while_down(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor.other());
     pair.write(actor.other(), 3 * MIB, &bytes(1, MIB as usize));
     pair.wait_in_sync();
-    pair.act(actor, "down data");
-    if actor == Side::Ours {
+    pair.run_admin(actor, "down data");
+    if actor == Side::Shimai {
         // The kernel writes its superblock on disconnect, and complains if that is no longer at the end of the disk.
         until("the kernel has seen us go", SHORT, || {
             let state = pair.kernel().sh("drbdadm cstate data");
@@ -119,15 +119,15 @@ pub(crate) fn grown_while_down(lab: &mut Lab, actor: Side) {
         });
     }
     pair.set_disk_sizes(GROWN_MIB);
-    if actor == Side::Kernels {
+    if actor == Side::Kernel {
         // `up` would do this too, if the file with the last known size exists.
         pair.kernel().sh("drbdadm check-resize data");
     }
-    pair.act(actor, "up data");
+    pair.run_admin(actor, "up data");
     pair.wait_connected();
     pair.wait_in_sync();
     if pair.sizes() != [GROWN_SECTORS; 2] {
         resize(&pair, actor, "");
     }
-    use_all(&pair, actor.other(), GROWN_SECTORS);
+    check_new_size(&pair, actor.other(), GROWN_SECTORS);
 }

@@ -2,7 +2,7 @@
 //! and often during a resync. After each round both disks are compared with a record of the acknowledged writes.
 
 use crate::harness::disks::read_at;
-use crate::harness::load::{BLOCK, Dice, Ledger, Load};
+use crate::harness::load::{BLOCK, Ledger, Load, Rng};
 use crate::harness::seed;
 use crate::harness::wait::{LONG, until};
 use crate::pair::{DEVICE, Lab, Pair, Side, bytes, options};
@@ -14,11 +14,11 @@ const BYTES: u64 = 52 * MIB;
 /// The blocks of the continuous background load. They follow `BYTES`, and with the metadata fill the 64 MiB.
 const BUSY_BLOCKS: std::ops::Range<u64> = BYTES / BLOCK..BYTES / BLOCK + 1900;
 /// The number of background writes prepared for the kernel per round.
-const WRITES_GIVEN: usize = 500;
+const PREPARED_WRITES: usize = 500;
 
 /// The event of one round.
 #[derive(Clone, Copy, Debug)]
-enum Happening {
+enum Operation {
     /// The link is cut and restored.
     Cut,
     Disconnect,
@@ -39,35 +39,35 @@ enum Happening {
     BothDie,
 }
 
-const HAPPENINGS: &[Happening] = &[
-    Happening::Cut,
-    Happening::Disconnect,
-    Happening::Switch,
-    Happening::SecondaryDies,
-    Happening::PrimaryDies,
-    Happening::SecondaryDetaches,
-    Happening::PrimaryDetaches,
-    Happening::Invalidate,
-    Happening::TargetDies,
-    Happening::TargetIsCutOff,
-    Happening::SourceDies,
-    Happening::BothDie,
+const OPERATIONS: &[Operation] = &[
+    Operation::Cut,
+    Operation::Disconnect,
+    Operation::Switch,
+    Operation::SecondaryDies,
+    Operation::PrimaryDies,
+    Operation::SecondaryDetaches,
+    Operation::PrimaryDetaches,
+    Operation::Invalidate,
+    Operation::TargetDies,
+    Operation::TargetIsCutOff,
+    Operation::SourceDies,
+    Operation::BothDie,
 ];
 
 /// The background load on the Primary.
-enum Work {
-    Ours(Load),
+enum BackgroundLoad {
+    Shimai(Load),
     /// The kernel's load: the block and number of each write, in order.
-    Kernels(Vec<(u64, u64)>),
+    Kernel(Vec<(u64, u64)>),
 }
 
 struct Soak<'a> {
     pair: Pair<'a>,
-    work: Option<Work>,
+    work: Option<BackgroundLoad>,
     /// The ledger of `BUSY_BLOCKS`.
     ledger: Ledger,
     primary: Side,
-    dice: Dice,
+    rng: Rng,
     /// The expected contents of the first `BYTES` of the volume.
     shadow: Vec<u8>,
     written: u64,
@@ -75,37 +75,37 @@ struct Soak<'a> {
 
 impl Soak<'_> {
     fn write(&mut self) {
-        for _ in 0..=self.dice.below(4) {
-            let sectors = 1 + self.dice.below(128);
-            let place = self.dice.below(BYTES / 512 - sectors) * 512;
+        for _ in 0..=self.rng.below(4) {
+            let sectors = 1 + self.rng.below(128);
+            let offset = self.rng.below(BYTES / 512 - sectors) * 512;
             self.written += 1;
             let bytes = bytes(self.written, (sectors * 512) as usize);
-            self.pair.write(self.primary, place, &bytes);
-            self.shadow[place as usize..][..bytes.len()].copy_from_slice(&bytes);
+            self.pair.write(self.primary, offset, &bytes);
+            self.shadow[offset as usize..][..bytes.len()].copy_from_slice(&bytes);
         }
     }
 
-    fn begin_work(&mut self) {
+    fn start_load(&mut self) {
         let mut ledger = std::mem::take(&mut self.ledger);
-        let seed = self.dice.below(u64::MAX);
-        if self.primary == Side::Ours {
+        let seed = self.rng.below(u64::MAX);
+        if self.primary == Side::Shimai {
             let blocks = BUSY_BLOCKS.step_by(7).collect();
-            let load = Load::start(&self.pair.ours.nbd_socket(), "data", blocks, seed, ledger);
+            let load = Load::start(&self.pair.shimai.nbd_socket(), "data", blocks, seed, ledger);
             load.wait_for(20);
-            self.work = Some(Work::Ours(load));
+            self.work = Some(BackgroundLoad::Shimai(load));
             return;
         }
-        let mut dice = Dice::new(seed);
-        let (mut bytes, mut places, mut writes) = (Vec::new(), String::new(), Vec::new());
-        for _ in 0..WRITES_GIVEN {
-            let block = BUSY_BLOCKS.start + dice.below(BUSY_BLOCKS.end - BUSY_BLOCKS.start);
+        let mut rng = Rng::new(seed);
+        let (mut bytes, mut offsets, mut writes) = (Vec::new(), String::new(), Vec::new());
+        for _ in 0..PREPARED_WRITES {
+            let block = BUSY_BLOCKS.start + rng.below(BUSY_BLOCKS.end - BUSY_BLOCKS.start);
             bytes.extend(ledger.begin(block));
-            places += &format!("{block}\n");
+            offsets += &format!("{block}\n");
             writes.push((block, ledger.writes()));
         }
         let kernel = self.pair.kernel();
         kernel.put("/run/work", &bytes);
-        kernel.put("/run/places", places.as_bytes());
+        kernel.put("/run/places", offsets.as_bytes());
         kernel.sh(&format!(
             "rm -f /run/work.*; echo 0 > /run/work.done
              (n=0; while read place && [ ! -e /run/work.stop ]; do
@@ -113,12 +113,12 @@ impl Soak<'_> {
                  n=$((n + 1)); echo $n > /run/work.new; mv /run/work.new /run/work.done
              done < /run/places; touch /run/work.over) > /dev/null 2>&1 &"
         ));
-        (self.ledger, self.work) = (ledger, Some(Work::Kernels(writes)));
-        until("the kernel's applications write", LONG, || if self.kernels_writes() > 2 { Ok(()) } else { Err("no") });
+        (self.ledger, self.work) = (ledger, Some(BackgroundLoad::Kernel(writes)));
+        until("the kernel's applications write", LONG, || if self.kernel_writes() > 2 { Ok(()) } else { Err("no") });
     }
 
     /// Returns how many of the prepared writes the kernel has acknowledged.
-    fn kernels_writes(&self) -> usize {
+    fn kernel_writes(&self) -> usize {
         self.pair.kernel().sh("cat /run/work.done").trim().parse().expect("a number")
     }
 
@@ -127,18 +127,18 @@ impl Soak<'_> {
     }
 
     /// Stops the background load, and asserts that it saw no error.
-    fn end_work(&mut self) {
+    fn stop_load(&mut self) {
         match self.work.take() {
             None => {}
-            Some(Work::Ours(load)) => self.ledger = load.stop(),
-            Some(Work::Kernels(writes)) => {
+            Some(BackgroundLoad::Shimai(load)) => self.ledger = load.stop(),
+            Some(BackgroundLoad::Kernel(writes)) => {
                 let kernel = self.pair.kernel();
                 kernel.sh("touch /run/work.stop");
                 until("the kernel's applications end", LONG, || match kernel.try_sh("test -e /run/work.over").exit {
                     0 => Ok(()),
                     _ => Err("they write"),
                 });
-                let acknowledged = self.kernels_writes();
+                let acknowledged = self.kernel_writes();
                 let was_stopped = acknowledged == writes.len() || !kernel.sh("cat /run/work.log").contains("rror");
                 assert!(was_stopped, "{}", kernel.sh("cat /run/work.log"));
                 self.settle(&writes, acknowledged);
@@ -147,127 +147,127 @@ impl Soak<'_> {
     }
 
     /// Crashes `side`. If it is the Primary, its acknowledged writes must survive, and the others may.
-    fn die(&mut self, side: Side) {
+    fn crash(&mut self, side: Side) {
         let work = if side == self.primary { self.work.take() } else { None };
-        if let Some(Work::Kernels(writes)) = &work {
-            let acknowledged = self.kernels_writes();
+        if let Some(BackgroundLoad::Kernel(writes)) = &work {
+            let acknowledged = self.kernel_writes();
             self.settle(writes, acknowledged);
         }
         self.kill(side);
-        if let Some(Work::Ours(load)) = work {
-            self.ledger = load.died();
+        if let Some(BackgroundLoad::Shimai(load)) = work {
+            self.ledger = load.wait_for_failure();
         }
     }
 
     fn kill(&mut self, side: Side) {
         match side {
-            Side::Ours => self.pair.ours.kill9(),
-            Side::Kernels => self.pair.pull_the_plug(),
+            Side::Shimai => self.pair.shimai.kill9(),
+            Side::Kernel => self.pair.power_cycle(),
         }
     }
 
-    fn come_back(&mut self, side: Side) {
+    fn restart(&mut self, side: Side) {
         match side {
-            Side::Ours => {
-                self.pair.ours.start();
-                self.pair.ours.up();
+            Side::Shimai => {
+                self.pair.shimai.start();
+                self.pair.shimai.up();
             }
-            Side::Kernels => self.pair.act(side, "up data"),
+            Side::Kernel => self.pair.run_admin(side, "up data"),
         }
     }
 
-    fn play(&mut self, happening: Happening) {
+    fn perform(&mut self, operation: Operation) {
         let (primary, secondary) = (self.primary, self.primary.other());
         self.write();
-        self.begin_work();
-        match happening {
-            Happening::Cut => {
+        self.start_load();
+        match operation {
+            Operation::Cut => {
                 self.pair.cut();
-                self.pair.wait_parted(primary);
+                self.pair.wait_disconnected(primary);
                 self.write();
-                self.pair.wait_parted(secondary);
+                self.pair.wait_disconnected(secondary);
                 self.pair.heal();
             }
-            Happening::Disconnect => {
-                let side = if self.dice.below(2) == 0 { primary } else { secondary };
-                self.pair.act(side, "disconnect data");
+            Operation::Disconnect => {
+                let side = if self.rng.below(2) == 0 { primary } else { secondary };
+                self.pair.run_admin(side, "disconnect data");
                 self.write();
-                self.pair.act(side, "connect data");
+                self.pair.run_admin(side, "connect data");
             }
-            Happening::Switch => {
-                self.end_work();
+            Operation::Switch => {
+                self.stop_load();
                 self.pair.demote(primary);
                 self.primary = secondary;
                 self.pair.promote(secondary);
             }
-            Happening::SecondaryDies => {
-                self.die(secondary);
-                self.pair.wait_parted(primary);
+            Operation::SecondaryDies => {
+                self.crash(secondary);
+                self.pair.wait_disconnected(primary);
                 self.write();
-                self.come_back(secondary);
+                self.restart(secondary);
             }
-            Happening::PrimaryDies => {
-                self.die(primary);
-                self.pair.wait_parted(secondary);
+            Operation::PrimaryDies => {
+                self.crash(primary);
+                self.pair.wait_disconnected(secondary);
                 self.primary = secondary;
                 self.pair.promote(secondary);
                 self.write();
-                self.come_back(primary);
+                self.restart(primary);
             }
-            Happening::SecondaryDetaches => {
-                self.pair.act(secondary, "detach data");
+            Operation::SecondaryDetaches => {
+                self.pair.run_admin(secondary, "detach data");
                 self.write();
-                self.pair.act(secondary, "attach data");
+                self.pair.run_admin(secondary, "attach data");
             }
-            Happening::PrimaryDetaches => {
-                self.pair.act(primary, "detach data");
+            Operation::PrimaryDetaches => {
+                self.pair.run_admin(primary, "detach data");
                 self.write();
-                self.pair.act(primary, "attach data");
+                self.pair.run_admin(primary, "attach data");
             }
-            Happening::Invalidate => {
-                self.pair.act(secondary, "invalidate data");
+            Operation::Invalidate => {
+                self.pair.run_admin(secondary, "invalidate data");
                 self.write();
             }
-            Happening::TargetDies | Happening::TargetIsCutOff => {
-                self.pair.act(secondary, "invalidate data");
-                if matches!(happening, Happening::TargetDies) {
-                    self.die(secondary);
-                    self.pair.wait_parted(primary);
+            Operation::TargetDies | Operation::TargetIsCutOff => {
+                self.pair.run_admin(secondary, "invalidate data");
+                if matches!(operation, Operation::TargetDies) {
+                    self.crash(secondary);
+                    self.pair.wait_disconnected(primary);
                     self.write();
-                    self.come_back(secondary);
+                    self.restart(secondary);
                 } else {
                     self.pair.cut();
-                    self.pair.wait_parted(primary);
-                    self.pair.wait_parted(secondary);
+                    self.pair.wait_disconnected(primary);
+                    self.pair.wait_disconnected(secondary);
                     self.pair.heal();
                 }
             }
-            Happening::SourceDies => {
-                self.pair.act(secondary, "invalidate data");
-                self.die(primary);
-                self.pair.wait_parted(secondary);
-                self.come_back(primary);
+            Operation::SourceDies => {
+                self.pair.run_admin(secondary, "invalidate data");
+                self.crash(primary);
+                self.pair.wait_disconnected(secondary);
+                self.restart(primary);
                 self.pair.wait_in_sync();
                 self.pair.promote(primary);
             }
-            Happening::BothDie => {
-                self.die(secondary);
-                self.pair.wait_parted(primary);
-                self.die(primary);
-                self.come_back(primary);
-                self.come_back(secondary);
+            Operation::BothDie => {
+                self.crash(secondary);
+                self.pair.wait_disconnected(primary);
+                self.crash(primary);
+                self.restart(primary);
+                self.restart(secondary);
                 self.pair.wait_connected();
                 self.pair.wait_in_sync();
-                self.primary = if self.dice.below(2) == 0 { primary } else { secondary };
+                self.primary = if self.rng.below(2) == 0 { primary } else { secondary };
                 self.pair.promote(self.primary);
             }
         }
         self.write();
-        self.end_work();
+        self.stop_load();
         self.pair.assert_identical();
         self.ledger
-            .check("what was acknowledged", |block| read_at(&self.pair.ours.disks[0], block * BLOCK, BLOCK as usize));
-        let found = read_at(&self.pair.ours.disks[0], 0, self.shadow.len());
+            .check("what was acknowledged", |block| read_at(&self.pair.shimai.disks[0], block * BLOCK, BLOCK as usize));
+        let found = read_at(&self.pair.shimai.disks[0], 0, self.shadow.len());
         let lost = found.chunks(512).zip(self.shadow.chunks(512)).position(|(found, written)| found != written);
         assert!(lost.is_none(), "what was acknowledged is lost: first at sector {}", lost.unwrap_or_default());
     }
@@ -276,7 +276,7 @@ impl Soak<'_> {
 /// Runs half of the events, the other half being run with the other actor. With `SHIMAI_INTEROP_SECONDS`, runs rounds
 /// for that long.
 pub(crate) fn soak(lab: &mut Lab, actor: Side) {
-    let dice = Dice::new(seed(700) + u64::from(actor == Side::Ours));
+    let rng = Rng::new(seed(700) + u64::from(actor == Side::Shimai));
     let limit = std::env::var("SHIMAI_INTEROP_SECONDS").ok().map(|text| {
         let seconds: u64 = text.parse().unwrap_or_else(|_| panic!("SHIMAI_INTEROP_SECONDS={text:?} is no number"));
         // Each actor gets half of the time.
@@ -288,19 +288,19 @@ pub(crate) fn soak(lab: &mut Lab, actor: Side) {
         work: None,
         ledger: Ledger::default(),
         primary: actor,
-        dice,
+        rng,
         shadow: vec![0; BYTES as usize],
         written: 0,
     };
     let begin = Instant::now();
     let mut rounds = 0;
-    while limit.map_or(rounds < HAPPENINGS.len().div_ceil(2), |limit| begin.elapsed() < limit) {
+    while limit.map_or(rounds < OPERATIONS.len().div_ceil(2), |limit| begin.elapsed() < limit) {
         // Run each event once before choosing at random.
-        let dice = soak.dice.below(HAPPENINGS.len() as u64) as usize;
-        let next = 2 * rounds + usize::from(actor == Side::Ours);
-        let happening = HAPPENINGS.get(next).copied().unwrap_or(HAPPENINGS[dice]);
-        println!("round {rounds}, {} is Primary: {happening:?}", soak.primary);
-        soak.play(happening);
+        let rng = soak.rng.below(OPERATIONS.len() as u64) as usize;
+        let next = 2 * rounds + usize::from(actor == Side::Shimai);
+        let operation = OPERATIONS.get(next).copied().unwrap_or(OPERATIONS[rng]);
+        println!("round {rounds}, {} is Primary: {operation:?}", soak.primary);
+        soak.perform(operation);
         rounds += 1;
     }
     println!("{rounds} rounds, {} writes, nothing lost", soak.written + soak.ledger.writes());

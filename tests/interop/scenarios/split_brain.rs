@@ -6,7 +6,7 @@ use crate::pair::{Lab, Pair, Side, bytes, options};
 
 const BLOCK: u64 = 4096;
 /// The offset at which the actor's peer writes. The actor writes at 0.
-const THERE: u64 = 32 << 20;
+const PEER_OFFSET: u64 = 32 << 20;
 
 /// Both nodes detect the split brain and go StandAlone, then the actor's peer discards its writes. If that is shimai,
 /// it delays its bitmap until the undo snapshot is saved, while the kernel keeps writing.
@@ -15,30 +15,30 @@ pub(crate) fn discard_my_data(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 16 << 20, &bytes(1, BLOCK as usize));
     pair.cut();
-    pair.wait_parted(actor);
-    pair.wait_parted(other);
+    pair.wait_disconnected(actor);
+    pair.wait_disconnected(other);
     pair.write(actor, 0, &bytes(100, 3 * BLOCK as usize));
     pair.promote(other);
-    pair.write(other, THERE, &bytes(200, 2 * BLOCK as usize));
+    pair.write(other, PEER_OFFSET, &bytes(200, 2 * BLOCK as usize));
     pair.demote(other);
     pair.heal();
     pair.wait("both alone", |ours, theirs| ours.starts_with("StandAlone") && theirs.connection == "StandAlone");
-    let reason = pair.ours.status().peers[0].reason.clone().unwrap_or_default();
+    let reason = pair.shimai.status().peers[0].reason.clone().unwrap_or_default();
     assert!(reason.contains("Split-Brain"), "{reason}");
     // Each node still has its own data.
-    for (side, place, seed) in [(actor, 0, 100), (other, THERE, 200)] {
-        let disk = if side == Side::Ours { pair.ours.disks[0].clone() } else { pair.kernel().disk(0) };
-        assert!(read_at(&disk, place, BLOCK as usize) == bytes(seed, BLOCK as usize), "{side} at {place}");
+    for (side, offset, seed) in [(actor, 0, 100), (other, PEER_OFFSET, 200)] {
+        let disk = if side == Side::Shimai { pair.shimai.disks[0].clone() } else { pair.kernel().disk(0) };
+        assert!(read_at(&disk, offset, BLOCK as usize) == bytes(seed, BLOCK as usize), "{side} at {offset}");
     }
 
-    pair.act(actor, "connect data");
-    pair.act(other, "connect --discard-my-data data");
+    pair.run_admin(actor, "connect data");
+    pair.run_admin(other, "connect --discard-my-data data");
     pair.assert_identical();
-    let disk = &pair.ours.disks[0];
+    let disk = &pair.shimai.disks[0];
     assert!(read_at(disk, 0, 3 * BLOCK as usize) == bytes(100, 3 * BLOCK as usize), "{actor}'s blocks survive");
-    let lost = read_at(disk, THERE, 2 * BLOCK as usize);
+    let lost = read_at(disk, PEER_OFFSET, 2 * BLOCK as usize);
     assert!(lost.iter().all(|byte| *byte == 0), "the other one's blocks are as they were before");
-    if actor == Side::Kernels {
+    if actor == Side::Kernel {
         assert_kept(&pair);
     }
 }
@@ -46,15 +46,15 @@ pub(crate) fn discard_my_data(lab: &mut Lab, actor: Side) {
 /// Asserts that shimai's undo snapshot has its old data, regardless of later writes by the kernel.
 fn assert_kept(pair: &Pair) {
     for block in 0..64 {
-        pair.write(Side::Kernels, THERE + block * BLOCK, &bytes(300 + block, BLOCK as usize));
+        pair.write(Side::Kernel, PEER_OFFSET + block * BLOCK, &bytes(300 + block, BLOCK as usize));
     }
     pair.assert_identical();
-    pair.ours.ok(&["split-brain", "undo", "data"]);
-    let mut image = Nbd::open(&pair.ours.nbd_socket(), "data/before-split-brain").expect("it is exported");
+    pair.shimai.ok(&["split-brain", "undo", "data"]);
+    let mut image = Nbd::open(&pair.shimai.nbd_socket(), "data/before-split-brain").expect("it is exported");
     let mut read = |at: u64, length: u64| image.read(at, length as u32).expect("a read");
-    assert!(read(THERE, 2 * BLOCK) == bytes(200, 2 * BLOCK as usize), "what we wrote alone");
+    assert!(read(PEER_OFFSET, 2 * BLOCK) == bytes(200, 2 * BLOCK as usize), "what we wrote alone");
     assert!(
-        read(THERE + 2 * BLOCK, 62 * BLOCK).iter().all(|byte| *byte == 0),
+        read(PEER_OFFSET + 2 * BLOCK, 62 * BLOCK).iter().all(|byte| *byte == 0),
         "nothing that the kernel has written since"
     );
     assert!(read(0, BLOCK).iter().all(|byte| *byte == 0), "nothing that it wrote alone");

@@ -5,8 +5,8 @@
 //! together.
 
 use crate::harness::wait::{LONG, until};
-use crate::many::{BLOCK, LOOKED_AT, Member, State, begin, blocks_of, both};
-use crate::pair::{KERNEL_ALPHA, KERNEL_BRAVO, Lab, OUR_ALPHA, OUR_BRAVO, Side};
+use crate::many::{BLOCK, CHECKED_BLOCKS, Member, State, blocks_of, both, bring_up_all};
+use crate::pair::{KERNEL_ALPHA, KERNEL_BRAVO, Lab, SHIMAI_ALPHA, SHIMAI_BRAVO, Side};
 use std::path::Path;
 
 const TABLE: &str = include_str!("../../golden/data/after-split-brain.txt");
@@ -14,7 +14,7 @@ const TABLE: &str = include_str!("../../golden/data/after-split-brain.txt");
 /// survivor cannot be observed.
 const COLUMNS: [(u64, u64); 4] = [(0, 2), (1, 2), (1, 1), (2, 1)];
 /// The offset at which the second node writes. The first writes at 0.
-const THERE: u64 = 2 << 20;
+const PEER_OFFSET: u64 = 2 << 20;
 
 /// The most times that connections are reset during the handshake.
 const ATTEMPTS: usize = 8;
@@ -28,17 +28,17 @@ struct Cell {
 }
 
 impl Cell {
-    /// True if the table's `word` refers to `node` (0 or 1).
-    fn names(word: &str, node: usize) -> bool {
-        word == "both" || word == ["ours", "theirs"][node]
+    /// True if the table's `name` refers to `node` (0 or 1).
+    fn refers_to(name: &str, node: usize) -> bool {
+        name == "both" || name == ["ours", "theirs"][node]
     }
 
-    fn is_primary_at_first(&self, node: usize) -> bool {
-        Self::names(self.row[4], node)
+    fn starts_as_primary(&self, node: usize) -> bool {
+        Self::refers_to(self.row[4], node)
     }
 
-    fn is_primary_at_last(&self, node: usize) -> bool {
-        Self::names(self.row[0], node)
+    fn ends_as_primary(&self, node: usize) -> bool {
+        Self::refers_to(self.row[0], node)
     }
 
     fn blocks(&self, node: usize) -> u64 {
@@ -78,7 +78,7 @@ impl Cell {
         match self.survivor {
             "theirs!" if members[0].is_kernel() => "nobody",
             "ours!" if members[1].is_kernel() => "nobody",
-            word => word.trim_end_matches('!'),
+            name => name.trim_end_matches('!'),
         }
     }
 
@@ -121,30 +121,30 @@ fn cells() -> Vec<Cell> {
 }
 
 /// Runs the table on two kernels or two shimai daemons, depending on `actor`.
-pub(crate) fn of_one_kind(lab: &mut Lab, actor: Side) {
-    let folder = tempfile::tempdir_in(lab.folder()).expect("there is room");
+pub(crate) fn same_implementation(lab: &mut Lab, actor: Side) {
+    let dir = tempfile::tempdir_in(lab.dir()).expect("there is room");
     let members = match actor {
-        Side::Ours => [
-            Member::ours("alpha", OUR_ALPHA, lab.namespace(), folder.path()),
-            Member::ours("bravo", OUR_BRAVO, lab.namespace(), folder.path()),
+        Side::Shimai => [
+            Member::shimai("alpha", SHIMAI_ALPHA, lab.namespace(), dir.path()),
+            Member::shimai("bravo", SHIMAI_BRAVO, lab.namespace(), dir.path()),
         ],
-        Side::Kernels => [Member::kernel(lab.twin(), KERNEL_ALPHA), Member::kernel(lab.kernel(), KERNEL_BRAVO)],
+        Side::Kernel => [Member::kernel(lab.second_vm(), KERNEL_ALPHA), Member::kernel(lab.kernel(), KERNEL_BRAVO)],
     };
-    play(members, folder.path());
+    run_table(members, dir.path());
 }
 
 /// Runs the table on a mixed pair. The actor is the table's "ours".
-pub(crate) fn of_both_kinds(lab: &mut Lab, actor: Side) {
-    let folder = tempfile::tempdir_in(lab.folder()).expect("there is room");
-    play(one_of_each(lab, actor, folder.path()), folder.path());
+pub(crate) fn mixed_implementations(lab: &mut Lab, actor: Side) {
+    let dir = tempfile::tempdir_in(lab.dir()).expect("there is room");
+    run_table(mixed_members(lab, actor, dir.path()), dir.path());
 }
 
-fn one_of_each<'a>(lab: &'a Lab, actor: Side, folder: &Path) -> [Member<'a>; 2] {
-    let ours = Member::ours("alpha", OUR_ALPHA, lab.namespace(), folder);
+fn mixed_members<'a>(lab: &'a Lab, actor: Side, dir: &Path) -> [Member<'a>; 2] {
+    let ours = Member::shimai("alpha", SHIMAI_ALPHA, lab.namespace(), dir);
     let theirs = Member::kernel(lab.kernel(), KERNEL_BRAVO);
     match actor {
-        Side::Ours => [ours, theirs],
-        Side::Kernels => [theirs, ours],
+        Side::Shimai => [ours, theirs],
+        Side::Kernel => [theirs, ours],
     }
 }
 
@@ -153,13 +153,13 @@ fn one_of_each<'a>(lab: &'a Lab, actor: Side, folder: &Path) -> [Member<'a>; 2] 
 ///
 /// If the policy counts changes and the kernel should lose, it may have counted shimai's changes as its own in its
 /// first attempt. Then the other node may win.
-pub(crate) fn cut_off(lab: &mut Lab, actor: Side) {
-    let folder = tempfile::tempdir_in(lab.folder()).expect("there is room");
-    let mut members = one_of_each(lab, actor, folder.path());
+pub(crate) fn interrupted_handshake(lab: &mut Lab, actor: Side) {
+    let dir = tempfile::tempdir_in(lab.dir()).expect("there is room");
+    let mut members = mixed_members(lab, actor, dir.path());
     let cells = cells();
     // Use a short ping timeout, so that a node that missed the reset notices soon.
-    prepare(&mut members, &cells, folder.path(), 20);
-    members[0].act("connect", &all_of(&cells));
+    prepare(&mut members, &cells, dir.path(), 20);
+    members[0].run_admin("connect", &all_of(&cells));
     let ours = usize::from(members[0].is_kernel());
     let decides = |state: &State| state.connection.starts_with("WF") && state.connection != "WFConnection";
     let mut cuts = 0;
@@ -177,20 +177,20 @@ pub(crate) fn cut_off(lab: &mut Lab, actor: Side) {
     }
     assert!(cuts > 0, "nobody was seen deciding");
     wait_until_decided(&mut members, &cells);
-    judge(&members, &cells, |cell, found| {
+    check_survivors(&members, &cells, |cell, found| {
         let loser = usize::from(cell.survivor.starts_with("ours"));
         let is_miscounted = members[loser].is_kernel() && cell.counts_changes() && found != "a mixture";
         found == cell.expected(&members) || found == "nobody" || is_miscounted
     });
 }
 
-fn play(mut members: [Member; 2], folder: &Path) {
+fn run_table(mut members: [Member; 2], dir: &Path) {
     let cells = cells();
     // Use a long ping timeout, so that a busy machine with this many resources drops no connection.
-    prepare(&mut members, &cells, folder, 50);
-    members[0].act("connect", &all_of(&cells));
+    prepare(&mut members, &cells, dir, 50);
+    members[0].run_admin("connect", &all_of(&cells));
     wait_until_decided(&mut members, &cells);
-    judge(&members, &cells, |cell, found| found == cell.expected(&members));
+    check_survivors(&members, &cells, |cell, found| found == cell.expected(&members));
 }
 
 fn all_of(cells: &[Cell]) -> Vec<usize> {
@@ -198,33 +198,33 @@ fn all_of(cells: &[Cell]) -> Vec<usize> {
 }
 
 /// Creates a split brain in every resource, with the first node StandAlone.
-fn prepare(members: &mut [Member; 2], cells: &[Cell], folder: &Path, ping_timeout: u32) {
+fn prepare(members: &mut [Member; 2], cells: &[Cell], dir: &Path, ping_timeout: u32) {
     let all = all_of(cells);
     let chosen = |holds: &dyn Fn(&Cell) -> bool| -> Vec<usize> {
         all.iter().copied().filter(|number| holds(&cells[*number])).collect()
     };
-    begin(members, folder, |node| cells.iter().map(|cell| cell.sections(node, ping_timeout)).collect());
+    bring_up_all(members, dir, |node| cells.iter().map(|cell| cell.sections(node, ping_timeout)).collect());
     wait(members, cells, "in sync", |states| states.iter().all(State::is_in_sync));
     // Promote one node at a time: if two kernels request it at once, one is refused.
     for (node, member) in members.iter().enumerate() {
-        member.act("primary", &chosen(&|cell| cell.is_primary_at_first(node)));
+        member.run_admin("primary", &chosen(&|cell| cell.starts_as_primary(node)));
     }
 
-    members[0].act("disconnect --force", &all);
+    members[0].run_admin("disconnect --force", &all);
     wait(members, cells, "parted", |states| states.iter().all(|state| state.connection != "Connected"));
     // A node that is promoted only now is the younger Primary.
     for is_first in [true, false] {
         both(members, |node, member| {
-            let numbers = chosen(&|cell| cell.is_primary_at_first(node) == is_first);
+            let numbers = chosen(&|cell| cell.starts_as_primary(node) == is_first);
             if !is_first {
-                member.act("primary", &numbers);
+                member.run_admin("primary", &numbers);
             }
             let writes: Vec<(usize, u64)> =
                 numbers.iter().map(|number| (*number, cells[*number].blocks(node))).collect();
-            member.write([0, THERE][node], &writes);
+            member.write([0, PEER_OFFSET][node], &writes);
         });
     }
-    both(members, |node, member| member.act("secondary", &chosen(&|cell| !cell.is_primary_at_last(node))));
+    both(members, |node, member| member.run_admin("secondary", &chosen(&|cell| !cell.ends_as_primary(node))));
 }
 
 fn wait_until_decided(members: &mut [Member; 2], cells: &[Cell]) {
@@ -250,8 +250,8 @@ fn wait(members: &mut [Member; 2], cells: &[Cell], what: &str, holds: impl Fn(&[
 }
 
 /// Compares the disks with the table. `is_right` decides whether the observed survivor of a cell is acceptable.
-fn judge(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cell, &str) -> bool) {
-    let places = [0, THERE].map(|offset| [members[0].stored(offset), members[1].stored(offset)]);
+fn check_survivors(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cell, &str) -> bool) {
+    let offsets = [0, PEER_OFFSET].map(|offset| [members[0].stored(offset), members[1].stored(offset)]);
     let names = members.each_ref().map(|member| member.name);
     let calls = members.each_ref().map(Member::handlers_called);
     let mut wrong = Vec::new();
@@ -259,12 +259,12 @@ fn judge(members: &[Member; 2], cells: &[Cell], is_right: impl Fn(&Cell, &str) -
         // True if the disk of `node` has the blocks of `survivor`, and none of the other node's.
         let holds = |node: usize, survivor: usize| {
             [0, 1].into_iter().all(|writer| {
-                let mut expected = vec![0; (LOOKED_AT * BLOCK) as usize];
+                let mut expected = vec![0; (CHECKED_BLOCKS * BLOCK) as usize];
                 if writer == survivor {
                     let length = (cell.blocks(writer) * BLOCK) as usize;
                     expected[..length].copy_from_slice(&blocks_of(names[writer])[..length]);
                 }
-                places[writer][node][number] == expected
+                offsets[writer][node][number] == expected
             })
         };
         let found = match [holds(0, 0), holds(1, 0), holds(0, 1), holds(1, 1)] {

@@ -8,7 +8,7 @@
 
 use crate::harness::clients::fio_verify;
 use crate::harness::configuration::RESOURCE;
-use crate::harness::load::Dice;
+use crate::harness::load::Rng;
 use crate::harness::nbd::Nbd;
 use crate::harness::network::inside;
 use crate::harness::seed;
@@ -18,7 +18,7 @@ use crate::pair::{DEVICE, KERNEL_BRAVO, Lab, Pair, Side, options};
 use crate::rack::client::Client;
 use crate::rack::disk::{Disk, Health};
 use crate::rack::faults::{self, FAULTS, Fault};
-use crate::rack::{faketime, pause, variable};
+use crate::rack::{env_number, faketime, pause};
 use nix::sys::signal::Signal;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;
@@ -30,9 +30,9 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 const NBD_PORT: &str = "10809";
-const REST: Duration = Duration::from_millis(3);
+const PAUSE: Duration = Duration::from_millis(3);
 /// The number of acknowledged writes that shows that the volume is served.
-const PROOF: u64 = 30;
+const PROGRESS_WRITES: u64 = 30;
 
 /// The client thread on one connection. It verifies all data first, and stops at the first error.
 struct Session {
@@ -40,33 +40,33 @@ struct Session {
     stream: UnixStream,
     /// The process that relays the stream to the VM.
     relay: Option<Child>,
-    shall_stop: Arc<AtomicBool>,
+    should_stop: Arc<AtomicBool>,
     acknowledged: Arc<AtomicU64>,
 }
 
 impl Session {
-    fn start(stream: UnixStream, relay: Option<Child>, mut client: Client, mut dice: Dice) -> Self {
-        let (shall_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
-        let (stop, count, before) = (shall_stop.clone(), acknowledged.clone(), client.acknowledged);
+    fn start(stream: UnixStream, relay: Option<Child>, mut client: Client, mut rng: Rng) -> Self {
+        let (should_stop, acknowledged) = (Arc::new(AtomicBool::new(false)), Arc::new(AtomicU64::new(0)));
+        let (stop, count, before) = (should_stop.clone(), acknowledged.clone(), client.acknowledged);
         let own = stream.try_clone().expect("a descriptor can be copied");
         let thread = std::thread::spawn(move || {
             let outcome = Nbd::over(own, RESOURCE).and_then(|mut nbd| {
                 client.read_all(&mut nbd)?;
                 while !stop.load(Ordering::Relaxed) {
-                    client.work(&mut nbd, &mut dice)?;
+                    client.run_operation(&mut nbd, &mut rng)?;
                     count.store(client.acknowledged - before, Ordering::Relaxed);
-                    pause(REST);
+                    pause(PAUSE);
                 }
                 Ok(())
             });
             (client, outcome)
         });
-        Self { thread, stream, relay, shall_stop, acknowledged }
+        Self { thread, stream, relay, should_stop, acknowledged }
     }
 
-    /// Waits until `PROOF` more writes are acknowledged, or the client has stopped.
-    fn wait_for_proof(&self) {
-        let goal = self.acknowledged.load(Ordering::Relaxed) + PROOF;
+    /// Waits until `PROGRESS_WRITES` more writes are acknowledged, or the client has stopped.
+    fn wait_for_progress(&self) {
+        let goal = self.acknowledged.load(Ordering::Relaxed) + PROGRESS_WRITES;
         until("writes are answered", LONG, || match self.acknowledged.load(Ordering::Relaxed) {
             count if count >= goal || self.thread.is_finished() => Ok(()),
             count => Err(format!("{count} of {goal}")),
@@ -75,7 +75,7 @@ impl Session {
 
     /// Stops the client once its requests have completed, without flushing.
     fn stop(self) -> (Client, Result<(), String>) {
-        self.shall_stop.store(true, Ordering::Relaxed);
+        self.should_stop.store(true, Ordering::Relaxed);
         let ended = self.thread.join().expect("the client has found no promise broken");
         if let Some(mut relay) = self.relay {
             // The relay has already exited if its server has.
@@ -86,14 +86,14 @@ impl Session {
     }
 
     /// Closes the connection and stops the client, ignoring any further replies.
-    fn hang_up(self) -> Client {
+    fn disconnect(self) -> Client {
         // The other end may have closed it first.
         let _ = self.stream.shutdown(Shutdown::Both);
         self.stop().0
     }
 }
 
-struct Rack<'a> {
+struct CrashRig<'a> {
     /// shimai's disk. The kernel's belongs to the lab.
     disk: Disk,
     pair: Pair<'a>,
@@ -101,33 +101,33 @@ struct Rack<'a> {
     /// The running session, which owns the client until it stops.
     session: Option<Session>,
     client: Client,
-    dice: Dice,
+    rng: Rng,
     sectors_undone: u64,
 }
 
-impl<'a> Rack<'a> {
+impl<'a> CrashRig<'a> {
     fn new(lab: &'a mut Lab, primary: Side, seed: u64) -> Self {
         let mut pair = Pair::on_the_volatile_disk(lab, &options());
         pair.create_md();
-        let disk = Disk::over(&pair.file(Side::Ours), seed);
-        faults::give_calendar(&mut pair.ours);
+        let disk = Disk::over(&pair.file(Side::Shimai), seed);
+        faults::enable_fake_clock(&mut pair.shimai);
         pair.start();
         pair.serve(primary);
-        let (client, dice) = (Client::default(), Dice::new(seed));
-        let rack = Self { disk, pair, primary, session: None, client, dice, sectors_undone: 0 };
-        rack.export();
-        rack
+        let (client, rng) = (Client::default(), Rng::new(seed));
+        let rig = Self { disk, pair, primary, session: None, client, rng, sectors_undone: 0 };
+        rig.export();
+        rig
     }
 
     fn disk(&self, side: Side) -> &Disk {
         match side {
-            Side::Ours => &self.disk,
-            Side::Kernels => self.pair.lab.volatile_disk(),
+            Side::Shimai => &self.disk,
+            Side::Kernel => self.pair.lab.volatile_disk(),
         }
     }
 
-    fn draw_side(&mut self) -> Side {
-        [Side::Ours, Side::Kernels][self.dice.below(2) as usize]
+    fn random_side(&mut self) -> Side {
+        [Side::Shimai, Side::Kernel][self.rng.below(2) as usize]
     }
 
     fn promote(&mut self, side: Side) {
@@ -137,15 +137,15 @@ impl<'a> Rack<'a> {
     }
 
     fn export(&self) {
-        if self.primary == Side::Kernels {
+        if self.primary == Side::Kernel {
             let how = format!("--fork --persistent --shared=4 --cache=none --format=raw --port={NBD_PORT}");
             self.pair.kernel().sh(&format!("qemu-nbd {how} --export-name={RESOURCE} {DEVICE}"));
         }
     }
 
     fn connect(&self) -> (UnixStream, Option<Child>) {
-        if self.primary == Side::Ours {
-            return (UnixStream::connect(self.pair.ours.nbd_socket()).expect("the daemon listens"), None);
+        if self.primary == Side::Shimai {
+            return (UnixStream::connect(self.pair.shimai.nbd_socket()).expect("the daemon listens"), None);
         }
         let (near, far) = UnixStream::pair().expect("there are sockets");
         let mut relay = inside(self.pair.lab.namespace(), "env");
@@ -154,68 +154,68 @@ impl<'a> Rack<'a> {
         (near, Some(relay.spawn().expect("busybox can be run")))
     }
 
-    fn begin_work(&mut self) {
-        let ((stream, relay), dice) = (self.connect(), Dice::new(self.dice.below(u64::MAX)));
-        self.session.insert(Session::start(stream, relay, std::mem::take(&mut self.client), dice)).wait_for_proof();
+    fn start_load(&mut self) {
+        let ((stream, relay), rng) = (self.connect(), Rng::new(self.rng.below(u64::MAX)));
+        self.session.insert(Session::start(stream, relay, std::mem::take(&mut self.client), rng)).wait_for_progress();
     }
 
-    fn end_work(&mut self) -> Result<(), String> {
+    fn stop_load(&mut self) -> Result<(), String> {
         let session = self.session.take().expect("the client works");
-        session.wait_for_proof();
+        session.wait_for_progress();
         let outcome;
         (self.client, outcome) = session.stop();
         outcome
     }
 
-    fn suffer(&mut self, fault: Fault) {
+    fn run_fault(&mut self, fault: Fault) {
         // The kernel has no daemon to limit or shift. Kernel DRBD also keeps using a disk after a failed flush, despite
         // the lost data.
         let is_ours_alone = matches!(fault, Fault::MemoryLimit | Fault::ClockShift | Fault::Disk(Health::FailsFlush));
-        let side = if is_ours_alone { Side::Ours } else { self.draw_side() };
-        let length = faults::draw_length(&mut self.dice);
+        let side = if is_ours_alone { Side::Shimai } else { self.random_side() };
+        let length = faults::random_duration(&mut self.rng);
         println!("{fault:?} for {length:?} on {side}; {} serves", self.primary);
-        self.begin_work();
+        self.start_load();
         let is_hit = side == self.primary || fault == Fault::SitePowerLoss;
-        let is_deadly = matches!(fault, Fault::Kill | Fault::PowerLoss | Fault::SitePowerLoss | Fault::MemoryLimit);
-        let (uri, folder) = (self.pair.ours.nbd_uri(0), self.pair.folder().to_owned());
-        let fio = (self.primary == Side::Ours && !(is_hit && is_deadly))
-            .then(|| std::thread::spawn(move || fio_verify(&uri, &folder, 1, 4 << 20, None)));
-        pause(Duration::from_millis(self.dice.below(400)));
-        self.strike(fault, side, length);
+        let is_fatal = matches!(fault, Fault::Kill | Fault::PowerLoss | Fault::SitePowerLoss | Fault::MemoryLimit);
+        let (uri, dir) = (self.pair.shimai.nbd_uri(0), self.pair.dir().to_owned());
+        let fio = (self.primary == Side::Shimai && !(is_hit && is_fatal))
+            .then(|| std::thread::spawn(move || fio_verify(&uri, &dir, 1, 4 << 20, None)));
+        pause(Duration::from_millis(self.rng.below(400)));
+        self.inject(fault, side, length);
         self.recover();
         fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
-        if let Err(error) = self.end_work() {
+        if let Err(error) = self.stop_load() {
             // The kernel fails a flush if its own disk is dead, although the peer's is good.
-            assert!(is_hit && side == Side::Kernels && matches!(fault, Fault::Disk(_)), "the client was told: {error}");
-            self.begin_work();
-            self.end_work().expect("all is well again");
+            assert!(is_hit && side == Side::Kernel && matches!(fault, Fault::Disk(_)), "the client was told: {error}");
+            self.start_load();
+            self.stop_load().expect("all is well again");
         }
         self.pair.assert_identical();
-        self.client.judge_disk(&self.pair.file(Side::Ours));
+        self.client.check_disk(&self.pair.file(Side::Shimai));
     }
 
-    fn strike(&mut self, fault: Fault, side: Side, length: Duration) {
+    fn inject(&mut self, fault: Fault, side: Side, length: Duration) {
         match fault {
-            Fault::Kill | Fault::PowerLoss => self.die(&[side], fault == Fault::PowerLoss),
+            Fault::Kill | Fault::PowerLoss => self.crash(&[side], fault == Fault::PowerLoss),
             Fault::SitePowerLoss => {
-                self.die(&[Side::Ours, Side::Kernels], true);
-                self.client.promises.excuse_unflushed();
+                self.crash(&[Side::Shimai, Side::Kernel], true);
+                self.client.legal.allow_unflushed_loss();
             }
             Fault::Stop => self.pair.signal(side, Signal::SIGSTOP),
-            Fault::Cut => [side, side.other()].into_iter().for_each(|side| self.pair.lose_packets_of(side)),
-            Fault::OneWayCut => self.pair.lose_packets_of(side),
+            Fault::Cut => [side, side.other()].into_iter().for_each(|side| self.pair.drop_packets_from(side)),
+            Fault::OneWayCut => self.pair.drop_packets_from(side),
             Fault::Disk(health) => self.disk(side).set(health),
-            Fault::MemoryLimit => faults::limit_memory(&self.pair.ours, "0"),
-            Fault::ClockShift => faults::shift_calendar(&self.pair.ours, &mut self.dice),
+            Fault::MemoryLimit => faults::limit_memory(&self.pair.shimai, "0"),
+            Fault::ClockShift => faults::shift_clock(&self.pair.shimai, &mut self.rng),
         }
         pause(length);
         match fault {
             Fault::Stop => self.pair.signal(side, Signal::SIGCONT),
-            Fault::Disk(_) => self.disk(side).set(Health::Well),
+            Fault::Disk(_) => self.disk(side).set(Health::Healthy),
             Fault::MemoryLimit => {
-                faults::limit_memory(&self.pair.ours, "unlimited");
-                if self.pair.ours.try_status().is_err() {
-                    self.die(&[Side::Ours], false);
+                faults::limit_memory(&self.pair.shimai, "unlimited");
+                if self.pair.shimai.try_status().is_err() {
+                    self.crash(&[Side::Shimai], false);
                 }
             }
             _ => {}
@@ -223,73 +223,74 @@ impl<'a> Rack<'a> {
     }
 
     /// Crashes `sides` mid-operation. If only the Primary crashes, its peer takes over.
-    fn die(&mut self, sides: &[Side], loses_power: bool) {
+    fn crash(&mut self, sides: &[Side], loses_power: bool) {
         sides.iter().for_each(|side| self.pair.signal(*side, Signal::SIGSTOP));
         // The peer must not see a dead machine's sockets close.
-        if loses_power || sides.contains(&Side::Kernels) {
-            sides.iter().for_each(|side| self.pair.lose_packets_of(*side));
+        if loses_power || sides.contains(&Side::Kernel) {
+            sides.iter().for_each(|side| self.pair.drop_packets_from(*side));
         }
         if sides.contains(&self.primary) {
-            self.client = self.session.take().expect("the client works").hang_up();
+            self.client = self.session.take().expect("the client works").disconnect();
         }
         for &side in sides {
             match side {
-                Side::Ours => self.pair.ours.kill9(),
-                Side::Kernels => self.make_the_kernel_forget(),
+                Side::Shimai => self.pair.shimai.kill9(),
+                Side::Kernel => self.simulate_kernel_crash(),
             }
             if loses_power {
                 self.sectors_undone += self.disk(side).lose_power();
             }
         }
-        faketime::sweep();
+        faketime::remove_stale_memory();
         if sides == [self.primary] {
-            self.pair.wait_parted(self.primary.other());
+            self.pair.wait_disconnected(self.primary.other());
             self.promote(self.primary.other());
-            self.begin_work();
+            self.start_load();
         }
     }
 
     /// Simulates a kernel crash without a 30 s reboot, by taking the resource down while it can reach neither its disk
     /// nor its peer.
-    fn make_the_kernel_forget(&self) {
-        self.disk(Side::Kernels).set(Health::Dead);
-        self.pair.signal(Side::Kernels, Signal::SIGCONT);
+    fn simulate_kernel_crash(&self) {
+        self.disk(Side::Kernel).set(Health::Dead);
+        self.pair.signal(Side::Kernel, Signal::SIGCONT);
         until("the kernel has forgotten the resource", LONG, || {
-            let ran = self.pair.kernel().try_sh("killall -q -9 qemu-nbd; drbdsetup down data && dmesg -c > /dev/null");
-            if ran.exit == 0 { Ok(()) } else { Err(ran.out) }
+            let result =
+                self.pair.kernel().try_sh("killall -q -9 qemu-nbd; drbdsetup down data && dmesg -c > /dev/null");
+            if result.exit == 0 { Ok(()) } else { Err(result.out) }
         });
-        self.disk(Side::Kernels).set(Health::Well);
+        self.disk(Side::Kernel).set(Health::Healthy);
     }
 
     fn recover(&mut self) {
         self.pair.heal();
-        if self.pair.ours.try_status().is_err() {
-            self.pair.ours.start();
-            self.pair.ours.up();
+        if self.pair.shimai.try_status().is_err() {
+            self.pair.shimai.start();
+            self.pair.shimai.up();
         }
         until("both copies are current", LONG, || {
-            let (ours, theirs) = (self.pair.our_state(), self.pair.kernel_state());
+            let (ours, theirs) = (self.pair.shimai_state(), self.pair.kernel_state());
             // A refused command is retried in the next poll.
             if theirs.connection == "Unconfigured" {
                 self.pair.kernel().try_sh("drbdadm up data");
             } else if theirs.disks.starts_with("Diskless") {
                 self.pair.kernel().try_sh("drbdadm attach data");
             } else if ours.contains(" Diskless/") {
-                self.pair.ours.shimai(&["attach", RESOURCE]);
+                self.pair.shimai.shimai(&["attach", RESOURCE]);
             }
             let is_current = ours.ends_with(" UpToDate/UpToDate") && theirs.disks == "UpToDate/UpToDate";
             if is_current { Ok(()) } else { Err(format!("alpha {ours}; bravo {}", theirs.text)) }
         });
         if self.session.is_none() {
             self.pair.wait_in_sync();
-            let side = self.draw_side();
+            let side = self.random_side();
             self.promote(side);
-            self.begin_work();
+            self.start_load();
         }
     }
 }
 
-impl Drop for Rack<'_> {
+impl Drop for CrashRig<'_> {
     fn drop(&mut self) {
         // After a panic the VM is discarded anyway, and may not respond.
         if !std::thread::panicking() {
@@ -300,12 +301,9 @@ impl Drop for Rack<'_> {
 
 /// Runs the torture with `actor` as the first Primary, for half of the configured time.
 pub(crate) fn torture(lab: &mut Lab, actor: Side) {
-    let seed = seed(900) + u64::from(actor == Side::Ours);
-    let length = Duration::from_secs(variable("SHIMAI_TORTURE_SECONDS", 0)) / 2;
-    let mut rack = Rack::new(lab, actor, seed);
-    let faults = faults::inflict(&FAULTS[..3], seed, length, |fault| rack.suffer(fault));
-    println!(
-        "TOTAL seed {seed}: {faults}, {} writes, {} sectors undone",
-        rack.client.acknowledged, rack.sectors_undone
-    );
+    let seed = seed(900) + u64::from(actor == Side::Shimai);
+    let length = Duration::from_secs(env_number("SHIMAI_TORTURE_SECONDS", 0)) / 2;
+    let mut rig = CrashRig::new(lab, actor, seed);
+    let faults = faults::inject_faults(&FAULTS[..3], seed, length, |fault| rig.run_fault(fault));
+    println!("TOTAL seed {seed}: {faults}, {} writes, {} sectors undone", rig.client.acknowledged, rig.sectors_undone);
 }

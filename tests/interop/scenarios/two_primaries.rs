@@ -6,7 +6,7 @@
 use std::time::{Duration, Instant};
 
 use crate::harness::Options;
-use crate::harness::load::Dice;
+use crate::harness::load::Rng;
 use crate::harness::nbd::Nbd;
 use crate::harness::wait::LONG;
 use crate::pair::{DEVICE, Lab, Pair, Side, bytes, options};
@@ -20,36 +20,36 @@ const LOAD_TIME: Duration = Duration::from_secs(6);
 /// Returns a pair with both nodes Primary.
 fn pair<'a>(lab: &'a mut Lab, actor: Side) -> Pair<'a> {
     let pair = Pair::serving(lab, &Options { net: vec!["allow-two-primaries yes"], ..options() }, actor);
-    pair.act(actor.other(), "disconnect data");
-    pair.wait_parted(actor);
-    pair.act(actor.other(), "connect data");
+    pair.run_admin(actor.other(), "disconnect data");
+    pair.wait_disconnected(actor);
+    pair.run_admin(actor.other(), "connect data");
     pair.wait_in_sync();
     pair.promote(actor.other());
     pair.wait("two Primaries", |ours, theirs| ours.contains("Primary") && theirs.roles == "Primary/Primary");
     pair
 }
 
-/// Writes random `sizes` at multiples of `grain` until the deadline. Returns the number of completed writes.
-fn scribble(export: &mut Nbd, seed: u64, sizes: &[u64], grain: u64, until: Instant) -> u64 {
-    let mut dice = Dice::new(seed);
-    let mut answered = 0;
+/// Writes random `sizes` at multiples of `alignment` until the deadline. Returns the number of completed writes.
+fn write_randomly(export: &mut Nbd, seed: u64, sizes: &[u64], alignment: u64, until: Instant) -> u64 {
+    let mut rng = Rng::new(seed);
+    let mut completed = 0;
     while Instant::now() < until || export.in_flight() > 0 {
         if Instant::now() < until && export.in_flight() < DEPTH {
-            let size = sizes[dice.below(sizes.len() as u64) as usize];
-            let place = dice.below((SHARED_BYTES - size) / grain + 1) * grain;
-            export.begin_write(place, &bytes(dice.below(u64::MAX), size as usize), false).expect("it is sent");
+            let size = sizes[rng.below(sizes.len() as u64) as usize];
+            let offset = rng.below((SHARED_BYTES - size) / alignment + 1) * alignment;
+            export.begin_write(offset, &bytes(rng.below(u64::MAX), size as usize), false).expect("it is sent");
         } else {
             let (_, result) = export.reply().expect("every write is answered");
             result.expect("and well");
-            answered += 1;
+            completed += 1;
         }
     }
-    answered
+    completed
 }
 
 /// Runs overlapping writes on both nodes, with the fio options `job` on the kernel, and asserts that the disks are
 /// identical.
-fn collide(lab: &mut Lab, actor: Side, job: &str, sizes: &[u64], grain: u64) {
+fn run_overlapping_writes(lab: &mut Lab, actor: Side, job: &str, sizes: &[u64], alignment: u64) {
     let pair = pair(lab, actor);
     let seconds = LOAD_TIME.as_secs();
     let job = format!(
@@ -59,26 +59,26 @@ fn collide(lab: &mut Lab, actor: Side, job: &str, sizes: &[u64], grain: u64) {
     pair.kernel()
         .sh(&format!("cd /run && rm -f fio.* && ({job} > fio.log 2>&1; echo $? > fio.exit) > /dev/null 2>&1 &"));
     // On a busy machine fio starts late, so keep writing until it has finished.
-    let (mut export, mut answered, deadline) = (pair.export(), 0, Instant::now() + LONG);
+    let (mut export, mut completed, deadline) = (pair.export(), 0, Instant::now() + LONG);
     for seed in 11.. {
-        answered += scribble(&mut export, seed, sizes, grain, Instant::now() + LOAD_TIME / 2);
+        completed += write_randomly(&mut export, seed, sizes, alignment, Instant::now() + LOAD_TIME / 2);
         if pair.kernel().try_sh("test -s /run/fio.exit").exit == 0 {
             break;
         }
         assert!(Instant::now() < deadline, "fio has not finished");
     }
     drop(export);
-    assert!(answered > 50, "{answered} writes of ours");
+    assert!(completed > 50, "{completed} writes of ours");
     let printed = pair.kernel().sh("cat /run/fio.log");
     assert_eq!(pair.kernel().sh("cat /run/fio.exit").trim(), "0", "{printed}");
-    println!("{actor} was dialled: {answered} writes of ours; {}", summary(&printed));
+    println!("{actor} was dialled: {completed} writes of ours; {}", summary(&printed));
     pair.assert_identical();
     let log = pair.kernel().sh("dmesg");
-    for complaint in ["Timed out", "timeout"] {
-        assert!(!log.contains(complaint), "{complaint}\n{log}");
+    for error_line in ["Timed out", "timeout"] {
+        assert!(!log.contains(error_line), "{error_line}\n{log}");
     }
     assert!(
-        log.contains("Concurrent writes detected") || grain == 4096,
+        log.contains("Concurrent writes detected") || alignment == 4096,
         "the writes of the two nodes never overlapped"
     );
 }
@@ -89,10 +89,16 @@ fn summary(printed: &str) -> String {
 
 /// Aligned writes of one size, which overlap either completely or not at all.
 pub(crate) fn same_blocks(lab: &mut Lab, actor: Side) {
-    collide(lab, actor, "--bs=4k --iodepth=4", &[4096], 4096);
+    run_overlapping_writes(lab, actor, "--bs=4k --iodepth=4", &[4096], 4096);
 }
 
 /// Writes of any size and offset, which also overlap partially.
 pub(crate) fn any_blocks(lab: &mut Lab, actor: Side) {
-    collide(lab, actor, "--bsrange=512-32k --blockalign=512 --iodepth=4", &[512, 4096, 9 * 512, 32768], 512);
+    run_overlapping_writes(
+        lab,
+        actor,
+        "--bsrange=512-32k --blockalign=512 --iodepth=4",
+        &[512, 4096, 9 * 512, 32768],
+        512,
+    );
 }

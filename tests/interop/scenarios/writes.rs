@@ -12,9 +12,9 @@ fn mirrored(lab: &mut Lab, actor: Side, options: &Options) {
     let pair = Pair::serving(lab, options, actor);
     let sizes = [512, 1024, 4096, 8192, 65536, 131_072, 1 << 20];
     for (number, size) in sizes.into_iter().enumerate() {
-        let place = (number as u64 * 5 + 1) * MIB;
-        pair.write(actor, place, &bytes(number as u64, size));
-        pair.write(actor, place + MIB + 512, &bytes(number as u64 + 100, size));
+        let offset = (number as u64 * 5 + 1) * MIB;
+        pair.write(actor, offset, &bytes(number as u64, size));
+        pair.write(actor, offset + MIB + 512, &bytes(number as u64 + 100, size));
     }
     pair.assert_identical();
 }
@@ -40,7 +40,7 @@ pub(crate) fn integrity(lab: &mut Lab, actor: Side) {
 pub(crate) fn changed_options(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     let writes = |number: u64| pair.write(actor, number * MIB + 512, &bytes(number, 256 << 10));
-    for (number, (side, words)) in [
+    for (number, (side, args)) in [
         (actor, "net-options --protocol=B --data-integrity-alg=sha1 data"),
         (actor.other(), "net-options --protocol=B --data-integrity-alg=sha1 data"),
         (actor, "adjust data"),
@@ -49,9 +49,9 @@ pub(crate) fn changed_options(lab: &mut Lab, actor: Side) {
     .into_iter()
     .enumerate()
     {
-        pair.act(side, words);
+        pair.run_admin(side, args);
         writes(number as u64);
-        assert!(is_connected(&pair.ours.status()), "{side}: {words}");
+        assert!(is_connected(&pair.shimai.status()), "{side}: {args}");
     }
     pair.assert_identical();
 }
@@ -62,18 +62,18 @@ pub(crate) fn random_load(lab: &mut Lab, actor: Side) {
     let job = "--name=load --rw=randwrite --bsrange=512-32k --blockalign=512 --iodepth=16 --size=16m --fsync=32 \
                --verify=crc32c --do_verify=1 --verify_fatal=1";
     match actor {
-        Side::Kernels => {
+        Side::Kernel => {
             pair.kernel().sh(&format!("cd /run && fio --ioengine=libaio --direct=1 --filename={DEVICE} {job}"));
         }
-        Side::Ours => {
-            crate::harness::clients::fio_verify(&pair.ours.nbd_uri(0), pair.folder(), 1, 16 * MIB, None);
+        Side::Shimai => {
+            crate::harness::clients::fio_verify(&pair.shimai.nbd_uri(0), pair.dir(), 1, 16 * MIB, None);
         }
     }
     pair.assert_identical();
 }
 
 /// Discards or zeroes aligned and unaligned ranges of data, and checks the disks and later reads.
-fn emptied(
+fn check_discard_or_zero(
     lab: &mut Lab,
     actor: Side,
     options: &Options,
@@ -85,8 +85,8 @@ fn emptied(
     let ranges = [(MIB, MIB), (3 * MIB + 4096, 64 << 10), (4 * MIB + 512, 8192), (5 * MIB + 1536, 512)];
     for (offset, length) in ranges {
         match actor {
-            Side::Ours => ours(&mut pair.export(), offset, length as u32),
-            Side::Kernels => {
+            Side::Shimai => ours(&mut pair.export(), offset, length as u32),
+            Side::Kernel => {
                 pair.kernel().sh(&format!("/usr/sbin/blkdiscard {kernel_option} -f -o {offset} -l {length} {DEVICE}"));
             }
         }
@@ -105,29 +105,33 @@ fn emptied(
 }
 
 pub(crate) fn discards(lab: &mut Lab, actor: Side) {
-    emptied(lab, actor, &options(), "", |export, offset, length| export.trim(offset, length).expect("it is offered"));
+    check_discard_or_zero(lab, actor, &options(), "", |export, offset, length| {
+        export.trim(offset, length).expect("it is offered")
+    });
 }
 
 pub(crate) fn zeroes(lab: &mut Lab, actor: Side) {
-    emptied(lab, actor, &options(), "-z", |export, offset, length| {
+    check_discard_or_zero(lab, actor, &options(), "-z", |export, offset, length| {
         export.zeroes(offset, length).expect("it is offered")
     });
 }
 
 pub(crate) fn zeroes_with_integrity(lab: &mut Lab, actor: Side) {
     let options = Options { net: vec!["data-integrity-alg md5"], ..options() };
-    emptied(lab, actor, &options, "-z", |export, offset, length| export.zeroes(offset, length).expect("it is offered"));
+    check_discard_or_zero(lab, actor, &options, "-z", |export, offset, length| {
+        export.zeroes(offset, length).expect("it is offered")
+    });
 }
 
 /// A diskless Primary reads and writes through its peer, and is resynced when its disk is reattached.
 pub(crate) fn without_a_disk(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
-    pair.act(actor, "detach data");
+    pair.run_admin(actor, "detach data");
     assert!(pair.read(actor, 0, MIB as usize) == bytes(1, MIB as usize), "it is read at the peer");
     pair.write(actor, 512, &bytes(2, 64 << 10));
     assert!(pair.read(actor, 512, 64 << 10) == bytes(2, 64 << 10), "and written there");
-    pair.act(actor, "attach data");
+    pair.run_admin(actor, "attach data");
     pair.assert_identical();
 }
 
@@ -135,9 +139,9 @@ pub(crate) fn without_a_disk(lab: &mut Lab, actor: Side) {
 pub(crate) fn reads_at_the_peer(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &Options { disk: vec!["read-balancing prefer-remote"], ..options() }, actor);
     pair.write(actor, 3 * MIB + 512, &bytes(4, MIB as usize));
-    let before = crate::harness::cluster::moved_kib(&pair.ours);
+    let before = crate::harness::cluster::transferred_kib(&pair.shimai);
     assert!(pair.read(actor, 3 * MIB + 512, MIB as usize) == bytes(4, MIB as usize), "what was written is read");
-    let moved = crate::harness::cluster::moved_kib(&pair.ours) - before;
+    let moved = crate::harness::cluster::transferred_kib(&pair.shimai) - before;
     assert!(moved >= 1024, "{moved} KiB moved");
     pair.assert_identical();
 }
@@ -145,9 +149,9 @@ pub(crate) fn reads_at_the_peer(lab: &mut Lab, actor: Side) {
 /// The Secondary is detached for a while, and is resynced afterwards.
 pub(crate) fn without_the_peers_disk(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
-    pair.act(actor.other(), "detach data");
+    pair.run_admin(actor.other(), "detach data");
     pair.write(actor, 2 * MIB, &bytes(3, MIB as usize));
-    pair.act(actor.other(), "attach data");
+    pair.run_admin(actor.other(), "attach data");
     pair.assert_identical();
 }
 
@@ -158,20 +162,20 @@ fn flushes(pair: &Pair) -> u64 {
 }
 
 /// A FUA write, and a plain write with a flush, must each flush the kernel's disk, whichever node is Primary.
-pub(crate) fn made_durable(lab: &mut Lab, actor: Side) {
+pub(crate) fn flush_and_fua(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.wait_in_sync();
     for must_be_durable in [true, false] {
         let before = flushes(&pair);
         match actor {
-            Side::Ours if must_be_durable => {
+            Side::Shimai if must_be_durable => {
                 let mut export = pair.export();
                 let sent = export.begin_write(9 * MIB, &bytes(60, 64 << 10), true);
                 sent.and_then(|_| export.reply()).expect("it is there").1.expect("it is offered");
             }
-            Side::Kernels if must_be_durable => {
-                let words = "--rw=write --bs=64k --size=64k --direct=1 --sync=1 --ioengine=psync";
-                pair.kernel().sh(&format!("fio --name=durable --filename={DEVICE} --offset=9m {words}"));
+            Side::Kernel if must_be_durable => {
+                let args = "--rw=write --bs=64k --size=64k --direct=1 --sync=1 --ioengine=psync";
+                pair.kernel().sh(&format!("fio --name=durable --filename={DEVICE} --offset=9m {args}"));
             }
             _ => pair.write(actor, 10 * MIB, &bytes(61, 64 << 10)),
         }

@@ -77,7 +77,7 @@ struct Resource {
     is_cloned_group: bool,
 }
 
-struct List {
+struct CommandList {
     tool: Tool,
     random: Random,
     lines: Vec<String>,
@@ -86,7 +86,8 @@ struct List {
 
 /// One command on each line.
 pub(super) fn generate(seed: u64) -> String {
-    let mut list = List { tool: Tool::of(seed), random: Random::new(seed), lines: Vec::new(), resources: Vec::new() };
+    let mut list =
+        CommandList { tool: Tool::of(seed), random: Random::new(seed), lines: Vec::new(), resources: Vec::new() };
     let is_settings_first = list.random.percent(50);
     if is_settings_first {
         list.add_setting();
@@ -122,7 +123,7 @@ fn section(keyword: &str, words: &str) -> String {
     if words.is_empty() { String::new() } else { format!("{keyword} {words}") }
 }
 
-impl List {
+impl CommandList {
     /// Adds the command of the list's tool.
     fn add(&mut self, pcs: &str, crm: &str) {
         self.lines.push(match self.tool {
@@ -288,7 +289,7 @@ impl List {
         }
         if matches!(kind, 1 | 2) {
             let strength = self.maybe(50, &["Mandatory", "Optional"]);
-            let way = self.maybe(20, &["symmetrical=false"]);
+            let direction = self.maybe(20, &["symmetrical=false"]);
             let (pcs_kind, crm_kind) = if strength.is_empty() {
                 Default::default()
             } else {
@@ -299,8 +300,8 @@ impl List {
                 false => (format!("{first} then {then}"), format!("{first} {then}")),
             };
             self.add(
-                &format!("constraint order {pcs} {pcs_kind} {way}"),
-                &format!("order after{later} {crm_kind} {crm} {way}"),
+                &format!("constraint order {pcs} {pcs_kind} {direction}"),
+                &format!("order after{later} {crm_kind} {crm} {direction}"),
             );
         }
     }

@@ -6,12 +6,12 @@
 use std::collections::BTreeSet;
 
 use shimai::cluster::configuration::{
-    Colocation, ColocationSet, Configuration, Location, LocationRule, Operation, Order, OrderSet, Service, ServiceKind,
-    TIMEOUT_DEFAULT,
+    Colocation, ColocationSet, Configuration, Location, LocationRule, Operation, OrderConstraint, OrderSet, Service,
+    ServiceKind, TIMEOUT_DEFAULT,
 };
 use shimai::cluster::words;
 
-pub(super) fn of(configuration: &Configuration) -> BTreeSet<String> {
+pub(super) fn facts_of(configuration: &Configuration) -> BTreeSet<String> {
     let mut facts = BTreeSet::new();
     configuration.services.iter().for_each(|service| add_service(service, configuration, &mut facts));
     macro_rules! add_constraints {
@@ -21,7 +21,7 @@ pub(super) fn of(configuration: &Configuration) -> BTreeSet<String> {
     }
     add_constraints!(
         locations: Location, location_rules: LocationRule, colocations: Colocation, colocation_sets: ColocationSet,
-        orders: Order, order_sets: OrderSet
+        orders: OrderConstraint, order_sets: OrderSet
     );
     let rest = Configuration {
         services: Vec::new(),

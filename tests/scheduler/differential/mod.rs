@@ -15,10 +15,10 @@ use std::thread;
 
 use shimai::cluster::cib::Cib;
 use shimai::cluster::configuration::Configuration;
-use shimai::cluster::status::Moment;
+use shimai::cluster::status::Timestamp;
 use shimai::cluster::{effective, schedule, words};
 
-use crate::facts::Facts;
+use crate::facts::PlanFacts;
 use crate::{compare, oracle};
 use lists::{NODES, PROMOTABLE_NAMES, Tool};
 
@@ -82,7 +82,7 @@ fn check(directory: &Path) -> Result<(), String> {
     }
     let from_commands = import(directory, &["nodes.xml", "commands"])?;
     let from_cib = import(directory, &["cib.xml"])?;
-    let (ours, theirs) = (meaning::of(&from_commands), meaning::of(&from_cib));
+    let (ours, theirs) = (meaning::facts_of(&from_commands), meaning::facts_of(&from_cib));
     let mut difference = String::new();
     for (source, one, other) in [("commands", &ours, &theirs), ("CIB", &theirs, &ours)] {
         for fact in one.difference(other) {
@@ -96,7 +96,7 @@ fn check(directory: &Path) -> Result<(), String> {
     let text = text.replace("<status/>", &status());
     let input = directory.join("state.xml");
     compare::write(&input, &text)?;
-    let Some(expected) = oracle::decide(&input, None, &directory.join("output.xml"))? else {
+    let Some(expected) = oracle::schedule(&input, None, &directory.join("output.xml"))? else {
         println!(
             "{}: only the configurations are compared, because crm_simulate has no valid plan",
             directory.display()
@@ -105,7 +105,8 @@ fn check(directory: &Path) -> Result<(), String> {
     };
     let status = Cib::parse(&text).map_err(|error| error.to_string())?.status;
     for (source, configuration) in [("commands", from_commands), ("CIB", from_cib)] {
-        let placed = Facts::of(&schedule(&effective::compiled(&configuration), &status, Moment(compare::now()))).after;
+        let placed =
+            PlanFacts::of(&schedule(&effective::compiled(&configuration), &status, Timestamp(compare::now()))).after;
         if placed != expected.after {
             return Err(format!(
                 "the placement differs\n  from the {source}: {placed:?}\n  crm_simulate: {:?}",

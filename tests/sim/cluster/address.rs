@@ -6,24 +6,24 @@
 
 use std::time::Duration;
 
-use shimai::cluster::address::holder::{self, Action, Holder};
-use shimai::cluster::address::{Lease, Link};
-use shimai::cluster::agent::{Answer, Call};
+use shimai::cluster::address::holder::{self, Action, AddressHolder};
+use shimai::cluster::address::{Lease, LinkState};
+use shimai::cluster::agent::{AgentCall, AgentResult};
 use shimai::cluster::controller::Event;
 use shimai::cluster::status::code;
 use shimai::model::time::Instant;
 
 use super::process::{Input, Process};
-use super::world::{NAMES, World};
+use super::world::{ClusterSimulation, NAMES};
 use crate::profile::MILLISECOND;
 
 /// How long a failed start is retried.
-const LINGER: Duration = Duration::from_secs(4);
+const RETRY_PERIOD: Duration = Duration::from_secs(4);
 
 /// The lease on a virtual IP that was started. Once it expires after the start, it is not renewed.
-pub(crate) struct Loan {
+pub(crate) struct AddressLease {
     /// `None` between two attempts.
-    holder: Option<Holder>,
+    holder: Option<AddressHolder>,
     until: Instant,
     /// The number and start time of the pending start call.
     start: Option<(i64, Instant)>,
@@ -32,99 +32,106 @@ pub(crate) struct Loan {
 }
 
 impl Process {
-    pub(crate) fn run_address(&mut self, world: &mut World, number: i64, call: &Call) {
-        let is_there = world.hosts[self.host].address_until > world.now;
+    pub(crate) fn run_address(&mut self, sim: &mut ClusterSimulation, number: i64, call: &AgentCall) {
+        let is_present = sim.hosts[self.host].address_until > sim.now;
         match call.operation.as_str() {
-            "start" if !world.laws.has_served[self.host] => {
-                world.fail("C4", format_args!("{} takes the address and has not been promoted", NAMES[self.host]));
+            "start" if !sim.invariants.has_served[self.host] => {
+                sim.fail("C4", format_args!("{} takes the address and has not been promoted", NAMES[self.host]));
             }
             "start" => {
                 let start = Some((number, self.clock));
-                self.address = Some(Loan { holder: None, until: self.clock, start, joins: self.joins() });
-                self.prolong_address(world);
+                self.address = Some(AddressLease { holder: None, until: self.clock, start, joins: self.joins() });
+                self.renew_address(sim);
             }
-            "monitor" if is_there && self.address.is_some() => self.end_call(world, number, Answer::of(code::OK)),
+            "monitor" if is_present && self.address.is_some() => self.end_call(sim, number, AgentResult::of(code::OK)),
             operation => {
-                (self.address, world.hosts[self.host].address_until) = (None, world.now);
+                (self.address, sim.hosts[self.host].address_until) = (None, sim.now);
                 self.end_call(
-                    world,
+                    sim,
                     number,
-                    Answer::of(if operation == "stop" { code::OK } else { code::NOT_RUNNING }),
+                    AgentResult::of(if operation == "stop" { code::OK } else { code::NOT_RUNNING }),
                 );
             }
         }
     }
 
-    pub(crate) fn prolong_address(&mut self, world: &mut World) {
-        let lasts = |loan: &&Loan| loan.until > self.clock || (loan.start.is_some() && loan.joins == self.joins());
-        let until = self.address.as_ref().filter(lasts).and_then(|_| self.lent_until(world));
-        let event = self.address.as_mut().zip(until).map_or(holder::Event::Timer, |(loan, until)| {
-            loan.until = until.max(loan.until);
-            holder::Event::Extended(loan.until)
+    pub(crate) fn renew_address(&mut self, sim: &mut ClusterSimulation) {
+        let lasts = |address_lease: &&AddressLease| {
+            address_lease.until > self.clock || (address_lease.start.is_some() && address_lease.joins == self.joins())
+        };
+        let until = self.address.as_ref().filter(lasts).and_then(|_| self.lease_end(sim));
+        let event = self.address.as_mut().zip(until).map_or(holder::Event::Timer, |(address_lease, until)| {
+            address_lease.until = until.max(address_lease.until);
+            holder::Event::Extended(address_lease.until)
         });
-        self.tell_holder(world, event);
+        self.notify_holder(sim, event);
     }
 
     fn joins(&self) -> Option<u64> {
         self.state.joins_of(NAMES[self.host], self.incarnation)
     }
 
-    fn tell_holder(&mut self, world: &mut World, event: holder::Event) {
-        let Some(loan) = &mut self.address else { return };
+    fn notify_holder(&mut self, sim: &mut ClusterSimulation, event: holder::Event) {
+        let Some(address_lease) = &mut self.address else { return };
         let mut actions = Vec::new();
-        if let Some(holder) = &mut loan.holder {
+        if let Some(holder) = &mut address_lease.holder {
             holder.handle(self.clock, event, &mut actions);
-        } else if loan.start.is_some() {
-            let (address, lease) = ([192, 0, 2, 1].into(), Lease::Until(loan.until));
-            let is_there = world.hosts[self.host].address_until > world.now;
-            loan.holder = Some(Holder::start(self.clock, address, lease, Link::Up, (true, is_there), &mut actions));
+        } else if address_lease.start.is_some() {
+            let (address, lease) = ([192, 0, 2, 1].into(), Lease::Until(address_lease.until));
+            let is_present = sim.hosts[self.host].address_until > sim.now;
+            address_lease.holder =
+                Some(AddressHolder::start(self.clock, address, lease, LinkState::Up, (true, is_present), &mut actions));
         }
-        self.perform_for_address(world, actions);
+        self.perform_for_address(sim, actions);
     }
 
-    fn perform_for_address(&mut self, world: &mut World, actions: Vec<Action>) {
+    fn perform_for_address(&mut self, sim: &mut ClusterSimulation, actions: Vec<Action>) {
         let host = self.host;
         for action in actions {
             match action {
                 Action::Put { seconds, .. } => {
-                    if world.hosts[1 - host].address_until > world.now && (0..2).all(|it| world.is_reliable(it)) {
-                        world
-                            .fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
+                    if sim.hosts[1 - host].address_until > sim.now && (0..2).all(|it| sim.is_reliable(it)) {
+                        sim.fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
                     }
                     let valid = Duration::from_secs(seconds.expect("it is lent").into());
-                    world.hosts[host].address_until = world.when(host, self.clock + valid);
-                    self.tell_holder(world, holder::Event::Put(Ok(())));
+                    sim.hosts[host].address_until = sim.when(host, self.clock + valid);
+                    self.notify_holder(sim, holder::Event::Put(Ok(())));
                 }
-                Action::Remove => world.hosts[host].address_until = world.now,
-                Action::Started(result) => self.on_attempt(world, result),
-                Action::Warn(words) => world.tell(|| format!("{}: {words}", NAMES[host])),
+                Action::Remove => sim.hosts[host].address_until = sim.now,
+                Action::Started(result) => self.on_attempt(sim, result),
+                Action::Warn(message) => sim.note(|| format!("{}: {message}", NAMES[host])),
                 Action::Ask | Action::Announce => {}
             }
         }
     }
 
-    fn on_attempt(&mut self, world: &mut World, result: Result<(), String>) {
-        let Some(loan) = &mut self.address else { return };
-        loan.holder.take_if(|_| result.is_err());
-        if let Some((call, _)) = loan.start.take_if(|(_, since)| result.is_ok() || self.clock.since(*since) >= LINGER) {
-            let answer = result.map_or_else(|why| Answer::because(code::FAILED, why), |()| Answer::of(code::OK));
-            self.end_call(world, call, answer);
+    fn on_attempt(&mut self, sim: &mut ClusterSimulation, result: Result<(), String>) {
+        let Some(address_lease) = &mut self.address else { return };
+        address_lease.holder.take_if(|_| result.is_err());
+        if let Some((call, _)) =
+            address_lease.start.take_if(|(_, since)| result.is_ok() || self.clock.since(*since) >= RETRY_PERIOD)
+        {
+            let reply =
+                result.map_or_else(|why| AgentResult::because(code::FAILED, why), |()| AgentResult::of(code::OK));
+            self.end_call(sim, call, reply);
         }
     }
 
-    fn end_call(&self, world: &mut World, number: i64, answer: Answer) {
-        let delay = world.rng.spread(MILLISECOND, 100 * MILLISECOND);
-        world.send_input(self.host, delay, Input::Event(Event::Ended { number, answer }));
+    fn end_call(&self, sim: &mut ClusterSimulation, number: i64, reply: AgentResult) {
+        let delay = sim.rng.spread(MILLISECOND, 100 * MILLISECOND);
+        sim.send_input(self.host, delay, Input::Event(Event::Ended { number, answer: reply }));
     }
 
     /// Returns the time until which the address may be held, or `None` without a majority.
-    fn lent_until(&self, world: &World) -> Option<Instant> {
-        let heard = match self.freezes(world) {
+    fn lease_end(&self, sim: &ClusterSimulation) -> Option<Instant> {
+        let last_contact = match self.freezes_without_quorum(sim) {
             true => Some(self.clock),
-            false => {
-                self.raft.majority_heard(self.clock.as_nanos()).filter(|_| self.has_quorum).map(Instant::from_nanos)
-            }
+            false => self
+                .raft
+                .last_majority_contact(self.clock.as_nanos())
+                .filter(|_| self.has_quorum)
+                .map(Instant::from_nanos),
         };
-        Some(self.controller.addresses_until("address", self.clock, heard?))
+        Some(self.controller.addresses_until("address", self.clock, last_contact?))
     }
 }

@@ -4,26 +4,28 @@
 use shimai::cluster::configuration::Role;
 use shimai::cluster::{effective, schedule, why};
 
-use super::world::{DATA, NAMES, World};
+use super::world::{ClusterSimulation, DATA, NAMES};
 
 /// The commands that a daemon refuses for a cluster-managed volume.
-const BY_HAND: [&str; 3] = ["shimai secondary ", "shimai down ", "shimai resume-io "];
+const MANUAL_COMMANDS: [&str; 3] = ["shimai secondary ", "shimai down ", "shimai resume-io "];
 
-impl World {
+impl ClusterSimulation {
     /// Checks the advice of `why` for the committed state, with and without quorum. Each state that the operator sees
     /// is checked once.
     pub(crate) fn check_why(&mut self) {
         for command in (0..DATA).flat_map(|host| self.pair.advice(host)).collect::<Vec<_>>() {
             let promotes = command.replace("primary --force", "").contains("shimai primary ");
-            if promotes || BY_HAND.iter().any(|verb| command.contains(verb)) {
+            if promotes || MANUAL_COMMANDS.iter().any(|verb| command.contains(verb)) {
                 self.fail("W1", format_args!("`why` says `{command}`, which is not for a volume of the cluster"));
             }
         }
-        let committed = self.laws.committed();
-        if std::mem::replace(&mut self.laws.explained, committed) == committed || self.unrest().is_none() {
+        let committed = self.invariants.committed();
+        if std::mem::replace(&mut self.invariants.explained, committed) == committed
+            || self.recovery_blocker().is_none()
+        {
             return;
         }
-        let state = self.laws.after(committed - 1).0;
+        let state = self.invariants.after(committed - 1).0;
         let configuration = effective::configuration(&state);
         let has_quorum = !committed.is_multiple_of(8);
         let status = effective::status(&state, has_quorum);
@@ -35,17 +37,21 @@ impl World {
         let text = why(&configuration, &status, self.date(), "data").unwrap_or_default();
         let next = text.lines().find_map(|line| line.trim().strip_prefix("next: ")).unwrap_or_default();
         // No constraint in these runs blocks the volume, so advice to inspect constraints is not a remedy.
-        let ways = match self.laws.record() {
+        let remedies = match self.invariants.record() {
             _ if !has_quorum => &["quorum explain"][..],
             None => &["primary --force"],
             Some(_) => &["primary --force", "resource cleanup", "stonith confirm"],
         };
-        let is_in_vain = |host: usize| {
+        let is_ineffective = |host: usize| {
             next.contains(&format!("unstandby {}", NAMES[host]))
-                && (self.wishes.standby != Some(host) && self.wishes.hold(&state) || !self.laws.counts(host))
+                && (self.desired.standby != Some(host) && self.desired.is_applied(&state)
+                    || !self.invariants.is_in_sync_set(host))
         };
-        if !ways.iter().any(|way| next.contains(way)) || (0..DATA).any(is_in_vain) {
-            self.fail("W1", format_args!("nobody is to serve, the way out is one of {ways:?}, and `why` says\n{text}"));
+        if !remedies.iter().any(|remedy| next.contains(remedy)) || (0..DATA).any(is_ineffective) {
+            self.fail(
+                "W1",
+                format_args!("nobody is to serve, the way out is one of {remedies:?}, and `why` says\n{text}"),
+            );
         }
     }
 }

@@ -7,10 +7,10 @@ use shimai::model::ids::RequestId;
 use shimai::model::state::Role;
 
 use super::history::Kind;
-use super::world::{DATA, Happening, HostId, NAMES, World};
+use super::world::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
 use crate::contents::BLOCK;
 use crate::host::Node;
-use crate::oracle::{Seen, look};
+use crate::oracle::{SectorValue, decode_sector};
 use crate::profile::MILLISECOND;
 
 const CLIENTS: usize = 2;
@@ -30,64 +30,65 @@ struct Pending {
 #[derive(Debug, Default)]
 pub(crate) struct Client {
     pending: Option<Pending>,
-    pub(crate) answered_at: u64,
+    pub(crate) replied_at: u64,
 }
 
-pub(crate) fn begin(world: &mut World) {
+pub(crate) fn begin(sim: &mut ClusterSimulation) {
     for client in 0..CLIENTS {
-        world.clients.push(Client::default());
-        world.schedule(world.now, Happening::Client(client));
+        sim.clients.push(Client::default());
+        sim.schedule(sim.now, ScheduledEvent::Client(client));
     }
 }
 
-pub(crate) fn act(world: &mut World, client: usize) {
-    if world.is_over {
+pub(crate) fn act(sim: &mut ClusterSimulation, client: usize) {
+    if sim.are_clients_stopped {
         return;
     }
-    let next = world.now + world.rng.spread(10 * MILLISECOND, world.profile.gap);
-    world.schedule(next, Happening::Client(client));
-    let host = world.rng.below(DATA as u64) as HostId;
-    let waits = world.clients[client].pending.is_some_and(|it| world.now < it.since + world.profile.patience);
+    let next = sim.now + sim.rng.spread(10 * MILLISECOND, sim.profile.gap);
+    sim.schedule(next, ScheduledEvent::Client(client));
+    let host = sim.rng.below(DATA as u64) as HostId;
+    let waits = sim.clients[client].pending.is_some_and(|it| sim.now < it.since + sim.profile.timeout);
     let Some(process) =
-        world.pair.nodes[host].process.as_ref().filter(|it| !waits && it.resource.role() == Role::Primary)
+        sim.pair.nodes[host].process.as_ref().filter(|it| !waits && it.resource.role() == Role::Primary)
     else {
         return;
     };
-    let tenure = process.resource.tenure().filter(|_| !world.is_paused(host));
-    let (request, is_read) = (world.pair.client.next_request(), world.rng.below(3) == 0);
-    let any = world.rng.below(BLOCKS as u64) as usize;
+    let tenure = process.resource.tenure().filter(|_| !sim.is_paused(host));
+    let (request, is_read) = (sim.pair.client.next_request(), sim.rng.below(3) == 0);
+    let any = sim.rng.below(BLOCKS as u64) as usize;
     let block = if is_read { any } else { any / CLIENTS * CLIENTS + client };
     let sector = block as u64 * BLOCK;
     let (operation, kind) = if is_read {
-        world.pair.read(host, 0, (sector, sector + 1));
+        sim.pair.read(host, 0, (sector, sector + 1));
         (!request.0, Kind::Read)
     } else {
-        let id = world.pair.write(host, 0, (sector, sector + 1), true);
+        let id = sim.pair.write(host, 0, (sector, sector + 1), true);
         (id, Kind::Write(id))
     };
-    world.history.begin(operation, kind, block, world.order);
-    world.clients[client].pending = Some(Pending { request, operation, sector, since: world.now, tenure });
+    sim.history.begin(operation, kind, block, sim.order);
+    sim.clients[client].pending = Some(Pending { request, operation, sector, since: sim.now, tenure });
 }
 
 /// Handles any reply from a replica. `parts` holds the data read, or is `None` for an error.
-pub(crate) fn on_reply(world: &mut World, host: HostId, request: RequestId, parts: Option<Vec<Bytes>>) {
-    let asker = world.clients.iter().position(|client| client.pending.is_some_and(|it| it.request == request));
-    let pending = asker.and_then(|client| world.clients[client].pending.take());
+pub(crate) fn on_reply(sim: &mut ClusterSimulation, host: HostId, request: RequestId, parts: Option<Vec<Bytes>>) {
+    let requester = sim.clients.iter().position(|client| client.pending.is_some_and(|it| it.request == request));
+    let pending = requester.and_then(|client| sim.clients[client].pending.take());
     let Some(parts) = parts else { return };
-    let tenure = world.check_reply(host);
-    let Some((client, pending)) = asker.zip(pending) else { return };
-    if let Some(asked) = pending.tenure.filter(|asked| *asked != tenure) {
-        world.fail("C10", format_args!("{} answers a request of tenure {asked} in tenure {tenure}", NAMES[host]));
+    let tenure = sim.check_reply(host);
+    let Some((client, pending)) = requester.zip(pending) else { return };
+    if let Some(requested) = pending.tenure.filter(|requested| *requested != tenure) {
+        sim.fail("C10", format_args!("{} answers a request of tenure {requested} in tenure {tenure}", NAMES[host]));
     }
-    let value = match look(pending.sector, parts.first().map(|bytes| &bytes[..])) {
-        Seen::Write(id) => id,
-        Seen::Zeroes | Seen::Garbage => 0,
+    let value = match decode_sector(pending.sector, parts.first().map(|bytes| &bytes[..])) {
+        SectorValue::Write(id) => id,
+        SectorValue::Zeroes | SectorValue::Garbage => 0,
     };
-    world.clients[client].answered_at = world.now;
+    sim.clients[client].replied_at = sim.now;
     // Data from a failed write may vanish when the same disk fails its next flush.
-    let is_stable =
-        |node: &Node| look(pending.sector, node.disks[0].stable.sector(pending.sector)) == Seen::Write(value);
-    let has_failed = world.pair.oracle.record(value).is_some_and(|write| write.ended.is_some() && !write.acked);
-    let may_vanish = has_failed && world.pair.operator.weak == Some(host) && !world.pair.nodes.iter().any(is_stable);
-    world.history.end(pending.operation, value, world.order, world.is_reliable(host) && !may_vanish);
+    let is_stable = |node: &Node| {
+        decode_sector(pending.sector, node.disks[0].stable.sector(pending.sector)) == SectorValue::Write(value)
+    };
+    let has_failed = sim.pair.oracle.record(value).is_some_and(|write| write.ended.is_some() && !write.acked);
+    let may_vanish = has_failed && sim.pair.operator.faulty_node == Some(host) && !sim.pair.nodes.iter().any(is_stable);
+    sim.history.end(pending.operation, value, sim.order, sim.is_reliable(host) && !may_vanish);
 }

@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::zones::{Zone, contradiction};
+use crate::zones::{Zone, find_conflict};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Kind {
@@ -69,7 +69,7 @@ impl History {
                 return Err(format!("block {block}: {value} was read before it was written"));
             }
         }
-        contradiction(zones.into_values().collect())
+        find_conflict(zones.into_values().collect())
             .map_or(Ok(()), |(one, other)| Err(format!("block {block}: {one:?} and {other:?}")))
     }
 }
@@ -79,7 +79,7 @@ mod tests {
     use super::*;
 
     /// Checks a history of (kind, value, start, end) against the expected result.
-    fn check(operations: &[(Kind, u64, u64, u64)], is_right: bool) {
+    fn check(operations: &[(Kind, u64, u64, u64)], is_linearizable: bool) {
         let mut history = History::default();
         for (id, (kind, value, began, ended)) in (100..).zip(operations) {
             let id = if let Kind::Write(value) = kind { *value } else { id };
@@ -88,7 +88,7 @@ mod tests {
                 history.end(id, *value, *ended, true);
             }
         }
-        assert_eq!(history.judge(0).is_ok(), is_right, "{operations:?}: {:?}", history.judge(0));
+        assert_eq!(history.judge(0).is_ok(), is_linearizable, "{operations:?}: {:?}", history.judge(0));
     }
 
     #[test]

@@ -14,15 +14,15 @@ use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, Mem
 use shimai::model::state::{ConnectionState, Role};
 
 use super::clients::BLOCKS;
-use super::operator::Wishes;
-use super::raft::{self, Payload, Raft, Slot, Store};
+use super::operator::DesiredSettings;
+use super::raft::{self, LogEntry, Payload, Raft, Store};
 use super::replica::RESOURCE;
-use super::world::{DATA, HostId, NAMES, World, host_of};
+use super::world::{ClusterSimulation, DATA, HostId, NAMES, host_of};
 use crate::profile::SECOND;
 
 #[derive(Default)]
-pub(crate) struct Laws {
-    log: Vec<Rc<Slot>>,
+pub(crate) struct Invariants {
+    log: Vec<Rc<LogEntry>>,
     /// The state after each entry, and whether the entry changed it. Members share these states, because applying
     /// depends only on the log.
     states: Vec<(Arc<ClusterState>, bool)>,
@@ -34,12 +34,13 @@ pub(crate) struct Laws {
     pub(crate) explained: usize,
 }
 
-impl Laws {
+impl Invariants {
     /// Creates the initial log of a founded and configured cluster.
-    pub(crate) fn new(hosts: usize, wishes: Wishes) -> Self {
-        let (mut laws, slot) = (Self::default(), |payload| Rc::new(Slot { by: LeaderId::default(), payload }));
-        laws.follow(slot(Payload::Voters((0..hosts).collect())));
-        laws.follow(slot(Payload::Command(Entry::Found {
+    pub(crate) fn new(hosts: usize, desired: DesiredSettings) -> Self {
+        let (mut invariants, slot) =
+            (Self::default(), |payload| Rc::new(LogEntry { by: LeaderId::default(), payload }));
+        invariants.apply(slot(Payload::Voters((0..hosts).collect())));
+        invariants.apply(slot(Payload::Command(Entry::Found {
             name: "demo".into(),
             charter: Charter { number: 1, random: 1 },
         })));
@@ -47,15 +48,15 @@ impl Laws {
             let kind = if host < DATA { MemberKind::Node } else { MemberKind::Arbiter };
             let (addresses, fingerprint) = (Vec::new(), String::new());
             let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
-            laws.follow(slot(Payload::Command(Entry::Admit { node: (*node).into(), member })));
+            invariants.apply(slot(Payload::Command(Entry::Admit { node: (*node).into(), member })));
         }
-        laws.follow(slot(Payload::Command(wishes.entry(laws.state()))));
-        laws
+        invariants.apply(slot(Payload::Command(desired.entry(invariants.state()))));
+        invariants
     }
 
     /// Returns the store of a member that has the whole log.
     pub(crate) fn store(&self) -> Store {
-        Store { log: self.log.clone(), committed: self.log.len(), charter: self.state().charter, ..Store::default() }
+        Store { log: self.log.clone(), committed: self.log.len(), epoch: self.state().epoch, ..Store::default() }
     }
 
     pub(crate) fn state(&self) -> &ClusterState {
@@ -74,24 +75,24 @@ impl Laws {
         self.state().grants.record(RESOURCE)
     }
 
-    pub(crate) fn counts(&self, host: HostId) -> bool {
-        self.record().is_some_and(|record| record.counted.contains_key(NAMES[host]))
+    pub(crate) fn is_in_sync_set(&self, host: HostId) -> bool {
+        self.record().is_some_and(|record| record.in_sync.contains_key(NAMES[host]))
     }
 
-    fn follow(&mut self, slot: Rc<Slot>) -> bool {
+    fn apply(&mut self, slot: Rc<LogEntry>) -> bool {
         let mut state = self.states.last().map(|(state, _)| Arc::clone(state)).unwrap_or_default();
-        let is_news =
+        let is_change =
             matches!(&slot.payload, Payload::Command(entry) if Arc::make_mut(&mut state).apply(slot.by, entry).is_ok());
         self.log.push(slot);
-        self.states.push((state, is_news));
-        is_news
+        self.states.push((state, is_change));
+        is_change
     }
 }
 
-impl World {
+impl ClusterSimulation {
     /// Checks that a node that continues alone has every committed entry (C11).
     pub(crate) fn on_rewritten(&mut self, store: &Store) {
-        let log = &self.laws.log;
+        let log = &self.invariants.log;
         if store.log.len() < log.len() || !log.iter().zip(&store.log).all(|(one, other)| Rc::ptr_eq(one, other)) {
             self.fail("C11", "the voters were rewritten without what their charter had committed");
         }
@@ -99,28 +100,30 @@ impl World {
 
     /// Extends the reference log with a member's newly committed entries, and checks them.
     pub(crate) fn on_committed(&mut self, raft: &Raft) {
-        let (known, committed) = (self.laws.log.len(), raft.committed);
+        let (known, committed) = (self.invariants.log.len(), raft.committed);
         if (1..=known).contains(&committed)
-            && !Rc::ptr_eq(&raft.store.log[committed - 1], &self.laws.log[committed - 1])
+            && !Rc::ptr_eq(&raft.store.log[committed - 1], &self.invariants.log[committed - 1])
         {
             self.fail("C11", format_args!("two histories at entry {committed}"));
         }
         for slot in raft.store.log.iter().take(committed).skip(known) {
-            let before = self.laws.record().cloned().unwrap_or_default();
-            let (true, Payload::Command(entry)) = (self.laws.follow(slot.clone()), &slot.payload) else { continue };
-            self.tell(|| format!("LOG {}", brief(entry)));
+            let before = self.invariants.record().cloned().unwrap_or_default();
+            let (true, Payload::Command(entry)) = (self.invariants.apply(slot.clone()), &slot.payload) else {
+                continue;
+            };
+            self.note(|| format!("LOG {}", describe_entry(entry)));
             match entry {
-                Entry::Arm { .. } if raft::voters(&self.laws.log).len() != 2 => {
+                Entry::Arm { .. } if raft::voters(&self.invariants.log).len() != 2 => {
                     self.fail("C11", "a node without a vote may go on alone")
                 }
-                Entry::Grant { entry: grants::Entry::Grant { judged, .. }, .. }
-                    if before.holder.is_some() && *judged != Some(slot.by) =>
+                Entry::Grant { entry: grants::GrantEntry::Grant { judged: checked, .. }, .. }
+                    if before.holder.is_some() && *checked != Some(slot.by) =>
                 {
                     self.fail("C1", "a takeover rests on the clock of a leader that knows nothing of later renewals");
                 }
                 Entry::Grant { .. } => {
                     self.check_record(&before);
-                    super::faults::lie_in_wait(self);
+                    super::faults::maybe_trigger_fault(self);
                 }
                 _ => {}
             }
@@ -130,15 +133,16 @@ impl World {
     /// Checks a change of the grant record. C8: only nodes in the in-sync set get a grant, and epochs grow by one. C1:
     /// no grant before the previous lease has expired.
     fn check_record(&mut self, before: &Record) {
-        let after = self.laws.record().cloned().unwrap_or_default();
+        let after = self.invariants.record().cloned().unwrap_or_default();
         if let Some(holder) = after.holder.as_ref().filter(|_| after.epoch != before.epoch) {
             self.pair.count("grants");
             let other = 1 - host_of(&holder.node);
-            self.laws.has_served[1 - other] = self.pair.facts(1 - other, 0).is_some_and(|it| it.role == Role::Primary);
+            self.invariants.has_served[1 - other] =
+                self.pair.facts(1 - other, 0).is_some_and(|it| it.role == Role::Primary);
             if after.forced.len() > before.forced.len() {
                 self.history.forced.push(self.order);
-                self.pair.oracle.copies.iter_mut().for_each(|copies| copies[other].given_up = before.epoch > 0);
-            } else if !before.counted.contains_key(&holder.node) {
+                self.pair.oracle.copies.iter_mut().for_each(|copies| copies[other].is_discarded = before.epoch > 0);
+            } else if !before.in_sync.contains_key(&holder.node) {
                 self.fail("C8", format_args!("{} was granted and did not count", holder.node));
             }
             if after.epoch != before.epoch + 1 {
@@ -150,11 +154,11 @@ impl World {
                 self.fail("C1", format_args!("{} is followed while its lease lives for {left:?} more", NAMES[other]));
             }
         }
-        let counts = |record: &Record| after.holder.as_ref().is_some_and(|it| record.counted.contains_key(&it.node));
+        let counts = |record: &Record| after.holder.as_ref().is_some_and(|it| record.in_sync.contains_key(&it.node));
         if after.epoch == before.epoch && counts(&after) && !counts(before) {
             self.pair.count("own disks counted again");
         }
-        self.check_counted();
+        self.check_in_sync_set();
     }
 
     /// C1: a replica that knows of a grant refuses connections from the holder of an earlier one.
@@ -176,10 +180,14 @@ impl World {
     ///
     /// The resync of space that a resize adds is not decided by generations, and overwrites no earlier data.
     pub(crate) fn check_source(&mut self) {
-        let Some(host) = (0..DATA).find(|host| self.laws.counts(*host) && !self.laws.counts(1 - host)) else { return };
+        let Some(host) =
+            (0..DATA).find(|host| self.invariants.is_in_sync_set(*host) && !self.invariants.is_in_sync_set(1 - host))
+        else {
+            return;
+        };
         let is_target = |volume| {
             self.pair.facts(host, volume).is_some_and(|it| it.connection == ConnectionState::SyncTarget)
-                && !self.pair.watch.receives_added_space[volume][host]
+                && !self.pair.invariants.receives_added_space[volume][host]
         };
         if (0..self.pair.volumes()).any(is_target) {
             self.fail("C9", format_args!("{} counts, and is synced from a copy that does not", NAMES[host]));
@@ -187,12 +195,12 @@ impl World {
     }
 
     /// C7: every copy in the in-sync set has all acknowledged writes.
-    fn check_counted(&mut self) {
-        let counts = |host: &HostId| self.laws.counts(*host);
+    fn check_in_sync_set(&mut self) {
+        let counts = |host: &HostId| self.invariants.is_in_sync_set(*host);
         let lacks = |(host, volume): (HostId, usize)| {
             let views = [0, 1].map(|on| &self.pair.nodes[on].disks[volume].view);
-            let is_given_up = self.pair.oracle.copies[volume][1 - host].given_up;
-            Some((host, *self.pair.oracle.exclusive(volume, 1 - host, views).first().filter(|_| !is_given_up)?))
+            let is_discarded = self.pair.oracle.copies[volume][1 - host].is_discarded;
+            Some((host, *self.pair.oracle.exclusive(volume, 1 - host, views).first().filter(|_| !is_discarded)?))
         };
         let mut copies = (0..DATA).filter(counts).flat_map(|host| (0..self.pair.volumes()).map(move |it| (host, it)));
         if let Some((host, (sector, id))) = copies.find_map(lacks) {
@@ -210,37 +218,37 @@ impl World {
             self.fail("C1", format_args!("{name} answers without a lease"));
             return 0;
         };
-        if *self.laws.served.entry(epoch).or_insert(by) != by {
+        if *self.invariants.served.entry(epoch).or_insert(by) != by {
             self.fail("C8", format_args!("{name} serves under grant {epoch} of another"));
         }
-        if self.laws.record().is_some_and(|record| record.epoch > epoch) && self.is_reliable(host) {
+        if self.invariants.record().is_some_and(|record| record.epoch > epoch) && self.is_reliable(host) {
             self.fail("C1", format_args!("{name} answers under grant {epoch}, which has a successor"));
         }
-        self.check_counted();
+        self.check_in_sync_set();
         tenure
     }
 
     /// C12: returns the reason why the cluster has not recovered yet. Recovered means that one node serves and has the
     /// virtual IP, both are in the in-sync set, and all clients get replies.
-    pub(crate) fn unrest(&self) -> Option<&'static str> {
-        let Some(record) = self.laws.record() else { return Some("nobody was ever granted") };
+    pub(crate) fn recovery_blocker(&self) -> Option<&'static str> {
+        let Some(record) = self.invariants.record() else { return Some("nobody was ever granted") };
         let Some(holder) = record.holder.as_ref().map(|it| host_of(&it.node)) else { return Some("nobody holds") };
         let serves = |host| self.pair.facts(host, 0).is_some_and(|facts| facts.role == Role::Primary);
         let has_address = |host: HostId| self.hosts[host].address_until > self.now;
         let is_in_sync = |volume| self.pair.facts(holder, volume).is_some_and(|facts| facts.is_in_sync());
         let is_idle =
             |host: &super::world::Host| host.process.as_ref().is_some_and(|it| it.controller.work().doing.is_empty());
-        let laws = [
+        let invariants = [
             (serves(holder), "the holder does not serve"),
             (!serves(1 - holder), "both are Primary"),
-            (self.clients.iter().all(|it| self.now < it.answered_at + 2 * SECOND), "clients wait"),
+            (self.clients.iter().all(|it| self.now < it.replied_at + 2 * SECOND), "clients wait"),
             ((0..self.pair.volumes()).all(is_in_sync), "the copies are not in sync"),
             (self.pair.operator.to_grow.is_empty(), "a volume does not grow"),
-            (record.counted.len() == DATA, "not everybody counts"),
+            (record.in_sync.len() == DATA, "not everybody counts"),
             (has_address(holder) && !has_address(1 - holder), "the address is not where it belongs"),
-            (self.wishes.hold(self.laws.state()) && self.hosts.iter().all(is_idle), "plans do not end"),
+            (self.desired.is_applied(self.invariants.state()) && self.hosts.iter().all(is_idle), "plans do not end"),
         ];
-        laws.into_iter().find(|(holds, _)| !holds).map(|(_, what)| what)
+        invariants.into_iter().find(|(holds, _)| !holds).map(|(_, what)| what)
     }
 
     pub(crate) fn check_history(&mut self) {
@@ -250,9 +258,9 @@ impl World {
     }
 }
 
-fn brief(entry: &Entry) -> String {
+fn describe_entry(entry: &Entry) -> String {
     match entry {
-        Entry::Configure { revision, .. } => revision.sentence.clone(),
+        Entry::Configure { revision, .. } => revision.description.clone(),
         Entry::Report(Report::Operation { node, service, record, .. }) => {
             format!(
                 "{} {:?} of {service} on {node}: {} for {}",

@@ -3,42 +3,42 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use shimai::cluster::controller::{Action, Contact, Controller, Event, Reign, Sight};
+use shimai::cluster::controller::{Action, Contact, Controller, Event, LeaderTerm, MembershipView};
 use shimai::cluster::fencing::machine;
-use shimai::cluster::grants::{Mark, Means, Pair, PairEvent, Timing};
+use shimai::cluster::grants::{FailoverMethod, LeaseTiming, PairEvent, QuorumMark, TwoNodeFailover};
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
 use shimai::model::time::Instant;
 
-use super::address::Loan;
+use super::address::AddressLease;
 use super::duel;
 use super::power::Power;
 use super::raft::{Message, Payload, Raft};
-use super::replica::Errand;
-use super::world::{Happening, HostId, Mend, NAMES, Shot, World, host_of};
+use super::replica::VolumeRequest;
+use super::world::{ClusterSimulation, FenceRequest, HostId, NAMES, Repair, ScheduledEvent, host_of};
 use crate::profile::{MILLISECOND, SECOND};
 
 const TICK: u64 = 50 * MILLISECOND;
 /// The interval after which an entry that has not been applied yet is proposed again.
-const INSIST: u64 = 400 * MILLISECOND;
+const RETRY_INTERVAL: u64 = 400 * MILLISECOND;
 
 /// An input to a daemon process.
 #[derive(Debug)]
 pub(crate) enum Input {
-    Letter {
+    Message {
         from: HostId,
         start: Incarnation,
-        charter: Charter,
-        letter: Letter,
+        epoch: Charter,
+        control: ControlMessage,
     },
-    Shot(Shot),
+    FenceRequest(FenceRequest),
     Fencing(machine::Event),
-    Marked(Option<Mark>),
+    Marked(Option<QuorumMark>),
     /// An event from an agent or from the replica.
     Event(Event<'static>),
     /// A request for the replica.
-    Errand(Errand),
+    VolumeRequest(VolumeRequest),
     /// A configuration change from an operator.
-    Typed(Entry),
+    Configure(Entry),
     Force,
     Tick,
     Wake,
@@ -46,10 +46,10 @@ pub(crate) enum Input {
 
 /// A message between members on the control network.
 #[derive(Clone, Debug)]
-pub(crate) enum Letter {
+pub(crate) enum ControlMessage {
     Raft(Message),
     /// The heartbeat of a two-node cluster, sent whether or not Raft is running.
-    Hello(Incarnation),
+    Heartbeat(Incarnation),
     /// A proposal to the leader. `by` is set if only that leader may write the entry.
     Propose {
         entry: Entry,
@@ -58,9 +58,9 @@ pub(crate) enum Letter {
     /// An event from one controller to another.
     Event(Event<'static>),
     /// Asks a member which operations it has in flight.
-    Inquiry,
+    QueryInFlight,
     /// A reply. It uses the requester's connection, so only that incarnation receives it.
-    Answer(Incarnation, Event<'static>),
+    Reply(Incarnation, Event<'static>),
 }
 
 pub(crate) struct Process {
@@ -75,31 +75,31 @@ pub(crate) struct Process {
     pub(crate) stalled_until: u64,
     pub(crate) controller: Controller,
     /// True if the controller has received an event since its last `Look`, and needs another pass.
-    is_stirred: bool,
+    needs_another_pass: bool,
     pub(crate) has_quorum: bool,
     /// The virtual IP, if this process started it. An address left by an earlier process is not renewed.
-    pub(crate) address: Option<Loan>,
+    pub(crate) address: Option<AddressLease>,
     pub(crate) contacts: BTreeMap<HostId, Contact>,
-    pub(crate) reign: Option<LeaderId>,
-    reigns: u64,
+    pub(crate) leader_term: Option<LeaderId>,
+    leader_terms: u64,
     /// The log's length when this leader term began.
     inherited: usize,
     /// The two-node failover state machine, if there is no third vote.
-    pub(crate) pair: Option<Pair>,
+    pub(crate) pair: Option<TwoNodeFailover>,
     /// Whether raft is stopped.
-    pub(crate) is_out: bool,
+    pub(crate) is_raft_stopped: bool,
     /// The committed voter set.
     pub(crate) voters: BTreeSet<String>,
     /// The time of the last message from the peer, and whether its loss has been reported.
-    pub(crate) peer_heard: (Instant, bool),
-    pub(crate) shot_at: Option<Instant>,
+    pub(crate) peer_last_contact: (Instant, bool),
+    pub(crate) fenced_at: Option<Instant>,
     /// The resources of this leader's grant entries that are not applied yet, by log index.
     open: BTreeMap<usize, String>,
     /// Entries to propose until they are applied, each with its next proposal time and the log's length before the
     /// first one.
-    insisted: Vec<(Entry, u64, usize)>,
+    retries: Vec<(Entry, u64, usize)>,
     /// Confirmed leadership checks, each with the log index that must be applied before it completes.
-    rounds: Vec<(u64, usize)>,
+    leadership_checks: Vec<(u64, usize)>,
     pub(crate) power: Power,
     /// The incarnation that is waiting for a lease renewal reply, by node.
     renewing: BTreeMap<String, Incarnation>,
@@ -110,34 +110,39 @@ pub(crate) struct Process {
 }
 
 impl Process {
-    pub(crate) fn start(world: &mut World, host: HostId, incarnation: Incarnation) -> Self {
-        let mut store = std::mem::take(&mut world.hosts[host].store);
+    pub(crate) fn start(sim: &mut ClusterSimulation, host: HostId, incarnation: Incarnation) -> Self {
+        let mut store = std::mem::take(&mut sim.hosts[host].store);
         store.starts.push(incarnation);
-        let (clock, node, replayed) = (world.clock(host), NAMES[host].to_owned(), store.committed);
+        let (clock, node, replayed) = (sim.clock(host), NAMES[host].to_owned(), store.committed);
         Self {
             host,
             incarnation,
-            raft: Raft::start(host, world.hosts.len(), store, clock.as_nanos(), &mut world.rng),
+            raft: Raft::start(host, sim.hosts.len(), store, clock.as_nanos(), &mut sim.rng),
             state: Arc::default(),
             applied: 0,
             replayed,
             stalled_until: 0,
-            controller: Controller::new(node.clone(), incarnation, Timing::ORDINARY, !world.hosts[host].is_touched),
-            is_stirred: true,
+            controller: Controller::new(
+                node.clone(),
+                incarnation,
+                LeaseTiming::ORDINARY,
+                !sim.hosts[host].has_run_agent,
+            ),
+            needs_another_pass: true,
             has_quorum: false,
             address: None,
             contacts: BTreeMap::new(),
-            reign: None,
-            reigns: 0,
+            leader_term: None,
+            leader_terms: 0,
             inherited: 0,
-            pair: world.profile.means.map(|_| duel::start(host, incarnation)),
-            is_out: world.doubtful == Some(host),
+            pair: sim.profile.means.map(|_| duel::start(host, incarnation)),
+            is_raft_stopped: sim.untrusted == Some(host),
             voters: BTreeSet::new(),
-            peer_heard: (clock, false),
-            shot_at: None,
+            peer_last_contact: (clock, false),
+            fenced_at: None,
             open: BTreeMap::new(),
-            insisted: vec![(Entry::Start { node, incarnation }, 0, 0)],
-            rounds: Vec::new(),
+            retries: vec![(Entry::Start { node, incarnation }, 0, 0)],
+            leadership_checks: Vec::new(),
             power: Power::new(clock),
             renewing: BTreeMap::new(),
             clock,
@@ -146,280 +151,295 @@ impl Process {
         }
     }
 
-    pub(crate) fn handle(&mut self, world: &mut World, input: Input) {
-        self.clock = world.clock(self.host);
-        self.follow_raft(world);
+    pub(crate) fn handle(&mut self, sim: &mut ClusterSimulation, input: Input) {
+        self.clock = sim.clock(self.host);
+        self.apply_committed(sim);
         match input {
-            Input::Letter { from, start, charter, letter } => self.on_envelope(world, (from, start), charter, letter),
-            Input::Shot(Shot { request, is_confirmed, .. }) => {
-                self.duel(world, PairEvent::Fenced { request, is_confirmed })
+            Input::Message { from, start, epoch, control } => self.on_envelope(sim, (from, start), epoch, control),
+            Input::FenceRequest(FenceRequest { request, is_confirmed, .. }) => {
+                self.notify_pair(sim, PairEvent::Fenced { request, is_confirmed })
             }
-            Input::Fencing(event) => self.tell_fencing(world, event),
-            Input::Marked(other) => self.duel(world, PairEvent::Marked { other }),
-            Input::Event(event) => self.tell(world, event),
-            Input::Errand(errand) => world.carry_out(self.host, errand),
-            Input::Typed(entry) => self.propose(world, entry),
-            Input::Force => self.force(world),
-            Input::Tick => self.on_tick(world),
-            Input::Wake if self.wake_at.take_if(|at| *at <= world.now).is_some() => {
-                self.is_stirred = true;
-                self.tell_fencing(world, machine::Event::Timer);
-                self.duel(world, PairEvent::Tick);
+            Input::Fencing(event) => self.notify_fencing(sim, event),
+            Input::Marked(other) => self.notify_pair(sim, PairEvent::Marked { other }),
+            Input::Event(event) => self.notify_controller(sim, event),
+            Input::VolumeRequest(volume_request) => sim.execute(self.host, volume_request),
+            Input::Configure(entry) => self.propose(sim, entry),
+            Input::Force => self.force(sim),
+            Input::Tick => self.on_tick(sim),
+            Input::Wake if self.wake_at.take_if(|at| *at <= sim.now).is_some() => {
+                self.needs_another_pass = true;
+                self.notify_fencing(sim, machine::Event::Timer);
+                self.notify_pair(sim, PairEvent::Tick);
             }
             Input::Wake => {}
         }
-        self.follow_raft(world);
-        self.look(world);
-        self.plan_wake(world);
+        self.apply_committed(sim);
+        self.run_controller(sim);
+        self.schedule_wake(sim);
     }
 
-    fn on_tick(&mut self, world: &mut World) {
-        world.send_input(self.host, TICK, Input::Tick);
-        if !self.is_out {
+    fn on_tick(&mut self, sim: &mut ClusterSimulation) {
+        sim.send_input(self.host, TICK, Input::Tick);
+        if !self.is_raft_stopped {
             let mut out = Vec::new();
-            self.raft.tick(self.clock.as_nanos(), &mut world.rng, &mut out);
-            if world.rng.below(10) == 0 {
-                self.raft.tend_voters(world.doubtful, self.clock.as_nanos(), &mut out);
+            self.raft.tick(self.clock.as_nanos(), &mut sim.rng, &mut out);
+            if sim.rng.below(10) == 0 {
+                self.raft.update_voters(sim.untrusted, self.clock.as_nanos(), &mut out);
             }
-            self.send_raft(world, out);
-            self.replace_member(world);
+            self.send_raft(sim, out);
+            self.replace_member(sim);
         }
-        self.watch_peer(world);
-        self.propose_again(world);
-        self.prolong_address(world);
-        world.go_on_starting(self.host);
+        self.watch_peer(sim);
+        self.propose_again(sim);
+        self.renew_address(sim);
+        sim.continue_start(self.host);
     }
 
     /// On the leader, wipes a member with an untrusted store once it has lost its vote.
-    fn replace_member(&mut self, world: &mut World) {
+    fn replace_member(&mut self, sim: &mut ClusterSimulation) {
         let has_no_vote = |host: &mut HostId| !self.voters.contains(NAMES[*host]);
-        if self.reign.is_some()
+        if self.leader_term.is_some()
             && self.applied == self.raft.committed
-            && let Some(host) = world.doubtful.take_if(has_no_vote)
+            && let Some(host) = sim.untrusted.take_if(has_no_vote)
         {
-            let charter = self.raft.store.charter;
-            world.schedule(world.now, Happening::Mend(Mend::Wipe { host, charter, is_doubtful: true }));
+            let epoch = self.raft.store.epoch;
+            sim.schedule(sim.now, ScheduledEvent::Repair(Repair::Wipe { host, epoch, is_untrusted: true }));
         }
     }
 
-    pub(crate) fn on_letter(&mut self, world: &mut World, (from, start): (HostId, Incarnation), letter: Letter) {
+    pub(crate) fn on_message(
+        &mut self,
+        sim: &mut ClusterSimulation,
+        (from, start): (HostId, Incarnation),
+        control: ControlMessage,
+    ) {
         self.contacts.insert(from, Contact { heard: self.clock, start: Some(start) });
-        match letter {
-            Letter::Hello(incarnation) => self.duel(world, PairEvent::Heard { incarnation }),
-            Letter::Raft(_) if self.is_out => {}
-            Letter::Raft(message) => {
+        match control {
+            ControlMessage::Heartbeat(incarnation) => self.notify_pair(sim, PairEvent::Heard { incarnation }),
+            ControlMessage::Raft(_) if self.is_raft_stopped => {}
+            ControlMessage::Raft(message) => {
                 let mut out = Vec::new();
                 self.raft.receive(from, message, self.clock.as_nanos(), &mut out);
-                self.send_raft(world, out);
+                self.send_raft(sim, out);
             }
             // A leader's own proposals are queued in memory, so its next incarnation does not write those left at its
             // death.
-            Letter::Propose { by, .. }
-                if by.is_some() && by == self.reign && from == self.host && start != self.incarnation => {}
-            Letter::Propose { entry, by } => match self.raft.leader {
+            ControlMessage::Propose { by, .. }
+                if by.is_some() && by == self.leader_term && from == self.host && start != self.incarnation => {}
+            ControlMessage::Propose { entry, by } => match self.raft.leader {
                 // Entries that depend on the leader's clock should not be forwarded. Forward them anyway, to test that
                 // the log makes this harmless.
-                Some(leader) if leader != self.host && world.rng.coin() => {
-                    self.send(world, leader, Letter::Propose { entry, by }, 0)
+                Some(leader) if leader != self.host && sim.rng.coin() => {
+                    self.send(sim, leader, ControlMessage::Propose { entry, by }, 0)
                 }
-                _ => self.write(world, entry, by),
+                _ => self.write(sim, entry, by),
             },
-            Letter::Event(event) => {
+            ControlMessage::Event(event) => {
                 if let Event::Renewal(renewal) = &event {
                     self.renewing.insert(renewal.node.clone(), start);
                 }
-                self.tell(world, event);
+                self.notify_controller(sim, event);
             }
-            Letter::Inquiry => {
+            ControlMessage::QueryInFlight => {
                 let (node, in_flight) = (NAMES[self.host].to_owned(), self.controller.in_flight(self.clock));
-                self.send(world, from, Letter::Answer(start, Event::InFlight { node, in_flight }), 0);
+                self.send(sim, from, ControlMessage::Reply(start, Event::InFlight { node, in_flight }), 0);
             }
-            Letter::Answer(to, event) if to == self.incarnation => self.tell(world, event),
-            Letter::Answer(..) => {}
+            ControlMessage::Reply(to, event) if to == self.incarnation => self.notify_controller(sim, event),
+            ControlMessage::Reply(..) => {}
         }
     }
 
-    pub(crate) fn send(&self, world: &mut World, to: HostId, letter: Letter, delay: u64) {
-        let (from, start, charter) = (self.host, self.incarnation, self.raft.store.charter);
-        world.send_letter(from, to, delay, Input::Letter { from, start, charter, letter });
+    pub(crate) fn send(&self, sim: &mut ClusterSimulation, to: HostId, control: ControlMessage, delay: u64) {
+        let (from, start, epoch) = (self.host, self.incarnation, self.raft.store.epoch);
+        sim.send_message(from, to, delay, Input::Message { from, start, epoch, control });
     }
 
-    fn send_to_leader(&self, world: &mut World, letter: Letter, delay: u64) {
+    fn send_to_leader(&self, sim: &mut ClusterSimulation, control: ControlMessage, delay: u64) {
         if let Some(leader) = self.raft.leader {
-            self.send(world, leader, letter, delay);
+            self.send(sim, leader, control, delay);
         }
     }
 
-    fn send_raft(&mut self, world: &mut World, out: Vec<(HostId, Message)>) {
-        out.into_iter().for_each(|(to, message)| self.send(world, to, Letter::Raft(message), 0));
+    fn send_raft(&mut self, sim: &mut ClusterSimulation, out: Vec<(HostId, Message)>) {
+        out.into_iter().for_each(|(to, message)| self.send(sim, to, ControlMessage::Raft(message), 0));
     }
 
     /// Appends an entry to the log if this process is the leader.
-    pub(crate) fn write(&mut self, world: &mut World, entry: Entry, by: Option<LeaderId>) {
+    pub(crate) fn write(&mut self, sim: &mut ClusterSimulation, entry: Entry, by: Option<LeaderId>) {
         let mut out = Vec::new();
         let resource = if let Entry::Grant { resource, .. } = &entry { Some(resource.clone()) } else { None };
         let index = self.raft.propose(Payload::Command(entry), self.clock.as_nanos(), &mut out);
-        if let (Some(index), Some(resource), true) = (index, resource, by.is_some() && by == self.reign) {
+        if let (Some(index), Some(resource), true) = (index, resource, by.is_some() && by == self.leader_term) {
             self.open.insert(index, resource);
         }
-        self.send_raft(world, out);
+        self.send_raft(sim, out);
     }
 
-    fn propose(&self, world: &mut World, entry: Entry) {
-        let delay = world.detour(30, 4 * SECOND);
-        self.send_to_leader(world, Letter::Propose { entry, by: None }, delay);
+    fn propose(&self, sim: &mut ClusterSimulation, entry: Entry) {
+        let delay = sim.random_delay(30, 4 * SECOND);
+        self.send_to_leader(sim, ControlMessage::Propose { entry, by: None }, delay);
     }
 
-    pub(crate) fn insist(&mut self, world: &mut World, entry: Entry) {
-        self.insisted.push((entry, 0, world.laws.committed()));
-        self.propose_again(world);
+    pub(crate) fn propose_until_applied(&mut self, sim: &mut ClusterSimulation, entry: Entry) {
+        self.retries.push((entry, 0, sim.invariants.committed()));
+        self.propose_again(sim);
     }
 
-    fn propose_again(&mut self, world: &mut World) {
-        for index in 0..self.insisted.len() {
-            if self.raft.leader.is_some() && self.insisted[index].1 <= world.now {
-                self.insisted[index].1 = world.now + INSIST;
-                self.propose(world, self.insisted[index].0.clone());
+    fn propose_again(&mut self, sim: &mut ClusterSimulation) {
+        for index in 0..self.retries.len() {
+            if self.raft.leader.is_some() && self.retries[index].1 <= sim.now {
+                self.retries[index].1 = sim.now + RETRY_INTERVAL;
+                self.propose(sim, self.retries[index].0.clone());
             }
         }
     }
 
-    fn force(&self, world: &mut World) {
+    fn force(&self, sim: &mut ClusterSimulation) {
         if let Some(force) = self.controller.force(super::replica::RESOURCE) {
-            self.send_to_leader(world, Letter::Event(Event::Force(force)), 0);
+            self.send_to_leader(sim, ControlMessage::Event(Event::Force(force)), 0);
         }
     }
 
     /// Applies committed entries, and notifies the state machines of changes.
-    fn follow_raft(&mut self, world: &mut World) {
-        world.on_committed(&self.raft);
+    fn apply_committed(&mut self, sim: &mut ClusterSimulation) {
+        sim.on_committed(&self.raft);
         while self.applied < self.replayed {
-            self.apply(world);
+            self.apply(sim);
         }
-        let leads = self.raft.leader_id().filter(|_| !self.is_out);
-        if std::mem::replace(&mut self.reign, leads) != leads {
-            (self.open, self.rounds) = Default::default();
-            (self.reigns, self.inherited) = (self.reigns + 1, self.raft.store.log.len());
-            let reign =
-                leads.map(|id| Reign { number: self.reigns, id, since: self.shot_at.take().unwrap_or(self.clock) });
-            self.tell(world, Event::Reign(reign));
+        let leads = self.raft.leader_id().filter(|_| !self.is_raft_stopped);
+        if std::mem::replace(&mut self.leader_term, leads) != leads {
+            (self.open, self.leadership_checks) = Default::default();
+            (self.leader_terms, self.inherited) = (self.leader_terms + 1, self.raft.store.log.len());
+            let leader_term = leads.map(|id| LeaderTerm {
+                number: self.leader_terms,
+                id,
+                since: self.fenced_at.take().unwrap_or(self.clock),
+            });
+            self.notify_controller(sim, Event::Reign(leader_term));
         }
         let before = self.applied;
-        while self.applied < self.raft.committed && world.now >= self.stalled_until {
-            self.apply(world);
+        while self.applied < self.raft.committed && sim.now >= self.stalled_until {
+            self.apply(sim);
         }
         if self.applied > before {
-            self.duel(world, PairEvent::Tick);
+            self.notify_pair(sim, PairEvent::Tick);
         }
-        self.rounds.append(&mut self.raft.confirmed);
+        self.leadership_checks.append(&mut self.raft.confirmed);
         let is_done = |(_, index): &mut (u64, usize)| self.inherited.max(*index) <= self.applied;
-        for (round, _) in self.rounds.extract_if(.., is_done).collect::<Vec<_>>() {
-            self.tell(world, Event::Confirmed { round, is_confirmed: true });
+        for (round, _) in self.leadership_checks.extract_if(.., is_done).collect::<Vec<_>>() {
+            self.notify_controller(sim, Event::Confirmed { round, is_confirmed: true });
         }
     }
 
-    fn apply(&mut self, world: &mut World) {
+    fn apply(&mut self, sim: &mut ClusterSimulation) {
         let slot = self.raft.store.log[self.applied].clone();
-        let is_news;
-        (self.state, is_news) = world.laws.after(self.applied);
+        let is_change;
+        (self.state, is_change) = sim.invariants.after(self.applied);
         self.applied += 1;
         match &slot.payload {
             Payload::Voters(voters) => self.voters = voters.iter().map(|host| NAMES[*host].to_owned()).collect(),
-            Payload::Command(entry) if self.applied > self.replayed => self.on_entry(world, entry, is_news),
+            Payload::Command(entry) if self.applied > self.replayed => self.on_entry(sim, entry, is_change),
             Payload::Command(_) | Payload::Blank => {}
         }
         if let Some(resource) = self.open.remove(&self.applied) {
-            self.tell(world, Event::Decided(resource));
+            self.notify_controller(sim, Event::Decided(resource));
         }
     }
 
-    fn on_entry(&mut self, world: &mut World, entry: &Entry, is_news: bool) {
+    fn on_entry(&mut self, sim: &mut ClusterSimulation, entry: &Entry, is_change: bool) {
         let is_ours =
-            self.insisted.extract_if(.., |(own, _, before)| own == entry && *before < self.applied).count() > 0;
-        self.tell(world, Event::Followed { entry, is_news });
+            self.retries.extract_if(.., |(own, _, before)| own == entry && *before < self.applied).count() > 0;
+        self.notify_controller(sim, Event::Followed { entry, is_news: is_change });
         if is_ours {
-            self.tell(world, Event::Written(entry));
+            self.notify_controller(sim, Event::Written(entry));
         }
-        self.fence_after(world, entry, is_news);
+        self.fence_after(sim, entry, is_change);
     }
 
-    pub(crate) fn freezes(&self, world: &World) -> bool {
-        world.profile.means == Some(Means::Fencing)
+    pub(crate) fn freezes_without_quorum(&self, sim: &ClusterSimulation) -> bool {
+        sim.profile.means == Some(FailoverMethod::Fencing)
     }
 
-    fn look(&mut self, world: &mut World) {
-        let has_quorum = !self.is_out && self.raft.majority_heard(self.clock.as_nanos()).is_some();
-        if std::mem::replace(&mut self.has_quorum, has_quorum) == has_quorum && !self.is_stirred {
+    fn run_controller(&mut self, sim: &mut ClusterSimulation) {
+        let has_quorum = !self.is_raft_stopped && self.raft.last_majority_contact(self.clock.as_nanos()).is_some();
+        if std::mem::replace(&mut self.has_quorum, has_quorum) == has_quorum && !self.needs_another_pass {
             return;
         }
         self.contacts.insert(self.host, Contact { heard: self.clock, start: Some(self.incarnation) });
-        let contacts = self.contacts.iter().filter(|_| self.reign.is_some());
+        let contacts = self.contacts.iter().filter(|_| self.leader_term.is_some());
         let contacts = contacts.map(|(host, contact)| (NAMES[*host].to_owned(), *contact)).collect();
-        let (charter, freezes) = (self.raft.store.charter, self.freezes(world));
-        self.tell(world, Event::Look(Sight { charter, has_quorum, freezes, is_vetoed: false, contacts }));
+        let (epoch, freezes_without_quorum) = (self.raft.store.epoch, self.freezes_without_quorum(sim));
+        self.notify_controller(
+            sim,
+            Event::Look(MembershipView {
+                charter: epoch,
+                has_quorum,
+                freezes: freezes_without_quorum,
+                is_vetoed: false,
+                contacts,
+            }),
+        );
         self.controller.check();
-        self.is_stirred = false;
+        self.needs_another_pass = false;
     }
 
-    fn tell(&mut self, world: &mut World, event: Event<'_>) {
+    fn notify_controller(&mut self, sim: &mut ClusterSimulation, event: Event<'_>) {
         let mut actions = Vec::new();
-        self.is_stirred = true;
-        self.controller.handle((self.clock, world.date()), &self.state, event, &mut actions);
-        actions.into_iter().for_each(|action| self.perform(world, action));
+        self.needs_another_pass = true;
+        self.controller.handle((self.clock, sim.date()), &self.state, event, &mut actions);
+        actions.into_iter().for_each(|action| self.perform(sim, action));
     }
 
-    fn perform(&mut self, world: &mut World, action: Action) {
+    fn perform(&mut self, sim: &mut ClusterSimulation, action: Action) {
         match action {
-            Action::Insist(entry) => self.insist(world, *entry),
-            Action::Propose(entry) => self.propose(world, *entry),
+            Action::Insist(entry) => self.propose_until_applied(sim, *entry),
+            Action::Propose(entry) => self.propose(sim, *entry),
             Action::Grant { resource, entry } => {
                 // The write may be delayed, and leadership may change meanwhile.
-                let (entry, delay) = (Entry::Grant { resource, entry }, world.detour(5, 3 * SECOND));
-                self.send(world, self.host, Letter::Propose { entry, by: self.reign }, delay);
+                let (entry, delay) = (Entry::Grant { resource, entry }, sim.random_delay(5, 3 * SECOND));
+                self.send(sim, self.host, ControlMessage::Propose { entry, by: self.leader_term }, delay);
             }
             Action::Confirm(round) => {
                 let mut out = Vec::new();
                 self.raft.confirm(round, self.clock.as_nanos(), &mut out);
-                self.send_raft(world, out);
+                self.send_raft(sim, out);
             }
             Action::Renew(renewal) => {
                 self.renewed_at = self.clock;
-                self.send_to_leader(world, Letter::Event(Event::Renewal(renewal)), 0);
+                self.send_to_leader(sim, ControlMessage::Event(Event::Renewal(renewal)), 0);
             }
-            Action::Answer { node, answer } => {
+            Action::Answer { node, answer: reply } => {
                 if let Some(start) = self.renewing.remove(&node) {
-                    self.send(world, host_of(&node), Letter::Answer(start, Event::Renewed(answer)), 0);
+                    self.send(sim, host_of(&node), ControlMessage::Reply(start, Event::Renewed(reply)), 0);
                 }
             }
-            Action::Demand { node, demand } => {
-                self.send(world, host_of(&node), Letter::Event(Event::Demand(demand)), 0)
+            Action::Demand { node, demand: node_request } => {
+                self.send(sim, host_of(&node), ControlMessage::Event(Event::Demand(node_request)), 0)
             }
-            Action::Decline(declined) => self.send_to_leader(world, Letter::Event(Event::Declined(declined)), 0),
-            Action::Inquire(node) => self.send(world, host_of(&node), Letter::Inquiry, 0),
-            Action::Fence { node, ticket, delay, .. } => self.fence(world, node, delay, ticket),
-            Action::WithdrawFencing => self.withdraw_fencing(world),
-            Action::Touch => world.hosts[self.host].is_touched = true,
-            Action::Run { number, call, .. } => self.run_address(world, number, &call),
-            Action::Order { ticket, order, .. } => self.order(world, Errand { ticket, order }),
-            Action::Log(level, sentence) => {
-                world.tell(|| format!("{}: manager [{level:?}] {sentence}", NAMES[self.host]))
-            }
+            Action::Decline(declined) => self.send_to_leader(sim, ControlMessage::Event(Event::Declined(declined)), 0),
+            Action::Inquire(node) => self.send(sim, host_of(&node), ControlMessage::QueryInFlight, 0),
+            Action::Fence { node, ticket: operation_id, delay, .. } => self.fence(sim, node, delay, operation_id),
+            Action::WithdrawFencing => self.withdraw_fencing(sim),
+            Action::Touch => sim.hosts[self.host].has_run_agent = true,
+            Action::Run { number, call, .. } => self.run_address(sim, number, &call),
+            Action::Order { ticket: operation_id, order, .. } => self.order(sim, VolumeRequest { operation_id, order }),
+            Action::Log(level, message) => sim.note(|| format!("{}: manager [{level:?}] {message}", NAMES[self.host])),
             Action::FenceSelf(_) | Action::Consult { .. } => unreachable!("no world has that policy"),
             Action::Kill(_) | Action::Result(_) => {}
         }
     }
 
     /// Schedules a wake-up for the earliest deadline of the state machines.
-    fn plan_wake(&mut self, world: &mut World) {
-        let pair = self.pair.as_ref().and_then(Pair::next_deadline);
+    fn schedule_wake(&mut self, sim: &mut ClusterSimulation) {
+        let pair = self.pair.as_ref().and_then(TwoNodeFailover::next_deadline);
         let deadline = pair
             .into_iter()
             .chain(self.power.machine.next_deadline())
             .fold(self.controller.next_deadline(), Instant::min);
-        let at = world.when(self.host, deadline).max(world.now + MILLISECOND);
+        let at = sim.when(self.host, deadline).max(sim.now + MILLISECOND);
         if self.wake_at.is_none_or(|earlier| at < earlier) {
             self.wake_at = Some(at);
-            world.send_input(self.host, at - world.now, Input::Wake);
+            sim.send_input(self.host, at - sim.now, Input::Wake);
         }
     }
 }

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::rc::Rc;
 
 use shimai::cluster::state::{Charter, Entry, Incarnation, LeaderId};
-use shimai::manager::consensus::Timing;
+use shimai::manager::consensus::RaftTiming;
 
 use super::world::HostId;
 use crate::profile::MILLISECOND;
@@ -24,7 +24,7 @@ const ENTRIES_MAX: usize = 64;
 
 /// An entry with the leader that wrote it.
 #[derive(Debug, PartialEq)]
-pub(crate) struct Slot {
+pub(crate) struct LogEntry {
     pub(crate) by: LeaderId,
     pub(crate) payload: Payload,
 }
@@ -44,29 +44,45 @@ pub(crate) struct Store {
     pub(crate) vote: Option<HostId>,
     /// True if this member was the leader in `term`.
     pub(crate) has_led: bool,
-    pub(crate) log: Vec<Rc<Slot>>,
+    pub(crate) log: Vec<Rc<LogEntry>>,
     pub(crate) committed: usize,
     /// Every incarnation of this member's daemon. A store restored from a copy lacks some.
     pub(crate) starts: Vec<Incarnation>,
     /// The voter-set epoch of this store.
-    pub(crate) charter: Charter,
+    pub(crate) epoch: Charter,
 }
 
 impl Store {
     /// Makes this member the only voter of a new voter-set epoch, keeping all committed entries.
-    pub(crate) fn rewrite(&mut self, me: HostId, charter: Charter) {
+    pub(crate) fn rewrite(&mut self, me: HostId, epoch: Charter) {
         let by = LeaderId { term: self.term + 1, member: me as u64 };
-        self.log.push(Rc::new(Slot { by, payload: Payload::Voters(BTreeSet::from([me])) }));
-        (self.term, self.vote, self.has_led, self.charter) = (by.term, Some(me), true, charter);
+        self.log.push(Rc::new(LogEntry { by, payload: Payload::Voters(BTreeSet::from([me])) }));
+        (self.term, self.vote, self.has_led, self.epoch) = (by.term, Some(me), true, epoch);
     }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum Message {
-    Append { term: u64, beat: u64, previous: (usize, u64), entries: Vec<Rc<Slot>>, committed: usize, is_unheard: bool },
-    Appended { term: u64, beat: u64, matched: Result<usize, usize> },
-    Vote { term: u64, last: (u64, usize) },
-    Voted { term: u64 },
+    Append {
+        term: u64,
+        heartbeat: u64,
+        previous: (usize, u64),
+        entries: Vec<Rc<LogEntry>>,
+        committed: usize,
+        is_follower_silent: bool,
+    },
+    Appended {
+        term: u64,
+        heartbeat: u64,
+        matched: Result<usize, usize>,
+    },
+    Vote {
+        term: u64,
+        last: (u64, usize),
+    },
+    Voted {
+        term: u64,
+    },
 }
 
 #[derive(Debug)]
@@ -78,10 +94,10 @@ pub(crate) struct Raft {
     /// The leader, as far as this member knows.
     pub(crate) leader: Option<HostId>,
     role: Role,
-    heard_at: u64,
+    last_contact: u64,
     /// The time of the last append from a leader that also receives this member's replies.
-    led_at: Option<u64>,
-    patience: u64,
+    last_append: Option<u64>,
+    election_timeout: u64,
     /// Leadership checks that a majority has confirmed, each with the index that must be applied before it completes.
     pub(crate) confirmed: Vec<(u64, usize)>,
 }
@@ -90,13 +106,13 @@ pub(crate) struct Raft {
 enum Role {
     Follower,
     Candidate(BTreeSet<HostId>),
-    Leader(Lead),
+    Leader(LeaderState),
 }
 
 #[derive(Debug)]
-struct Lead {
+struct LeaderState {
     peers: BTreeMap<HostId, Progress>,
-    beat: u64,
+    heartbeat: u64,
     sent_at: u64,
     /// Pending leadership checks: the check's number, the heartbeat that confirms it, and the index to apply first.
     reads: Vec<(u64, u64, usize)>,
@@ -106,8 +122,8 @@ struct Lead {
 struct Progress {
     matched: usize,
     next: usize,
-    beat: u64,
-    heard_at: Option<u64>,
+    heartbeat: u64,
+    last_contact: Option<u64>,
 }
 
 type Outbox = Vec<(HostId, Message)>;
@@ -122,9 +138,9 @@ impl Raft {
             committed,
             leader: None,
             role: Role::Follower,
-            heard_at: now,
-            led_at: None,
-            patience: rng.within(ELECTION_MIN, ELECTION_MAX),
+            last_contact: now,
+            last_append: None,
+            election_timeout: rng.within(ELECTION_MIN, ELECTION_MAX),
             confirmed: Vec::new(),
         };
         if raft.store.has_led && raft.voters().contains(&me) {
@@ -142,15 +158,16 @@ impl Raft {
     }
 
     /// Removes a voter with an untrusted store, or adds a member that has caught up. Makes one change at a time.
-    pub(crate) fn tend_voters(&mut self, doubtful: Option<HostId>, now: u64, out: &mut Outbox) {
+    pub(crate) fn update_voters(&mut self, untrusted: Option<HostId>, now: u64, out: &mut Outbox) {
         let mut voters = self.voters();
-        let Role::Leader(lead) = &self.role else { return };
+        let Role::Leader(leader_state) = &self.role else { return };
         let last = self.store.log.iter().rposition(|slot| matches!(slot.payload, Payload::Voters(_)));
         let is_settled = last.is_none_or(|index| index < self.committed) && self.committed > 0;
-        let has_followed = |host: &HostId| !voters.contains(host) && lead.peers[host].matched >= self.committed;
-        let follower = self.others().find(has_followed).filter(|host| Some(*host) != doubtful);
+        let has_caught_up =
+            |host: &HostId| !voters.contains(host) && leader_state.peers[host].matched >= self.committed;
+        let follower = self.others().find(has_caught_up).filter(|host| Some(*host) != untrusted);
         let is_changed =
-            doubtful.is_some_and(|host| voters.remove(&host)) || follower.is_some_and(|host| voters.insert(host));
+            untrusted.is_some_and(|host| voters.remove(&host)) || follower.is_some_and(|host| voters.insert(host));
         if is_settled && is_changed {
             self.propose(Payload::Voters(voters), now, out);
         }
@@ -158,26 +175,27 @@ impl Raft {
 
     /// Returns the time of the last contact with a leader or, on the leader, with a majority. Returns `None` if that is
     /// too long ago.
-    pub(crate) fn majority_heard(&self, now: u64) -> Option<u64> {
-        let heard = match &self.role {
-            Role::Leader(lead) => {
-                let heard = |host: &HostId| if *host == self.me { Some(now) } else { lead.peers[host].heard_at };
-                let mut times: Vec<Option<u64>> = self.voters().iter().map(heard).collect();
+    pub(crate) fn last_majority_contact(&self, now: u64) -> Option<u64> {
+        let last_contact = match &self.role {
+            Role::Leader(leader_state) => {
+                let last_contact =
+                    |host: &HostId| if *host == self.me { Some(now) } else { leader_state.peers[host].last_contact };
+                let mut times: Vec<Option<u64>> = self.voters().iter().map(last_contact).collect();
                 times.sort_unstable_by(|one, other| other.cmp(one));
                 times.get(times.len() / 2).copied().flatten()
             }
-            _ => self.leader.and(self.led_at),
+            _ => self.leader.and(self.last_append),
         };
-        heard.filter(|at| is_recent(*at, now))
+        last_contact.filter(|at| is_recent(*at, now))
     }
 
     /// Appends an entry and returns its index, or `None` if this member is not the leader.
     pub(crate) fn propose(&mut self, payload: Payload, now: u64, out: &mut Outbox) -> Option<usize> {
         let by = self.leader_id()?;
-        self.store.log.push(Rc::new(Slot { by, payload }));
+        self.store.log.push(Rc::new(LogEntry { by, payload }));
         let index = self.store.log.len();
         self.broadcast(now, out);
-        self.advance();
+        self.advance_commit();
         Some(index)
     }
 
@@ -187,21 +205,21 @@ impl Raft {
         let first = self.store.log.iter().position(|slot| slot.by.term == term).map_or(usize::MAX, |index| index + 1);
         let index = self.committed.max(first);
         self.broadcast(now, out);
-        let Role::Leader(lead) = &mut self.role else { return };
-        lead.reads.push((round, lead.beat, index));
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        leader_state.reads.push((round, leader_state.heartbeat, index));
         self.settle_reads();
     }
 
     pub(crate) fn tick(&mut self, now: u64, rng: &mut Rng, out: &mut Outbox) {
         match &self.role {
-            Role::Leader(lead) if now >= lead.sent_at + HEARTBEAT => self.broadcast(now, out),
+            Role::Leader(leader_state) if now >= leader_state.sent_at + HEARTBEAT => self.broadcast(now, out),
             Role::Leader(_) => {}
-            _ if now < self.heard_at + self.patience || !self.voters().contains(&self.me) => {}
+            _ if now < self.last_contact + self.election_timeout || !self.voters().contains(&self.me) => {}
             _ => {
                 self.store.term += 1;
                 (self.store.vote, self.store.has_led, self.leader) = (Some(self.me), false, None);
                 self.role = Role::Candidate(BTreeSet::from([self.me]));
-                (self.heard_at, self.patience) = (now, rng.within(ELECTION_MIN, ELECTION_MAX));
+                (self.last_contact, self.election_timeout) = (now, rng.within(ELECTION_MIN, ELECTION_MAX));
                 let message = Message::Vote { term: self.store.term, last: self.last() };
                 out.extend(self.others().map(|host| (host, message.clone())));
                 self.count_votes(now, out);
@@ -214,7 +232,7 @@ impl Raft {
         | Message::Appended { term, .. }
         | Message::Vote { term, .. }
         | Message::Voted { term }) = message;
-        let is_led = self.leader.is_some() && now < self.heard_at + ELECTION_MIN || self.leader_id().is_some();
+        let is_led = self.leader.is_some() && now < self.last_contact + ELECTION_MIN || self.leader_id().is_some();
         if matches!(message, Message::Vote { .. }) && is_led && term > self.store.term {
             return;
         }
@@ -223,20 +241,20 @@ impl Raft {
             (self.role, self.leader) = (Role::Follower, None);
         }
         match message {
-            Message::Append { beat, previous, entries, committed, is_unheard, .. } => {
-                if term == self.store.term && !is_unheard {
-                    self.led_at = Some(now);
+            Message::Append { heartbeat, previous, entries, committed, is_follower_silent, .. } => {
+                if term == self.store.term && !is_follower_silent {
+                    self.last_append = Some(now);
                 }
-                let (beat, matched) = match term == self.store.term {
-                    true => (beat, self.append(from, previous, entries, committed, now)),
+                let (heartbeat, matched) = match term == self.store.term {
+                    true => (heartbeat, self.append(from, previous, entries, committed, now)),
                     // The sender may be the leader again by now, and must not mistake this for a reply to a later
                     // heartbeat.
                     false => (0, Err(0)),
                 };
-                out.push((from, Message::Appended { term: self.store.term, beat, matched }));
+                out.push((from, Message::Appended { term: self.store.term, heartbeat, matched }));
             }
-            Message::Appended { beat, matched, .. } if term == self.store.term => {
-                self.on_appended(from, beat, matched, now, out);
+            Message::Appended { heartbeat, matched, .. } if term == self.store.term => {
+                self.on_appended(from, heartbeat, matched, now, out);
             }
             Message::Vote { last, .. }
                 if term == self.store.term
@@ -244,7 +262,7 @@ impl Raft {
                     && last >= self.last() =>
             {
                 self.store.vote = Some(from);
-                self.heard_at = now;
+                self.last_contact = now;
                 out.push((from, Message::Voted { term }));
             }
             Message::Voted { .. } if term == self.store.term => {
@@ -261,11 +279,11 @@ impl Raft {
         &mut self,
         from: HostId,
         (index, term): (usize, u64),
-        entries: Vec<Rc<Slot>>,
+        entries: Vec<Rc<LogEntry>>,
         committed: usize,
         now: u64,
     ) -> Result<usize, usize> {
-        (self.role, self.leader, self.heard_at) = (Role::Follower, Some(from), now);
+        (self.role, self.leader, self.last_contact) = (Role::Follower, Some(from), now);
         let log = &mut self.store.log;
         if index > log.len() || index > 0 && log[index - 1].by.term != term {
             return Err(log.len().min(index.saturating_sub(1)));
@@ -285,17 +303,17 @@ impl Raft {
         Ok(matched)
     }
 
-    fn on_appended(&mut self, from: HostId, beat: u64, matched: Result<usize, usize>, now: u64, out: &mut Outbox) {
-        let Role::Leader(lead) = &mut self.role else { return };
-        let progress = lead.peers.entry(from).or_default();
-        progress.heard_at = Some(now);
-        progress.beat = progress.beat.max(beat);
+    fn on_appended(&mut self, from: HostId, heartbeat: u64, matched: Result<usize, usize>, now: u64, out: &mut Outbox) {
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        let progress = leader_state.peers.entry(from).or_default();
+        progress.last_contact = Some(now);
+        progress.heartbeat = progress.heartbeat.max(heartbeat);
         let is_behind = match matched {
             Ok(matched) => {
-                let is_news = matched > progress.matched;
+                let is_change = matched > progress.matched;
                 progress.matched = progress.matched.max(matched);
                 progress.next = progress.matched;
-                is_news && matched < self.store.log.len()
+                is_change && matched < self.store.log.len()
             }
             Err(hint) => {
                 progress.next = hint;
@@ -303,7 +321,7 @@ impl Raft {
             }
         };
         let committed = self.committed;
-        self.advance();
+        self.advance_commit();
         self.settle_reads();
         if self.committed > committed {
             self.broadcast(now, out);
@@ -324,10 +342,10 @@ impl Raft {
     fn become_leader(&mut self, now: u64) {
         let next = self.store.log.len();
         let peers = self.others().map(|host| (host, Progress { next, ..Progress::default() })).collect();
-        // Start `beat` at the current time, so that a leader restarted in the same term cannot mistake old replies for
+        // Start `heartbeat` at the current time, so that a leader restarted in the same term cannot mistake old replies for
         // new ones.
-        self.role = Role::Leader(Lead { peers, beat: now, sent_at: 0, reads: Vec::new() });
-        (self.store.has_led, self.leader, self.heard_at) = (true, Some(self.me), now);
+        self.role = Role::Leader(LeaderState { peers, heartbeat: now, sent_at: 0, reads: Vec::new() });
+        (self.store.has_led, self.leader, self.last_contact) = (true, Some(self.me), now);
     }
 
     fn others(&self) -> impl Iterator<Item = HostId> + use<> {
@@ -340,30 +358,30 @@ impl Raft {
     }
 
     fn broadcast(&mut self, now: u64, out: &mut Outbox) {
-        if let Role::Leader(lead) = &mut self.role {
-            lead.beat += 1;
-            lead.sent_at = now;
+        if let Role::Leader(leader_state) = &mut self.role {
+            leader_state.heartbeat += 1;
+            leader_state.sent_at = now;
             self.others().for_each(|host| self.send(host, now, out));
         }
     }
 
     fn send(&self, to: HostId, now: u64, out: &mut Outbox) {
-        let Role::Leader(lead) = &self.role else { return };
+        let Role::Leader(leader_state) = &self.role else { return };
         let log = &self.store.log;
-        let next = lead.peers[&to].next.min(log.len());
+        let next = leader_state.peers[&to].next.min(log.len());
         let previous = (next, if next == 0 { 0 } else { log[next - 1].by.term });
         let entries = log[next..].iter().take(ENTRIES_MAX).cloned().collect();
-        let (term, beat, committed) = (self.store.term, lead.beat, self.committed);
-        let is_unheard = !lead.peers[&to].heard_at.is_some_and(|at| is_recent(at, now));
-        out.push((to, Message::Append { term, beat, previous, entries, committed, is_unheard }));
+        let (term, heartbeat, committed) = (self.store.term, leader_state.heartbeat, self.committed);
+        let is_follower_silent = !leader_state.peers[&to].last_contact.is_some_and(|at| is_recent(at, now));
+        out.push((to, Message::Append { term, heartbeat, previous, entries, committed, is_follower_silent }));
     }
 
     /// Commits up to the highest entry that a majority has, if that entry is from the current term.
-    fn advance(&mut self) {
+    fn advance_commit(&mut self) {
         let voters = self.voters();
-        let Role::Leader(lead) = &self.role else { return };
+        let Role::Leader(leader_state) = &self.role else { return };
         let length = self.store.log.len();
-        let matched = |host: &HostId| if *host == self.me { length } else { lead.peers[host].matched };
+        let matched = |host: &HostId| if *host == self.me { length } else { leader_state.peers[host].matched };
         let mut all: Vec<usize> = voters.iter().map(matched).collect();
         all.sort_unstable();
         let Some(&index) = all.get((all.len().max(1) - 1) / 2) else { return };
@@ -374,10 +392,10 @@ impl Raft {
 
     fn settle_reads(&mut self) {
         let voters = self.voters();
-        let Role::Leader(lead) = &mut self.role else { return };
-        let (peers, me, confirmed) = (&lead.peers, self.me, &mut self.confirmed);
-        lead.reads.retain(|(round, beat, index)| {
-            let have = voters.iter().filter(|host| **host == me || peers[host].beat >= *beat).count();
+        let Role::Leader(leader_state) = &mut self.role else { return };
+        let (peers, me, confirmed) = (&leader_state.peers, self.me, &mut self.confirmed);
+        leader_state.reads.retain(|(round, heartbeat, index)| {
+            let have = voters.iter().filter(|host| **host == me || peers[host].heartbeat >= *heartbeat).count();
             let is_open = have * 2 <= voters.len();
             if !is_open {
                 confirmed.push((*round, *index));
@@ -387,12 +405,12 @@ impl Raft {
     }
 }
 
-fn is_recent(heard: u64, now: u64) -> bool {
-    u128::from(now.saturating_sub(heard)) < Timing::default().silence.as_nanos()
+fn is_recent(last_contact: u64, now: u64) -> bool {
+    u128::from(now.saturating_sub(last_contact)) < RaftTiming::default().silence.as_nanos()
 }
 
 /// The last voter set of a log.
-pub(crate) fn voters(log: &[Rc<Slot>]) -> BTreeSet<HostId> {
+pub(crate) fn voters(log: &[Rc<LogEntry>]) -> BTreeSet<HostId> {
     let last =
         log.iter().rev().find_map(|slot| if let Payload::Voters(voters) = &slot.payload { Some(voters) } else { None });
     last.cloned().unwrap_or_default()

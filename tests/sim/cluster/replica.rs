@@ -4,9 +4,9 @@
 use std::collections::BTreeMap;
 
 use shimai::cluster::controller::Event;
-use shimai::cluster::controller::volumes::{Order, Word};
-use shimai::cluster::grants::{Permit, Timing};
-use shimai::daemon::places::{Deed, Places};
+use shimai::cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai::cluster::grants::{LeaseTiming, Permit};
+use shimai::daemon::places::{Indices, VolumeAction};
 use shimai::model::ids::{CommandId, Ticket};
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::action::Action;
@@ -14,20 +14,20 @@ use shimai::replica::event::Command;
 use shimai::replica::{LostCopy, TenureFacts};
 
 use super::process::{Input, Process};
-use super::world::{DATA, HostId, NAMES, World};
+use super::world::{ClusterSimulation, DATA, HostId, NAMES};
 use crate::profile::{MICROSECOND, MILLISECOND};
 
 pub(crate) const RESOURCE: &str = "data";
 
 #[derive(Debug)]
-pub(crate) struct Errand {
-    pub(crate) ticket: Option<Ticket>,
+pub(crate) struct VolumeRequest {
+    pub(crate) operation_id: Option<Ticket>,
     pub(crate) order: Order,
 }
 
 /// The step that follows the replica's reply to a command.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Then {
+pub(crate) enum NextStep {
     Done(Option<Ticket>),
     /// Stop the resource's thread, then report completion.
     End(Option<Ticket>),
@@ -40,8 +40,8 @@ pub(crate) enum Then {
 pub(crate) struct Replica {
     /// The start operation that is waiting for the disks to attach.
     starting: Option<Ticket>,
-    commands: BTreeMap<CommandId, Then>,
-    told: Option<TenureFacts>,
+    commands: BTreeMap<CommandId, NextStep>,
+    last_reported: Option<TenureFacts>,
     /// The last permit that the replica received.
     pub(crate) permit: Option<Permit>,
     /// The epochs of the replica's own grant and of the latest known grant: first as last received, then as of before
@@ -53,75 +53,78 @@ pub(crate) struct Replica {
 
 impl Replica {
     pub(crate) fn is_stopping(&self) -> bool {
-        self.commands.values().any(|then| matches!(then, Then::End(_)))
+        self.commands.values().any(|next_step| matches!(next_step, NextStep::End(_)))
     }
 }
 
 impl Process {
-    pub(crate) fn order(&self, world: &mut World, errand: Errand) {
-        if matches!(&errand.order, Order::Permit(permit) if permit.ends > self.renewed_at + Timing::ORDINARY.lease()) {
-            world.fail("C1", format_args!("{} has a lease that is longer than a lease", NAMES[self.host]));
+    pub(crate) fn order(&self, sim: &mut ClusterSimulation, request: VolumeRequest) {
+        if matches!(&request.order, Order::Permit(permit) if permit.ends > self.renewed_at + LeaseTiming::ORDINARY.lease())
+        {
+            sim.fail("C1", format_args!("{} has a lease that is longer than a lease", NAMES[self.host]));
         }
-        world.hand_over(self.host, Input::Errand(errand));
+        sim.send_to_controller(self.host, Input::VolumeRequest(request));
     }
 }
 
-impl World {
-    fn hand_over(&mut self, host: HostId, input: Input) {
-        let delay = self.rng.spread(10 * MICROSECOND, MILLISECOND) + self.detour(40, 100 * MILLISECOND);
-        let last = &mut self.hosts[host].replica.arrivals[usize::from(matches!(input, Input::Errand(_)))];
+impl ClusterSimulation {
+    fn send_to_controller(&mut self, host: HostId, input: Input) {
+        let delay = self.rng.spread(10 * MICROSECOND, MILLISECOND) + self.random_delay(40, 100 * MILLISECOND);
+        let last = &mut self.hosts[host].replica.arrivals[usize::from(matches!(input, Input::VolumeRequest(_)))];
         *last = (self.now + delay).max(*last);
         let delay = *last - self.now;
         self.send_input(host, delay, input);
     }
 
-    fn places(&self, host: HostId) -> Places {
+    fn indices(&self, host: HostId) -> Indices {
         let volumes = (0..self.pair.volumes() as u16).collect();
-        Places { node: NAMES[host].into(), peers: vec![NAMES[1 - host].into()], volumes }
+        Indices { node: NAMES[host].into(), peers: vec![NAMES[1 - host].into()], volumes }
     }
 
-    pub(crate) fn carry_out(&mut self, host: HostId, Errand { ticket, order }: Errand) {
+    pub(crate) fn execute(&mut self, host: HostId, VolumeRequest { operation_id, order }: VolumeRequest) {
         match &order {
             Order::Permit(permit) => {
                 let former = self.hosts[host].replica.permit.replace(permit.clone());
                 if former.is_none_or(|former| (former.epoch, &former.counted) != (permit.epoch, &permit.counted)) {
-                    self.tell(|| format!("{}: {order:?}", NAMES[host]));
+                    self.note(|| format!("{}: {order:?}", NAMES[host]));
                 }
             }
             Order::Acquaint(known) => self.hosts[host].replica.epochs[0] = (known.own.epoch, known.epoch),
-            _ => self.tell(|| format!("{}: order {order:X?}", NAMES[host])),
+            _ => self.note(|| format!("{}: order {order:X?}", NAMES[host])),
         }
         if matches!(order, Order::Advance(_)) {
             (0..self.pair.volumes()).for_each(|volume| self.pair.begin_alone(volume, host));
         }
-        match (self.places(host).deed(order), self.pair.is_up(host)) {
-            (Deed::Up { .. }, _) => {
+        match (self.indices(host).deed(order), self.pair.is_up(host)) {
+            (VolumeAction::Up { .. }, _) => {
                 self.pair.start(host);
-                self.hosts[host].replica.starting = ticket;
-                self.go_on_starting(host);
+                self.hosts[host].replica.starting = operation_id;
+                self.continue_start(host);
             }
-            (Deed::Down, true) => {
+            (VolumeAction::Down, true) => {
                 self.hosts[host].replica.starting = None;
                 self.pair.operator.disconnected(host, 0);
-                self.command(host, Command::Down, Then::End(ticket));
+                self.command(host, Command::Down, NextStep::End(operation_id));
             }
-            (Deed::Tell(event), true) => self.pair.deliver(host, event),
-            (Deed::Command(command), true) => self.command(host, command, Then::Done(ticket)),
-            (Deed::Down, false) => self.end_errand(host, ticket, Ok(())),
-            (deed, false) => {
-                self.end_errand(host, ticket, deed.holds_when_down().then_some(()).ok_or("it is down".into()))
-            }
+            (VolumeAction::Tell(event), true) => self.pair.deliver(host, event),
+            (VolumeAction::Command(command), true) => self.command(host, command, NextStep::Done(operation_id)),
+            (VolumeAction::Down, false) => self.complete_request(host, operation_id, Ok(())),
+            (volume_action, false) => self.complete_request(
+                host,
+                operation_id,
+                volume_action.holds_when_down().then_some(()).ok_or("it is down".into()),
+            ),
         }
     }
 
-    pub(crate) fn command(&mut self, host: HostId, command: Command, then: Then) {
+    pub(crate) fn command(&mut self, host: HostId, command: Command, next_step: NextStep) {
         let id = self.pair.command(host, command);
-        self.hosts[host].replica.commands.extend(id.map(|id| (id, then)));
+        self.hosts[host].replica.commands.extend(id.map(|id| (id, next_step)));
     }
 
     /// Continues a start: attaches the disks once no I/O of an earlier process is in flight, then connects to the peer.
-    pub(crate) fn go_on_starting(&mut self, host: HostId) {
-        let Some(ticket) = self.hosts[host].replica.starting else { return };
+    pub(crate) fn continue_start(&mut self, host: HostId) {
+        let Some(operation_id) = self.hosts[host].replica.starting else { return };
         let mut volumes = 0..self.pair.volumes();
         volumes.clone().for_each(|volume| self.pair.attach(host, volume));
         if volumes.all(|volume| self.pair.facts(host, volume).is_some_and(|it| it.disk >= DiskState::Inconsistent)) {
@@ -129,35 +132,40 @@ impl World {
                 self.pair.command(host, Command::Connect { discard_my_data: false, without_undo: false });
             }
             self.hosts[host].replica.starting = None;
-            self.end_errand(host, Some(ticket), Ok(()));
+            self.complete_request(host, Some(operation_id), Ok(()));
         }
     }
 
-    fn end_errand(&mut self, host: HostId, ticket: Option<Ticket>, result: Result<(), String>) {
-        if let Some(ticket) = ticket {
-            self.hand_over(host, Input::Event(Event::Done { ticket, result }));
+    fn complete_request(&mut self, host: HostId, operation_id: Option<Ticket>, result: Result<(), String>) {
+        if let Some(operation_id) = operation_id {
+            self.send_to_controller(host, Input::Event(Event::Done { ticket: operation_id, result }));
         }
     }
 
     /// Forwards the replicas' latest actions and state changes to their controllers.
-    pub(crate) fn hear_replicas(&mut self) {
-        if std::mem::replace(&mut self.heard, self.pair.events) == self.pair.events {
+    pub(crate) fn forward_replica_events(&mut self) {
+        if std::mem::replace(&mut self.collected_events, self.pair.events) == self.pair.events {
             return;
         }
-        for (host, action) in std::mem::take(&mut self.pair.said) {
+        for (host, action) in std::mem::take(&mut self.pair.pending_actions) {
             let resource = || RESOURCE.to_owned();
             match action {
                 Action::TellLoss(lost) => {
                     let node = NAMES[if lost == LostCopy::Own { host } else { 1 - host }].to_owned();
-                    self.tell(|| format!("{}: has lost the copy of {node}", NAMES[host]));
-                    self.say(host, Word::Lost { resource: resource(), node });
+                    self.note(|| format!("{}: has lost the copy of {node}", NAMES[host]));
+                    self.report_event(host, ReplicaEvent::Lost { resource: resource(), node });
                 }
                 Action::TellReturn { .. } => {
                     self.pair.count("peers back in time");
-                    self.say(host, Word::Back { resource: resource(), node: NAMES[1 - host].to_owned() });
+                    self.report_event(
+                        host,
+                        ReplicaEvent::Back { resource: resource(), node: NAMES[1 - host].to_owned() },
+                    );
                 }
-                Action::TellOvertaken { floor } => self.say(host, Word::Overtaken { resource: resource(), floor }),
-                Action::Answer { id, result } => self.on_answer(host, id, result.map_err(|it| it.to_string())),
+                Action::TellOvertaken { floor } => {
+                    self.report_event(host, ReplicaEvent::Overtaken { resource: resource(), floor })
+                }
+                Action::Answer { id, result } => self.on_command_reply(host, id, result.map_err(|it| it.to_string())),
                 Action::Reply { id, result } => super::clients::on_reply(self, host, id, result.ok()),
                 _ => {}
             }
@@ -167,34 +175,39 @@ impl World {
         for host in 0..DATA {
             let Some(process) = &self.pair.nodes[host].process else { continue };
             let facts = process.resource.tenure_facts();
-            if self.hosts[host].replica.told.as_ref() != Some(&facts) {
-                self.laws.has_served[host] |= facts.is_primary;
-                self.say(host, Word::Facts { resource: RESOURCE.into(), facts: self.places(host).facts(&facts) });
-                self.hosts[host].replica.told = Some(facts);
-                super::faults::lie_in_wait(self);
+            if self.hosts[host].replica.last_reported.as_ref() != Some(&facts) {
+                self.invariants.has_served[host] |= facts.is_primary;
+                self.report_event(
+                    host,
+                    ReplicaEvent::Facts { resource: RESOURCE.into(), facts: self.indices(host).facts(&facts) },
+                );
+                self.hosts[host].replica.last_reported = Some(facts);
+                super::faults::maybe_trigger_fault(self);
             }
         }
     }
 
-    fn say(&mut self, host: HostId, word: Word) {
-        self.hand_over(host, Input::Event(Event::Word(word)));
+    fn report_event(&mut self, host: HostId, replica_event: ReplicaEvent) {
+        self.send_to_controller(host, Input::Event(Event::Word(replica_event)));
     }
 
-    fn on_answer(&mut self, host: HostId, id: CommandId, result: Result<(), String>) {
+    fn on_command_reply(&mut self, host: HostId, id: CommandId, result: Result<(), String>) {
         match self.hosts[host].replica.commands.remove(&id) {
-            Some(Then::End(ticket)) if result.is_ok() => {
+            Some(NextStep::End(operation_id)) if result.is_ok() => {
                 self.pair.kill(host, None);
-                self.hosts[host].replica.told = None;
-                for then in std::mem::take(&mut self.hosts[host].replica.commands).into_values() {
-                    if let Then::Done(ticket) | Then::End(ticket) = then {
-                        self.end_errand(host, ticket, Err("it is down".into()));
+                self.hosts[host].replica.last_reported = None;
+                for next_step in std::mem::take(&mut self.hosts[host].replica.commands).into_values() {
+                    if let NextStep::Done(operation_id) | NextStep::End(operation_id) = next_step {
+                        self.complete_request(host, operation_id, Err("it is down".into()));
                     }
                 }
-                self.end_errand(host, ticket, result);
+                self.complete_request(host, operation_id, result);
             }
-            Some(Then::Done(ticket) | Then::End(ticket)) => self.end_errand(host, ticket, result),
-            Some(Then::Force) if result.is_ok() => self.send_input(host, 5 * MILLISECOND, Input::Force),
-            Some(Then::Force) | None => {}
+            Some(NextStep::Done(operation_id) | NextStep::End(operation_id)) => {
+                self.complete_request(host, operation_id, result)
+            }
+            Some(NextStep::Force) if result.is_ok() => self.send_input(host, 5 * MILLISECOND, Input::Force),
+            Some(NextStep::Force) | None => {}
         }
     }
 }

@@ -7,17 +7,17 @@
 use std::collections::BTreeMap;
 use std::fmt::Display;
 
-use shimai::cluster::fencing::call::Call;
-use shimai::cluster::grants::Mark;
+use shimai::cluster::fencing::call::FenceCall;
+use shimai::cluster::grants::QuorumMark;
 use shimai::cluster::state::{Charter, Incarnation};
-use shimai::cluster::status::Moment;
+use shimai::cluster::status::Timestamp;
 use shimai::model::time::Instant;
 
 use super::clients::{self, Client};
 use super::faults::{self, Fault, Profile};
 use super::history::History;
-use super::laws::Laws;
-use super::operator::{self, Wishes};
+use super::laws::Invariants;
+use super::operator::{self, DesiredSettings};
 use super::power;
 use super::process::{Input, Process};
 use super::raft::Store;
@@ -38,7 +38,7 @@ pub(crate) fn host_of(node: &str) -> HostId {
 }
 
 #[derive(Debug)]
-pub(crate) enum Happening {
+pub(crate) enum ScheduledEvent {
     /// An input for incarnation `start` of a host's daemon, or for any incarnation if `start` is `None`.
     Input {
         host: HostId,
@@ -46,24 +46,24 @@ pub(crate) enum Happening {
         input: Box<Input>,
     },
     Client(usize),
-    Visit,
+    Operator,
     Fault(Fault),
-    Ambush(Fault),
-    Mend(Mend),
+    TriggeredFault(Fault),
+    Repair(Repair),
     /// A call of a fence agent reaches the power switch.
-    Switch {
+    PowerSwitch {
         host: HostId,
         start: u64,
-        call: Box<Call>,
+        call: Box<FenceCall>,
     },
     /// A write of a mark reaches the quorum disk, even if its writer has died.
-    Mark {
+    WriteMark {
         host: HostId,
         start: u64,
-        mark: Mark,
+        mark: QuorumMark,
     },
     /// A host reads the other host's mark, after writing its own.
-    Look {
+    ReadMark {
         host: HostId,
         start: u64,
     },
@@ -71,7 +71,7 @@ pub(crate) enum Happening {
 
 /// A fence request from one node of a two-node cluster.
 #[derive(Clone, Copy, Debug)]
-pub(crate) struct Shot {
+pub(crate) struct FenceRequest {
     pub(crate) by: HostId,
     pub(crate) incarnation: Incarnation,
     pub(crate) request: u64,
@@ -82,7 +82,7 @@ pub(crate) struct Shot {
 
 /// A scheduled repair or follow-up of a fault.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Mend {
+pub(crate) enum Repair {
     Control {
         from: HostId,
         to: HostId,
@@ -94,13 +94,13 @@ pub(crate) enum Mend {
     Start(HostId),
     Unstandby,
     /// The power switch executes a two-node fence request.
-    Shot(Shot),
+    Fence(FenceRequest),
 
     /// A member with an obsolete or untrusted store wipes it and rejoins as a follower.
     Wipe {
         host: HostId,
-        charter: Charter,
-        is_doubtful: bool,
+        epoch: Charter,
+        is_untrusted: bool,
     },
 }
 
@@ -112,85 +112,85 @@ pub(crate) struct Host {
     backlog: Option<Vec<Input>>,
     pub(crate) store: Store,
     /// A copy of the store from the daemon's last start, for the rollback fault.
-    pub(crate) copy: Store,
+    pub(crate) store_backup: Store,
     pub(crate) starts: u64,
-    pub(crate) began: Vec<Incarnation>,
+    pub(crate) incarnations: Vec<Incarnation>,
     /// The time until which the host's power is off.
     pub(crate) off_until: u64,
     /// True if an agent has been called since power-on.
-    pub(crate) is_touched: bool,
+    pub(crate) has_run_agent: bool,
     /// The host's mark on the quorum disk, and the completion time of its last write.
-    mark: (Option<Mark>, u64),
+    mark: (Option<QuorumMark>, u64),
     /// The time until which the kernel keeps the virtual IP.
     pub(crate) address_until: u64,
     /// The time until which clock-based guarantees are waived, because the clock was frozen.
     unreliable_until: u64,
 }
 
-pub(crate) struct World {
+pub(crate) struct ClusterSimulation {
     pub(crate) now: u64,
     /// A logical time that grows with every event, and so has no ties.
     pub(crate) order: u64,
-    queue: BTreeMap<(u64, u64), Happening>,
+    queue: BTreeMap<(u64, u64), ScheduledEvent>,
     queued: u64,
     pub(crate) hosts: Vec<Host>,
-    pub(crate) pair: crate::world::World,
+    pub(crate) pair: crate::world::Simulation,
     /// The replicas' event count when their output was last collected.
-    pub(crate) heard: u64,
+    pub(crate) collected_events: u64,
     arbiter_clock: Clock,
     pub(crate) control_cut: [[bool; 3]; 3],
     pub(crate) clients: Vec<Client>,
     pub(crate) rng: Rng,
     pub(crate) profile: Profile,
-    pub(crate) laws: Laws,
+    pub(crate) invariants: Invariants,
     pub(crate) history: History,
-    pub(crate) wishes: Wishes,
+    pub(crate) desired: DesiredSettings,
     /// The member whose cluster store is untrusted, until that is replaced.
-    pub(crate) doubtful: Option<HostId>,
+    pub(crate) untrusted: Option<HostId>,
     /// True once a store has been restored from a copy. A majority survives only one such fault.
     pub(crate) has_rolled_back: bool,
     /// True while faults are injected.
-    pub(crate) is_troubled: bool,
+    pub(crate) injects_faults: bool,
     /// True once clients stop sending new requests.
-    pub(crate) is_over: bool,
+    pub(crate) are_clients_stopped: bool,
     /// By host: until when the operator waits for the outcome of a `primary --force`.
     pub(crate) forcing_until: [u64; DATA],
 }
 
-impl World {
+impl ClusterSimulation {
     pub(crate) fn new(profile: Profile, verbose: bool) -> Self {
         let mut rng = Rng::new(profile.seed);
-        let wishes = Wishes { fences: profile.fences, ..Wishes::default() };
+        let desired = DesiredSettings { fences: profile.fences, ..DesiredSettings::default() };
         let members = if profile.means.is_some() { DATA } else { NAMES.len() };
-        let laws = Laws::new(members, wishes);
-        let mut world = Self {
+        let invariants = Invariants::new(members, desired);
+        let mut sim = Self {
             now: 0,
             order: 0,
             queue: BTreeMap::new(),
             queued: 0,
-            hosts: (0..members).map(|_| Host { store: laws.store(), ..Host::default() }).collect(),
-            pair: crate::world::World::new(profile.of_the_pair(), verbose),
-            heard: 0,
+            hosts: (0..members).map(|_| Host { store: invariants.store(), ..Host::default() }).collect(),
+            pair: crate::world::Simulation::new(profile.pair_profile(), verbose),
+            collected_events: 0,
             arbiter_clock: Clock::new(rng.within(900, 1100), rng.within(SECOND, 1000 * SECOND)),
             control_cut: Default::default(),
             clients: Vec::new(),
             rng,
             profile,
-            laws,
+            invariants,
             history: History::default(),
-            wishes,
-            doubtful: None,
+            desired,
+            untrusted: None,
             has_rolled_back: false,
-            is_troubled: false,
-            is_over: false,
+            injects_faults: false,
+            are_clients_stopped: false,
             forcing_until: [0; DATA],
         };
         // Give undo snapshots unlimited space, because a resync without it would wait for an operator.
-        world.pair.nodes.iter_mut().for_each(|node| node.stores.room = None);
-        (0..members).for_each(|host| world.start(host));
-        world.schedule(0, Happening::Visit);
-        clients::begin(&mut world);
-        world
+        sim.pair.nodes.iter_mut().for_each(|node| node.stores.capacity_blocks = None);
+        (0..members).for_each(|host| sim.start(host));
+        sim.schedule(0, ScheduledEvent::Operator);
+        clients::begin(&mut sim);
+        sim
     }
 
     /// Runs the simulation for `duration`, or until an invariant is violated.
@@ -204,60 +204,60 @@ impl World {
             } else {
                 (self.now, self.pair.now) = (next, next);
                 let Some(entry) = self.queue.first_entry().filter(|entry| entry.key().0 < end) else { return };
-                let happening = entry.remove();
+                let event = entry.remove();
                 self.pair.hash = mix(self.pair.hash ^ next);
-                self.happen(happening);
+                self.dispatch(event);
             }
-            self.hear_replicas();
+            self.forward_replica_events();
         }
     }
 
-    fn happen(&mut self, happening: Happening) {
-        match happening {
-            Happening::Input { host, start, input } => self.deliver(host, start, *input),
-            Happening::Client(client) => clients::act(self, client),
-            Happening::Switch { host, start, call } => power::switch(self, host, start, &call),
-            Happening::Visit => operator::visit(self),
-            Happening::Fault(_) | Happening::Ambush(_) if !self.is_troubled => {}
-            Happening::Ambush(fault) => faults::inflict(self, fault),
-            Happening::Fault(fault) => faults::strike(self, fault),
-            Happening::Mend(mend) => faults::mend(self, mend),
-            Happening::Mark { host, start, mark } => {
+    fn dispatch(&mut self, event: ScheduledEvent) {
+        match event {
+            ScheduledEvent::Input { host, start, input } => self.deliver(host, start, *input),
+            ScheduledEvent::Client(client) => clients::act(self, client),
+            ScheduledEvent::PowerSwitch { host, start, call } => power::run_fence_agent(self, host, start, &call),
+            ScheduledEvent::Operator => operator::run_operator(self),
+            ScheduledEvent::Fault(_) | ScheduledEvent::TriggeredFault(_) if !self.injects_faults => {}
+            ScheduledEvent::TriggeredFault(fault) => faults::inject(self, fault),
+            ScheduledEvent::Fault(fault) => faults::on_periodic_fault(self, fault),
+            ScheduledEvent::Repair(repair) => faults::repair(self, repair),
+            ScheduledEvent::WriteMark { host, start, mark } => {
                 self.hosts[host].mark.0 = Some(mark);
-                let at = self.now + self.shared_latency();
-                self.schedule(at, Happening::Look { host, start });
+                let at = self.now + self.quorum_disk_latency();
+                self.schedule(at, ScheduledEvent::ReadMark { host, start });
             }
-            Happening::Look { host, start } => {
+            ScheduledEvent::ReadMark { host, start } => {
                 let has_failed = self.rng.below(20) == 0;
                 self.deliver(host, Some(start), Input::Marked(self.hosts[1 - host].mark.0.filter(|_| !has_failed)));
             }
         }
     }
 
-    pub(crate) fn schedule(&mut self, at: u64, happening: Happening) {
+    pub(crate) fn schedule(&mut self, at: u64, event: ScheduledEvent) {
         self.queued += 1;
-        self.queue.insert((at.max(self.now), self.queued), happening);
+        self.queue.insert((at.max(self.now), self.queued), event);
     }
 
     /// Sends an input to the daemon incarnation that currently runs on `host`.
     pub(crate) fn send_input(&mut self, host: HostId, delay: u64, input: Input) {
         self.schedule(
             self.now + delay,
-            Happening::Input { host, start: Some(self.hosts[host].starts), input: Box::new(input) },
+            ScheduledEvent::Input { host, start: Some(self.hosts[host].starts), input: Box::new(input) },
         );
     }
 
-    /// Returns an extra delay of up to `longest` for one in `one_of` calls while faults are injected, and otherwise 0.
-    pub(crate) fn detour(&mut self, one_of: u64, longest: u64) -> u64 {
-        if self.is_troubled && self.rng.below(one_of) == 0 { self.rng.spread(longest / 400, longest) } else { 0 }
+    /// Returns an extra delay of up to `longest` for one in `take_one_of` calls while faults are injected, and otherwise 0.
+    pub(crate) fn random_delay(&mut self, one_of: u64, longest: u64) -> u64 {
+        if self.injects_faults && self.rng.below(one_of) == 0 { self.rng.spread(longest / 400, longest) } else { 0 }
     }
 
-    pub(crate) fn tell(&mut self, line: impl FnOnce() -> String) {
+    pub(crate) fn note(&mut self, line: impl FnOnce() -> String) {
         self.pair.note(line);
     }
 
-    pub(crate) fn fail(&mut self, law: &'static str, what: impl Display) {
-        self.pair.fail(law, what.to_string());
+    pub(crate) fn fail(&mut self, invariant: &'static str, what: impl Display) {
+        self.pair.fail(invariant, what.to_string());
     }
 
     // Hosts.
@@ -266,12 +266,12 @@ impl World {
         self.pair.nodes.get(host).map_or(&self.arbiter_clock, |node| &node.clock)
     }
 
-    fn set_clock_still(&mut self, host: HostId, is_still: bool) {
+    fn set_clock_frozen(&mut self, host: HostId, is_frozen: bool) {
         let clock = self.pair.nodes.get_mut(host).map_or(&mut self.arbiter_clock, |node| &mut node.clock);
-        if clock.is_still {
+        if clock.is_frozen {
             self.hosts[host].unreliable_until = self.now + 2 * SECOND;
         }
-        clock.set_still(self.now, is_still);
+        clock.set_frozen(self.now, is_frozen);
     }
 
     pub(crate) fn clock(&self, host: HostId) -> Instant {
@@ -284,18 +284,18 @@ impl World {
     }
 
     pub(crate) fn is_reliable(&self, host: HostId) -> bool {
-        !self.clock_of(host).is_still && self.now >= self.hosts[host].unreliable_until
+        !self.clock_of(host).is_frozen && self.now >= self.hosts[host].unreliable_until
     }
 
-    pub(crate) fn date(&self) -> Moment {
-        Moment(1_800_000_000 + self.now / SECOND)
+    pub(crate) fn date(&self) -> Timestamp {
+        Timestamp(1_800_000_000 + self.now / SECOND)
     }
 
     /// Marks a host's store as untrusted, so that it will be replaced.
-    pub(crate) fn doubt(&mut self, host: HostId) {
-        if self.doubtful.is_none() {
-            self.tell(|| format!("{}'s store has forgotten something", NAMES[host]));
-            self.doubtful = Some(host);
+    pub(crate) fn mark_untrusted(&mut self, host: HostId) {
+        if self.untrusted.is_none() {
+            self.note(|| format!("{}'s store has forgotten something", NAMES[host]));
+            self.untrusted = Some(host);
         }
     }
 
@@ -309,9 +309,9 @@ impl World {
         }
         self.hosts[host].starts += 1;
         let incarnation = Incarnation { counter: self.hosts[host].starts, random: self.rng.next() };
-        self.tell(|| format!("{}: daemon {incarnation} starts", NAMES[host]));
-        self.hosts[host].began.push(incarnation);
-        self.hosts[host].copy = self.hosts[host].store.clone();
+        self.note(|| format!("{}: daemon {incarnation} starts", NAMES[host]));
+        self.hosts[host].incarnations.push(incarnation);
+        self.hosts[host].store_backup = self.hosts[host].store.clone();
         self.hosts[host].process = Some(Box::new(Process::start(self, host, incarnation)));
         self.send_input(host, 0, Input::Tick);
     }
@@ -319,12 +319,12 @@ impl World {
     /// Kills a daemon. I/O already submitted to the kernel continues unless power is lost.
     pub(crate) fn kill(&mut self, host: HostId, is_power_lost: bool) {
         let Some(process) = self.hosts[host].process.take() else { return };
-        self.tell(|| format!("{}: the daemon is gone", NAMES[host]));
-        self.set_clock_still(host, false);
+        self.note(|| format!("{}: the daemon is gone", NAMES[host]));
+        self.set_clock_frozen(host, false);
         let state = &mut self.hosts[host];
         (state.store, state.backlog, state.replica) = (process.raft.store, None, Replica::default());
         if is_power_lost {
-            (state.address_until, state.is_touched) = (self.now, false);
+            (state.address_until, state.has_run_agent) = (self.now, false);
         }
         match is_power_lost {
             _ if host >= DATA => {}
@@ -334,13 +334,13 @@ impl World {
     }
 
     /// Pauses a daemon, and optionally freezes its clock.
-    pub(crate) fn pause(&mut self, host: HostId, is_clock_still: bool) {
+    pub(crate) fn pause(&mut self, host: HostId, is_clock_frozen: bool) {
         if self.hosts[host].process.is_none() || self.is_paused(host) {
             return;
         }
-        self.tell(|| format!("{} stands still{}", NAMES[host], if is_clock_still { " with its clock" } else { "" }));
+        self.note(|| format!("{} stands still{}", NAMES[host], if is_clock_frozen { " with its clock" } else { "" }));
         self.hosts[host].backlog = Some(Vec::new());
-        self.set_clock_still(host, is_clock_still);
+        self.set_clock_frozen(host, is_clock_frozen);
         if host < DATA {
             self.pair.pause(host);
         }
@@ -348,13 +348,13 @@ impl World {
 
     pub(crate) fn resume(&mut self, host: HostId) {
         let Some(backlog) = self.hosts[host].backlog.take() else { return };
-        self.tell(|| format!("{} goes on with {} events", NAMES[host], backlog.len()));
-        self.set_clock_still(host, false);
+        self.note(|| format!("{} goes on with {} events", NAMES[host], backlog.len()));
+        self.set_clock_frozen(host, false);
         if host < DATA {
             self.pair.resume(host);
         }
         for input in backlog {
-            self.hear_replicas();
+            self.forward_replica_events();
             self.deliver(host, None, input);
         }
     }
@@ -373,11 +373,13 @@ impl World {
         }
     }
 
-    pub(crate) fn send_letter(&mut self, from: HostId, to: HostId, delay: u64, input: Input) {
+    pub(crate) fn send_message(&mut self, from: HostId, to: HostId, delay: u64, input: Input) {
         if !self.control_cut[from][to] {
-            let at =
-                self.now + delay + self.rng.spread(MILLISECOND / 10, 2 * MILLISECOND) + self.detour(80, 2 * SECOND);
-            self.schedule(at, Happening::Input { host: to, start: None, input: Box::new(input) });
+            let at = self.now
+                + delay
+                + self.rng.spread(MILLISECOND / 10, 2 * MILLISECOND)
+                + self.random_delay(80, 2 * SECOND);
+            self.schedule(at, ScheduledEvent::Input { host: to, start: None, input: Box::new(input) });
         }
     }
 
@@ -385,15 +387,15 @@ impl World {
 
     /// Writes a host's mark to the quorum disk. A lock keeps one host's writes in order, including those of a killed
     /// daemon.
-    pub(crate) fn put_mark(&mut self, host: HostId, mark: Mark) {
-        let at = self.hosts[host].mark.1.max(self.now) + self.shared_latency();
+    pub(crate) fn write_mark(&mut self, host: HostId, mark: QuorumMark) {
+        let at = self.hosts[host].mark.1.max(self.now) + self.quorum_disk_latency();
         self.hosts[host].mark.1 = at;
-        self.schedule(at, Happening::Mark { host, start: self.hosts[host].starts, mark });
+        self.schedule(at, ScheduledEvent::WriteMark { host, start: self.hosts[host].starts, mark });
     }
 
     /// Returns a quorum disk latency. It often exceeds the delay that one node grants the other, so that both claim at
     /// once.
-    fn shared_latency(&mut self) -> u64 {
+    fn quorum_disk_latency(&mut self) -> u64 {
         let slowest = if self.rng.below(4) == 0 { 3 * SECOND / 2 } else { 10 * MILLISECOND };
         self.rng.within(MILLISECOND / 10, slowest)
     }

@@ -11,10 +11,10 @@ use shimai::metadata::layout::Format;
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::KnownGenerations;
 
-use crate::machine::Facts;
+use crate::machine::VolumeState;
 use crate::profile::name;
 use crate::rng::mix;
-use crate::world::World;
+use crate::world::Simulation;
 
 /// One restart in this many finds the state directory empty.
 const RESTARTS_PER_LOST_RECORD: u64 = 8;
@@ -25,7 +25,7 @@ pub(crate) struct Knowledge {
     /// What the node will know when its handshake completes.
     after_handshake: Vec<[bool; 2]>,
     /// The node has lost its state directory and has not attached its disk since.
-    has_forgotten: Vec<[bool; 2]>,
+    has_lost_state: Vec<[bool; 2]>,
     /// The same, and it has not begun an attach either, which can read the generations and then fail.
     has_no_record: Vec<[bool; 2]>,
     /// What the state directory holds.
@@ -41,7 +41,7 @@ impl Knowledge {
         Self {
             is_informed: vec![[false; 2]; volumes],
             after_handshake: vec![[false; 2]; volumes],
-            has_forgotten: vec![[false; 2]; volumes],
+            has_lost_state: vec![[false; 2]; volumes],
             has_no_record: vec![[false; 2]; volumes],
             stored: vec![Default::default(); volumes],
             was_primary: [false; 2],
@@ -53,7 +53,7 @@ impl Knowledge {
     pub(crate) fn lose_state_directory(&mut self, node: usize) {
         for volume in 0..self.stored.len() {
             self.stored[volume][node] = KnownGenerations::default();
-            self.has_forgotten[volume][node] = true;
+            self.has_lost_state[volume][node] = true;
             self.has_no_record[volume][node] = true;
             self.is_informed[volume][node] = false;
             self.after_handshake[volume][1 - node] = false;
@@ -65,12 +65,13 @@ impl Knowledge {
     }
 }
 
-impl World {
+impl Simulation {
     /// The node's process is about to end.
     pub(crate) fn store_known_generations(&mut self, node: usize) {
         let Some(process) = &self.nodes[node].process else { return };
-        let life = u64::from(self.nodes[node].life);
-        let is_lost = mix(self.profile.seed ^ mix(life << 1 | node as u64)).is_multiple_of(RESTARTS_PER_LOST_RECORD);
+        let incarnation = u64::from(self.nodes[node].incarnation);
+        let is_lost =
+            mix(self.profile.seed ^ mix(incarnation << 1 | node as u64)).is_multiple_of(RESTARTS_PER_LOST_RECORD);
         for (volume, stored) in self.knowledge.stored.iter_mut().enumerate() {
             stored[node] = process.resource.known_generations(volume);
         }
@@ -93,8 +94,8 @@ impl World {
         self.oracle.exclusive(volume, 1 - node, views).first().copied()
     }
 
-    fn peer_can_tell(&self, volume: usize, node: usize) -> bool {
-        !self.knowledge.has_forgotten[volume][1 - node] && self.missing_write(volume, node).is_some()
+    fn peer_knows_stale(&self, volume: usize, node: usize) -> bool {
+        !self.knowledge.has_lost_state[volume][1 - node] && self.missing_write(volume, node).is_some()
     }
 
     /// A connected node without a disk knows what its peer knows, once nothing is on its way to it.
@@ -105,27 +106,27 @@ impl World {
         for volume in 0..self.volumes() {
             let [Some(own), Some(other)] = [node, 1 - node].map(|on| self.facts(on, volume)) else { return };
             if own.is_connected() && other.is_connected() && own.disk < DiskState::Negotiating {
-                self.knowledge.is_informed[volume][node] |= self.peer_can_tell(volume, node);
+                self.knowledge.is_informed[volume][node] |= self.peer_knows_stale(volume, node);
             }
         }
     }
 
     /// Follows a change of a node's state, and checks G7.
-    pub(crate) fn check_stale(&mut self, node: usize, volume: usize, old: Option<Facts>, new: Facts) {
+    pub(crate) fn check_stale(&mut self, node: usize, volume: usize, old: Option<VolumeState>, new: VolumeState) {
         if self.profile.is_managed {
             // The record decides there: C7 and C8.
             return;
         }
-        let is_handshake = |facts: Facts| facts.connection == ConnectionState::WfReportParams;
+        let is_handshake = |facts: VolumeState| facts.connection == ConnectionState::WfReportParams;
         if is_handshake(new) && !old.is_some_and(is_handshake) {
-            self.knowledge.after_handshake[volume][node] = self.peer_can_tell(volume, node);
+            self.knowledge.after_handshake[volume][node] = self.peer_knows_stale(volume, node);
         }
         let knowledge = &mut self.knowledge;
         if new.is_connected() && !old.is_some_and(|old| old.is_connected()) {
             knowledge.is_informed[volume][node] = std::mem::take(&mut knowledge.after_handshake[volume][node]);
         }
         let is_settled = new.is_in_sync() || [new.disk, new.peer_disk].contains(&DiskState::Inconsistent);
-        knowledge.has_forgotten[volume][node] &= new.disk < DiskState::Inconsistent;
+        knowledge.has_lost_state[volume][node] &= new.disk < DiskState::Inconsistent;
         knowledge.has_no_record[volume][node] &= new.disk == DiskState::Diskless;
         knowledge.is_informed[volume][node] &= !is_settled;
         knowledge.was_primary[node] |= new.role == Role::Primary;
@@ -142,11 +143,11 @@ impl World {
         let was_primary = old.is_some_and(|old| old.role == Role::Primary);
         let is_new = old.is_none_or(|old| (old.disk, old.role, old.connection) != (new.disk, new.role, new.connection));
         let arrives = !old.is_some_and(|old| old.is_connected() && old.disk > DiskState::Negotiating);
-        let meets_unknown_disk = arrives
+        let connects_to_unknown_disk = arrives
             && new.is_connected()
             && (new.role, new.peer_disk) == (Role::Secondary, DiskState::Diskless)
             && self.knowledge.has_no_record[volume][1 - node];
-        let could_know = meets_unknown_disk || !self.excuse_uninformed(volume, node);
+        let could_know = connects_to_unknown_disk || !self.excuse_uninformed(volume, node);
         if could_know && is_new && new.disk == DiskState::UpToDate && !(was_primary && new.role == Role::Primary) {
             self.check_trusted_copy(node, volume, new);
         }
@@ -163,7 +164,7 @@ impl World {
         }
     }
 
-    fn check_trusted_copy(&mut self, node: usize, volume: usize, facts: Facts) {
+    fn check_trusted_copy(&mut self, node: usize, volume: usize, facts: VolumeState) {
         let other = 1 - node;
         if self.excuse_peer_without_records()
             || self.excuse_forcing()
@@ -175,7 +176,7 @@ impl World {
             return;
         }
         if let Some((sector, id)) = self.missing_write(volume, node) {
-            let text = format!("{} is {} but lacks w{id} in sector {sector}", name(node), facts.short());
+            let text = format!("{} is {} but lacks w{id} in sector {sector}", name(node), facts.summary());
             self.fail("G7", format!("{text} of volume {volume}, and could know it"));
         }
     }
@@ -201,7 +202,7 @@ impl World {
                 && !self.has_own_generation(node, volume)
                 && !self.excuse_primary_new_to_peer(volume, node)
         };
-        let is_excused = self.excuse_peer_without_records() || self.operator.gave_up_data;
+        let is_excused = self.excuse_peer_without_records() || self.operator.has_discarded_data;
         if is_for_generation
             && !is_excused
             && !self.knowledge.was_primary[1 - node]

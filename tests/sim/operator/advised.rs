@@ -9,18 +9,18 @@ use std::collections::VecDeque;
 use shimai::replica::event::Command;
 
 use crate::profile::name;
-use crate::world::World;
+use crate::world::Simulation;
 
 /// In this many of 1000 visits the operator picks new advice. The pauses let further faults happen first.
-const EAGERNESS: u64 = 400;
+const NEW_ADVICE_PER_MILLE: u64 = 400;
 
 /// The commands of one piece of advice that are still to be typed, and the node.
 pub(crate) type Steps = VecDeque<(usize, String)>;
 
-impl World {
+impl Simulation {
     /// Types the next command of the current advice, or picks new advice.
     pub(crate) fn follow_advice(&mut self) {
-        if self.operator.steps.is_empty() && self.rng.operator.chance(EAGERNESS) {
+        if self.operator.steps.is_empty() && self.rng.operator.chance(NEW_ADVICE_PER_MILLE) {
             let awake = (0..2).filter(|node| !self.is_paused(*node));
             let all: Vec<_> = awake.flat_map(|node| self.advice(node).into_iter().map(move |it| (node, it))).collect();
             if !all.is_empty() {
@@ -29,13 +29,13 @@ impl World {
             }
         }
         if let Some((node, command)) = self.operator.steps.pop_front() {
-            self.type_command(node, &command);
+            self.run_command(node, &command);
         }
     }
 
     fn take_advice(&mut self, node: usize, advice: &str) {
         let (commands, note) = advice.split_once("    (").unwrap_or((advice, ""));
-        if ["primary --force", "--discard-my-data", "create-md"].iter().any(|word| commands.contains(word)) {
+        if ["primary --force", "--discard-my-data", "create-md"].iter().any(|arg| commands.contains(arg)) {
             return;
         }
         self.note(|| format!("operator: follows `{advice}` from {}", name(node)));
@@ -61,13 +61,13 @@ impl World {
         }
     }
 
-    fn type_command(&mut self, node: usize, line: &str) {
+    fn run_command(&mut self, node: usize, line: &str) {
         if !self.operator.may_touch(node) {
             return;
         }
-        let mut words = line.split(' ').skip(1);
-        let verb = words.next().unwrap_or_default();
-        let volume = words.find_map(|word| word.strip_prefix("data/")?.parse().ok()).unwrap_or(0);
+        let mut args = line.split(' ').skip(1);
+        let verb = args.next().unwrap_or_default();
+        let volume = args.find_map(|arg| arg.strip_prefix("data/")?.parse().ok()).unwrap_or(0);
         match verb {
             "attach" => self.attach(node, volume),
             "up" => self.bring_up(node),

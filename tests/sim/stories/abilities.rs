@@ -6,9 +6,9 @@ use shimai::replica::event::Command;
 use shimai::wire::command as packet;
 use shimai::wire::framing::Features;
 
-use super::Story;
+use super::Scenario;
 use crate::profile::{ExternalMetadata, MILLISECOND, Profile, SECOND};
-use crate::world::World;
+use crate::world::Simulation;
 
 /// The write was split before the peer connected, and waits for the activity log until afterwards.
 #[test]
@@ -17,20 +17,21 @@ fn write_larger_than_a_new_peers_limit_is_not_sent() {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.version_max = 96;
         profile.features = Features::NONE.0;
-        let mut story = Story::with_a_laggard(profile, &[0]);
-        story.slow_down(0, 3 * SECOND);
+        let mut scenario = Scenario::with_outdated_peer(profile, &[0]);
+        scenario.stall_disk(0, 3 * SECOND);
         match zeroes {
-            true => story.world.zero(0, 0, (16384, 16384 + 6144), false, false),
-            false => _ = story.write(0, 16384, 2048),
+            true => scenario.sim.zero(0, 0, (16384, 16384 + 6144), false, false),
+            false => _ = scenario.write(0, 16384, 2048),
         }
-        story.speed_up(0);
-        story.start(1);
-        story.run_for(2500 * MILLISECOND);
-        story.expect(story.facts(0).is_in_sync() && !story.world.client.outstanding.is_empty(), "it still waits");
-        let sent = story.world.tap.sent(0, packet::Command::Data);
-        story.until_answered();
-        story.expect(story.world.tap.sent(0, packet::Command::Data) == sent, "it is not sent");
-        story.end();
+        scenario.resume_disk(0);
+        scenario.start(1);
+        scenario.run_for(2500 * MILLISECOND);
+        scenario
+            .expect(scenario.facts(0).is_in_sync() && !scenario.sim.client.outstanding.is_empty(), "it still waits");
+        let sent = scenario.sim.filter.sent(0, packet::Command::Data);
+        scenario.until_requests_done();
+        scenario.expect(scenario.sim.filter.sent(0, packet::Command::Data) == sent, "it is not sent");
+        scenario.end();
     }
 }
 
@@ -41,19 +42,19 @@ fn zeroes_that_must_not_unmap_go_in_pieces_to_a_peer_that_only_discards() {
     for seed in 264..272 {
         let mut profile = Profile::plain(seed, 16);
         profile.features = Features::TRIM.0;
-        let mut story = Story::serving(profile);
-        story.write(0, 0, 2048);
-        (0..4).for_each(|number| story.world.zero(0, 0, (number * 6144, number * 6144 + 6144), false, false));
-        story.until_answered();
-        story.end();
+        let mut scenario = Scenario::serving(profile);
+        scenario.write(0, 0, 2048);
+        (0..4).for_each(|number| scenario.sim.zero(0, 0, (number * 6144, number * 6144 + 6144), false, false));
+        scenario.until_requests_done();
+        scenario.end();
     }
 }
 
 /// Returns a profile in which node `odd` has a new disk of a different size.
-fn with_an_odd_disk(seed: u64, born_in_sync: bool, odd: usize, bytes: u64) -> Profile {
+fn with_different_disk(seed: u64, starts_in_sync: bool, odd: usize, bytes: u64) -> Profile {
     let mut profile = Profile::plain(seed, 16);
-    profile.born_in_sync = born_in_sync;
-    profile.odd_disk = Some((odd, bytes));
+    profile.starts_in_sync = starts_in_sync;
+    profile.different_disk = Some((odd, bytes));
     profile.external = Some(ExternalMetadata { device_bytes: 64 * 4096, disks: profile.disks.clone() });
     profile.volume.placement = Placement::FlexibleExternal;
     profile
@@ -61,67 +62,67 @@ fn with_an_odd_disk(seed: u64, born_in_sync: bool, odd: usize, bytes: u64) -> Pr
 
 /// Connects the nodes while disk operation number `operation` of one node's attach is in flight. The other node is
 /// already attached.
-fn attach_while_they_meet(profile: Profile, node: usize, operation: u64) -> Story {
-    let mut world = World::new(profile, true);
-    world.operator.idle = true;
-    (0..2).for_each(|node| world.start(node));
-    let mut story = Story { world };
-    let is_answered = |world: &World| world.operator.is_answered();
-    let begun = |world: &World| world.nodes[node].metadata(&world.profile, 0).begun();
-    story.world.attach(1 - node, 0);
-    story.until("answered", is_answered);
-    story.world.attach(node, 0);
-    story.until("it is at that operation", |world| begun(world) >= operation);
-    story.slow_down(node, SECOND);
-    story.until("the next one is under way, or none", |world| begun(world) > operation || is_answered(world));
-    story.speed_up(node);
-    (0..2).for_each(|node| story.world.connect(node));
-    story.run_for(500 * MILLISECOND);
-    story.until("answered", is_answered);
-    story
+fn attach_during_handshake(profile: Profile, node: usize, operation: u64) -> Scenario {
+    let mut sim = Simulation::new(profile, true);
+    sim.operator.idle = true;
+    (0..2).for_each(|node| sim.start(node));
+    let mut scenario = Scenario { sim };
+    let is_completed = |sim: &Simulation| sim.operator.has_no_pending_command();
+    let begun = |sim: &Simulation| sim.nodes[node].metadata(&sim.profile, 0).begun();
+    scenario.sim.attach(1 - node, 0);
+    scenario.until("answered", is_completed);
+    scenario.sim.attach(node, 0);
+    scenario.until("it is at that operation", |sim| begun(sim) >= operation);
+    scenario.stall_disk(node, SECOND);
+    scenario.until("the next one is under way, or none", |sim| begun(sim) > operation || is_completed(sim));
+    scenario.resume_disk(node);
+    (0..2).for_each(|node| scenario.sim.connect(node));
+    scenario.run_for(500 * MILLISECOND);
+    scenario.until("answered", is_completed);
+    scenario
 }
 
-fn are_connected(world: &World) -> bool {
-    (0..2).all(|node| world.facts(node, 0).is_some_and(|it| it.is_connected()))
+fn are_connected(sim: &Simulation) -> bool {
+    (0..2).all(|node| sim.facts(node, 0).is_some_and(|it| it.is_connected()))
 }
 
-fn have_one_size(story: &Story) {
-    let sectors = story.world.layouts[0].usable_sectors;
+fn assert_same_size(scenario: &Scenario) {
+    let sectors = scenario.sim.layouts[0].usable_sectors;
     for node in 0..2 {
-        let process = story.world.nodes[node].process.as_ref().expect("it is up");
+        let process = scenario.sim.nodes[node].process.as_ref().expect("it is up");
         let facts = process.resource.volume_facts(0);
         let blocks = facts.bitmap.map(shimai::bitmap::Bitmap::blocks);
         let sizes = (facts.device_sectors, blocks);
-        story.expect(sizes == (sectors, Some(sectors.div_ceil(8))), &format!("node {node} has one size: {sizes:?}"));
-        let disk = story.world.nodes[node].metadata(&story.world.profile, 0);
-        let superblock = crate::fork::superblock(&disk.stable, &story.world.layouts[0], disk.bytes);
+        scenario.expect(sizes == (sectors, Some(sectors.div_ceil(8))), &format!("node {node} has one size: {sizes:?}"));
+        let disk = scenario.sim.nodes[node].metadata(&scenario.sim.profile, 0);
+        let superblock = crate::fork::superblock(&disk.stable, &scenario.sim.layouts[0], disk.bytes);
         let stored = superblock.map(|it| it.effective_size_sectors);
-        story.expect(stored == Ok(sectors), &format!("its disk says so: {stored:?}"));
+        scenario.expect(stored == Ok(sectors), &format!("its disk says so: {stored:?}"));
     }
 }
 
-fn agree_on_one_size(mut story: Story, born_in_sync: bool) {
-    story.until("connected", are_connected);
-    if !born_in_sync {
-        story.until_disk(0, DiskState::Inconsistent);
-        story.promote(0, true);
+fn check_size_agreement(mut scenario: Scenario, starts_in_sync: bool) {
+    scenario.until("connected", are_connected);
+    if !starts_in_sync {
+        scenario.until_disk(0, DiskState::Inconsistent);
+        scenario.promote(0, true);
     }
-    story.until_in_sync();
-    if born_in_sync {
-        story.promote(0, false);
+    scenario.until_in_sync();
+    if starts_in_sync {
+        scenario.promote(0, false);
     }
-    have_one_size(&story);
-    story.write(0, 16, 8);
-    story.end();
+    assert_same_size(&scenario);
+    scenario.write(0, 16, 8);
+    scenario.end();
 }
 
 #[test]
 fn larger_disk_attached_during_connect_adopts_the_device_size() {
-    for (operation, born_in_sync) in (1..5).flat_map(|operation| [(operation, false), (operation, true)]) {
-        let profile = with_an_odd_disk(280 + operation, born_in_sync, 0, 24 << 20);
-        let mut story = attach_while_they_meet(profile, 0, operation);
-        story.world.watch.full_sync_was_due[0] |= born_in_sync;
-        agree_on_one_size(story, born_in_sync);
+    for (operation, starts_in_sync) in (1..5).flat_map(|operation| [(operation, false), (operation, true)]) {
+        let profile = with_different_disk(280 + operation, starts_in_sync, 0, 24 << 20);
+        let mut scenario = attach_during_handshake(profile, 0, operation);
+        scenario.sim.invariants.full_sync_was_due[0] |= starts_in_sync;
+        check_size_agreement(scenario, starts_in_sync);
     }
 }
 
@@ -130,17 +131,17 @@ fn larger_disk_attached_during_connect_adopts_the_device_size() {
 #[test]
 fn smaller_disk_attached_during_connect_is_refused_or_shrinks_the_device() {
     for operation in 1..5 {
-        let profile = with_an_odd_disk(290 + operation, false, 0, 12 << 20);
-        let mut story = attach_while_they_meet(profile, 0, operation);
-        if story.facts(0).disk == DiskState::Diskless {
-            story.world.operator.disconnected(0, 0);
-            story.command(0, Command::Disconnect { force: false });
-            story.is_state(0, ConnectionState::StandAlone);
-            story.world.attach(0, 0);
-            story.until_disk(0, DiskState::Inconsistent);
-            story.world.connect(0);
+        let profile = with_different_disk(290 + operation, false, 0, 12 << 20);
+        let mut scenario = attach_during_handshake(profile, 0, operation);
+        if scenario.facts(0).disk == DiskState::Diskless {
+            scenario.sim.operator.disconnected(0, 0);
+            scenario.command(0, Command::Disconnect { force: false });
+            scenario.assert_connection(0, ConnectionState::StandAlone);
+            scenario.sim.attach(0, 0);
+            scenario.until_disk(0, DiskState::Inconsistent);
+            scenario.sim.connect(0);
         }
-        agree_on_one_size(story, false);
+        check_size_agreement(scenario, false);
     }
 }
 
@@ -148,23 +149,23 @@ fn smaller_disk_attached_during_connect_is_refused_or_shrinks_the_device() {
 #[test]
 fn a_disk_with_data_does_not_shrink_because_a_small_one_connects() {
     for operation in 1..5 {
-        let profile = with_an_odd_disk(294 + operation, true, 1, 12 << 20);
-        let mut story = attach_while_they_meet(profile, 0, operation);
+        let profile = with_different_disk(294 + operation, true, 1, 12 << 20);
+        let mut scenario = attach_during_handshake(profile, 0, operation);
         // The refusal is not caused by a split brain.
-        story.world.watch.disturbed = true;
-        story.run_for(2 * SECOND);
-        story.expect(
-            story.facts(0).disk == DiskState::Diskless || !story.facts(0).is_connected(),
+        scenario.sim.invariants.disturbed = true;
+        scenario.run_for(2 * SECOND);
+        scenario.expect(
+            scenario.facts(0).disk == DiskState::Diskless || !scenario.facts(0).is_connected(),
             "one of both is refused",
         );
         for node in 0..2 {
-            story.world.operator.disconnected(node, u64::MAX);
-            story.command(node, Command::Disconnect { force: true });
+            scenario.sim.operator.disconnected(node, u64::MAX);
+            scenario.command(node, Command::Disconnect { force: true });
         }
-        story.is_state(0, ConnectionState::StandAlone);
-        story.world.attach(0, 0);
-        story.until_disk(0, DiskState::UpToDate);
-        story.expect(story.facts(0).device_sectors == 32768, "it is as large as it was");
-        story.promote(0, false);
+        scenario.assert_connection(0, ConnectionState::StandAlone);
+        scenario.sim.attach(0, 0);
+        scenario.until_disk(0, DiskState::UpToDate);
+        scenario.expect(scenario.facts(0).device_sectors == 32768, "it is as large as it was");
+        scenario.promote(0, false);
     }
 }

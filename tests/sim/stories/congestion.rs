@@ -8,9 +8,9 @@ use shimai::replica::settings::{Congestion, OnCongestion};
 use shimai::wire::command::Command as Word;
 use shimai::wire::packet::ReplicationProtocol;
 
-use super::Story;
+use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
-use crate::world::World;
+use crate::world::Simulation;
 
 /// Returns a protocol A profile that pulls ahead with more than 64 KiB in flight.
 fn profile(seed: u64) -> Profile {
@@ -22,46 +22,46 @@ fn profile(seed: u64) -> Profile {
 }
 
 /// Returns a scenario in which the first node is Primary and Ahead, and the second is Behind.
-fn congested(seed: u64) -> Story {
-    let mut story = Story::serving(profile(seed));
-    overload(&mut story);
-    story
+fn congested(seed: u64) -> Scenario {
+    let mut scenario = Scenario::serving(profile(seed));
+    overload(&mut scenario);
+    scenario
 }
 
 /// Holds back barrier acks and writes until the first node is Ahead, then writes some more.
-fn overload(story: &mut Story) {
-    story.world.tap.held_back = vec![(1, Word::BarrierAck)];
-    (0..12).for_each(|number| _ = story.write(0, 512 + number * 32, 32));
-    story.is_state(0, ConnectionState::Ahead);
-    story.until_answered();
-    (0..8).for_each(|number| _ = story.write(0, 4096 + number * 64, 8));
+fn overload(scenario: &mut Scenario) {
+    scenario.sim.filter.hold_rules = vec![(1, Word::BarrierAck)];
+    (0..12).for_each(|number| _ = scenario.write(0, 512 + number * 32, 32));
+    scenario.assert_connection(0, ConnectionState::Ahead);
+    scenario.until_requests_done();
+    (0..8).for_each(|number| _ = scenario.write(0, 4096 + number * 64, 8));
     // Write a partial block, and a block that was in transit earlier.
-    story.write(0, 9001, 2);
-    story.write(0, 512, 8);
-    story.until_answered();
-    story.is_state(1, ConnectionState::Behind);
+    scenario.write(0, 9001, 2);
+    scenario.write(0, 512, 8);
+    scenario.until_requests_done();
+    scenario.assert_connection(1, ConnectionState::Behind);
 }
 
-fn until_synced(story: &mut Story) {
-    let ends = |world: &World| (0..2).all(|node| world.facts(node, 0).is_some_and(|facts| facts.is_in_sync()));
-    story.until("caught up", ends);
+fn until_synced(scenario: &mut Scenario) {
+    let ends = |sim: &Simulation| (0..2).all(|node| sim.facts(node, 0).is_some_and(|facts| facts.is_in_sync()));
+    scenario.until("caught up", ends);
 }
 
 #[test]
 fn a_source_pulls_ahead_and_the_target_catches_up() {
     for seed in 400..406 {
-        let mut story = congested(seed);
-        story.expect(story.facts(1).disk == DiskState::Outdated, "what is behind is old");
-        story.run_for(5 * SECOND);
-        story.expect(story.facts(0).connection == ConnectionState::Ahead, "nothing is confirmed yet");
-        story.world.let_go();
-        story.run_for(500 * MILLISECOND);
-        story.expect(story.facts(0).connection == ConnectionState::Ahead, "a second has not passed");
-        let bitmaps = story.world.tap.sent(0, Word::CompressedBitmap) + story.world.tap.sent(0, Word::Bitmap);
-        until_synced(&mut story);
-        let exchanged = story.world.tap.sent(0, Word::CompressedBitmap) + story.world.tap.sent(0, Word::Bitmap);
-        story.expect(exchanged == bitmaps, "no bitmaps are exchanged");
-        story.end();
+        let mut scenario = congested(seed);
+        scenario.expect(scenario.facts(1).disk == DiskState::Outdated, "what is behind is old");
+        scenario.run_for(5 * SECOND);
+        scenario.expect(scenario.facts(0).connection == ConnectionState::Ahead, "nothing is confirmed yet");
+        scenario.sim.release_held();
+        scenario.run_for(500 * MILLISECOND);
+        scenario.expect(scenario.facts(0).connection == ConnectionState::Ahead, "a second has not passed");
+        let bitmaps = scenario.sim.filter.sent(0, Word::CompressedBitmap) + scenario.sim.filter.sent(0, Word::Bitmap);
+        until_synced(&mut scenario);
+        let exchanged = scenario.sim.filter.sent(0, Word::CompressedBitmap) + scenario.sim.filter.sent(0, Word::Bitmap);
+        scenario.expect(exchanged == bitmaps, "no bitmaps are exchanged");
+        scenario.end();
     }
 }
 
@@ -69,20 +69,20 @@ fn a_source_pulls_ahead_and_the_target_catches_up() {
 #[test]
 fn a_source_pulls_ahead_of_a_target_that_catches_up() {
     for seed in 410..418 {
-        let mut story = congested(seed);
-        story.world.let_go();
-        story.world.tap.held_back = vec![(1, Word::ResyncWriteAck)];
-        story.is_state(0, ConnectionState::SyncSource);
-        story.until("something is served", |world| world.tap.kept() > 0);
-        story.world.tap.held_back.push((1, Word::BarrierAck));
-        (0..12).for_each(|number| _ = story.write(0, 12_000 + number * 32, 32));
-        story.is_state(0, ConnectionState::Ahead);
-        (0..8).for_each(|number| _ = story.write(0, 4096 + number * 64, 8));
-        story.is_state(1, ConnectionState::Behind);
-        story.run_for(SECOND);
-        story.world.let_go();
-        until_synced(&mut story);
-        story.end();
+        let mut scenario = congested(seed);
+        scenario.sim.release_held();
+        scenario.sim.filter.hold_rules = vec![(1, Word::ResyncWriteAck)];
+        scenario.assert_connection(0, ConnectionState::SyncSource);
+        scenario.until("something is served", |sim| sim.filter.held() > 0);
+        scenario.sim.filter.hold_rules.push((1, Word::BarrierAck));
+        (0..12).for_each(|number| _ = scenario.write(0, 12_000 + number * 32, 32));
+        scenario.assert_connection(0, ConnectionState::Ahead);
+        (0..8).for_each(|number| _ = scenario.write(0, 4096 + number * 64, 8));
+        scenario.assert_connection(1, ConnectionState::Behind);
+        scenario.run_for(SECOND);
+        scenario.sim.release_held();
+        until_synced(&mut scenario);
+        scenario.end();
     }
 }
 
@@ -90,21 +90,21 @@ fn a_source_pulls_ahead_of_a_target_that_catches_up() {
 #[test]
 fn writes_acknowledged_while_ahead_survive_source_power_loss() {
     for (seed, both) in [(420, false), (421, false), (422, true), (423, true)] {
-        let mut story = congested(seed);
-        story.lose_power(0);
-        story.world.tap.held_back.clear();
+        let mut scenario = congested(seed);
+        scenario.lose_power(0);
+        scenario.sim.filter.hold_rules.clear();
         if both {
-            story.lose_power(1);
+            scenario.lose_power(1);
         } else {
-            story.until_parted(1);
+            scenario.until_disconnected(1);
         }
-        story.run_for(SECOND);
+        scenario.run_for(SECOND);
         if both {
-            story.start(1);
-            story.until_disk(1, DiskState::Outdated);
+            scenario.start(1);
+            scenario.until_disk(1, DiskState::Outdated);
         }
-        story.start(0);
-        story.end();
+        scenario.start(0);
+        scenario.end();
     }
 }
 
@@ -112,14 +112,14 @@ fn writes_acknowledged_while_ahead_survive_source_power_loss() {
 #[test]
 fn a_target_that_crashes_behind_catches_up() {
     for seed in 430..434 {
-        let mut story = congested(seed);
-        story.lose_power(1);
-        story.world.tap.held_back.clear();
-        story.until_parted(0);
-        story.write(0, 2000, 8);
-        story.until_answered();
-        story.start(1);
-        story.end();
+        let mut scenario = congested(seed);
+        scenario.lose_power(1);
+        scenario.sim.filter.hold_rules.clear();
+        scenario.until_disconnected(0);
+        scenario.write(0, 2000, 8);
+        scenario.until_requests_done();
+        scenario.start(1);
+        scenario.end();
     }
 }
 
@@ -127,15 +127,15 @@ fn a_target_that_crashes_behind_catches_up() {
 #[test]
 fn source_demoted_while_ahead_still_has_the_newer_generation() {
     for seed in 440..444 {
-        let mut story = congested(seed);
-        story.world.let_go();
-        story.world.close_volume(0);
-        story.command(0, Command::Secondary);
-        story.until_obeyed();
-        story.expect(story.facts(0).connection == ConnectionState::Ahead, "still Ahead");
-        story.world.cut(Fault::Cut);
-        story.until_parted(0);
-        story.end();
+        let mut scenario = congested(seed);
+        scenario.sim.release_held();
+        scenario.sim.close_volume(0);
+        scenario.command(0, Command::Secondary);
+        scenario.until_commands_done();
+        scenario.expect(scenario.facts(0).connection == ConnectionState::Ahead, "still Ahead");
+        scenario.sim.cut(Fault::Cut);
+        scenario.until_disconnected(0);
+        scenario.end();
     }
 }
 
@@ -143,13 +143,13 @@ fn source_demoted_while_ahead_still_has_the_newer_generation() {
 #[test]
 fn disk_detached_while_behind_resyncs_after_attach() {
     for seed in 450..454 {
-        let mut story = congested(seed);
-        story.take_disk(1);
-        story.world.let_go();
-        story.write(0, 2000, 8);
-        story.until_answered();
-        story.world.attach(1, 0);
-        story.end();
+        let mut scenario = congested(seed);
+        scenario.force_detach(1);
+        scenario.sim.release_held();
+        scenario.write(0, 2000, 8);
+        scenario.until_requests_done();
+        scenario.sim.attach(1, 0);
+        scenario.end();
     }
 }
 
@@ -160,13 +160,13 @@ fn congested_link_stays_connected_without_pull_ahead() {
         let mut profile = profile(seed);
         profile.peer.version_max = version;
         profile.peer.congestion.policy = policy;
-        let mut story = Story::serving(profile);
-        story.world.tap.held_back = vec![(1, Word::BarrierAck)];
-        (0..12).for_each(|number| _ = story.write(0, 512 + number * 32, 32));
-        story.run_for(SECOND);
-        story.expect(story.facts(0).connection == ConnectionState::Connected, "connected");
-        story.world.let_go();
-        story.end();
+        let mut scenario = Scenario::serving(profile);
+        scenario.sim.filter.hold_rules = vec![(1, Word::BarrierAck)];
+        (0..12).for_each(|number| _ = scenario.write(0, 512 + number * 32, 32));
+        scenario.run_for(SECOND);
+        scenario.expect(scenario.facts(0).connection == ConnectionState::Connected, "connected");
+        scenario.sim.release_held();
+        scenario.end();
     }
 }
 
@@ -174,12 +174,12 @@ fn congested_link_stays_connected_without_pull_ahead() {
 fn on_congestion_disconnect_drops_a_congested_link() {
     let mut profile = profile(470);
     profile.peer.congestion.policy = OnCongestion::Disconnect;
-    let mut story = Story::serving(profile);
-    story.world.tap.held_back = vec![(1, Word::BarrierAck)];
-    (0..12).for_each(|number| _ = story.write(0, 512 + number * 32, 32));
-    story.is_state(0, ConnectionState::StandAlone);
-    story.until_answered();
-    story.world.tap.held_back.clear();
-    story.world.connect(0);
-    story.end();
+    let mut scenario = Scenario::serving(profile);
+    scenario.sim.filter.hold_rules = vec![(1, Word::BarrierAck)];
+    (0..12).for_each(|number| _ = scenario.write(0, 512 + number * 32, 32));
+    scenario.assert_connection(0, ConnectionState::StandAlone);
+    scenario.until_requests_done();
+    scenario.sim.filter.hold_rules.clear();
+    scenario.sim.connect(0);
+    scenario.end();
 }

@@ -6,39 +6,39 @@ use shimai::replica::event;
 use shimai::replica::settings::OnIoError;
 use shimai::wire::command::Command;
 
-use super::Story;
+use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
 
-const PLACES: [u64; 5] = [0, 64, 128, 192, 256];
+const SECTORS: [u64; 5] = [0, 64, 128, 192, 256];
 
-/// Runs a resync until the target reports that it has finished, while its packets of the types `kept` are held back.
-fn an_early_word(profile: Profile, kept: &[Command], disk: DiskState) -> Story {
-    let mut story = Story::with_a_laggard(profile, &PLACES);
-    story.world.tap.held_back = kept.iter().map(|&command| (1, command)).collect();
+/// Runs a resync until the target reports that it has finished, while its packets of the types `held` are held back.
+fn run_with_early_state(profile: Profile, held: &[Command], disk: DiskState) -> Scenario {
+    let mut scenario = Scenario::with_outdated_peer(profile, &SECTORS);
+    scenario.sim.filter.hold_rules = held.iter().map(|&command| (1, command)).collect();
     if disk == DiskState::Inconsistent {
-        story.world.nodes[0].disks[0].unreadable.insert(PLACES[2] + 1);
+        scenario.sim.nodes[0].disks[0].unreadable.insert(SECTORS[2] + 1);
     }
-    story.start(1);
-    story.is_state(1, ConnectionState::SyncTarget);
-    story.is_state(1, ConnectionState::Connected);
-    story.until_disk(1, disk);
-    story
+    scenario.start(1);
+    scenario.assert_connection(1, ConnectionState::SyncTarget);
+    scenario.assert_connection(1, ConnectionState::Connected);
+    scenario.until_disk(1, disk);
+    scenario
 }
 
 #[test]
 fn source_waits_for_acks_when_the_targets_final_state_overtakes_them() {
     for seed in 150..156 {
-        let kept = [Command::ResyncWriteAck, Command::PingAck];
-        let mut story = an_early_word(Profile::plain(seed, 16), &kept, DiskState::UpToDate);
-        let sessions = story.world.watch.sessions;
-        story.run_for(500 * MILLISECOND);
-        let facts = story.facts(0);
+        let held = [Command::ResyncWriteAck, Command::PingAck];
+        let mut scenario = run_with_early_state(Profile::plain(seed, 16), &held, DiskState::UpToDate);
+        let sessions = scenario.sim.invariants.sessions;
+        scenario.run_for(500 * MILLISECOND);
+        let facts = scenario.facts(0);
         let waits = (facts.connection, facts.peer_disk) == (ConnectionState::SyncSource, DiskState::Inconsistent);
-        story.expect(waits, "the source waits");
-        story.world.let_go();
-        story.until_in_sync();
-        story.expect(story.world.watch.sessions == sessions, "they stayed connected");
-        story.end();
+        scenario.expect(waits, "the source waits");
+        scenario.sim.release_held();
+        scenario.until_in_sync();
+        scenario.expect(scenario.sim.invariants.sessions == sessions, "they stayed connected");
+        scenario.end();
     }
 }
 
@@ -49,48 +49,48 @@ fn failed_resync_leaves_no_sectors_locked() {
     for (seed, ever) in [(160, true), (161, true), (162, false), (163, false)] {
         let mut profile = Profile::plain(seed, 16);
         profile.volume.on_io_error = OnIoError::PassOn;
-        let kept = [Command::ResyncWriteAck, Command::PingAck];
-        let kept = if ever { &kept[..] } else { &kept[..1] };
-        let mut story = an_early_word(profile, kept, DiskState::Inconsistent);
-        story.run_for(500 * MILLISECOND);
+        let held = [Command::ResyncWriteAck, Command::PingAck];
+        let held = if ever { &held[..] } else { &held[..1] };
+        let mut scenario = run_with_early_state(profile, held, DiskState::Inconsistent);
+        scenario.run_for(500 * MILLISECOND);
         if ever {
-            story.world.let_go();
+            scenario.sim.release_held();
         } else {
-            story.world.drop_kept();
+            scenario.sim.drop_held();
         }
-        story.is_state(0, ConnectionState::Connected);
-        story.run_for(100 * MILLISECOND);
-        let left = if ever { 1 } else { PLACES.len() as u64 };
-        story.expect(story.facts(0).dirty == Some(left), "what was acknowledged is in sync");
-        let writes = PLACES.map(|place| story.write(0, place, 8));
-        story.until_answered();
-        story.expect(writes.iter().all(|&id| story.acked(id)), "applications write there");
-        story.world.nodes[0].disks[0].unreadable.clear();
-        story.world.cut(Fault::Cut);
-        story.run_for(SECOND);
-        story.end();
+        scenario.assert_connection(0, ConnectionState::Connected);
+        scenario.run_for(100 * MILLISECOND);
+        let left = if ever { 1 } else { SECTORS.len() as u64 };
+        scenario.expect(scenario.facts(0).dirty == Some(left), "what was acknowledged is in sync");
+        let writes = SECTORS.map(|sector| scenario.write(0, sector, 8));
+        scenario.until_requests_done();
+        scenario.expect(writes.iter().all(|&id| scenario.acked(id)), "applications write there");
+        scenario.sim.nodes[0].disks[0].unreadable.clear();
+        scenario.sim.cut(Fault::Cut);
+        scenario.run_for(SECOND);
+        scenario.end();
     }
 }
 
 #[test]
 fn source_that_loses_its_disk_serves_from_a_finished_target() {
     for seed in 170..176 {
-        let kept = [Command::ResyncWriteAck, Command::PingAck];
-        let mut story = an_early_word(Profile::plain(seed, 16), &kept, DiskState::UpToDate);
-        story.run_for(100 * MILLISECOND);
-        story.command(0, event::Command::Detach { volume: 0, force: true });
-        story.until_disk(0, DiskState::Diskless);
-        story.expect(story.facts(0).peer_disk == DiskState::UpToDate, "the target's word holds");
-        story.world.read(0, 0, (0, 264));
-        let id = story.write(0, 64, 16);
-        story.until_answered();
-        story.expect(story.acked(id), "it serves");
-        let errors = story.world.counts.keys().any(|what| what.starts_with("error"));
-        story.expect(!errors, "nothing has failed");
-        story.world.let_go();
-        story.run_for(100 * MILLISECOND);
-        story.world.attach(0, 0);
-        story.end();
+        let held = [Command::ResyncWriteAck, Command::PingAck];
+        let mut scenario = run_with_early_state(Profile::plain(seed, 16), &held, DiskState::UpToDate);
+        scenario.run_for(100 * MILLISECOND);
+        scenario.command(0, event::Command::Detach { volume: 0, force: true });
+        scenario.until_disk(0, DiskState::Diskless);
+        scenario.expect(scenario.facts(0).peer_disk == DiskState::UpToDate, "the target's word holds");
+        scenario.sim.read(0, 0, (0, 264));
+        let id = scenario.write(0, 64, 16);
+        scenario.until_requests_done();
+        scenario.expect(scenario.acked(id), "it serves");
+        let errors = scenario.sim.counts.keys().any(|what| what.starts_with("error"));
+        scenario.expect(!errors, "nothing has failed");
+        scenario.sim.release_held();
+        scenario.run_for(100 * MILLISECOND);
+        scenario.sim.attach(0, 0);
+        scenario.end();
     }
 }
 
@@ -98,20 +98,20 @@ fn source_that_loses_its_disk_serves_from_a_finished_target() {
 #[test]
 fn in_sync_ack_clears_the_bit_only_after_the_local_write() {
     for seed in 180..184 {
-        let mut story = Story::with_a_laggard(Profile::plain(seed, 16), &PLACES);
-        story.command(0, event::Command::PauseSync { volume: 0 });
-        story.start(1);
-        story.is_state(0, ConnectionState::PausedSyncS);
-        story.world.tap.renamed = vec![(1, Command::WriteAck, Command::ResyncWriteAck)];
-        story.slow_down(0, SECOND);
-        story.write(0, PLACES[1], 8);
-        story.run_for(500 * MILLISECOND);
-        story.expect(story.world.tap.sent(1, Command::WriteAck) == 1, "the target has it");
-        story.expect(story.is_dirty(0, PLACES[1] / 8), "it may still be lost here");
-        story.until_answered();
-        story.expect(!story.is_dirty(0, PLACES[1] / 8), "both have it");
-        story.expect(story.is_dirty(0, PLACES[0] / 8), "and no other");
-        story.command(0, event::Command::ResumeSync { volume: 0 });
-        story.end();
+        let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 16), &SECTORS);
+        scenario.command(0, event::Command::PauseSync { volume: 0 });
+        scenario.start(1);
+        scenario.assert_connection(0, ConnectionState::PausedSyncS);
+        scenario.sim.filter.rewrites = vec![(1, Command::WriteAck, Command::ResyncWriteAck)];
+        scenario.stall_disk(0, SECOND);
+        scenario.write(0, SECTORS[1], 8);
+        scenario.run_for(500 * MILLISECOND);
+        scenario.expect(scenario.sim.filter.sent(1, Command::WriteAck) == 1, "the target has it");
+        scenario.expect(scenario.is_dirty(0, SECTORS[1] / 8), "it may still be lost here");
+        scenario.until_requests_done();
+        scenario.expect(!scenario.is_dirty(0, SECTORS[1] / 8), "both have it");
+        scenario.expect(scenario.is_dirty(0, SECTORS[0] / 8), "and no other");
+        scenario.command(0, event::Command::ResumeSync { volume: 0 });
+        scenario.end();
     }
 }

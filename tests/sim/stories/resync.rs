@@ -5,31 +5,31 @@ use shimai::replica::settings::ResyncSettings;
 use shimai::wire::auth::DigestAlgorithm;
 use shimai::wire::command::Command;
 
-use super::Story;
+use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
-use crate::world::World;
+use crate::world::Simulation;
 
 #[test]
 fn resync_interrupted_resumes() {
     for seed in 50..56 {
-        let mut story = Story::begin(seed, 8, false);
-        let is_fresh = |facts: crate::machine::Facts| {
+        let mut scenario = Scenario::begin(seed, 8, false);
+        let is_fresh = |facts: crate::machine::VolumeState| {
             facts.is_connected() && facts.disk == DiskState::Inconsistent && facts.peer_disk == DiskState::Inconsistent
         };
-        story.until("both disks attached", |world| (0..2).all(|node| world.facts(node, 0).is_some_and(is_fresh)));
-        story.promote(0, true);
-        story.write(0, 100, 16);
-        story.is_state(1, ConnectionState::SyncTarget);
-        story.run_for(40 * MILLISECOND);
-        let was_syncing = story.world.facts(1, 0).is_some_and(|facts| facts.disk == DiskState::Inconsistent);
-        story.world.cut(Fault::Cut);
-        story.run_for(100 * MILLISECOND);
+        scenario.until("both disks attached", |sim| (0..2).all(|node| sim.facts(node, 0).is_some_and(is_fresh)));
+        scenario.promote(0, true);
+        scenario.write(0, 100, 16);
+        scenario.assert_connection(1, ConnectionState::SyncTarget);
+        scenario.run_for(40 * MILLISECOND);
+        let was_syncing = scenario.sim.facts(1, 0).is_some_and(|facts| facts.disk == DiskState::Inconsistent);
+        scenario.sim.cut(Fault::Cut);
+        scenario.run_for(100 * MILLISECOND);
         if was_syncing {
-            story.lose_power(1);
-            story.run_for(SECOND);
-            story.start(1);
+            scenario.lose_power(1);
+            scenario.run_for(SECOND);
+            scenario.start(1);
         }
-        story.end();
+        scenario.end();
     }
 }
 
@@ -38,27 +38,27 @@ fn resync_interrupted_resumes() {
 #[test]
 fn target_writes_nothing_before_the_resync_id_is_durable() {
     for seed in 60..66 {
-        let mut story = Story::serving(Profile::calm(seed, 16, true));
-        story.lose_power(1);
-        story.until_parted(0);
+        let mut scenario = Scenario::serving(Profile::idle(seed, 16, true));
+        scenario.lose_power(1);
+        scenario.until_disconnected(0);
         (0..5).for_each(|index| {
-            story.write(0, index * 64, 8);
+            scenario.write(0, index * 64, 8);
         });
-        story.until_answered();
-        story.start(1);
-        story.is_state(1, ConnectionState::WfSyncUuid);
+        scenario.until_requests_done();
+        scenario.start(1);
+        scenario.assert_connection(1, ConnectionState::WfSyncUuid);
         let generation =
-            |story: &Story| story.world.stable_superblock(1, 0).map(|superblock| superblock.generations.current);
-        let before = generation(&story);
-        let now = story.world.now;
-        story.world.nodes[1].stalled_until = now + 2 * SECOND;
-        story.is_state(0, ConnectionState::SyncSource);
-        story.write(0, 4000, 8);
-        story.run_for(100 * MILLISECOND);
-        story.expect(generation(&story) == before, "the resync has no name on the disk");
-        story.world.cut(Fault::Cut);
-        story.run_for(SECOND);
-        story.end();
+            |scenario: &Scenario| scenario.sim.stable_superblock(1, 0).map(|superblock| superblock.generations.current);
+        let before = generation(&scenario);
+        let now = scenario.sim.now;
+        scenario.sim.nodes[1].stalled_until = now + 2 * SECOND;
+        scenario.assert_connection(0, ConnectionState::SyncSource);
+        scenario.write(0, 4000, 8);
+        scenario.run_for(100 * MILLISECOND);
+        scenario.expect(generation(&scenario) == before, "the resync has no name on the disk");
+        scenario.sim.cut(Fault::Cut);
+        scenario.run_for(SECOND);
+        scenario.end();
     }
 }
 
@@ -66,52 +66,52 @@ fn target_writes_nothing_before_the_resync_id_is_durable() {
 #[test]
 fn resync_uses_the_rate_that_the_peer_sent() {
     for (seed, slow_node) in [(120, 0), (121, 1)] {
-        let mut profile = Profile::calm(seed, 6, false);
-        profile.own_pace(1 - slow_node, ResyncSettings { rate_kib: 200_000, plan_ahead: 0, ..PACE });
-        profile.own_pace(slow_node, ResyncSettings { rate_kib: 300, plan_ahead: 0, ..PACE });
-        let mut story = Story::begin_with(profile);
-        story.until_connected(0);
-        (0..2).for_each(|node| story.until_disk(node, DiskState::Inconsistent));
-        story.promote(0, true);
-        let since = story.world.now;
-        story.until_in_sync();
-        let seconds = (story.world.now - since) / SECOND;
+        let mut profile = Profile::idle(seed, 6, false);
+        profile.set_resync_settings(1 - slow_node, ResyncSettings { rate_kib: 200_000, plan_ahead: 0, ..RESYNC });
+        profile.set_resync_settings(slow_node, ResyncSettings { rate_kib: 300, plan_ahead: 0, ..RESYNC });
+        let mut scenario = Scenario::begin_with(profile);
+        scenario.until_connected(0);
+        (0..2).for_each(|node| scenario.until_disk(node, DiskState::Inconsistent));
+        scenario.promote(0, true);
+        let since = scenario.sim.now;
+        scenario.until_in_sync();
+        let seconds = (scenario.sim.now - since) / SECOND;
         // Node 1 is the target, and requests the 6 MiB at the rate that node 0 sent.
         assert_eq!(seconds >= 15, slow_node == 0, "seed {seed}: {seconds} s");
-        story.end();
+        scenario.end();
     }
 }
 
 /// Writes of an aborted resync reach the target's cache during the next resync, whose checksums then find them equal.
 #[test]
 fn equal_blocks_count_only_once_they_are_durable() {
-    let places = [0, 64, 128, 192, 256, 320];
+    let sectors = [0, 64, 128, 192, 256, 320];
     for seed in 140..146 {
         let mut profile = Profile::plain(seed, 16);
         profile.peer.csums = DigestAlgorithm::from_name("crc32c");
-        let mut story = Story::with_a_laggard(profile, &places);
-        story.start(1);
-        story.until("all are asked for", |world| world.tap.sent(1, Command::ChecksumResyncRequest) > 0);
-        story.slow_down(1, SECOND);
-        let changing = |world: &World| places.iter().all(|&at| world.nodes[1].disks[0].is_changing((at, at + 8)));
-        story.until("all are being written", changing);
-        story.speed_up(1);
-        story.world.cut(Fault::Cut);
-        story.until("found equal", |world| world.tap.sent(0, Command::ResyncIsInSync) == 6);
-        story.slow_down(1, SECOND);
+        let mut scenario = Scenario::with_outdated_peer(profile, &sectors);
+        scenario.start(1);
+        scenario.until("all are asked for", |sim| sim.filter.sent(1, Command::ChecksumResyncRequest) > 0);
+        scenario.stall_disk(1, SECOND);
+        let changing = |sim: &Simulation| sectors.iter().all(|&at| sim.nodes[1].disks[0].is_changing((at, at + 8)));
+        scenario.until("all are being written", changing);
+        scenario.resume_disk(1);
+        scenario.sim.cut(Fault::Cut);
+        scenario.until("found equal", |sim| sim.filter.sent(0, Command::ResyncIsInSync) == 6);
+        scenario.stall_disk(1, SECOND);
         for _ in 0..20 {
-            story.run_for(20 * MILLISECOND);
-            (0..5).for_each(|_| story.world.on_fork());
+            scenario.run_for(20 * MILLISECOND);
+            (0..5).for_each(|_| scenario.sim.on_fork());
         }
-        story.check();
-        story.lose_power(1);
-        story.run_for(SECOND);
-        story.start(1);
-        story.end();
+        scenario.check();
+        scenario.lose_power(1);
+        scenario.run_for(SECOND);
+        scenario.start(1);
+        scenario.end();
     }
 }
 
-const PACE: ResyncSettings = ResyncSettings {
+const RESYNC: ResyncSettings = ResyncSettings {
     rate_kib: 0,
     plan_ahead: 0,
     delay_target: 10,

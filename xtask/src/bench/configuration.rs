@@ -16,7 +16,7 @@ use tempfile::TempDir;
 
 use super::lines::seconds;
 use super::servers::{Store, make_image, program};
-use super::{figure, heading, median};
+use super::{format_number, heading, median};
 use crate::steps::output;
 
 const HOSTS: [&str; 3] = ["alpha", "bravo", "charlie"];
@@ -25,12 +25,12 @@ const ARBITER_MIB_MAX: f64 = 150.0;
 
 /// For anything that the cluster does by itself.
 const TIMEOUT: Duration = Duration::from_secs(120);
-const BETWEEN_WRITES: Duration = Duration::from_millis(10);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Two nodes with the volume `data`, and an arbiter, on the loopback interface.
 struct Cluster {
     daemons: Vec<Child>,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Drop for Cluster {
@@ -44,7 +44,7 @@ impl Drop for Cluster {
 
 impl Cluster {
     fn start() -> Result<Self> {
-        let mut cluster = Self { daemons: Vec::new(), folder: Store::Cached.folder()? };
+        let mut cluster = Self { daemons: Vec::new(), directory: Store::Cached.temporary_directory()? };
         // Hold all ports until all are allocated, so that they differ.
         let ports: Vec<TcpListener> = (0..5).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
         let addresses = ports.into_iter().map(|port| port.local_addr()).collect::<Result<Vec<_>, _>>()?;
@@ -65,21 +65,21 @@ impl Cluster {
             if node == ARBITER {
                 daemon.arg("--arbiter");
             } else {
-                cluster.ask(node, "create-md --force data")?;
+                cluster.run_cli(node, "create-md --force data")?;
             }
             cluster.daemons.push(daemon.stdin(Stdio::null()).spawn()?);
             cluster.wait_for(node, "check liveness", "")?;
         }
-        cluster.ask(0, &format!("cluster init bench --address {}", addresses[0]))?;
+        cluster.run_cli(0, &format!("cluster init bench --address {}", addresses[0]))?;
         for node in [1, ARBITER] {
             let token = cluster.path("token")?;
-            fs::write(&token, cluster.ask(0, "cluster token")?)?;
+            fs::write(&token, cluster.run_cli(0, "cluster token")?)?;
             let mut join = cluster.command("shimai", node)?;
             join.args(["cluster", "join", "--address", &addresses[node].to_string()]).stdin(fs::File::open(token)?);
             let joined = join.output()?;
             ensure!(joined.status.success(), "{} cannot join: {joined:?}", HOSTS[node]);
         }
-        cluster.ask(0, "resource create data volume promotable")?;
+        cluster.run_cli(0, "resource create data volume promotable")?;
         cluster.wait_for(0, "primary --force --yes data", "")?;
         cluster.wait_for(0, "status", "up to date on [ alpha bravo ]")?;
         cluster.wait_for(0, "quorum status", "3 of 3")?;
@@ -87,7 +87,7 @@ impl Cluster {
     }
 
     fn path(&self, name: &str) -> Result<PathBuf> {
-        Ok(std::path::absolute(self.folder.path().join(name))?)
+        Ok(std::path::absolute(self.directory.path().join(name))?)
     }
 
     fn command(&self, name: &str, node: usize) -> Result<Command> {
@@ -99,19 +99,19 @@ impl Cluster {
         Ok(command)
     }
 
-    fn ask(&self, node: usize, words: &str) -> Result<String> {
-        output(self.command("shimai", node)?.args(["--timeout", "120"]).args(words.split(' ')))
+    fn run_cli(&self, node: usize, arguments: &str) -> Result<String> {
+        output(self.command("shimai", node)?.args(["--timeout", "120"]).args(arguments.split(' ')))
     }
 
     /// Repeats a command until it succeeds and prints `expected`.
-    fn wait_for(&self, node: usize, words: &str, expected: &str) -> Result<()> {
+    fn wait_for(&self, node: usize, arguments: &str, expected: &str) -> Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         loop {
-            let answer = self.command("shimai", node)?.args(words.split(' ')).output()?;
-            if answer.status.success() && String::from_utf8_lossy(&answer.stdout).contains(expected) {
+            let reply = self.command("shimai", node)?.args(arguments.split(' ')).output()?;
+            if reply.status.success() && String::from_utf8_lossy(&reply.stdout).contains(expected) {
                 return Ok(());
             }
-            ensure!(Instant::now() < deadline, "`shimai {words}` does not print {expected:?}: {answer:?}");
+            ensure!(Instant::now() < deadline, "`shimai {arguments}` does not print {expected:?}: {reply:?}");
             std::thread::sleep(Duration::from_millis(200));
         }
     }
@@ -126,7 +126,7 @@ impl Cluster {
 
 /// What the client has seen.
 #[derive(Default)]
-struct Writes {
+struct WriteStatistics {
     done: u64,
     failed: u64,
     longest: Duration,
@@ -155,19 +155,19 @@ pub(crate) fn configuration() -> Result<()> {
     let goal = |text: &str, is_met: bool| format!("{text}{}", if is_met { "" } else { " **missed**" });
     let arbiter = cluster.peak_mib(ARBITER)?;
     heading(&[&format!("{services} services, {constraints} constraints, {changes} changes"), "result", "goal"]);
-    println!("| `config load` | {} s | |", figure(load));
-    println!("| probes on both nodes | {} s | |", figure(probes));
-    println!("| one change, median | {} ms | |", figure(median(each_change.into_iter()) * 1e3));
+    println!("| `config load` | {} s | |", format_number(load));
+    println!("| probes on both nodes | {} s | |", format_number(probes));
+    println!("| one change, median | {} ms | |", format_number(median(each_change.into_iter()) * 1e3));
     println!(
         "| failed writes | {} of {} | {} |",
         writes.failed,
         writes.done + writes.failed,
         goal("0", writes.failed == 0)
     );
-    println!("| longest write | {} ms | |", figure(writes.longest.as_secs_f64() * 1e3));
+    println!("| longest write | {} ms | |", format_number(writes.longest.as_secs_f64() * 1e3));
     let limit = goal(&format!("< {ARBITER_MIB_MAX}"), arbiter < ARBITER_MIB_MAX);
-    println!("| peak memory of the arbiter | {} MiB | {limit} |", figure(arbiter));
-    println!("| peak memory of the Primary | {} MiB | |", figure(cluster.peak_mib(0)?));
+    println!("| peak memory of the arbiter | {} MiB | {limit} |", format_number(arbiter));
+    println!("| peak memory of the Primary | {} MiB | |", format_number(cluster.peak_mib(0)?));
     Ok(())
 }
 
@@ -188,9 +188,9 @@ fn commands(services: usize, constraints: usize) -> String {
 
 /// Loads the file and changes one option again and again. Returns the seconds of the load, the probes and each change.
 fn reconfigure(cluster: &Cluster, file: &Path, changes: usize) -> Result<(f64, f64, Vec<f64>)> {
-    let load = seconds(|| cluster.ask(0, &format!("config load {}", file.display())).map(drop))?;
+    let load = seconds(|| cluster.run_cli(0, &format!("config load {}", file.display())).map(drop))?;
     let is_idle = || -> Result<bool> {
-        let status: serde_json::Value = serde_json::from_str(&cluster.ask(1, "cluster status --json")?)?;
+        let status: serde_json::Value = serde_json::from_str(&cluster.run_cli(1, "cluster status --json")?)?;
         Ok(status["work"]["idle"].is_null() && status["work"]["doing"].as_array().is_some_and(Vec::is_empty))
     };
     let probes = seconds(|| {
@@ -207,14 +207,14 @@ fn reconfigure(cluster: &Cluster, file: &Path, changes: usize) -> Result<(f64, f
 }
 
 /// Writes 4 KiB at a time, and connects again after a failure.
-fn keep_writing(socket: &Path, is_done: &AtomicBool) -> Writes {
-    let (mut writes, mut session) = (Writes::default(), None);
+fn keep_writing(socket: &Path, is_done: &AtomicBool) -> WriteStatistics {
+    let (mut writes, mut session) = (WriteStatistics::default(), None);
     while !is_done.load(Relaxed) {
-        let begun = Instant::now();
+        let started_at = Instant::now();
         session = session.map_or_else(|| open(socket), Ok).and_then(write).ok();
         *(if session.is_some() { &mut writes.done } else { &mut writes.failed }) += 1;
-        writes.longest = writes.longest.max(begun.elapsed());
-        std::thread::sleep(BETWEEN_WRITES);
+        writes.longest = writes.longest.max(started_at.elapsed());
+        std::thread::sleep(WRITE_INTERVAL);
     }
     writes
 }

@@ -5,16 +5,17 @@ use std::process::Command;
 
 use anyhow::Result;
 
-use super::lines::{UNBRAKED, seconds};
+use super::lines::{UNTHROTTLED, seconds};
 use super::load::Load;
 use super::servers::{Server, Setup, Store};
-use super::{figure, heading};
+use super::{format_number, heading};
 use crate::steps::output;
 
 const GIB: u64 = 1 << 30;
 
-fn point(counts: &[u64], figures: &[f64]) {
-    let cells: Vec<String> = counts.iter().map(u64::to_string).chain(figures.iter().copied().map(figure)).collect();
+fn print_point(counts: &[u64], figures: &[f64]) {
+    let cells: Vec<String> =
+        counts.iter().map(u64::to_string).chain(figures.iter().copied().map(format_number)).collect();
     println!("| {} |", cells.join(" | "));
 }
 
@@ -25,10 +26,10 @@ pub(crate) fn scale() -> Result<()> {
 /// Measures a growing number of clients, each with one write in flight.
 fn clients() -> Result<()> {
     heading(&["clients", "writes/s", "CPU µs", "MiB resident"]);
-    let server = Server::ours(Setup::alone(Store::Memory))?;
+    let server = Server::shimai(Setup::standalone(Store::Memory))?;
     for connections in [1, 10, 100, 1000] {
-        let turn = Load { depth: 1, connections, seconds: 2, ..Load::WRITE }.on(&server)?;
-        point(&[connections.into()], &[turn.per_second, turn.cpu_us, server.peak_mib()?]);
+        let sample = Load { depth: 1, connections, seconds: 2, ..Load::WRITE }.run_on(&server)?;
+        print_point(&[connections.into()], &[sample.per_second, sample.cpu_us, server.peak_mib()?]);
     }
     Ok(())
 }
@@ -37,10 +38,10 @@ fn clients() -> Result<()> {
 fn volumes() -> Result<()> {
     heading(&["resources", "volumes of each", "writes/s", "CPU µs", "MiB resident", "down and up, s"]);
     for (resources, volumes) in [(1, 1), (10, 1), (100, 1), (1, 10), (1, 100)] {
-        let pair = Server::ours(Setup { resources, volumes, bytes: 64 << 20, ..Setup::pair(Store::Memory) })?;
-        let (turn, peak) = (Load::WRITE.on(&pair)?, pair.peak_mib()?);
-        let again = seconds(|| pair.ask(1, "down all").and_then(|_| pair.ask(1, "up all")))?;
-        point(&[resources as u64, volumes as u64], &[turn.per_second, turn.cpu_us, peak, again]);
+        let pair = Server::shimai(Setup { resources, volumes, bytes: 64 << 20, ..Setup::pair(Store::Memory) })?;
+        let (sample, peak) = (Load::WRITE.run_on(&pair)?, pair.peak_mib()?);
+        let again = seconds(|| pair.run_cli(1, "down all").and_then(|_| pair.run_cli(1, "up all")))?;
+        print_point(&[resources as u64, volumes as u64], &[sample.per_second, sample.cpu_us, peak, again]);
     }
     Ok(())
 }
@@ -49,9 +50,9 @@ fn volumes() -> Result<()> {
 fn sizes() -> Result<()> {
     heading(&["GiB", "MiB differ", "start, s (goal: 5)", "resync, s", "MiB resident", "goal: bitmap + 64"]);
     for (gib, differences) in [(10, &[10, 100, 400][..]), (1 << 10, &[10]), (15 << 10, &[10, 100])] {
-        let pair = Server::ours(Setup { bytes: gib * GIB, options: UNBRAKED, ..Setup::pair(Store::Direct) })?;
+        let pair = Server::shimai(Setup { bytes: gib * GIB, options: UNTHROTTLED, ..Setup::pair(Store::Direct) })?;
         for mib in differences {
-            pair.ask(1, "down r0")?;
+            pair.run_cli(1, "down r0")?;
             let pieces = mib * 16;
             let step = (gib * GIB / 100 * 99 / pieces) & !0xffff;
             let script = format!(
@@ -59,9 +60,9 @@ fn sizes() -> Result<()> {
                  h.aio_pwrite(data, at * {step})\n while h.aio_in_flight() > (64 if at + 1 < {pieces} else 0): h.poll(-1)"
             );
             output(Command::new("/usr/bin/python3").args(["-m", "nbd", "-u", &pair.uri, "-c", &script]))?;
-            let start = seconds(|| pair.ask(1, "up r0"))?;
-            let resync = seconds(|| pair.ask(1, "wait-connect r0").and_then(|_| pair.ask(1, "wait-sync r0")))?;
-            point(&[gib, *mib], &[start, resync, pair.peak_mib()?, gib as f64 / 32.0 + 64.0]);
+            let start = seconds(|| pair.run_cli(1, "up r0"))?;
+            let resync = seconds(|| pair.run_cli(1, "wait-connect r0").and_then(|_| pair.run_cli(1, "wait-sync r0")))?;
+            print_point(&[gib, *mib], &[start, resync, pair.peak_mib()?, gib as f64 / 32.0 + 64.0]);
         }
     }
     Ok(())
@@ -73,19 +74,19 @@ pub(crate) fn activity_log() -> Result<()> {
     heading(&[&["al-extents", "MiB to resync after a crash, at most"][..], &each].concat());
     for extents in [127, 1237, 2048, 3389, 6433] {
         let options = &format!("disk {{ al-extents {extents}; }}");
-        let pair = Server::ours(Setup { bytes: 16 * GIB, options, ..Setup::pair(Store::Direct) })?;
+        let pair = Server::shimai(Setup { bytes: 16 * GIB, options, ..Setup::pair(Store::Direct) })?;
         let load = Load { range_bytes: u64::MAX, ..Load::WRITE };
         let mut written = 0.0;
         while written < 4.0 * extents as f64 {
-            written += Load { depth: 128, ..load }.on(&pair)?.requests;
+            written += Load { depth: 128, ..load }.run_on(&pair)?.requests;
         }
         let mut figures = Vec::new();
         for depth in [1, 32] {
-            let transactions = || pair.count("/devices/0/al-writes");
-            let (before, turn) = (transactions()?, Load { depth, seconds: 2, ..load }.on(&pair)?);
-            figures.extend([(transactions()? - before) / turn.requests, turn.per_second]);
+            let transactions = || pair.status_number("/devices/0/al-writes");
+            let (before, sample) = (transactions()?, Load { depth, seconds: 2, ..load }.run_on(&pair)?);
+            figures.extend([(transactions()? - before) / sample.requests, sample.per_second]);
         }
-        point(&[extents, extents * 4], &figures);
+        print_point(&[extents, extents * 4], &figures);
     }
     Ok(())
 }

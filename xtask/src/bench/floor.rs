@@ -20,7 +20,7 @@ pub(super) fn measure() -> Result<f64> {
     let listener = TcpListener::bind("127.0.0.1:0")?;
     let tcp = (TcpStream::connect(listener.local_addr()?)?, listener.accept()?.0);
     [&tcp.0, &tcp.1].iter().try_for_each(|end| end.set_nodelay(true))?;
-    let file = tempfile::tempfile_in(Store::Memory.folder()?)?;
+    let file = tempfile::tempfile_in(Store::Memory.temporary_directory()?)?;
     Ok(round_trip(UnixStream::pair()?)? + round_trip(tcp)? + microseconds(|| file.write_all_at(&[1; 4096], 0))?)
 }
 
@@ -35,8 +35,8 @@ fn round_trip<S: Read + Write + Send + 'static>((mut near, mut far): (S, S)) -> 
 
 fn microseconds(mut work: impl FnMut() -> io::Result<()>) -> Result<f64> {
     let sample = |_| {
-        let begun = Instant::now();
-        work().map(|()| begun.elapsed().as_secs_f64() * 1e6)
+        let started_at = Instant::now();
+        work().map(|()| started_at.elapsed().as_secs_f64() * 1e6)
     };
     Ok(median((0..SAMPLES).map(sample).collect::<io::Result<Vec<_>>>()?.into_iter()))
 }

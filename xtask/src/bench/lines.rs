@@ -5,23 +5,24 @@ use std::time::Instant;
 
 use anyhow::Result;
 
-use super::Goal::{self, AtLeast, AtMost, Stated};
-use super::load::{CPU, LATENCY, Load, RATE, Turn};
+use super::Goal::{self, AtLeast, AtMost, ReportOnly};
+use super::load::{CPU, LATENCY, Load, RATE, Sample};
 use super::servers::{IMAGE_BYTES, Server, Setup, Store, make_image};
 use super::{COLUMNS, Measure, floor, heading, rounds, row};
 use crate::steps::output;
 
 /// Options for an unthrottled resync.
-pub(super) const UNBRAKED: &str = "disk { c-max-rate 4G; c-fill-target 16M; c-min-rate 0; } net { max-buffers 8192; }";
+pub(super) const UNTHROTTLED: &str =
+    "disk { c-max-rate 4G; c-fill-target 16M; c-min-rate 0; } net { max-buffers 8192; }";
 
 fn compare(
     store: Store,
     load: Load,
     ours: (&str, &Server),
     peer: (&str, &Server),
-    goals: &[(Measure<Turn>, Goal)],
+    goals: &[(Measure<Sample>, Goal)],
 ) -> Result<()> {
-    let [own, theirs] = rounds(|side| load.on([ours.1, peer.1][side]))?;
+    let [own, theirs] = rounds(|side| load.run_on([ours.1, peer.1][side]))?;
     for (measure, goal) in goals {
         println!("{}", row(&format!("{}{load}, {}", ours.0, store.name()), *measure, &own, (peer.0, &theirs), *goal));
     }
@@ -29,9 +30,9 @@ fn compare(
 }
 
 /// Starts a server and activates all its extents. The activity log's cost is measured separately.
-fn warm(setup: Setup<'_>) -> Result<Server> {
-    let server = Server::ours(setup)?;
-    Load::WRITE.on(&server).map(|_| server)
+fn start_warm_server(setup: Setup<'_>) -> Result<Server> {
+    let server = Server::shimai(setup)?;
+    Load::WRITE.run_on(&server).map(|_| server)
 }
 
 /// Compares a Primary without a peer with other NBD servers.
@@ -39,36 +40,44 @@ pub(crate) fn peers() -> Result<()> {
     heading(COLUMNS);
     let deep = [Load::WRITE, Load::READ].map(|load| [load, Load { connections: 4, ..load }]).concat();
     let store = Store::Memory;
-    let (ours, nbdkit, qemu) = (warm(Setup::alone(store))?, Server::nbdkit(store)?, Server::qemu(store)?);
+    let (ours, nbdkit, qemu) =
+        (start_warm_server(Setup::standalone(store))?, Server::nbdkit(store)?, Server::qemu(store)?);
     for load in &deep {
-        let [own, first, second] = rounds(|side| load.on([&ours, &nbdkit, &qemu][side]))?;
+        let [own, first, second] = rounds(|side| load.run_on([&ours, &nbdkit, &qemu][side]))?;
         for (peer, most) in [(("nbdkit", &first[..]), 0.5), (("qemu-nbd", &second), 0.25)] {
             println!("{}", row(&format!("{load}, {}", store.name()), CPU, &own, peer, AtMost(most)));
         }
     }
-    let polls = warm(Setup { arguments: &["--busy-poll", "50"], ..Setup::alone(store) })?;
+    let polls = start_warm_server(Setup { arguments: &["--busy-poll", "50"], ..Setup::standalone(store) })?;
     for load in [Load::WRITE, Load::READ] {
         let load = Load { depth: 1, ..load };
         compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(LATENCY, AtMost(0.8))])?;
-        compare(store, load, ("busy-poll 50: ", &polls), ("nbdkit", &nbdkit), &[(LATENCY, Stated), (CPU, Stated)])?;
+        compare(
+            store,
+            load,
+            ("busy-poll 50: ", &polls),
+            ("nbdkit", &nbdkit),
+            &[(LATENCY, ReportOnly), (CPU, ReportOnly)],
+        )?;
     }
     for load in [Load::LONG_WRITE, Load::LONG_READ] {
         compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(RATE, AtLeast(1.0)), (CPU, AtMost(0.8))])?;
     }
     let store = Store::Cached;
-    let (ours, nbdkit) = (warm(Setup::alone(store))?, Server::nbdkit(store)?);
+    let (ours, nbdkit) = (start_warm_server(Setup::standalone(store))?, Server::nbdkit(store)?);
     for load in [Load::WRITE, Load::READ] {
-        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(CPU, Stated)])?;
+        compare(store, load, ("", &ours), ("nbdkit", &nbdkit), &[(CPU, ReportOnly)])?;
     }
     let store = Store::Direct;
-    let (ours, qemu) = (warm(Setup::alone(store))?, Server::qemu(store)?);
+    let (ours, qemu) = (start_warm_server(Setup::standalone(store))?, Server::qemu(store)?);
     let goals = [(CPU, AtMost(0.3)), (RATE, AtLeast(1.5))];
     deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))
 }
 
 /// The back end without io_uring beside the same servers.
 pub(crate) fn threads() -> Result<()> {
-    let on_threads = |store| warm(Setup { arguments: &["--io-backend", "threads"], ..Setup::alone(store) });
+    let on_threads =
+        |store| start_warm_server(Setup { arguments: &["--io-backend", "threads"], ..Setup::standalone(store) });
     let deep = [Load::WRITE, Load::READ];
     let others = [deep.map(|load| Load { depth: 1, ..load }), [Load::LONG_WRITE, Load::LONG_READ]].concat();
     for (store, others) in [(Store::Memory, &others[..]), (Store::Cached, &[])] {
@@ -80,7 +89,7 @@ pub(crate) fn threads() -> Result<()> {
     // Only here does every request go through a disk thread. nbdkit has no O_DIRECT.
     let store = Store::Direct;
     let (ours, qemu) = (on_threads(store)?, Server::qemu(store)?);
-    let goals = [(CPU, AtMost(1.0)), (RATE, Stated)];
+    let goals = [(CPU, AtMost(1.0)), (RATE, ReportOnly)];
     deep.into_iter().try_for_each(|load| compare(store, load, ("", &ours), ("qemu-nbd", &qemu), &goals))
 }
 
@@ -89,14 +98,15 @@ pub(crate) fn replication() -> Result<()> {
     heading(COLUMNS);
     let shallow = Load { depth: 1, ..Load::WRITE };
     let [memory, direct] = [Store::Memory, Store::Direct].map(Setup::pair);
-    let (in_memory, on_disk) = (warm(memory)?, warm(direct)?);
+    let (in_memory, on_disk) = (start_warm_server(memory)?, start_warm_server(direct)?);
     for (store, pair) in [(Store::Memory, &in_memory), (Store::Direct, &on_disk)] {
-        let alone = warm(Setup::alone(store))?;
+        let alone = start_warm_server(Setup::standalone(store))?;
         for (load, most) in [(Load::WRITE, 2.5), (shallow, 4.0)] {
             compare(store, load, ("C: ", pair), ("no peer", &alone), &[(CPU, AtMost(most))])?;
         }
     }
-    let [own, floor] = rounds(|side| if side == 0 { Ok(shallow.on(&in_memory)?.p50_us) } else { floor::measure() })?;
+    let [own, floor] =
+        rounds(|side| if side == 0 { Ok(shallow.run_on(&in_memory)?.p50_us) } else { floor::measure() })?;
     println!("{}", row(&format!("C: {shallow}, tmpfs"), (LATENCY.0, |it| *it), &own, ("floor", &floor), AtMost(2.0)));
     let [calls, one] = rounds(|side| if side == 0 { Load::WRITE.system_calls(&on_disk) } else { Ok(1.0) })?;
     let job = format!("C: {}, O_DIRECT, Primary", Load::WRITE);
@@ -105,12 +115,12 @@ pub(crate) fn replication() -> Result<()> {
     for (name, setup, load, goal) in [
         ("crc32c: ", with("net { data-integrity-alg crc32c; }", direct), Load::WRITE, (CPU, AtMost(1.15))),
         ("crc32c: ", with("net { data-integrity-alg crc32c; }", memory), Load::WRITE, (CPU, AtMost(1.15))),
-        ("TLS: ", with("net { tls yes; }", memory), Load::WRITE, (CPU, Stated)),
-        ("TLS: ", with("net { tls yes; }", memory), Load::LONG_WRITE, (CPU, Stated)),
-        ("barrier-delay 0: ", with("net { barrier-delay 0; }", direct), shallow, (RATE, Stated)),
+        ("TLS: ", with("net { tls yes; }", memory), Load::WRITE, (CPU, ReportOnly)),
+        ("TLS: ", with("net { tls yes; }", memory), Load::LONG_WRITE, (CPU, ReportOnly)),
+        ("barrier-delay 0: ", with("net { barrier-delay 0; }", direct), shallow, (RATE, ReportOnly)),
     ] {
         let without = if setup.store == Store::Direct { &on_disk } else { &in_memory };
-        compare(setup.store, load, (name, &warm(setup)?), ("C as it comes", without), &[goal])?;
+        compare(setup.store, load, (name, &start_warm_server(setup)?), ("C as it comes", without), &[goal])?;
     }
     Ok(())
 }
@@ -119,10 +129,11 @@ pub(crate) fn replication() -> Result<()> {
 pub(crate) fn resync() -> Result<()> {
     heading(COLUMNS);
     let speed: Measure<f64> = ("MiB/s", |seconds| (IMAGE_BYTES >> 20) as f64 / seconds);
-    let resync = |pair: &Server| seconds(|| pair.ask(1, "invalidate r0").and_then(|_| pair.ask(1, "wait-sync r0")));
+    let resync =
+        |pair: &Server| seconds(|| pair.run_cli(1, "invalidate r0").and_then(|_| pair.run_cli(1, "wait-sync r0")));
     for store in [Store::Direct, Store::Memory] {
-        let setup = Setup { options: UNBRAKED, ..Setup::pair(store) };
-        let pair = Server::ours(setup)?;
+        let setup = Setup { options: UNTHROTTLED, ..Setup::pair(store) };
+        let pair = Server::shimai(setup)?;
         let [from, to] = ["from", "to"].map(|name| pair.path(name));
         [&from, &to].iter().try_for_each(|image| make_image(image, IMAGE_BYTES))?;
         let copy = || {
@@ -135,9 +146,9 @@ pub(crate) fn resync() -> Result<()> {
     }
     // Use a program binary as moderately compressible data.
     let content: Vec<u8> = std::fs::read("target/release/shimaid")?.into_iter().cycle().take(500 << 20).collect();
-    let packed = UNBRAKED.replace("net {", "net { resync-compression lz4;");
-    let pairs = [packed.as_str(), UNBRAKED].map(|options| {
-        let pair = Server::ours(Setup { options, ..Setup::pair(Store::Memory) })?;
+    let packed = UNTHROTTLED.replace("net {", "net { resync-compression lz4;");
+    let pairs = [packed.as_str(), UNTHROTTLED].map(|options| {
+        let pair = Server::shimai(Setup { options, ..Setup::pair(Store::Memory) })?;
         std::fs::write(pair.path("content"), &content)?;
         output(Command::new("nbdcopy").arg(pair.path("content")).arg(&pair.uri)).map(|_| pair)
     });
@@ -146,7 +157,7 @@ pub(crate) fn resync() -> Result<()> {
     let [with, without] = rounds(|side| Ok([sent()?, resync(&pairs[side])?, sent()?]))?;
     let measures: [Measure<[f64; 3]>; 2] = [("s", |it| it[1]), ("MiB sent", |it| (it[2] - it[0]) / f64::from(1 << 20))];
     for measure in measures {
-        println!("{}", row("lz4: full resync of programs, tmpfs", measure, &with, ("without", &without), Stated));
+        println!("{}", row("lz4: full resync of programs, tmpfs", measure, &with, ("without", &without), ReportOnly));
     }
     Ok(())
 }
@@ -154,6 +165,6 @@ pub(crate) fn resync() -> Result<()> {
 const LOOPBACK_BYTES: &str = "/sys/class/net/lo/statistics/tx_bytes";
 
 pub(super) fn seconds<T>(work: impl FnOnce() -> Result<T>) -> Result<f64> {
-    let begun = Instant::now();
-    work().map(|_| begun.elapsed().as_secs_f64())
+    let started_at = Instant::now();
+    work().map(|_| started_at.elapsed().as_secs_f64())
 }

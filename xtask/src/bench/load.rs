@@ -10,9 +10,9 @@ use super::Measure;
 use super::servers::{IMAGE_BYTES, Server, program};
 use crate::steps::output;
 
-pub(super) const CPU: Measure<Turn> = ("CPU µs", |turn| turn.cpu_us);
-pub(super) const RATE: Measure<Turn> = ("requests/s", |turn| turn.per_second);
-pub(super) const LATENCY: Measure<Turn> = ("p50 µs", |turn| turn.p50_us);
+pub(super) const CPU: Measure<Sample> = ("CPU µs", |sample| sample.cpu_us);
+pub(super) const RATE: Measure<Sample> = ("requests/s", |sample| sample.per_second);
+pub(super) const LATENCY: Measure<Sample> = ("p50 µs", |sample| sample.p50_us);
 
 #[derive(Clone, Copy)]
 pub(super) struct Load {
@@ -26,7 +26,7 @@ pub(super) struct Load {
 }
 
 #[derive(Default)]
-pub(super) struct Turn {
+pub(super) struct Sample {
     pub(super) requests: f64,
     pub(super) per_second: f64,
     pub(super) p50_us: f64,
@@ -41,7 +41,7 @@ impl Load {
     pub(super) const LONG_WRITE: Self = Self { kind: "write", kib: 128, depth: 4, ..Self::WRITE };
     pub(super) const LONG_READ: Self = Self { kind: "read", kib: 1024, ..Self::LONG_WRITE };
 
-    pub(super) fn on(self, server: &Server) -> Result<Turn> {
+    pub(super) fn run_on(self, server: &Server) -> Result<Sample> {
         self.run(server, &mut program("shimai"))
     }
 
@@ -49,28 +49,28 @@ impl Load {
     pub(super) fn system_calls(self, server: &Server) -> Result<f64> {
         let (mut perf, counted) = (Command::new("perf"), server.path("counted"));
         perf.args(["stat", "-x,", "-e", "raw_syscalls:sys_enter", "-p", &server.processes[0].id().to_string(), "-o"]);
-        let turn = self.run(server, perf.arg(&counted).arg("--").arg(program("shimai").get_program()))?;
+        let sample = self.run(server, perf.arg(&counted).arg("--").arg(program("shimai").get_program()))?;
         let text = std::fs::read_to_string(counted)?;
         let calls = text.lines().find_map(|line| line.split_once(',')?.0.parse::<f64>().ok());
-        Ok(calls.with_context(|| format!("perf has counted nothing: {text}"))? / turn.requests)
+        Ok(calls.with_context(|| format!("perf has counted nothing: {text}"))? / sample.requests)
     }
 
-    fn run(self, server: &Server, shimai: &mut Command) -> Result<Turn> {
+    fn run(self, server: &Server, shimai: &mut Command) -> Result<Sample> {
         let Self { kind, kib, depth, connections, range_bytes, seconds } = self;
-        let words = format!(
+        let arguments = format!(
             "--json --load {kind} --block-bytes {} --depth {depth} --connections {connections} \
              --range-bytes {range_bytes} --seconds {seconds}",
             kib << 10
         );
         server.settle()?;
         let before = server.cpu_seconds()?;
-        let report = output(shimai.args(["bench", &server.uri]).args(words.split(' ')))?;
+        let report = output(shimai.args(["bench", &server.uri]).args(arguments.split(' ')))?;
         let cpu_seconds = server.cpu_seconds()? - before;
         let report: Value = serde_json::from_str(&report).context("shimai bench printed no JSON")?;
         let report = &report["kinds"][kind.trim_start_matches("rand")];
         let number = |at| report.pointer(at).and_then(Value::as_f64).with_context(|| format!("no {at} in {report}"));
         let (requests, per_second) = (number("/requests")?, number("/requests_per_s")?);
-        Ok(Turn { requests, per_second, p50_us: number("/latency_us/p50")?, cpu_us: cpu_seconds / requests * 1e6 })
+        Ok(Sample { requests, per_second, p50_us: number("/latency_us/p50")?, cpu_us: cpu_seconds / requests * 1e6 })
     }
 }
 

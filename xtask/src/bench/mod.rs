@@ -17,30 +17,30 @@ use anyhow::{Context, Result};
 /// The default number of rounds (SHIMAI_BENCH_ROUNDS).
 const ROUNDS: usize = 5;
 
-/// The target for a ratio. `Stated` means that there is none.
+/// The target for a ratio. `ReportOnly` means that there is none.
 #[derive(Clone, Copy)]
 enum Goal {
     AtMost(f64),
     AtLeast(f64),
-    Stated,
+    ReportOnly,
 }
 
-/// Runs `turn` for each side in every round, and returns each side's results by round.
-fn rounds<T, const SIDES: usize>(turn: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; SIDES]> {
-    many_rounds(1, turn)
+/// Runs `run_side` for each side in every round, and returns each side's results by round.
+fn rounds<T, const SIDES: usize>(run_side: impl FnMut(usize) -> Result<T>) -> Result<[Vec<T>; SIDES]> {
+    many_rounds(1, run_side)
 }
 
 /// Like `rounds`, with `times` as many rounds, for short turns.
 fn many_rounds<T, const SIDES: usize>(
     times: usize,
-    mut turn: impl FnMut(usize) -> Result<T>,
+    mut run_side: impl FnMut(usize) -> Result<T>,
 ) -> Result<[Vec<T>; SIDES]> {
     let count = std::env::var("SHIMAI_BENCH_ROUNDS").map_or(Ok(ROUNDS), |text| text.parse());
     let mut results = std::array::from_fn(|_| Vec::new());
     for round in 0..count.context("SHIMAI_BENCH_ROUNDS is not a number")?.max(1) * times {
         for place in 0..SIDES {
             let side = if round % 2 == 0 { place } else { SIDES - 1 - place };
-            results[side].push(turn(side)?);
+            results[side].push(run_side(side)?);
         }
     }
     Ok(results)
@@ -62,20 +62,20 @@ type Measure<T> = (&'static str, fn(&T) -> f64);
 /// Formats one table row of [`COLUMNS`].
 fn row<T>(job: &str, (unit, of): Measure<T>, ours: &[T], (peer, theirs): (&str, &[T]), goal: Goal) -> String {
     let ratio = median(ours.iter().zip(theirs).map(|(ours, theirs)| of(ours) / of(theirs)));
-    let missed = |holds: bool| if holds { "" } else { " **missed**" };
+    let missed = |is_met: bool| if is_met { "" } else { " **missed**" };
     let goal = match goal {
         Goal::AtMost(most) => format!("≤ {most}{}", missed(ratio <= most)),
         Goal::AtLeast(least) => format!("≥ {least}{}", missed(ratio >= least)),
-        Goal::Stated => String::new(),
+        Goal::ReportOnly => String::new(),
     };
-    let [ours, theirs] = [ours, theirs].map(|turns| figure(median(turns.iter().map(of))));
+    let [ours, theirs] = [ours, theirs].map(|samples| format_number(median(samples.iter().map(of))));
     format!("| {job} | {unit} | {ours} | {peer} | {theirs} | {ratio:.2} | {goal} |")
 }
 
 const COLUMNS: &[&str] = &["job", "unit", "ours", "against", "theirs", "ratio", "goal"];
 
 /// Formats a number with about three significant digits.
-fn figure(number: f64) -> String {
+fn format_number(number: f64) -> String {
     let decimals = [100.0, 10.0, 1.0].iter().filter(|bound| number < **bound).count();
     format!("{number:.decimals$}")
 }

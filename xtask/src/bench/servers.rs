@@ -15,7 +15,7 @@ use crate::steps::{output, run};
 
 pub(super) const IMAGE_BYTES: u64 = 512 << 20;
 /// The timeout for a server to start.
-const PATIENCE: Duration = Duration::from_secs(20);
+const START_TIMEOUT: Duration = Duration::from_secs(20);
 const HOSTS: [&str; 2] = ["alpha", "bravo"];
 
 /// The storage that holds the images, and how it is accessed.
@@ -38,7 +38,7 @@ impl Store {
         }
     }
 
-    pub(super) fn folder(self) -> Result<TempDir> {
+    pub(super) fn temporary_directory(self) -> Result<TempDir> {
         Ok(tempfile::tempdir_in(if self == Self::Memory { "/dev/shm" } else { "target" })?)
     }
 }
@@ -59,7 +59,7 @@ pub(super) struct Setup<'a> {
 }
 
 impl Setup<'_> {
-    pub(super) fn alone(store: Store) -> Self {
+    pub(super) fn standalone(store: Store) -> Self {
         Self {
             store,
             has_peer: false,
@@ -73,7 +73,7 @@ impl Setup<'_> {
     }
 
     pub(super) fn pair(store: Store) -> Self {
-        Self { has_peer: true, ..Self::alone(store) }
+        Self { has_peer: true, ..Self::standalone(store) }
     }
 }
 
@@ -81,7 +81,7 @@ impl Setup<'_> {
 pub(super) struct Server {
     pub(super) processes: Vec<Child>,
     pub(super) uri: String,
-    folder: TempDir,
+    directory: TempDir,
 }
 
 impl Drop for Server {
@@ -96,17 +96,17 @@ impl Drop for Server {
 
 impl Server {
     pub(super) fn nbdkit(store: Store) -> Result<Self> {
-        Self::foreign(store, Command::new("nbdkit").args(["--foreground", "file", "--unix"]))
+        Self::third_party(store, Command::new("nbdkit").args(["--foreground", "file", "--unix"]))
     }
 
     pub(super) fn qemu(store: Store) -> Result<Self> {
         let cache = if store == Store::Direct { "--cache=none" } else { "--cache=writeback" };
-        let words = ["--persistent", "--shared=8", "--format=raw", "--aio=io_uring", cache, "--socket"];
-        Self::foreign(store, Command::new("qemu-nbd").args(words))
+        let arguments = ["--persistent", "--shared=8", "--format=raw", "--aio=io_uring", cache, "--socket"];
+        Self::third_party(store, Command::new("qemu-nbd").args(arguments))
     }
 
     /// Starts a third-party server, appending the socket and the image to `command`.
-    fn foreign(store: Store, command: &mut Command) -> Result<Self> {
+    fn third_party(store: Store, command: &mut Command) -> Result<Self> {
         let mut server = Self::at(store, "nbd")?;
         let (socket, image) = (server.path("nbd"), server.path("image"));
         make_image(&image, IMAGE_BYTES)?;
@@ -119,7 +119,7 @@ impl Server {
     }
 
     /// Starts shimai with the resources `r0`, `r1` and so on, Primary on the first node.
-    pub(super) fn ours(setup: Setup<'_>) -> Result<Self> {
+    pub(super) fn shimai(setup: Setup<'_>) -> Result<Self> {
         let mut server = Self::at(setup.store, "alpha/r0.nbd")?;
         server.configure(setup)?;
         for (node, host) in HOSTS.iter().enumerate().take(1 + usize::from(setup.has_peer)) {
@@ -132,10 +132,10 @@ impl Server {
                 daemon.arg("--link-tls-certificates").arg(server.certificates()?);
             }
             server.start(&mut daemon, &server.path(host).join("control.sock"))?;
-            server.ask(node, "up all")?;
+            server.run_cli(node, "up all")?;
         }
         if setup.has_peer {
-            server.ask(0, "wait-connect all")?;
+            server.run_cli(0, "wait-connect all")?;
             server.each_resource(setup, 0, "new-current-uuid --clear-bitmap")?;
         }
         server.each_resource(setup, 0, if setup.has_peer { "primary" } else { "primary --force" })?;
@@ -143,13 +143,13 @@ impl Server {
     }
 
     fn at(store: Store, socket: &str) -> Result<Self> {
-        let folder = store.folder()?;
-        let uri = format!("nbd+unix:///?socket={}", folder.path().join(socket).display());
-        Ok(Self { processes: Vec::new(), uri, folder })
+        let dir = store.temporary_directory()?;
+        let uri = format!("nbd+unix:///?socket={}", dir.path().join(socket).display());
+        Ok(Self { processes: Vec::new(), uri, directory: dir })
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
-        self.folder.path().join(name)
+        self.directory.path().join(name)
     }
 
     fn configure(&self, setup: Setup<'_>) -> Result<()> {
@@ -178,12 +178,12 @@ impl Server {
     /// Creates one self-signed certificate for both nodes, and returns its directory.
     fn certificates(&self) -> Result<&Path> {
         if !self.path("ca-cert.pem").exists() {
-            let words = "req -x509 -newkey ed25519 -nodes -subj /CN=pair -keyout server-key.pem -out server-cert.pem \
+            let arguments = "req -x509 -newkey ed25519 -nodes -subj /CN=pair -keyout server-key.pem -out server-cert.pem \
                          -addext subjectAltName=DNS:alpha,DNS:bravo -addext basicConstraints=CA:FALSE";
-            output(Command::new("openssl").args(words.split(' ')).current_dir(&self.folder))?;
+            output(Command::new("openssl").args(arguments.split(' ')).current_dir(&self.directory))?;
             fs::copy(self.path("server-cert.pem"), self.path("ca-cert.pem"))?;
         }
-        Ok(self.folder.path())
+        Ok(self.directory.path())
     }
 
     fn command(&self, name: &str, node: usize) -> Command {
@@ -193,25 +193,25 @@ impl Server {
         command
     }
 
-    /// Runs `shimai` with the arguments `words` on a node, and returns its output.
-    pub(super) fn ask(&self, node: usize, words: &str) -> Result<String> {
-        output(self.command("shimai", node).args(words.split(' ')))
+    /// Runs `shimai` with the arguments `arguments` on a node, and returns its output.
+    pub(super) fn run_cli(&self, node: usize, arguments: &str) -> Result<String> {
+        output(self.command("shimai", node).args(arguments.split(' ')))
     }
 
-    fn each_resource(&self, setup: Setup<'_>, node: usize, words: &str) -> Result<()> {
-        (0..setup.resources).try_for_each(|resource| self.ask(node, &format!("{words} r{resource}")).map(drop))
+    fn each_resource(&self, setup: Setup<'_>, node: usize, arguments: &str) -> Result<()> {
+        (0..setup.resources).try_for_each(|resource| self.run_cli(node, &format!("{arguments} r{resource}")).map(drop))
     }
 
     /// Returns the number at the JSON `pointer` in the status of `r0` on the first node.
-    pub(super) fn count(&self, pointer: &str) -> Result<f64> {
-        let status: Value = serde_json::from_str(&self.ask(0, "status --json r0")?)?;
+    pub(super) fn status_number(&self, pointer: &str) -> Result<f64> {
+        let status: Value = serde_json::from_str(&self.run_cli(0, "status --json r0")?)?;
         status[0].pointer(pointer).and_then(Value::as_f64).with_context(|| format!("no {pointer} in {status}"))
     }
 
     #[expect(clippy::disallowed_methods, reason = "a socket that is about to appear has no event")]
     fn start(&mut self, command: &mut Command, socket: &Path) -> Result<()> {
         self.processes.push(command.stdin(Stdio::null()).spawn().with_context(|| format!("cannot run {command:?}"))?);
-        let deadline = Instant::now() + PATIENCE;
+        let deadline = Instant::now() + START_TIMEOUT;
         while !socket.exists() {
             if Instant::now() > deadline {
                 bail!("{command:?} made no socket");
@@ -241,7 +241,7 @@ impl Server {
 
     /// Flushes dirty pages, so that a run does not pay for an earlier run's writes.
     pub(super) fn settle(&self) -> Result<()> {
-        run(Command::new("sync").arg("--file-system").arg(self.folder.path()))
+        run(Command::new("sync").arg("--file-system").arg(self.directory.path()))
     }
 }
 

@@ -20,26 +20,26 @@ use super::servers::{Server, Setup, Store};
 use super::{COLUMNS, Goal, Measure, heading, many_rounds, rounds, row};
 
 /// The length of a turn. It equals the daemon's cache time for a check result, so each turn pays for one refresh.
-const TURN: Duration = Duration::from_millis(100);
-const TURNS_A_ROUND: usize = 60;
+const SAMPLE_DURATION: Duration = Duration::from_millis(100);
+const SAMPLES_PER_ROUND: usize = 60;
 const BLOCK_BYTES: u32 = 4096;
 /// The number of blocks that are written in rotation.
 const BLOCKS: u64 = 4096;
-const BETWEEN_CHECKS: Duration = Duration::from_millis(1);
+const CHECK_INTERVAL: Duration = Duration::from_millis(1);
 /// The pause between scrapes, longer than the daemon's cache time.
-const BETWEEN_SCRAPES: Duration = Duration::from_millis(300);
+const SCRAPE_INTERVAL: Duration = Duration::from_millis(300);
 
 const THIS_THREAD: Pid = Pid::from_raw(0);
 
 /// CPU sets: `data` for the writer and the resource threads, `checks` for the health checker and the control threads.
 #[derive(Clone, Copy)]
-struct Processors {
+struct CpuSets {
     data: CpuSet,
     checks: CpuSet,
 }
 
-impl Processors {
-    fn apart(mut data: CpuSet) -> Result<Self> {
+impl CpuSets {
+    fn split(mut data: CpuSet) -> Result<Self> {
         let (first, mut checks) =
             ((0..CpuSet::count()).find(|it| data.is_set(*it) == Ok(true)).unwrap_or(0), CpuSet::new());
         data.unset(first).and(checks.set(first))?;
@@ -47,7 +47,7 @@ impl Processors {
         Ok(Self { data, checks })
     }
 
-    fn place(&self, server: &Server) -> Result<()> {
+    fn pin_threads(&self, server: &Server) -> Result<()> {
         for process in &server.processes {
             for thread in std::fs::read_dir(format!("/proc/{}/task", process.id()))?.flatten() {
                 let Ok(name) = std::fs::read_to_string(thread.path().join("comm")) else { continue };
@@ -65,48 +65,52 @@ const MEDIAN: Measure<Latencies> = ("p50 µs", |it| it[it.len() / 2]);
 const MEAN: Measure<Latencies> = ("mean µs", |it| it.iter().sum::<f64>() / it.len() as f64);
 const TAIL: Measure<Latencies> = ("p99 µs", |it| it[it.len() * 99 / 100]);
 
-pub(crate) fn watching() -> Result<()> {
+pub(crate) fn monitoring() -> Result<()> {
     heading(COLUMNS);
     let all = sched_getaffinity(THIS_THREAD)?;
-    checked("alone", Setup::alone(Store::Memory), Processors { data: all, checks: all })?;
-    checked("protocol C", Setup::pair(Store::Memory), Processors { data: all, checks: all })?;
-    checked("protocol C, a spare core", Setup::pair(Store::Memory), Processors::apart(all)?)?;
+    measure_health_checks("alone", Setup::standalone(Store::Memory), CpuSets { data: all, checks: all })?;
+    measure_health_checks("protocol C", Setup::pair(Store::Memory), CpuSets { data: all, checks: all })?;
+    measure_health_checks("protocol C, a spare core", Setup::pair(Store::Memory), CpuSets::split(all)?)?;
     sched_setaffinity(THIS_THREAD, &all)?;
 
-    let [many, one] =
-        [100, 1].map(|resources| watched(Setup { resources, bytes: 64 << 20, ..Setup::alone(Store::Memory) }));
+    let [many, one] = [100, 1].map(|resources| {
+        start_monitored_server(Setup { resources, bytes: 64 << 20, ..Setup::standalone(Store::Memory) })
+    });
     let servers = [many?, one?];
     let [many, one] = rounds(|side| {
-        std::thread::sleep(BETWEEN_SCRAPES);
+        std::thread::sleep(SCRAPE_INTERVAL);
         seconds(|| get(&servers[side].1, "/metrics"))
     })?;
-    println!("{}", row("scrape, 100 volumes", ("ms", |it| it * 1e3), &many, ("1 volume", &one), Goal::Stated));
+    println!("{}", row("scrape, 100 volumes", ("ms", |it| it * 1e3), &many, ("1 volume", &one), Goal::ReportOnly));
     Ok(())
 }
 
-fn watched(setup: Setup<'_>) -> Result<(Server, String)> {
+fn start_monitored_server(setup: Setup<'_>) -> Result<(Server, String)> {
     let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
-    Ok((Server::ours(Setup { arguments_of_first: &["--http-listen", &address], ..setup })?, address))
+    Ok((Server::shimai(Setup { arguments_of_first: &["--http-listen", &address], ..setup })?, address))
 }
 
-fn checked(name: &str, setup: Setup<'_>, processors: Processors) -> Result<()> {
-    let (server, address) = watched(setup)?;
+fn measure_health_checks(name: &str, setup: Setup<'_>, cpu_sets: CpuSets) -> Result<()> {
+    let (server, address) = start_monitored_server(setup)?;
     let mut volume = open(&server)?;
-    sched_setaffinity(THIS_THREAD, &processors.checks)?;
+    sched_setaffinity(THIS_THREAD, &cpu_sets.checks)?;
     let addresses = [address, bare_server()?];
-    processors.place(&server)?;
-    let [asked, bare, alone, again] = many_rounds(TURNS_A_ROUND, |side| match addresses.get(side) {
-        Some(address) => while_asked(address, &processors.checks, || writes(&mut volume)),
+    cpu_sets.pin_threads(&server)?;
+    let [with_checks, bare, alone, again] = many_rounds(SAMPLES_PER_ROUND, |side| match addresses.get(side) {
+        Some(address) => with_health_checks(address, &cpu_sets.checks, || writes(&mut volume)),
         None => writes(&mut volume),
     })?;
     let job = format!("write 4 KiB, {name}, 1000 checks/s");
-    for (measure, goal) in [(MEDIAN, Goal::AtMost(1.02)), (MEAN, Goal::Stated), (TAIL, Goal::Stated)] {
-        println!("{}", row(&job, measure, &asked, ("no checks", &alone), goal));
-        println!("{}", row(&job, measure, &asked, ("checks of a bare socket", &bare), Goal::Stated));
+    for (measure, goal) in [(MEDIAN, Goal::AtMost(1.02)), (MEAN, Goal::ReportOnly), (TAIL, Goal::ReportOnly)] {
+        println!("{}", row(&job, measure, &with_checks, ("no checks", &alone), goal));
+        println!("{}", row(&job, measure, &with_checks, ("checks of a bare socket", &bare), Goal::ReportOnly));
     }
     let floor = format!("{job} of a bare socket");
-    println!("{}", row(&floor, MEDIAN, &bare, ("no checks", &alone), Goal::Stated));
-    println!("{}", row(&format!("write 4 KiB, {name}, no checks"), MEDIAN, &again, ("the same", &alone), Goal::Stated));
+    println!("{}", row(&floor, MEDIAN, &bare, ("no checks", &alone), Goal::ReportOnly));
+    println!(
+        "{}",
+        row(&format!("write 4 KiB, {name}, no checks"), MEDIAN, &again, ("the same", &alone), Goal::ReportOnly)
+    );
     Ok(())
 }
 
@@ -131,10 +135,10 @@ fn open(server: &Server) -> Result<UnixStream> {
     Ok(volume)
 }
 
-/// Writes one block at a time for one `TURN`, and returns the latencies.
+/// Writes one block at a time for one `SAMPLE_DURATION`, and returns the latencies.
 fn writes(volume: &mut UnixStream) -> Result<Latencies> {
-    let (begun, mut latencies, mut reply) = (Instant::now(), Vec::new(), [0; 16]);
-    while begun.elapsed() < TURN {
+    let (started_at, mut latencies, mut reply) = (Instant::now(), Vec::new(), [0; 16]);
+    while started_at.elapsed() < SAMPLE_DURATION {
         let offset = (latencies.len() as u64 % BLOCKS * u64::from(BLOCK_BYTES)).to_be_bytes();
         let (magic_and_write, cookie) = (&b"\x25\x60\x95\x13\0\0\0\x01"[..], offset);
         let request =
@@ -146,7 +150,7 @@ fn writes(volume: &mut UnixStream) -> Result<Latencies> {
     Ok(latencies)
 }
 
-fn while_asked<T>(address: &str, from: &CpuSet, work: impl FnOnce() -> Result<T>) -> Result<T> {
+fn with_health_checks<T>(address: &str, from: &CpuSet, work: impl FnOnce() -> Result<T>) -> Result<T> {
     let is_done = AtomicBool::new(false);
     std::thread::scope(|scope| {
         let balancer = scope.spawn(|| {
@@ -154,7 +158,7 @@ fn while_asked<T>(address: &str, from: &CpuSet, work: impl FnOnce() -> Result<T>
             let mut due = Instant::now();
             while !is_done.load(Relaxed) {
                 get(address, "/health")?;
-                due += BETWEEN_CHECKS;
+                due += CHECK_INTERVAL;
                 std::thread::sleep(due.saturating_duration_since(Instant::now()));
             }
             Ok(())
@@ -167,9 +171,9 @@ fn while_asked<T>(address: &str, from: &CpuSet, work: impl FnOnce() -> Result<T>
 
 /// Sends a GET on a new connection, as HAProxy does, and requires status 200.
 fn get(address: &str, path: &str) -> Result<()> {
-    let (mut stream, mut answer) = (TcpStream::connect(address)?, String::new());
+    let (mut stream, mut reply) = (TcpStream::connect(address)?, String::new());
     stream.write_all(format!("GET {path} HTTP/1.0\r\nHost: {address}\r\n\r\n").as_bytes())?;
-    stream.read_to_string(&mut answer)?;
-    ensure!(answer.starts_with("HTTP/1.0 200"), "{path}: {answer}");
+    stream.read_to_string(&mut reply)?;
+    ensure!(reply.starts_with("HTTP/1.0 200"), "{path}: {reply}");
     Ok(())
 }

@@ -13,7 +13,7 @@ use anyhow::{Context, Result};
 const LOGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../target/steps");
 
 /// The result of a background step.
-pub(super) struct Ended {
+pub(super) struct StepResult {
     pub(super) status: ExitStatus,
     pub(super) output: Vec<u8>,
 }
@@ -21,7 +21,7 @@ pub(super) struct Ended {
 /// The background steps that have been started. Dropping it waits for the running ones and skips the queued ones.
 #[derive(Default)]
 pub(super) struct Background {
-    results: BTreeMap<&'static str, Receiver<Result<Ended>>>,
+    results: BTreeMap<&'static str, Receiver<Result<StepResult>>>,
     threads: Vec<JoinHandle<()>>,
 }
 
@@ -42,7 +42,7 @@ impl Background {
     }
 
     /// Waits for the named step. `None` if it was not started in the background.
-    pub(super) fn wait_for(&mut self, name: &str) -> Option<Result<Ended>> {
+    pub(super) fn wait_for(&mut self, name: &str) -> Option<Result<StepResult>> {
         Some(self.results.remove(name)?.recv().expect("the thread sends a result for each command"))
     }
 }
@@ -57,7 +57,7 @@ impl Drop for Background {
     }
 }
 
-fn run_niced(step: &str, command: &Command) -> Result<Ended> {
+fn run_niced(step: &str, command: &Command) -> Result<StepResult> {
     let path = format!("{LOGS}/{step}.log");
     let log =
         fs::create_dir_all(LOGS).and_then(|()| File::create(&path)).with_context(|| format!("cannot create {path}"))?;
@@ -71,5 +71,5 @@ fn run_niced(step: &str, command: &Command) -> Result<Ended> {
     }
     nice.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
     let status = nice.status().with_context(|| format!("cannot run {nice:?}"))?;
-    Ok(Ended { status, output: fs::read(&path)? })
+    Ok(StepResult { status, output: fs::read(&path)? })
 }

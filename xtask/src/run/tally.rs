@@ -5,30 +5,32 @@ use std::process::{Command, Stdio};
 
 use anyhow::{Context, Result, ensure};
 
-use super::background::Ended;
+use super::background::StepResult;
 
 /// How many tests of a run have passed and failed.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub(super) struct Tally {
+pub(super) struct TestCounts {
     passed: u64,
     failed: u64,
 }
 
-impl Tally {
+impl TestCounts {
     /// Runs a program in the foreground, and fails if it does.
     pub(super) fn run(&mut self, command: &mut Command) -> Result<()> {
-        let mut child =
-            command.stdout(Stdio::piped()).spawn().with_context(|| format!("cannot run `{}`", shown(command)))?;
+        let mut child = command
+            .stdout(Stdio::piped())
+            .spawn()
+            .with_context(|| format!("cannot run `{}`", format_command(command)))?;
         self.forward(BufReader::new(child.stdout.take().expect("it is piped")))?;
         let status = child.wait()?;
-        ensure!(status.success(), "`{}` ended with {status}", shown(command));
+        ensure!(status.success(), "`{}` ended with {status}", format_command(command));
         Ok(())
     }
 
     /// Prints the output of a program that ran in the background, and fails if it did.
-    pub(super) fn replay(&mut self, ended: &Ended) -> Result<()> {
-        self.forward(ended.output.as_slice())?;
-        ensure!(ended.status.success(), "it ended with {}", ended.status);
+    pub(super) fn replay(&mut self, result: &StepResult) -> Result<()> {
+        self.forward(result.output.as_slice())?;
+        ensure!(result.status.success(), "it ended with {}", result.status);
         Ok(())
     }
 
@@ -61,7 +63,7 @@ impl Tally {
 }
 
 /// The program and its arguments. A command's `Debug` text also has a long list of removed variables.
-fn shown(command: &Command) -> String {
+fn format_command(command: &Command) -> String {
     let words = std::iter::once(command.get_program()).chain(command.get_args());
     words.map(|word| word.to_string_lossy()).collect::<Vec<_>>().join(" ")
 }
@@ -72,10 +74,10 @@ mod tests {
 
     #[test]
     fn only_summary_lines_are_counted() {
-        let mut tally = Tally::default();
-        tally.count("test result: FAILED. 12 passed; 1 failed; 0 ignored; 0 measured; 3 filtered out");
-        tally.count("test result: 7 passed; 0 failed");
-        tally.count("seeds: 300 passed; 2 failed");
-        assert_eq!(tally, Tally { passed: 19, failed: 1 });
+        let mut counts = TestCounts::default();
+        counts.count("test result: FAILED. 12 passed; 1 failed; 0 ignored; 0 measured; 3 filtered out");
+        counts.count("test result: 7 passed; 0 failed");
+        counts.count("seeds: 300 passed; 2 failed");
+        assert_eq!(counts, TestCounts { passed: 19, failed: 1 });
     }
 }

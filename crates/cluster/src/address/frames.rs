@@ -14,15 +14,15 @@ use core::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use bytes::BufMut;
 
-use super::Hardware;
+use super::MacAddress;
 
 /// The Ethernet frame type of ARP.
 pub const ARP: u16 = 0x0806;
 /// The Ethernet frame type of IPv6.
 pub const IPV6: u16 = 0x86dd;
 
-const EVERYBODY: Hardware = Hardware([0xff; 6]);
-const NOBODY: Hardware = Hardware([0; 6]);
+const BROADCAST: MacAddress = MacAddress([0xff; 6]);
+const ZERO_MAC: MacAddress = MacAddress([0; 6]);
 
 const REQUEST: u16 = 1;
 const REPLY: u16 = 2;
@@ -34,25 +34,31 @@ const DISCOVERY_LENGTH: usize = 78;
 
 const ICMPV6: u8 = 58;
 /// The hop limit of neighbour discovery. A lower value means that a router forwarded the message, so it is ignored.
-const HOPS: u8 = 255;
+const HOP_LIMIT: u8 = 255;
 const SOLICITATION: u8 = 135;
 const ADVERTISEMENT: u8 = 136;
 /// The option type for the target's link-layer address.
-const TARGET_HARDWARE: u8 = 2;
+const TARGET_MAC_OPTION: u8 = 2;
 const IS_ROUTER: u32 = 1 << 31;
 const OVERRIDES: u32 = 1 << 29;
 
 /// Another host's use of, or probe for, an address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Claim {
+pub struct AddressClaim {
     /// The other host's MAC address.
-    pub by: Hardware,
+    pub by: MacAddress,
     /// True if the host has the address, false if it is probing before taking it.
     pub is_holder: bool,
 }
 
+#[doc(hidden)]
+pub use self::AddressClaim as Claim;
+
 /// A packet filter condition on 32 bits of a frame: byte offset, mask and expected value.
-pub type Word = [u32; 3];
+pub type FilterCondition = [u32; 3];
+
+#[doc(hidden)]
+pub use self::FilterCondition as Word;
 
 /// The Ethernet frame type used to resolve `address`: ARP or IPv6.
 #[must_use]
@@ -62,9 +68,9 @@ pub const fn ethertype(address: IpAddr) -> u16 {
 
 /// Builds a duplicate address probe. Its source address is unspecified, so neighbours do not update their caches.
 #[must_use]
-pub fn question(address: IpAddr, own: Hardware) -> Vec<u8> {
+pub fn probe(address: IpAddr, own: MacAddress) -> Vec<u8> {
     match address {
-        IpAddr::V4(four) => arp(own, REQUEST, (own, Ipv4Addr::UNSPECIFIED), (NOBODY, four)),
+        IpAddr::V4(four) => arp(own, REQUEST, (own, Ipv4Addr::UNSPECIFIED), (ZERO_MAC, four)),
         IpAddr::V6(six) => {
             let [.., high, middle, low] = six.octets();
             let group =
@@ -74,13 +80,16 @@ pub fn question(address: IpAddr, own: Hardware) -> Vec<u8> {
     }
 }
 
+#[doc(hidden)]
+pub use self::probe as question;
+
 /// Builds the frames that announce the address on this host. IPv4 needs a gratuitous ARP request and a reply, because
 /// some neighbours accept only one form.
 #[must_use]
-pub fn announcements(address: IpAddr, own: Hardware, is_router: bool) -> Vec<Vec<u8>> {
+pub fn announcements(address: IpAddr, own: MacAddress, is_router: bool) -> Vec<Vec<u8>> {
     match address {
         IpAddr::V4(four) => vec![
-            arp(own, REQUEST, (own, four), (NOBODY, four)),
+            arp(own, REQUEST, (own, four), (ZERO_MAC, four)),
             // Linux treats a reply as gratuitous only if its target is the same as its sender.
             arp(own, REPLY, (own, four), (own, four)),
         ],
@@ -95,14 +104,14 @@ pub fn announcements(address: IpAddr, own: Hardware, is_router: bool) -> Vec<Vec
 
 /// The packet filter for the frames that [`claim`] needs. A frame passes if it meets all conditions of any one row.
 #[must_use]
-pub fn interesting(address: IpAddr) -> Vec<Vec<Word>> {
+pub fn packet_filter(address: IpAddr) -> Vec<Vec<FilterCondition>> {
     match address {
         IpAddr::V4(four) => {
-            let said_by = |sender: u32| [28, u32::MAX, sender];
-            vec![vec![said_by(four.to_bits())], vec![said_by(0), [38, u32::MAX, four.to_bits()]]]
+            let sender_is = |sender: u32| [28, u32::MAX, sender];
+            vec![vec![sender_is(four.to_bits())], vec![sender_is(0), [38, u32::MAX, four.to_bits()]]]
         }
         IpAddr::V6(six) => {
-            let mut target = vec![[18, 0xffff, u32::from(ICMPV6) << 8 | u32::from(HOPS)]];
+            let mut target = vec![[18, 0xffff, u32::from(ICMPV6) << 8 | u32::from(HOP_LIMIT)]];
             for (offset, bytes) in (62..).step_by(4).zip(six.octets().chunks_exact(4)) {
                 target.push([offset, u32::MAX, u32::from_be_bytes(bytes.try_into().expect("four bytes"))]);
             }
@@ -116,9 +125,12 @@ pub fn interesting(address: IpAddr) -> Vec<Vec<Word>> {
     }
 }
 
+#[doc(hidden)]
+pub use self::packet_filter as interesting;
+
 /// Parses `frame`, and returns a claim if it shows that another host has the address or is probing for it.
 #[must_use]
-pub fn claim(address: IpAddr, own: Hardware, frame: &[u8]) -> Option<Claim> {
+pub fn claim(address: IpAddr, own: MacAddress, frame: &[u8]) -> Option<AddressClaim> {
     let claim = match address {
         IpAddr::V4(four) => arp_claim(four, frame),
         IpAddr::V6(six) => discovery_claim(six, frame),
@@ -126,45 +138,45 @@ pub fn claim(address: IpAddr, own: Hardware, frame: &[u8]) -> Option<Claim> {
     claim.filter(|claim| claim.by != own)
 }
 
-fn arp_claim(address: Ipv4Addr, frame: &[u8]) -> Option<Claim> {
+fn arp_claim(address: Ipv4Addr, frame: &[u8]) -> Option<AddressClaim> {
     if bytes_at(frame, 12)? != ARP.to_be_bytes() || bytes_at(frame, 14)? != [0, 1, 8, 0, 6, 4] {
         return None;
     }
-    let (by, sender, target) = (Hardware(bytes_at(frame, 22)?), bytes_at(frame, 28)?, bytes_at(frame, 38)?);
+    let (by, sender, target) = (MacAddress(bytes_at(frame, 22)?), bytes_at(frame, 28)?, bytes_at(frame, 38)?);
     let is_holder = sender == address.octets();
-    let is_asking = sender == [0; 4] && target == address.octets();
-    (is_holder || is_asking).then_some(Claim { by, is_holder })
+    let is_probing = sender == [0; 4] && target == address.octets();
+    (is_holder || is_probing).then_some(AddressClaim { by, is_holder })
 }
 
-fn discovery_claim(address: Ipv6Addr, frame: &[u8]) -> Option<Claim> {
-    let is_discovery = bytes_at(frame, 12)? == IPV6.to_be_bytes() && bytes_at(frame, 20)? == [ICMPV6, HOPS];
+fn discovery_claim(address: Ipv6Addr, frame: &[u8]) -> Option<AddressClaim> {
+    let is_discovery = bytes_at(frame, 12)? == IPV6.to_be_bytes() && bytes_at(frame, 20)? == [ICMPV6, HOP_LIMIT];
     if !is_discovery || bytes_at(frame, 62)? != address.octets() {
         return None;
     }
     let source: [u8; 16] = bytes_at(frame, 22)?;
-    let by = Hardware(bytes_at(frame, 6)?);
+    let by = MacAddress(bytes_at(frame, 6)?);
     let [kind] = bytes_at(frame, 54)?;
     match kind {
-        ADVERTISEMENT => Some(Claim { by: hardware_option(frame).unwrap_or(by), is_holder: true }),
+        ADVERTISEMENT => Some(AddressClaim { by: mac_option(frame).unwrap_or(by), is_holder: true }),
         // A solicitation with a source address is ordinary address resolution, not a probe.
-        SOLICITATION if source == [0; 16] => Some(Claim { by, is_holder: false }),
+        SOLICITATION if source == [0; 16] => Some(AddressClaim { by, is_holder: false }),
         _ => None,
     }
 }
 
 /// Reads the target link-layer address option. It differs from the frame's sender if a proxy replies.
-fn hardware_option(frame: &[u8]) -> Option<Hardware> {
+fn mac_option(frame: &[u8]) -> Option<MacAddress> {
     let (start, [kind, units]) = (DISCOVERY_LENGTH, bytes_at(frame, DISCOVERY_LENGTH)?);
-    ((kind, units) == (TARGET_HARDWARE, 1)).then(|| bytes_at(frame, start + 2).map(Hardware))?
+    ((kind, units) == (TARGET_MAC_OPTION, 1)).then(|| bytes_at(frame, start + 2).map(MacAddress))?
 }
 
 fn bytes_at<const N: usize>(frame: &[u8], offset: usize) -> Option<[u8; N]> {
     frame.get(offset..)?.first_chunk().copied()
 }
 
-fn arp(own: Hardware, operation: u16, sender: (Hardware, Ipv4Addr), target: (Hardware, Ipv4Addr)) -> Vec<u8> {
+fn arp(own: MacAddress, operation: u16, sender: (MacAddress, Ipv4Addr), target: (MacAddress, Ipv4Addr)) -> Vec<u8> {
     let mut frame = Vec::with_capacity(ARP_LENGTH);
-    ethernet(&mut frame, EVERYBODY, own, ARP);
+    ethernet(&mut frame, BROADCAST, own, ARP);
     frame.put_slice(&[0, 1, 8, 0, 6, 4]);
     frame.put_u16(operation);
     for (hardware, address) in [sender, target] {
@@ -175,19 +187,19 @@ fn arp(own: Hardware, operation: u16, sender: (Hardware, Ipv4Addr), target: (Har
 }
 
 fn discovery(
-    own: Hardware,
+    own: MacAddress,
     (source, destination): (Ipv6Addr, Ipv6Addr),
     kind: u8,
     flags: u32,
     target: Ipv6Addr,
-    hardware: Option<Hardware>,
+    hardware: Option<MacAddress>,
 ) -> Vec<u8> {
     let mut message = Vec::new();
     message.put_slice(&[kind, 0, 0, 0]);
     message.put_u32(flags);
     message.put_slice(&target.octets());
     if let Some(hardware) = hardware {
-        message.put_slice(&[TARGET_HARDWARE, 1]);
+        message.put_slice(&[TARGET_MAC_OPTION, 1]);
         message.put_slice(&hardware.0);
     }
     let length = u16::try_from(message.len()).expect("32 bytes at most");
@@ -195,17 +207,17 @@ fn discovery(
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     let mut frame = Vec::with_capacity(DISCOVERY_LENGTH + 8);
     let [.., a, b, c, d] = destination.octets();
-    ethernet(&mut frame, Hardware([0x33, 0x33, a, b, c, d]), own, IPV6);
+    ethernet(&mut frame, MacAddress([0x33, 0x33, a, b, c, d]), own, IPV6);
     frame.put_u32(6 << 28);
     frame.put_u16(length);
-    frame.put_slice(&[ICMPV6, HOPS]);
+    frame.put_slice(&[ICMPV6, HOP_LIMIT]);
     frame.put_slice(&source.octets());
     frame.put_slice(&destination.octets());
     frame.put_slice(&message);
     frame
 }
 
-fn ethernet(frame: &mut Vec<u8>, to: Hardware, from: Hardware, kind: u16) {
+fn ethernet(frame: &mut Vec<u8>, to: MacAddress, from: MacAddress, kind: u16) {
     frame.put_slice(&to.0);
     frame.put_slice(&from.0);
     frame.put_u16(kind);
@@ -228,17 +240,18 @@ mod tests {
 
     use super::*;
 
-    const OURS: Hardware = Hardware([2, 0, 0, 0, 0, 1]);
-    const THEIRS: Hardware = Hardware([2, 0, 0, 0, 0, 2]);
+    const OURS: MacAddress = MacAddress([2, 0, 0, 0, 0, 1]);
+    const THEIRS: MacAddress = MacAddress([2, 0, 0, 0, 0, 2]);
 
     fn addresses() -> [IpAddr; 2] {
         ["192.0.2.10", "2001:db8::ab:cdef"].map(|text| text.parse().unwrap())
     }
 
-    fn passes(address: IpAddr, frame: &[u8]) -> bool {
+    fn passes_filter(address: IpAddr, frame: &[u8]) -> bool {
         let word = |offset: u32| bytes_at(frame, offset as usize).map(u32::from_be_bytes);
-        let is_so = |[offset, mask, value]: &Word| word(*offset).is_some_and(|word| word & mask == *value);
-        interesting(address).iter().any(|row| row.iter().all(is_so))
+        let is_match =
+            |[offset, mask, value]: &FilterCondition| word(*offset).is_some_and(|word| word & mask == *value);
+        packet_filter(address).iter().any(|row| row.iter().all(is_match))
     }
 
     #[test]
@@ -246,23 +259,29 @@ mod tests {
         let [four, six] = addresses();
         let hex = |frame: &Vec<u8>| frame.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
         let arp = "ffffffffffff02000000000108060001080006040001020000000001";
-        assert_eq!(hex(&question(four, OURS)), format!("{arp}00000000000000000000c000020a"));
-        let said = announcements(four, OURS, false);
-        assert_eq!(hex(&said[0]), format!("{arp}c000020a000000000000c000020a"));
-        assert_eq!(hex(&said[1]), format!("{}c000020a020000000001c000020a", arp.replace("06040001", "06040002")));
-        let asked = hex(&question(six, OURS));
-        assert!(asked.starts_with("3333ffabcdef02000000000186dd6000000000183aff00000000"), "{asked}");
-        assert!(asked.ends_with("0000000020010db8000000000000000000abcdef"), "{asked}");
-        let told = hex(&announcements(six, OURS, true)[0]);
-        assert!(told.starts_with("33330000000102000000000186dd6000000000203aff20010db8"), "{told}");
-        assert!(told.ends_with("a000000020010db8000000000000000000abcdef0201020000000001"), "{told}");
+        assert_eq!(hex(&probe(four, OURS)), format!("{arp}00000000000000000000c000020a"));
+        let frames = announcements(four, OURS, false);
+        assert_eq!(hex(&frames[0]), format!("{arp}c000020a000000000000c000020a"));
+        assert_eq!(hex(&frames[1]), format!("{}c000020a020000000001c000020a", arp.replace("06040001", "06040002")));
+        let probe_hex = hex(&probe(six, OURS));
+        assert!(probe_hex.starts_with("3333ffabcdef02000000000186dd6000000000183aff00000000"), "{probe_hex}");
+        assert!(probe_hex.ends_with("0000000020010db8000000000000000000abcdef"), "{probe_hex}");
+        let announcement_hex = hex(&announcements(six, OURS, true)[0]);
+        assert!(
+            announcement_hex.starts_with("33330000000102000000000186dd6000000000203aff20010db8"),
+            "{announcement_hex}"
+        );
+        assert!(
+            announcement_hex.ends_with("a000000020010db8000000000000000000abcdef0201020000000001"),
+            "{announcement_hex}"
+        );
     }
 
     /// Uses the receiver's check: with the checksum in place, all 16-bit words add up to all ones.
     #[test]
     fn icmpv6_checksum_passes_the_receivers_check() {
         let [_, six] = addresses();
-        for frame in [question(six, OURS), announcements(six, OURS, false).remove(0)] {
+        for frame in [probe(six, OURS), announcements(six, OURS, false).remove(0)] {
             let at = |offset| Ipv6Addr::from(bytes_at::<16>(&frame, offset).unwrap());
             assert_eq!(checksum(at(22), at(38), &frame[54..]), 0);
         }
@@ -271,16 +290,16 @@ mod tests {
     #[test]
     fn a_host_that_has_the_address_or_is_about_to_take_it_is_seen() {
         for address in addresses() {
-            let asks = question(address, THEIRS);
-            assert_eq!(claim(address, OURS, &asks), Some(Claim { by: THEIRS, is_holder: false }));
-            assert!(passes(address, &asks));
+            let peer_probe = probe(address, THEIRS);
+            assert_eq!(claim(address, OURS, &peer_probe), Some(AddressClaim { by: THEIRS, is_holder: false }));
+            assert!(passes_filter(address, &peer_probe));
             for frame in announcements(address, THEIRS, false) {
-                assert_eq!(claim(address, OURS, &frame), Some(Claim { by: THEIRS, is_holder: true }));
-                assert!(passes(address, &frame));
+                assert_eq!(claim(address, OURS, &frame), Some(AddressClaim { by: THEIRS, is_holder: true }));
+                assert!(passes_filter(address, &frame));
                 assert_eq!(claim(address, THEIRS, &frame), None, "our own frame, reflected by a switch");
                 let other = if address.is_ipv4() { "192.0.2.11" } else { "2001:db8::1:cdef" }.parse().unwrap();
                 assert_eq!(claim(other, OURS, &frame), None);
-                assert!(!passes(other, &frame));
+                assert!(!passes_filter(other, &frame));
             }
         }
     }
@@ -289,8 +308,8 @@ mod tests {
     fn ordinary_address_resolution_is_not_a_claim() {
         let [four, six] = addresses();
         let IpAddr::V4(target) = four else { unreachable!() };
-        let asks = arp(THEIRS, REQUEST, (THEIRS, Ipv4Addr::new(192, 0, 2, 1)), (NOBODY, target));
-        assert_eq!(claim(four, OURS, &asks), None);
+        let peer_probe = arp(THEIRS, REQUEST, (THEIRS, Ipv4Addr::new(192, 0, 2, 1)), (ZERO_MAC, target));
+        assert_eq!(claim(four, OURS, &peer_probe), None);
         let IpAddr::V6(target) = six else { unreachable!() };
         let source = "2001:db8::1".parse().unwrap();
         assert_eq!(claim(six, OURS, &discovery(THEIRS, (source, target), SOLICITATION, 0, target, None)), None);
@@ -301,12 +320,12 @@ mod tests {
         fn any_bytes_are_read_without_a_panic(mut frame in prop::collection::vec(any::<u8>(), 0..120), at in 0usize..100) {
             for address in addresses() {
                 let _ = claim(address, OURS, &frame);
-                let told = announcements(address, THEIRS, false).remove(0);
-                let count = at.min(told.len()).min(frame.len());
-                frame[..count].copy_from_slice(&told[..count]);
+                let announcement_hex = announcements(address, THEIRS, false).remove(0);
+                let count = at.min(announcement_hex.len()).min(frame.len());
+                frame[..count].copy_from_slice(&announcement_hex[..count]);
                 let _ = claim(address, OURS, &frame);
                 // The filter never drops a frame that contains a claim.
-                prop_assert!(claim(address, OURS, &frame).is_none() || passes(address, &frame));
+                prop_assert!(claim(address, OURS, &frame).is_none() || passes_filter(address, &frame));
             }
         }
     }

@@ -17,21 +17,24 @@
 use core::net::IpAddr;
 use std::time::Duration;
 
-use super::frames::Claim;
-use super::{Hardware, Lease, Link};
+use super::frames::AddressClaim;
+use super::{Lease, LinkState, MacAddress};
 use shimai_model::time::Instant;
 
 /// The address lifetime given to the kernel, in seconds (its smallest unit). Removal can take up to 0.3 s longer.
-pub const VALID_SECONDS: u32 = 1;
-const VALID: Duration = Duration::from_secs(VALID_SECONDS as u64);
+pub const LIFETIME_SECONDS: u32 = 1;
+
+#[doc(hidden)]
+pub use self::LIFETIME_SECONDS as VALID_SECONDS;
+const LIFETIME: Duration = Duration::from_secs(LIFETIME_SECONDS as u64);
 
 /// How often the address lifetime is renewed. Three renewals may be late before it expires.
-const PROLONG_INTERVAL: Duration = Duration::from_millis(250);
+const RENEW_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The number of duplicate address probes, sent `QUESTION_INTERVAL` apart. A kernel replies within a millisecond. The
+/// The number of duplicate address probes, sent `PROBE_INTERVAL` apart. A kernel replies within a millisecond. The
 /// rest allows for busy networks, but is short because clients are waiting.
-const QUESTIONS: u32 = 3;
-const QUESTION_INTERVAL: Duration = Duration::from_millis(100);
+const PROBES: u32 = 3;
+const PROBE_INTERVAL: Duration = Duration::from_millis(100);
 
 /// Pauses between announcements. They grow so that neighbours learn immediately, and busy or unreachable ones soon
 /// after.
@@ -48,24 +51,24 @@ const ANNOUNCEMENT_PAUSES: [Duration; 6] = [
 /// The minimum time between warnings about, and defences against, an address conflict (RFC 5227, 2.4).
 const DEFENCE_INTERVAL: Duration = Duration::from_secs(10);
 
-/// An input to the `Holder` state machine.
+/// An input to the `AddressHolder` state machine.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The lease now lasts until this time. Ignored for a permanent address.
     Extended(Instant),
     /// The link state of the interface has changed.
-    Link(Link),
+    Link(LinkState),
     /// Another host uses the address or is probing for it.
-    Claimed(Claim),
+    Claimed(AddressClaim),
     /// The result of [`Action::Put`].
     Put(Result<(), String>),
     /// A network partition has healed. Each side may have learned a different MAC address.
     Healed,
-    /// [`Holder::next_deadline`] has been reached.
+    /// [`AddressHolder::next_deadline`] has been reached.
     Timer,
 }
 
-/// An action that the `Holder` asks its caller to perform.
+/// An action that the `AddressHolder` asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Send a duplicate address probe.
@@ -89,59 +92,62 @@ pub enum Action {
 
 /// The state machine that probes for, adds, renews and announces one virtual IP.
 #[derive(Clone, Debug)]
-pub struct Holder {
+pub struct AddressHolder {
     address: IpAddr,
     lease: Lease,
-    link: Link,
+    link: LinkState,
     state: State,
     /// Whether the result of the start operation has yet to be reported.
     is_starting: bool,
 }
 
+#[doc(hidden)]
+pub use self::AddressHolder as Holder;
+
 #[derive(Clone, Copy, Debug)]
 enum State {
-    Asking { asked: u32, next: Instant },
+    Probing { sent: u32, next: Instant },
     Waiting { is_new: bool },
-    Putting { since: Instant },
+    Adding { since: Instant },
     Held(Held),
-    Lapsed,
+    Expired,
     Ended,
 }
 
 #[derive(Clone, Copy, Debug)]
 struct Held {
     /// When the address was last added or renewed successfully.
-    put: Instant,
+    added_at: Instant,
     /// When to renew the lifetime next; `None` if that is not needed or not allowed.
-    prolong: Option<Instant>,
+    renew_at: Option<Instant>,
     /// The index of the next pause in `ANNOUNCEMENT_PAUSES`.
     announced: usize,
-    announce: Instant,
+    announce_at: Instant,
     /// When the address was last defended against a conflicting host.
-    defended: Option<Instant>,
+    defended_at: Option<Instant>,
     /// Whether the kernel refused the last renewal. Used to warn only once.
     is_refused: bool,
 }
 
-impl Holder {
-    /// Starts acquiring an address. `asks` is false if probing is impossible or disabled. `is_there` is true if the
+impl AddressHolder {
+    /// Starts acquiring an address. `checks_duplicates` is false if probing is impossible or disabled. `is_present` is true if the
     /// host still has the address from an earlier run of the daemon.
     #[must_use]
     pub fn start(
         now: Instant,
         address: IpAddr,
         lease: Lease,
-        link: Link,
-        (asks, is_there): (bool, bool),
+        link: LinkState,
+        (checks_duplicates, is_present): (bool, bool),
         actions: &mut Vec<Action>,
     ) -> Self {
-        let state = State::Asking { asked: 0, next: now };
+        let state = State::Probing { sent: 0, next: now };
         let mut holder = Self { address, lease, link, state, is_starting: true };
         match link {
-            Link::Up if asks && !is_there => holder.on_time(now, actions),
-            Link::Up => holder.put(now, !is_there, actions),
-            Link::NoCarrier => holder.end("its interface has no carrier".into(), actions),
-            Link::Down => holder.end("its interface is down".into(), actions),
+            LinkState::Up if checks_duplicates && !is_present => holder.on_time(now, actions),
+            LinkState::Up => holder.add_address(now, !is_present, actions),
+            LinkState::NoCarrier => holder.end("its interface has no carrier".into(), actions),
+            LinkState::Down => holder.end("its interface is down".into(), actions),
         }
         holder
     }
@@ -152,8 +158,8 @@ impl Holder {
             Event::Extended(until) => self.on_lease(now, until, actions),
             Event::Link(link) => self.on_link(now, link, actions),
             Event::Claimed(claim) => self.on_claim(now, claim, actions),
-            Event::Put(result) => self.on_put(now, result, actions),
-            Event::Healed => self.announce_anew(now),
+            Event::Put(result) => self.on_added(now, result, actions),
+            Event::Healed => self.restart_announcements(now),
             Event::Timer => {}
         }
         self.on_time(now, actions);
@@ -173,43 +179,43 @@ impl Holder {
             Lease::Until(until) => Some(until),
         };
         match self.state {
-            State::Asking { next, .. } => Some(next),
+            State::Probing { next, .. } => Some(next),
             State::Waiting { .. } => end,
             State::Held(held) => {
                 // Skip a renewal for which the lease would be too short. An extension arrives as an event.
-                let prolong = held.prolong.filter(|at| self.seconds(*at).is_some());
-                [end, prolong, Some(held.announce)].into_iter().flatten().min()
+                let renew_at = held.renew_at.filter(|at| self.lifetime_seconds(*at).is_some());
+                [end, renew_at, Some(held.announce_at)].into_iter().flatten().min()
             }
-            State::Putting { .. } | State::Lapsed | State::Ended => None,
+            State::Adding { .. } | State::Expired | State::Ended => None,
         }
     }
 
     fn on_time(&mut self, now: Instant, actions: &mut Vec<Action>) {
         match self.state {
-            State::Asking { asked: QUESTIONS, next } if next <= now => self.put(now, true, actions),
-            State::Asking { asked, next } if next <= now => {
-                self.state = State::Asking { asked: asked + 1, next: now + QUESTION_INTERVAL };
+            State::Probing { sent: PROBES, next } if next <= now => self.add_address(now, true, actions),
+            State::Probing { sent, next } if next <= now => {
+                self.state = State::Probing { sent: sent + 1, next: now + PROBE_INTERVAL };
                 actions.push(Action::Ask);
             }
-            State::Waiting { .. } | State::Held(_) if self.is_over(now) => self.lapse(actions),
-            State::Held(held) => self.keep(now, held, actions),
+            State::Waiting { .. } | State::Held(_) if self.is_lease_expired(now) => self.expire(actions),
+            State::Held(held) => self.maintain(now, held, actions),
             _ => {}
         }
     }
 
-    fn keep(&mut self, now: Instant, mut held: Held, actions: &mut Vec<Action>) {
-        let seconds = self.seconds(now).filter(|_| held.prolong.is_some_and(|at| at <= now));
-        if held.prolong.is_some_and(|at| at <= now) {
+    fn maintain(&mut self, now: Instant, mut held: Held, actions: &mut Vec<Action>) {
+        let seconds = self.lifetime_seconds(now).filter(|_| held.renew_at.is_some_and(|at| at <= now));
+        if held.renew_at.is_some_and(|at| at <= now) {
             // With too little lease left, stop renewing so that the address does not outlive the lease.
-            held.prolong = seconds.flatten().map(|_| now + PROLONG_INTERVAL);
+            held.renew_at = seconds.flatten().map(|_| now + RENEW_INTERVAL);
         }
         if let Some(seconds) = seconds {
             // An announcement that is also due waits for the kernel's reply.
             actions.push(Action::Put { is_new: false, seconds });
-        } else if held.announce <= now {
-            held.announce = now + ANNOUNCEMENT_PAUSES[held.announced];
+        } else if held.announce_at <= now {
+            held.announce_at = now + ANNOUNCEMENT_PAUSES[held.announced];
             held.announced = (held.announced + 1).min(ANNOUNCEMENT_PAUSES.len() - 1);
-            if self.link == Link::Up && self.is_here(now, &held) {
+            if self.link == LinkState::Up && self.is_assigned(now, &held) {
                 actions.push(Action::Announce);
             }
         }
@@ -217,8 +223,8 @@ impl Holder {
     }
 
     /// Whether the kernel should still have the address: the last renewal succeeded and has not expired.
-    fn is_here(&self, now: Instant, held: &Held) -> bool {
-        !held.is_refused && (self.lease == Lease::Permanent || now.since(held.put) < VALID)
+    fn is_assigned(&self, now: Instant, held: &Held) -> bool {
+        !held.is_refused && (self.lease == Lease::Permanent || now.since(held.added_at) < LIFETIME)
     }
 
     fn on_lease(&mut self, now: Instant, until: Instant, actions: &mut Vec<Action>) {
@@ -226,49 +232,49 @@ impl Holder {
             return;
         }
         // The lease may have expired unnoticed before this extension, and another node may have the address by now.
-        if matches!(self.state, State::Waiting { .. } | State::Held(_)) && self.is_over(now) {
-            self.lapse(actions);
+        if matches!(self.state, State::Waiting { .. } | State::Held(_)) && self.is_lease_expired(now) {
+            self.expire(actions);
         }
         self.lease = Lease::Until(until);
-        let may_ask = self.link == Link::Up && self.seconds(now).is_some();
+        let may_probe = self.link == LinkState::Up && self.lifetime_seconds(now).is_some();
         match &mut self.state {
             State::Waiting { is_new } => {
                 let is_new = *is_new;
-                self.put(now, is_new, actions);
+                self.add_address(now, is_new, actions);
             }
             // The address was removed when the lease expired. Probe again, although it may still be free.
-            State::Lapsed if may_ask => self.state = State::Asking { asked: 0, next: now },
-            State::Held(held) if self.link != Link::Down => held.prolong = held.prolong.or(Some(now)),
+            State::Expired if may_probe => self.state = State::Probing { sent: 0, next: now },
+            State::Held(held) if self.link != LinkState::Down => held.renew_at = held.renew_at.or(Some(now)),
             _ => {}
         }
     }
 
-    fn on_link(&mut self, now: Instant, link: Link, actions: &mut Vec<Action>) {
+    fn on_link(&mut self, now: Instant, link: LinkState, actions: &mut Vec<Action>) {
         let former = std::mem::replace(&mut self.link, link);
         match &mut self.state {
-            State::Held(held) if link == Link::Down => held.prolong = None,
+            State::Held(held) if link == LinkState::Down => held.renew_at = None,
             // The kernel may have removed it with the link.
             State::Held(held) if former != link => {
-                held.prolong = Some(now);
-                self.announce_anew(now);
+                held.renew_at = Some(now);
+                self.restart_announcements(now);
             }
-            State::Asking { .. } | State::Waiting { .. } if link != Link::Up => {
+            State::Probing { .. } | State::Waiting { .. } if link != LinkState::Up => {
                 self.end("its interface has gone down".into(), actions);
             }
             _ => {}
         }
     }
 
-    fn on_claim(&mut self, now: Instant, claim: Claim, actions: &mut Vec<Action>) {
-        let Claim { by, is_holder } = claim;
+    fn on_claim(&mut self, now: Instant, claim: AddressClaim, actions: &mut Vec<Action>) {
+        let AddressClaim { by, is_holder } = claim;
         match self.state {
-            State::Asking { .. } | State::Waiting { .. } => self.end(taken(by, is_holder), actions),
+            State::Probing { .. } | State::Waiting { .. } => self.end(conflict_message(by, is_holder), actions),
             State::Held(held)
                 if is_holder
-                    && self.is_here(now, &held)
-                    && held.defended.is_none_or(|at| now.since(at) >= DEFENCE_INTERVAL) =>
+                    && self.is_assigned(now, &held)
+                    && held.defended_at.is_none_or(|at| now.since(at) >= DEFENCE_INTERVAL) =>
             {
-                self.state = State::Held(Held { defended: Some(now), ..held });
+                self.state = State::Held(Held { defended_at: Some(now), ..held });
                 actions.push(Action::Warn(format!(
                     "address conflict: {} is assigned on this node and also used by {by}",
                     self.address
@@ -279,27 +285,28 @@ impl Holder {
         }
     }
 
-    fn on_put(&mut self, now: Instant, result: Result<(), String>, actions: &mut Vec<Action>) {
+    fn on_added(&mut self, now: Instant, result: Result<(), String>, actions: &mut Vec<Action>) {
         match (&mut self.state, result) {
-            (State::Putting { since }, Ok(())) => {
-                let put = *since;
-                let prolong = matches!(self.lease, Lease::Until(_)).then_some(put + PROLONG_INTERVAL);
-                let held = Held { put, prolong, announced: 0, announce: now, defended: None, is_refused: false };
+            (State::Adding { since }, Ok(())) => {
+                let added_at = *since;
+                let renew_at = matches!(self.lease, Lease::Until(_)).then_some(added_at + RENEW_INTERVAL);
+                let held =
+                    Held { added_at, renew_at, announced: 0, announce_at: now, defended_at: None, is_refused: false };
                 self.state = State::Held(held);
-                if !self.is_over(now) {
-                    self.answer(Ok(()), actions);
+                if !self.is_lease_expired(now) {
+                    self.report_start(Ok(()), actions);
                 }
             }
-            (State::Putting { .. }, Err(why)) => self.end(why, actions),
+            (State::Adding { .. }, Err(why)) => self.end(why, actions),
             (State::Held(held), Ok(())) => {
-                let was_away = matches!(self.lease, Lease::Until(_)) && now.since(held.put) > VALID;
-                (held.put, held.is_refused) = (now, false);
-                if was_away {
+                let was_absent = matches!(self.lease, Lease::Until(_)) && now.since(held.added_at) > LIFETIME;
+                (held.added_at, held.is_refused) = (now, false);
+                if was_absent {
                     actions.push(Action::Warn(format!(
                         "{} was not renewed for more than a second, and has been added again",
                         self.address
                     )));
-                    self.announce_anew(now);
+                    self.restart_announcements(now);
                 }
             }
             (State::Held(held), Err(why)) => {
@@ -312,36 +319,36 @@ impl Holder {
         }
     }
 
-    fn announce_anew(&mut self, now: Instant) {
+    fn restart_announcements(&mut self, now: Instant) {
         if let State::Held(held) = &mut self.state {
-            (held.announced, held.announce) = (0, now);
+            (held.announced, held.announce_at) = (0, now);
         }
     }
 
-    fn put(&mut self, now: Instant, is_new: bool, actions: &mut Vec<Action>) {
-        match self.seconds(now) {
+    fn add_address(&mut self, now: Instant, is_new: bool, actions: &mut Vec<Action>) {
+        match self.lifetime_seconds(now) {
             Some(seconds) => {
-                self.state = State::Putting { since: now };
+                self.state = State::Adding { since: now };
                 actions.push(Action::Put { is_new, seconds });
             }
-            None if self.is_over(now) => self.lapse(actions),
+            None if self.is_lease_expired(now) => self.expire(actions),
             None => self.state = State::Waiting { is_new },
         }
     }
 
     /// The lifetime that the lease allows: `Some(None)` is unlimited, and `None` means that too little lease is left.
-    fn seconds(&self, now: Instant) -> Option<Option<u32>> {
+    fn lifetime_seconds(&self, now: Instant) -> Option<Option<u32>> {
         match self.lease {
             Lease::Permanent => Some(None),
-            Lease::Until(until) => (until.since(now) >= VALID).then_some(Some(VALID_SECONDS)),
+            Lease::Until(until) => (until.since(now) >= LIFETIME).then_some(Some(LIFETIME_SECONDS)),
         }
     }
 
-    fn is_over(&self, now: Instant) -> bool {
+    fn is_lease_expired(&self, now: Instant) -> bool {
         matches!(self.lease, Lease::Until(until) if until <= now)
     }
 
-    fn lapse(&mut self, actions: &mut Vec<Action>) {
+    fn expire(&mut self, actions: &mut Vec<Action>) {
         let was_held = matches!(self.state, State::Held(_));
         if was_held {
             actions.push(Action::Remove);
@@ -352,15 +359,15 @@ impl Holder {
         if was_held {
             actions.push(Action::Warn(format!("{} was removed because the lease expired", self.address)));
         }
-        self.state = State::Lapsed;
+        self.state = State::Expired;
     }
 
     fn end(&mut self, why: String, actions: &mut Vec<Action>) {
         self.state = State::Ended;
-        self.answer(Err(why), actions);
+        self.report_start(Err(why), actions);
     }
 
-    fn answer(&mut self, result: Result<(), String>, actions: &mut Vec<Action>) {
+    fn report_start(&mut self, result: Result<(), String>, actions: &mut Vec<Action>) {
         let result = result.map_err(|why| format!("cannot add the address {}: {why}", self.address));
         match (std::mem::replace(&mut self.is_starting, false), result) {
             (true, result) => actions.push(Action::Started(result)),
@@ -370,6 +377,6 @@ impl Holder {
     }
 }
 
-fn taken(by: Hardware, is_holder: bool) -> String {
+fn conflict_message(by: MacAddress, is_holder: bool) -> String {
     if is_holder { format!("{by} already uses it") } else { format!("{by} is also probing for it") }
 }

@@ -32,9 +32,12 @@ pub enum Lease {
 
 /// A MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Hardware(pub [u8; 6]);
+pub struct MacAddress(pub [u8; 6]);
 
-impl fmt::Display for Hardware {
+#[doc(hidden)]
+pub use self::MacAddress as Hardware;
+
+impl fmt::Display for MacAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let [first, rest @ ..] = self.0;
         write!(f, "{first:02x}")?;
@@ -44,7 +47,7 @@ impl fmt::Display for Hardware {
 
 /// The link state of an interface.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Link {
+pub enum LinkState {
     /// The interface is administratively down, which makes the kernel remove its IPv6 addresses.
     Down,
     /// The interface is up but has no carrier.
@@ -52,6 +55,9 @@ pub enum Link {
     /// The interface is up and has a carrier.
     Up,
 }
+
+#[doc(hidden)]
+pub use self::LinkState as Link;
 
 #[cfg(test)]
 mod tests;

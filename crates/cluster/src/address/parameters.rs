@@ -13,7 +13,7 @@ pub const ADDRESSES_MAX: usize = 64;
 
 /// The parsed parameters of a virtual IP service, before they are matched to the host's interfaces.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Parameters {
+pub struct VipParameters {
     /// The addresses (at least one), each with its prefix length if one was given.
     pub addresses: Vec<(IpAddr, Option<u8>)>,
     /// The interface to use. The default is the one whose network contains the address.
@@ -30,6 +30,9 @@ pub struct Parameters {
     pub has_route: bool,
 }
 
+#[doc(hidden)]
+pub use self::VipParameters as Parameters;
+
 /// Why the parameters of a virtual IP service are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 pub enum ParameterError {
@@ -37,7 +40,7 @@ pub enum ParameterError {
     #[error("`address` is missing: the address or addresses to hold, such as 192.0.2.10/24")]
     Missing,
     /// A parameter name is unknown.
-    #[error("vip has no parameter `{name}`; its parameters are {}", known())]
+    #[error("vip has no parameter `{name}`; its parameters are {}", known_names())]
     Unknown {
         /// The unknown name.
         name: String,
@@ -64,83 +67,84 @@ pub enum ParameterError {
 
 /// How a parameter is handled.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Use {
+enum Handling {
     /// The value is used.
     Read,
     /// The value is ignored, because the behaviour that it tunes is automatic here.
-    Idle,
+    Ignored,
     /// Only this value, or an empty one, is accepted.
     Only(&'static str),
 }
 
 /// Each parameter's name, its IPaddr2 aliases, and how it is handled.
-const WORDS: &[(&str, &[&str], Use)] = &[
-    ("address", &["ip"], Use::Read),
-    ("prefix", &["cidr_netmask", "netmask"], Use::Read),
-    ("interface", &["nic"], Use::Read),
-    ("label", &["iflabel"], Use::Read),
-    ("broadcast", &[], Use::Read),
-    ("duplicate-check", &[], Use::Read),
-    ("source", &[], Use::Read),
-    ("route", &[], Use::Read),
-    ("nodad", &[], Use::Read),
-    ("preferred_lft", &[], Use::Read),
-    ("noprefixroute", &[], Use::Read),
-    ("run_arping", &[], Use::Idle),
-    ("arp_interval", &[], Use::Idle),
-    ("arp_count", &[], Use::Idle),
-    ("arp_count_refresh", &[], Use::Idle),
-    ("arp_bg", &[], Use::Idle),
-    ("arp_mac", &[], Use::Idle),
-    ("arp_sender", &[], Use::Idle),
-    ("send_arp_opts", &[], Use::Idle),
-    ("flush_routes", &[], Use::Idle),
-    ("clusterip_hash", &[], Use::Idle),
-    ("lvs_ipv6_addrlabel_value", &[], Use::Idle),
-    ("lvs_support", &[], Use::Only("false")),
-    ("lvs_ipv6_addrlabel", &[], Use::Only("false")),
-    ("unique_clone_address", &[], Use::Only("false")),
-    ("mac", &[], Use::Only("")),
-    ("network_namespace", &[], Use::Only("")),
+const PARAMETERS: &[(&str, &[&str], Handling)] = &[
+    ("address", &["ip"], Handling::Read),
+    ("prefix", &["cidr_netmask", "netmask"], Handling::Read),
+    ("interface", &["nic"], Handling::Read),
+    ("label", &["iflabel"], Handling::Read),
+    ("broadcast", &[], Handling::Read),
+    ("duplicate-check", &[], Handling::Read),
+    ("source", &[], Handling::Read),
+    ("route", &[], Handling::Read),
+    ("nodad", &[], Handling::Read),
+    ("preferred_lft", &[], Handling::Read),
+    ("noprefixroute", &[], Handling::Read),
+    ("run_arping", &[], Handling::Ignored),
+    ("arp_interval", &[], Handling::Ignored),
+    ("arp_count", &[], Handling::Ignored),
+    ("arp_count_refresh", &[], Handling::Ignored),
+    ("arp_bg", &[], Handling::Ignored),
+    ("arp_mac", &[], Handling::Ignored),
+    ("arp_sender", &[], Handling::Ignored),
+    ("send_arp_opts", &[], Handling::Ignored),
+    ("flush_routes", &[], Handling::Ignored),
+    ("clusterip_hash", &[], Handling::Ignored),
+    ("lvs_ipv6_addrlabel_value", &[], Handling::Ignored),
+    ("lvs_support", &[], Handling::Only("false")),
+    ("lvs_ipv6_addrlabel", &[], Handling::Only("false")),
+    ("unique_clone_address", &[], Handling::Only("false")),
+    ("mac", &[], Handling::Only("")),
+    ("network_namespace", &[], Handling::Only("")),
 ];
 
 /// Lists the parameter names for an error message.
-pub(crate) fn known() -> String {
-    let ours = WORDS.iter().take_while(|(name, ..)| *name != "nodad").map(|(name, ..)| *name);
-    format!("{}, and those of ocf:heartbeat:IPaddr2", ours.collect::<Vec<_>>().join(", "))
+pub(crate) fn known_names() -> String {
+    let canonical = PARAMETERS.iter().take_while(|(name, ..)| *name != "nodad").map(|(name, ..)| *name);
+    format!("{}, and those of ocf:heartbeat:IPaddr2", canonical.collect::<Vec<_>>().join(", "))
 }
 
-impl Parameters {
+impl VipParameters {
     /// Parses the configured name-value pairs.
     ///
     /// # Errors
     /// The first invalid parameter, with its name and the allowed values.
-    pub fn parse(said: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
-        let said = Said::sort(said)?;
-        let prefix = said.read("prefix", "expected a prefix length: 1 to 32, or 1 to 128 for IPv6", length)?;
-        let (interface, label) = said.interface()?;
+    pub fn parse(given: &BTreeMap<String, String>) -> Result<Self, ParameterError> {
+        let given = RawParameters::canonicalize(given)?;
+        let prefix = given.read("prefix", "expected a prefix length: 1 to 32, or 1 to 128 for IPv6", length)?;
+        let (interface, label) = given.interface()?;
         let parameters = Self {
-            addresses: said.addresses(prefix)?,
+            addresses: given.addresses(prefix)?,
             interface,
             label,
-            broadcast: said
+            broadcast: given
                 .read("broadcast", "expected an IPv4 address, or + for the last address of the network", broadcast)?
                 .flatten(),
-            checks_duplicates: said.flag("duplicate-check")?.unwrap_or(!said.flag("nodad")?.unwrap_or(false)),
-            is_source: said.flag("source")?.unwrap_or(
-                said.read(
-                    "preferred_lft",
-                    "expected `forever`, or 0 so that outgoing connections do not use the address",
-                    is_preferred,
-                )?
-                .unwrap_or(true),
+            checks_duplicates: given.flag("duplicate-check")?.unwrap_or(!given.flag("nodad")?.unwrap_or(false)),
+            is_source: given.flag("source")?.unwrap_or(
+                given
+                    .read(
+                        "preferred_lft",
+                        "expected `forever`, or 0 so that outgoing connections do not use the address",
+                        is_preferred,
+                    )?
+                    .unwrap_or(true),
             ),
-            has_route: said.flag("route")?.unwrap_or(!said.flag("noprefixroute")?.unwrap_or(false)),
+            has_route: given.flag("route")?.unwrap_or(!given.flag("noprefixroute")?.unwrap_or(false)),
         };
         let is_link_local = |address: &IpAddr| matches!(address, IpAddr::V6(six) if six.is_unicast_link_local());
         match parameters.addresses.iter().find(|(address, _)| is_link_local(address)) {
             Some((address, _)) if parameters.interface.is_none() => {
-                Err(said.fault("address", &address.to_string(), "a link-local address needs `interface`"))
+                Err(given.invalid_value("address", &address.to_string(), "a link-local address needs `interface`"))
             }
             _ => Ok(parameters),
         }
@@ -148,51 +152,54 @@ impl Parameters {
 }
 
 /// Maps each canonical parameter name to the name that the operator used and its value.
-struct Said<'a>(BTreeMap<&'static str, (&'a str, &'a str)>);
+struct RawParameters<'a>(BTreeMap<&'static str, (&'a str, &'a str)>);
 
-impl<'a> Said<'a> {
-    fn sort(said: &'a BTreeMap<String, String>) -> Result<Self, ParameterError> {
+impl<'a> RawParameters<'a> {
+    fn canonicalize(given: &'a BTreeMap<String, String>) -> Result<Self, ParameterError> {
         let mut sorted = BTreeMap::new();
-        for (name, value) in said {
-            let row = WORDS.iter().find(|(ours, theirs, _)| ours == name || theirs.contains(&name.as_str()));
-            let Some((ours, _, what)) = row else { return Err(ParameterError::Unknown { name: name.clone() }) };
+        for (name, value) in given {
+            let row =
+                PARAMETERS.iter().find(|(canonical, aliases, _)| canonical == name || aliases.contains(&name.as_str()));
+            let Some((canonical, _, what)) = row else { return Err(ParameterError::Unknown { name: name.clone() }) };
             let value = value.trim();
             let is_off = value.is_empty() || flag(value) == Some(false);
             match what {
                 // An empty value means that the parameter is unset.
-                Use::Read if value.is_empty() => {}
-                Use::Read => {
-                    if let Some((other, _)) = sorted.insert(*ours, (name.as_str(), value)) {
+                Handling::Read if value.is_empty() => {}
+                Handling::Read => {
+                    if let Some((other, _)) = sorted.insert(*canonical, (name.as_str(), value)) {
                         return Err(ParameterError::Twice { name: other.to_owned(), other: name.clone() });
                     }
                 }
-                Use::Only("false") if !is_off => return Err(refused(name, value, "only `false` is supported")),
-                Use::Only("") if !value.is_empty() => {
-                    return Err(refused(name, value, "this parameter is not supported and must be empty"));
+                Handling::Only("false") if !is_off => {
+                    return Err(invalid_value_error(name, value, "only `false` is supported"));
                 }
-                Use::Idle | Use::Only(_) => {}
+                Handling::Only("") if !value.is_empty() => {
+                    return Err(invalid_value_error(name, value, "this parameter is not supported and must be empty"));
+                }
+                Handling::Ignored | Handling::Only(_) => {}
             }
         }
         Ok(Self(sorted))
     }
 
     /// Builds an invalid-value error, with the parameter name that the operator used.
-    fn fault(&self, ours: &'static str, value: &str, allowed: &'static str) -> ParameterError {
-        refused(self.0.get(ours).map_or(ours, |(name, _)| name), value, allowed)
+    fn invalid_value(&self, canonical: &'static str, value: &str, allowed: &'static str) -> ParameterError {
+        invalid_value_error(self.0.get(canonical).map_or(canonical, |(name, _)| name), value, allowed)
     }
 
     fn read<T>(
         &self,
-        ours: &'static str,
+        canonical: &'static str,
         allowed: &'static str,
         parse: impl Fn(&str) -> Option<T>,
     ) -> Result<Option<T>, ParameterError> {
-        let Some((name, value)) = self.0.get(ours) else { return Ok(None) };
-        parse(value).map(Some).ok_or_else(|| refused(name, value, allowed))
+        let Some((name, value)) = self.0.get(canonical) else { return Ok(None) };
+        parse(value).map(Some).ok_or_else(|| invalid_value_error(name, value, allowed))
     }
 
-    fn flag(&self, ours: &'static str) -> Result<Option<bool>, ParameterError> {
-        self.read(ours, "expected `yes` or `no`", flag)
+    fn flag(&self, canonical: &'static str) -> Result<Option<bool>, ParameterError> {
+        self.read(canonical, "expected `yes` or `no`", flag)
     }
 
     fn addresses(&self, prefix: Option<u8>) -> Result<Vec<(IpAddr, Option<u8>)>, ParameterError> {
@@ -200,9 +207,9 @@ impl<'a> Said<'a> {
             "expected IPv4 or IPv6 host addresses, each with an optional /PREFIX, separated by commas or spaces";
         let (_, text) = self.0.get("address").ok_or(ParameterError::Missing)?;
         let mut addresses: Vec<(IpAddr, Option<u8>)> = Vec::new();
-        for word in text.split([',', ' ']).filter(|word| !word.is_empty()) {
-            let fault = |allowed| self.fault("address", word, allowed);
-            let (address, own) = word.split_once('/').map_or((word, None), |(address, own)| (address, Some(own)));
+        for item in text.split([',', ' ']).filter(|item| !item.is_empty()) {
+            let fault = |allowed| self.invalid_value("address", item, allowed);
+            let (address, own) = item.split_once('/').map_or((item, None), |(address, own)| (address, Some(own)));
             let address: IpAddr = address.parse().ok().filter(is_single_host).ok_or_else(|| fault(ALLOWED))?;
             let own = own.map(|own| length(own).ok_or_else(|| fault(ALLOWED))).transpose()?;
             let length = own.or(prefix);
@@ -217,7 +224,7 @@ impl<'a> Said<'a> {
         match addresses.len() {
             0 => Err(ParameterError::Missing),
             1..=ADDRESSES_MAX => Ok(addresses),
-            _ => Err(self.fault("address", text, "a service has at most 64 addresses")),
+            _ => Err(self.invalid_value("address", text, "a service has at most 64 addresses")),
         }
     }
 
@@ -229,19 +236,22 @@ impl<'a> Said<'a> {
         let written = self.0.get("interface").map(|(_, value)| value.split_once(':').unwrap_or((value, "")));
         let (name, inner) = written.map_or((None, None), |(name, label)| (Some(name), Some(label)));
         let label = inner.filter(|label| !label.is_empty()).or(self.0.get("label").map(|(_, value)| *value));
-        let is_word =
-            |text: &str, most: usize| (1..=most).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic());
-        if let Some(name) = name.filter(|name| !is_word(name, 15) || name.contains('/') || [".", ".."].contains(name)) {
-            return Err(self.fault("interface", name, INTERFACE));
+        let is_valid_name = |text: &str, length_max: usize| {
+            (1..=length_max).contains(&text.len()) && text.chars().all(|c| c.is_ascii_graphic())
+        };
+        if let Some(name) =
+            name.filter(|name| !is_valid_name(name, 15) || name.contains('/') || [".", ".."].contains(name))
+        {
+            return Err(self.invalid_value("interface", name, INTERFACE));
         }
-        if let Some(label) = label.filter(|label| !is_word(label, 13) || label.contains(':')) {
-            return Err(self.fault("label", label, LABEL));
+        if let Some(label) = label.filter(|label| !is_valid_name(label, 13) || label.contains(':')) {
+            return Err(self.invalid_value("label", label, LABEL));
         }
         Ok((name.map(str::to_owned), label.map(str::to_owned)))
     }
 }
 
-fn refused(name: &str, value: &str, allowed: &'static str) -> ParameterError {
+fn invalid_value_error(name: &str, value: &str, allowed: &'static str) -> ParameterError {
     ParameterError::Value { name: name.to_owned(), value: value.to_owned(), allowed }
 }
 
@@ -286,18 +296,19 @@ fn flag(text: &str) -> Option<bool> {
 mod tests {
     use super::*;
 
-    fn parse(said: &[(&str, &str)]) -> Result<Parameters, String> {
-        let said = said.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        Parameters::parse(&said).map_err(|error| error.to_string())
+    fn parse(given: &[(&str, &str)]) -> Result<VipParameters, String> {
+        let given = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        VipParameters::parse(&given).map_err(|error| error.to_string())
     }
 
     #[test]
     fn native_and_ipaddr2_parameters_parse_the_same() {
-        let ours = [("address", "192.0.2.10/24"), ("interface", "eth0"), ("label", "web"), ("duplicate-check", "no")];
-        let theirs =
+        let canonical =
+            [("address", "192.0.2.10/24"), ("interface", "eth0"), ("label", "web"), ("duplicate-check", "no")];
+        let aliases =
             [("ip", "192.0.2.10"), ("cidr_netmask", "24"), ("nic", "eth0"), ("iflabel", "web"), ("nodad", "true")];
         let old = [("ip", "192.0.2.10"), ("netmask", "255.255.255.0"), ("nic", "eth0:web"), ("nodad", "1")];
-        let expected = Parameters {
+        let expected = VipParameters {
             addresses: vec![("192.0.2.10".parse().unwrap(), Some(24))],
             interface: Some("eth0".into()),
             label: Some("web".into()),
@@ -306,8 +317,8 @@ mod tests {
             is_source: true,
             has_route: true,
         };
-        for said in [&ours[..], &theirs, &old] {
-            assert_eq!(parse(said).as_ref(), Ok(&expected), "{said:?}");
+        for given in [&canonical[..], &aliases, &old] {
+            assert_eq!(parse(given).as_ref(), Ok(&expected), "{given:?}");
         }
     }
 
@@ -323,29 +334,29 @@ mod tests {
     #[test]
     fn unsupported_ipaddr2_features_are_refused_only_when_enabled() {
         let address = ("ip", "192.0.2.10");
-        for idle in [("lvs_support", "false"), ("arp_count", "5"), ("mac", ""), ("unique_clone_address", "no")] {
-            assert!(parse(&[address, idle]).is_ok(), "{idle:?}");
+        for ignored in [("lvs_support", "false"), ("arp_count", "5"), ("mac", ""), ("unique_clone_address", "no")] {
+            assert!(parse(&[address, ignored]).is_ok(), "{ignored:?}");
         }
-        for asked in [("lvs_support", "true"), ("mac", "02:00:00:00:00:01"), ("unique_clone_address", "yes")] {
-            let error = parse(&[address, asked]).unwrap_err();
-            assert!(error.contains(asked.0) && error.contains("supported"), "{error}");
+        for unsupported in [("lvs_support", "true"), ("mac", "02:00:00:00:00:01"), ("unique_clone_address", "yes")] {
+            let error = parse(&[address, unsupported]).unwrap_err();
+            assert!(error.contains(unsupported.0) && error.contains("supported"), "{error}");
         }
     }
 
     #[test]
     fn an_error_names_the_parameter_as_it_was_written_and_what_is_allowed() {
         let address = ("ip", "192.0.2.10");
-        let check = |said: &[(&str, &str)], words: &[&str]| {
-            let error = parse(said).unwrap_err();
-            assert!(words.iter().all(|word| error.contains(word)), "{said:?}: {error}");
+        let check = |given: &[(&str, &str)], fragments: &[&str]| {
+            let error = parse(given).unwrap_err();
+            assert!(fragments.iter().all(|item| error.contains(item)), "{given:?}: {error}");
         };
         check(&[], &["`address` is missing"]);
         check(&[("ip", " , ")], &["`address` is missing"]);
         check(&[address, ("colour", "red")], &["`colour`", "interface", "IPaddr2"]);
         check(&[address, ("address", "192.0.2.11")], &["`address`", "`ip`", "only one"]);
         check(&[("ip", "192.0.2")], &["`ip` cannot be `192.0.2`", "IPv4 or IPv6"]);
-        for nobody in ["0.0.0.0", "255.255.255.255", "224.0.0.1", "::", "ff02::1", "::1", "::ffff:192.0.2.1"] {
-            check(&[("ip", nobody)], &[nobody, "host addresses"]);
+        for unusable in ["0.0.0.0", "255.255.255.255", "224.0.0.1", "::", "ff02::1", "::1", "::ffff:192.0.2.1"] {
+            check(&[("ip", unusable)], &[unusable, "host addresses"]);
         }
         check(&[("ip", "192.0.2.10/33")], &["192.0.2.10/33", "1 to 32"]);
         check(&[address, ("cidr_netmask", "0")], &["`cidr_netmask` cannot be `0`", "1 to 32"]);

@@ -7,8 +7,8 @@ use core::net::{IpAddr, Ipv4Addr};
 
 use thiserror::Error;
 
-use super::parameters::Parameters;
-use super::{Hardware, Link};
+use super::parameters::VipParameters;
+use super::{LinkState, MacAddress};
 
 /// The kernel's limit on the length of a label, including the interface name and the colon.
 const LABEL_MAX: usize = 15;
@@ -21,16 +21,16 @@ pub struct Interface {
     /// The kernel's interface index.
     pub index: u32,
     /// The MAC address, if the interface is on a segment that uses MAC addresses.
-    pub hardware: Option<Hardware>,
+    pub hardware: Option<MacAddress>,
     /// The current link state.
-    pub link: Link,
+    pub link: LinkState,
     /// The interface's addresses, with their prefix lengths.
     pub networks: Vec<(IpAddr, u8)>,
 }
 
 /// A virtual IP with its chosen interface and all attributes needed to add it.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct VirtualIp {
     /// The address.
     pub address: IpAddr,
     /// The length of its prefix.
@@ -51,9 +51,12 @@ pub struct Place {
     pub has_route: bool,
 }
 
+#[doc(hidden)]
+pub use self::VirtualIp as Place;
+
 /// Why an address cannot be assigned on this host.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum PlaceError {
+pub enum AssignError {
     /// The named interface does not exist.
     #[error("this node has no interface {name}; its interfaces are {present}")]
     NoInterface {
@@ -84,30 +87,33 @@ pub enum PlaceError {
     },
 }
 
-impl Parameters {
+#[doc(hidden)]
+pub use self::AssignError as PlaceError;
+
+impl VipParameters {
     /// Chooses the interface and attributes for each address.
     ///
     /// # Errors
     /// If an address cannot be assigned on this host.
-    pub fn places(&self, interfaces: &[Interface]) -> Result<Vec<Place>, PlaceError> {
-        self.addresses.iter().map(|(address, prefix)| self.place(*address, *prefix, interfaces)).collect()
+    pub fn places(&self, interfaces: &[Interface]) -> Result<Vec<VirtualIp>, AssignError> {
+        self.addresses.iter().map(|(address, prefix)| self.assign(*address, *prefix, interfaces)).collect()
     }
 
-    fn place(&self, address: IpAddr, prefix: Option<u8>, interfaces: &[Interface]) -> Result<Place, PlaceError> {
+    fn assign(&self, address: IpAddr, prefix: Option<u8>, interfaces: &[Interface]) -> Result<VirtualIp, AssignError> {
         let candidates =
             interfaces.iter().filter(|interface| self.interface.as_ref().is_none_or(|name| *name == interface.name));
         let narrowest = candidates
             .clone()
             .flat_map(|interface| interface.networks.iter().map(move |(own, length)| (*length, *own, interface)))
-            .filter(|(length, own, _)| *own != address && is_within(address, *own, *length))
+            .filter(|(length, own, _)| *own != address && is_in_network(address, *own, *length))
             .max_by_key(|(length, ..)| *length);
         let (interface, found) = match (narrowest, &self.interface) {
             (Some((length, _, interface)), _) => (interface, Some(length)),
-            (None, None) => return Err(PlaceError::NoNetwork { address }),
+            (None, None) => return Err(AssignError::NoNetwork { address }),
             (None, Some(name)) => {
                 let present =
                     || interfaces.iter().map(|interface| interface.name.as_str()).collect::<Vec<_>>().join(", ");
-                let missing = || PlaceError::NoInterface { name: name.clone(), present: present() };
+                let missing = || AssignError::NoInterface { name: name.clone(), present: present() };
                 (candidates.clone().next().ok_or_else(missing)?, None)
             }
         };
@@ -116,13 +122,13 @@ impl Parameters {
         let label =
             self.label.as_ref().filter(|_| address.is_ipv4()).map(|label| format!("{}:{label}", interface.name));
         if let Some(label) = label.clone().filter(|label| label.len() > LABEL_MAX) {
-            return Err(PlaceError::Label { label });
+            return Err(AssignError::Label { label });
         }
-        let last = last_address(address, prefix);
-        if last.is_some_and(|last| IpAddr::V4(last) == address || is_first(address, prefix)) {
-            return Err(PlaceError::NoHost { address, prefix });
+        let last = broadcast_address(address, prefix);
+        if last.is_some_and(|last| IpAddr::V4(last) == address || is_network_address(address, prefix)) {
+            return Err(AssignError::NoHost { address, prefix });
         }
-        Ok(Place {
+        Ok(VirtualIp {
             address,
             prefix,
             interface: interface.name.clone(),
@@ -137,7 +143,7 @@ impl Parameters {
 }
 
 /// Whether `address` is in the network `other`/`length`.
-fn is_within(address: IpAddr, other: IpAddr, length: u8) -> bool {
+fn is_in_network(address: IpAddr, other: IpAddr, length: u8) -> bool {
     let shares =
         |difference: u128, bits: u32| difference.checked_shr(bits - u32::from(length).min(bits)).unwrap_or(0) == 0;
     match (address, other) {
@@ -148,12 +154,12 @@ fn is_within(address: IpAddr, other: IpAddr, length: u8) -> bool {
 }
 
 /// The broadcast address; networks of one or two hosts have none, and neither has IPv6.
-fn last_address(address: IpAddr, prefix: u8) -> Option<Ipv4Addr> {
+fn broadcast_address(address: IpAddr, prefix: u8) -> Option<Ipv4Addr> {
     let IpAddr::V4(four) = address else { return None };
     (prefix <= 30).then(|| Ipv4Addr::from_bits(four.to_bits() | (u32::MAX >> prefix)))
 }
 
-fn is_first(address: IpAddr, prefix: u8) -> bool {
+fn is_network_address(address: IpAddr, prefix: u8) -> bool {
     matches!(address, IpAddr::V4(four) if four.to_bits() & (u32::MAX >> prefix) == 0)
 }
 
@@ -167,30 +173,30 @@ mod tests {
             (address.parse().unwrap(), length.parse().unwrap())
         };
         let networks = networks.iter().map(network).collect();
-        Interface { name: name.into(), index, hardware: None, link: Link::Up, networks }
+        Interface { name: name.into(), index, hardware: None, link: LinkState::Up, networks }
     }
 
-    fn place(said: &[(&str, &str)]) -> Result<String, String> {
+    fn place(given: &[(&str, &str)]) -> Result<String, String> {
         let interfaces = [
             interface("lo", 1, &["127.0.0.1/8", "::1/128"]),
             interface("eth0", 2, &["10.0.0.1/8", "2001:db8::1/64", "fe80::1/64"]),
             interface("eth1", 3, &["10.1.2.1/24", "192.0.2.10/24"]),
             interface("long-name0", 4, &[]),
         ];
-        let said = said.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let places = Parameters::parse(&said).unwrap().places(&interfaces).map_err(|error| error.to_string())?;
-        let words = |place: &Place| {
-            let broadcast = place.broadcast.map_or_else(String::new, |last| format!(" brd {last}"));
-            let label = place.label.as_ref().map_or_else(String::new, |label| format!(" {label}"));
-            format!("{}/{}{broadcast} dev {}{label}", place.address, place.prefix, place.interface)
+        let given = given.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
+        let vips = VipParameters::parse(&given).unwrap().places(&interfaces).map_err(|error| error.to_string())?;
+        let describe = |vip: &VirtualIp| {
+            let broadcast = vip.broadcast.map_or_else(String::new, |last| format!(" brd {last}"));
+            let label = vip.label.as_ref().map_or_else(String::new, |label| format!(" {label}"));
+            format!("{}/{}{broadcast} dev {}{label}", vip.address, vip.prefix, vip.interface)
         };
-        Ok(places.iter().map(words).collect::<Vec<_>>().join(", "))
+        Ok(vips.iter().map(describe).collect::<Vec<_>>().join(", "))
     }
 
     #[test]
     fn an_address_goes_where_its_narrowest_network_is() {
         let check =
-            |said: &[(&str, &str)], expected: &str| assert_eq!(place(said).as_deref(), Ok(expected), "{said:?}");
+            |given: &[(&str, &str)], expected: &str| assert_eq!(place(given).as_deref(), Ok(expected), "{given:?}");
         check(&[("ip", "10.1.2.100")], "10.1.2.100/24 brd 10.1.2.255 dev eth1");
         check(&[("ip", "10.1.3.100")], "10.1.3.100/8 brd 10.255.255.255 dev eth0");
         check(&[("ip", "10.1.2.100"), ("nic", "eth0")], "10.1.2.100/8 brd 10.255.255.255 dev eth0");
@@ -206,9 +212,9 @@ mod tests {
 
     #[test]
     fn unassignable_address_gives_an_error_with_the_reason() {
-        let check = |said: &[(&str, &str)], words: &str| {
-            let error = place(said).unwrap_err();
-            assert!(error.contains(words), "{said:?}: {error}");
+        let check = |given: &[(&str, &str)], describe: &str| {
+            let error = place(given).unwrap_err();
+            assert!(error.contains(describe), "{given:?}: {error}");
         };
         check(&[("ip", "172.16.0.1")], "172.16.0.1; name one with `interface`");
         // A leftover of the address itself from an earlier run does not identify its network.

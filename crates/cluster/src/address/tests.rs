@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use proptest::prelude::*;
 
-use super::frames::Claim;
-use super::holder::{Action, Event, Holder, VALID_SECONDS};
-use super::{Hardware, Lease, Link};
+use super::frames::AddressClaim;
+use super::holder::{Action, AddressHolder, Event, LIFETIME_SECONDS};
+use super::{Lease, LinkState, MacAddress};
 use shimai_model::time::Instant;
 
-const OTHER: Hardware = Hardware([2, 0, 0, 0, 0, 9]);
+const OTHER: MacAddress = MacAddress([2, 0, 0, 0, 0, 9]);
 
 const fn at(milliseconds: u64) -> Instant {
     Instant::from_nanos(1_000_000 * milliseconds)
@@ -21,32 +21,32 @@ const fn until(milliseconds: u64) -> Lease {
 
 /// A scenario fixture: a `Holder` whose kernel requests succeed immediately.
 struct Scenario {
-    holder: Holder,
+    holder: AddressHolder,
     actions: Vec<Action>,
 }
 
 impl Scenario {
-    fn start(now: u64, lease: Lease, link: Link, is_there: bool) -> Self {
+    fn start(now: u64, lease: Lease, link: LinkState, is_present: bool) -> Self {
         let mut actions = Vec::new();
         let address = "192.0.2.10".parse().unwrap();
-        let holder = Holder::start(at(now), address, lease, link, (true, is_there), &mut actions);
+        let holder = AddressHolder::start(at(now), address, lease, link, (true, is_present), &mut actions);
         let mut scenario = Self { holder, actions };
-        scenario.serve(at(now), 0);
+        scenario.complete_requests(at(now), 0);
         scenario
     }
 
-    fn serve(&mut self, now: Instant, from: usize) {
+    fn complete_requests(&mut self, now: Instant, from: usize) {
         if self.actions[from..].iter().any(|action| matches!(action, Action::Put { .. })) {
             let from = self.actions.len();
             self.holder.handle(now, Event::Put(Ok(())), &mut self.actions);
-            self.serve(now, from);
+            self.complete_requests(now, from);
         }
     }
 
-    fn tell(&mut self, now: u64, event: Event) -> &mut Self {
+    fn send(&mut self, now: u64, event: Event) -> &mut Self {
         let from = self.actions.len();
         self.holder.handle(at(now), event, &mut self.actions);
-        self.serve(at(now), from);
+        self.complete_requests(at(now), from);
         self
     }
 
@@ -60,7 +60,7 @@ impl Scenario {
                 Some(due) => now = due.as_nanos() / 1_000_000,
                 None => return seen,
             }
-            self.tell(now, Event::Timer);
+            self.send(now, Event::Timer);
         }
     }
 
@@ -85,7 +85,7 @@ fn describe(action: &Action) -> String {
 
 #[test]
 fn address_is_probed_three_times_then_announced_with_growing_pauses() {
-    let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, false);
+    let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, false);
     let seen = scenario.run(80_000);
     let expected = [
         (0, "ask"),
@@ -106,7 +106,7 @@ fn address_is_probed_three_times_then_announced_with_growing_pauses() {
 
 #[test]
 fn address_is_renewed_while_a_second_of_lease_is_left_and_removed_at_expiry() {
-    let mut scenario = Scenario::start(0, until(2_000), Link::Up, true);
+    let mut scenario = Scenario::start(0, until(2_000), LinkState::Up, true);
     let mut seen = scenario.run(5_000);
     seen.retain(|(_, what)| what != "announce");
     let expected = [
@@ -121,18 +121,18 @@ fn address_is_renewed_while_a_second_of_lease_is_left_and_removed_at_expiry() {
     ];
     assert_eq!(seen, expected.map(|(at, what)| (at, what.to_owned())));
     // A renewed lease restores the address, but only after probing.
-    scenario.tell(2_500, Event::Extended(at(9_000)));
+    scenario.send(2_500, Event::Extended(at(9_000)));
     let seen = scenario.run(2_900);
     assert_eq!(seen.iter().map(|(_, what)| what.as_str()).collect::<Vec<_>>()[..4], ["ask", "ask", "ask", "take 1 s"]);
 }
 
 #[test]
 fn start_waits_for_a_longer_lease_and_fails_if_it_expires() {
-    let mut scenario = Scenario::start(0, until(900), Link::Up, true);
+    let mut scenario = Scenario::start(0, until(900), LinkState::Up, true);
     assert_eq!(scenario.take_actions(), "");
-    scenario.tell(500, Event::Extended(at(1_600)));
+    scenario.send(500, Event::Extended(at(1_600)));
     assert_eq!(scenario.take_actions(), "keep 1 s, started, announce");
-    let mut scenario = Scenario::start(0, until(900), Link::Up, true);
+    let mut scenario = Scenario::start(0, until(900), LinkState::Up, true);
     assert_eq!(
         scenario.run(2_000)[0].1,
         "cannot add the address 192.0.2.10: the lease expired before the address was added"
@@ -141,9 +141,9 @@ fn start_waits_for_a_longer_lease_and_fails_if_it_expires() {
 
 #[test]
 fn permanent_address_ignores_lease_extensions() {
-    let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, true);
+    let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, true);
     scenario.take_actions();
-    assert_eq!(scenario.tell(10, Event::Extended(at(2_000))).take_actions(), "");
+    assert_eq!(scenario.send(10, Event::Extended(at(2_000))).take_actions(), "");
     assert!(scenario.run(90_000).iter().all(|(_, what)| what == "announce"));
 }
 
@@ -152,8 +152,8 @@ fn address_in_use_fails_the_start_and_names_the_other_mac() {
     for (is_holder, message) in
         [(true, "02:00:00:00:00:09 already uses it"), (false, "02:00:00:00:00:09 is also probing for it")]
     {
-        let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, false);
-        scenario.tell(50, Event::Claimed(Claim { by: OTHER, is_holder }));
+        let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, false);
+        scenario.send(50, Event::Claimed(AddressClaim { by: OTHER, is_holder }));
         assert_eq!(scenario.take_actions(), format!("ask, cannot add the address 192.0.2.10: {message}"));
         assert_eq!(scenario.run(100_000), [], "that was all");
     }
@@ -161,13 +161,13 @@ fn address_in_use_fails_the_start_and_names_the_other_mac() {
 
 #[test]
 fn address_conflict_is_defended_at_a_limited_rate() {
-    let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, true);
+    let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, true);
     scenario.take_actions();
-    let claim = Event::Claimed(Claim { by: OTHER, is_holder: true });
+    let claim = Event::Claimed(AddressClaim { by: OTHER, is_holder: true });
     scenario
-        .tell(10, claim.clone())
-        .tell(20, claim.clone())
-        .tell(9_000, Event::Claimed(Claim { by: OTHER, is_holder: false }));
+        .send(10, claim.clone())
+        .send(20, claim.clone())
+        .send(9_000, Event::Claimed(AddressClaim { by: OTHER, is_holder: false }));
     let message = scenario.take_actions();
     assert!(
         message.starts_with(
@@ -176,32 +176,32 @@ fn address_conflict_is_defended_at_a_limited_rate() {
         "{message}"
     );
     assert_eq!(message.matches("also used by").count(), 1);
-    scenario.tell(10_010, claim);
+    scenario.send(10_010, claim);
     assert!(scenario.take_actions().contains("also used by"));
 }
 
 #[test]
 fn address_is_announced_again_after_link_up_or_a_healed_partition() {
-    for link in [Link::NoCarrier, Link::Down] {
-        let mut scenario = Scenario::start(0, Lease::Permanent, Link::Up, true);
-        scenario.tell(60_000, Event::Timer).tell(60_001, Event::Link(link));
+    for link in [LinkState::NoCarrier, LinkState::Down] {
+        let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, true);
+        scenario.send(60_000, Event::Timer).send(60_001, Event::Link(link));
         scenario.take_actions();
-        assert!(!scenario.tell(65_000, Event::Timer).take_actions().contains("announce"), "nobody would hear it");
-        scenario.tell(70_000, Event::Link(Link::Up));
+        assert!(!scenario.send(65_000, Event::Timer).take_actions().contains("announce"), "nobody would hear it");
+        scenario.send(70_000, Event::Link(LinkState::Up));
         assert_eq!(scenario.take_actions(), "keep for good, announce", "{link:?}");
         assert_eq!(scenario.run(71_500).len(), 3, "with growing pauses again");
-        scenario.tell(72_000, Event::Healed);
+        scenario.send(72_000, Event::Healed);
         assert_eq!(scenario.take_actions(), "announce");
     }
-    let mut scenario = Scenario::start(0, Lease::Permanent, Link::Down, false);
+    let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Down, false);
     assert_eq!(scenario.take_actions(), "cannot add the address 192.0.2.10: its interface is down");
 }
 
 #[test]
 fn suspended_process_restores_the_address_only_within_its_lease() {
-    let mut scenario = Scenario::start(0, until(10_000), Link::Up, true);
+    let mut scenario = Scenario::start(0, until(10_000), LinkState::Up, true);
     scenario.take_actions();
-    scenario.tell(4_000, Event::Timer);
+    scenario.send(4_000, Event::Timer);
     assert!(scenario.take_actions().starts_with("keep 1 s, "), "the lease still lasts");
     // The process is suspended between reading the clock and the system call, so it renews after the lease has ended.
     scenario.holder.handle(at(4_300), Event::Timer, &mut scenario.actions);
@@ -214,21 +214,21 @@ fn suspended_process_restores_the_address_only_within_its_lease() {
 enum Step {
     Pass {
         milliseconds: u64,
-        is_punctual: bool,
+        fires_timers: bool,
     },
     /// The process is suspended, and its first event afterwards is a lease extension.
     Sleep(u64),
     Lease(u64),
-    Link(Link),
+    Link(LinkState),
     Claim(bool),
     Healed,
     Refuse,
 }
 
 fn step() -> impl Strategy<Value = Step> {
-    let link = prop_oneof![3 => Just(Link::Up), 1 => Just(Link::NoCarrier), 1 => Just(Link::Down)];
+    let link = prop_oneof![3 => Just(LinkState::Up), 1 => Just(LinkState::NoCarrier), 1 => Just(LinkState::Down)];
     prop_oneof![
-        8 => (0u64..1_500, prop::bool::weighted(0.8)).prop_map(|(milliseconds, is_punctual)| Step::Pass { milliseconds, is_punctual }),
+        8 => (0u64..1_500, prop::bool::weighted(0.8)).prop_map(|(milliseconds, fires_timers)| Step::Pass { milliseconds, fires_timers }),
         6 => (0u64..4_000).prop_map(Step::Lease),
         1 => (0u64..6_000).prop_map(Step::Sleep),
         2 => link.prop_map(Step::Link),
@@ -239,72 +239,75 @@ fn step() -> impl Strategy<Value = Step> {
 }
 
 /// A simulation run: a model of the kernel, with the state needed to check the invariants.
-struct World {
-    holder: Holder,
+struct Simulation {
+    holder: AddressHolder,
     now: Instant,
     /// Until when the kernel keeps the address by itself.
-    kept: Option<Instant>,
+    expires_at: Option<Instant>,
     lease: Instant,
-    questions: Vec<Instant>,
+    probes: Vec<Instant>,
     /// Whether another node may have had the address since it was last put here.
-    must_ask: bool,
+    must_probe: bool,
     is_refusing: bool,
     has_ended: bool,
 }
 
-impl World {
-    fn tell(&mut self, event: Event) {
+impl Simulation {
+    fn send(&mut self, event: Event) {
         let mut actions = Vec::new();
         self.holder.handle(self.now, event, &mut actions);
         self.perform(actions);
         assert!(self.holder.next_deadline().is_none_or(|due| due > self.now), "it would spin: {:?}", self.holder);
-        assert!(self.lease > self.now || self.kept.is_none(), "kept past the lease");
+        assert!(self.lease > self.now || self.expires_at.is_none(), "kept past the lease");
     }
 
     fn perform(&mut self, actions: Vec<Action>) {
         assert!(!self.has_ended || actions.is_empty(), "{actions:?} after the end");
         for action in actions {
             match action {
-                Action::Ask => self.questions.push(self.now),
+                Action::Ask => self.probes.push(self.now),
                 Action::Put { is_new, seconds } => {
                     let end = self.now + Duration::from_secs(seconds.expect("the lease has an end").into());
-                    assert!(seconds == Some(VALID_SECONDS) && end <= self.lease, "a dead host would keep it too long");
-                    if is_new || self.must_ask {
-                        let asked = self.questions.len() >= 3
-                            && self.now.since(self.questions[2]) >= Duration::from_millis(100);
-                        assert!(asked, "taken unasked");
+                    assert!(
+                        seconds == Some(LIFETIME_SECONDS) && end <= self.lease,
+                        "a dead host would keep it too long"
+                    );
+                    if is_new || self.must_probe {
+                        let has_probed =
+                            self.probes.len() >= 3 && self.now.since(self.probes[2]) >= Duration::from_millis(100);
+                        assert!(has_probed, "taken unasked");
                     }
-                    self.questions.clear();
-                    self.must_ask = false;
+                    self.probes.clear();
+                    self.must_probe = false;
                     let result = if self.is_refusing { Err("no room".to_owned()) } else { Ok(()) };
                     if result.is_ok() {
-                        self.kept = Some(end);
+                        self.expires_at = Some(end);
                     }
-                    self.tell(Event::Put(result));
+                    self.send(Event::Put(result));
                 }
-                Action::Remove => self.kept = None,
+                Action::Remove => self.expires_at = None,
                 Action::Started(Err(_)) => self.has_ended = true,
-                Action::Started(Ok(())) => assert!(self.kept.is_some(), "started without an address"),
-                Action::Announce => assert!(self.kept.is_some(), "announced without an address"),
+                Action::Started(Ok(())) => assert!(self.expires_at.is_some(), "started without an address"),
+                Action::Announce => assert!(self.expires_at.is_some(), "announced without an address"),
                 Action::Warn(_) => {}
             }
         }
     }
 
-    fn pass(&mut self, to: Instant, is_punctual: bool) {
-        while let Some(due) = self.holder.next_deadline().filter(|due| is_punctual && *due <= to) {
+    fn advance(&mut self, to: Instant, fires_timers: bool) {
+        while let Some(due) = self.holder.next_deadline().filter(|due| fires_timers && *due <= to) {
             self.now = due.max(self.now);
             self.expire();
-            self.tell(Event::Timer);
+            self.send(Event::Timer);
         }
         self.now = to;
         self.expire();
-        self.tell(Event::Timer);
+        self.send(Event::Timer);
     }
 
     fn expire(&mut self) {
-        self.kept = self.kept.filter(|end| *end > self.now);
-        self.must_ask |= self.lease <= self.now;
+        self.expires_at = self.expires_at.filter(|end| *end > self.now);
+        self.must_probe |= self.lease <= self.now;
     }
 }
 
@@ -314,32 +317,32 @@ proptest! {
         let (now, lease) = (at(1_000), at(1_000 + first));
         let mut actions = Vec::new();
         let address = "2001:db8::10".parse().unwrap();
-        let holder = Holder::start(now, address, Lease::Until(lease), Link::Up, (true, false), &mut actions);
-        let (kept, questions) = (None, Vec::new());
-        let mut world =
-            World { holder, now, kept, lease, questions, must_ask: true, is_refusing: false, has_ended: false };
-        world.perform(actions);
+        let holder = AddressHolder::start(now, address, Lease::Until(lease), LinkState::Up, (true, false), &mut actions);
+        let (expires_at, probes) = (None, Vec::new());
+        let mut simulation =
+            Simulation { holder, now, expires_at, lease, probes, must_probe: true, is_refusing: false, has_ended: false };
+        simulation.perform(actions);
         for step in steps {
             match step {
-                Step::Pass { milliseconds, is_punctual } => {
-                    let to = world.now + Duration::from_millis(milliseconds);
-                    world.pass(to, is_punctual);
+                Step::Pass { milliseconds, fires_timers } => {
+                    let to = simulation.now + Duration::from_millis(milliseconds);
+                    simulation.advance(to, fires_timers);
                 }
                 Step::Sleep(milliseconds) => {
-                    world.now = world.now + Duration::from_millis(milliseconds);
-                    world.expire();
-                    world.lease = world.lease.max(world.now + Duration::from_millis(3_000));
-                    world.tell(Event::Extended(world.lease));
+                    simulation.now = simulation.now + Duration::from_millis(milliseconds);
+                    simulation.expire();
+                    simulation.lease = simulation.lease.max(simulation.now + Duration::from_millis(3_000));
+                    simulation.send(Event::Extended(simulation.lease));
                 }
                 Step::Lease(milliseconds) => {
                     // A manager's lease never gets shorter.
-                    world.lease = world.lease.max(world.now + Duration::from_millis(milliseconds));
-                    world.tell(Event::Extended(world.lease));
+                    simulation.lease = simulation.lease.max(simulation.now + Duration::from_millis(milliseconds));
+                    simulation.send(Event::Extended(simulation.lease));
                 }
-                Step::Link(link) => world.tell(Event::Link(link)),
-                Step::Claim(is_holder) => world.tell(Event::Claimed(Claim { by: OTHER, is_holder })),
-                Step::Healed => world.tell(Event::Healed),
-                Step::Refuse => world.is_refusing = !world.is_refusing,
+                Step::Link(link) => simulation.send(Event::Link(link)),
+                Step::Claim(is_holder) => simulation.send(Event::Claimed(AddressClaim { by: OTHER, is_holder })),
+                Step::Healed => simulation.send(Event::Healed),
+                Step::Refuse => simulation.is_refusing = !simulation.is_refusing,
             }
         }
     }

@@ -7,12 +7,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::configuration::{Configuration, Location, Role, Worth};
+use super::configuration::{Configuration, Location, Role, ScoreSource};
 use super::history::{self, Report};
-use super::plan::{Fate, Plan, Reason};
+use super::plan::{Placement, Plan, Reason};
 use super::score::Score;
-use super::status::{Moment, Status};
-use super::words::{self, AdminOperation, Command, draft};
+use super::status::{Status, Timestamp};
+use super::words::{self, AdminOperation, ParsedCommand, draft};
 use super::{domain, effective, schedule, volume_definitions};
 
 /// Candidates that are tried. Each costs a run of the scheduler.
@@ -20,51 +20,51 @@ const CANDIDATES_MAX: usize = 48;
 
 /// What the advice is to achieve for a primitive.
 #[derive(Clone, Copy, Debug)]
-pub(crate) enum Goal<'a> {
+pub(crate) enum AdviceGoal<'a> {
     /// It runs and is not blocked. A volume that the cluster grants is also promoted.
     Runs,
     /// It runs on this node.
     RunsOn(&'a str),
 }
 
-impl Goal<'_> {
+impl AdviceGoal<'_> {
     pub(crate) fn is_met(self, configuration: &Configuration, plan: &Plan, service: &str) -> bool {
-        let mut fates = fates_of(plan, service);
-        if fates.clone().any(|fate| fate.reason == Some(Reason::Blocked)) {
+        let mut placements = placements_of(plan, service);
+        if placements.clone().any(|placement| placement.reason == Some(Reason::Blocked)) {
             return false;
         }
         let must_serve = effective::granted_volumes(configuration).contains_key(service);
-        fates.any(|Fate { after, .. }| match self {
+        placements.any(|Placement { after, .. }| match self {
             Self::Runs => !after.nodes.is_empty() && (!must_serve || after.role == Role::Promoted),
             Self::RunsOn(node) => after.nodes.iter().any(|it| it == node),
         })
     }
 }
 
-fn fates_of<'a>(plan: &'a Plan, service: &'a str) -> impl Iterator<Item = &'a Fate> + Clone {
-    plan.fates.iter().filter(move |fate| fate.service.split(':').next() == Some(service))
+fn placements_of<'a>(plan: &'a Plan, service: &'a str) -> impl Iterator<Item = &'a Placement> + Clone {
+    plan.fates.iter().filter(move |placement| placement.service.split(':').next() == Some(service))
 }
 
 /// The configuration as it was written, and the status.
 #[derive(Clone)]
-struct Trial {
+struct Simulation {
     written: Configuration,
     /// Locations that follow from the status, which no command changes.
     derived: Vec<Location>,
     status: Status,
-    now: Moment,
+    now: Timestamp,
 }
 
-impl Trial {
+impl Simulation {
     /// Applies a command as the admin API does. Returns `None`, and changes nothing, if the command is refused.
     fn apply(&mut self, command: &str) -> Option<()> {
-        let typed: Vec<String> = command.split(' ').map(str::to_owned).collect();
-        let change = match words::read(&self.written, &typed).ok()? {
-            Command::Edit(change) => *change,
-            Command::Wish(AdminOperation::Operate { service, operation, .. }) => {
+        let arguments: Vec<String> = command.split(' ').map(str::to_owned).collect();
+        let change = match words::read(&self.written, &arguments).ok()? {
+            ParsedCommand::Edit(change) => *change,
+            ParsedCommand::Wish(AdminOperation::Operate { service, operation, .. }) => {
                 domain::operate(&self.written, &self.status, self.now, (&service, operation, None, false)).ok()?
             }
-            Command::Wish(AdminOperation::Cleanup { services, .. }) => {
+            ParsedCommand::Wish(AdminOperation::Cleanup { services, .. }) => {
                 for service in services {
                     history::apply(&mut self.status, None, &Report::Cleanup { service: Some(service), node: None });
                 }
@@ -77,7 +77,7 @@ impl Trial {
         Some(())
     }
 
-    fn meets(&self, goal: Goal<'_>, service: &str) -> bool {
+    fn meets(&self, goal: AdviceGoal<'_>, service: &str) -> bool {
         let mut configuration = effective::compiled(&self.written);
         configuration.locations.extend_from_slice(&self.derived);
         goal.is_met(&configuration, &schedule(&configuration, &self.status, self.now), service)
@@ -88,26 +88,26 @@ impl Trial {
 pub(crate) fn search(
     (written, configuration): (&Configuration, &Configuration),
     status: &Status,
-    now: Moment,
+    now: Timestamp,
     service: &str,
-    goal: Goal<'_>,
+    goal: AdviceGoal<'_>,
 ) -> Option<String> {
     let compiled = effective::compiled(written).locations;
     let known: BTreeSet<&str> = compiled.iter().map(|location| location.id.as_str()).collect();
     let derived = configuration.locations.iter().filter(|it| !known.contains(it.id.as_str())).cloned().collect();
-    let start = Trial { written: written.clone(), derived, status: status.clone(), now };
-    let (mut trial, mut chosen) = (start.clone(), Vec::new());
+    let start = Simulation { written: written.clone(), derived, status: status.clone(), now };
+    let (mut simulation, mut chosen) = (start.clone(), Vec::new());
     candidates(written, status, &related(configuration, service)).into_iter().take(CANDIDATES_MAX).find(|command| {
-        trial.apply(command).is_some() && {
+        simulation.apply(command).is_some() && {
             chosen.push(command.clone());
-            trial.meets(goal, service)
+            simulation.meets(goal, service)
         }
     })?;
     // The last command is needed. Of the others, the most invasive are dropped first.
     for left_out in (0..chosen.len() - 1).rev() {
-        let mut trial = start.clone();
+        let mut simulation = start.clone();
         let mut rest = chosen.iter().enumerate().filter(|(place, _)| *place != left_out);
-        if rest.all(|(_, command)| trial.apply(command).is_some()) && trial.meets(goal, service) {
+        if rest.all(|(_, command)| simulation.apply(command).is_some()) && simulation.meets(goal, service) {
             chosen.remove(left_out);
         }
     }
@@ -126,45 +126,48 @@ fn candidates(written: &Configuration, status: &Status, roots: &BTreeSet<String>
     let parts: Vec<_> = related.flat_map(|root| draft::all(std::slice::from_ref(root))).collect();
     let is_related = |id: &str| parts.iter().any(|part| part.id == id);
     let mut found = Vec::new();
-    let mut offer = |applies: bool, words: &[&str]| found.extend(applies.then(|| words.join(" ")));
+    let mut add_candidate = |applies: bool, arguments: &[&str]| found.extend(applies.then(|| arguments.join(" ")));
 
     let options = &written.options;
-    offer(options.is_locked, &["service", "unlock"]);
-    offer(options.is_maintained, &["property", "unset", "maintenance-mode"]);
-    offer(options.stops_all, &["property", "unset", "stop-all-resources"]);
+    add_candidate(options.is_locked, &["service", "unlock"]);
+    add_candidate(options.is_maintained, &["property", "unset", "maintenance-mode"]);
+    add_candidate(options.stops_all, &["property", "unset", "stop-all-resources"]);
     for (id, policy) in written.policies.iter().filter(|(id, _)| is_related(id)) {
-        offer(policy.frozen_on.is_some(), &["service", "unfreeze", id]);
-        offer(policy.is_paused || policy.starts_itself == Some(false), &["service", "enable", id]);
+        add_candidate(policy.frozen_on.is_some(), &["service", "unfreeze", id]);
+        add_candidate(policy.is_paused || policy.starts_itself == Some(false), &["service", "enable", id]);
     }
     for part in &parts {
         let (id, meta) = (part.id.as_str(), written.meta_of(part).or(&written.defaults));
-        offer(meta.target_role == Some(Role::Stopped), &["resource", "enable", id]);
-        offer(meta.target_role == Some(Role::Unpromoted), &["resource", "meta", id, "target-role=Started"]);
-        offer(meta.is_managed == Some(false), &["resource", "manage", id]);
-        offer(meta.is_maintained == Some(true), &["resource", "meta", id, "maintenance=false"]);
+        add_candidate(meta.target_role == Some(Role::Stopped), &["resource", "enable", id]);
+        add_candidate(meta.target_role == Some(Role::Unpromoted), &["resource", "meta", id, "target-role=Started"]);
+        add_candidate(meta.is_managed == Some(false), &["resource", "manage", id]);
+        add_candidate(meta.is_maintained == Some(true), &["resource", "meta", id, "maintenance=false"]);
     }
     for part in &parts {
         let has_failed = status.nodes.values().flat_map(|node| &node.failures).any(|it| it.service == part.id);
-        offer(has_failed, &["resource", "cleanup", &part.id]);
+        add_candidate(has_failed, &["resource", "cleanup", &part.id]);
     }
     for node in &written.nodes {
-        offer(node.attributes.contains_key("standby"), &["node", "unstandby", &node.name]);
-        offer(node.attributes.contains_key("maintenance"), &["node", "unmaintenance", &node.name]);
+        add_candidate(node.attributes.contains_key("standby"), &["node", "unstandby", &node.name]);
+        add_candidate(node.attributes.contains_key("maintenance"), &["node", "unmaintenance", &node.name]);
     }
     for location in written.locations.iter().filter(|it| is_related(&it.service)) {
-        offer(location.score < Score::ZERO, &["constraint", "remove", &location.id]);
+        add_candidate(location.score < Score::ZERO, &["constraint", "remove", &location.id]);
     }
     for rule in written.location_rules.iter().filter(|it| is_related(&it.service)) {
-        offer(!matches!(rule.worth, Worth::Score(score) if score >= Score::ZERO), &["constraint", "remove", &rule.id]);
+        add_candidate(
+            !matches!(rule.worth, ScoreSource::Score(score) if score >= Score::ZERO),
+            &["constraint", "remove", &rule.id],
+        );
     }
     for (root, node) in roots.iter().flat_map(|root| written.nodes.iter().map(move |node| (root, node))) {
         let is_named =
             written.locations.iter().any(|it| it.service == *root && it.node == node.name && it.score >= Score::ZERO);
         let allow = ["constraint", "location", root, "prefers", &format!("{}=0", node.name)];
-        offer(!options.is_symmetric && !is_named, &allow);
+        add_candidate(!options.is_symmetric && !is_named, &allow);
     }
     for colocation in written.colocations.iter().filter(|it| is_related(&it.dependent)) {
-        offer(colocation.score == Score::NEVER, &["constraint", "remove", &colocation.id]);
+        add_candidate(colocation.score == Score::NEVER, &["constraint", "remove", &colocation.id]);
     }
     found
 }
@@ -199,10 +202,10 @@ fn related(configuration: &Configuration, service: &str) -> BTreeSet<String> {
 /// Takes the written and the effective configuration. Returns `None` if the resource runs there, or if the
 /// cluster does not manage it on such a node.
 #[must_use]
-pub fn start_copy(
+pub fn start_replica_command(
     (written, configuration): (&Configuration, &Configuration),
     status: &Status,
-    now: Moment,
+    now: Timestamp,
     resource: &str,
     node: &str,
 ) -> Option<String> {
@@ -215,15 +218,16 @@ pub fn start_copy(
     if state.contains("offline") {
         return Some(format!("systemctl start shimaid    (on {node}; if it runs there, check the network)"));
     }
-    if let Some(advice) = define(status, resource, node) {
+    if let Some(advice) = definition_advice(status, resource, node) {
         return Some(advice);
     }
-    if Goal::RunsOn(node).is_met(configuration, &plan, &service) {
-        let is_running = fates_of(&plan, &service).any(|fate| fate.before.nodes.iter().any(|it| it == node));
+    if AdviceGoal::RunsOn(node).is_met(configuration, &plan, &service) {
+        let is_running =
+            placements_of(&plan, &service).any(|placement| placement.before.nodes.iter().any(|it| it == node));
         return (!is_running)
             .then(|| format!("shimai cluster status    (the cluster is starting {resource} on {node})"));
     }
-    let found = search((written, configuration), status, now, &service, Goal::RunsOn(node));
+    let found = search((written, configuration), status, now, &service, AdviceGoal::RunsOn(node));
     Some(
         found.unwrap_or_else(|| {
             format!("shimai status --full    (no command was found that starts {resource} on {node})")
@@ -232,8 +236,9 @@ pub fn start_copy(
 }
 
 /// The advice for a node whose `.res` files do not define a resource; `None` if they do.
-pub(crate) fn define(status: &Status, resource: &str, node: &str) -> Option<String> {
-    let is_undefined = volume_definitions::undefined(&status.nodes.get(node)?.attributes).any(|it| it == resource);
+pub(crate) fn definition_advice(status: &Status, resource: &str, node: &str) -> Option<String> {
+    let is_undefined =
+        volume_definitions::undefined_resources(&status.nodes.get(node)?.attributes).any(|it| it == resource);
     is_undefined.then(|| format!("shimai lint    (on {node}, after defining {resource} in its .res files)"))
 }
 

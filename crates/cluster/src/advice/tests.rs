@@ -51,7 +51,7 @@ const OBSTACLES: &[&str] = &[
     "stop mail b",
 ];
 
-fn typed(line: &str) -> Vec<String> {
+fn split_arguments(line: &str) -> Vec<String> {
     line.split(' ').map(str::to_owned).collect()
 }
 
@@ -61,9 +61,9 @@ fn run(sample: &mut Sample, line: &str) {
         sample.result(service, node, operation, 1);
         return;
     }
-    match words::read(&effective::written(&sample.state), &typed(line)) {
-        Ok(Command::Edit(change)) => sample.configure(change.configuration),
-        Ok(Command::Wish(AdminOperation::Cleanup { services, node, .. })) => {
+    match words::read(&effective::written(&sample.state), &split_arguments(line)) {
+        Ok(ParsedCommand::Edit(change)) => sample.configure(change.configuration),
+        Ok(ParsedCommand::Wish(AdminOperation::Cleanup { services, node, .. })) => {
             services
                 .into_iter()
                 .for_each(|it| sample.report(Report::Cleanup { service: Some(it), node: node.clone() }));
@@ -72,7 +72,7 @@ fn run(sample: &mut Sample, line: &str) {
     }
 }
 
-fn with(obstacles: &[&str]) -> Sample {
+fn sample_with(obstacles: &[&str]) -> Sample {
     let mut sample = Sample::new(SERVICES);
     obstacles.iter().for_each(|line| run(&mut sample, line));
     sample
@@ -80,20 +80,26 @@ fn with(obstacles: &[&str]) -> Sample {
 
 fn why(sample: &Sample, service: &str) -> String {
     let (written, configuration) = (effective::written(&sample.state), effective::configuration(&sample.state));
-    why_as_written((&written, &configuration), &effective::status(&sample.state, true), Moment(0), service).unwrap()
+    why_as_written((&written, &configuration), &effective::status(&sample.state, true), Timestamp(0), service).unwrap()
 }
 
-fn advice_for_copy(sample: &Sample, node: &str) -> Option<String> {
+fn advice_for_replica(sample: &Sample, node: &str) -> Option<String> {
     let (written, configuration) = (effective::written(&sample.state), effective::configuration(&sample.state));
-    start_copy((&written, &configuration), &effective::status(&sample.state, true), Moment(0), "data", node)
+    start_replica_command(
+        (&written, &configuration),
+        &effective::status(&sample.state, true),
+        Timestamp(0),
+        "data",
+        node,
+    )
 }
 
-fn follow(sample: &mut Sample, advice: &str) {
+fn apply_advice(sample: &mut Sample, advice: &str) {
     let commands = advice.split("    ").next().unwrap();
     commands.split(" && ").for_each(|command| run(sample, command.strip_prefix("shimai ").unwrap()));
 }
 
-fn meets(sample: &Sample, goal: Goal<'_>, service: &str) -> bool {
+fn meets(sample: &Sample, goal: AdviceGoal<'_>, service: &str) -> bool {
     goal.is_met(&effective::configuration(&sample.state), &sample.plan(), service)
 }
 
@@ -105,44 +111,47 @@ proptest! {
         obstacles in prop::sample::subsequence(OBSTACLES, 1..7),
         service in prop::sample::select(&["data", "db", "web", "mail"][..]),
     ) {
-        let mut sample = with(&obstacles);
+        let mut sample = sample_with(&obstacles);
         let text = why(&sample, service);
         let advice = text.lines().find_map(|line| line.strip_prefix("  next: "));
-        prop_assert_eq!(advice.is_none(), meets(&sample, Goal::Runs, service), "{}", text);
+        prop_assert_eq!(advice.is_none(), meets(&sample, AdviceGoal::Runs, service), "{}", text);
         prop_assert!(!text.replace("-INFINITY", "").contains("INFINITY") && !text.contains("(-INF"), "{}", text);
-        advice.into_iter().for_each(|advice| follow(&mut sample, advice));
-        prop_assert!(meets(&sample, Goal::Runs, service), "{}\nafterwards:\n{}", text, why(&sample, service));
+        advice.into_iter().for_each(|advice| apply_advice(&mut sample, advice));
+        prop_assert!(meets(&sample, AdviceGoal::Runs, service), "{}\nafterwards:\n{}", text, why(&sample, service));
     }
 
     #[test]
     fn advice_for_a_stopped_copy_is_accepted_and_starts_it(obstacles in prop::sample::subsequence(OBSTACLES, 1..7)) {
-        let mut sample = with(&obstacles);
+        let mut sample = sample_with(&obstacles);
         sample.result("data", "b", "stop", 0);
-        let advice = advice_for_copy(&sample, "b").unwrap();
-        if !meets(&sample, Goal::RunsOn("b"), "data") {
-            follow(&mut sample, &advice);
+        let advice = advice_for_replica(&sample, "b").unwrap();
+        if !meets(&sample, AdviceGoal::RunsOn("b"), "data") {
+            apply_advice(&mut sample, &advice);
         }
-        prop_assert!(meets(&sample, Goal::RunsOn("b"), "data"), "{}", advice);
+        prop_assert!(meets(&sample, AdviceGoal::RunsOn("b"), "data"), "{}", advice);
     }
 }
 
 #[test]
 fn advice_contains_no_command_that_is_not_needed() {
-    let text =
-        why(&with(&["node standby b", "resource disable mail", "resource disable db", "resource ban site b"]), "web");
+    let text = why(
+        &sample_with(&["node standby b", "resource disable mail", "resource disable db", "resource ban site b"]),
+        "web",
+    );
     assert!(text.ends_with("\n  next: shimai resource enable db"), "{text}");
 }
 
 #[test]
 fn ban_by_a_rule_names_the_rule() {
-    let text = why(&with(&["constraint location rule mail score=-INFINITY id=no-rack not_defined rack"]), "mail");
+    let text =
+        why(&sample_with(&["constraint location rule mail score=-INFINITY id=no-rack not_defined rack"]), "mail");
     assert!(text.contains("  a: never: rule no-rack (not_defined rack) bans it\n"), "{text}");
     assert!(text.ends_with("next: shimai constraint remove no-rack"), "{text}");
 }
 
 #[test]
 fn copy_that_is_out_of_date_is_explained_without_a_score() {
-    let mut sample = with(&[]);
+    let mut sample = sample_with(&[]);
     sample.grant(Some("a"), &["a"]);
     let text = why(&sample, "data");
     assert!(
@@ -153,10 +162,10 @@ fn copy_that_is_out_of_date_is_explained_without_a_score() {
 
 #[test]
 fn copy_on_a_lost_node_needs_its_daemon_and_a_running_copy_needs_nothing() {
-    let mut sample = with(&[]);
+    let mut sample = sample_with(&[]);
     sample.report(Report::Lost { node: "b".into(), at: None });
-    assert!(advice_for_copy(&sample, "b").unwrap().starts_with("systemctl start shimaid"));
-    assert_eq!(advice_for_copy(&sample, "a"), None);
+    assert!(advice_for_replica(&sample, "b").unwrap().starts_with("systemctl start shimaid"));
+    assert_eq!(advice_for_replica(&sample, "a"), None);
 }
 
 #[test]
@@ -169,7 +178,7 @@ fn move_is_reported_as_done_only_if_the_service_has_arrived() {
         }
         sample.result("web", "a", if code == 0 { "stop" } else { "start" }, 0);
         let (written, status) = (effective::written(&sample.state), effective::status(&sample.state, true));
-        domain::settle(&written, &status, Moment(0), &sample.plan()).unwrap().sentence
+        domain::settle(&written, &status, Timestamp(0), &sample.plan()).unwrap().sentence
     };
     assert_eq!(settled(0), "web has moved, and is free again");
     assert_eq!(settled(1), "the move of web has failed: it runs on a; see `shimai why web`");
@@ -178,7 +187,7 @@ fn move_is_reported_as_done_only_if_the_service_has_arrived() {
 #[test]
 fn force_is_not_advised_first_for_a_new_volume_that_runs_nowhere() {
     let new_volume = |obstacles: &[&str]| {
-        let mut sample = with(obstacles);
+        let mut sample = sample_with(obstacles);
         sample.state.grants = Default::default();
         sample.report(Report::Cleanup { service: None, node: None });
         sample
@@ -187,7 +196,7 @@ fn force_is_not_advised_first_for_a_new_volume_that_runs_nowhere() {
     assert!(text.contains("next: shimai node unstandby a    (then, on the node"), "{text}");
     let mut sample = new_volume(&[]);
     for node in ["a", "b"] {
-        let (name, value) = volume_definitions::Definition::Missing(Vec::new()).attribute("data");
+        let (name, value) = volume_definitions::VolumeDefinition::Missing(Vec::new()).attribute("data");
         sample.report(Report::Attribute { node: node.into(), name, value });
     }
     let text = why(&sample, "data");

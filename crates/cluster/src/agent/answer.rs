@@ -8,7 +8,7 @@ use crate::status::code;
 
 /// The result of an agent call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct AgentResult {
     /// The exit code; `None` if the agent timed out, was killed by a signal, or could not be started.
     pub code: Option<u8>,
     /// The reason for a failure, from the agent or from shimai; empty if there is none.
@@ -17,7 +17,10 @@ pub struct Answer {
     pub fixed: Option<BTreeSet<String>>,
 }
 
-impl Answer {
+#[doc(hidden)]
+pub use self::AgentResult as Answer;
+
+impl AgentResult {
     /// A result with an exit code and no reason.
     #[must_use]
     pub const fn of(code: u8) -> Self {
@@ -37,20 +40,20 @@ impl Answer {
     }
 }
 
-/// Whether exit code `found` satisfies `expected`. A degraded service counts as running.
+/// Whether exit code `code` satisfies `expected`. A degraded service counts as running.
 #[must_use]
-pub fn is_expected(found: u8, expected: u8) -> bool {
-    match found {
+pub fn is_expected(code: u8, expected: u8) -> bool {
+    match code {
         code::DEGRADED => expected == code::OK,
         code::DEGRADED_PROMOTED => expected == code::PROMOTED,
-        found => found == expected,
+        code => code == expected,
     }
 }
 
 /// The text that describes an OCF exit code.
 #[must_use]
-pub fn words(found: u8) -> &'static str {
-    match found {
+pub fn describe_code(code: u8) -> &'static str {
+    match code {
         code::OK => "ok",
         code::FAILED => "error",
         code::BAD_ARGUMENTS => "invalid parameter",
@@ -67,16 +70,19 @@ pub fn words(found: u8) -> &'static str {
     }
 }
 
+#[doc(hidden)]
+pub use self::describe_code as words;
+
 /// The prefix of the standard error line in which an agent gives its exit reason.
 pub const REASON_PREFIX: &str = "ocf-exit-reason:";
 
 /// Extracts the exit reason from an agent's standard error. The last reason wins, because an agent that tries several
 /// things reports the deciding failure last.
 #[must_use]
-pub fn reason(errors: &[u8]) -> Option<String> {
-    let text = String::from_utf8_lossy(errors);
-    let said = text.lines().rev().find_map(|line| line.trim_start().strip_prefix(REASON_PREFIX))?;
-    let clean: String = said.trim().chars().filter(|c| !c.is_control()).take(REASON_MAX).collect();
+pub fn reason(stderr: &[u8]) -> Option<String> {
+    let text = String::from_utf8_lossy(stderr);
+    let raw_reason = text.lines().rev().find_map(|line| line.trim_start().strip_prefix(REASON_PREFIX))?;
+    let clean: String = raw_reason.trim().chars().filter(|c| !c.is_control()).take(REASON_MAX).collect();
     Some(clean).filter(|reason| !reason.is_empty())
 }
 
@@ -89,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_reason_is_the_last_one_given() {
-        let check = |errors: &[u8], expected: Option<&str>| assert_eq!(reason(errors).as_deref(), expected);
+        let check = |stderr: &[u8], expected: Option<&str>| assert_eq!(reason(stderr).as_deref(), expected);
         check(b"starting\nocf-exit-reason:no disk\nbye\n", Some("no disk"));
         check(b"ocf-exit-reason:one\nocf-exit-reason: two \x1b[31m\n", Some("two [31m"));
         check(b"ocf-exit-reason:\n", None);
@@ -101,8 +107,8 @@ mod tests {
 
     #[test]
     fn degraded_is_still_running() {
-        for (found, expected, fits) in [(0, 0, true), (190, 0, true), (191, 8, true), (190, 8, false), (7, 0, false)] {
-            assert_eq!(is_expected(found, expected), fits, "{found} for {expected}");
+        for (code, expected, fits) in [(0, 0, true), (190, 0, true), (191, 8, true), (190, 8, false), (7, 0, false)] {
+            assert_eq!(is_expected(code, expected), fits, "{code} for {expected}");
         }
     }
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::{Deserialize, Serialize};
 
 use super::answer::REASON_PREFIX;
-use super::name::{Class, Name, NameError};
+use super::name::{AgentClass, AgentName, AgentNameError};
 
 /// The CRM feature set of Pacemaker 2.1.5. Agents read it to learn which tool options exist; shimai's tools support
 /// those.
@@ -14,7 +14,7 @@ const FEATURE_SET: &str = "3.16.2";
 
 /// A request to run one operation of a resource agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Call {
+pub struct AgentCall {
     /// The name of the service.
     pub service: String,
     /// The agent's name as configured. An invalid name fails like any other configuration error.
@@ -33,12 +33,15 @@ pub struct Call {
     pub check_level: Option<String>,
 }
 
-impl Call {
+#[doc(hidden)]
+pub use self::AgentCall as Call;
+
+impl AgentCall {
     /// Parses the agent's name.
     ///
     /// # Errors
     /// If the name is invalid.
-    pub fn name(&self) -> Result<Name, NameError> {
+    pub fn name(&self) -> Result<AgentName, AgentNameError> {
         self.agent.parse()
     }
 
@@ -47,30 +50,30 @@ impl Call {
     #[must_use]
     pub fn environment(&self) -> BTreeMap<String, String> {
         let mut all = BTreeMap::new();
-        let Ok(Name { class: Class::Ocf { provider }, kind }) = self.name() else { return all };
-        let mut say = |name: &str, value: &str| all.insert(name.to_owned(), value.to_owned());
-        say("OCF_RESOURCE_INSTANCE", &self.service);
-        say("OCF_RESOURCE_PROVIDER", &provider);
-        say("OCF_RESOURCE_TYPE", &kind);
-        say("OCF_RA_VERSION_MAJOR", "1");
-        say("OCF_RA_VERSION_MINOR", "1");
-        say("OCF_EXIT_REASON_PREFIX", REASON_PREFIX);
-        say("OCF_OUTPUT_FORMAT", "text");
+        let Ok(AgentName { class: AgentClass::Ocf { provider }, kind }) = self.name() else { return all };
+        let mut set_variable = |name: &str, value: &str| all.insert(name.to_owned(), value.to_owned());
+        set_variable("OCF_RESOURCE_INSTANCE", &self.service);
+        set_variable("OCF_RESOURCE_PROVIDER", &provider);
+        set_variable("OCF_RESOURCE_TYPE", &kind);
+        set_variable("OCF_RA_VERSION_MAJOR", "1");
+        set_variable("OCF_RA_VERSION_MINOR", "1");
+        set_variable("OCF_EXIT_REASON_PREFIX", REASON_PREFIX);
+        set_variable("OCF_OUTPUT_FORMAT", "text");
         for (name, value) in &self.parameters {
-            say(&format!("OCF_RESKEY_{name}"), value);
+            set_variable(&format!("OCF_RESKEY_{name}"), value);
         }
-        say("OCF_RESKEY_crm_feature_set", FEATURE_SET);
+        set_variable("OCF_RESKEY_crm_feature_set", FEATURE_SET);
         for (name, value) in &self.meta {
-            say(&format!("OCF_RESKEY_CRM_meta_{}", name.replace('-', "_")), value);
+            set_variable(&format!("OCF_RESKEY_CRM_meta_{}", name.replace('-', "_")), value);
         }
         let milliseconds = |time: Duration| time.as_millis().to_string();
-        say("OCF_RESKEY_CRM_meta_timeout", &milliseconds(self.timeout));
+        set_variable("OCF_RESKEY_CRM_meta_timeout", &milliseconds(self.timeout));
         if !self.interval.is_zero() {
-            say("OCF_RESKEY_CRM_meta_interval", &milliseconds(self.interval));
-            say("OCF_RESKEY_CRM_meta_name", &self.operation);
+            set_variable("OCF_RESKEY_CRM_meta_interval", &milliseconds(self.interval));
+            set_variable("OCF_RESKEY_CRM_meta_name", &self.operation);
         }
         if let Some(level) = &self.check_level {
-            say("OCF_CHECK_LEVEL", level);
+            set_variable("OCF_CHECK_LEVEL", level);
         }
         all
     }
@@ -80,10 +83,10 @@ impl Call {
 mod tests {
     use super::*;
 
-    fn call(agent: &str, interval: u64) -> Call {
+    fn call(agent: &str, interval: u64) -> AgentCall {
         let pairs =
             |pairs: &[(&str, &str)]| pairs.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-        Call {
+        AgentCall {
             service: "web".into(),
             agent: agent.into(),
             operation: "monitor".into(),
@@ -95,7 +98,7 @@ mod tests {
         }
     }
 
-    fn text(call: &Call) -> String {
+    fn text(call: &AgentCall) -> String {
         call.environment().iter().map(|(name, value)| format!("{name}={value}\n")).collect()
     }
 

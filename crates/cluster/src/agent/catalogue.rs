@@ -9,24 +9,27 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::{Class, Metadata, Name, Native};
-use crate::address::parameters::Parameters;
+use super::{AgentClass, AgentMetadata, AgentName, Native};
+use crate::address::parameters::VipParameters;
 use crate::configuration::{Configuration, Primitive, ServiceKind};
 use crate::fencing;
-use crate::fencing::device::{Device, PROVIDES, UNFENCING};
-use crate::words::{Change, draft};
+use crate::fencing::device::{FenceDevice, PROVIDES, UNFENCING};
+use crate::words::{ConfigurationChange, draft};
 use shimai_model::names;
 
 /// Agent descriptions by agent name. An agent is missing if it could not be queried.
-pub type Catalogue = BTreeMap<String, Description>;
+pub type AgentCatalogue = BTreeMap<String, Description>;
+
+#[doc(hidden)]
+pub use self::AgentCatalogue as Catalogue;
 
 /// The result of asking an agent for its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Description {
     /// The metadata of a resource agent.
-    Agent(Metadata),
+    Agent(AgentMetadata),
     /// The metadata of a fence agent.
-    Device(fencing::metadata::Metadata),
+    Device(fencing::metadata::FenceMetadata),
     /// The agent's class has no metadata.
     Silent,
     /// The agent is not installed or its metadata is invalid. Holds the explanation.
@@ -36,10 +39,13 @@ pub enum Description {
 /// The faults in one service for which a configuration change is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("{service}: {} (use --force to accept it anyway)", faults.join("; "))]
-pub struct Objection {
+pub struct ValidationError {
     service: String,
     faults: Vec<String>,
 }
+
+#[doc(hidden)]
+pub use self::ValidationError as Objection;
 
 /// The parameters of the `volume` agent. All other settings come from the resource's `.res` file.
 const VOLUME_PARAMETERS: [&str; 3] = ["resource", "drbd_resource", "peer-kind"];
@@ -60,22 +66,25 @@ fn primitives(configuration: &Configuration) -> BTreeMap<&str, Primitive> {
 
 /// The agents of the primitives and templates that a change adds or modifies.
 #[must_use]
-pub fn concerned(before: &Configuration, after: &Configuration) -> BTreeSet<String> {
+pub fn changed_agents(before: &Configuration, after: &Configuration) -> BTreeSet<String> {
     let known = primitives(before);
     primitives(after).into_iter().filter(|(id, new)| known.get(id) != Some(new)).map(|(_, new)| new.agent).collect()
 }
+
+#[doc(hidden)]
+pub use self::changed_agents as concerned;
 
 /// Validates a configuration change against the agents' metadata. Forced faults, and agents without a description,
 /// become hints in `change`.
 ///
 /// # Errors
 /// If an agent is not installed or does not accept its parameters.
-pub fn judge(
-    catalogue: &Catalogue,
+pub fn validate_change(
+    catalogue: &AgentCatalogue,
     before: &Configuration,
-    change: &mut Change,
+    change: &mut ConfigurationChange,
     is_forced: bool,
-) -> Result<(), Objection> {
+) -> Result<(), ValidationError> {
     provide_unfencing(catalogue, &mut change.configuration);
     let known = primitives(before);
     for (id, new) in primitives(&change.configuration) {
@@ -94,19 +103,22 @@ pub fn judge(
         }
         let mut faults = description.faults(id, &new);
         faults.retain(|fault| !accepted.contains(fault));
-        let is_meant = |forced: &String| forced == id || change.configuration.heirs(forced).contains(&id);
-        let is_taken = is_forced || change.forced.iter().any(is_meant);
-        if !faults.is_empty() && !is_taken {
-            return Err(Objection { service: id.to_owned(), faults });
+        let matches = |forced: &String| forced == id || change.configuration.heirs(forced).contains(&id);
+        let is_accepted = is_forced || change.forced.iter().any(matches);
+        if !faults.is_empty() && !is_accepted {
+            return Err(ValidationError { service: id.to_owned(), faults });
         }
         change.hints.extend(faults.iter().map(|fault| format!("{id} was accepted with --force: {fault}")));
     }
     Ok(())
 }
 
+#[doc(hidden)]
+pub use self::validate_change as judge;
+
 /// Sets `provides=unfencing` on devices whose agent unfences nodes. The leader must know this, and may not have the
 /// agent installed.
-fn provide_unfencing(catalogue: &Catalogue, configuration: &mut Configuration) {
+fn provide_unfencing(catalogue: &AgentCatalogue, configuration: &mut Configuration) {
     draft::for_each_primitive(&mut configuration.services, &mut |primitive| {
         if matches!(catalogue.get(&primitive.agent), Some(Description::Device(metadata)) if metadata.lets_in()) {
             primitive.parameters.insert(PROVIDES.into(), UNFENCING.into());
@@ -126,22 +138,22 @@ impl Description {
     fn faults(&self, id: &str, primitive: &Primitive) -> Vec<String> {
         let Primitive { agent, parameters, .. } = primitive;
         let unknown = |known: &[&str]| {
-            let strange = parameters.keys().filter(|name| !known.contains(&name.as_str()));
-            strange.map(|name| format!("{agent} has no parameter {name:?}")).collect()
+            let unknown_names = parameters.keys().filter(|name| !known.contains(&name.as_str()));
+            unknown_names.map(|name| format!("{agent} has no parameter {name:?}")).collect()
         };
         match self {
             Self::Unusable(why) => vec![why.clone()],
             Self::Agent(metadata) => metadata.judge(parameters).iter().map(ToString::to_string).collect(),
-            Self::Device(metadata) => match Device::read(id, agent.trim_start_matches("stonith:"), parameters) {
-                Ok(device) => Device { metadata: Some(metadata.clone()), ..device }.faults(),
+            Self::Device(metadata) => match FenceDevice::read(id, agent.trim_start_matches("stonith:"), parameters) {
+                Ok(device) => FenceDevice { metadata: Some(metadata.clone()), ..device }.faults(),
                 Err(error) => vec![error.to_string()],
             },
-            Self::Silent => match agent.parse::<Name>().map(|name| name.class) {
-                Ok(Class::Native(Native::Vip)) => {
-                    Parameters::parse(parameters).err().iter().map(ToString::to_string).collect()
+            Self::Silent => match agent.parse::<AgentName>().map(|name| name.class) {
+                Ok(AgentClass::Native(Native::Vip)) => {
+                    VipParameters::parse(parameters).err().iter().map(ToString::to_string).collect()
                 }
-                Ok(Class::Native(Native::Volume)) => unknown(&VOLUME_PARAMETERS),
-                Ok(Class::Nagios) => Vec::new(),
+                Ok(AgentClass::Native(Native::Volume)) => unknown(&VOLUME_PARAMETERS),
+                Ok(AgentClass::Nagios) => Vec::new(),
                 _ => unknown(&[]),
             },
         }
@@ -156,28 +168,28 @@ impl Description {
             Self::Device(metadata) => {
                 let current = metadata.parameters.iter().filter(|it| !it.is_deprecated && it.name != "action");
                 let lines: String = current
-                    .map(|it| line(&it.name, &[(it.is_required, "required")], it.default.as_deref(), &it.words))
+                    .map(|it| line(&it.name, &[(it.is_required, "required")], it.default.as_deref(), &it.description))
                     .collect();
-                format!("{agent} - {}\n\nParameters:{lines}", metadata.words)
+                format!("{agent} - {}\n\nParameters:{lines}", metadata.description)
             }
-            Self::Silent => match agent.parse::<Name>().map(|name| name.class) {
-                Ok(Class::Native(Native::Vip)) => {
-                    format!("vip - virtual IP addresses\n\nParameters: {}", crate::address::parameters::known())
+            Self::Silent => match agent.parse::<AgentName>().map(|name| name.class) {
+                Ok(AgentClass::Native(Native::Vip)) => {
+                    format!("vip - virtual IP addresses\n\nParameters: {}", crate::address::parameters::known_names())
                 }
-                Ok(Class::Native(Native::Volume)) => {
+                Ok(AgentClass::Native(Native::Volume)) => {
                     let resource =
                         line(VOLUME_PARAMETERS[0], &[], Some("the resource's own name"), "the replicated resource");
                     let kind = line(VOLUME_PARAMETERS[2], &[], Some("shimai"), "kernel, if the peer runs kernel DRBD");
                     format!("volume - a replicated volume\n\nParameters:{resource}{kind}")
                 }
-                Ok(Class::Nagios) => format!("{agent} takes its long options as parameters"),
+                Ok(AgentClass::Nagios) => format!("{agent} takes its long options as parameters"),
                 _ => format!("{agent} takes no parameters"),
             },
         }
     }
 }
 
-fn agent_text(agent: &str, metadata: &Metadata) -> String {
+fn agent_text(agent: &str, metadata: &AgentMetadata) -> String {
     let mut text = format!("{agent} - {}\n\n{}", metadata.summary, metadata.description).trim_end().to_owned();
     text += "\n\nParameters:";
     for it in &metadata.parameters {
@@ -189,45 +201,50 @@ fn agent_text(agent: &str, metadata: &Metadata) -> String {
     }
     for it in &metadata.operations {
         let [interval, timeout] = [it.interval, it.timeout].map(|time| time.map(|time| format!("{time:?}")));
-        let said = [("interval", &interval), ("timeout", &timeout), ("role", &it.role), ("depth", &it.depth)];
+        let settings = [("interval", &interval), ("timeout", &timeout), ("role", &it.role), ("depth", &it.depth)];
         text.extend(["\n  ", &it.name]);
-        text.extend(said.iter().filter_map(|(name, value)| Some(format!(" {name}={}", value.as_ref()?))));
+        text.extend(settings.iter().filter_map(|(name, value)| Some(format!(" {name}={}", value.as_ref()?))));
     }
     text
 }
 
-fn line(name: &str, marks: &[(bool, &str)], default: Option<&str>, words: &str) -> String {
-    let marks = marks.iter().filter(|(holds, _)| *holds).map(|(_, mark)| format!(" ({mark})"));
+fn line(name: &str, marks: &[(bool, &str)], default: Option<&str>, description: &str) -> String {
+    let marks = marks.iter().filter(|(applies, _)| *applies).map(|(_, mark)| format!(" ({mark})"));
     let marks: String = marks.chain(default.map(|value| format!(" (default: {value})"))).collect();
-    format!("\n  {name}{marks}: {words}")
+    format!("\n  {name}{marks}: {description}")
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::words::{self, Command};
+    use crate::words::{self, ParsedCommand};
 
-    const GATE: &str = r#"<resource-agent name="gate"><parameter name="port" required="1"><content type="integer"/></parameter>
+    const GATE_METADATA: &str = r#"<resource-agent name="gate"><parameter name="port" required="1"><content type="integer"/></parameter>
         <action name="start" timeout="90s"/><action name="stop" timeout="5s"/><action name="promote" timeout="70s"/>
         <action name="monitor" timeout="30s"/><action name="monitor" depth="10" timeout="45s"/></resource-agent>"#;
-    const FABRIC: &str = r#"<resource-agent><action name="on" automatic="1"/><action name="off"/></resource-agent>"#;
+    const FABRIC_METADATA: &str =
+        r#"<resource-agent><action name="on" automatic="1"/><action name="off"/></resource-agent>"#;
 
     /// Runs `;`-separated commands, and returns the configuration and hints, or the refusal.
-    fn typed(lines: &str) -> String {
-        let catalogue = Catalogue::from([
-            ("ocf:heartbeat:gate".into(), Description::Agent(Metadata::parse(GATE).unwrap())),
+    fn run_commands(lines: &str) -> String {
+        let catalogue = AgentCatalogue::from([
+            ("ocf:heartbeat:gate".into(), Description::Agent(AgentMetadata::parse(GATE_METADATA).unwrap())),
             ("ocf:heartbeat:gat".into(), Description::missing("ocf:heartbeat:gat", &["ocf:heartbeat:gate".into()])),
-            ("stonith:fence_x".into(), Description::Device(fencing::metadata::Metadata::parse(FABRIC).unwrap())),
+            (
+                "stonith:fence_x".into(),
+                Description::Device(fencing::metadata::FenceMetadata::parse(FABRIC_METADATA).unwrap()),
+            ),
             ("vip".into(), Description::Silent),
         ]);
-        let mut last = Change::default();
+        let mut last = ConfigurationChange::default();
         for line in lines.split("; ") {
-            let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-            let Command::Edit(mut change) = words::read_advised(&last.configuration, &catalogue, &words).unwrap()
+            let description: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            let ParsedCommand::Edit(mut change) =
+                words::read_with_catalogue(&last.configuration, &catalogue, &description).unwrap()
             else {
                 panic!("{line}")
             };
-            if let Err(objection) = judge(&catalogue, &last.configuration, &mut change, false) {
+            if let Err(objection) = validate_change(&catalogue, &last.configuration, &mut change, false) {
                 return format!("refused: {objection}");
             }
             last = *change;
@@ -262,7 +279,7 @@ mod tests {
             ("resource create x shimai:mount", false, "no node could describe mount"),
             ("resource create x exec:/opt/shop", false, "stop=/opt/shop stop"),
         ] {
-            let found = typed(lines).replace('\'', "");
+            let found = run_commands(lines).replace('\'', "");
             assert!(found.contains(expected) && found.starts_with("refused") == is_refused, "{lines}: {found}");
         }
     }
@@ -270,7 +287,7 @@ mod tests {
     #[test]
     fn operations_get_the_advised_timeout_unless_one_is_configured() {
         let check = |lines: &str, expected: &[&str]| {
-            let found = typed(lines);
+            let found = run_commands(lines);
             assert_eq!(
                 found.split_whitespace().filter_map(|word| word.strip_prefix("timeout=")).collect::<Vec<_>>(),
                 expected,

@@ -16,7 +16,7 @@ use crate::cib::values::duration;
 
 /// The parsed OCF metadata of a resource agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Metadata {
+pub struct AgentMetadata {
     /// The agent's name.
     pub name: String,
     /// The agent's short description (`shortdesc`).
@@ -24,14 +24,17 @@ pub struct Metadata {
     /// The agent's long description (`longdesc`).
     pub description: String,
     /// The parameters that the agent accepts.
-    pub parameters: Vec<Parameter>,
+    pub parameters: Vec<AgentParameter>,
     /// The supported operations, with their advised settings.
-    pub operations: Vec<Advice>,
+    pub operations: Vec<AdvisedOperation>,
 }
+
+#[doc(hidden)]
+pub use self::AgentMetadata as Metadata;
 
 /// One parameter in an agent's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parameter {
+pub struct AgentParameter {
     /// The parameter's name.
     pub name: String,
     /// The parameter's short description.
@@ -39,7 +42,7 @@ pub struct Parameter {
     /// The parameter's long description.
     pub description: String,
     /// The type of the value.
-    pub kind: Kind,
+    pub kind: ParameterType,
     /// The value that the agent uses if the parameter is unset.
     pub default: Option<String>,
     /// Whether the parameter must be set.
@@ -52,9 +55,12 @@ pub struct Parameter {
     pub is_deprecated: bool,
 }
 
+#[doc(hidden)]
+pub use self::AgentParameter as Parameter;
+
 /// The type of a parameter's value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Kind {
+pub enum ParameterType {
     /// Any text.
     #[default]
     Text,
@@ -68,9 +74,12 @@ pub enum Kind {
     Select(Vec<String>),
 }
 
+#[doc(hidden)]
+pub use self::ParameterType as Kind;
+
 /// The settings that an agent advises for one operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Advice {
+pub struct AdvisedOperation {
     /// The operation's name.
     pub name: String,
     /// The advised timeout.
@@ -85,9 +94,12 @@ pub struct Advice {
     pub depth: Option<String>,
 }
 
+#[doc(hidden)]
+pub use self::AdvisedOperation as Advice;
+
 /// Why an agent's metadata cannot be parsed.
 #[derive(Debug, Error)]
-pub enum MetadataError {
+pub enum AgentMetadataError {
     /// The text is not valid XML.
     #[error("the agent's meta-data is not valid XML: {0}")]
     Xml(#[from] Box<quick_xml::Error>),
@@ -96,9 +108,12 @@ pub enum MetadataError {
     Other,
 }
 
+#[doc(hidden)]
+pub use self::AgentMetadataError as MetadataError;
+
 /// A mismatch between a service's parameters and its agent's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Fault {
+pub enum ParameterMismatch {
     /// A required parameter is not set.
     #[error("{agent} needs the parameter {parameter:?} ({summary})")]
     Missing {
@@ -131,55 +146,58 @@ pub enum Fault {
     },
 }
 
+#[doc(hidden)]
+pub use self::ParameterMismatch as Fault;
+
 /// Parameters that the OCF shell library handles for every agent.
 const ALWAYS_KNOWN: &[&str] = &["trace_ra", "trace_dir", "trace_file"];
 
-impl Metadata {
+impl AgentMetadata {
     /// Parses the output of an agent's `meta-data` operation.
     ///
     /// # Errors
     /// If it is not XML, or has no `resource-agent` element.
-    pub fn parse(text: &str) -> Result<Self, MetadataError> {
+    pub fn parse(text: &str) -> Result<Self, AgentMetadataError> {
         let mut reader = Reader::from_str(text);
         let (mut metadata, mut open, mut is_agent) = (Self::default(), Vec::new(), false);
         loop {
             match reader.read_event().map_err(Box::new)? {
                 Event::Start(tag) => {
-                    is_agent |= metadata.begin(&tag)?;
+                    is_agent |= metadata.on_start_tag(&tag)?;
                     open.push(tag.name().as_ref().to_owned());
                 }
                 Event::Empty(tag) => {
-                    is_agent |= metadata.begin(&tag)?;
+                    is_agent |= metadata.on_start_tag(&tag)?;
                 }
                 Event::End(_) => {
                     open.pop();
                 }
-                Event::Text(words) => metadata.say(&open, &words.xml10_content()),
-                Event::CData(words) => metadata.say(&open, &words.xml10_content()),
+                Event::Text(content) => metadata.append_text(&open, &content.xml10_content()),
+                Event::CData(content) => metadata.append_text(&open, &content.xml10_content()),
                 Event::GeneralRef(reference) => {
                     let named = quick_xml::escape::resolve_xml_entity(&reference).map(str::to_owned);
                     let numbered = || reference.resolve_char_ref().ok().flatten().map(String::from);
-                    metadata.say(&open, &named.or_else(numbered).unwrap_or_default());
+                    metadata.append_text(&open, &named.or_else(numbered).unwrap_or_default());
                 }
                 Event::Eof => break,
                 _ => {}
             }
         }
         let texts = metadata.parameters.iter_mut().flat_map(|it| [&mut it.summary, &mut it.description]);
-        texts.chain([&mut metadata.summary, &mut metadata.description]).for_each(tidy);
-        if is_agent { Ok(metadata) } else { Err(MetadataError::Other) }
+        texts.chain([&mut metadata.summary, &mut metadata.description]).for_each(unwrap_lines);
+        if is_agent { Ok(metadata) } else { Err(AgentMetadataError::Other) }
     }
 
     /// Records the attributes of an opening tag. Returns true for the root element, `resource-agent`.
-    fn begin(&mut self, tag: &BytesStart<'_>) -> Result<bool, MetadataError> {
-        let mut said = BTreeMap::new();
+    fn on_start_tag(&mut self, tag: &BytesStart<'_>) -> Result<bool, AgentMetadataError> {
+        let mut attributes = BTreeMap::new();
         for attribute in tag.attributes() {
             let attribute = attribute.map_err(|error| Box::new(error.into()))?;
             let value = attribute.normalized_value(XmlVersion::Implicit1_0).map_err(Box::new)?;
-            said.insert(attribute.key.as_ref().to_owned(), value.into_owned());
+            attributes.insert(attribute.key.as_ref().to_owned(), value.into_owned());
         }
-        let mut take = |name: &str| said.remove(name).filter(|value| !value.is_empty());
-        let is_yes = |value: Option<String>| value.is_some_and(|value| matches!(value.as_str(), "1" | "true"));
+        let mut take = |name: &str| attributes.remove(name).filter(|value| !value.is_empty());
+        let is_true = |value: Option<String>| value.is_some_and(|value| matches!(value.as_str(), "1" | "true"));
         match tag.name().as_ref() {
             "resource-agent" => {
                 self.name = take("name").unwrap_or_default();
@@ -187,30 +205,30 @@ impl Metadata {
             }
             "parameter" => {
                 let name = take("name").unwrap_or_default();
-                let alone = is_yes(take("unique")).then(|| name.clone());
-                self.parameters.push(Parameter {
+                let alone = is_true(take("unique")).then(|| name.clone());
+                self.parameters.push(AgentParameter {
                     unique_group: take("unique-group").or(alone),
-                    is_required: is_yes(take("required")),
-                    is_reloadable: is_yes(take("reloadable")),
-                    is_deprecated: is_yes(take("deprecated")),
+                    is_required: is_true(take("required")),
+                    is_reloadable: is_true(take("reloadable")),
+                    is_deprecated: is_true(take("deprecated")),
                     name,
-                    ..Parameter::default()
+                    ..AgentParameter::default()
                 });
             }
             "content" => {
                 if let Some(parameter) = self.parameters.last_mut() {
                     parameter.default = take("default");
                     parameter.kind = match take("type").as_deref() {
-                        Some("integer") => Kind::Integer,
-                        Some("boolean") => Kind::Boolean,
-                        Some("time" | "second") => Kind::Time,
-                        Some("select") => Kind::Select(Vec::new()),
-                        _ => Kind::Text,
+                        Some("integer") => ParameterType::Integer,
+                        Some("boolean") => ParameterType::Boolean,
+                        Some("time" | "second") => ParameterType::Time,
+                        Some("select") => ParameterType::Select(Vec::new()),
+                        _ => ParameterType::Text,
                     };
                 }
             }
             "option" => {
-                if let Some(Parameter { kind: Kind::Select(values), .. }) = self.parameters.last_mut() {
+                if let Some(AgentParameter { kind: ParameterType::Select(values), .. }) = self.parameters.last_mut() {
                     values.extend(take("value"));
                 }
             }
@@ -220,7 +238,7 @@ impl Metadata {
                 let interval = interval.filter(|interval| !interval.is_zero());
                 let name = take("name").unwrap_or_default();
                 let (role, depth) = (take("role"), take("depth").filter(|depth| depth != "0"));
-                self.operations.push(Advice { name, timeout, interval, start_delay, role, depth });
+                self.operations.push(AdvisedOperation { name, timeout, interval, start_delay, role, depth });
             }
             "deprecated" => {
                 if let Some(parameter) = self.parameters.last_mut() {
@@ -233,7 +251,7 @@ impl Metadata {
     }
 
     /// Appends XML text to the description that the open elements select.
-    fn say(&mut self, open: &[String], words: &str) {
+    fn append_text(&mut self, open: &[String], content: &str) {
         let is_in = |name: &str| open.iter().any(|tag| tag == name);
         let parameter = self.parameters.last_mut().filter(|_| is_in("parameter"));
         let target = match (open.last().map(String::as_str), parameter) {
@@ -243,12 +261,12 @@ impl Metadata {
             (Some("longdesc"), None) => &mut self.description,
             _ => return,
         };
-        target.push_str(words);
+        target.push_str(content);
     }
 
     /// Validates a service's parameters, and returns all faults.
     #[must_use]
-    pub fn judge(&self, parameters: &BTreeMap<String, String>) -> Vec<Fault> {
+    pub fn judge(&self, parameters: &BTreeMap<String, String>) -> Vec<ParameterMismatch> {
         let mut faults = Vec::new();
         for (name, value) in parameters {
             let Some(parameter) = self.parameters.iter().find(|known| known.name == *name) else {
@@ -256,31 +274,35 @@ impl Metadata {
                     let known = self.parameters.iter().filter(|known| !known.is_deprecated);
                     let known: Vec<&str> = known.map(|known| known.name.as_str()).collect();
                     let known = if known.is_empty() { "none".into() } else { known.join(", ") };
-                    faults.push(Fault::Unknown { agent: self.name.clone(), parameter: name.clone(), known });
+                    faults.push(ParameterMismatch::Unknown {
+                        agent: self.name.clone(),
+                        parameter: name.clone(),
+                        known,
+                    });
                 }
                 continue;
             };
-            if let Some(expected) = parameter.refuses(value) {
-                faults.push(Fault::Value { parameter: name.clone(), value: value.clone(), expected });
+            if let Some(expected) = parameter.expected_if_invalid(value) {
+                faults.push(ParameterMismatch::Value { parameter: name.clone(), value: value.clone(), expected });
             }
         }
-        let is_told = |name: &str| parameters.get(name).is_some_and(|value| !value.is_empty());
-        for missing in self.parameters.iter().filter(|known| known.is_required && !is_told(&known.name)) {
+        let is_set = |name: &str| parameters.get(name).is_some_and(|value| !value.is_empty());
+        for missing in self.parameters.iter().filter(|known| known.is_required && !is_set(&known.name)) {
             let (parameter, summary) = (missing.name.clone(), missing.summary.clone());
-            faults.push(Fault::Missing { agent: self.name.clone(), parameter, summary });
+            faults.push(ParameterMismatch::Missing { agent: self.name.clone(), parameter, summary });
         }
         faults
     }
 
-    /// The parameters, declared or in `told`, that need a restart to change. `None` if the agent has no `reload-agent`
+    /// The parameters, declared or in `configured`, that need a restart to change. `None` if the agent has no `reload-agent`
     /// operation.
     #[must_use]
-    pub fn fixed(&self, told: &BTreeMap<String, String>) -> Option<BTreeSet<String>> {
+    pub fn fixed(&self, configured: &BTreeMap<String, String>) -> Option<BTreeSet<String>> {
         let reloads = self.operations.iter().any(|advice| advice.name == "reload-agent");
         let is_fixed =
             |name: &&String| !self.parameters.iter().any(|known| known.name == **name && known.is_reloadable);
         reloads.then(|| {
-            self.parameters.iter().map(|known| &known.name).chain(told.keys()).filter(is_fixed).cloned().collect()
+            self.parameters.iter().map(|known| &known.name).chain(configured.keys()).filter(is_fixed).cloned().collect()
         })
     }
 
@@ -301,30 +323,30 @@ impl Metadata {
     }
 }
 
-impl Parameter {
+impl AgentParameter {
     /// Describes the expected value if `value` is invalid. If the agent's own default does not match the declared type,
     /// the type is unreliable and any value is accepted.
-    fn refuses(&self, value: &str) -> Option<String> {
-        let is_careless = self.default.as_deref().is_some_and(|default| !self.kind.fits(default));
-        (!is_careless && !self.kind.fits(value)).then(|| self.kind.words())
+    fn expected_if_invalid(&self, value: &str) -> Option<String> {
+        let has_invalid_default = self.default.as_deref().is_some_and(|default| !self.kind.accepts(default));
+        (!has_invalid_default && !self.kind.accepts(value)).then(|| self.kind.describe())
     }
 }
 
-impl Kind {
-    fn fits(&self, value: &str) -> bool {
+impl ParameterType {
+    fn accepts(&self, value: &str) -> bool {
         match self {
             Self::Text => true,
             Self::Integer => value.parse::<i64>().is_ok(),
             Self::Boolean => {
-                let words = ["true", "false", "yes", "no", "on", "off", "1", "0", "y", "n"];
-                words.contains(&value.to_ascii_lowercase().as_str())
+                let content = ["true", "false", "yes", "no", "on", "off", "1", "0", "y", "n"];
+                content.contains(&value.to_ascii_lowercase().as_str())
             }
             Self::Time => duration(value).is_some(),
             Self::Select(values) => values.iter().any(|known| known == value),
         }
     }
 
-    fn words(&self) -> String {
+    fn describe(&self) -> String {
         match self {
             Self::Text => "a text".into(),
             Self::Integer => "a whole number".into(),
@@ -336,7 +358,7 @@ impl Kind {
 }
 
 /// Joins hard-wrapped lines and keeps paragraph breaks.
-fn tidy(text: &mut String) {
+fn unwrap_lines(text: &mut String) {
     let paragraphs = text.split("\n\n").map(|paragraph| paragraph.split_whitespace().collect::<Vec<_>>().join(" "));
     *text = paragraphs.filter(|paragraph| !paragraph.is_empty()).collect::<Vec<_>>().join("\n\n");
 }
@@ -345,7 +367,7 @@ fn tidy(text: &mut String) {
 mod tests {
     use super::*;
 
-    const TEXT: &str = r#"<?xml version="1.0"?>
+    const SAMPLE_METADATA: &str = r#"<?xml version="1.0"?>
 <!DOCTYPE resource-agent SYSTEM "ra-api-1.dtd">
 <resource-agent name="gate" version="1.0">
   <version>1.1</version>
@@ -372,32 +394,32 @@ mod tests {
   </actions>
 </resource-agent>"#;
 
-    fn judged(parameters: &[(&str, &str)]) -> Vec<String> {
+    fn validate(parameters: &[(&str, &str)]) -> Vec<String> {
         let parameters = parameters.iter().map(|(name, value)| ((*name).into(), (*value).into())).collect();
-        Metadata::parse(TEXT).unwrap().judge(&parameters).iter().map(ToString::to_string).collect()
+        AgentMetadata::parse(SAMPLE_METADATA).unwrap().judge(&parameters).iter().map(ToString::to_string).collect()
     }
 
     #[test]
     fn metadata_is_parsed_from_xml() {
-        let metadata = Metadata::parse(TEXT).unwrap();
+        let metadata = AgentMetadata::parse(SAMPLE_METADATA).unwrap();
         assert_eq!((metadata.name.as_str(), metadata.summary.as_str()), ("gate", "Gates"));
         assert_eq!(metadata.description, "Opens a gate & closes it.\n\nNothing more.");
         assert!(metadata.parameters[0].is_required && metadata.parameters[3].is_reloadable);
         let monitor = &metadata.operations[1];
         assert_eq!((monitor.interval, monitor.timeout), (Some(Duration::from_secs(60)), Some(Duration::from_secs(20))));
         assert_eq!((monitor.role.as_deref(), monitor.depth.as_deref()), (Some("Promoted"), Some("10")));
-        let told =
+        let configured =
             BTreeMap::from([("port".into(), "1".into()), ("host".into(), "h".into()), ("hinge".into(), "r".into())]);
         let groups = [("place", vec![("host", "h"), ("hinge", "r")]), ("port", vec![("port", "1")])];
-        assert_eq!(metadata.identity(&told), BTreeMap::from(groups));
+        assert_eq!(metadata.identity(&configured), BTreeMap::from(groups));
     }
 
     #[test]
     fn a_fault_names_the_parameter_and_what_would_be_right() {
-        assert_eq!(judged(&[("port", "80"), ("loud", "yes"), ("wait", "3 days"), ("trace_ra", "1")]), [""; 0]);
-        assert_eq!(judged(&[]), ["gate needs the parameter \"port\" (Where it is)"]);
+        assert_eq!(validate(&[("port", "80"), ("loud", "yes"), ("wait", "3 days"), ("trace_ra", "1")]), [""; 0]);
+        assert_eq!(validate(&[]), ["gate needs the parameter \"port\" (Where it is)"]);
         assert_eq!(
-            judged(&[("port", "http"), ("side", "c"), ("loud", "2")]),
+            validate(&[("port", "http"), ("side", "c"), ("loud", "2")]),
             [
                 "invalid loud=\"2\": expected true or false",
                 "invalid port=\"http\": expected a whole number",
@@ -405,7 +427,7 @@ mod tests {
             ]
         );
         assert_eq!(
-            judged(&[("port", "80"), ("prot", "1")]),
+            validate(&[("port", "80"), ("prot", "1")]),
             ["gate has no parameter \"prot\"; it has port, host, hinge, wait, loud, side"]
         );
     }
@@ -413,7 +435,7 @@ mod tests {
     #[test]
     fn invalid_metadata_is_refused() {
         for text in ["", "usage: gate start|stop", "<a/>", "<resource-agent", "<resource-agent name='a'></b>"] {
-            assert!(Metadata::parse(text).is_err(), "{text}");
+            assert!(AgentMetadata::parse(text).is_err(), "{text}");
         }
     }
 }

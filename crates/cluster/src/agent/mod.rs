@@ -14,7 +14,17 @@ pub mod native;
 pub mod notification;
 pub mod tools;
 
-pub use answer::Answer;
-pub use call::Call;
-pub use metadata::Metadata;
-pub use name::{Class, Name, Native};
+#[doc(hidden)]
+pub use self::AgentCall as Call;
+#[doc(hidden)]
+pub use self::AgentClass as Class;
+#[doc(hidden)]
+pub use self::AgentMetadata as Metadata;
+#[doc(hidden)]
+pub use self::AgentName as Name;
+#[doc(hidden)]
+pub use self::AgentResult as Answer;
+pub use answer::AgentResult;
+pub use call::AgentCall;
+pub use metadata::AgentMetadata;
+pub use name::{AgentClass, AgentName, Native};

@@ -7,16 +7,19 @@ use thiserror::Error;
 
 /// An agent's name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Name {
+pub struct AgentName {
     /// The agent's class, which determines how it is called.
-    pub class: Class,
+    pub class: AgentClass,
     /// The agent's type within its class: the script, unit, plugin or built-in name.
     pub kind: String,
 }
 
+#[doc(hidden)]
+pub use self::AgentName as Name;
+
 /// The class of an agent, which determines its calling convention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Class {
+pub enum AgentClass {
     /// Open Cluster Framework: a program that gets its parameters in the environment.
     Ocf {
         /// The OCF provider: the directory that contains the agent.
@@ -35,6 +38,9 @@ pub enum Class {
     /// A built-in agent.
     Native(Native),
 }
+
+#[doc(hidden)]
+pub use self::AgentClass as Class;
 
 /// The built-in agents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -70,7 +76,7 @@ const NATIVE: &[(Native, &str)] = &[
 ];
 
 /// The optional class prefix of built-in agents, as in `shimai:vip`.
-const OWN_CLASS: &str = "shimai";
+const NATIVE_CLASS: &str = "shimai";
 
 impl Native {
     /// The built-in agent's name in the configuration.
@@ -87,7 +93,7 @@ impl Native {
 
 /// Why an agent name is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum NameError {
+pub enum AgentNameError {
     /// The name is empty.
     #[error("the resource has no agent")]
     Missing,
@@ -110,68 +116,72 @@ pub enum NameError {
     Characters(String),
 }
 
+#[doc(hidden)]
+pub use self::AgentNameError as NameError;
+
 fn native_names() -> String {
     NATIVE.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ")
 }
 
-impl FromStr for Name {
-    type Err = NameError;
+impl FromStr for AgentName {
+    type Err = AgentNameError;
 
-    fn from_str(text: &str) -> Result<Self, NameError> {
-        let form = |form| NameError::Form { found: text.into(), form };
-        let Some((class, rest)) = text.split_once(':') else { return native(text) };
-        let plain = |class, form_of_class| match plain(rest) {
+    fn from_str(text: &str) -> Result<Self, AgentNameError> {
+        let form = |form| AgentNameError::Form { found: text.into(), form };
+        let Some((class, rest)) = text.split_once(':') else { return parse_native(text) };
+        let is_safe_file_name = |class, form_of_class| match is_safe_file_name(rest) {
             _ if rest.is_empty() => Err(form(form_of_class)),
             true => Ok(Self { class, kind: rest.into() }),
-            false => Err(NameError::Characters(text.into())),
+            false => Err(AgentNameError::Characters(text.into())),
         };
         match class {
             "ocf" => match rest.split_once(':') {
                 Some((provider, kind)) if !provider.is_empty() && !kind.is_empty() && !kind.contains(':') => {
-                    if !self::plain(provider) || !self::plain(kind) {
-                        return Err(NameError::Characters(text.into()));
+                    if !self::is_safe_file_name(provider) || !self::is_safe_file_name(kind) {
+                        return Err(AgentNameError::Characters(text.into()));
                     }
-                    Ok(Self { class: Class::Ocf { provider: provider.into() }, kind: kind.into() })
+                    Ok(Self { class: AgentClass::Ocf { provider: provider.into() }, kind: kind.into() })
                 }
                 _ => Err(form("ocf:PROVIDER:TYPE")),
             },
-            "lsb" => plain(Class::Lsb, "lsb:SCRIPT"),
-            "systemd" => plain(Class::Systemd, "systemd:UNIT"),
-            "service" => plain(Class::Service, "service:NAME"),
-            "nagios" => plain(Class::Nagios, "nagios:PLUGIN"),
-            "stonith" => plain(Class::Stonith, "stonith:AGENT"),
-            OWN_CLASS => native(rest),
-            _ => Err(NameError::Class(class.into())),
+            "lsb" => is_safe_file_name(AgentClass::Lsb, "lsb:SCRIPT"),
+            "systemd" => is_safe_file_name(AgentClass::Systemd, "systemd:UNIT"),
+            "service" => is_safe_file_name(AgentClass::Service, "service:NAME"),
+            "nagios" => is_safe_file_name(AgentClass::Nagios, "nagios:PLUGIN"),
+            "stonith" => is_safe_file_name(AgentClass::Stonith, "stonith:AGENT"),
+            NATIVE_CLASS => parse_native(rest),
+            _ => Err(AgentNameError::Class(class.into())),
         }
     }
 }
 
-fn native(text: &str) -> Result<Name, NameError> {
+fn parse_native(text: &str) -> Result<AgentName, AgentNameError> {
     if text.is_empty() {
-        return Err(NameError::Missing);
+        return Err(AgentNameError::Missing);
     }
-    let (kind, name) = NATIVE.iter().find(|(_, name)| *name == text).ok_or_else(|| NameError::Native(text.into()))?;
-    Ok(Name { class: Class::Native(*kind), kind: (*name).into() })
+    let (kind, name) =
+        NATIVE.iter().find(|(_, name)| *name == text).ok_or_else(|| AgentNameError::Native(text.into()))?;
+    Ok(AgentName { class: AgentClass::Native(*kind), kind: (*name).into() })
 }
 
 /// Whether a part of a name is safe as a file name in the agent directory. systemd units may contain `@`, `:` and
 /// `\x2d`.
-fn plain(part: &str) -> bool {
+fn is_safe_file_name(part: &str) -> bool {
     let is_known = |c: char| c.is_ascii_alphanumeric() || "._-@:\\".contains(c);
     part.chars().all(is_known) && !part.starts_with('.')
 }
 
-impl fmt::Display for Name {
+impl fmt::Display for AgentName {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let kind = &self.kind;
         match &self.class {
-            Class::Ocf { provider } => write!(f, "ocf:{provider}:{kind}"),
-            Class::Lsb => write!(f, "lsb:{kind}"),
-            Class::Systemd => write!(f, "systemd:{kind}"),
-            Class::Service => write!(f, "service:{kind}"),
-            Class::Nagios => write!(f, "nagios:{kind}"),
-            Class::Stonith => write!(f, "stonith:{kind}"),
-            Class::Native(_) => f.write_str(kind),
+            AgentClass::Ocf { provider } => write!(f, "ocf:{provider}:{kind}"),
+            AgentClass::Lsb => write!(f, "lsb:{kind}"),
+            AgentClass::Systemd => write!(f, "systemd:{kind}"),
+            AgentClass::Service => write!(f, "service:{kind}"),
+            AgentClass::Nagios => write!(f, "nagios:{kind}"),
+            AgentClass::Stonith => write!(f, "stonith:{kind}"),
+            AgentClass::Native(_) => f.write_str(kind),
         }
     }
 }
@@ -186,9 +196,9 @@ mod tests {
         for text in
             names.into_iter().chain(["nagios:check_tcp", "stonith:fence_ipmilan", "systemd:dev-disk\\x2d1.mount"])
         {
-            assert_eq!(text.parse::<Name>().map(|name| name.to_string()), Ok(text.into()));
+            assert_eq!(text.parse::<AgentName>().map(|name| name.to_string()), Ok(text.into()));
         }
-        assert_eq!("shimai:vip".parse::<Name>(), "vip".parse());
+        assert_eq!("shimai:vip".parse::<AgentName>(), "vip".parse());
     }
 
     #[test]
@@ -204,9 +214,9 @@ mod tests {
             ("upstart:x", "unknown agent class"),
             ("", "has no agent"),
         ];
-        for (text, words) in cases {
-            let error = text.parse::<Name>().unwrap_err().to_string();
-            assert!(error.contains(words), "{text}: {error}");
+        for (text, expected) in cases {
+            let error = text.parse::<AgentName>().unwrap_err().to_string();
+            assert!(error.contains(expected), "{text}: {error}");
         }
     }
 }

@@ -10,61 +10,67 @@ use crate::plan::{Plan, Task};
 
 /// Whether a notification is sent before or after its action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub enum Phase {
+pub enum NotifyPhase {
     /// Before the action, which starts when all instances have replied.
     Pre,
     /// After the action has completed.
     Post,
 }
 
+#[doc(hidden)]
+pub use self::NotifyPhase as Phase;
+
 /// An instance's service name and node. The node is empty for an inactive instance.
-type Instance = (String, String);
+type NotifiedInstance = (String, String);
 
 /// The notification lists of one clone: its instances by prior state and by planned action.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Lists {
+pub struct NotifyLists {
     /// The services in the clone.
     services: BTreeSet<String>,
     /// Instances by planned action: `start`, `stop`, `promote`, `demote`.
-    done: BTreeMap<&'static str, Vec<Instance>>,
+    by_action: BTreeMap<&'static str, Vec<NotifiedInstance>>,
     /// Instances by state before the plan: `active`, `inactive`, `promoted`, `unpromoted`.
-    before: BTreeMap<&'static str, Vec<Instance>>,
+    by_state: BTreeMap<&'static str, Vec<NotifiedInstance>>,
     /// All nodes.
     nodes: Vec<String>,
     /// The nodes that are neither offline nor pending.
     available: Vec<String>,
 }
 
+#[doc(hidden)]
+pub use self::NotifyLists as Lists;
+
 /// Names of lists and their old names, which agents still read.
 const OLD_NAMES: &[(&str, &str)] = &[("promoted", "master"), ("unpromoted", "slave")];
 
-impl Lists {
+impl NotifyLists {
     /// Builds the lists from `plan` for `services`, which belong to one clone.
     #[must_use]
     pub fn of(plan: &Plan, services: &BTreeSet<&str>) -> Self {
         let names = services.iter().map(|service| (*service).to_owned());
         let mut lists = Self { services: names.collect(), ..Self::default() };
         for action in plan.actions.iter().filter(|action| services.contains(action.service.as_str())) {
-            if let Some(name) = verb(action.task) {
-                lists.done.entry(name).or_default().push((action.service.clone(), action.node.clone()));
+            if let Some(name) = action_name(action.task) {
+                lists.by_action.entry(name).or_default().push((action.service.clone(), action.node.clone()));
             }
         }
-        for fate in plan.fates.iter().filter(|fate| services.contains(fate.service.as_str())) {
+        for result in plan.fates.iter().filter(|result| services.contains(result.service.as_str())) {
             let mut note = |list, node: &str| {
-                lists.before.entry(list).or_default().push((fate.service.clone(), node.to_owned()));
+                lists.by_state.entry(list).or_default().push((result.service.clone(), node.to_owned()));
             };
-            for node in &fate.before.nodes {
+            for node in &result.before.nodes {
                 note("active", node);
-                note(if fate.before.role == Role::Promoted { "promoted" } else { "unpromoted" }, node);
+                note(if result.before.role == Role::Promoted { "promoted" } else { "unpromoted" }, node);
             }
-            if fate.before.nodes.is_empty() {
+            if result.before.nodes.is_empty() {
                 note("inactive", "");
             }
         }
-        let is_there = |state: &str| !state.contains("offline") && state != "pending";
+        let is_online = |state: &str| !state.contains("offline") && state != "pending";
         lists.nodes = plan.nodes.iter().map(|(name, _)| name.clone()).collect();
         lists.available =
-            plan.nodes.iter().filter(|(_, state)| is_there(state)).map(|(name, _)| name.clone()).collect();
+            plan.nodes.iter().filter(|(_, state)| is_online(state)).map(|(name, _)| name.clone()).collect();
         lists
     }
 
@@ -76,15 +82,15 @@ impl Lists {
 
     /// Service and node of each instance that runs before the plan.
     pub fn active(&self) -> impl Iterator<Item = &(String, String)> {
-        self.before.get("active").into_iter().flatten()
+        self.by_state.get("active").into_iter().flatten()
     }
 
     /// The lists as agent meta attributes, without the `CRM_meta_` prefix.
     #[must_use]
     pub fn variables(&self) -> BTreeMap<String, String> {
         let mut all = BTreeMap::new();
-        let lists = ["start", "stop", "promote", "demote"].map(|name| (name, self.done.get(name)));
-        let states = ["active", "inactive", "promoted", "unpromoted"].map(|name| (name, self.before.get(name)));
+        let lists = ["start", "stop", "promote", "demote"].map(|name| (name, self.by_action.get(name)));
+        let states = ["active", "inactive", "promoted", "unpromoted"].map(|name| (name, self.by_state.get(name)));
         for (name, instances) in lists.into_iter().chain(states) {
             let instances = instances.map_or(&[][..], Vec::as_slice);
             let old_name = OLD_NAMES.iter().find(|(new, _)| *new == name).map(|(_, old)| *old);
@@ -100,32 +106,32 @@ impl Lists {
 
     /// The meta attributes of a `notify` call: the lists, plus the notification's type and operation.
     #[must_use]
-    pub fn notification(&self, phase: Phase, task: Task) -> BTreeMap<String, String> {
+    pub fn notification(&self, phase: NotifyPhase, task: Task) -> BTreeMap<String, String> {
         let mut all = self.variables();
         let (phase_name, operation) =
-            (if phase == Phase::Pre { "pre" } else { "post" }, verb(task).unwrap_or_default());
+            (if phase == NotifyPhase::Pre { "pre" } else { "post" }, action_name(task).unwrap_or_default());
         // In a post notification, the key names the resulting state instead of the action.
         let key = match (phase, operation) {
-            (Phase::Post, "start") => "running",
-            (Phase::Post, "stop") => "stopped",
-            (Phase::Post, "promote") => "promoted",
-            (Phase::Post, "demote") => "demoted",
+            (NotifyPhase::Post, "start") => "running",
+            (NotifyPhase::Post, "stop") => "stopped",
+            (NotifyPhase::Post, "promote") => "promoted",
+            (NotifyPhase::Post, "demote") => "demoted",
             _ => operation,
         };
-        let said = [
+        let variables = [
             ("notify_type", phase_name),
             ("notify_operation", operation),
             ("notify_key_type", phase_name),
             ("notify_key_operation", key),
         ];
-        all.extend(said.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        all.extend(variables.map(|(name, value)| (name.to_owned(), value.to_owned())));
         all
     }
 }
 
 /// The agent's name for a task, or `None` if the task causes no notification.
 #[must_use]
-pub fn verb(task: Task) -> Option<&'static str> {
+pub fn action_name(task: Task) -> Option<&'static str> {
     match task {
         Task::Start => Some("start"),
         Task::Stop => Some("stop"),
@@ -135,34 +141,37 @@ pub fn verb(task: Task) -> Option<&'static str> {
     }
 }
 
+#[doc(hidden)]
+pub use self::action_name as verb;
+
 /// Joins a list with spaces. An empty list becomes one space, so that the variable is still set.
-fn joined<'a>(words: impl Iterator<Item = &'a String>) -> String {
-    let words: Vec<&str> = words.map(String::as_str).collect();
-    if words.iter().all(|word| word.is_empty()) { " ".into() } else { words.join(" ") }
+fn joined<'a>(items: impl Iterator<Item = &'a String>) -> String {
+    let items: Vec<&str> = items.map(String::as_str).collect();
+    if items.iter().all(|item| item.is_empty()) { " ".into() } else { items.join(" ") }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::plan::{Action, Fate, Place};
+    use crate::plan::{Action, Assignment, Placement};
 
     #[test]
     fn moving_the_promoted_role_sets_all_notification_variables() {
-        let fate = |node: &str, before, after| Fate {
+        let result = |node: &str, before, after| Placement {
             service: "db".into(),
-            before: Place { nodes: vec![node.into()], role: before },
-            after: Place { nodes: vec![node.into()], role: after },
+            before: Assignment { nodes: vec![node.into()], role: before },
+            after: Assignment { nodes: vec![node.into()], role: after },
             reason: None,
         };
         let action = |task, node: &str| Action { service: "db".into(), task, node: node.into() };
         let plan = Plan {
             nodes: vec![("a".into(), "online"), ("b".into(), "online"), ("c".into(), "offline")],
-            fates: vec![fate("a", Role::Promoted, Role::Unpromoted), fate("b", Role::Unpromoted, Role::Promoted)],
+            fates: vec![result("a", Role::Promoted, Role::Unpromoted), result("b", Role::Unpromoted, Role::Promoted)],
             actions: vec![action(Task::Demote, "a"), action(Task::Promote, "b")],
             order: vec![(0, 1)],
             ..Plan::default()
         };
-        let said = Lists::of(&plan, &BTreeSet::from(["db"])).notification(Phase::Post, Task::Promote);
+        let variables = NotifyLists::of(&plan, &BTreeSet::from(["db"])).notification(NotifyPhase::Post, Task::Promote);
         let expected = [
             ("notify_active_uname", "a b"),
             ("notify_all_uname", "a b c"),
@@ -182,7 +191,7 @@ mod tests {
             ("notify_unpromoted_uname", "b"),
         ];
         for (name, value) in expected {
-            assert_eq!(said.get(name).map(String::as_str), Some(value), "{name}");
+            assert_eq!(variables.get(name).map(String::as_str), Some(value), "{name}");
         }
     }
 }

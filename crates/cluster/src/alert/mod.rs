@@ -21,9 +21,9 @@ use std::time::Duration;
 use super::agent::answer;
 use super::configuration::{Alert, AlertKind};
 use super::state::{ClusterState, Incarnation};
-use super::status::{Record, code};
-use super::timeline::{Happening, Kind, StorageKind, words};
-use timestamp::Time;
+use super::status::{OperationRecord, code};
+use super::timeline::{EventKind, StorageKind, TimelineEvent, format_event};
+use timestamp::LocalTime;
 
 /// The value of `CRM_alert_version`, which scripts check for. Alerts follow Pacemaker 2.1.5.
 const VERSION: &str = "2.1.5";
@@ -37,15 +37,18 @@ const STATUS_TIMED_OUT: u8 = 2;
 
 /// One event to report to the alert agents.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct News {
+pub struct AlertEvent {
     kind: AlertKind,
     /// The event's variables, without the `CRM_alert_` prefix.
-    said: Vec<(&'static str, String)>,
+    variables: Vec<(&'static str, String)>,
 }
+
+#[doc(hidden)]
+pub use self::AlertEvent as News;
 
 /// One run of an alert agent, for one recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Call {
+pub struct AlertCall {
     /// The alert's name.
     pub alert: String,
     /// The recipient; empty if the alert has none.
@@ -58,14 +61,17 @@ pub struct Call {
     pub timeout: Duration,
 }
 
-impl News {
+#[doc(hidden)]
+pub use self::AlertCall as Call;
+
+impl AlertEvent {
     /// The alert for a timeline event about membership, fencing or storage. Service events give `None`, because the
     /// node that ran the operation reports those.
     #[must_use]
-    pub fn of_happening(state: &ClusterState, happening: &Happening) -> Option<Self> {
-        let Happening { kind, node, detail, .. } = happening;
-        if let Some((kind, subject)) = happening.storage() {
-            return Some(Self::of_storage(happening, kind, subject));
+    pub fn of_happening(state: &ClusterState, event: &TimelineEvent) -> Option<Self> {
+        let TimelineEvent { kind, node, detail, .. } = event;
+        if let Some((kind, subject)) = event.storage() {
+            return Some(Self::of_storage(event, kind, subject));
         }
         let fencing = |result: &str, code: u8| {
             vec![
@@ -75,50 +81,50 @@ impl News {
                 ("rc", code.to_string()),
             ]
         };
-        let (kind, said) = match kind {
-            Kind::NodeJoined | Kind::NodeLost | Kind::NodeLeft => {
-                let is_there = *kind == Kind::NodeJoined;
+        let (kind, variables) = match kind {
+            EventKind::NodeJoined | EventKind::NodeLost | EventKind::NodeLeft => {
+                let is_member = *kind == EventKind::NodeJoined;
                 let number = state.members.get(node).map_or(0, |member| member.number);
-                let desc = if is_there { "member" } else { "lost" };
-                let said = vec![("node", node.clone()), ("nodeid", number.to_string()), ("desc", desc.into())];
-                (AlertKind::Nodes, said)
+                let desc = if is_member { "member" } else { "lost" };
+                let variables = vec![("node", node.clone()), ("nodeid", number.to_string()), ("desc", desc.into())];
+                (AlertKind::Nodes, variables)
             }
-            Kind::FencingSucceeded => (AlertKind::Fencing, fencing("OK", code::OK)),
-            Kind::FencingFailed => (AlertKind::Fencing, fencing("Error", code::FAILED)),
+            EventKind::FencingSucceeded => (AlertKind::Fencing, fencing("OK", code::OK)),
+            EventKind::FencingFailed => (AlertKind::Fencing, fencing("Error", code::FAILED)),
             _ => return None,
         };
-        Some(Self { kind, said })
+        Some(Self { kind, variables })
     }
 
     /// A storage event has the variables of an operation's result, so that Pacemaker's alert agents report it.
-    fn of_storage(happening: &Happening, kind: StorageKind, subject: &str) -> Self {
+    fn of_storage(event: &TimelineEvent, kind: StorageKind, subject: &str) -> Self {
         let code = if kind.is_failure() { code::FAILED } else { code::OK };
-        let said = vec![
-            ("node", happening.node.clone()),
+        let variables = vec![
+            ("node", event.node.clone()),
             ("rsc", subject.split('/').next().unwrap_or(subject).to_owned()),
             ("task", kind.name().to_owned()),
             ("interval", "0".to_owned()),
             ("rc", code.to_string()),
             ("target_rc", code::OK.to_string()),
             ("status", STATUS_DONE.to_string()),
-            ("desc", words(happening)),
+            ("desc", format_event(event)),
             ("exec_time", "0".to_owned()),
         ];
-        Self { kind: AlertKind::Resources, said }
+        Self { kind: AlertKind::Resources, variables }
     }
 
     /// The alert for an operation's result. `None` for a probe that found the expected state.
     #[must_use]
-    pub fn of_result(node: &str, service: &str, record: &Record, took: Duration) -> Option<Self> {
-        let Record { operation, interval, is_answered, code, expected, .. } = record;
+    pub fn of_result(node: &str, service: &str, record: &OperationRecord, took: Duration) -> Option<Self> {
+        let OperationRecord { operation, interval, is_answered, code, expected, .. } = record;
         if operation == "monitor" && interval.is_zero() && *is_answered && code == expected {
             return None;
         }
         let (status, desc) = match is_answered {
-            true => (STATUS_DONE, answer::words(*code)),
+            true => (STATUS_DONE, answer::describe_code(*code)),
             false => (STATUS_TIMED_OUT, "Timed Out"),
         };
-        let said = vec![
+        let variables = vec![
             ("node", node.to_owned()),
             ("rsc", service.to_owned()),
             ("task", operation.clone()),
@@ -129,36 +135,36 @@ impl News {
             ("desc", desc.to_owned()),
             ("exec_time", took.as_millis().to_string()),
         ];
-        Some(Self { kind: AlertKind::Resources, said })
+        Some(Self { kind: AlertKind::Resources, variables })
     }
 
     /// The alert for a node attribute that was changed or, if `value` is `None`, removed.
     #[must_use]
     pub fn of_attribute(state: &ClusterState, node: &str, name: &str, value: Option<&str>) -> Self {
         let number = state.members.get(node).map_or(0, |member| member.number);
-        let said = vec![
+        let variables = vec![
             ("node", node.to_owned()),
             ("nodeid", number.to_string()),
             ("attribute_name", name.to_owned()),
             ("attribute_value", value.unwrap_or_default().to_owned()),
         ];
-        Self { kind: AlertKind::Attributes, said }
+        Self { kind: AlertKind::Attributes, variables }
     }
 
     /// The agent runs for this event: one per matching, enabled alert and recipient. `sequence` increases with each
     /// event that this node reports.
     #[must_use]
-    pub fn calls(&self, alerts: &[Alert], sequence: u64, time: Time) -> Vec<Call> {
+    pub fn calls(&self, alerts: &[Alert], sequence: u64, time: LocalTime) -> Vec<AlertCall> {
         let wanted = alerts.iter().filter(|alert| alert.is_enabled && alert.kinds.contains(&self.kind));
         let calls = wanted.flat_map(|alert| {
             let named = alert.recipients.iter().map(|recipient| recipient.value.as_str());
-            let nobody = alert.recipients.is_empty().then_some("");
-            named.chain(nobody).map(move |recipient| self.call(alert, recipient, sequence, time))
+            let no_recipient = alert.recipients.is_empty().then_some("");
+            named.chain(no_recipient).map(move |recipient| self.call(alert, recipient, sequence, time))
         });
         calls.collect()
     }
 
-    fn call(&self, alert: &Alert, recipient: &str, sequence: u64, time: Time) -> Call {
+    fn call(&self, alert: &Alert, recipient: &str, sequence: u64, time: LocalTime) -> AlertCall {
         let kind = match self.kind {
             AlertKind::Nodes => "node",
             AlertKind::Fencing => "fencing",
@@ -174,10 +180,10 @@ impl News {
             ("timestamp_epoch", time.seconds.to_string()),
             ("timestamp_usec", time.microseconds.to_string()),
         ];
-        let said = common.into_iter().chain(self.said.iter().cloned());
+        let variables = common.into_iter().chain(self.variables.iter().cloned());
         let mut environment = alert.variables.clone();
-        environment.extend(said.map(|(name, value)| (format!("CRM_alert_{name}"), value)));
-        Call {
+        environment.extend(variables.map(|(name, value)| (format!("CRM_alert_{name}"), value)));
+        AlertCall {
             alert: alert.id.clone(),
             recipient: recipient.to_owned(),
             path: alert.path.clone(),
@@ -187,20 +193,23 @@ impl News {
     }
 }
 
-/// The timeline events after number `seen` that happened while this incarnation of `node` was a member. A node that
+/// The timeline events after number `last_seen` that happened while this incarnation of `node` was a member. A node that
 /// rejoins also receives the events from its absence, but must not send alerts for them.
-pub fn fresh<'a>(
+pub fn new_events<'a>(
     state: &'a ClusterState,
     node: &str,
     incarnation: Incarnation,
-    seen: u64,
-) -> impl Iterator<Item = &'a Happening> {
+    last_seen: u64,
+) -> impl Iterator<Item = &'a TimelineEvent> {
     let known = state.status.nodes.get(node);
-    let takes_part = known.is_some_and(|known| known.is_member && known.daemon == Some(incarnation));
-    let joined = state.timeline.after(0).rfind(|told| told.kind == Kind::NodeJoined && told.node == node);
+    let is_active = known.is_some_and(|known| known.is_member && known.daemon == Some(incarnation));
+    let joined = state.timeline.after(0).rfind(|earlier| earlier.kind == EventKind::NodeJoined && earlier.node == node);
     let first = joined.map_or(0, |joined| joined.number);
-    state.timeline.after(seen).filter(move |happening| takes_part && happening.number >= first)
+    state.timeline.after(last_seen).filter(move |event| is_active && event.number >= first)
 }
+
+#[doc(hidden)]
+pub use self::new_events as fresh;
 
 #[cfg(test)]
 mod tests;

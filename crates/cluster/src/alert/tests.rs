@@ -4,13 +4,13 @@ use super::*;
 use crate::configuration::Recipient;
 use crate::history::Report;
 use crate::state::{Entry, LeaderId, Member, MemberKind};
-use crate::status::Moment;
-use crate::timeline::{Fencing, Stage};
+use crate::status::Timestamp;
+use crate::timeline::{FencingProgress, FencingStage};
 
 const ALL: [AlertKind; 4] = [AlertKind::Nodes, AlertKind::Fencing, AlertKind::Resources, AlertKind::Attributes];
-const TIME: Time = Time { seconds: 1_797_970_530, microseconds: 42, ahead: 0 };
+const TIME: LocalTime = LocalTime { seconds: 1_797_970_530, microseconds: 42, ahead: 0 };
 
-fn start(counter: u64) -> Incarnation {
+fn incarnation(counter: u64) -> Incarnation {
     Incarnation { counter, random: 7 }
 }
 
@@ -26,7 +26,7 @@ fn state(entries: &[Entry]) -> ClusterState {
 }
 
 fn joined(node: &str, counter: u64) -> Entry {
-    Entry::Report(Report::Joined { node: node.into(), daemon: Some(start(counter)), at: None })
+    Entry::Report(Report::Joined { node: node.into(), daemon: Some(incarnation(counter)), at: None })
 }
 
 fn lost(node: &str) -> Entry {
@@ -45,28 +45,28 @@ fn alert(id: &str, kinds: &[AlertKind], recipients: &[&str]) -> Alert {
 }
 
 /// Checks the event's variables, apart from those that every alert has.
-fn check(news: &News, expected: &str) {
-    let calls = news.calls(&[alert("all", &ALL, &[])], 9, TIME);
+fn check(event: &AlertEvent, expected: &str) {
+    let calls = event.calls(&[alert("all", &ALL, &[])], 9, TIME);
     let [call] = &calls[..] else { panic!("{calls:?}") };
     let common = "recipient version node_sequence timestamp timestamp_epoch timestamp_usec";
-    let said = call.environment.iter().map(|(name, value)| (name.strip_prefix("CRM_alert_").unwrap(), value));
-    let own = said.filter(|(name, _)| !common.split(' ').any(|common| common == *name));
+    let variables = call.environment.iter().map(|(name, value)| (name.strip_prefix("CRM_alert_").unwrap(), value));
+    let own = variables.filter(|(name, _)| !common.split(' ').any(|common| common == *name));
     assert_eq!(own.map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join("|"), expected);
 }
 
 #[test]
 fn node_and_fencing_alerts_have_pacemakers_variables() {
-    let fencing = |stage| Entry::Fencing(Fencing { node: "a".into(), by: "b".into(), at: Moment(5), stage });
+    let fencing = |stage| Entry::Fencing(FencingProgress { node: "a".into(), by: "b".into(), at: Timestamp(5), stage });
     let all = [
         joined("a", 1),
         lost("a"),
-        fencing(Stage::Begun),
-        fencing(Stage::Failed("no device can fence it".into())),
-        fencing(Stage::Succeeded("ipmi".into())),
+        fencing(FencingStage::Begun),
+        fencing(FencingStage::Failed("no device can fence it".into())),
+        fencing(FencingStage::Succeeded("ipmi".into())),
     ];
     let state = state(&all);
-    let news: Vec<Option<News>> =
-        state.timeline.after(0).map(|happening| News::of_happening(&state, happening)).collect();
+    let event: Vec<Option<AlertEvent>> =
+        state.timeline.after(0).map(|timeline_event| AlertEvent::of_happening(&state, timeline_event)).collect();
     let expected = [
         Some("desc=member|kind=node|node=a|nodeid=3"),
         Some("desc=lost|kind=node|node=a|nodeid=3"),
@@ -77,15 +77,15 @@ fn node_and_fencing_alerts_have_pacemakers_variables() {
         ),
         Some("desc=Operation fencing of a: OK (ipmi)|kind=fencing|node=a|rc=0|task=st_notify_fence"),
     ];
-    assert_eq!(news.len(), expected.len());
-    for (news, expected) in news.iter().zip(expected) {
-        assert_eq!(news.is_some(), expected.is_some(), "{news:?}");
-        if let (Some(news), Some(expected)) = (news, expected) {
-            check(news, expected);
+    assert_eq!(event.len(), expected.len());
+    for (event, expected) in event.iter().zip(expected) {
+        assert_eq!(event.is_some(), expected.is_some(), "{event:?}");
+        if let (Some(event), Some(expected)) = (event, expected) {
+            check(event, expected);
         }
     }
     check(
-        &News::of_attribute(&state, "a", "pingd", Some("100")),
+        &AlertEvent::of_attribute(&state, "a", "pingd", Some("100")),
         "attribute_name=pingd|attribute_value=100|kind=attribute|node=a|nodeid=3",
     );
 }
@@ -93,7 +93,7 @@ fn node_and_fencing_alerts_have_pacemakers_variables() {
 #[test]
 fn operation_results_cause_alerts_except_expected_probe_results() {
     let result = |operation: &str, interval: u64, found: Option<u8>, expected: u8| {
-        let record = Record {
+        let record = OperationRecord {
             call: 1,
             operation: operation.into(),
             interval: Duration::from_secs(interval),
@@ -104,7 +104,7 @@ fn operation_results_cause_alerts_except_expected_probe_results() {
             told: None,
             peer: None,
         };
-        News::of_result("a", "web", &record, Duration::from_millis(1250))
+        AlertEvent::of_result("a", "web", &record, Duration::from_millis(1250))
     };
     assert_eq!(result("monitor", 0, Some(code::NOT_RUNNING), code::NOT_RUNNING), None);
     let cases = [
@@ -112,9 +112,9 @@ fn operation_results_cause_alerts_except_expected_probe_results() {
         (result("monitor", 10, Some(7), 0), "desc=not running", "interval=10000", "rc=7", "status=0", "monitor"),
         (result("stop", 0, None, 0), "desc=Timed Out", "interval=0", "rc=1", "status=2", "stop"),
     ];
-    for (news, desc, interval, rc, status, task) in cases {
+    for (event, desc, interval, rc, status, task) in cases {
         let rest = format!("{interval}|kind=resource|node=a|{rc}|rsc=web|{status}|target_rc=0|task={task}");
-        check(&news.unwrap(), &format!("{desc}|exec_time=1250|{rest}"));
+        check(&event.unwrap(), &format!("{desc}|exec_time=1250|{rest}"));
     }
 }
 
@@ -126,10 +126,10 @@ fn alert_runs_once_per_recipient_and_only_for_selected_kinds() {
     mail.variables = BTreeMap::from([("subject".into(), "help".into()), ("CRM_alert_kind".into(), "lie".into())]);
     let alerts = [mail, muted, alert("deaf", &[AlertKind::Resources], &[]), alert("log", &[AlertKind::Nodes], &[])];
     let state = state(&[joined("a", 1)]);
-    let happening = state.timeline.after(0).next().unwrap();
-    let calls = News::of_happening(&state, happening).unwrap().calls(&alerts, 9, TIME);
-    let told: Vec<String> = calls.iter().map(|call| format!("{} for {}", call.path, call.recipient)).collect();
-    assert_eq!(told, ["/alerts/mail for x@example.org", "/alerts/mail for y@example.org", "/alerts/log for "]);
+    let timeline_event = state.timeline.after(0).next().unwrap();
+    let calls = AlertEvent::of_happening(&state, timeline_event).unwrap().calls(&alerts, 9, TIME);
+    let summaries: Vec<String> = calls.iter().map(|call| format!("{} for {}", call.path, call.recipient)).collect();
+    assert_eq!(summaries, ["/alerts/mail for x@example.org", "/alerts/mail for y@example.org", "/alerts/log for "]);
     let first: Vec<String> = calls[0].environment.iter().map(|(name, value)| format!("{name}={value}")).collect();
     let expected = [
         "CRM_alert_desc=member",
@@ -149,17 +149,19 @@ fn alert_runs_once_per_recipient_and_only_for_selected_kinds() {
 
 #[test]
 fn rejoined_node_sends_no_alerts_for_events_during_its_absence() {
-    let told = |entries: &[Entry], counter: u64, seen: u64| {
+    let summaries = |entries: &[Entry], counter: u64, seen: u64| {
         let state = state(entries);
-        let fresh = fresh(&state, "a", start(counter), seen);
-        fresh.map(|happening| format!("{:?} {}", happening.kind, happening.node)).collect::<Vec<_>>()
+        let new_numbers = new_events(&state, "a", incarnation(counter), seen);
+        new_numbers
+            .map(|timeline_event| format!("{:?} {}", timeline_event.kind, timeline_event.node))
+            .collect::<Vec<_>>()
     };
     let before = [joined("a", 1), joined("b", 1), lost("b")];
-    assert_eq!(told(&before, 1, 0), ["NodeJoined a", "NodeJoined b", "NodeLost b"]);
-    assert_eq!(told(&before, 1, 2), ["NodeLost b"]);
+    assert_eq!(summaries(&before, 1, 0), ["NodeJoined a", "NodeJoined b", "NodeLost b"]);
+    assert_eq!(summaries(&before, 1, 2), ["NodeLost b"]);
     let away = [&before[..], &[lost("a"), joined("b", 2)]].concat();
-    assert_eq!(told(&away, 1, 3), Vec::<String>::new());
+    assert_eq!(summaries(&away, 1, 3), Vec::<String>::new());
     let back = [&away[..], &[joined("a", 2), lost("b")]].concat();
-    assert_eq!(told(&back, 2, 3), ["NodeJoined a", "NodeLost b"]);
-    assert_eq!(told(&back, 3, 3), Vec::<String>::new(), "a later start has not joined yet");
+    assert_eq!(summaries(&back, 2, 3), ["NodeJoined a", "NodeLost b"]);
+    assert_eq!(summaries(&back, 3, 3), Vec::<String>::new(), "a later start has not joined yet");
 }

@@ -1,7 +1,7 @@
 //! Formats alert timestamps with a `date`-style format string.
 
 use crate::date::Date;
-use crate::status::Moment;
+use crate::status::Timestamp;
 
 const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 const MONTHS: [&str; 12] = [
@@ -21,7 +21,7 @@ const MONTHS: [&str; 12] = [
 
 /// A wall-clock time with its time zone offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Time {
+pub struct LocalTime {
     /// Seconds since the Unix epoch.
     pub seconds: u64,
     /// Microseconds within the second.
@@ -30,32 +30,35 @@ pub struct Time {
     pub ahead: i32,
 }
 
-impl Time {
+#[doc(hidden)]
+pub use self::LocalTime as Time;
+
+impl LocalTime {
     /// Formats the local time with `date`-style conversions. Unknown conversions are copied unchanged.
     #[must_use]
     pub fn format(self, format: &str) -> String {
-        let date = Date::from(Moment(self.seconds.saturating_add_signed(self.ahead.into())));
-        let (mut said, mut rest) = (String::new(), format);
+        let date = Date::from(Timestamp(self.seconds.saturating_add_signed(self.ahead.into())));
+        let (mut text, mut rest) = (String::new(), format);
         while let Some((before, after)) = rest.split_once('%') {
-            said += before;
+            text += before;
             let digits = after.len() - after.trim_start_matches(|c: char| c.is_ascii_digit()).len();
             let (width, after) = after.split_at(digits);
             let mut letters = after.chars();
             let letter = letters.next();
             match letter.and_then(|letter| self.field(date, letter, width)) {
-                Some(field) => said += &field,
-                None => said.extend(['%'].into_iter().chain(width.chars()).chain(letter)),
+                Some(field) => text += &field,
+                None => text.extend(['%'].into_iter().chain(width.chars()).chain(letter)),
             }
             rest = letters.as_str();
         }
-        said + rest
+        text + rest
     }
 
     fn field(self, date: Date, letter: char, width: &str) -> Option<String> {
         let Date { year, month, day, hour, minute, second } = date;
         let name = |names: &[&'static str], number: i64| names[usize::try_from(number - 1).unwrap_or(0)];
         let (weekday, month_name) = (name(&DAYS, date.weekday()), name(&MONTHS, month));
-        let (on_a_dial, half) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
+        let (hour_12, half) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
         Some(match letter {
             // The first digits of the nanoseconds: `%06N` are microseconds.
             'N' => {
@@ -71,7 +74,7 @@ impl Time {
             'e' => format!("{day:2}"),
             'j' => format!("{:03}", date.day_of_year()),
             'H' => format!("{hour:02}"),
-            'I' => format!("{on_a_dial:02}"),
+            'I' => format!("{hour_12:02}"),
             'M' => format!("{minute:02}"),
             'S' => format!("{second:02}"),
             'p' => half.to_owned(),
@@ -107,7 +110,7 @@ mod tests {
     #[test]
     fn a_time_is_written_as_date_would_write_it() {
         // 2026-12-22 20:15:30 UTC, shown in Tokyo time (UTC+9).
-        let time = Time { seconds: 1_797_970_530, microseconds: 1234, ahead: 9 * 3600 };
+        let time = LocalTime { seconds: 1_797_970_530, microseconds: 1234, ahead: 9 * 3600 };
         let cases = [
             ("%H:%M:%S.%06N", "05:15:30.001234"),
             ("%Y-%m-%d,%H:%M:%S.%01N", "2026-12-23,05:15:30.0"),
@@ -122,8 +125,8 @@ mod tests {
         for (format, expected) in cases {
             assert_eq!(time.format(format), expected, "{format}");
         }
-        let west = Time { ahead: -(3 * 3600 + 1800), ..time };
+        let west = LocalTime { ahead: -(3 * 3600 + 1800), ..time };
         assert_eq!(west.format("%H:%M %z"), "16:45 -0330");
-        assert_eq!(Time::default().format("%c|%I|%e"), "Thu Jan  1 00:00:00 1970|12| 1");
+        assert_eq!(LocalTime::default().format("%c|%I|%e"), "Thu Jan  1 00:00:00 1970|12| 1");
     }
 }

@@ -13,34 +13,34 @@ use super::templates::Templates;
 use super::values::duration;
 use super::{CibError, Element, rules, shorthands};
 use crate::score::Score;
-use crate::status::Moment;
+use crate::status::Timestamp;
 
 /// Each set of defaults is evaluated for each operation, so their number bounds the time for reading a file.
 const DEFAULT_SETS_MAX: usize = 100;
 
 /// What a rule is evaluated for.
 #[derive(Clone, Copy)]
-struct Subject<'a> {
-    now: Option<Moment>,
+struct RuleContext<'a> {
+    now: Option<Timestamp>,
     primitive: Option<&'a Element>,
     operation: Option<(&'a str, Duration)>,
 }
 
 /// Rewrites `<configuration>`.
-pub(super) fn evaluate(mut configuration: Element, now: Option<Moment>) -> Result<Element, CibError> {
-    let general = Subject { now, primitive: None, operation: None };
+pub(super) fn evaluate(mut configuration: Element, now: Option<Timestamp>) -> Result<Element, CibError> {
+    let general = RuleContext { now, primitive: None, operation: None };
     let defaults = |name: &str| configuration.child(name).filter(|it| it.children.iter().any(is_selective)).cloned();
     let (resources, operations) = (defaults("rsc_defaults"), defaults("op_defaults"));
     if let Some(excess) = resources.iter().chain(&operations).find_map(|it| it.children.get(DEFAULT_SETS_MAX)) {
-        return Err(excess.refused());
+        return Err(excess.unsupported());
     }
     if resources.is_some() || operations.is_some() {
         // The agent and the operations of a primitive may be in its template, which constraints may name.
-        configuration = shorthands::write_out(configuration)?;
+        configuration = shorthands::expand(configuration)?;
         let original = configuration.child("resources").cloned();
         let templates = Templates::of(original.as_ref());
         for service in configuration.named_mut("resources").flat_map(|section| &mut section.children) {
-            *service = templates.complete(service)?;
+            *service = templates.merge(service)?;
             resources.iter().for_each(|defaults| apply_resource_defaults(service, defaults, general, &BTreeSet::new()));
             operations.iter().for_each(|defaults| apply_operation_defaults(service, defaults, general, false));
         }
@@ -68,7 +68,7 @@ fn effective<'a>(
 ) -> BTreeMap<&'a str, (&'a Element, &'a Element)> {
     let mut sets: Vec<&Element> = parent.named(tag).filter(|set| applies(set)).collect();
     sets.sort_by_key(|set| {
-        let score = Score::lenient(set.attribute("score").unwrap_or_default());
+        let score = Score::parse_lenient(set.attribute("score").unwrap_or_default());
         (set.attribute("id") != Some("cib-bootstrap-options"), Reverse(score))
     });
     let mut options = BTreeMap::new();
@@ -81,11 +81,11 @@ fn effective<'a>(
 }
 
 /// Replaces the sets with this tag by one set without a rule.
-fn merge(parent: &mut Element, tag: &str, subject: Subject<'_>) {
-    let options = effective(parent, tag, |set| subject.accepts(set) == Some(true));
+fn merge(parent: &mut Element, tag: &str, context: RuleContext<'_>) {
+    let options = effective(parent, tag, |set| context.accepts(set) == Some(true));
     let mut merged = Element::new(tag, parent.line, &[]);
     merged.children.extend(options.into_values().map(|(_, pair)| pair.clone()));
-    parent.children.retain(|set| set.name != tag || subject.accepts(set).is_none());
+    parent.children.retain(|set| set.name != tag || context.accepts(set).is_none());
     parent.children.extend((!merged.children.is_empty()).then_some(merged));
 }
 
@@ -93,7 +93,7 @@ fn merge(parent: &mut Element, tag: &str, subject: Subject<'_>) {
 fn apply_resource_defaults(
     service: &mut Element,
     defaults: &Element,
-    general: Subject<'_>,
+    general: RuleContext<'_>,
     inherited: &BTreeSet<String>,
 ) {
     if matches!(service.name.as_str(), "group" | "clone" | "master") {
@@ -101,8 +101,8 @@ fn apply_resource_defaults(
         names.extend(effective(service, "meta_attributes", |_| true).into_keys().map(str::to_owned));
         service.children.iter_mut().for_each(|inner| apply_resource_defaults(inner, defaults, general, &names));
     } else if service.name == "primitive" {
-        let subject = Subject { primitive: Some(service), ..general };
-        let options = effective(defaults, "meta_attributes", |set| subject.accepts(set) == Some(true));
+        let context = RuleContext { primitive: Some(service), ..general };
+        let options = effective(defaults, "meta_attributes", |set| context.accepts(set) == Some(true));
         for (name, (set, pair)) in options {
             if is_selective(set) && !inherited.contains(name) {
                 service.add_fallback("meta_attributes", pair.clone());
@@ -111,7 +111,7 @@ fn apply_resource_defaults(
     }
 }
 
-fn apply_operation_defaults(service: &mut Element, defaults: &Element, general: Subject<'_>, is_cloned: bool) {
+fn apply_operation_defaults(service: &mut Element, defaults: &Element, general: RuleContext<'_>, is_cloned: bool) {
     if service.name != "primitive" {
         let is_cloned = is_cloned || matches!(service.name.as_str(), "clone" | "master");
         return service.children.iter_mut().for_each(|it| apply_operation_defaults(it, defaults, general, is_cloned));
@@ -121,8 +121,8 @@ fn apply_operation_defaults(service: &mut Element, defaults: &Element, general: 
     let apply = |operation: &mut Element| {
         let name = operation.attribute("name").unwrap_or_default();
         let interval = operation.attribute("interval").and_then(duration).unwrap_or_default();
-        let subject = Subject { primitive: Some(&primitive), operation: Some((name, interval)), ..general };
-        let mut options = effective(defaults, "meta_attributes", |set| subject.accepts(set) == Some(true));
+        let context = RuleContext { primitive: Some(&primitive), operation: Some((name, interval)), ..general };
+        let mut options = effective(defaults, "meta_attributes", |set| context.accepts(set) == Some(true));
         options.retain(|_, (set, _)| is_selective(set));
         for (name, (_, pair)) in &options {
             operation
@@ -145,7 +145,7 @@ fn apply_operation_defaults(service: &mut Element, defaults: &Element, general: 
     }
 }
 
-impl Subject<'_> {
+impl RuleContext<'_> {
     /// Whether a set applies: it has no rule, or one of its rules is true. `None` if that cannot be evaluated.
     fn accepts(self, set: &Element) -> Option<bool> {
         if set.children.iter().any(|child| !matches!(child.name.as_str(), "rule" | "nvpair")) {

@@ -7,10 +7,10 @@ use super::templates::Templates;
 use super::values::{boolean, duration, multiple_active, on_fail, requirement, role};
 use super::{CibError, Element, constraints, rules};
 use crate::configuration::{
-    Balance, Configuration, Meta, MetaRule, NoQuorum, Node, Operation, OperationDefaults, Options, ParameterRule,
-    Primitive, Requirement, Role, Service, ServiceKind,
+    ClusterOptions, Configuration, Meta, MetaRule, NoQuorum, Node, Operation, OperationDefaults, ParameterRule,
+    PlacementStrategy, Primitive, Requirement, Role, Service, ServiceKind,
 };
-use crate::fencing::topology::{Level, LevelError};
+use crate::fencing::topology::{FencingLevel, LevelError};
 use crate::rule::Rule;
 use crate::score::Score;
 
@@ -18,7 +18,7 @@ use crate::score::Score;
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
 /// Configuration sections that do not affect scheduling.
-const WITHOUT_A_SAY: &[&str] = &["acls", "alerts", "tags"];
+const IGNORED_SECTIONS: &[&str] = &["acls", "alerts", "tags"];
 
 /// Cluster options that only affect timing, or in which the cluster records a fact. Separated by spaces.
 pub(super) const TIMING_PROPERTIES: &str = "batch-limit cluster-delay cluster-infrastructure cluster-ipc-limit cluster-name \
@@ -28,38 +28,38 @@ pub(super) const TIMING_PROPERTIES: &str = "batch-limit cluster-delay cluster-in
     pe-warn-series-max shutdown-escalation stonith-max-attempts stonith-timeout transition-delay";
 
 /// The options of a set, and the rule under which they apply.
-type Set<'a> = (Vec<Pair<'a>>, Option<Rule>);
+type OptionSet<'a> = (Vec<NvPair<'a>>, Option<Rule>);
 
 /// One option of a set.
-struct Pair<'a> {
+struct NvPair<'a> {
     set: &'a Element,
     line: usize,
     name: &'a str,
     value: &'a str,
 }
 
-impl Pair<'_> {
-    fn refused(&self) -> CibError {
+impl NvPair<'_> {
+    fn unsupported(&self) -> CibError {
         let set = self.set.name.clone();
         CibError::Option { line: self.line, set, name: self.name.into(), value: self.value.into() }
     }
 
     fn take<T>(&self, read: Option<T>) -> Result<Option<T>, CibError> {
-        read.map(Some).ok_or_else(|| self.refused())
+        read.map(Some).ok_or_else(|| self.unsupported())
     }
 }
 
 /// The options of an unconditional set. A set with a rule is refused.
-fn pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
+fn pairs(set: &Element) -> Result<Vec<NvPair<'_>>, CibError> {
     match set.child("rule") {
-        Some(rule) => Err(rule.refused()),
+        Some(rule) => Err(rule.unsupported()),
         None => all_pairs(set),
     }
 }
 
 /// The options of a set, ignoring its rule.
-fn all_pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
-    set.has_only(&["id", "score"])?;
+fn all_pairs(set: &Element) -> Result<Vec<NvPair<'_>>, CibError> {
+    set.ensure_only_attributes(&["id", "score"])?;
     let read = |child| read_pair(set, child);
     // Skip options that have no value.
     let is_empty =
@@ -68,10 +68,10 @@ fn all_pairs(set: &Element) -> Result<Vec<Pair<'_>>, CibError> {
 }
 
 /// The child sets with the tag `name`, highest score first, each with its optional rule.
-fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<Set<'a>>, CibError> {
+fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<OptionSet<'a>>, CibError> {
     let mut found: Vec<(Score, &Element)> = Vec::new();
     for set in element.children.iter().filter(|child| child.name == name) {
-        found.push((Score::lenient(set.attribute("score").unwrap_or_default()), set));
+        found.push((Score::parse_lenient(set.attribute("score").unwrap_or_default()), set));
     }
     found.sort_by_key(|(score, _)| std::cmp::Reverse(*score));
     let mut sets = Vec::new();
@@ -88,18 +88,18 @@ fn sets<'a>(element: &'a Element, name: &str) -> Result<Vec<Set<'a>>, CibError> 
 }
 
 /// State for parsing services: the templates, and the conditional meta attributes and parameters found so far.
-struct Reader<'a> {
+struct ServiceParser<'a> {
     templates: Templates<'a>,
     metas: Vec<MetaRule>,
     parameters: Vec<ParameterRule>,
 }
 
-fn read_pair<'a>(set: &'a Element, child: &'a Element) -> Result<Pair<'a>, CibError> {
+fn read_pair<'a>(set: &'a Element, child: &'a Element) -> Result<NvPair<'a>, CibError> {
     if child.name != "nvpair" {
-        return Err(child.refused());
+        return Err(child.unsupported());
     }
-    child.has_only(&["id", "name", "value"])?;
-    Ok(Pair { set, line: child.line, name: child.required("name")?, value: child.required("value")? })
+    child.ensure_only_attributes(&["id", "name", "value"])?;
+    Ok(NvPair { set, line: child.line, name: child.required("name")?, value: child.required("value")? })
 }
 
 /// All options of a set as names and values, without interpreting them.
@@ -108,7 +108,7 @@ pub(super) fn attributes(set: &Element) -> Result<BTreeMap<String, String>, CibE
 }
 
 /// Collects options into a map. If a name occurs twice, the first value wins.
-fn named_values(pairs: Vec<Pair<'_>>) -> BTreeMap<String, String> {
+fn named_values(pairs: Vec<NvPair<'_>>) -> BTreeMap<String, String> {
     pairs.into_iter().rev().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect()
 }
 
@@ -116,7 +116,7 @@ fn named_values(pairs: Vec<Pair<'_>>) -> BTreeMap<String, String> {
 pub(super) fn read(element: &Element) -> Result<Configuration, CibError> {
     let mut configuration = Configuration::default();
     let templates = Templates::of(element.child("resources"));
-    let mut reader = Reader { templates, metas: Vec::new(), parameters: Vec::new() };
+    let mut parser = ServiceParser { templates, metas: Vec::new(), parameters: Vec::new() };
     for section in &element.children {
         match section.name.as_str() {
             "crm_config" => read_options(section, &mut configuration.options)?,
@@ -124,22 +124,22 @@ pub(super) fn read(element: &Element) -> Result<Configuration, CibError> {
             "resources" => {
                 let services = section.children.iter().filter(|child| child.name != "template");
                 configuration.services =
-                    services.map(|service| read_service(service, &mut reader)).collect::<Result<_, _>>()?;
+                    services.map(|service| read_service(service, &mut parser)).collect::<Result<_, _>>()?;
             }
-            "rsc_defaults" => configuration.defaults = read_defaults(section, &mut reader.metas)?,
+            "rsc_defaults" => configuration.defaults = read_defaults(section, &mut parser.metas)?,
             "op_defaults" => configuration.operation_defaults = read_operation_defaults(section)?,
             "fencing-topology" => {
                 configuration.levels = section.children.iter().map(read_level).collect::<Result<_, _>>()?
             }
             "constraints" => {}
-            name if WITHOUT_A_SAY.contains(&name) => {}
-            _ => return Err(section.refused()),
+            name if IGNORED_SECTIONS.contains(&name) => {}
+            _ => return Err(section.unsupported()),
         }
     }
     let timeout = configuration.operation_defaults.timeout.unwrap_or(TIMEOUT_DEFAULT);
-    configuration.services.iter_mut().for_each(|service| limit_operations(service, timeout));
-    (configuration.meta_rules, configuration.parameter_rules) = (reader.metas, reader.parameters);
-    let known = names(element, &configuration.services)?;
+    configuration.services.iter_mut().for_each(|service| apply_default_timeout(service, timeout));
+    (configuration.meta_rules, configuration.parameter_rules) = (parser.metas, parser.parameters);
+    let known = service_ids(element, &configuration.services)?;
     for constraint in element.child("constraints").into_iter().flat_map(|section| &section.children) {
         constraints::read(constraint, &known, &mut configuration)?;
     }
@@ -147,36 +147,44 @@ pub(super) fn read(element: &Element) -> Result<Configuration, CibError> {
 }
 
 /// Parses a `<fencing-level>` by converting it to its command-line form.
-fn read_level(element: &Element) -> Result<Level, CibError> {
-    element.has_only(&["id", "index", "target", "target-pattern", "target-attribute", "target-value", "devices"])?;
+fn read_level(element: &Element) -> Result<FencingLevel, CibError> {
+    element.ensure_only_attributes(&[
+        "id",
+        "index",
+        "target",
+        "target-pattern",
+        "target-attribute",
+        "target-value",
+        "devices",
+    ])?;
     let target = match (element.attribute("target-pattern"), element.attribute("target-attribute")) {
         (Some(pattern), _) => format!("regexp%{pattern}"),
         (_, Some(name)) => format!("attrib%{name}={}", element.required("target-value")?),
         _ => element.required("target")?.to_owned(),
     };
     let devices = [element.required("devices")?.to_owned()];
-    Level::read(element.required("index")?, &target, &devices).map_err(|error| match error {
-        LevelError::Index { .. } => element.refuses_attribute("index"),
-        LevelError::Empty => element.refuses_attribute("devices"),
-        LevelError::Target { .. } => element.refuses_attribute("target"),
-        LevelError::Pattern { .. } => element.refuses_attribute("target-pattern"),
+    FencingLevel::read(element.required("index")?, &target, &devices).map_err(|error| match error {
+        LevelError::Index { .. } => element.unsupported_attribute("index"),
+        LevelError::Empty => element.unsupported_attribute("devices"),
+        LevelError::Target { .. } => element.unsupported_attribute("target"),
+        LevelError::Pattern { .. } => element.unsupported_attribute("target-pattern"),
     })
 }
 
 /// Gives operations that have no time limit the default one.
-fn limit_operations(service: &mut Service, timeout: Duration) {
+fn apply_default_timeout(service: &mut Service, timeout: Duration) {
     match &mut service.kind {
         ServiceKind::Primitive(primitive) => {
             let open = primitive.operations.iter_mut().filter(|operation| operation.timeout.is_zero());
             open.for_each(|operation| operation.timeout = timeout);
         }
-        ServiceKind::Group(members) => members.iter_mut().for_each(|member| limit_operations(member, timeout)),
-        ServiceKind::Clone(inner) => limit_operations(inner, timeout),
+        ServiceKind::Group(members) => members.iter_mut().for_each(|member| apply_default_timeout(member, timeout)),
+        ServiceKind::Clone(inner) => apply_default_timeout(inner, timeout),
     }
 }
 
 /// The ids of all services, including nested ones. Fails on a duplicate.
-fn names(element: &Element, services: &[Service]) -> Result<BTreeSet<String>, CibError> {
+fn service_ids(element: &Element, services: &[Service]) -> Result<BTreeSet<String>, CibError> {
     let mut known = BTreeSet::new();
     let mut left: Vec<&Service> = services.iter().collect();
     while let Some(service) = left.pop() {
@@ -192,10 +200,10 @@ fn names(element: &Element, services: &[Service]) -> Result<BTreeSet<String>, Ci
     Ok(known)
 }
 
-fn read_options(section: &Element, options: &mut Options) -> Result<(), CibError> {
+fn read_options(section: &Element, options: &mut ClusterOptions) -> Result<(), CibError> {
     for set in &section.children {
         if set.name != "cluster_property_set" {
-            return Err(set.refused());
+            return Err(set.unsupported());
         }
         for pair in pairs(set)? {
             read_option(&pair, options)?;
@@ -204,8 +212,8 @@ fn read_options(section: &Element, options: &mut Options) -> Result<(), CibError
     Ok(())
 }
 
-fn read_option(pair: &Pair<'_>, options: &mut Options) -> Result<(), CibError> {
-    let flag = || boolean(pair.value).ok_or_else(|| pair.refused());
+fn read_option(pair: &NvPair<'_>, options: &mut ClusterOptions) -> Result<(), CibError> {
+    let flag = || boolean(pair.value).ok_or_else(|| pair.unsupported());
     match pair.name {
         "no-quorum-policy" => {
             options.no_quorum = match pair.value {
@@ -214,7 +222,7 @@ fn read_option(pair: &Pair<'_>, options: &mut Options) -> Result<(), CibError> {
                 "ignore" => NoQuorum::Ignore,
                 "demote" => NoQuorum::Demote,
                 "suicide" => NoQuorum::Suicide,
-                _ => return Err(pair.refused()),
+                _ => return Err(pair.unsupported()),
             }
         }
         "symmetric-cluster" => options.is_symmetric = flag()?,
@@ -227,15 +235,15 @@ fn read_option(pair: &Pair<'_>, options: &mut Options) -> Result<(), CibError> {
         "startup-fencing" => options.fences_unseen = flag()?,
         "placement-strategy" => {
             options.balance = match pair.value {
-                "default" => Balance::Number,
-                "utilization" => Balance::Room,
-                "balanced" => Balance::Free,
-                "minimal" => Balance::Few,
-                _ => return Err(pair.refused()),
+                "default" => PlacementStrategy::Number,
+                "utilization" => PlacementStrategy::Room,
+                "balanced" => PlacementStrategy::Free,
+                "minimal" => PlacementStrategy::Few,
+                _ => return Err(pair.unsupported()),
             }
         }
         "priority-fencing-delay" => {
-            options.priority_fencing_delay = duration(pair.value).ok_or_else(|| pair.refused())?;
+            options.priority_fencing_delay = duration(pair.value).ok_or_else(|| pair.unsupported())?;
         }
         "start-failure-is-fatal" => options.is_start_failure_fatal = flag()?,
         "concurrent-fencing" => options.fences_at_once = flag()?,
@@ -248,42 +256,42 @@ fn read_option(pair: &Pair<'_>, options: &mut Options) -> Result<(), CibError> {
         "node-health-strategy" if pair.value == "none" => {}
         "stonith-watchdog-timeout" if duration(pair.value) == Some(Duration::ZERO) => {}
         name if TIMING_PROPERTIES.split(' ').any(|known| known == name) => {}
-        _ => return Err(pair.refused()),
+        _ => return Err(pair.unsupported()),
     }
     Ok(())
 }
 
 fn read_node(element: &Element) -> Result<Node, CibError> {
     if element.name != "node" {
-        return Err(element.refused());
+        return Err(element.unsupported());
     }
-    element.has_only(&["id", "uname", "type", "description"])?;
+    element.ensure_only_attributes(&["id", "uname", "type", "description"])?;
     if element.attribute("type").is_some_and(|kind| !matches!(kind, "member" | "normal")) {
-        return Err(element.refuses_attribute("type"));
+        return Err(element.unsupported_attribute("type"));
     }
     let (mut attributes, mut capacity) = (BTreeMap::new(), BTreeMap::new());
     for set in &element.children {
         match set.name.as_str() {
             "instance_attributes" => attributes.extend(self::attributes(set)?),
-            "utilization" => capacity.extend(amounts(set)?),
-            _ => return Err(set.refused()),
+            "utilization" => capacity.extend(read_utilization(set)?),
+            _ => return Err(set.unsupported()),
         }
     }
     Ok(Node { name: element.required("uname")?.into(), id: element.required("id")?.into(), attributes, capacity })
 }
 
 /// Parses a `<utilization>` set: a node's capacity or a primitive's requirements.
-fn amounts(set: &Element) -> Result<BTreeMap<String, i64>, CibError> {
-    let read = |pair: &Pair<'_>| Ok((pair.name.to_owned(), pair.value.parse().map_err(|_| pair.refused())?));
+fn read_utilization(set: &Element) -> Result<BTreeMap<String, i64>, CibError> {
+    let read = |pair: &NvPair<'_>| Ok((pair.name.to_owned(), pair.value.parse().map_err(|_| pair.unsupported())?));
     pairs(set)?.iter().map(read).collect()
 }
 
-fn read_service(element: &Element, reader: &mut Reader<'_>) -> Result<Service, CibError> {
+fn read_service(element: &Element, parser: &mut ServiceParser<'_>) -> Result<Service, CibError> {
     let id = element.required("id")?.to_owned();
-    let mut whole = reader.templates.complete(element)?;
-    hand_down(&mut whole);
+    let mut whole = parser.templates.merge(element)?;
+    inherit_parameters(&mut whole);
     let element = &whole;
-    let mut meta = read_metas(element, Some(&id), &mut reader.metas)?;
+    let mut meta = read_metas(element, Some(&id), &mut parser.metas)?;
     if element.name == "master" {
         meta.is_promotable = Some(true);
     }
@@ -294,34 +302,34 @@ fn read_service(element: &Element, reader: &mut Reader<'_>) -> Result<Service, C
             .filter(|child| !matches!(child.name.as_str(), "meta_attributes" | "instance_attributes"))
     };
     let kind = match element.name.as_str() {
-        "primitive" => ServiceKind::Primitive(read_primitive(element, &id, &mut reader.parameters)?),
+        "primitive" => ServiceKind::Primitive(read_primitive(element, &id, &mut parser.parameters)?),
         "group" => {
-            element.has_only(&["id", "description"])?;
+            element.ensure_only_attributes(&["id", "description"])?;
             let members: Vec<&Element> = inner().collect();
-            if let Some(strange) = members.iter().find(|member| member.name != "primitive") {
-                return Err(strange.refused());
+            if let Some(unknown) = members.iter().find(|member| member.name != "primitive") {
+                return Err(unknown.unsupported());
             }
             ServiceKind::Group(
-                members.into_iter().map(|member| read_service(member, reader)).collect::<Result<_, _>>()?,
+                members.into_iter().map(|member| read_service(member, parser)).collect::<Result<_, _>>()?,
             )
         }
         "clone" | "master" => {
-            element.has_only(&["id", "description"])?;
+            element.ensure_only_attributes(&["id", "description"])?;
             match inner().collect::<Vec<_>>().as_slice() {
                 [one] if matches!(one.name.as_str(), "primitive" | "group") => {
-                    ServiceKind::Clone(Box::new(read_service(one, reader)?))
+                    ServiceKind::Clone(Box::new(read_service(one, parser)?))
                 }
-                [first, ..] => return Err(first.refused()),
-                [] => return Err(element.refused()),
+                [first, ..] => return Err(first.unsupported()),
+                [] => return Err(element.unsupported()),
             }
         }
-        _ => return Err(element.refused()),
+        _ => return Err(element.unsupported()),
     };
     Ok(Service { id, meta, kind })
 }
 
 /// Copies the parameters of a group or clone to its children, whose own values take precedence.
-fn hand_down(service: &mut Element) {
+fn inherit_parameters(service: &mut Element) {
     let sets: Vec<Element> =
         service.children.iter().filter(|child| child.name == "instance_attributes").cloned().collect();
     for inner in service.children.iter_mut().filter(|child| matches!(child.name.as_str(), "primitive" | "group")) {
@@ -329,7 +337,7 @@ fn hand_down(service: &mut Element) {
     }
 }
 
-fn read_meta(pair: &Pair<'_>, meta: &mut Meta) -> Result<(), CibError> {
+fn read_meta(pair: &NvPair<'_>, meta: &mut Meta) -> Result<(), CibError> {
     let flag = || pair.take(boolean(pair.value));
     let score = || pair.take(pair.value.parse::<Score>().ok());
     let count = || pair.take(pair.value.parse::<usize>().ok());
@@ -362,14 +370,14 @@ fn read_meta(pair: &Pair<'_>, meta: &mut Meta) -> Result<(), CibError> {
         // Without a node health strategy, every node is healthy.
         "allow-unhealthy-nodes" => {}
         "collocated" => meta.is_together = flag()?,
-        _ => return Err(pair.refused()),
+        _ => return Err(pair.unsupported()),
     }
     Ok(())
 }
 
 fn read_defaults(section: &Element, rules: &mut Vec<MetaRule>) -> Result<Meta, CibError> {
     match section.children.iter().find(|set| set.name != "meta_attributes") {
-        Some(strange) => Err(strange.refused()),
+        Some(unknown) => Err(unknown.unsupported()),
         None => read_metas(section, None, rules),
     }
 }
@@ -394,14 +402,14 @@ fn read_operation_defaults(section: &Element) -> Result<OperationDefaults, CibEr
     let mut defaults = OperationDefaults::default();
     for set in &section.children {
         if set.name != "meta_attributes" {
-            return Err(set.refused());
+            return Err(set.unsupported());
         }
         for pair in pairs(set)? {
             match pair.name {
                 "timeout" => defaults.timeout = pair.take(duration(pair.value))?,
                 "record-pending" => {}
                 "on-fail" => defaults.on_fail = pair.take(on_fail(pair.value))?,
-                _ => return Err(pair.refused()),
+                _ => return Err(pair.unsupported()),
             }
         }
     }
@@ -409,12 +417,12 @@ fn read_operation_defaults(section: &Element) -> Result<OperationDefaults, CibEr
 }
 
 fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -> Result<Primitive, CibError> {
-    element.has_only(&["id", "class", "provider", "type", "description"])?;
+    element.ensure_only_attributes(&["id", "class", "provider", "type", "description"])?;
     let class = element.required("class")?;
     let parts = [Some(class), element.attribute("provider"), Some(element.required("type")?)];
     let agent = parts.into_iter().flatten().collect::<Vec<_>>().join(":");
     if agent == "ocf:pacemaker:remote" {
-        return Err(element.refuses_attribute("type"));
+        return Err(element.unsupported_attribute("type"));
     }
     let mut primitive = Primitive { agent, ..Primitive::default() };
     for (pairs, rule) in sets(element, "instance_attributes")? {
@@ -429,20 +437,20 @@ fn read_primitive(element: &Element, id: &str, rules: &mut Vec<ParameterRule>) -
             "meta_attributes" => {}
             "instance_attributes" => {}
             // The first value wins, so the primitive overrides its template.
-            "utilization" => primitive.needs = amounts(child)?.into_iter().chain(primitive.needs).collect(),
+            "utilization" => primitive.needs = read_utilization(child)?.into_iter().chain(primitive.needs).collect(),
             "operations" => {
                 for operation in &child.children {
                     primitive.operations.push(read_operation(operation)?);
                 }
             }
-            _ => return Err(child.refused()),
+            _ => return Err(child.unsupported()),
         }
     }
     Ok(primitive)
 }
 
 fn read_operation(element: &Element) -> Result<Operation, CibError> {
-    element.has_only(&[
+    element.ensure_only_attributes(&[
         "id",
         "name",
         "interval",
@@ -459,12 +467,12 @@ fn read_operation(element: &Element) -> Result<Operation, CibError> {
     for set in &element.children {
         match set.name.as_str() {
             "instance_attributes" => own.extend(attributes(set)?),
-            _ => return Err(set.refused()),
+            _ => return Err(set.unsupported()),
         }
     }
-    let refused = |name: &str| element.refuses_attribute(name);
+    let unsupported = |name: &str| element.unsupported_attribute(name);
     let time = |name: &str, default| match element.attribute(name) {
-        Some(text) => duration(text).ok_or_else(|| refused(name)),
+        Some(text) => duration(text).ok_or_else(|| unsupported(name)),
         None => Ok(default),
     };
     let mut operation = Operation {
@@ -478,16 +486,16 @@ fn read_operation(element: &Element) -> Result<Operation, CibError> {
     };
     if let Some(text) = element.attribute("role") {
         operation.role = match role(text) {
-            None => return Err(refused("role")),
+            None => return Err(unsupported("role")),
             Some(Role::Started) => None,
             role => role,
         };
     }
     if let Some(text) = element.attribute("on-fail") {
-        operation.on_fail = Some(on_fail(text).ok_or_else(|| refused("on-fail"))?);
+        operation.on_fail = Some(on_fail(text).ok_or_else(|| unsupported("on-fail"))?);
     }
     if let Some(text) = element.attribute("enabled") {
-        operation.is_enabled = boolean(text).ok_or_else(|| refused("enabled"))?;
+        operation.is_enabled = boolean(text).ok_or_else(|| unsupported("enabled"))?;
     }
     Ok(operation)
 }

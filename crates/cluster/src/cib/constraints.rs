@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use super::values::{action, boolean, role};
 use super::{CibError, Element, rules};
 use crate::configuration::{
-    Colocation, ColocationSet, Configuration, Discovery, Location, LocationRule, Node, Order, OrderKind, OrderSet,
-    OrderedAction, OrderedSet, Role, Service, ServiceKind, ServiceSet, Worth,
+    Colocation, ColocationSet, Configuration, Discovery, Location, LocationRule, Node, OrderConstraint, OrderKind,
+    OrderSet, OrderedAction, OrderedSet, Role, ScoreSource, Service, ServiceKind, ServiceSet,
 };
 use crate::rule::{Relation, Rule, ValueKind};
 use crate::score::{Score, leading_integer};
@@ -28,7 +28,7 @@ pub(super) fn read(element: &Element, known: &BTreeSet<String>, into: &mut Confi
             Ok(())
         }
         "rsc_order" => read_order(element, known, into),
-        _ => Err(element.refused()),
+        _ => Err(element.unsupported()),
     }
 }
 
@@ -38,20 +38,20 @@ fn service(element: &Element, name: &str, known: &BTreeSet<String>) -> Result<St
     known.get(id).cloned().ok_or_else(unknown)
 }
 
-fn has_no_children(element: &Element) -> Result<(), CibError> {
-    element.children.first().map_or(Ok(()), |child| Err(child.refused()))
+fn ensure_no_children(element: &Element) -> Result<(), CibError> {
+    element.children.first().map_or(Ok(()), |child| Err(child.unsupported()))
 }
 
 fn score(element: &Element) -> Result<Score, CibError> {
     let text = element.required("score")?;
     let number = || leading_integer(text).map(Score::new);
-    text.parse().ok().or_else(number).ok_or_else(|| element.refuses_attribute("score"))
+    text.parse().ok().or_else(number).ok_or_else(|| element.unsupported_attribute("score"))
 }
 
 /// Parses a boolean attribute, or returns `default` if it is absent.
 fn flag(element: &Element, name: &str, default: bool) -> Result<bool, CibError> {
     match element.attribute(name) {
-        Some(text) => boolean(text).ok_or_else(|| element.refuses_attribute(name)),
+        Some(text) => boolean(text).ok_or_else(|| element.unsupported_attribute(name)),
         None => Ok(default),
     }
 }
@@ -61,7 +61,7 @@ fn constrained_role(element: &Element, name: &str) -> Result<Option<Role>, CibEr
     match element.attribute(name).map(role) {
         None | Some(Some(Role::Started)) => Ok(None),
         Some(Some(role)) => Ok(Some(role)),
-        Some(None) => Err(element.refuses_attribute(name)),
+        Some(None) => Err(element.unsupported_attribute(name)),
     }
 }
 
@@ -76,18 +76,18 @@ fn is_for_promoted(element: &Element) -> Result<Option<bool>, CibError> {
 }
 
 fn read_location(element: &Element, known: &BTreeSet<String>, into: &mut Configuration) -> Result<(), CibError> {
-    element.has_only(&["id", "rsc", "node", "score", "role", "resource-discovery"])?;
+    element.ensure_only_attributes(&["id", "rsc", "node", "score", "role", "resource-discovery"])?;
     let id = element.required("id")?;
     let Some(is_for_promoted) = is_for_promoted(element)? else { return Ok(()) };
     let discovery = match element.attribute("resource-discovery") {
         None | Some("always") => Discovery::Always,
         Some("never") => Discovery::Never,
         Some("exclusive") => Discovery::Exclusive,
-        Some(_) => return Err(element.refuses_attribute("resource-discovery")),
+        Some(_) => return Err(element.unsupported_attribute("resource-discovery")),
     };
     let mut services = Vec::new();
     for set in element.children.iter().filter(|child| child.name == "resource_set") {
-        set.has_only(&["id", "sequential", "require-all"])?;
+        set.ensure_only_attributes(&["id", "sequential", "require-all"])?;
         services.extend(names(set, known)?);
     }
     if services.is_empty() {
@@ -105,7 +105,7 @@ fn read_location(element: &Element, known: &BTreeSet<String>, into: &mut Configu
                 id: if rules.len() == 1 { id.clone() } else { format!("{id}-{place}") },
                 service: service.clone(),
                 rule: rules::read(child)?,
-                worth: worth(child)?,
+                worth: rule_score(child)?,
                 is_for_promoted: is_for_promoted || rule_is_for_promoted,
                 discovery,
             });
@@ -123,7 +123,7 @@ fn read_location(element: &Element, known: &BTreeSet<String>, into: &mut Configu
                 id,
                 service,
                 rule,
-                worth: Worth::Score(score),
+                worth: ScoreSource::Score(score),
                 is_for_promoted,
                 discovery,
             });
@@ -140,16 +140,16 @@ fn node<'a>(element: &'a Element, nodes: &[Node]) -> Result<&'a str, CibError> {
     }
 }
 
-fn worth(rule: &Element) -> Result<Worth, CibError> {
+fn rule_score(rule: &Element) -> Result<ScoreSource, CibError> {
     match rule.attribute("score-attribute") {
-        Some(name) => Ok(Worth::Attribute(name.into())),
-        None => score(rule).map(Worth::Score),
+        Some(name) => Ok(ScoreSource::Attribute(name.into())),
+        None => score(rule).map(ScoreSource::Score),
     }
 }
 
 fn read_colocation(element: &Element, known: &BTreeSet<String>) -> Result<Colocation, CibError> {
-    has_no_children(element)?;
-    element.has_only(&[
+    ensure_no_children(element)?;
+    element.ensure_only_attributes(&[
         "id",
         "rsc",
         "with-rsc",
@@ -172,10 +172,10 @@ fn read_colocation(element: &Element, known: &BTreeSet<String>) -> Result<Coloca
 }
 
 fn read_colocation_set(element: &Element, known: &BTreeSet<String>) -> Result<ColocationSet, CibError> {
-    element.has_only(&["id", "score"])?;
+    element.ensure_only_attributes(&["id", "score"])?;
     let mut sets = Vec::new();
     for set in &element.children {
-        set.has_only(&["id", "sequential", "role", "require-all"])?;
+        set.ensure_only_attributes(&["id", "sequential", "role", "require-all"])?;
         sets.push((read_set(set, known)?, constrained_role(set, "role")?));
     }
     Ok(ColocationSet { id: element.required("id")?.into(), score: score(element)?, sets })
@@ -187,18 +187,18 @@ fn read_set(set: &Element, known: &BTreeSet<String>) -> Result<ServiceSet, CibEr
 
 fn names(set: &Element, known: &BTreeSet<String>) -> Result<Vec<String>, CibError> {
     if set.name != "resource_set" {
-        return Err(set.refused());
+        return Err(set.unsupported());
     }
     let read = |member: &Element| match member.name.as_str() {
         "resource_ref" => service(member, "id", known),
-        _ => Err(member.refused()),
+        _ => Err(member.unsupported()),
     };
     set.children.iter().map(read).collect()
 }
 
 fn ordered_action(element: &Element, name: &str, default: OrderedAction) -> Result<OrderedAction, CibError> {
     match element.attribute(name) {
-        Some(text) => action(text).ok_or_else(|| element.refuses_attribute(name)),
+        Some(text) => action(text).ok_or_else(|| element.unsupported_attribute(name)),
         None => Ok(default),
     }
 }
@@ -208,13 +208,13 @@ fn order_kind(element: &Element) -> Result<OrderKind, CibError> {
         (None, Some("0")) | (Some("Optional"), _) => Ok(OrderKind::Optional),
         (None | Some("Mandatory"), _) => Ok(OrderKind::Mandatory),
         (Some("Serialize"), _) => Ok(OrderKind::Serialize),
-        (Some(_), _) => Err(element.refuses_attribute("kind")),
+        (Some(_), _) => Err(element.unsupported_attribute("kind")),
     }
 }
 
 fn read_order(element: &Element, known: &BTreeSet<String>, into: &mut Configuration) -> Result<(), CibError> {
-    has_no_children(element)?;
-    element.has_only(&[
+    ensure_no_children(element)?;
+    element.ensure_only_attributes(&[
         "id",
         "first",
         "then",
@@ -232,26 +232,26 @@ fn read_order(element: &Element, known: &BTreeSet<String>, into: &mut Configurat
     let (kind, is_symmetric) = (order_kind(element)?, flag(element, "symmetrical", true)?);
     // `require-all` only matters for clones, because other services have a single instance.
     let is_clone = |service: &Service| service.id == first && matches!(service.kind, ServiceKind::Clone(_));
-    let needs_all = flag(element, "require-all", true)? || !into.services.iter().any(is_clone);
-    if needs_all && kind != OrderKind::Serialize {
+    let require_all = flag(element, "require-all", true)? || !into.services.iter().any(is_clone);
+    if require_all && kind != OrderKind::Serialize {
         let is_mandatory = kind == OrderKind::Mandatory;
-        into.orders.push(Order { id, first, first_action, then, then_action, is_mandatory, is_symmetric });
+        into.orders.push(OrderConstraint { id, first, first_action, then, then_action, is_mandatory, is_symmetric });
         return Ok(());
     }
-    let alone = |service, action, needs_all| {
+    let alone = |service, action, require_all| {
         let set = ServiceSet { services: vec![service], is_sequential: true };
-        OrderedSet { set, action, needs_all }
+        OrderedSet { set, action, needs_all: require_all }
     };
-    let sets = vec![alone(first, first_action, needs_all), alone(then, then_action, true)];
+    let sets = vec![alone(first, first_action, require_all), alone(then, then_action, true)];
     into.order_sets.push(OrderSet { id, kind, is_symmetric, sets });
     Ok(())
 }
 
 fn read_order_set(element: &Element, known: &BTreeSet<String>) -> Result<OrderSet, CibError> {
-    element.has_only(&["id", "kind", "score", "symmetrical"])?;
+    element.ensure_only_attributes(&["id", "kind", "score", "symmetrical"])?;
     let mut sets = Vec::new();
     for set in &element.children {
-        set.has_only(&["id", "sequential", "require-all", "action"])?;
+        set.ensure_only_attributes(&["id", "sequential", "require-all", "action"])?;
         sets.push(OrderedSet {
             set: read_set(set, known)?,
             action: ordered_action(set, "action", OrderedAction::Start)?,

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::{CibError, Element};
-use crate::status::{Moment, Record, Told, code};
+use crate::status::{OperationRecord, ParameterDigests, Timestamp, code};
 
 /// Values of `op-status`.
 mod execution {
@@ -19,7 +19,7 @@ mod execution {
 }
 
 /// Reads an `<lrm_resource>`, oldest record first.
-pub(super) fn read(resource: &Element) -> Result<Vec<Record>, CibError> {
+pub(super) fn read(resource: &Element) -> Result<Vec<OperationRecord>, CibError> {
     let mut found = Vec::new();
     // Pacemaker replays records with the same call and time from the last to the first.
     for element in resource.named("lrm_rsc_op").rev() {
@@ -42,7 +42,7 @@ pub(super) fn read(resource: &Element) -> Result<Vec<Record>, CibError> {
 }
 
 /// Whether the resource may be running after these operations.
-pub(super) fn is_active(records: &[Record]) -> bool {
+pub(super) fn is_active(records: &[OperationRecord]) -> bool {
     records.last().is_some_and(|last| {
         let is_probe = last.operation == "monitor" && last.interval.is_zero();
         let is_stopped = match last.code {
@@ -55,7 +55,7 @@ pub(super) fn is_active(records: &[Record]) -> bool {
     })
 }
 
-/// A field of `transition-key`, which is `ACTION:TRANSITION:EXPECTED:CONTROLLER`.
+/// A field of `transition-key`, which is `ACTION:TRANSITION:EXPECTED:CONTROLLER_UUID`.
 fn key_field(element: &Element, index: usize) -> Option<&str> {
     element.attribute("transition-key")?.split(':').nth(index)
 }
@@ -66,8 +66,8 @@ fn transition(element: &Element) -> Option<(&str, u64)> {
 }
 
 /// Returns `None` for a record that says nothing about the state of the resource.
-fn read_record(element: &Element) -> Result<Option<Record>, CibError> {
-    let refused = |name: &str| element.refuses_attribute(name);
+fn read_record(element: &Element) -> Result<Option<OperationRecord>, CibError> {
+    let refused = |name: &str| element.unsupported_attribute(name);
     let number = |name: &str| -> Result<i64, CibError> { element.required(name)?.parse().map_err(|_| refused(name)) };
     let operation = element.required("operation")?;
     if matches!(operation, "notify" | "meta-data") {
@@ -79,7 +79,7 @@ fn read_record(element: &Element) -> Result<Option<Record>, CibError> {
         _ => None,
     };
     let interval = element.attribute("interval").unwrap_or("0").parse().map_err(|_| refused("interval"))?;
-    let record = Record {
+    let record = OperationRecord {
         call: number("call-id")?,
         operation: operation.into(),
         interval: Duration::from_millis(interval),
@@ -87,42 +87,42 @@ fn read_record(element: &Element) -> Result<Option<Record>, CibError> {
         // Old executors reported their own errors as negative numbers.
         code: u8::try_from(number("rc-code")?).unwrap_or(code::FAILED),
         expected: key_field(element, 2).and_then(|code| code.parse().ok()).unwrap_or(code::OK),
-        at: element.attribute("last-rc-change").and_then(|text| text.parse().ok()).map(Moment),
+        at: element.attribute("last-rc-change").and_then(|text| text.parse().ok()).map(Timestamp),
         told: read_digests(element),
         peer: peer.map(ToOwned::to_owned),
     };
     Ok(match number("op-status")? {
-        execution::PENDING => pending(record),
+        execution::PENDING => pending_as_probe(record),
         execution::CANCELLED => None,
         execution::DONE | execution::ERROR => Some(record),
-        execution::NOT_INSTALLED => Some(Record { code: code::NOT_INSTALLED, ..record }),
-        execution::ERROR_FATAL => Some(Record { code: code::NOT_CONFIGURED, ..record }),
+        execution::NOT_INSTALLED => Some(OperationRecord { code: code::NOT_INSTALLED, ..record }),
+        execution::ERROR_FATAL => Some(OperationRecord { code: code::NOT_CONFIGURED, ..record }),
         // Like these, a missing permission rules out this node only.
         execution::ERROR_HARD | execution::NO_FENCE_DEVICE | execution::NO_SECRETS => {
-            Some(Record { code: code::NO_PERMISSION, ..record })
+            Some(OperationRecord { code: code::NO_PERMISSION, ..record })
         }
-        _ => Some(Record { is_answered: false, ..record }),
+        _ => Some(OperationRecord { is_answered: false, ..record }),
     })
 }
 
 /// A pending start or promotion counts like a probe that found the new role: it does not clear an earlier failure.
 /// Other pending operations leave the resource as it was.
-fn pending(record: Record) -> Option<Record> {
+fn pending_as_probe(record: OperationRecord) -> Option<OperationRecord> {
     let code = match record.operation.as_str() {
         "start" => code::OK,
         "promote" => code::PROMOTED,
         _ => return None,
     };
-    Some(Record { operation: "monitor".into(), code, expected: code, told: None, ..record })
+    Some(OperationRecord { operation: "monitor".into(), code, expected: code, told: None, ..record })
 }
 
 /// The digests of the parameters that an operation ran with.
-fn read_digests(element: &Element) -> Option<Told> {
+fn read_digests(element: &Element) -> Option<ParameterDigests> {
     let digest = element.attribute("op-digest")?.to_owned();
     let names = element.attribute("op-force-restart").unwrap_or_default();
     let fixed = element.attribute("op-restart-digest").map(|digest| {
         let names = names.split_ascii_whitespace().map(ToOwned::to_owned).collect();
         (names, digest.to_owned())
     });
-    Some(Told { digest, fixed })
+    Some(ParameterDigests { digest, fixed })
 }

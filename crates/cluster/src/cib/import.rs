@@ -4,21 +4,21 @@ use std::collections::BTreeSet;
 
 use super::values::boolean;
 use super::warning::Warning;
-use super::{CibError, Element, prepare, read_written_out, templates};
+use super::{CibError, Element, prepare, read_expanded, templates};
 use crate::configuration::Configuration;
 use crate::fencing::device::PROVIDES;
 use crate::words::OPERATIONS;
 
 /// The configuration is read again after each part that is left out, so this bounds the time for a file.
-const LEFT_OUT_MAX: usize = 200;
+const SKIPPED_MAX: usize = 200;
 
 /// A `<configuration>` in the form that a running cluster can take.
-pub(crate) struct Source {
+pub(crate) struct CibSource {
     pub(crate) element: Element,
     pub(crate) warnings: Vec<Warning>,
 }
 
-impl Source {
+impl CibSource {
     /// Prepares a `<cib>`, or a `<configuration>` alone.
     pub(crate) fn parse(text: &str) -> Result<Self, CibError> {
         let root = Element::parse(text)?;
@@ -38,8 +38,8 @@ impl Source {
 
     /// Reads the configuration, and keeps its templates.
     pub(crate) fn read(&self) -> Result<Configuration, CibError> {
-        let mut configuration = read_written_out(&self.element)?;
-        templates::keep(&self.element, &mut configuration)?;
+        let mut configuration = read_expanded(&self.element)?;
+        templates::restore_templates(&self.element, &mut configuration)?;
         Ok(configuration)
     }
 
@@ -53,7 +53,7 @@ impl Source {
             lines.push(element.line);
             element.line = lines.len() - 1;
         });
-        for _ in 0..LEFT_OUT_MAX {
+        for _ in 0..SKIPPED_MAX {
             let Err(mut error) = self.read() else { break };
             let attribute = match &error {
                 CibError::Attribute { attribute, .. } => Some(attribute.clone()),
@@ -111,7 +111,7 @@ fn adapt_primitive(primitive: &mut Element, warnings: &mut Vec<Warning>) {
 fn remove_simulation_only(element: &mut Element, errors: &mut Vec<CibError>) {
     if element.name == "rsc_colocation" {
         for name in ["node-attribute", "influence"] {
-            errors.extend(element.attribute(name).map(|_| element.refuses_attribute(name)));
+            errors.extend(element.attribute(name).map(|_| element.unsupported_attribute(name)));
             element.attributes.remove(name);
         }
     } else if element.name == "meta_attributes" {

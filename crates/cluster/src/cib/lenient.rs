@@ -15,7 +15,7 @@ use crate::score::{Score, leading_integer};
 
 /// How Pacemaker reads a value.
 #[derive(Clone, Copy)]
-enum Type {
+enum ValueType {
     /// A boolean; an invalid one is ignored.
     Switch,
     /// A boolean; an invalid one is false.
@@ -26,49 +26,50 @@ enum Type {
     Time,
     Role,
     /// One of these words, in any case.
-    Word(&'static str),
+    Keyword(&'static str),
     Text,
 }
 
 /// Names, separated by spaces, and their type.
-type Table = &'static [(&'static str, Type)];
+type OptionTable = &'static [(&'static str, ValueType)];
 
-const PROPERTIES: Table = &[
+const PROPERTIES: OptionTable = &[
     (
         "concurrent-fencing enable-startup-probes have-watchdog maintenance-mode remove-after-stop shutdown-lock \
          start-failure-is-fatal startup-fencing stonith-enabled stop-all-resources stop-orphan-actions \
          stop-orphan-resources symmetric-cluster",
-        Type::Switch,
+        ValueType::Switch,
     ),
-    ("priority-fencing-delay shutdown-lock-limit stonith-timeout", Type::Time),
-    ("node-health-base node-health-green node-health-red node-health-yellow", Type::Score),
-    ("no-quorum-policy", Type::Word("stop freeze ignore demote suicide")),
-    ("node-health-strategy", Type::Word("none migrate-on-red only-green progressive custom")),
-    ("placement-strategy", Type::Word("default utilization balanced minimal")),
-    ("stonith-action", Type::Word("reboot off")),
-    ("stonith-watchdog-timeout", Type::Text),
-    (TIMING_PROPERTIES, Type::Text),
+    ("priority-fencing-delay shutdown-lock-limit stonith-timeout", ValueType::Time),
+    ("node-health-base node-health-green node-health-red node-health-yellow", ValueType::Score),
+    ("no-quorum-policy", ValueType::Keyword("stop freeze ignore demote suicide")),
+    ("node-health-strategy", ValueType::Keyword("none migrate-on-red only-green progressive custom")),
+    ("placement-strategy", ValueType::Keyword("default utilization balanced minimal")),
+    ("stonith-action", ValueType::Keyword("reboot off")),
+    ("stonith-watchdog-timeout", ValueType::Text),
+    (TIMING_PROPERTIES, ValueType::Text),
 ];
 
-const RESOURCE_OPTIONS: Table = &[
+const RESOURCE_OPTIONS: OptionTable = &[
     (
         "allow-migrate allow-unhealthy-nodes collocated critical globally-unique interleave is-managed maintenance notify \
          ordered promotable",
-        Type::Flag,
+        ValueType::Flag,
     ),
-    ("migration-threshold priority resource-stickiness", Type::Score),
-    ("clone-max clone-min clone-node-max master-max master-node-max promoted-max promoted-node-max", Type::Count),
-    ("failure-timeout", Type::Time),
-    ("target-role", Type::Role),
-    ("multiple-active", Type::Word("stop_start stop_only block stop_unexpected")),
-    ("requires", Type::Word("nothing quorum fencing unfencing")),
-    ("restart-type", Type::Word("ignore restart")),
-    ("container description provides remote-node", Type::Text),
+    ("migration-threshold priority resource-stickiness", ValueType::Score),
+    ("clone-max clone-min clone-node-max master-max master-node-max promoted-max promoted-node-max", ValueType::Count),
+    ("failure-timeout", ValueType::Time),
+    ("target-role", ValueType::Role),
+    ("multiple-active", ValueType::Keyword("stop_start stop_only block stop_unexpected")),
+    ("requires", ValueType::Keyword("nothing quorum fencing unfencing")),
+    ("restart-type", ValueType::Keyword("ignore restart")),
+    ("container description provides remote-node", ValueType::Text),
 ];
 
-const ON_FAIL: Type = Type::Word("ignore demote restart migrate block stop standby fence");
+const ON_FAIL: ValueType = ValueType::Keyword("ignore demote restart migrate block stop standby fence");
 
-const OPERATION_DEFAULTS: Table = &[("timeout", Type::Time), ("on-fail", ON_FAIL), ("record-pending", Type::Text)];
+const OPERATION_DEFAULTS: OptionTable =
+    &[("timeout", ValueType::Time), ("on-fail", ON_FAIL), ("record-pending", ValueType::Text)];
 
 /// Options of an operation that can also be in its `meta_attributes`.
 const OPERATION_METAS: [&str; 5] = ["timeout", "on-fail", "record-pending", "start-delay", "interval-origin"];
@@ -86,7 +87,7 @@ pub(super) fn normalize(configuration: &mut Element, warnings: &mut Vec<Warning>
             "op_defaults" => section.children.iter_mut().for_each(|set| normalizer.options(set, OPERATION_DEFAULTS)),
             "nodes" | "resources" | "rsc_defaults" => section.visit(&mut |element| match element.name.as_str() {
                 "meta_attributes" => normalizer.options(element, RESOURCE_OPTIONS),
-                "utilization" => element.children.retain_mut(|pair| normalizer.pair(pair, Type::Integer)),
+                "utilization" => element.children.retain_mut(|pair| normalizer.pair(pair, ValueType::Integer)),
                 "operations" => normalizer.operations(element),
                 _ => {}
             }),
@@ -101,7 +102,7 @@ struct Normalizer<'a> {
 }
 
 impl Normalizer<'_> {
-    fn options(&mut self, set: &mut Element, table: Table) {
+    fn options(&mut self, set: &mut Element, table: OptionTable) {
         set.children.retain_mut(|pair| {
             let Some(name) = pair.attribute("name") else { return true };
             match table.iter().find(|(names, _)| names.split(' ').any(|known| known == name)) {
@@ -115,7 +116,7 @@ impl Normalizer<'_> {
     }
 
     /// Corrects an `<nvpair>`. Returns false if it has no effect.
-    fn pair(&mut self, pair: &mut Element, kind: Type) -> bool {
+    fn pair(&mut self, pair: &mut Element, kind: ValueType) -> bool {
         let (Some(name), Some(value)) = (pair.attribute("name"), pair.attribute("value")) else { return true };
         if value == "#default" || (value.eq_ignore_ascii_case("default") && name != "placement-strategy") {
             return false;
@@ -123,18 +124,18 @@ impl Normalizer<'_> {
         self.value(pair.line, name, value, kind).map(|value| pair.set("value", &value)).is_some()
     }
 
-    fn attribute(&mut self, element: &mut Element, name: &str, kind: Type) {
+    fn attribute(&mut self, element: &mut Element, name: &str, kind: ValueType) {
         let value = element.attributes.remove(name).and_then(|value| self.value(element.line, name, &value, kind));
         element.attributes.extend(value.map(|value| (name.to_owned(), value)));
     }
 
     /// The value in a spelling that the strict reader accepts, or `None` if Pacemaker ignores it.
-    fn value(&mut self, line: usize, name: &str, value: &str, kind: Type) -> Option<String> {
+    fn value(&mut self, line: usize, name: &str, value: &str, kind: ValueType) -> Option<String> {
         let meaning = match (name, value) {
             ("stonith-action", "poweroff") => Some("off".into()),
             ("on-fail", "nothing") => Some("ignore".into()),
-            ("migration-threshold", _) if Score::lenient(value) < Score::ZERO => Some("1".into()),
-            _ => kind.meaning(value),
+            ("migration-threshold", _) if Score::parse_lenient(value) < Score::ZERO => Some("1".into()),
+            _ => kind.interpret(value),
         };
         let (name, value) = (name.to_owned(), value.to_owned());
         match &meaning {
@@ -169,7 +170,7 @@ impl Normalizer<'_> {
         }
         operation.named_mut("meta_attributes").for_each(|set| self.options(set, &[]));
         operation.children.retain(|set| set.name != "meta_attributes" || !set.children.is_empty());
-        for (name, kind) in [("interval", Type::Time), ("timeout", Type::Time), ("on-fail", ON_FAIL)] {
+        for (name, kind) in [("interval", ValueType::Time), ("timeout", ValueType::Time), ("on-fail", ON_FAIL)] {
             self.attribute(operation, name, kind);
         }
     }
@@ -186,7 +187,7 @@ impl Normalizer<'_> {
             constraint.set("node", known);
         }
         match constraint.name.as_str() {
-            "rsc_order" => self.attribute(constraint, "kind", Type::Word("Mandatory Optional Serialize")),
+            "rsc_order" => self.attribute(constraint, "kind", ValueType::Keyword("Mandatory Optional Serialize")),
             "rsc_colocation" => {
                 let is_tag = |side: &&str| constraint.attribute(side).is_some_and(|name| tags.contains(name));
                 if ["rsc", "with-rsc"].iter().all(is_tag) {
@@ -228,28 +229,30 @@ fn simplify_colocation(constraint: &mut Element) {
     }
 }
 
-impl Type {
-    fn meaning(self, value: &str) -> Option<String> {
+impl ValueType {
+    fn interpret(self, value: &str) -> Option<String> {
         let unchanged = |is_valid: bool| is_valid.then(|| value.to_owned());
         let integer = || leading_integer(value).unwrap_or(0);
         match self {
             Self::Switch => unchanged(boolean(value).is_some()),
             Self::Flag => unchanged(boolean(value).is_some()).or_else(|| Some("false".into())),
             Self::Score => {
-                unchanged(value.parse::<Score>().is_ok()).or_else(|| Some(Score::lenient(value).to_string()))
+                unchanged(value.parse::<Score>().is_ok()).or_else(|| Some(Score::parse_lenient(value).to_string()))
             }
             Self::Count => Some(integer().max(0).to_string()),
             Self::Integer => Some(integer().to_string()),
-            Self::Time => unchanged(duration(value).is_some()).or_else(|| loose_time(value)),
+            Self::Time => unchanged(duration(value).is_some()).or_else(|| parse_lenient_duration(value)),
             Self::Role => unchanged(role(value).is_some()),
-            Self::Word(words) => words.split(' ').find(|word| word.eq_ignore_ascii_case(value)).map(str::to_owned),
+            Self::Keyword(keywords) => {
+                keywords.split(' ').find(|keyword| keyword.eq_ignore_ascii_case(value)).map(str::to_owned)
+            }
             Self::Text => unchanged(true),
         }
     }
 }
 
 /// Reads a time such as `1.5 Minutes`: the fraction is dropped, and the first letters of the unit decide.
-fn loose_time(text: &str) -> Option<String> {
+fn parse_lenient_duration(text: &str) -> Option<String> {
     let number = leading_integer(text).filter(|number| *number >= 0)?;
     let unit = text.trim_start_matches(|c: char| c.is_ascii_digit() || c == '.' || c == ' ').to_ascii_lowercase();
     let unit =

@@ -34,9 +34,9 @@ pub use write::write;
 pub use xml::Element;
 
 use super::configuration::{Configuration, Service, ServiceKind};
-use super::status::{Moment, Status};
+use super::status::{Status, Timestamp};
 use super::words::draft::all;
-use simulation::Features;
+use simulation::SimulationFeatures;
 use thiserror::Error;
 use warning::Warning;
 
@@ -48,13 +48,13 @@ pub struct Cib {
     /// The observed state of the cluster.
     pub status: Status,
     /// The CIB's `execution-date`, if any. Time-dependent decisions are made for this time.
-    pub taken: Option<Moment>,
+    pub taken: Option<Timestamp>,
 }
 
 /// A CIB, with warnings about the parts that were ignored or reinterpreted.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Reading {
+pub struct ParsedCib {
     /// The configuration and status.
     pub cib: Cib,
     /// One sentence for each such part, with its line.
@@ -155,7 +155,7 @@ pub enum CibError {
 fn prepare(
     root: &Element,
     section: &Element,
-    now: Option<Moment>,
+    now: Option<Timestamp>,
     warnings: &mut Vec<Warning>,
 ) -> Result<Element, CibError> {
     let mut configuration = references::resolve(section)?;
@@ -166,8 +166,8 @@ fn prepare(
     conditions::evaluate(configuration, now)
 }
 
-fn read_written_out(element: &Element) -> Result<Configuration, CibError> {
-    configuration::read(&shorthands::write_out(element.clone())?)
+fn read_expanded(element: &Element) -> Result<Configuration, CibError> {
+    configuration::read(&shorthands::expand(element.clone())?)
 }
 
 impl Cib {
@@ -177,30 +177,30 @@ impl Cib {
     /// # Errors
     /// If the text is not a CIB, or uses an unsupported feature.
     pub fn parse(text: &str) -> Result<Self, CibError> {
-        Self::read_at(text, None).map(|reading| reading.cib)
+        Self::read_at(text, None).map(|parsed| parsed.cib)
     }
 
     /// Reads a CIB. `now` is the time for date rules if the CIB has no `execution-date`.
     ///
     /// # Errors
     /// If the text is not a CIB, or uses an unsupported feature.
-    pub fn read(text: &str, now: Moment) -> Result<Reading, CibError> {
+    pub fn read(text: &str, now: Timestamp) -> Result<ParsedCib, CibError> {
         Self::read_at(text, Some(now))
     }
 
-    fn read_at(text: &str, now: Option<Moment>) -> Result<Reading, CibError> {
+    fn read_at(text: &str, now: Option<Timestamp>) -> Result<ParsedCib, CibError> {
         let root = Element::parse(text)?;
         if root.name != "cib" {
             return Err(CibError::NoRoot);
         }
-        let taken = match root.attribute("execution-date") {
-            Some(text) => Some(Moment(text.parse().map_err(|_| root.refuses_attribute("execution-date"))?)),
+        let execution_date = match root.attribute("execution-date") {
+            Some(text) => Some(Timestamp(text.parse().map_err(|_| root.unsupported_attribute("execution-date"))?)),
             None => None,
         };
-        let (now, mut warnings, empty) = (taken.or(now), Vec::new(), Element::default());
+        let (now, mut warnings, empty) = (execution_date.or(now), Vec::new(), Element::default());
         let mut section = prepare(&root, root.child("configuration").unwrap_or(&empty), now, &mut warnings)?;
-        let features = Features::take(&mut section, &mut warnings);
-        let configuration = read_written_out(&section)?;
+        let features = SimulationFeatures::take(&mut section, &mut warnings);
+        let configuration = read_expanded(&section)?;
         let services = all(&configuration.services);
         let is_device = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(primitive) if primitive.is_device());
         let can_fence = features.has_watchdog() || services.iter().any(is_device);
@@ -209,9 +209,9 @@ impl Cib {
         }
         let history = root.child("status").ok_or(CibError::NoStatus)?;
         let status = status::read(&root, history, &configuration, &mut warnings)?;
-        let mut cib = Self { configuration, status, taken };
+        let mut cib = Self { configuration, status, taken: execution_date };
         features.apply(&mut cib, history, now);
-        Ok(Reading { cib, warnings: warnings.iter().map(ToString::to_string).collect() })
+        Ok(ParsedCib { cib, warnings: warnings.iter().map(ToString::to_string).collect() })
     }
 }
 

@@ -23,16 +23,16 @@ pub(super) fn resolve(root: &Element) -> Result<Element, CibError> {
         known.extend(element.attribute("id").map(|id| ((element.name.as_str(), id), element)));
         left.extend(&element.children);
     }
-    Copier { known, count: 0 }.copy(root, 0)
+    ReferenceResolver { targets: known, count: 0 }.copy(root, 0)
 }
 
-struct Copier<'a> {
+struct ReferenceResolver<'a> {
     /// The possible reference targets, by tag and id.
-    known: BTreeMap<(&'a str, &'a str), &'a Element>,
+    targets: BTreeMap<(&'a str, &'a str), &'a Element>,
     count: usize,
 }
 
-impl<'a> Copier<'a> {
+impl<'a> ReferenceResolver<'a> {
     fn copy(&mut self, element: &'a Element, depth: usize) -> Result<Element, CibError> {
         let Element { name, line, attributes, children } = element;
         let bytes = name.len() + attributes.iter().map(|(name, value)| name.len() + value.len()).sum::<usize>();
@@ -45,8 +45,8 @@ impl<'a> Copier<'a> {
             return Err(CibError::Depth { line: *line });
         }
         let unknown = || CibError::Unknown { line: *line, what: "element of that kind with the id", name: id.into() };
-        let meant = *self.known.get(&(name.as_str(), id)).ok_or_else(unknown)?;
-        let mut copy = self.copy(meant, depth + 1)?;
+        let target = *self.targets.get(&(name.as_str(), id)).ok_or_else(unknown)?;
+        let mut copy = self.copy(target, depth + 1)?;
         // An option may reuse another option's value under its own name.
         copy.attributes.extend(element.attribute("name").map(|name| ("name".into(), name.into())));
         Ok(copy)

@@ -10,13 +10,13 @@ const NAMES_MAX: usize = 200_000;
 
 /// One side of a constraint: the attribute that names the service, the attribute for its role or action, and the name
 /// of the latter in a `<resource_set>`.
-type Side = (&'static str, &'static str, &'static str);
+type ConstraintSide = (&'static str, &'static str, &'static str);
 
 /// Returns the `<configuration>` with all shorthands expanded. Drops constraints whose sets are all empty.
-pub(super) fn write_out(mut configuration: Element) -> Result<Element, CibError> {
-    let mut names = Names::of(&configuration);
+pub(super) fn expand(mut configuration: Element) -> Result<Element, CibError> {
+    let mut names = NameExpander::of(&configuration);
     for section in configuration.children.iter_mut().filter(|section| section.name == "constraints") {
-        section.children.iter_mut().try_for_each(|constraint| names.write_out(constraint))?;
+        section.children.iter_mut().try_for_each(|constraint| names.expand(constraint))?;
         let is_empty = |child: &Element| child.name == "resource_set" && child.children.is_empty();
         section.children.retain_mut(|constraint| {
             let had_sets = constraint.child("resource_set").is_some();
@@ -27,15 +27,15 @@ pub(super) fn write_out(mut configuration: Element) -> Result<Element, CibError>
     Ok(configuration)
 }
 
-struct Names {
+struct NameExpander {
     /// The services that each tag or template stands for.
     members: BTreeMap<String, Vec<String>>,
     /// The top-level services. Patterns match only these.
-    outermost: Vec<String>,
+    top_level: Vec<String>,
     count: usize,
 }
 
-impl Names {
+impl NameExpander {
     fn of(configuration: &Element) -> Self {
         let id = |element: &Element| element.attribute("id").unwrap_or_default().to_owned();
         let tags = configuration.descendants("tag").into_iter();
@@ -48,11 +48,11 @@ impl Names {
             }
         }
         let services = configuration.child("resources").into_iter().flat_map(|section| &section.children);
-        Self { members, outermost: services.filter(|it| it.name != "template").map(id).collect(), count: 0 }
+        Self { members, top_level: services.filter(|it| it.name != "template").map(id).collect(), count: 0 }
     }
 
-    fn write_out(&mut self, constraint: &mut Element) -> Result<(), CibError> {
-        let sides: &[Side] = match constraint.name.as_str() {
+    fn expand(&mut self, constraint: &mut Element) -> Result<(), CibError> {
+        let sides: &[ConstraintSide] = match constraint.name.as_str() {
             "rsc_order" => &[("first", "first-action", "action"), ("then", "then-action", "action")],
             "rsc_colocation" => &[("rsc", "rsc-role", "role"), ("with-rsc", "with-rsc-role", "role")],
             _ => &[("rsc", "", "")],
@@ -62,16 +62,16 @@ impl Names {
         }
         if let Some(text) = constraint.attribute("rsc-pattern") {
             let (expression, is_inverted) = text.strip_prefix('!').map_or((text, false), |rest| (rest, true));
-            let pattern = Pattern::parse(expression).ok().filter(|_| !uses_matches(constraint));
-            let pattern = pattern.ok_or_else(|| constraint.refuses_attribute("rsc-pattern"))?;
-            let matching = self.outermost.iter().filter(|name| pattern.matches(name) != is_inverted);
+            let pattern = Pattern::parse(expression).ok().filter(|_| !uses_back_references(constraint));
+            let pattern = pattern.ok_or_else(|| constraint.unsupported_attribute("rsc-pattern"))?;
+            let matching = self.top_level.iter().filter(|name| pattern.matches(name) != is_inverted);
             constraint.children.push(set_of(matching, constraint.line));
             constraint.attributes.remove("rsc-pattern");
         }
         for set in constraint.children.iter_mut().filter(|child| child.name == "resource_set") {
             for member in std::mem::take(&mut set.children) {
-                let meant = member.attribute("id").and_then(|id| self.members.get(id));
-                let all = meant.map(|names| set_of(names, member.line).children).unwrap_or_else(|| vec![member]);
+                let expansion = member.attribute("id").and_then(|id| self.members.get(id));
+                let all = expansion.map(|names| set_of(names, member.line).children).unwrap_or_else(|| vec![member]);
                 self.count += all.len();
                 if self.count > NAMES_MAX {
                     return Err(CibError::Depth { line: set.line });
@@ -84,11 +84,11 @@ impl Names {
 }
 
 /// Whether a rule uses back-references such as `%1` to the pattern's submatches.
-fn uses_matches(element: &Element) -> bool {
-    element.attributes.values().any(|value| value.contains('%')) || element.children.iter().any(uses_matches)
+fn uses_back_references(element: &Element) -> bool {
+    element.attributes.values().any(|value| value.contains('%')) || element.children.iter().any(uses_back_references)
 }
 
-fn make_set(constraint: &mut Element, (service, detail, detail_in_set): Side) -> Result<(), CibError> {
+fn make_set(constraint: &mut Element, (service, detail, detail_in_set): ConstraintSide) -> Result<(), CibError> {
     let mut set = set_of([&constraint.required(service)?.to_owned()], constraint.line);
     constraint.attributes.remove(service);
     set.attributes.extend(constraint.attributes.remove(detail).map(|value| (detail_in_set.to_owned(), value)));

@@ -1,7 +1,7 @@
 //! Pacemaker features that only `simulate --cib` supports: node health, node scores, shutdown locks and `container`.
 //!
-//! For one known status, each of them is equivalent to plain constraints. [`Features::take`] removes them from the XML
-//! before the strict reader runs, and [`Features::apply`] adds the constraints afterwards.
+//! For one known status, each of them is equivalent to plain constraints. [`SimulationFeatures::take`] removes them from the XML
+//! before the strict reader runs, and [`SimulationFeatures::apply`] adds the constraints afterwards.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,10 +10,10 @@ use super::history::is_active;
 use super::values::{boolean, duration};
 use super::warning::Warning;
 use super::{Cib, Element};
-use crate::configuration::{Colocation, Location, LocationRule, Order, ServiceKind, Worth};
+use crate::configuration::{Colocation, Location, LocationRule, OrderConstraint, ScoreSource, ServiceKind};
 use crate::rule::{Relation, Rule, ValueKind};
 use crate::score::Score;
-use crate::status::{FailureCount, Moment, Record, code};
+use crate::status::{FailureCount, OperationRecord, Timestamp, code};
 use crate::words::draft::{all, find};
 
 /// Options, with their values, that only add or omit actions which leave every resource where it is.
@@ -27,16 +27,16 @@ const WITHOUT_EFFECT_ON_PLACEMENT: [(&str, Option<&str>); 5] = [
 
 /// What was removed from the XML.
 #[derive(Default)]
-pub(super) struct Features {
+pub(super) struct SimulationFeatures {
     properties: BTreeMap<String, String>,
     node_scores: Vec<(String, Score)>,
     /// Resources with `allow-unhealthy-nodes`.
-    tolerant: BTreeSet<String>,
+    allow_unhealthy: BTreeSet<String>,
     /// Each primitive that has a `container`, and that container.
     contained: Vec<(String, String)>,
 }
 
-impl Features {
+impl SimulationFeatures {
     /// Removes the features from `<configuration>`.
     pub(super) fn take(configuration: &mut Element, warnings: &mut Vec<Warning>) -> Self {
         let mut features = Self::default();
@@ -44,9 +44,9 @@ impl Features {
             let entry = pair.attribute("name").zip(pair.attribute("value"));
             features.properties.extend(entry.map(|(name, value)| (name.to_owned(), value.to_owned())));
         }
-        let mut is_tolerant = false;
+        let mut allows_unhealthy = false;
         for section in configuration.named_mut("rsc_defaults") {
-            is_tolerant |= take_tolerance(section).unwrap_or(false);
+            allows_unhealthy |= take_allow_unhealthy(section).unwrap_or(false);
         }
         for section in &mut configuration.children {
             match section.name.as_str() {
@@ -56,11 +56,13 @@ impl Features {
                 }
                 "nodes" => {
                     for node in &mut section.children {
-                        let score = node.attributes.remove("score").map(|score| Score::lenient(&score));
+                        let score = node.attributes.remove("score").map(|score| Score::parse_lenient(&score));
                         features.node_scores.extend(node.attribute("uname").map(str::to_owned).zip(score));
                     }
                 }
-                "resources" => section.children.iter_mut().for_each(|it| features.take_options(it, is_tolerant, None)),
+                "resources" => {
+                    section.children.iter_mut().for_each(|it| features.take_options(it, allows_unhealthy, None))
+                }
                 _ => {}
             }
         }
@@ -74,10 +76,10 @@ impl Features {
         features
     }
 
-    fn take_options(&mut self, service: &mut Element, is_tolerant: bool, container: Option<&String>) {
+    fn take_options(&mut self, service: &mut Element, allows_unhealthy: bool, container: Option<&String>) {
         let id = service.attribute("id").unwrap_or_default().to_owned();
-        if take_tolerance(service).unwrap_or(is_tolerant) {
-            self.tolerant.insert(id.clone());
+        if take_allow_unhealthy(service).unwrap_or(allows_unhealthy) {
+            self.allow_unhealthy.insert(id.clone());
         }
         if service.name == "template" {
             return;
@@ -101,7 +103,7 @@ impl Features {
     }
 
     /// Adds the constraints that the features amount to. `status` is the `<status>` that `cib` was read from.
-    pub(super) fn apply(&self, cib: &mut Cib, status: &Element, now: Option<Moment>) {
+    pub(super) fn apply(&self, cib: &mut Cib, status: &Element, now: Option<Timestamp>) {
         for (node, score) in &self.node_scores {
             let services = cib.configuration.services.iter();
             cib.configuration.locations.extend(services.map(|it| Location::new("node-score", &it.id, node, *score)));
@@ -118,7 +120,7 @@ impl Features {
     /// Adds the sum of each node's `#health` attributes to its score for every resource.
     fn apply_health(&self, Cib { configuration, status, .. }: &mut Cib) {
         let option = |name: &str, default| {
-            self.properties.get(&format!("node-health-{name}")).map_or(default, |value| Score::lenient(value))
+            self.properties.get(&format!("node-health-{name}")).map_or(default, |value| Score::parse_lenient(value))
         };
         let strategy = self.properties.get("node-health-strategy").map_or("none", String::as_str);
         let (red, yellow, green) = match strategy {
@@ -130,7 +132,7 @@ impl Features {
         let colours = [("red", red), ("yellow", yellow), ("green", green)];
         let score = |value: &String| {
             let colour = colours.iter().find(|(name, _)| name.eq_ignore_ascii_case(value));
-            colour.map_or_else(|| Score::lenient(value), |(_, score)| *score)
+            colour.map_or_else(|| Score::parse_lenient(value), |(_, score)| *score)
         };
         let base = if strategy == "progressive" { option("base", Score::ZERO) } else { Score::ZERO };
         for node in &configuration.nodes {
@@ -139,24 +141,25 @@ impl Features {
             let values = attributes.iter().filter(|(name, _)| name.starts_with("#health"));
             let health = values.fold(base, |sum, (_, value)| sum + score(value));
             let affected = configuration.services.iter().filter(|service| {
-                health > Score::ZERO || (health < Score::ZERO && !self.tolerant.contains(&service.id))
+                health > Score::ZERO || (health < Score::ZERO && !self.allow_unhealthy.contains(&service.id))
             });
             configuration.locations.extend(affected.map(|it| Location::new("node-health", &it.id, &node.name, health)));
         }
         // A `score-attribute` can have a colour as its value.
         for location in configuration.location_rules.clone() {
-            let Worth::Attribute(attribute) = &location.worth else { continue };
+            let ScoreSource::Attribute(attribute) = &location.worth else { continue };
             for (colour, score) in colours {
                 let (attribute, value) = (attribute.clone(), colour.to_owned());
                 let has_colour = Rule::Attribute { attribute, relation: Relation::Equal, value, kind: ValueKind::Text };
-                let (rule, worth) = (Rule::All(vec![location.rule.clone(), has_colour]), Worth::Score(score));
-                configuration.location_rules.push(LocationRule { rule, worth, ..location.clone() });
+                let (rule, rule_score) =
+                    (Rule::All(vec![location.rule.clone(), has_colour]), ScoreSource::Score(score));
+                configuration.location_rules.push(LocationRule { rule, worth: rule_score, ..location.clone() });
             }
         }
     }
 
     /// Bans a resource from all other nodes while its node is shutting down, or has shut down cleanly.
-    fn apply_shutdown_locks(&self, cib: &mut Cib, element: &Element, now: Option<Moment>) {
+    fn apply_shutdown_locks(&self, cib: &mut Cib, element: &Element, now: Option<Timestamp>) {
         let Cib { configuration, status, .. } = cib;
         let limit =
             self.properties.get("shutdown-lock-limit").and_then(|it| duration(it)).unwrap_or_default().as_secs();
@@ -191,20 +194,22 @@ impl Features {
     }
 }
 
-fn take_tolerance(element: &mut Element) -> Option<bool> {
+fn take_allow_unhealthy(element: &mut Element) -> Option<bool> {
     element.take_option("meta_attributes", "allow-unhealthy-nodes").and_then(|value| boolean(&value))
 }
 
 /// Returns false for an option that the simulation leaves out.
 fn keep_option(pair: &mut Element, warnings: &mut Vec<Warning>) -> bool {
     let (name, value) = (pair.attribute("name").unwrap_or_default(), pair.attribute("value").unwrap_or_default());
-    let is_meant = |meant: &str| meant == value || boolean(meant).is_some_and(|meant| boolean(value) == Some(meant));
-    let is_left_out =
-        WITHOUT_EFFECT_ON_PLACEMENT.iter().any(|(known, meant)| *known == name && meant.is_none_or(is_meant));
-    if is_left_out && value != "0" {
+    let matches = |expected: &str| {
+        expected == value || boolean(expected).is_some_and(|expected| boolean(value) == Some(expected))
+    };
+    let is_ignored =
+        WITHOUT_EFFECT_ON_PLACEMENT.iter().any(|(known, expected)| *known == name && expected.is_none_or(matches));
+    if is_ignored && value != "0" {
         warnings.push(Warning::NoEffectOnPlacement { line: pair.line, name: name.into() });
     }
-    !is_left_out
+    !is_ignored
 }
 
 /// Makes an explicit `type="integer"` cut off the fraction of an attribute. A rule cannot tell it from the default type
@@ -224,12 +229,12 @@ fn apply_container(Cib { configuration, status, .. }: &mut Cib, service: &str, c
         return;
     }
     configuration.colocations.push(Colocation::new("container", service, container, Score::ALWAYS));
-    configuration.orders.push(Order::new("container", container, service));
+    configuration.orders.push(OrderConstraint::new("container", container, service));
     let operations = match find(&configuration.services, service).map(|it| &it.kind) {
         Some(ServiceKind::Primitive(primitive)) => &primitive.operations[..],
         _ => &[],
     };
-    let restarts_container = |record: &&mut Record| {
+    let restarts_container = |record: &&mut OperationRecord| {
         let has_own_policy = operations.iter().any(|it| it.name == record.operation && it.on_fail.is_some());
         crate::history::is_failure(record) && !has_own_policy
     };
@@ -239,13 +244,14 @@ fn apply_container(Cib { configuration, status, .. }: &mut Cib, service: &str, c
         node.failures.extend(counted);
         let last = node.history.get_mut(service).and_then(|records| records.last_mut());
         let Some(failed) = last.filter(restarts_container) else { continue };
-        let failure = Record { operation: "container".into(), interval: Duration::ZERO, told: None, ..failed.clone() };
+        let failure =
+            OperationRecord { operation: "container".into(), interval: Duration::ZERO, told: None, ..failed.clone() };
         if failed.operation == "stop" {
             // Stopping the container stops the resource.
             (failed.is_answered, failed.code) = (true, code::OK);
         }
         if let Some(records) = node.history.get_mut(container).filter(|records| is_active(records)) {
-            records.push(Record { is_answered: true, code: code::FAILED, ..failure });
+            records.push(OperationRecord { is_answered: true, code: code::FAILED, ..failure });
         }
     }
 }

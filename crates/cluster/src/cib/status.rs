@@ -10,18 +10,18 @@ use super::{CibError, Element, history};
 use crate::configuration::{Configuration, Node, ServiceKind};
 use crate::round::{IS_DC, STATUS_POSITION};
 use crate::score::{Score, leading_integer};
-use crate::status::{FailureCount, Join, Moment, NodeStatus, Record, Status};
+use crate::status::{FailureCount, JoinState, NodeStatus, OperationRecord, Status, Timestamp};
 use crate::words::draft::all;
 
 /// The first `crm_feature_set` (Pacemaker 1.1.17) that counts failures per operation.
 const PER_OPERATION_FAIL_COUNTS: [u64; 3] = [3, 0, 13];
 
-struct Reader<'a> {
+struct StatusParser<'a> {
     /// Primitives in anonymous clones. Old versions recorded them with an instance number.
     anonymous: BTreeSet<&'a str>,
     /// Groups and clones. A history under such a name is from a former primitive.
     collective: BTreeSet<&'a str>,
-    fences: bool,
+    is_fencing_enabled: bool,
     /// Whether fail counts are per operation; `None` if the document does not say.
     counts_per_operation: Option<bool>,
     warnings: &'a mut Vec<Warning>,
@@ -37,10 +37,10 @@ pub(super) fn read(
     let version = |text: &str| text.split('.').map(|part| part.parse().unwrap_or(0)).collect::<Vec<u64>>();
     let collective =
         all(&configuration.services).into_iter().filter(|it| !matches!(it.kind, ServiceKind::Primitive(_)));
-    let mut reader = Reader {
+    let mut parser = StatusParser {
         anonymous: anonymous(configuration),
         collective: collective.map(|service| service.id.as_str()).collect(),
-        fences: configuration.options.fences,
+        is_fencing_enabled: configuration.options.fences,
         counts_per_operation: root
             .attribute("crm_feature_set")
             .map(|it| version(it)[..] >= PER_OPERATION_FAIL_COUNTS[..]),
@@ -56,17 +56,17 @@ pub(super) fn read(
         let by_name = || configuration.nodes.iter().find(|node| id.is_some() && Some(node.name.as_str()) == name);
         let Some(node) = by_id.or_else(by_name) else {
             let (element, node) = (state.name.clone(), name.or(id).unwrap_or_default().into());
-            reader.warnings.push(Warning::UnknownNode { line: state.line, element, node });
+            parser.warnings.push(Warning::UnknownNode { line: state.line, element, node });
             continue;
         };
-        let mut known = reader.node(state, node)?;
+        let mut known = parser.node(state, node)?;
         known.attributes.insert(STATUS_POSITION.into(), position.to_string());
         known.attributes.insert(IS_DC.into(), (root.attribute("dc-uuid") == Some(&node.id)).to_string());
         known.attributes.extend(cluster.map(|name| ("#cluster-name".into(), name.into())));
         status.nodes.insert(node.name.clone(), known);
     }
     status.has_quorum = match root.attribute("have-quorum") {
-        Some(text) => boolean(text).ok_or_else(|| root.refuses_attribute("have-quorum"))?,
+        Some(text) => boolean(text).ok_or_else(|| root.unsupported_attribute("have-quorum"))?,
         None => true,
     };
     status.had_quorum = status.has_quorum || root.attribute("no-quorum-panic").and_then(boolean).unwrap_or(false);
@@ -86,7 +86,7 @@ fn is_set(value: &str) -> bool {
     value == "online" || boolean(value).unwrap_or_else(|| leading_integer(value).is_some_and(|time| time > 0))
 }
 
-impl Reader<'_> {
+impl StatusParser<'_> {
     fn node(&mut self, state: &Element, configured: &Node) -> Result<NodeStatus, CibError> {
         let mut node = NodeStatus::default();
         let mut active = Vec::new();
@@ -115,23 +115,23 @@ impl Reader<'_> {
         node.has_manager = state.attribute("crmd").is_some_and(is_set);
         node.is_expected = state.attribute("expected") == Some("member");
         node.join = match state.attribute("join") {
-            Some("member") => Join::Member,
-            Some("pending") => Join::Pending,
-            _ => Join::Down,
+            Some("member") => JoinState::Member,
+            Some("pending") => JoinState::Pending,
+            _ => JoinState::Down,
         };
-        if !self.fences {
+        if !self.is_fencing_enabled {
             return;
         }
         if is_shutting_down {
-            (node.is_member, node.join) = (node.has_manager, Join::Member);
+            (node.is_member, node.join) = (node.has_manager, JoinState::Member);
         } else if state.attribute("in_ccm").is_none() || state.attribute("join") == Some("banned") {
             // Pacemaker fences a node that it has never seen or has rejected, like one that it has lost.
             (node.has_manager, node.is_expected) = (false, true);
         } else if is_terminated {
             node.attributes.insert("terminate".into(), "true".into());
-            node.is_expected = node.is_member || node.has_manager || node.join != Join::Down;
-        } else if node.is_member && (!node.is_expected || node.join == Join::Down) {
-            node.join = Join::Pending;
+            node.is_expected = node.is_member || node.has_manager || node.join != JoinState::Down;
+        } else if node.is_member && (!node.is_expected || node.join == JoinState::Down) {
+            node.join = JoinState::Pending;
         }
     }
 
@@ -142,7 +142,12 @@ impl Reader<'_> {
 
     /// Histories of several instances of an anonymous clone are joined, with the active one last. A second active
     /// instance keeps its number, so that the scheduler stops it as an orphan.
-    fn add_history(&self, histories: &mut BTreeMap<String, Vec<Record>>, id: &str, mut records: Vec<Record>) {
+    fn add_history(
+        &self,
+        histories: &mut BTreeMap<String, Vec<OperationRecord>>,
+        id: &str,
+        mut records: Vec<OperationRecord>,
+    ) {
         let name = self.base_name(id);
         if records.is_empty() || self.collective.contains(name) {
             return;
@@ -178,8 +183,8 @@ impl Reader<'_> {
                 service: service.into(),
                 operation: operation.into(),
                 interval,
-                count: Score::lenient(value),
-                last: all.get(&format!("last-failure-{subject}")).and_then(|text| text.parse().ok()).map(Moment),
+                count: Score::parse_lenient(value),
+                last: all.get(&format!("last-failure-{subject}")).and_then(|text| text.parse().ok()).map(Timestamp),
             });
         }
         node.attributes.extend(all);

@@ -5,13 +5,13 @@
 use std::fmt;
 
 /// An element with its attributes and children. `Display` writes it.
-pub(crate) struct Tag {
+pub(crate) struct XmlBuilder {
     pub(super) name: &'static str,
     pub(super) attributes: Vec<(&'static str, String)>,
-    pub(super) children: Vec<Tag>,
+    pub(super) children: Vec<XmlBuilder>,
 }
 
-impl Tag {
+impl XmlBuilder {
     pub(crate) fn new(name: &'static str) -> Self {
         Self { name, attributes: Vec::new(), children: Vec::new() }
     }
@@ -25,14 +25,14 @@ impl Tag {
         self.with(name, value.to_string())
     }
 
-    pub(crate) fn with_some(self, name: &'static str, value: Option<impl Into<String>>) -> Self {
+    pub(crate) fn with_optional(self, name: &'static str, value: Option<impl Into<String>>) -> Self {
         match value {
             Some(value) => self.with(name, value),
             None => self,
         }
     }
 
-    pub(crate) fn holding(mut self, children: impl IntoIterator<Item = Tag>) -> Self {
+    pub(crate) fn with_children(mut self, children: impl IntoIterator<Item = XmlBuilder>) -> Self {
         self.children.extend(children);
         self
     }
@@ -56,7 +56,7 @@ impl Tag {
     }
 }
 
-impl fmt::Display for Tag {
+impl fmt::Display for XmlBuilder {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         self.write(0, f)
     }
@@ -69,7 +69,7 @@ mod tests {
 
     #[test]
     fn any_value_stays_one_attribute_on_one_line() {
-        let text = Tag::new("a").with("v", "\"/><b c='&\n\t\u{1b}[2J\u{9b}\0").to_string();
+        let text = XmlBuilder::new("a").with("v", "\"/><b c='&\n\t\u{1b}[2J\u{9b}\0").to_string();
         assert!(!text.trim_end().contains(char::is_control), "{text:?}");
         let parsed = Element::parse(&text).unwrap();
         assert_eq!(parsed.attribute("v"), Some("\"/><b c='&\n\t\u{fffd}[2J\u{9b}\u{fffd}"));

@@ -1,6 +1,6 @@
 //! Resource templates: settings shared by several primitives. Each template is merged into the primitives that use it.
 //!
-//! The scheduler needs only the merged form. For a running cluster, [`keep`] restores the templates.
+//! The scheduler needs only the merged form. For a running cluster, [`restore_templates`] restores the templates.
 
 use std::collections::BTreeMap;
 
@@ -23,32 +23,32 @@ impl<'a> Templates<'a> {
 
     /// Returns the primitive merged with its template; its own settings win. For a group or clone, merges each
     /// primitive inside.
-    pub(super) fn complete(&self, primitive: &Element) -> Result<Element, CibError> {
-        let mut whole = primitive.clone();
+    pub(super) fn merge(&self, primitive: &Element) -> Result<Element, CibError> {
+        let mut merged = primitive.clone();
         // Merge before the children inherit parameters, because a template's parameters take precedence over inherited
         // ones.
-        for inner in whole.children.iter_mut().filter(|child| matches!(child.name.as_str(), "primitive" | "group")) {
-            *inner = self.complete(inner)?;
+        for inner in merged.children.iter_mut().filter(|child| matches!(child.name.as_str(), "primitive" | "group")) {
+            *inner = self.merge(inner)?;
         }
-        let Some(name) = whole.attributes.remove("template") else { return Ok(whole) };
+        let Some(name) = merged.attributes.remove("template") else { return Ok(merged) };
         let unknown = || CibError::Unknown { line: primitive.line, what: "template", name: name.clone() };
         let template = self.0.get(name.as_str()).ok_or_else(unknown)?;
         for (name, value) in template.attributes.iter().filter(|(name, _)| *name != "id") {
-            whole.attributes.entry(name.clone()).or_insert_with(|| value.clone());
+            merged.attributes.entry(name.clone()).or_insert_with(|| value.clone());
         }
-        let own = whole.children.iter().position(|child| child.name == "operations");
+        let own = merged.children.iter().position(|child| child.name == "operations");
         for child in &template.children {
             match own.filter(|_| child.name == "operations") {
-                Some(place) => add_operations(&mut whole.children[place], child),
+                Some(place) => add_operations(&mut merged.children[place], child),
                 // The first set wins, so the primitive overrides its template.
-                None => whole.children.push(child.clone()),
+                None => merged.children.push(child.clone()),
             }
         }
-        Ok(whole)
+        Ok(merged)
     }
 
     /// Turns templates into primitives, and gives each primitive that uses a template only that template's agent.
-    fn set_apart(&self, element: &mut Element) {
+    fn detach(&self, element: &mut Element) {
         if element.name == "template" {
             element.name = "primitive".into();
         }
@@ -57,7 +57,7 @@ impl<'a> Templates<'a> {
                 element.attributes.entry(name.clone()).or_insert_with(|| value.clone());
             }
         }
-        element.children.iter_mut().for_each(|child| self.set_apart(child));
+        element.children.iter_mut().for_each(|child| self.detach(child));
     }
 }
 
@@ -73,33 +73,33 @@ fn add_operations(own: &mut Element, template: &Element) {
     own.children.extend(template.children.iter().filter(|operation| !known.contains(&key(operation))).cloned());
 }
 
-/// Restores templates in `whole`, the merged configuration that was parsed from `element`. A template is restored only
+/// Restores templates in `merged`, the merged configuration that was parsed from `element`. A template is restored only
 /// where the result is equivalent: a running cluster's templates cannot have rules or be fence devices.
-pub(super) fn keep(element: &Element, whole: &mut Configuration) -> Result<(), CibError> {
+pub(super) fn restore_templates(element: &Element, merged: &mut Configuration) -> Result<(), CibError> {
     let templates = Templates::of(element.child("resources"));
     // Parse again without merging, treating templates as primitives.
-    let mut apart = element.clone();
-    apart.children.retain(|section| section.name != "constraints");
-    apart.children.iter_mut().filter(|section| section.name == "resources").for_each(|it| templates.set_apart(it));
-    let mut apart = configuration::read(&apart)?;
-    for Service { id, meta, kind } in apart.services.iter().filter(|it| templates.0.contains_key(it.id.as_str())) {
+    let mut detached = element.clone();
+    detached.children.retain(|section| section.name != "constraints");
+    detached.children.iter_mut().filter(|section| section.name == "resources").for_each(|it| templates.detach(it));
+    let mut detached = configuration::read(&detached)?;
+    for Service { id, meta, kind } in detached.services.iter().filter(|it| templates.0.contains_key(it.id.as_str())) {
         let has_rules = !templates.0[id.as_str()].descendants("rule").is_empty();
         if let ServiceKind::Primitive(primitive) = kind
             && !primitive.is_device()
             && !has_rules
         {
-            whole.templates.push(Template { id: id.clone(), meta: meta.clone(), primitive: primitive.clone() });
+            merged.templates.push(Template { id: id.clone(), meta: meta.clone(), primitive: primitive.clone() });
         }
     }
-    for heir in element.descendants("primitive") {
-        let (Some(id), Some(template)) = (heir.attribute("id"), heir.attribute("template")) else { continue };
-        let Some(own) = find_mut(&mut apart.services, id) else { continue };
+    for user in element.descendants("primitive") {
+        let (Some(id), Some(template)) = (user.attribute("id"), user.attribute("template")) else { continue };
+        let Some(own) = find_mut(&mut detached.services, id) else { continue };
         if let ServiceKind::Primitive(primitive) = &mut own.kind {
             primitive.template = Some(template.to_owned());
         }
         let mut again = own.clone();
-        whole.write_out(&mut again);
-        if let Some(service) = find_mut(&mut whole.services, id).filter(|service| **service == again) {
+        merged.expand_templates(&mut again);
+        if let Some(service) = find_mut(&mut merged.services, id).filter(|service| **service == again) {
             service.clone_from(own);
         }
     }

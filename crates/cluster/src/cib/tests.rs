@@ -4,7 +4,7 @@ use super::*;
 use crate::configuration::ServiceKind;
 use crate::score::Score;
 
-fn refusal(configuration: &str) -> String {
+fn error_message(configuration: &str) -> String {
     let text = format!("<cib>\n<configuration>\n{configuration}\n</configuration></cib>");
     Cib::parse(&text).expect_err(configuration).to_string()
 }
@@ -50,7 +50,7 @@ fn unsupported_cib_feature_is_refused_by_name() {
         ),
     ];
     for (configuration, expected) in cases {
-        assert_eq!(refusal(configuration), expected);
+        assert_eq!(error_message(configuration), expected);
     }
 }
 
@@ -87,7 +87,8 @@ fn template_supplies_settings_that_the_primitive_lacks() {
 fn primitive_overrides_template_and_template_overrides_group() {
     let set =
         |tag: &str, name: &str, value: &str| format!("<{tag} id='s'><nvpair name='{name}' value='{value}'/></{tag}>");
-    let said = |value: &str| set("instance_attributes", "fake", value) + &set("meta_attributes", "priority", value);
+    let option_sets =
+        |value: &str| set("instance_attributes", "fake", value) + &set("meta_attributes", "priority", value);
     let own = |value: &str| {
         set("utilization", "cpu", value)
             + &format!("<operations><op id='o' name='monitor' interval='{value}s'/></operations>")
@@ -95,9 +96,9 @@ fn primitive_overrides_template_and_template_overrides_group() {
     let text = format!(
         "<cib><configuration><resources><primitive id='f' class='stonith' type='x'/><template id='t' class='lsb' type='x'>{}{}</template>\
          <group id='g'>{}<primitive id='p' template='t'>{}</primitive></group></resources></configuration><status/></cib>",
-        said("1"),
+        option_sets("1"),
         own("1"),
-        said("2"),
+        option_sets("2"),
         own("3"),
     );
     let lines = crate::words::render(&Cib::parse(&text).unwrap().configuration);
@@ -117,7 +118,7 @@ const WEB: &str = "<primitive id='web' class='ocf' provider='p' type='x'/>";
 
 /// The parts of a CIB with the online nodes `a` and `b`, without fencing.
 #[derive(Clone, Copy, Default)]
-struct Parts<'a> {
+struct TestCib<'a> {
     root: &'a str,
     properties: &'a [(&'a str, &'a str)],
     /// [`WEB`] if empty.
@@ -151,8 +152,8 @@ fn history(id: &str, records: &[(&str, i8, u8)]) -> String {
     )
 }
 
-impl Parts<'_> {
-    fn read(self) -> Reading {
+impl TestCib<'_> {
+    fn read(self) -> ParsedCib {
         let Self { root, sections, state, .. } = self;
         let properties = options("cluster_property_set", &[self.properties, &[("stonith-enabled", "false")]].concat());
         let resources = if self.resources.is_empty() { WEB } else { self.resources };
@@ -162,13 +163,13 @@ impl Parts<'_> {
              <node id='2' uname='b'/></nodes><resources>{resources}</resources>{sections}</configuration><status>\
              <node_state id='1' {online}>{state}</node_state><node_state id='2' {online}/></status></cib>"
         );
-        Cib::read(&text, Moment(1_000_000)).unwrap()
+        Cib::read(&text, Timestamp(1_000_000)).unwrap()
     }
 
     #[track_caller]
-    fn plans(self, expected: &str) {
+    fn assert_plan(self, expected: &str) {
         let Cib { configuration, status, .. } = self.read().cib;
-        let plan = crate::schedule(&configuration, &status, Moment(1_000_000)).to_string();
+        let plan = crate::schedule(&configuration, &status, Timestamp(1_000_000)).to_string();
         assert!(plan.contains(expected), "{expected:?} is missing in\n{plan}");
     }
 }
@@ -176,42 +177,47 @@ impl Parts<'_> {
 #[test]
 fn failed_probe_bans_the_node_without_a_stop() {
     for record in [("monitor", 0, 5), ("monitor", 0, 2), ("monitor", 7, 1)] {
-        Parts { state: &history("web", &[record]), ..Parts::default() }.plans("web: Stopped -> Started on b");
+        TestCib { state: &history("web", &[record]), ..TestCib::default() }.assert_plan("web: Stopped -> Started on b");
     }
 }
 
 #[test]
 fn pending_start_counts_as_running_and_keeps_an_earlier_failure() {
-    let starting = Parts { state: &history("web", &[("start", -1, 193)]), ..Parts::default() };
-    starting.plans("web: Started on a\n");
-    Parts { state: &history("web", &[("start", 4, 1), ("start", -1, 193)]), ..starting }.plans("stop web on a");
-    Parts { state: &history("web", &[("monitor", -1, 193)]), ..starting }.plans("probe web on a");
+    let starting = TestCib { state: &history("web", &[("start", -1, 193)]), ..TestCib::default() };
+    starting.assert_plan("web: Started on a\n");
+    TestCib { state: &history("web", &[("start", 4, 1), ("start", -1, 193)]), ..starting }.assert_plan("stop web on a");
+    TestCib { state: &history("web", &[("monitor", -1, 193)]), ..starting }.assert_plan("probe web on a");
 }
 
 #[test]
 fn fail_count_without_an_operation_counts_only_in_old_feature_sets() {
-    let old =
-        Parts { root: "crm_feature_set='3.0.9'", state: &transient("fail-count-web", "INFINITY"), ..Parts::default() };
-    old.plans("web: Stopped -> Started on b");
-    let new = Parts { root: "crm_feature_set='3.0.13'", ..old };
-    new.plans("web: Stopped -> Started on a");
+    let old = TestCib {
+        root: "crm_feature_set='3.0.9'",
+        state: &transient("fail-count-web", "INFINITY"),
+        ..TestCib::default()
+    };
+    old.assert_plan("web: Stopped -> Started on b");
+    let new = TestCib { root: "crm_feature_set='3.0.13'", ..old };
+    new.assert_plan("web: Stopped -> Started on a");
     assert!(new.read().warnings[0].contains("ignoring fail-count-web"));
 }
 
 #[test]
 fn second_active_instance_of_an_anonymous_clone_is_stopped() {
-    let clone = Parts { resources: &format!("<clone id='c'>{WEB}</clone>"), ..Parts::default() };
+    let clone = TestCib { resources: &format!("<clone id='c'>{WEB}</clone>"), ..TestCib::default() };
     let running = history("web:0", &[("start", 0, 0)]);
-    Parts { state: &(running.clone() + &history("web:1", &[("monitor", 0, 7)])), ..clone }.plans("web: Started on a\n");
-    Parts { state: &(running + &history("web:1", &[("start", 0, 0)])), ..clone }.plans("stop web:1 on a");
+    TestCib { state: &(running.clone() + &history("web:1", &[("monitor", 0, 7)])), ..clone }
+        .assert_plan("web: Started on a\n");
+    TestCib { state: &(running + &history("web:1", &[("start", 0, 0)])), ..clone }.assert_plan("stop web:1 on a");
 }
 
 #[test]
 fn ignored_and_reinterpreted_options_give_warnings() {
     let properties = &[("no_quorum-policy", "ignore"), ("symmetric-cluster", "maybe"), ("stonith-action", "poweroff")];
     let sections = &format!("<rsc_defaults>{}</rsc_defaults>", options("meta_attributes", &[("priority", "3.9")]));
-    let Reading { cib, warnings } = Parts { properties, sections, ..Parts::default() }.read();
-    let expected = crate::configuration::Options { fences: false, fencing_action: "off".into(), ..Default::default() };
+    let ParsedCib { cib, warnings } = TestCib { properties, sections, ..TestCib::default() }.read();
+    let expected =
+        crate::configuration::ClusterOptions { fences: false, fencing_action: "off".into(), ..Default::default() };
     assert_eq!((cib.configuration.options, cib.configuration.defaults.priority), (expected, Some(Score::new(3))));
     assert_eq!(
         warnings,
@@ -228,12 +234,12 @@ fn ignored_and_reinterpreted_options_give_warnings() {
 fn options_of_pacemaker_1_apply_only_under_an_old_schema() {
     let properties = &[("default_resource_stickiness", "100"), ("default-action-timeout", "90s")];
     let resources = "<primitive id='web' class='lsb' type='x'><operations><op name='start' requires='nothing'/></operations></primitive>";
-    let old = Parts { root: "validate-with='pacemaker-1.2'", properties, resources, ..Parts::default() };
+    let old = TestCib { root: "validate-with='pacemaker-1.2'", properties, resources, ..TestCib::default() };
     let configuration = old.read().cib.configuration;
     assert_eq!(configuration.defaults.stickiness, Some(Score::new(100)));
     assert_eq!(configuration.operation_defaults.timeout.map(|it| it.as_secs()), Some(90));
     assert_eq!(configuration.services[0].meta.requires, Some(crate::configuration::Requirement::Nothing));
-    let new = Parts { root: "validate-with='pacemaker-3.0'", resources: "", ..old }.read();
+    let new = TestCib { root: "validate-with='pacemaker-3.0'", resources: "", ..old }.read();
     assert_eq!((new.cib.configuration.defaults.stickiness, new.warnings.len()), (None, 2));
 }
 
@@ -249,7 +255,7 @@ fn defaults_with_rules_reach_only_what_they_select() {
         set("<date_expression operation='lt' end='1970-002'/>", "timeout", "1s"),
     );
     let resources = &format!("{WEB}<primitive id='old' class='lsb' type='x'/>");
-    let configuration = Parts { resources, sections, ..Parts::default() }.read().cib.configuration;
+    let configuration = TestCib { resources, sections, ..TestCib::default() }.read().cib.configuration;
     let lines = crate::words::render(&configuration).join("\n");
     assert!(lines.contains("create web ocf:p:x op stop timeout=99s --no-default-ops\n"), "{lines}");
     assert!(lines.ends_with("create old lsb:x op stop timeout=99s --no-default-ops meta priority=7"), "{lines}");
@@ -260,21 +266,23 @@ fn defaults_with_rules_reach_only_what_they_select() {
 fn rule_on_the_dc_follows_dc_uuid() {
     let sections = "<constraints><rsc_location id='l' rsc='web'><rule score='5'>\
                     <expression attribute='#is_dc' operation='eq' value='true'/></rule></rsc_location></constraints>";
-    Parts { root: "dc-uuid='2'", sections, ..Parts::default() }.plans("web: Stopped -> Started on b");
+    TestCib { root: "dc-uuid='2'", sections, ..TestCib::default() }.assert_plan("web: Stopped -> Started on b");
 }
 
 #[test]
 fn unhealthy_node_is_avoided_only_with_a_strategy() {
-    let red = Parts { state: &transient("#health-disk", "red"), ..Parts::default() };
-    red.plans("web: Stopped -> Started on a");
-    Parts { properties: &[("node-health-strategy", "migrate-on-red")], ..red }.plans("web: Stopped -> Started on b");
+    let red = TestCib { state: &transient("#health-disk", "red"), ..TestCib::default() };
+    red.assert_plan("web: Stopped -> Started on a");
+    TestCib { properties: &[("node-health-strategy", "migrate-on-red")], ..red }
+        .assert_plan("web: Stopped -> Started on b");
 }
 
 #[test]
 fn shutdown_lock_keeps_a_resource_from_moving() {
     let state = &(transient("shutdown", "1") + &history("web", &[("start", 0, 0)]));
-    Parts { state, ..Parts::default() }.plans("web: Started on a -> Started on b");
-    Parts { state, properties: &[("shutdown-lock", "true")], ..Parts::default() }.plans("web: Started on a -> Stopped");
+    TestCib { state, ..TestCib::default() }.assert_plan("web: Started on a -> Started on b");
+    TestCib { state, properties: &[("shutdown-lock", "true")], ..TestCib::default() }
+        .assert_plan("web: Started on a -> Stopped");
 }
 
 #[test]
@@ -282,7 +290,7 @@ fn failure_of_a_contained_resource_restarts_its_container() {
     let inner = options("meta_attributes", &[("container", "web")]);
     let resources = &format!("{WEB}<primitive id='inner' class='lsb' type='x'>{inner}</primitive>");
     let state = &(history("web", &[("start", 0, 0)]) + &history("inner", &[("start", 4, 1)]));
-    Parts { resources, state, ..Parts::default() }.plans("stop web on a");
+    TestCib { resources, state, ..TestCib::default() }.assert_plan("stop web on a");
 }
 
 #[test]
@@ -292,12 +300,13 @@ fn start_waits_for_a_node_that_is_still_joining() {
                 <node_state id='1' in_ccm='1700000000' crmd='1700000000' join='member' expected='member'/>\
                 <node_state id='2' in_ccm='true' crmd='online' join='down'/></status></cib>";
     let Cib { configuration, status, .. } = Cib::parse(text).unwrap();
-    let plan = crate::schedule(&configuration, &status, Moment(0)).to_string();
+    let plan = crate::schedule(&configuration, &status, Timestamp(0)).to_string();
     assert!(plan.contains("a: online\n  b: pending") && plan.ends_with("1. probe power on a\n"), "{plan}");
 }
 
 #[test]
 fn failed_probe_is_repeated_after_a_parameter_change() {
     let state = &history("web", &[("monitor", 0, 2)]).replace("interval=", "op-digest='other' interval=");
-    Parts { state, ..Parts::default() }.plans("1. probe web on a\n   2. probe web on b\n   3. start web on b\n");
+    TestCib { state, ..TestCib::default() }
+        .assert_plan("1. probe web on a\n   2. probe web on b\n   3. start web on b\n");
 }

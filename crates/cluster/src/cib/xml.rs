@@ -30,7 +30,7 @@ impl Element {
     /// If the text is not valid XML or is nested too deeply.
     pub fn parse(text: &str) -> Result<Self, CibError> {
         let mut reader = Reader::from_str(text);
-        let mut lines = Lines { text, offset: 0, line: 1 };
+        let mut lines = LineCounter { text, offset: 0, line: 1 };
         // The stack of open elements. The first entry is a placeholder that receives the root.
         let mut open = vec![Self::default()];
         loop {
@@ -41,9 +41,9 @@ impl Element {
                     if open.len() > DEPTH_MAX {
                         return Err(CibError::Depth { line });
                     }
-                    open.push(Self::of(&tag, line)?);
+                    open.push(Self::from_start_tag(&tag, line)?);
                 }
-                Event::Empty(tag) => last(&mut open).children.push(Self::of(&tag, line)?),
+                Event::Empty(tag) => last(&mut open).children.push(Self::from_start_tag(&tag, line)?),
                 Event::End(_) => {
                     let done = open.pop().expect("the reader refuses an end without a beginning");
                     last(&mut open).children.push(done);
@@ -56,7 +56,7 @@ impl Element {
         if roots.len() == 1 { Ok(roots.swap_remove(0)) } else { Err(CibError::NoRoot) }
     }
 
-    fn of(tag: &BytesStart<'_>, line: usize) -> Result<Self, CibError> {
+    fn from_start_tag(tag: &BytesStart<'_>, line: usize) -> Result<Self, CibError> {
         let broken = |source: quick_xml::Error| CibError::Xml { line, source: Box::new(source) };
         let mut attributes = BTreeMap::new();
         for attribute in tag.attributes() {
@@ -158,21 +158,21 @@ impl Element {
     }
 
     /// Fails if the element has an attribute that is not in `known`.
-    pub(super) fn has_only(&self, known: &[&str]) -> Result<(), CibError> {
+    pub(super) fn ensure_only_attributes(&self, known: &[&str]) -> Result<(), CibError> {
         match self.attributes.iter().find(|(name, _)| !known.contains(&name.as_str())) {
             None => Ok(()),
-            Some((name, _)) => Err(self.refuses_attribute(name)),
+            Some((name, _)) => Err(self.unsupported_attribute(name)),
         }
     }
 
     /// The error that reports this element as unsupported.
-    pub(super) fn refused(&self) -> CibError {
+    pub(super) fn unsupported(&self) -> CibError {
         let id = self.attribute("id").map(|id| format!(" {id:?}")).unwrap_or_default();
         CibError::Element { line: self.line, element: self.name.clone(), id }
     }
 
     /// The error that reports an attribute or its value as unsupported.
-    pub(super) fn refuses_attribute(&self, name: &str) -> CibError {
+    pub(super) fn unsupported_attribute(&self, name: &str) -> CibError {
         let value = self.attribute(name).unwrap_or_default().into();
         CibError::Attribute { line: self.line, element: self.name.clone(), attribute: name.into(), value }
     }
@@ -187,13 +187,13 @@ fn name_of(name: quick_xml::name::QName<'_>) -> String {
 }
 
 /// Converts the parser's byte offsets to line numbers incrementally.
-struct Lines<'a> {
+struct LineCounter<'a> {
     text: &'a str,
     offset: usize,
     line: usize,
 }
 
-impl Lines<'_> {
+impl LineCounter<'_> {
     /// The line of the first non-whitespace byte at or after `offset`.
     fn at(&mut self, offset: u64) -> usize {
         let bytes = self.text.as_bytes();

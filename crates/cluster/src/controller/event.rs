@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::volumes::{Order, Word};
-use crate::agent::{self, Call};
+use super::volumes::{Order, ReplicaEvent};
+use crate::agent::{self, AgentCall};
 use crate::execution::inquiry::InFlight;
-use crate::execution::{self, Demand};
+use crate::execution::{self, NodeRequest};
 use crate::grants::{self, Renewal};
 use crate::history::Report;
-use crate::policy::Question;
+use crate::policy::PolicyInput;
 use crate::state::{Charter, Entry, Incarnation, LeaderId};
 use shimai_model::ids::Ticket;
 use shimai_model::time::Instant;
@@ -21,7 +21,7 @@ use shimai_model::time::Instant;
 pub enum Event<'a> {
     /// Supplies the current membership view, and runs all work that is possible or due. Sent after every other event
     /// and at the deadline.
-    Look(Sight),
+    Look(MembershipView),
     /// An entry of the cluster log was applied.
     Followed {
         /// The applied entry.
@@ -32,7 +32,7 @@ pub enum Event<'a> {
     /// The entry of an [`Action::Insist`] is committed.
     Written(&'a Entry),
     /// This member became the leader or, with `None`, is not the leader.
-    Reign(Option<Reign>),
+    Reign(Option<LeaderTerm>),
     /// The result of [`Action::Confirm`].
     Confirmed {
         /// The number of the confirmation round.
@@ -45,11 +45,11 @@ pub enum Event<'a> {
     /// A holder asks this leader to renew its leases.
     Renewal(Renewal),
     /// The leader has replied to this node's lease renewal.
-    Renewed(grants::Answer),
+    Renewed(grants::RenewalReply),
     /// The leader asks this node to run an operation.
-    Demand(Demand),
+    Demand(NodeRequest),
     /// A step that this leader requested was declined.
-    Declined(Declined),
+    Declined(DeclinedStep),
     /// The reply to [`Action::Inquire`].
     InFlight {
         /// The node that replied.
@@ -58,13 +58,13 @@ pub enum Event<'a> {
         in_flight: Vec<InFlight>,
     },
     /// An operator forces a grant, which discards the data of other replicas.
-    Force(Force),
+    Force(ForceRequest),
     /// An agent call has finished.
     Ended {
         /// The number of the call.
         number: i64,
         /// The agent's result.
-        answer: agent::Answer,
+        answer: agent::AgentResult,
     },
     /// An [`Action::Order`] has finished.
     Done {
@@ -76,7 +76,7 @@ pub enum Event<'a> {
     /// The result of [`Action::Consult`]: the program's output, or the reason why it failed.
     Policy(Result<Vec<u8>, String>),
     /// A local replica reports an event.
-    Word(Word),
+    Word(ReplicaEvent),
     /// Sets a transient attribute of this node. The log clears it whenever the node joins, so it is reported
     /// repeatedly.
     Attribute {
@@ -99,7 +99,7 @@ pub enum Action {
         /// The resource that the entry is for.
         resource: String,
         /// The change to the grant record.
-        entry: grants::Entry,
+        entry: grants::GrantEntry,
     },
     /// Start a new round with this number, in which a majority confirms that this member is the leader.
     Confirm(u64),
@@ -110,17 +110,17 @@ pub enum Action {
         /// The holder's node.
         node: String,
         /// The reply, which lists the renewed leases.
-        answer: grants::Answer,
+        answer: grants::RenewalReply,
     },
     /// Ask a node to run an operation.
     Demand {
         /// The node to send the request to.
         node: String,
         /// The request.
-        demand: Demand,
+        demand: NodeRequest,
     },
     /// Notify the leader that this node declines one of its requests.
-    Decline(Declined),
+    Decline(DeclinedStep),
     /// Ask the named node which operations it is running.
     Inquire(String),
     /// Fence a node. Either the cluster log records the result, or [`Event::Declined`] follows.
@@ -132,7 +132,7 @@ pub enum Action {
         /// The delay before fencing.
         delay: Duration,
         /// The id of the plan step that needs the fencing.
-        ticket: execution::Ticket,
+        ticket: execution::OperationId,
     },
     /// Cancel the fencing that this member's plans requested, because those plans are no longer valid.
     WithdrawFencing,
@@ -145,7 +145,7 @@ pub enum Action {
         /// The number of the call, which is returned with the result.
         number: i64,
         /// The agent call.
-        call: Call,
+        call: AgentCall,
         /// The tenure in which this node serves the volume named in the service's `volume` parameter.
         tenure: Option<u64>,
     },
@@ -154,10 +154,10 @@ pub enum Action {
         /// The shell command.
         program: String,
         /// The program's input.
-        question: Question,
+        question: PolicyInput,
     },
     /// Kill the processes of a service whose stop is overdue.
-    Kill(Call),
+    Kill(AgentCall),
     /// Send an order to the local replica of a resource. Orders for one resource start in the sequence in which they
     /// were issued.
     Order {
@@ -171,12 +171,12 @@ pub enum Action {
     /// Report an operation that finished on this node, for alerts.
     Result(Report),
     /// Write a message to the daemon's log.
-    Log(Level, String),
+    Log(LogLevel, String),
 }
 
 /// The severity of a log message.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Level {
+pub enum LogLevel {
     /// Normal operation.
     Info,
     /// A problem that is handled automatically.
@@ -187,7 +187,7 @@ pub enum Level {
 
 /// A member's view of quorum and of the other members, which is not in the cluster log.
 #[derive(Clone, Debug, Default)]
-pub struct Sight {
+pub struct MembershipView {
     /// The voter-set epoch that this member's cluster store belongs to.
     pub charter: Charter,
     /// Whether this member and a majority follow the same leader.
@@ -212,7 +212,7 @@ pub struct Contact {
 
 /// One uninterrupted period in which this process is the leader.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reign {
+pub struct LeaderTerm {
     /// The number of such periods in this process, including this one.
     pub number: u64,
     /// The leader id under which entries are written in this period.
@@ -223,16 +223,16 @@ pub struct Reign {
 
 /// A step of a plan that was declined and will have no result.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Declined {
+pub struct DeclinedStep {
     /// The id of the step.
-    pub ticket: execution::Ticket,
+    pub ticket: execution::OperationId,
     /// Why the step was declined.
     pub reason: String,
 }
 
 /// An operator's request to grant a resource to a node and treat that node's data as current.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub struct Force {
+pub struct ForceRequest {
     /// The resource's name.
     pub resource: String,
     /// The node that gets the grant.

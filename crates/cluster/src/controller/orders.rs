@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::volumes::Order;
 use super::{Action, Controller};
-use crate::agent::Answer;
+use crate::agent::AgentResult;
 use crate::grants::{self, HolderEvent};
 use crate::state::Entry;
 use crate::status::code;
@@ -14,75 +14,75 @@ use shimai_model::time::Instant;
 
 /// The pending orders whose result is needed, each with its resource.
 #[derive(Debug, Default)]
-pub(super) struct Orders {
-    last: u64,
-    open: BTreeMap<Ticket, (String, Purpose)>,
+pub(super) struct PendingOrders {
+    last_ticket: u64,
+    pending: BTreeMap<Ticket, (String, OrderPurpose)>,
 }
 
-/// A call of the `volume` agent that is waiting for its result. `patience` is its timeout.
+/// A call of the `volume` agent that is waiting for its result. `timeout` is its timeout.
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Caller {
+pub(super) struct WaitingCall {
     pub(super) number: i64,
-    pub(super) asked: Instant,
-    pub(super) patience: Duration,
+    pub(super) started_at: Instant,
+    pub(super) timeout: Duration,
 }
 
 /// Why an order was given, which determines how its result is handled.
 #[derive(Debug)]
-pub(super) enum Purpose {
+pub(super) enum OrderPurpose {
     /// The `start` operation of the `volume` agent. The resource is up afterwards.
-    Start(Caller),
+    Start(WaitingCall),
     /// Another operation of the agent.
-    Call(Caller),
+    Call(WaitingCall),
     /// The holder's promotion or demotion step with this ticket.
     Step(Ticket),
     /// Propose this `Count` if the replica is still complete. Otherwise the holder asks again later.
-    Count(grants::Entry),
+    Count(grants::GrantEntry),
     /// The order ends the tenure.
-    Abdication,
+    Release,
 }
 
 impl Controller {
     /// Sends an order to a replica without waiting for its result.
-    pub(super) fn order(&mut self, resource: &str, order: Order) {
+    pub(super) fn send_order(&mut self, resource: &str, order: Order) {
         self.actions.push(Action::Order { ticket: None, resource: resource.to_owned(), order });
     }
 
-    pub(super) fn order_for(&mut self, purpose: Purpose, resource: String, order: Order) {
-        self.orders.last += 1;
-        let ticket = Ticket(self.orders.last);
-        self.orders.open.insert(ticket, (resource.clone(), purpose));
+    pub(super) fn send_tracked_order(&mut self, purpose: OrderPurpose, resource: String, order: Order) {
+        self.orders.last_ticket += 1;
+        let ticket = Ticket(self.orders.last_ticket);
+        self.orders.pending.insert(ticket, (resource.clone(), purpose));
         self.actions.push(Action::Order { ticket: Some(ticket), resource, order });
     }
 
-    pub(super) fn on_done(&mut self, ticket: Ticket, result: Result<(), String>) {
-        let Some((resource, purpose)) = self.orders.open.remove(&ticket) else { return };
+    pub(super) fn on_order_done(&mut self, ticket: Ticket, result: Result<(), String>) {
+        let Some((resource, purpose)) = self.orders.pending.remove(&ticket) else { return };
         match (purpose, result) {
-            (Purpose::Start(caller), Ok(())) => {
-                self.on_begun(&resource);
-                self.end_call(caller.number, Answer::of(code::OK));
+            (OrderPurpose::Start(call), Ok(())) => {
+                self.on_resource_up(&resource);
+                self.end_call(call.number, AgentResult::of(code::OK));
             }
-            (Purpose::Call(caller), Ok(())) => self.end_call(caller.number, Answer::of(code::OK)),
-            (Purpose::Start(caller) | Purpose::Call(caller), Err(why)) => {
-                self.end_call(caller.number, Answer::because(code::FAILED, why));
+            (OrderPurpose::Call(call), Ok(())) => self.end_call(call.number, AgentResult::of(code::OK)),
+            (OrderPurpose::Start(call) | OrderPurpose::Call(call), Err(why)) => {
+                self.end_call(call.number, AgentResult::because(code::FAILED, why));
             }
-            (Purpose::Step(ticket), result) => self.on_stepped(ticket, &resource, result),
-            (Purpose::Count(entry), Ok(())) => {
+            (OrderPurpose::Step(ticket), result) => self.on_step_done(ticket, &resource, result),
+            (OrderPurpose::Count(entry), Ok(())) => {
                 self.actions.push(Action::Propose(Box::new(Entry::Grant { resource, entry })))
             }
-            (Purpose::Count(_), Err(_)) => {}
-            (Purpose::Abdication, _) => self.tell_holder(HolderEvent::Stopped { resource }),
+            (OrderPurpose::Count(_), Err(_)) => {}
+            (OrderPurpose::Release, _) => self.drive_holder(HolderEvent::Stopped { resource }),
         }
     }
 
     /// Fails the agent calls whose orders have timed out.
     pub(super) fn settle_orders(&mut self) {
-        self.orders.open.retain(|_, (_, purpose)| {
-            let (Purpose::Start(caller) | Purpose::Call(caller)) = purpose else { return true };
-            let is_late = self.now.since(caller.asked) >= caller.patience;
+        self.orders.pending.retain(|_, (_, purpose)| {
+            let (OrderPurpose::Start(call) | OrderPurpose::Call(call)) = purpose else { return true };
+            let is_late = self.now.since(call.started_at) >= call.timeout;
             if is_late {
-                self.ended
-                    .push_back((caller.number, Answer::none(format!("it timed out after {:?}", caller.patience))));
+                self.local_results
+                    .push_back((call.number, AgentResult::none(format!("it timed out after {:?}", call.timeout))));
             }
             !is_late
         });

@@ -8,14 +8,14 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::Reign;
-use crate::execution::Round;
-use crate::execution::round::Limits;
-use crate::grants::Timing;
+use super::LeaderTerm;
+use crate::execution::Transition;
+use crate::execution::round::ConcurrencyLimits;
+use crate::grants::LeaseTiming;
 use crate::plan::Plan;
 use crate::state::ClusterState;
-use crate::status::{Moment, Status};
-use crate::words::Change;
+use crate::status::{Status, Timestamp};
+use crate::words::ConfigurationChange;
 use crate::{domain, doubt, effective, schedule};
 use shimai_model::time::Instant;
 
@@ -30,14 +30,14 @@ pub struct PlanRequest {
     pub(super) state: Arc<ClusterState>,
     /// The name of this member.
     pub(super) leader: String,
-    pub(super) reign: Reign,
+    pub(super) term: LeaderTerm,
     /// The number that the plan's transition gets.
-    pub(super) round: u64,
+    pub(super) transition_number: u64,
     /// When each member was last heard.
-    pub(super) heard: BTreeMap<String, Instant>,
+    pub(super) last_contacts: BTreeMap<String, Instant>,
     pub(super) now: Instant,
-    pub(super) date: Moment,
-    pub(super) timing: Timing,
+    pub(super) date: Timestamp,
+    pub(super) timing: LeaseTiming,
 }
 
 /// The result of [`PlanRequest::compute`].
@@ -48,11 +48,11 @@ pub struct ComputedPlan {
     pub(super) status: Status,
     pub(super) plan: Plan,
     /// When the next self-stop grace period of a lost node ends.
-    pub(super) doubt_ends: Option<Instant>,
+    pub(super) self_stop_deadline: Option<Instant>,
     /// The change that removes the constraints of finished moves.
-    pub(super) settled: Option<Change>,
+    pub(super) move_cleanup: Option<ConfigurationChange>,
     /// `None` if the plan has no actions.
-    pub(super) round: Option<Round>,
+    pub(super) transition: Option<Transition>,
 }
 
 /// The progress of a plan that is computed outside the controller.
@@ -72,20 +72,26 @@ impl PlanRequest {
         let configuration = effective::configuration(&self.state);
         let mut status = effective::status(&self.state, true);
         effective::add_cluster_attributes(&mut status, &self.state.name, Some(&self.leader));
-        let doubt_ends = doubt::note(&configuration, &mut status, &self.heard, (self.now, self.date), self.timing);
+        let self_stop_deadline = doubt::mark_possibly_running(
+            &configuration,
+            &mut status,
+            &self.last_contacts,
+            (self.now, self.date),
+            self.timing,
+        );
         let plan = schedule(&configuration, &status, self.date);
-        let settled = domain::settle(&effective::written(&self.state), &status, self.date, &plan);
-        let round = (!plan.actions.is_empty()).then(|| {
+        let move_cleanup = domain::settle(&effective::written(&self.state), &status, self.date, &plan);
+        let transition = (!plan.actions.is_empty()).then(|| {
             let limit = |count: usize| (count > 0).then_some(count);
             let node = limit(configuration.pace.node_actions_max).or(Some(NODE_ACTIONS_DEFAULT));
-            let limits = Limits { cluster: limit(configuration.pace.actions_max), node };
+            let limits = ConcurrencyLimits { cluster: limit(configuration.pace.actions_max), node };
             let mut planned = ClusterState { status: status.clone(), ..(*self.state).clone() };
             if let Some(revision) = planned.revisions.last_mut() {
                 Arc::make_mut(revision).configuration = configuration;
             }
-            Round::new(self.reign.id, self.round, &plan, &planned, self.date, limits)
+            Transition::new(self.term.id, self.transition_number, &plan, &planned, self.date, limits)
         });
-        ComputedPlan { request: self, status, plan, doubt_ends, settled, round }
+        ComputedPlan { request: self, status, plan, self_stop_deadline, move_cleanup, transition }
     }
 
     /// Whether no node has joined, left, restarted or been fenced between this request and `state`.
@@ -100,28 +106,28 @@ impl PlanRequest {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::controller::{Action, Controller, Event, Sight};
+    use crate::controller::{Action, Controller, Event, MembershipView};
     use crate::history::Report;
-    use crate::overview::Work;
+    use crate::overview::LeaderActivity;
     use crate::state::{Entry, Incarnation, LeaderId};
 
     /// A leader of the nodes `a` and `b` that plans in the background.
-    struct Leader {
+    struct Fixture {
         controller: Controller,
         state: Arc<ClusterState>,
     }
 
-    impl Leader {
+    impl Fixture {
         fn new(text: &str) -> Self {
             let state = Arc::new(effective::tests::state(&format!("property set stonith-enabled=false\n{text}")));
-            let controller = Controller::new("a".into(), Incarnation::default(), Timing::ORDINARY, true);
+            let controller = Controller::new("a".into(), Incarnation::default(), LeaseTiming::ORDINARY, true);
             let mut leader = Self { controller: controller.with_background_planning(), state };
             leader.elect(1);
             leader
         }
 
         fn elect(&mut self, number: u64) {
-            self.handle(Event::Reign(Some(Reign { number, id: LeaderId::default(), since: Instant::default() })));
+            self.handle(Event::Reign(Some(LeaderTerm { number, id: LeaderId::default(), since: Instant::default() })));
             for node in ["a", "b"] {
                 self.handle(Event::InFlight { node: node.into(), in_flight: Vec::new() });
             }
@@ -130,8 +136,8 @@ mod tests {
         /// Handles an event, and counts the operations that are sent to nodes.
         fn handle(&mut self, event: Event<'_>) -> usize {
             let mut actions = Vec::new();
-            for event in [event, Event::Look(Sight { has_quorum: true, ..Sight::default() })] {
-                self.controller.handle((Instant::default(), Moment(0)), &self.state, event, &mut actions);
+            for event in [event, Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() })] {
+                self.controller.handle((Instant::default(), Timestamp(0)), &self.state, event, &mut actions);
             }
             actions.iter().filter(|action| matches!(action, Action::Demand { .. })).count()
         }
@@ -147,34 +153,34 @@ mod tests {
             let request = self.controller.take_plan_request().expect("a plan is requested");
             meanwhile(self);
             self.controller.on_plan_computed(request.compute());
-            self.handle(Event::Look(Sight { has_quorum: true, ..Sight::default() }))
+            self.handle(Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() }))
         }
     }
 
     const WEB: &str = "resource create web Dummy";
 
-    fn set_attribute(leader: &mut Leader) {
+    fn set_attribute(leader: &mut Fixture) {
         leader.apply(Report::Attribute { node: "a".into(), name: "load".into(), value: Some("1".into()) });
     }
 
     #[test]
     fn plan_starts_only_when_its_result_is_returned() {
-        let started = Leader::new(WEB).plan(|leader| {
+        let started = Fixture::new(WEB).plan(|leader| {
             assert!(leader.controller.take_plan_request().is_none());
-            assert_ne!(leader.controller.work(), Work::default());
+            assert_ne!(leader.controller.work(), LeaderActivity::default());
         });
         assert_eq!(started, 2);
     }
 
     #[test]
     fn outdated_plan_is_discarded_but_constant_changes_do_not_block_all_actions() {
-        let mut leader = Leader::new(WEB);
+        let mut leader = Fixture::new(WEB);
         assert_eq!([(); 3].map(|()| leader.plan(set_attribute)), [0, 0, 2]);
     }
 
     #[test]
     fn plan_is_never_used_after_a_node_has_rejoined_or_the_term_has_changed() {
-        let mut leader = Leader::new(WEB);
+        let mut leader = Fixture::new(WEB);
         for _ in 0..5 {
             assert_eq!(leader.plan(|it| it.apply(Report::Joined { node: "b".into(), daemon: None, at: None })), 0);
         }
@@ -185,6 +191,6 @@ mod tests {
     #[test]
     fn probes_of_many_resources_are_limited_on_each_node() {
         let lines: Vec<String> = (0..50).map(|number| format!("resource create x{number} Dummy")).collect();
-        assert_eq!(Leader::new(&lines.join("\n")).plan(|_| {}), 2 * NODE_ACTIONS_DEFAULT);
+        assert_eq!(Fixture::new(&lines.join("\n")).plan(|_| {}), 2 * NODE_ACTIONS_DEFAULT);
     }
 }

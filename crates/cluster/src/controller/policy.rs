@@ -8,93 +8,101 @@
 //! One plan follows each result, whatever has changed meanwhile. So a program that is slow, or keeps changing its
 //! output, cannot block planning.
 
-use super::lead::REVIEW;
-use super::{Action, Controller, Level};
+use super::lead::RECHECK_INTERVAL;
+use super::{Action, Controller, LogLevel};
 use crate::configuration::AbsolutePath;
 use crate::effective;
 use crate::plan::Plan;
-use crate::policy::{self, Question, Wishes};
+use crate::policy::{self, PolicyInput, Preferences};
 use crate::status::Status;
 use shimai_model::time::Instant;
 
 /// The leader's state for the `policy-exec` program.
 #[derive(Debug, Default)]
-pub(super) struct Consultation {
-    stage: Stage,
+pub(super) struct PolicyState {
+    stage: PolicyStage,
     /// The command, input and time of the last run.
-    asked: Option<(String, Question, Instant)>,
+    last_run: Option<(String, PolicyInput, Instant)>,
     /// The last valid placement preferences. Kept because an operator may restore a configuration that lacks them.
-    wishes: Option<Wishes>,
+    preferences: Option<Preferences>,
     /// Why the last result was ignored.
     pub(super) failure: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-enum Stage {
+enum PolicyStage {
     #[default]
-    Open,
-    Asking,
-    Heard,
+    Idle,
+    Running,
+    Finished,
     /// Waiting for a revision newer than `from`, or for the deadline `until` in case the proposal is lost.
-    Writing {
+    Proposing {
         from: u64,
         until: Instant,
     },
 }
 
-impl Consultation {
+impl PolicyState {
     /// Whether planning must wait for the program or for its configuration change.
-    pub(super) fn is_awaited(&self, now: Instant, revision: u64) -> bool {
+    pub(super) fn blocks_planning(&self, now: Instant, revision: u64) -> bool {
         match self.stage {
-            Stage::Asking => true,
-            Stage::Writing { from, until } => from == revision && now < until,
-            Stage::Open | Stage::Heard => false,
+            PolicyStage::Running => true,
+            PolicyStage::Proposing { from, until } => from == revision && now < until,
+            PolicyStage::Idle | PolicyStage::Finished => false,
         }
     }
 }
 
 impl Controller {
     /// Runs the program or proposes its preferences, if either is due. Returns true if `plan` must wait for that.
-    pub(super) fn consult(&mut self, status: &Status, plan: &Plan) -> bool {
-        let Some(Consultation { stage, asked, wishes, failure }) = self.lead.as_mut().map(|it| &mut it.policy) else {
+    pub(super) fn run_policy(&mut self, status: &Status, plan: &Plan) -> bool {
+        let Some(PolicyState { stage, last_run, preferences, failure }) =
+            self.leader_state.as_mut().map(|it| &mut it.policy)
+        else {
             return false;
         };
         let (written, before) = (effective::written(&self.state), std::mem::take(stage));
         match written.options.policy.clone() {
-            None => (*asked, *wishes, *failure) = (None, Some(Wishes::default()), None),
-            Some(AbsolutePath(program)) if before == Stage::Open => {
-                let question = Question::new(&self.state.name, &written, status, plan);
-                let is_known = |(whom, what, at): &(String, Question, Instant)| {
-                    (whom, what) == (&program, &question) && self.now.since(*at) < REVIEW
+            None => (*last_run, *preferences, *failure) = (None, Some(Preferences::default()), None),
+            Some(AbsolutePath(program)) if before == PolicyStage::Idle => {
+                let input = PolicyInput::new(&self.state.name, &written, status, plan);
+                let is_known = |(whom, what, at): &(String, PolicyInput, Instant)| {
+                    (whom, what) == (&program, &input) && self.now.since(*at) < RECHECK_INTERVAL
                 };
-                if !asked.as_ref().is_some_and(is_known) {
-                    (*stage, *asked) = (Stage::Asking, Some((program.clone(), question.clone(), self.now)));
-                    self.actions.push(Action::Consult { program, question });
+                if !last_run.as_ref().is_some_and(is_known) {
+                    (*stage, *last_run) = (PolicyStage::Running, Some((program.clone(), input.clone(), self.now)));
+                    self.actions.push(Action::Consult { program, question: input });
                     return true;
                 }
             }
             Some(_) => {}
         }
-        if matches!(before, Stage::Writing { .. }) {
+        if matches!(before, PolicyStage::Proposing { .. }) {
             return false;
         }
-        let change = wishes.as_ref().map_or_else(|| policy::prune(&written), |it| it.follow(&written, status));
+        let change = preferences.as_ref().map_or_else(|| policy::prune(&written), |it| it.follow(&written, status));
         let Some(change) = change else { return false };
-        *stage = Stage::Writing { from: self.state.revision(), until: self.now + self.timing.lease() };
+        *stage = PolicyStage::Proposing { from: self.state.revision(), until: self.now + self.timing.lease() };
         self.configure(change);
         true
     }
 
-    pub(super) fn on_policy(&mut self, answer: Result<Vec<u8>, String>) {
-        let Some(lead) = self.lead.as_mut().filter(|lead| lead.policy.stage == Stage::Asking) else { return };
+    pub(super) fn on_policy_output(&mut self, output: Result<Vec<u8>, String>) {
+        let Some(leader_state) =
+            self.leader_state.as_mut().filter(|leader_state| leader_state.policy.stage == PolicyStage::Running)
+        else {
+            return;
+        };
         let written = effective::written(&self.state);
-        lead.policy.stage = Stage::Heard;
-        match answer.and_then(|answer| Wishes::read(&written, &answer).map_err(|error| error.to_string())) {
-            Ok(wishes) => (lead.policy.wishes, lead.policy.failure) = (Some(wishes), None),
+        leader_state.policy.stage = PolicyStage::Finished;
+        match output.and_then(|output| Preferences::read(&written, &output).map_err(|error| error.to_string())) {
+            Ok(preferences) => {
+                (leader_state.policy.preferences, leader_state.policy.failure) = (Some(preferences), None)
+            }
             Err(why) => {
                 let failure = format!("the result of policy-exec is ignored: {why}");
-                if lead.policy.failure.replace(failure.clone()).as_ref() != Some(&failure) {
-                    self.log(Level::Warn, failure);
+                if leader_state.policy.failure.replace(failure.clone()).as_ref() != Some(&failure) {
+                    self.log(LogLevel::Warn, failure);
                 }
             }
         }

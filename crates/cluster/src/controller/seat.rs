@@ -8,12 +8,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::orders::{Caller, Purpose};
-use super::volumes::{Acquaintance, Facts, Order, Word};
-use super::{Action, Controller, Force, Level};
-use crate::agent::{Answer, Call};
-use crate::effective::{SERVING, diskless, has_grants, resource_of};
-use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, Step};
+use super::orders::{OrderPurpose, WaitingCall};
+use super::volumes::{HandshakeData, Order, ReplicaEvent, ReplicaStatus};
+use super::{Action, Controller, ForceRequest, LogLevel};
+use crate::agent::{AgentCall, AgentResult};
+use crate::effective::{HOLDER_SCORE, diskless_attribute, has_grants, resource_of};
+use crate::grants::{self, Grantee, HolderAction, HolderEvent, Permit, RoleStep};
 use crate::state::Entry;
 use crate::status::code;
 use shimai_model::ids::Ticket;
@@ -24,70 +24,70 @@ use shimai_model::time::Instant;
 mod comparison;
 
 /// How long to wait before a step that has failed is tried again.
-const AGAIN: Duration = Duration::from_millis(200);
+const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// The longest time that a newly attached disk needs to report its full state. A disk that is still unusable then is
 /// not the in-sync copy.
-const SETTLING: Duration = Duration::from_secs(1);
+const DISK_REPORT_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// How much later than the leader this node may see the grant for a promotion. After that, the grant has gone to
 /// another node, and a call that kept waiting would block planning on every leader.
 const GRANT_LAG_MAX: Duration = Duration::from_secs(3);
 
 /// How long a forcibly promoted replica waits for its grant. It covers another holder's lease and a few elections.
-pub const FORCE_PATIENCE: Duration = Duration::from_secs(10);
+pub const FORCE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The controller's state for one replicated resource on this node.
 #[derive(Debug, Default)]
-pub(super) struct Seat {
+pub(super) struct ResourceState {
     /// Whether the resource is up on this node.
     is_up: bool,
     /// The service's name if the resource has no grants. An operator then promotes it, and the plan follows.
-    watched: Option<String>,
+    unprotected_service: Option<String>,
     /// Whether the promotion is complete and the replica serves clients.
     is_serving: bool,
     /// Since when the replica is Primary without a grant.
-    ungranted: Option<Instant>,
+    ungranted_since: Option<Instant>,
     /// Whether this replica is in the in-sync set. Stored so that it can be sent when the replica is up.
-    standing: Option<bool>,
+    is_in_sync: Option<bool>,
     permit: Option<Permit>,
-    /// The value of `standing` that was last sent to the replica.
-    told_standing: Option<bool>,
-    acquainted: Option<Acquaintance>,
+    /// The value of `is_in_sync` that was last sent to the replica.
+    sent_in_sync: Option<bool>,
+    sent_handshake: Option<HandshakeData>,
     /// Since when the disks wait to be compared with the other in-sync copy.
     uncompared_since: Option<Instant>,
     /// The generations that the grant record requires and that are not yet reported as durable.
     advancing: Option<BTreeMap<u16, u64>>,
     /// The running step, with its ticket and grant epoch.
-    step: Option<(Ticket, u64, Step)>,
+    step: Option<(Ticket, u64, RoleStep)>,
     /// When to retry the step, if it failed.
-    retry: Option<Instant>,
+    retry_at: Option<Instant>,
     /// The `Disk` step that is waiting for the disks' generations, and since when.
-    looking: Option<(Ticket, Instant)>,
+    pending_disk_step: Option<(Ticket, Instant)>,
     /// The other replica, while it is connected.
-    met: Option<Grantee>,
+    connected_peer: Option<Grantee>,
     /// Whether the peer was lost after the last `Facts`, so that their peer state is stale.
-    is_outdated: bool,
+    is_peer_state_stale: bool,
     /// When the local disk was lost under the current grant. Replies wait until it leaves the in-sync set, which the
     /// last copy never does.
-    lost_disk: Option<Instant>,
-    /// The `promote` calls that wait for the replica to serve. `demoting` has the calls that wait for it to stop.
-    promoting: Vec<Caller>,
-    demoting: Vec<i64>,
+    disk_lost_at: Option<Instant>,
+    /// The `promote` calls that wait for the replica to serve. `demote_calls` has the calls that wait for it to stop.
+    promote_calls: Vec<WaitingCall>,
+    demote_calls: Vec<i64>,
 }
 
 impl Controller {
     /// Runs an operation of the built-in `volume` agent.
-    pub(super) fn run_volume(&mut self, number: i64, call: Call) {
+    pub(super) fn run_volume_agent(&mut self, number: i64, call: AgentCall) {
         let resource = resource_of(&call.service, &call.parameters);
-        let caller = Caller { number, asked: self.now, patience: call.timeout };
-        let seat = self.seats.entry(resource.clone()).or_default();
-        let answer = match call.operation.as_str() {
+        let waiting_call = WaitingCall { number, started_at: self.now, timeout: call.timeout };
+        let resource_state = self.resource_states.entry(resource.clone()).or_default();
+        let reply = match call.operation.as_str() {
             "monitor" => {
                 // A forcibly promoted replica may serve before the plan promotes it. That is not a monitor failure.
-                let asks_for_role =
+                let changes_role =
                     call.interval.is_zero() || call.meta.get("role").is_some_and(|role| role == "Promoted");
-                Some(Answer::of(match (seat.is_up, seat.is_serving && asks_for_role) {
+                Some(AgentResult::of(match (resource_state.is_up, resource_state.is_serving && changes_role) {
                     (false, _) => code::NOT_RUNNING,
                     (true, false) => code::OK,
                     (true, true) => code::PROMOTED,
@@ -95,354 +95,403 @@ impl Controller {
             }
             "start" => {
                 let has_grants = has_grants(&call.parameters);
-                seat.watched = (!has_grants).then_some(call.service);
-                self.order_for(Purpose::Start(caller), resource, Order::Start { has_grants });
+                resource_state.unprotected_service = (!has_grants).then_some(call.service);
+                self.send_tracked_order(OrderPurpose::Start(waiting_call), resource, Order::Start { has_grants });
                 None
             }
             "stop" => {
-                (seat.is_up, seat.is_serving) = (false, false);
-                if seat.watched.is_none() {
+                (resource_state.is_up, resource_state.is_serving) = (false, false);
+                if resource_state.unprotected_service.is_none() {
                     // There may be a promotion that the plan does not know of. The resource needs a new one after it
                     // starts again.
-                    self.order(&resource, Order::Abdicate);
-                    self.tell_holder(HolderEvent::Release { resource: resource.clone() });
+                    self.send_order(&resource, Order::Abdicate);
+                    self.drive_holder(HolderEvent::Release { resource: resource.clone() });
                 }
                 // The disk state is not valid for the next start.
-                self.facts.remove(&resource);
-                self.order_for(Purpose::Call(caller), resource, Order::Stop);
+                self.replicas.remove(&resource);
+                self.send_tracked_order(OrderPurpose::Call(waiting_call), resource, Order::Stop);
                 None
             }
             // The caller does not know yet that the resource was stopped.
-            "promote" | "demote" if !seat.is_up => Some(Answer::of(code::NOT_RUNNING)),
-            "demote" if seat.watched.is_some() => {
-                self.order_for(Purpose::Call(caller), resource, Order::StepDown);
+            "promote" | "demote" if !resource_state.is_up => Some(AgentResult::of(code::NOT_RUNNING)),
+            "demote" if resource_state.unprotected_service.is_some() => {
+                self.send_tracked_order(OrderPurpose::Call(waiting_call), resource, Order::StepDown);
                 None
             }
-            "promote" if seat.watched.is_some() && !seat.is_serving => {
-                Some(Answer::because(code::FAILED, "its peer runs kernel DRBD, so only `shimai primary` promotes it"))
-            }
+            "promote" if resource_state.unprotected_service.is_some() && !resource_state.is_serving => Some(
+                AgentResult::because(code::FAILED, "its peer runs kernel DRBD, so only `shimai primary` promotes it"),
+            ),
             "promote" => {
-                seat.promoting.push(caller);
+                resource_state.promote_calls.push(waiting_call);
                 None
             }
             "demote" => {
-                seat.demoting.push(number);
-                self.tell_holder(HolderEvent::Release { resource });
+                resource_state.demote_calls.push(number);
+                self.drive_holder(HolderEvent::Release { resource });
                 None
             }
-            "notify" | "validate-all" => Some(Answer::of(code::OK)),
-            _ => Some(Answer::of(code::UNIMPLEMENTED)),
+            "notify" | "validate-all" => Some(AgentResult::of(code::OK)),
+            _ => Some(AgentResult::of(code::UNIMPLEMENTED)),
         };
-        if let Some(answer) = answer {
-            self.end_call(number, answer);
+        if let Some(reply) = reply {
+            self.end_call(number, reply);
         }
     }
 
     /// Marks a resource as up, and sends it the state that was decided earlier.
-    pub(super) fn on_begun(&mut self, resource: &str) {
-        let seat = self.seats.entry(resource.to_owned()).or_default();
-        (seat.is_up, seat.told_standing, seat.acquainted) = (true, None, None);
-        seat.uncompared_since = seat.watched.is_none().then_some(self.now);
-        if let Some(permit) = seat.permit.clone() {
-            self.order(resource, Order::Permit(permit));
+    pub(super) fn on_resource_up(&mut self, resource: &str) {
+        let resource_state = self.resource_states.entry(resource.to_owned()).or_default();
+        (resource_state.is_up, resource_state.sent_in_sync, resource_state.sent_handshake) = (true, None, None);
+        resource_state.uncompared_since = resource_state.unprotected_service.is_none().then_some(self.now);
+        if let Some(permit) = resource_state.permit.clone() {
+            self.send_order(resource, Order::Permit(permit));
         }
-        self.look_at_disks(resource);
+        self.check_disk_generations(resource);
     }
 
     /// The tenure in which this node serves the volume named in the call's `volume` parameter.
-    pub(super) fn tenure_for(&self, call: &Call) -> Option<u64> {
+    pub(super) fn tenure_for(&self, call: &AgentCall) -> Option<u64> {
         let resource = call.parameters.get("volume")?.split('/').next()?;
-        let seat = self.seats.get(resource).filter(|seat| seat.watched.is_none())?;
-        Some(seat.permit.as_ref()?.tenure)
+        let resource_state =
+            self.resource_states.get(resource).filter(|resource_state| resource_state.unprotected_service.is_none())?;
+        Some(resource_state.permit.as_ref()?.tenure)
     }
 
     /// Disconnects the serving replicas from a node that the cluster declared lost, so that they do not wait for their
     /// own timeouts.
-    pub(super) fn part_from(&mut self, node: &str) {
+    pub(super) fn disconnect_from(&mut self, node: &str) {
         // A daemon that restarts quickly may reconnect before the log reports its previous incarnation as lost.
         let lost = self.state.status.nodes.get(node).filter(|it| !it.is_member).and_then(|it| it.daemon);
-        let has_met =
-            |seat: &Seat| seat.met.as_ref().is_some_and(|met| met.node == node && Some(met.incarnation) == lost);
-        for resource in self.resources(|seat| seat.is_serving && has_met(seat)) {
-            self.order(&resource, Order::Part { keeps_secondary: false });
+        let is_connected_to_lost = |resource_state: &ResourceState| {
+            resource_state
+                .connected_peer
+                .as_ref()
+                .is_some_and(|connected_peer| connected_peer.node == node && Some(connected_peer.incarnation) == lost)
+        };
+        for resource in
+            self.resources_where(|resource_state| resource_state.is_serving && is_connected_to_lost(resource_state))
+        {
+            self.send_order(&resource, Order::Part { keeps_secondary: false });
         }
     }
 
-    fn resources(&self, is_meant: impl Fn(&Seat) -> bool) -> Vec<String> {
-        self.seats.iter().filter(|(_, seat)| is_meant(seat)).map(|(resource, _)| resource.clone()).collect()
+    fn resources_where(&self, matches: impl Fn(&ResourceState) -> bool) -> Vec<String> {
+        self.resource_states
+            .iter()
+            .filter(|(_, resource_state)| matches(resource_state))
+            .map(|(resource, _)| resource.clone())
+            .collect()
     }
 
-    pub(super) fn tell_holder(&mut self, event: HolderEvent) {
+    pub(super) fn drive_holder(&mut self, event: HolderEvent) {
         let mut actions = Vec::new();
         self.holder.handle(self.now, &self.state, event, &mut actions);
-        actions.into_iter().for_each(|action| self.follow_holder(action));
+        actions.into_iter().for_each(|action| self.apply_holder_action(action));
     }
 
-    fn follow_holder(&mut self, action: HolderAction) {
+    fn apply_holder_action(&mut self, action: HolderAction) {
         match action {
             HolderAction::Renew(renewal) => self.actions.push(Action::Renew(renewal)),
-            HolderAction::Silence => self.log(Level::Warn, "no lease was renewed for half of the lease period"),
-            HolderAction::Propose { resource, entry: grants::Entry::Count { claim, replica } } => {
+            HolderAction::Silence => self.log(LogLevel::Warn, "no lease was renewed for half of the lease period"),
+            HolderAction::Propose { resource, entry: grants::GrantEntry::Count { claim, replica } } => {
                 // A replica that was lost before the permit included it lacks the writes acknowledged in between.
                 let order = Order::Vouch { node: replica.node.clone() };
-                self.order_for(Purpose::Count(grants::Entry::Count { claim, replica }), resource, order);
+                self.send_tracked_order(
+                    OrderPurpose::Count(grants::GrantEntry::Count { claim, replica }),
+                    resource,
+                    order,
+                );
             }
-            HolderAction::Propose { resource, entry: entry @ grants::Entry::Drop { .. } } => {
+            HolderAction::Propose { resource, entry: entry @ grants::GrantEntry::Drop { .. } } => {
                 // The holder repeats the proposal for as long as it needs it.
                 self.actions.push(Action::Propose(Box::new(Entry::Grant { resource, entry })));
             }
             HolderAction::Propose { resource, entry } => {
                 self.actions.push(Action::Insist(Box::new(Entry::Grant { resource, entry })))
             }
-            HolderAction::Standing { resource, is_counted } => {
-                self.seats.entry(resource).or_default().standing = Some(is_counted);
+            HolderAction::Standing { resource, is_counted: is_in_sync } => {
+                self.resource_states.entry(resource).or_default().is_in_sync = Some(is_in_sync);
             }
             HolderAction::Permit { resource, permit } => {
-                let seat = self.seats.entry(resource.clone()).or_default();
+                let resource_state = self.resource_states.entry(resource.clone()).or_default();
                 let counts = |permit: &Permit| permit.counted.contains(&self.node);
-                if seat.permit.replace(permit.clone()).is_some_and(|former| !counts(&former)) && counts(&permit) {
-                    seat.lost_disk = None;
+                if resource_state.permit.replace(permit.clone()).is_some_and(|former| !counts(&former))
+                    && counts(&permit)
+                {
+                    resource_state.disk_lost_at = None;
                 }
-                self.order(&resource, Order::Permit(permit));
+                self.send_order(&resource, Order::Permit(permit));
             }
             HolderAction::Begin { ticket, resource, epoch, step } => self.begin_step(ticket, resource, epoch, step),
             HolderAction::Advance { resource, generations } => {
-                self.seats.entry(resource.clone()).or_default().advancing = Some(generations.clone());
-                self.order(&resource, Order::Advance(generations));
+                self.resource_states.entry(resource.clone()).or_default().advancing = Some(generations.clone());
+                self.send_order(&resource, Order::Advance(generations));
             }
-            HolderAction::Suspend { resource, .. } | HolderAction::End { resource, .. } => self.abdicate(resource),
+            HolderAction::Suspend { resource, .. } | HolderAction::End { resource, .. } => self.release_grant(resource),
             HolderAction::Kill { resource } => {
                 self.log(
-                    Level::Error,
+                    LogLevel::Error,
                     format!("{resource}: a dependent service has not stopped although the lease expired"),
                 );
             }
         }
     }
 
-    fn begin_step(&mut self, ticket: Ticket, resource: String, epoch: u64, step: Step) {
-        self.log(Level::Info, format!("{resource}: grant {epoch}: {step:?}"));
-        let seat = self.seats.entry(resource.clone()).or_default();
-        (seat.step, seat.retry, seat.looking) = (Some((ticket, epoch, step)), None, None);
+    fn begin_step(&mut self, ticket: Ticket, resource: String, epoch: u64, step: RoleStep) {
+        self.log(LogLevel::Info, format!("{resource}: grant {epoch}: {step:?}"));
+        let resource_state = self.resource_states.entry(resource.clone()).or_default();
+        (resource_state.step, resource_state.retry_at, resource_state.pending_disk_step) =
+            (Some((ticket, epoch, step)), None, None);
         let order = match step {
-            Step::Disk => {
-                seat.looking = Some((ticket, self.now));
-                return self.look_at_disks(&resource);
+            RoleStep::Disk => {
+                resource_state.pending_disk_step = Some((ticket, self.now));
+                return self.check_disk_generations(&resource);
             }
-            Step::Close => Order::Part { keeps_secondary: self.carries_the_record(&resource) },
-            Step::Serve => Order::Serve,
-            Step::Quiesce => Order::StepDown,
+            RoleStep::Close => Order::Part { keeps_secondary: self.has_current_generations(&resource) },
+            RoleStep::Serve => Order::Serve,
+            RoleStep::Quiesce => Order::StepDown,
         };
-        self.order_for(Purpose::Step(ticket), resource, order);
+        self.send_tracked_order(OrderPurpose::Step(ticket), resource, order);
     }
 
     /// Whether the local disks have the record's current generations. If so, the peer need not reconnect to learn of a
     /// new one.
-    fn carries_the_record(&self, resource: &str) -> bool {
-        let carried = self.facts.get(resource).and_then(Facts::carried);
+    fn has_current_generations(&self, resource: &str) -> bool {
+        let on_disk = self.replicas.get(resource).and_then(ReplicaStatus::carried);
         let plain = |generations: &BTreeMap<u16, u64>| generations.values().map(|id| id & !1).collect::<Vec<_>>();
         let record = self.state.grants.record(resource).map(|record| plain(&record.current()));
-        record.is_some() && record == carried.as_ref().map(plain)
+        record.is_some() && record == on_disk.as_ref().map(plain)
     }
 
-    pub(super) fn on_stepped(&mut self, ticket: Ticket, resource: &str, result: Result<(), String>) {
-        let Err(why) = result else { return self.tell_holder(HolderEvent::Done { ticket }) };
-        let Some(seat) = self.seats.get_mut(resource) else { return };
-        if let Some((.., step)) = seat.step.filter(|(current, ..)| *current == ticket) {
-            seat.retry = Some(self.now + AGAIN);
-            self.log(Level::Warn, format!("{resource}: {step:?} failed and will be retried: {why}"));
+    pub(super) fn on_step_done(&mut self, ticket: Ticket, resource: &str, result: Result<(), String>) {
+        let Err(why) = result else { return self.drive_holder(HolderEvent::Done { ticket }) };
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        if let Some((.., step)) = resource_state.step.filter(|(current, ..)| *current == ticket) {
+            resource_state.retry_at = Some(self.now + RETRY_DELAY);
+            self.log(LogLevel::Warn, format!("{resource}: {step:?} failed and will be retried: {why}"));
         }
     }
 
     pub(super) fn next_retry(&self) -> Option<Instant> {
-        self.seats.values().filter_map(|seat| seat.retry).min()
+        self.resource_states.values().filter_map(|resource_state| resource_state.retry_at).min()
     }
 
     fn retry_step(&mut self, resource: &str) {
-        let Some(seat) = self.seats.get_mut(resource) else { return };
-        let Some((ticket, epoch, step)) = seat.retry.take_if(|at| *at <= self.now).and(seat.step) else { return };
-        if step == Step::Serve {
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        let Some((ticket, epoch, step)) =
+            resource_state.retry_at.take_if(|at| *at <= self.now).and(resource_state.step)
+        else {
+            return;
+        };
+        if step == RoleStep::Serve {
             // The peer may still claim to be Primary although its grant has ended.
-            self.order(resource, Order::Part { keeps_secondary: true });
+            self.send_order(resource, Order::Part { keeps_secondary: true });
         }
         self.begin_step(ticket, resource.to_owned(), epoch, step);
     }
 
     /// Completes a waiting `Disk` step once the disks have reported their generations, or releases the grant if there
     /// is no disk.
-    fn look_at_disks(&mut self, resource: &str) {
-        let Some(seat) = self.seats.get_mut(resource) else { return };
-        if !seat.is_up {
+    fn check_disk_generations(&mut self, resource: &str) {
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        if !resource_state.is_up {
             // The grant arrived after the stop, and would block a grant to the other node.
-            if seat.looking.take_if(|(_, since)| self.now.since(*since) >= GRANT_LAG_MAX).is_some() {
-                self.release_for_want_of_disk(resource);
+            if resource_state.pending_disk_step.take_if(|(_, since)| self.now.since(*since) >= GRANT_LAG_MAX).is_some()
+            {
+                self.release_diskless(resource);
             }
             return;
         }
-        if let Some((_, since)) = seat.looking.as_mut().filter(|_| seat.uncompared_since.is_some()) {
+        if let Some((_, since)) =
+            resource_state.pending_disk_step.as_mut().filter(|_| resource_state.uncompared_since.is_some())
+        {
             *since = self.now;
             return;
         }
         // Wait while a generation is being written, or the disk would be mistaken for a different one.
-        let Some(facts) = self.facts.get(resource).filter(|facts| facts.is_settled()) else { return };
+        let Some(status) = self.replicas.get(resource).filter(|status| status.is_settled()) else { return };
         let Some(record) = self.state.grants.record(resource) else { return };
-        let carried = facts.carried_as(record);
-        let is_certain = |since: Instant| carried.is_some() || self.now.since(since) >= SETTLING;
-        let seat = self.seats.get_mut(resource);
-        let looked = seat.and_then(|seat| seat.looking.take_if(|(_, since)| is_certain(*since)));
-        if looked.is_some() && facts.lacks_disk() && record.before_force.is_none() {
+        let on_disk = status.carried_as(record);
+        let is_certain = |since: Instant| on_disk.is_some() || self.now.since(since) >= DISK_REPORT_TIMEOUT;
+        let resource_state = self.resource_states.get_mut(resource);
+        let ready_step = resource_state
+            .and_then(|resource_state| resource_state.pending_disk_step.take_if(|(_, since)| is_certain(*since)));
+        if ready_step.is_some() && status.lacks_disk() && record.before_force.is_none() {
             // Do not report a missing disk as a wrong disk, which would mark this node unfit until it restarts.
-            self.release_for_want_of_disk(resource);
-        } else if let Some((ticket, _)) = looked {
-            if carried.as_ref().is_none_or(|carried| !record.fits(carried)) {
+            self.release_diskless(resource);
+        } else if let Some((ticket, _)) = ready_step {
+            if on_disk.as_ref().is_none_or(|on_disk| !record.fits(on_disk)) {
                 self.log(
-                    Level::Error,
+                    LogLevel::Error,
                     format!(
-                        "{resource}: the local disk is not the in-sync copy: it has generations {carried:x?} \
+                        "{resource}: the local disk is not the in-sync copy: it has generations {on_disk:x?} \
                          instead of {:x?}",
                         record.generations
                     ),
                 );
             }
-            self.tell_holder(HolderEvent::Disk { ticket, carried });
+            self.drive_holder(HolderEvent::Disk { ticket, carried: on_disk });
         }
     }
 
-    fn release_for_want_of_disk(&mut self, resource: &str) {
+    fn release_diskless(&mut self, resource: &str) {
         self.fail_promotions(Some(resource), "it has no disk on this node");
-        self.tell_holder(HolderEvent::Release { resource: resource.to_owned() });
+        self.drive_holder(HolderEvent::Release { resource: resource.to_owned() });
     }
 
     /// Fails the waiting `promote` calls of one resource, or of all if `resource` is `None`.
     pub(super) fn fail_promotions(&mut self, resource: Option<&str>, why: &str) {
-        let meant = self.seats.iter_mut().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
-        for Caller { number, .. } in meant.flat_map(|(_, seat)| seat.promoting.drain(..)).collect::<Vec<_>>() {
-            self.end_call(number, Answer::because(code::FAILED, why));
+        let matching =
+            self.resource_states.iter_mut().filter(|(name, _)| resource.is_none_or(|resource| resource == *name));
+        for WaitingCall { number, .. } in
+            matching.flat_map(|(_, resource_state)| resource_state.promote_calls.drain(..)).collect::<Vec<_>>()
+        {
+            self.end_call(number, AgentResult::because(code::FAILED, why));
         }
     }
 
     /// Demotes a forced Primary whose grant never came because the leader refused or missed the request. Such a Primary
     /// answers no requests and blocks its peer.
-    fn end_vain_force(&mut self, resource: &str) {
-        let Some(seat) = self.seats.get_mut(resource) else { return };
-        let is_primary = seat.watched.is_none() && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
-        seat.ungranted =
-            (is_primary && self.holder.epoch(resource).is_none()).then(|| seat.ungranted.unwrap_or(self.now));
-        if seat.ungranted.take_if(|since| self.now.since(*since) >= FORCE_PATIENCE).is_some() {
-            self.log(Level::Warn, format!("{resource}: this node is Primary without a grant, and demotes itself"));
-            self.abdicate(resource.to_owned());
+    fn demote_ungranted(&mut self, resource: &str) {
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        let is_primary = resource_state.unprotected_service.is_none()
+            && self.replicas.get(resource).is_some_and(|status| status.is_serving);
+        resource_state.ungranted_since = (is_primary && self.holder.epoch(resource).is_none())
+            .then(|| resource_state.ungranted_since.unwrap_or(self.now));
+        if resource_state.ungranted_since.take_if(|since| self.now.since(*since) >= FORCE_TIMEOUT).is_some() {
+            self.log(LogLevel::Warn, format!("{resource}: this node is Primary without a grant, and demotes itself"));
+            self.release_grant(resource.to_owned());
         }
     }
 
-    fn abdicate(&mut self, resource: String) {
-        let seat = self.seats.entry(resource.clone()).or_default();
-        (seat.permit, seat.step, seat.looking) = (None, None, None);
-        self.order_for(Purpose::Abdication, resource, Order::Abdicate);
+    fn release_grant(&mut self, resource: String) {
+        let resource_state = self.resource_states.entry(resource.clone()).or_default();
+        (resource_state.permit, resource_state.step, resource_state.pending_disk_step) = (None, None, None);
+        self.send_tracked_order(OrderPurpose::Release, resource, Order::Abdicate);
     }
 
-    pub(super) fn on_word(&mut self, word: Word) {
-        match word {
-            Word::Lost { resource, node } => {
-                let seat = self.seats.entry(resource.clone()).or_default();
-                (seat.met, seat.is_outdated) = (None, true);
-                seat.lost_disk = seat.lost_disk.or((node == self.node).then_some(self.now));
-                self.tell_holder(HolderEvent::Lost { resource, node });
+    pub(super) fn on_replica_event(&mut self, event: ReplicaEvent) {
+        match event {
+            ReplicaEvent::Lost { resource, node } => {
+                let resource_state = self.resource_states.entry(resource.clone()).or_default();
+                (resource_state.connected_peer, resource_state.is_peer_state_stale) = (None, true);
+                resource_state.disk_lost_at = resource_state.disk_lost_at.or((node == self.node).then_some(self.now));
+                self.drive_holder(HolderEvent::Lost { resource, node });
             }
-            Word::Back { resource, node } => self.tell_holder(HolderEvent::Back { resource, node }),
-            Word::Overtaken { resource, floor } => {
-                self.log(Level::Warn, format!("{resource}: the peer reports that another node holds grant {floor}"));
-                self.tell_holder(HolderEvent::Overtaken { resource, floor });
+            ReplicaEvent::Back { resource, node } => self.drive_holder(HolderEvent::Back { resource, node }),
+            ReplicaEvent::Overtaken { resource, floor: epoch_min } => {
+                self.log(
+                    LogLevel::Warn,
+                    format!("{resource}: the peer reports that another node holds grant {epoch_min}"),
+                );
+                self.drive_holder(HolderEvent::Overtaken { resource, floor: epoch_min });
             }
-            Word::Facts { resource, facts } => self.on_facts(resource, facts),
+            ReplicaEvent::Facts { resource, facts: status } => self.on_replica_status(resource, status),
         }
     }
 
-    fn on_facts(&mut self, resource: String, facts: Facts) {
-        let had_data = self.facts.insert(resource.clone(), facts.clone()).is_some_and(|former| !former.lacks_data());
-        if had_data && facts.lacks_data() && !facts.is_serving && self.holder.epoch(&resource).is_some() {
+    fn on_replica_status(&mut self, resource: String, status: ReplicaStatus) {
+        let had_data =
+            self.replicas.insert(resource.clone(), status.clone()).is_some_and(|former| !former.lacks_data());
+        if had_data && status.lacks_data() && !status.is_serving && self.holder.epoch(&resource).is_some() {
             // The generation that it had to write before serving may be lost with the disk.
-            self.release_for_want_of_disk(&resource);
+            self.release_diskless(&resource);
         }
-        self.look_at_disks(&resource);
-        let seat = self.seats.entry(resource.clone()).or_default();
-        seat.is_outdated = false;
-        let generations = facts.volumes.iter().map(|(number, volume)| Some((*number, volume.generation?)));
+        self.check_disk_generations(&resource);
+        let resource_state = self.resource_states.entry(resource.clone()).or_default();
+        resource_state.is_peer_state_stale = false;
+        let generations = status.volumes.iter().map(|(number, volume)| Some((*number, volume.generation?)));
         let generations: Option<BTreeMap<u16, u64>> = generations.collect();
-        let is_there = |wanted: &mut BTreeMap<u16, u64>| {
+        let is_reached = |wanted: &mut BTreeMap<u16, u64>| {
             let has = |(number, wanted): (&u16, &u64)| {
                 generations.as_ref().and_then(|found| found.get(number)).is_some_and(|found| found & !1 == wanted & !1)
             };
             wanted.iter().all(has)
         };
-        if let Some(generations) = seat.advancing.take_if(is_there) {
-            self.tell_holder(HolderEvent::Durable { resource: resource.clone(), generations });
+        if let Some(generations) = resource_state.advancing.take_if(is_reached) {
+            self.drive_holder(HolderEvent::Durable { resource: resource.clone(), generations });
         }
-        self.follow_peer(&resource);
+        self.report_peer_state(&resource);
     }
 
     /// Reports the peer replica's state to the holder. It runs repeatedly, because the grant may be newer than the
     /// connection and the log may not have the peer's incarnation yet. Duplicate reports have no effect.
-    fn follow_peer(&mut self, resource: &str) {
-        if let Some(generations) = self.facts.get(resource).filter(|facts| facts.is_serving).and_then(Facts::carried) {
-            self.tell_holder(HolderEvent::Carries { resource: resource.to_owned(), generations });
+    fn report_peer_state(&mut self, resource: &str) {
+        if let Some(generations) =
+            self.replicas.get(resource).filter(|status| status.is_serving).and_then(ReplicaStatus::carried)
+        {
+            self.drive_holder(HolderEvent::Carries { resource: resource.to_owned(), generations });
         }
-        let Some(facts) = self.facts.get(resource).filter(|facts| !facts.volumes.is_empty()) else { return };
+        let Some(status) = self.replicas.get(resource).filter(|status| !status.volumes.is_empty()) else { return };
         let (is_connected, is_mirrored) =
-            (facts.volumes.values().all(|volume| volume.is_connected), facts.is_mirrored());
-        let replica = self.other_replica(facts).filter(|_| is_connected);
-        let is_current = Some(facts.is_serving && facts.is_current()).filter(|it| !it || facts.is_settled());
-        let Some(seat) = self.seats.get_mut(resource).filter(|seat| !seat.is_outdated) else { return };
-        seat.met.clone_from(&replica);
-        self.tell_holder(HolderEvent::Meets { resource: resource.to_owned(), replica, is_mirrored, is_current });
+            (status.volumes.values().all(|volume| volume.is_connected), status.is_mirrored());
+        let replica = self.peer_grantee(status).filter(|_| is_connected);
+        let is_current = Some(status.is_serving && status.is_current()).filter(|it| !it || status.is_settled());
+        let Some(resource_state) =
+            self.resource_states.get_mut(resource).filter(|resource_state| !resource_state.is_peer_state_stale)
+        else {
+            return;
+        };
+        resource_state.connected_peer.clone_from(&replica);
+        self.drive_holder(HolderEvent::Meets { resource: resource.to_owned(), replica, is_mirrored, is_current });
     }
 
     /// The peer node with its latest incarnation.
-    fn other_replica(&self, facts: &Facts) -> Option<Grantee> {
-        let node = facts.peer.clone()?;
+    fn peer_grantee(&self, status: &ReplicaStatus) -> Option<Grantee> {
+        let node = status.peer.clone()?;
         Some(Grantee { incarnation: self.state.start_of(&node)?, node })
     }
 
     /// Builds the request to the leader for a forced promotion of the local data. `None` if a local disk is not
     /// consistent.
     #[must_use]
-    pub fn force(&self, resource: &str) -> Option<Force> {
-        let found = self.facts.get(resource)?.carried()?;
+    pub fn force(&self, resource: &str) -> Option<ForceRequest> {
+        let found = self.replicas.get(resource)?.carried()?;
         let record = self.state.grants.record(resource);
-        let others = record.iter().flat_map(|record| record.counted.keys()).filter(|node| **node != self.node);
-        Some(Force { resource: resource.to_owned(), node: self.node.clone(), lost: others.cloned().collect(), found })
+        let others = record.iter().flat_map(|record| record.in_sync.keys()).filter(|node| **node != self.node);
+        Some(ForceRequest {
+            resource: resource.to_owned(),
+            node: self.node.clone(),
+            lost: others.cloned().collect(),
+            found,
+        })
     }
 
     /// Sends each running replica its in-sync status and its cluster handshake data from the log.
-    pub(super) fn tell_resources(&mut self) {
+    pub(super) fn sync_replicas(&mut self) {
         // Entries from before this incarnation may be outdated. Once the log shows this incarnation, they have all been
         // applied.
         let own = self.state.members.get(&self.node).and_then(|member| member.incarnation);
         let is_certain = own == Some(self.incarnation);
-        for resource in self.resources(|seat| seat.is_up && seat.watched.is_none()) {
+        for resource in
+            self.resources_where(|resource_state| resource_state.is_up && resource_state.unprotected_service.is_none())
+        {
             self.settle_comparison(&resource, is_certain);
-            let known = self.acquaintance(&resource);
-            let seat = self.seats.get_mut(&resource).expect("it has just been seen");
-            let is_due = is_certain && seat.uncompared_since.is_none();
-            let standing = seat.standing.filter(|standing| is_due && seat.told_standing != Some(*standing));
-            let is_new = seat.acquainted.as_ref() != Some(&known);
-            seat.told_standing = standing.or(seat.told_standing);
-            seat.acquainted = Some(known.clone());
+            let known = self.handshake_data(&resource);
+            let resource_state = self.resource_states.get_mut(&resource).expect("it has just been seen");
+            let is_due = is_certain && resource_state.uncompared_since.is_none();
+            let is_in_sync = resource_state
+                .is_in_sync
+                .filter(|is_in_sync| is_due && resource_state.sent_in_sync != Some(*is_in_sync));
+            let is_new = resource_state.sent_handshake.as_ref() != Some(&known);
+            resource_state.sent_in_sync = is_in_sync.or(resource_state.sent_in_sync);
+            resource_state.sent_handshake = Some(known.clone());
             // Send this first, because it takes effect only while no peer is connected.
-            if let Some(counts) = standing {
-                self.order(&resource, Order::Standing(counts));
+            if let Some(counts) = is_in_sync {
+                self.send_order(&resource, Order::Standing(counts));
             }
             if is_new {
-                self.order(&resource, Order::Acquaint(known));
+                self.send_order(&resource, Order::Acquaint(known));
             }
         }
     }
 
-    fn acquaintance(&self, resource: &str) -> Acquaintance {
+    fn handshake_data(&self, resource: &str) -> HandshakeData {
         let record = self.state.grants.record(resource);
         let epoch = record.map_or(0, |record| record.epoch);
-        let counted = record.iter().flat_map(|record| record.counted.keys().cloned()).collect();
+        let in_sync = record.iter().flat_map(|record| record.in_sync.keys().cloned()).collect();
         let own = Introduction {
-            charter: self.sight.charter,
+            charter: self.membership.charter,
             resource: resource.to_owned(),
             node: self.node.clone(),
             incarnation: self.incarnation,
@@ -450,66 +499,77 @@ impl Controller {
             // Entries are durable before they are applied, so this survives a restart.
             floor: if Mutant::ForgetSeal.active() { 0 } else { epoch },
         };
-        let starts = self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
-        Acquaintance { own, starts: starts.collect(), epoch, counted }
+        let incarnations =
+            self.state.members.iter().filter_map(|(name, member)| Some((name.clone(), member.incarnation?)));
+        HandshakeData { own, starts: incarnations.collect(), epoch, counted: in_sync }
     }
 
     /// Runs the pending work of each resource: agent calls, retries, and disk and peer checks.
-    pub(super) fn settle_seats(&mut self) {
-        for resource in self.resources(|_| true) {
-            self.answer_callers(&resource);
-            self.tell_of_disk(&resource);
+    pub(super) fn settle_resources(&mut self) {
+        for resource in self.resources_where(|_| true) {
+            self.complete_role_calls(&resource);
+            self.report_disk_state(&resource);
             self.retry_step(&resource);
-            self.end_vain_force(&resource);
-            self.look_at_disks(&resource);
-            self.follow_peer(&resource);
+            self.demote_ungranted(&resource);
+            self.check_disk_generations(&resource);
+            self.report_peer_state(&resource);
         }
     }
 
-    fn holds(&self, resource: &str) -> bool {
+    fn holds_grant(&self, resource: &str) -> bool {
         self.state.grants.record(resource).is_some_and(|record| record.is_held_by(&self.node, self.incarnation))
     }
 
-    fn answer_callers(&mut self, resource: &str) {
-        let is_held = self.holds(resource);
-        let Some(seat) = self.seats.get_mut(resource) else { return };
-        let may_serve = is_held || seat.watched.is_some();
-        seat.is_serving = may_serve && self.facts.get(resource).is_some_and(|facts| facts.is_serving);
-        if seat.is_serving {
-            self.ended.extend(seat.promoting.drain(..).map(|call| (call.number, Answer::of(code::OK))));
+    fn complete_role_calls(&mut self, resource: &str) {
+        let is_held = self.holds_grant(resource);
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        let may_serve = is_held || resource_state.unprotected_service.is_some();
+        resource_state.is_serving = may_serve && self.replicas.get(resource).is_some_and(|status| status.is_serving);
+        if resource_state.is_serving {
+            self.local_results
+                .extend(resource_state.promote_calls.drain(..).map(|call| (call.number, AgentResult::of(code::OK))));
         }
         let limit = if may_serve { Duration::MAX } else { GRANT_LAG_MAX };
-        let late = seat.promoting.extract_if(.., |call| self.now.since(call.asked) >= call.patience.min(limit));
-        self.ended.extend(
-            late.map(|call| (call.number, Answer::none("the volume is not granted to this node, or not served yet"))),
+        let late = resource_state
+            .promote_calls
+            .extract_if(.., |call| self.now.since(call.started_at) >= call.timeout.min(limit));
+        self.local_results.extend(
+            late.map(|call| {
+                (call.number, AgentResult::none("the volume is not granted to this node, or not served yet"))
+            }),
         );
         // A replica that is not Primary may still be in the middle of a promotion.
-        if !is_held || !seat.is_serving && self.holder.epoch(resource).is_none() {
-            self.ended.extend(seat.demoting.drain(..).map(|number| (number, Answer::of(code::OK))));
+        if !is_held || !resource_state.is_serving && self.holder.epoch(resource).is_none() {
+            self.local_results
+                .extend(resource_state.demote_calls.drain(..).map(|number| (number, AgentResult::of(code::OK))));
         }
-        if let Some(service) = &seat.watched {
-            let (name, score) = (format!("master-{service}"), seat.is_serving.then(|| SERVING.to_owned()));
-            self.announce(&name, score);
+        if let Some(service) = &resource_state.unprotected_service {
+            let (name, score) =
+                (format!("master-{service}"), resource_state.is_serving.then(|| HOLDER_SCORE.to_owned()));
+            self.propose_attribute(&name, score);
         }
     }
 
     /// Ends the tenure if the last in-sync copy has lost its disk, and publishes whether this node is barred from
     /// promotion. The next tenure starts when the disk is back.
-    fn tell_of_disk(&mut self, resource: &str) {
-        let is_held = self.holds(resource);
-        let Some(seat) = self.seats.get_mut(resource) else { return };
-        seat.lost_disk.take_if(|_| !is_held);
-        let is_last = self.state.grants.record(resource).is_some_and(|record| record.counted.keys().eq([&self.node]));
-        let lacks_data = seat.is_up && self.facts.get(resource).is_some_and(Facts::lacks_data);
-        let is_diskless =
-            if is_held { is_last && seat.lost_disk.is_some() } else { lacks_data && seat.standing == Some(true) };
+    fn report_disk_state(&mut self, resource: &str) {
+        let is_held = self.holds_grant(resource);
+        let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
+        resource_state.disk_lost_at.take_if(|_| !is_held);
+        let is_last = self.state.grants.record(resource).is_some_and(|record| record.in_sync.keys().eq([&self.node]));
+        let lacks_data = resource_state.is_up && self.replicas.get(resource).is_some_and(ReplicaStatus::lacks_data);
+        let is_diskless = if is_held {
+            is_last && resource_state.disk_lost_at.is_some()
+        } else {
+            lacks_data && resource_state.is_in_sync == Some(true)
+        };
         // A plan demotes the volume in the proper order, but only if it knows of the promotion.
         let is_overdue = |since: Instant| is_last && self.now.since(since) >= self.timing.lease() * 2;
-        if seat.lost_disk.is_some_and(|since| !seat.is_serving || is_overdue(since)) {
-            self.release_for_want_of_disk(resource);
+        if resource_state.disk_lost_at.is_some_and(|since| !resource_state.is_serving || is_overdue(since)) {
+            self.release_diskless(resource);
         }
-        let is_barred = is_diskless || self.must_not_take_over(resource);
-        self.announce(&diskless(resource), is_barred.then(|| "true".to_owned()));
+        let is_barred = is_diskless || self.must_delay_promotion(resource);
+        self.propose_attribute(&diskless_attribute(resource), is_barred.then(|| "true".to_owned()));
     }
 }
 

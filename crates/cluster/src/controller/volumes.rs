@@ -20,7 +20,7 @@ pub enum Order {
     /// stale.
     Standing(bool),
     /// Sets the data for the cluster handshake. The replica does not connect before it has this.
-    Acquaint(Acquaintance),
+    Acquaint(HandshakeData),
     /// Sets the conditions under which the replica may reply to requests from now on.
     Permit(Permit),
     /// Fails unless a node's copy is complete. If sent after the permit that includes the copy, success holds until the
@@ -46,7 +46,7 @@ pub enum Order {
 
 /// The data that a replica needs for the cluster handshake with its peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Acquaintance {
+pub struct HandshakeData {
     /// The handshake message that this node sends.
     pub own: Introduction,
     /// The latest incarnation of each node, according to the applied log.
@@ -57,9 +57,12 @@ pub struct Acquaintance {
     pub counted: BTreeSet<String>,
 }
 
+#[doc(hidden)]
+pub use self::HandshakeData as Acquaintance;
+
 /// An event from a local replica to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Word {
+pub enum ReplicaEvent {
     /// A copy misses all writes from now on. Replies wait until it has left the in-sync set.
     Lost {
         /// The resource's name.
@@ -86,24 +89,30 @@ pub enum Word {
         /// The resource's name.
         resource: String,
         /// The replica's state.
-        facts: Facts,
+        facts: ReplicaStatus,
     },
 }
 
+#[doc(hidden)]
+pub use self::ReplicaEvent as Word;
+
 /// The state of a resource's replica on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Facts {
+pub struct ReplicaStatus {
     /// Whether the replica accepts client requests.
     pub is_serving: bool,
     /// The node with the other copy, if there is one.
     pub peer: Option<String>,
     /// Its volumes by number.
-    pub volumes: BTreeMap<u16, Volume>,
+    pub volumes: BTreeMap<u16, VolumeStatus>,
 }
+
+#[doc(hidden)]
+pub use self::ReplicaStatus as Facts;
 
 /// The state of one volume on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Volume {
+pub struct VolumeStatus {
     /// Whether a disk is attached, in any state.
     pub has_disk: bool,
     /// Whether the disk has the complete data of its generation.
@@ -122,24 +131,27 @@ pub struct Volume {
     pub ancestors: [u64; 3],
 }
 
-impl Facts {
+#[doc(hidden)]
+pub use self::VolumeStatus as Volume;
+
+impl ReplicaStatus {
     /// The durable generation of each volume, or `None` unless every local disk is consistent and has one.
     #[must_use]
     pub fn carried(&self) -> Option<BTreeMap<u16, u64>> {
-        let carried = |(number, volume): (&u16, &Volume)| {
+        let on_disk = |(number, volume): (&u16, &VolumeStatus)| {
             let generation = volume.generation.filter(|_| volume.is_consistent)?;
             Some((*number, generation))
         };
-        self.volumes.iter().map(carried).collect()
+        self.volumes.iter().map(on_disk).collect()
     }
 
     /// Like `carried`, but maps each generation to its ancestor in `record`. While the holder was the only in-sync
     /// replica, it may have started generations that the record does not name.
     #[must_use]
     pub fn carried_as(&self, record: &Record) -> Option<BTreeMap<u16, u64>> {
-        let carried = self.carried()?;
-        if record.fits(&carried) {
-            return Some(carried);
+        let on_disk = self.carried()?;
+        if record.fits(&on_disk) {
+            return Some(on_disk);
         }
         let named = |(number, id): (u16, u64)| {
             let fork = record.generations.get(&number);
@@ -150,14 +162,14 @@ impl Facts {
             };
             (number, names.find(is_origin).map_or(id, |name| name & !1))
         };
-        Some(carried.into_iter().map(named).collect())
+        Some(on_disk.into_iter().map(named).collect())
     }
 
     /// Whether the volumes have reported, and every consistent disk has a durable generation. False while a generation
     /// is being written; later facts then have it.
     #[must_use]
     pub fn is_settled(&self) -> bool {
-        let is_known = |volume: &Volume| !volume.is_consistent || volume.generation.is_some();
+        let is_known = |volume: &VolumeStatus| !volume.is_consistent || volume.generation.is_some();
         !self.volumes.is_empty() && self.volumes.values().all(is_known)
     }
 
@@ -189,34 +201,38 @@ impl Facts {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::grants::Fork;
+    use crate::grants::GenerationChain;
 
     /// The peer was lost after its resync but before it joined the in-sync set, so the holder started its own
     /// generation.
     #[test]
     fn disk_descended_from_a_recorded_generation_matches_the_record() {
         let record = |current, parents: &[u64]| {
-            let fork = Fork { current, parents: parents.to_vec() };
+            let fork = GenerationChain { current, parents: parents.to_vec() };
             Record { generations: BTreeMap::from([(0, fork)]), ..Record::default() }
         };
-        let volume = Volume { is_consistent: true, generation: Some(8), ancestors: [0, 6, 4], ..Volume::default() };
-        let facts = Facts { volumes: BTreeMap::from([(0, volume)]), ..Facts::default() };
-        let carried = |record: &Record| facts.carried_as(record).expect("the disk is good")[&0];
-        assert_eq!(carried(&record(8, &[])), 8);
-        assert_eq!(carried(&record(5, &[])), 4);
-        assert_eq!(carried(&record(90, &[6])), 6);
-        assert!(!record(90, &[70]).fits(&BTreeMap::from([(0, carried(&record(90, &[70])))])), "another disk");
+        let volume =
+            VolumeStatus { is_consistent: true, generation: Some(8), ancestors: [0, 6, 4], ..VolumeStatus::default() };
+        let status = ReplicaStatus { volumes: BTreeMap::from([(0, volume)]), ..ReplicaStatus::default() };
+        let on_disk = |record: &Record| status.carried_as(record).expect("the disk is good")[&0];
+        assert_eq!(on_disk(&record(8, &[])), 8);
+        assert_eq!(on_disk(&record(5, &[])), 4);
+        assert_eq!(on_disk(&record(90, &[6])), 6);
+        assert!(!record(90, &[70]).fits(&BTreeMap::from([(0, on_disk(&record(90, &[70])))])), "another disk");
     }
 
     /// Repeatedly restarted resyncs push all ancestors out of the two-entry history.
     #[test]
     fn an_interim_generation_needs_no_ancestors() {
-        let record =
-            Record { generations: [(0, Fork { current: 1 << 40, parents: Vec::new() })].into(), ..Record::default() };
+        let record = Record {
+            generations: [(0, GenerationChain { current: 1 << 40, parents: Vec::new() })].into(),
+            ..Record::default()
+        };
         let fits = |generation: GenerationId| {
-            let volume = Volume { is_consistent: true, generation: Some(generation.0), ..Volume::default() };
-            let facts = Facts { volumes: [(0, volume)].into(), ..Facts::default() };
-            facts.carried_as(&record).is_some_and(|carried| record.fits(&carried))
+            let volume =
+                VolumeStatus { is_consistent: true, generation: Some(generation.0), ..VolumeStatus::default() };
+            let status = ReplicaStatus { volumes: [(0, volume)].into(), ..ReplicaStatus::default() };
+            status.carried_as(&record).is_some_and(|on_disk| record.fits(&on_disk))
         };
         assert!(fits(GenerationId(1 << 40).interim(u64::MAX, true).interim(0, false)));
         assert!(!fits(GenerationId(2 << 40)) && !fits(GenerationId((1 << 40) - 2)));
@@ -224,13 +240,16 @@ mod tests {
 
     #[test]
     fn facts_are_not_settled_while_a_generation_is_being_written() {
-        let facts = |generation, is_consistent| {
-            let volume = Volume { generation, is_consistent, ..Volume::default() };
-            Facts { volumes: BTreeMap::from([(0, volume)]), ..Facts::default() }
+        let status = |generation, is_consistent| {
+            let volume = VolumeStatus { generation, is_consistent, ..VolumeStatus::default() };
+            ReplicaStatus { volumes: BTreeMap::from([(0, volume)]), ..ReplicaStatus::default() }
         };
-        assert!(!Facts::default().is_settled(), "the disks are not there yet");
-        assert!(!facts(None, true).is_settled());
-        assert!(facts(Some(4), true).is_settled() && facts(Some(4), true).carried().is_some());
-        assert!(facts(None, false).is_settled() && facts(None, false).carried().is_none(), "no good data is an answer");
+        assert!(!ReplicaStatus::default().is_settled(), "the disks are not there yet");
+        assert!(!status(None, true).is_settled());
+        assert!(status(Some(4), true).is_settled() && status(Some(4), true).carried().is_some());
+        assert!(
+            status(None, false).is_settled() && status(None, false).carried().is_none(),
+            "no good data is an answer"
+        );
     }
 }

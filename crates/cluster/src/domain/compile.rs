@@ -10,7 +10,7 @@
 
 use std::time::Duration;
 
-use super::{Domain, PRIORITY_MAX, Policy, Recovery, Restarts, tree};
+use super::{Domain, PRIORITY_MAX, Policy, RecoveryPolicy, RestartLimit, tree};
 use crate::configuration::{
     Colocation, Configuration, Location, Meta, OnFail, Operation, Primitive, Role, Service, ServiceKind,
 };
@@ -19,17 +19,17 @@ use crate::words::draft::{for_each_primitive, unused_name};
 
 /// The score of one priority step in an ordered domain. A group's stickiness is the sum over its members, and it has
 /// fewer members than this.
-const STEP: i64 = 100;
+const PRIORITY_STEP_SCORE: i64 = 100;
 
 /// The score of a member of an unordered domain.
-const MEMBER: i64 = STEP * PRIORITY_MAX as i64;
+const MEMBER_SCORE: i64 = PRIORITY_STEP_SCORE * PRIORITY_MAX as i64;
 
 /// The stickiness of each member of a `nofailback` service. It exceeds the highest domain score.
-const STAYS: i64 = 2 * MEMBER;
+const NOFAILBACK_STICKINESS: i64 = 2 * MEMBER_SCORE;
 
 /// The default failure timeout, after which a node with a failed start may be tried again. rgmanager remembers no
 /// failures and would retry immediately.
-const FORGOTTEN: Duration = Duration::from_secs(60);
+const FAILURE_TIMEOUT_DEFAULT: Duration = Duration::from_secs(60);
 
 /// Returns an equivalent configuration without templates, domains and policies.
 #[must_use]
@@ -39,24 +39,24 @@ pub fn compile(configuration: &Configuration) -> Configuration {
     let policies = std::mem::take(&mut result.policies);
     for (id, policy) in &policies {
         let Some(service) = result.services.iter_mut().find(|service| service.id == *id) else { continue };
-        switches(policy, &mut service.meta);
-        recovery(policy, service);
+        apply_flags(policy, &mut service.meta);
+        apply_recovery(policy, service);
         if let Some(domain) = configuration.domains.iter().find(|domain| Some(&domain.id) == policy.domain.as_ref()) {
-            bind(&mut result, id, domain);
+            bind_to_domain(&mut result, id, domain);
         }
         if policy.is_exclusive {
-            set_apart(&mut result, id);
+            make_exclusive(&mut result, id);
         }
     }
     // Do this last, because the settings of a service apply to its whole tree.
     for (id, policy) in policies.iter().filter(|(_, policy)| !policy.branches.is_empty()) {
-        tree::grow(&mut result, id, policy);
+        tree::expand_tree(&mut result, id, policy);
     }
     result
 }
 
 /// Applies the policy's stopped, autostart and frozen settings to the meta attributes.
-fn switches(policy: &Policy, meta: &mut Meta) {
+fn apply_flags(policy: &Policy, meta: &mut Meta) {
     let is_off = policy.starts_itself == Some(false) && meta.target_role.is_none();
     if policy.is_paused || is_off {
         meta.target_role = Some(Role::Stopped);
@@ -66,24 +66,26 @@ fn switches(policy: &Policy, meta: &mut Meta) {
     }
 }
 
-fn recovery(policy: &Policy, service: &mut Service) {
-    let Some(recovery) = policy.recovery else { return };
-    let (threshold, forgotten) = match recovery {
-        Recovery::Restart(Some(Restarts { count_max, per })) => (Score::new(i64::from(count_max) + 1), per),
-        Recovery::Relocate => (Score::LEAST, FORGOTTEN),
-        Recovery::Restart(None) => (Score::ALWAYS, FORGOTTEN),
+fn apply_recovery(policy: &Policy, service: &mut Service) {
+    let Some(recovery_policy) = policy.recovery else { return };
+    let (threshold, failure_timeout) = match recovery_policy {
+        RecoveryPolicy::Restart(Some(RestartLimit { count_max, per: window })) => {
+            (Score::new(i64::from(count_max) + 1), window)
+        }
+        RecoveryPolicy::Relocate => (Score::LEAST, FAILURE_TIMEOUT_DEFAULT),
+        RecoveryPolicy::Restart(None) => (Score::ALWAYS, FAILURE_TIMEOUT_DEFAULT),
         // A service that a failure disabled stays disabled until an operator enables it.
-        Recovery::RestartDisable | Recovery::Disable => (Score::ALWAYS, Duration::ZERO),
+        RecoveryPolicy::RestartDisable | RecoveryPolicy::Disable => (Score::ALWAYS, Duration::ZERO),
     };
     service.meta.migration_threshold = Some(threshold);
-    service.meta.failure_timeout = Some(forgotten);
+    service.meta.failure_timeout = Some(failure_timeout);
     for_each_primitive(std::slice::from_mut(service), &mut |primitive| {
         // A service that fails to stop may still use resources, so every policy blocks it for an operator.
         set_on_fail(primitive, "stop", OnFail::Block);
-        if matches!(recovery, Recovery::Disable | Recovery::RestartDisable) {
+        if matches!(recovery_policy, RecoveryPolicy::Disable | RecoveryPolicy::RestartDisable) {
             set_on_fail(primitive, "start", OnFail::Stop);
         }
-        if recovery == Recovery::Disable {
+        if recovery_policy == RecoveryPolicy::Disable {
             let monitors = primitive.operations.iter_mut().filter(|it| it.name == "monitor" && !it.interval.is_zero());
             monitors.for_each(|monitor| monitor.on_fail = Some(OnFail::Stop));
         }
@@ -102,14 +104,16 @@ fn set_on_fail(primitive: &mut Primitive, name: &str, on_fail: OnFail) {
 }
 
 /// Adds the location scores and stickiness that bind a service to a failover domain.
-fn bind(configuration: &mut Configuration, id: &str, domain: &Domain) {
+fn bind_to_domain(configuration: &mut Configuration, id: &str, domain: &Domain) {
     let service = configuration.services.iter_mut().find(|service| service.id == id).expect("it was just there");
     // The service does not move between equal nodes, but does move into the domain.
-    service.meta.stickiness = Some(if domain.fails_back { Score::LEAST } else { Score::new(STAYS) });
+    service.meta.stickiness = Some(if domain.fails_back { Score::LEAST } else { Score::new(NOFAILBACK_STICKINESS) });
     for node in configuration.nodes.clone() {
         let score = match domain.members.get(&node.name) {
-            Some(priority) if domain.is_ordered => Score::new(STEP * i64::from(PRIORITY_MAX + 1 - priority)),
-            Some(_) => Score::new(MEMBER),
+            Some(priority) if domain.is_ordered => {
+                Score::new(PRIORITY_STEP_SCORE * i64::from(PRIORITY_MAX + 1 - priority))
+            }
+            Some(_) => Score::new(MEMBER_SCORE),
             None if domain.is_restricted => Score::NEVER,
             // Without an explicit score, `symmetric-cluster` would decide whether it may run there.
             None => Score::ZERO,
@@ -121,10 +125,10 @@ fn bind(configuration: &mut Configuration, id: &str, domain: &Domain) {
 
 /// Keeps an exclusive service apart from all others. It must go to an empty node, so it is the dependent in the
 /// colocations. Its stickiness keeps the others away if they can run elsewhere.
-fn set_apart(configuration: &mut Configuration, id: &str) {
+fn make_exclusive(configuration: &mut Configuration, id: &str) {
     if let Some(service) = configuration.services.iter_mut().find(|service| service.id == id) {
-        let said = service.meta.stickiness.or(configuration.defaults.stickiness);
-        service.meta.stickiness = said.max(Some(Score::LEAST));
+        let configured = service.meta.stickiness.or(configuration.defaults.stickiness);
+        service.meta.stickiness = configured.max(Some(Score::LEAST));
     }
     let is_other = |service: &&Service| {
         service.id != id && !matches!(&service.kind, ServiceKind::Primitive(primitive) if primitive.is_device())

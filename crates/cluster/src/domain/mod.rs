@@ -21,17 +21,27 @@ use serde::{Deserialize, Serialize};
 use super::configuration::Configuration;
 use super::plan::Plan;
 use super::schedule;
-use super::status::{Moment, Status};
+use super::status::{Status, Timestamp};
 
+#[doc(hidden)]
+pub use self::OperationRefusal as Refusal;
+#[doc(hidden)]
+pub use self::ServiceOperation as Operation;
+#[doc(hidden)]
+pub use self::ServiceState as State;
+#[doc(hidden)]
+pub use self::ban_from_current_nodes as leave;
 pub use compile::compile;
-pub use operation::{Operation, Refusal, leave, on_new_quorum, on_node_change, operate, settle};
+pub use operation::{
+    OperationRefusal, ServiceOperation, ban_from_current_nodes, on_new_quorum, on_node_change, operate, settle,
+};
 pub use restart::Restart;
-pub use state::{State, state};
-pub(super) use window::slide;
+pub use state::{ServiceState, state};
+pub(super) use window::update_fail_count;
 
 /// Compiles the domains and policies of a configuration, then runs [`schedule`] on the result.
 #[must_use]
-pub fn plan(configuration: &Configuration, status: &Status, now: Moment) -> Plan {
+pub fn plan(configuration: &Configuration, status: &Status, now: Timestamp) -> Plan {
     schedule(&crate::volume_users::with_implied(compile(configuration)), status, now)
 }
 
@@ -62,7 +72,7 @@ pub struct Policy {
     /// The name of the service's failover domain.
     pub domain: Option<String>,
     /// The recovery policy for failures.
-    pub recovery: Option<Recovery>,
+    pub recovery: Option<RecoveryPolicy>,
     /// Whether the service shares its node with no other service.
     pub is_exclusive: bool,
     /// Whether the service starts with the cluster (`autostart`). If unset, it keeps its previous state.
@@ -78,9 +88,9 @@ pub struct Policy {
 /// How a failed service is recovered. Under every policy, a failed stop blocks the service until an operator
 /// intervenes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Recovery {
+pub enum RecoveryPolicy {
     /// Restart the service in place. Relocate it if the restart fails or the restart limit is exceeded.
-    Restart(Option<Restarts>),
+    Restart(Option<RestartLimit>),
     /// Start the service on another node.
     Relocate,
     /// Restart the service in place, and disable it if that fails.
@@ -89,14 +99,20 @@ pub enum Recovery {
     Disable,
 }
 
+#[doc(hidden)]
+pub use self::RecoveryPolicy as Recovery;
+
 /// The limit on restarts of a service on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Restarts {
+pub struct RestartLimit {
     /// The maximum number of restarts within `per`.
     pub count_max: u32,
     /// The length of the sliding window.
     pub per: Duration,
 }
+
+#[doc(hidden)]
+pub use self::RestartLimit as Restarts;
 
 /// The position of a group member in a service tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -104,12 +120,12 @@ pub struct Branch {
     /// The member that this one depends on; `None` for a top-level member.
     pub parent: Option<String>,
     /// How a failure of this member affects the rest of the service.
-    pub bond: Bond,
+    pub bond: FailurePolicy,
 }
 
 /// The failure policy of a branch: how its failure affects the rest of the service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Bond {
+pub enum FailurePolicy {
     /// The whole service recovers.
     #[default]
     Whole,
@@ -118,6 +134,9 @@ pub enum Bond {
     /// This branch recovers, and the service goes on without it if it cannot.
     NonCritical,
 }
+
+#[doc(hidden)]
+pub use self::FailurePolicy as Bond;
 
 #[cfg(test)]
 mod tests;

@@ -8,19 +8,19 @@ use std::fmt;
 
 use thiserror::Error;
 
-use super::state::{State, primitives, state};
+use super::state::{ServiceState, primitives, state};
 use super::{Policy, plan};
 use crate::configuration::{Configuration, Location, Role, Service};
 use crate::history::Report;
 use crate::plan::{Plan, Task};
 use crate::score::Score;
-use crate::status::{Join, Moment, Status};
+use crate::status::{JoinState, Status, Timestamp};
 use crate::words::draft::{find, unused_name};
-use crate::words::{self, Change, WordError};
+use crate::words::{self, CommandError, ConfigurationChange};
 
 /// A `clusvcadm`-style operation on a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Operation {
+pub enum ServiceOperation {
     /// Allow the service to run.
     Enable,
     /// Stop the service until it is enabled again.
@@ -35,7 +35,7 @@ pub enum Operation {
     Unfreeze,
 }
 
-impl Operation {
+impl ServiceOperation {
     /// Whether the operation accepts a target node.
     #[must_use]
     pub const fn has_target(self) -> bool {
@@ -43,7 +43,7 @@ impl Operation {
     }
 }
 
-impl fmt::Display for Operation {
+impl fmt::Display for ServiceOperation {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Enable => "enable",
@@ -58,7 +58,7 @@ impl fmt::Display for Operation {
 
 /// Why an operation on a service is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Refusal {
+pub enum OperationRefusal {
     /// There is no such service, or it is inside a group or clone.
     #[error("there is no service {0:?}")]
     Unknown(String),
@@ -68,9 +68,9 @@ pub enum Refusal {
         /// The service's name.
         service: String,
         /// The service's current state.
-        state: State,
+        state: ServiceState,
         /// The refused operation.
-        operation: Operation,
+        operation: ServiceOperation,
     },
     /// The node on which the service was frozen is offline and may still run it.
     #[error(
@@ -96,7 +96,7 @@ pub enum Refusal {
     RunsNowhere(String),
     /// The configuration change is invalid.
     #[error(transparent)]
-    Word(#[from] WordError),
+    Word(#[from] CommandError),
 }
 
 /// Returns the configuration change that performs `operation` on the service `id`, optionally towards `node`.
@@ -106,70 +106,70 @@ pub enum Refusal {
 pub fn operate(
     configuration: &Configuration,
     status: &Status,
-    now: Moment,
-    (id, operation, node, is_forced): (&str, Operation, Option<&str>, bool),
-) -> Result<Change, Refusal> {
+    now: Timestamp,
+    (id, operation, node, is_forced): (&str, ServiceOperation, Option<&str>, bool),
+) -> Result<ConfigurationChange, OperationRefusal> {
     let known = configuration.services.iter().find(|service| service.id == id);
-    let service = known.ok_or_else(|| Refusal::Unknown(id.to_owned()))?;
+    let service = known.ok_or_else(|| OperationRefusal::Unknown(id.to_owned()))?;
     let state = state(configuration, status, now, service);
     if !state.allows(operation) {
-        return Err(Refusal::State { service: id.to_owned(), state, operation });
+        return Err(OperationRefusal::State { service: id.to_owned(), state, operation });
     }
     let mut change = match operation {
-        Operation::Enable => enable(configuration, service)?,
-        Operation::Disable => words::edit(configuration, &words_of(&["resource", "disable", id]))?,
-        _ => Change { configuration: configuration.clone(), ..Change::default() },
+        ServiceOperation::Enable => enable(configuration, service)?,
+        ServiceOperation::Disable => words::edit(configuration, &to_arguments(&["resource", "disable", id]))?,
+        _ => ConfigurationChange { configuration: configuration.clone(), ..ConfigurationChange::default() },
     };
     match operation {
-        Operation::Enable | Operation::Disable => {
+        ServiceOperation::Enable | ServiceOperation::Disable => {
             with_policy(&mut change, id, |policy| policy.is_paused = false);
-            change.reports = forgotten(status, service);
+            change.reports = cleanup_reports(status, service);
         }
-        Operation::Stop => with_policy(&mut change, id, |policy| policy.is_paused = true),
-        Operation::Relocate => owners(configuration, status, now, service, false)
+        ServiceOperation::Stop => with_policy(&mut change, id, |policy| policy.is_paused = true),
+        ServiceOperation::Relocate => owners(configuration, status, now, service, false)
             .iter()
-            .for_each(|owner| wish(&mut change.configuration, id, owner, Score::NEVER)),
-        Operation::Freeze => {
+            .for_each(|owner| add_temporary_location(&mut change.configuration, id, owner, Score::NEVER)),
+        ServiceOperation::Freeze => {
             let owners = owners(configuration, status, now, service, false);
             with_policy(&mut change, id, |policy| policy.frozen_on = Some(owners));
             change.hints.push(format!(
                 "{id} will not be recovered until `shimai service unfreeze {id}`, even if its node is lost"
             ));
         }
-        Operation::Unfreeze => {
+        ServiceOperation::Unfreeze => {
             let frozen_on =
                 configuration.policies.get(id).and_then(|policy| policy.frozen_on.clone()).unwrap_or_default();
-            let is_here = |node: &&String| status.nodes.get(*node).is_some_and(|node| node.join == Join::Member);
+            let is_here = |node: &&String| status.nodes.get(*node).is_some_and(|node| node.join == JoinState::Member);
             if let Some(node) = frozen_on.iter().find(|node| !is_here(node)).filter(|_| !is_forced) {
-                return Err(Refusal::OwnerIsAway { service: id.to_owned(), node: node.clone() });
+                return Err(OperationRefusal::OwnerIsAway { service: id.to_owned(), node: node.clone() });
             }
             with_policy(&mut change, id, |policy| policy.frozen_on = None);
         }
     }
     if let Some(node) = node {
-        wish(&mut change.configuration, id, node, Score::ALWAYS);
+        add_temporary_location(&mut change.configuration, id, node, Score::ALWAYS);
     }
     change.sentence = format!("{operation} {id}");
     Ok(change)
 }
 
-fn words_of(words: &[&str]) -> Vec<String> {
-    words.iter().map(|word| (*word).to_owned()).collect()
+fn to_arguments(arguments: &[&str]) -> Vec<String> {
+    arguments.iter().map(|argument| (*argument).to_owned()).collect()
 }
 
-fn enable(configuration: &Configuration, service: &Service) -> Result<Change, WordError> {
-    let mut change = words::edit(configuration, &words_of(&["resource", "enable", &service.id]))?;
-    let does_not_begin = configuration.policies.get(&service.id).and_then(|it| it.starts_itself) == Some(false);
+fn enable(configuration: &Configuration, service: &Service) -> Result<ConfigurationChange, CommandError> {
+    let mut change = words::edit(configuration, &to_arguments(&["resource", "enable", &service.id]))?;
+    let is_autostart_off = configuration.policies.get(&service.id).and_then(|it| it.starts_itself) == Some(false);
     let services = &mut change.configuration.services;
-    if let Some(service) = services.iter_mut().find(|it| it.id == service.id && does_not_begin) {
+    if let Some(service) = services.iter_mut().find(|it| it.id == service.id && is_autostart_off) {
         service.meta.target_role = Some(Role::Started);
     }
     Ok(change)
 }
 
-fn with_policy(change: &mut Change, id: &str, say: impl FnOnce(&mut Policy)) {
+fn with_policy(change: &mut ConfigurationChange, id: &str, edit: impl FnOnce(&mut Policy)) {
     let mut policy = change.configuration.policies.remove(id).unwrap_or_default();
-    say(&mut policy);
+    edit(&mut policy);
     if policy != Policy::default() {
         change.configuration.policies.insert(id.to_owned(), policy);
     }
@@ -177,7 +177,7 @@ fn with_policy(change: &mut Change, id: &str, say: impl FnOnce(&mut Policy)) {
 
 /// Cleanup reports for the service's recorded failures, which would block the operation. The operator is assumed to
 /// have checked them.
-fn forgotten(status: &Status, service: &Service) -> Vec<Report> {
+fn cleanup_reports(status: &Status, service: &Service) -> Vec<Report> {
     let mut reports = Vec::new();
     for name in primitives(service) {
         let on = status.nodes.iter().filter(|(_, node)| node.failures.iter().any(|failure| failure.service == name));
@@ -186,7 +186,7 @@ fn forgotten(status: &Status, service: &Service) -> Vec<Report> {
     reports
 }
 
-fn wish(configuration: &mut Configuration, service: &str, node: &str, score: Score) {
+fn add_temporary_location(configuration: &mut Configuration, service: &str, node: &str, score: Score) {
     let kind = if score == Score::NEVER { "ban" } else { "prefer" };
     let id = unused_name(configuration, &format!("cli-{kind}-{service}-on-{node}"));
     configuration.locations.push(Location { is_temporary: true, ..Location::new(id, service, node, score) });
@@ -196,17 +196,17 @@ fn wish(configuration: &mut Configuration, service: &str, node: &str, score: Sco
 fn owners(
     configuration: &Configuration,
     status: &Status,
-    now: Moment,
+    now: Timestamp,
     service: &Service,
     is_promoted: bool,
 ) -> Vec<String> {
     let names = primitives(service);
     let plan = plan(configuration, status, now);
-    let is_meant = |fate: &&crate::plan::Fate| {
-        names.contains(fate.service.as_str()) && (!is_promoted || fate.before.role == Role::Promoted)
+    let matches = |placement: &&crate::plan::Placement| {
+        names.contains(placement.service.as_str()) && (!is_promoted || placement.before.role == Role::Promoted)
     };
     let mut nodes: Vec<String> =
-        plan.fates.iter().filter(is_meant).flat_map(|fate| fate.before.nodes.clone()).collect();
+        plan.fates.iter().filter(matches).flat_map(|placement| placement.before.nodes.clone()).collect();
     nodes.sort();
     nodes.dedup();
     nodes
@@ -216,26 +216,26 @@ fn owners(
 ///
 /// # Errors
 /// If the service is not running.
-pub fn leave(
+pub fn ban_from_current_nodes(
     configuration: &Configuration,
     status: &Status,
-    now: Moment,
-    (id, is_lasting, is_for_promoted): (&str, bool, bool),
-) -> Result<Change, Refusal> {
-    let service = find(&configuration.services, id).ok_or_else(|| Refusal::Unknown(id.to_owned()))?;
+    now: Timestamp,
+    (id, is_permanent, is_for_promoted): (&str, bool, bool),
+) -> Result<ConfigurationChange, OperationRefusal> {
+    let service = find(&configuration.services, id).ok_or_else(|| OperationRefusal::Unknown(id.to_owned()))?;
     let owners = owners(configuration, status, now, service, is_for_promoted);
     if owners.is_empty() {
-        return Err(Refusal::RunsNowhere(id.to_owned()));
+        return Err(OperationRefusal::RunsNowhere(id.to_owned()));
     }
-    let mut change = Change { configuration: configuration.clone(), ..Change::default() };
+    let mut change = ConfigurationChange { configuration: configuration.clone(), ..ConfigurationChange::default() };
     for owner in &owners {
-        let mut words = words_of(&["resource", "ban", id, owner]);
-        words.extend(is_for_promoted.then(|| "--promoted".to_owned()));
-        let next = words::edit(&change.configuration, &words)?;
+        let mut arguments = to_arguments(&["resource", "ban", id, owner]);
+        arguments.extend(is_for_promoted.then(|| "--promoted".to_owned()));
+        let next = words::edit(&change.configuration, &arguments)?;
         change.hints.extend(next.hints);
         change.configuration = next.configuration;
     }
-    if !is_lasting {
+    if !is_permanent {
         let name = |owner: &String| format!("cli-ban-{id}-on-{owner}");
         let names: Vec<String> = owners.iter().map(name).collect();
         change.hints.clear();
@@ -249,18 +249,23 @@ pub fn leave(
 
 /// Removes the temporary locations of moves that have ended. Call it after each plan, passing that plan as `latest`.
 #[must_use]
-pub fn settle(configuration: &Configuration, status: &Status, now: Moment, latest: &Plan) -> Option<Change> {
+pub fn settle(
+    configuration: &Configuration,
+    status: &Status,
+    now: Timestamp,
+    latest: &Plan,
+) -> Option<ConfigurationChange> {
     // Without quorum nothing moves, so an empty plan does not mean that the move has ended.
     if !status.has_quorum || configuration.locations.iter().all(|location| !location.is_temporary) {
         return None;
     }
     let is_done = |location: &Location| {
         location.is_temporary
-            && find(&configuration.services, &location.service).is_none_or(|service| is_at_rest(latest, service))
+            && find(&configuration.services, &location.service).is_none_or(|service| is_settled(latest, service))
     };
     let done: Vec<&Location> = configuration.locations.iter().filter(|location| is_done(location)).collect();
     done.first()?;
-    let mut change = Change { configuration: configuration.clone(), ..Change::default() };
+    let mut change = ConfigurationChange { configuration: configuration.clone(), ..ConfigurationChange::default() };
     change.configuration.locations.retain(|location| !is_done(location));
     let mut outcomes: Vec<String> = Vec::new();
     for location in &done {
@@ -272,7 +277,7 @@ pub fn settle(configuration: &Configuration, status: &Status, now: Moment, lates
     for location in done {
         let service = find(&configuration.services, &location.service);
         let hint = format!("{} will then move to the node that its constraints prefer", location.service);
-        if service.is_some_and(|service| !is_at_rest(&next, service)) && !change.hints.contains(&hint) {
+        if service.is_some_and(|service| !is_settled(&next, service)) && !change.hints.contains(&hint) {
             change.hints.push(hint);
         }
     }
@@ -286,16 +291,18 @@ fn outcome_of_move(configuration: &Configuration, plan: &Plan, done: &[&Location
     let is_for_promoted = locations.clone().any(|location| location.is_for_promoted);
     let (mut nodes, mut is_whole) = (Vec::new(), true);
     for name in primitives(service) {
-        let fates = plan.fates.iter().filter(|fate| fate.service.split(':').next() == Some(name));
-        let places = fates.map(|fate| &fate.after).filter(|place| !is_for_promoted || place.role == Role::Promoted);
+        let placements = plan.fates.iter().filter(|placement| placement.service.split(':').next() == Some(name));
+        let places = placements
+            .map(|placement| &placement.after)
+            .filter(|place| !is_for_promoted || place.role == Role::Promoted);
         let own: Vec<&str> = places.flat_map(|place| &place.nodes).map(String::as_str).collect();
         is_whole &= !own.is_empty() || crate::effective::disabled(configuration, name).is_some();
         nodes.extend(own);
     }
     nodes.sort_unstable();
     nodes.dedup();
-    let is_obeyed = |location: &&Location| nodes.contains(&location.node.as_str()) == (location.score > Score::ZERO);
-    match (nodes.is_empty() || !is_whole, locations.all(is_obeyed)) {
+    let is_satisfied = |location: &&Location| nodes.contains(&location.node.as_str()) == (location.score > Score::ZERO);
+    match (nodes.is_empty() || !is_whole, locations.all(is_satisfied)) {
         (false, true) => format!("{id} has moved, and is free again"),
         (false, false) => {
             format!("the move of {id} has failed: it runs on {}; see `shimai why {id}`", nodes.join(", "))
@@ -305,7 +312,7 @@ fn outcome_of_move(configuration: &Configuration, plan: &Plan, done: &[&Location
 }
 
 /// Whether the plan has no start, stop, promote, demote or probe for the service.
-fn is_at_rest(plan: &Plan, service: &Service) -> bool {
+fn is_settled(plan: &Plan, service: &Service) -> bool {
     let names = primitives(service);
     let is_change = |task: Task| matches!(task, Task::Start | Task::Stop | Task::Promote | Task::Demote | Task::Probe);
     !plan.actions.iter().any(|action| is_change(action.task) && names.contains(action.service.as_str()))
@@ -313,8 +320,8 @@ fn is_at_rest(plan: &Plan, service: &Service) -> bool {
 
 /// The change after a node joins or leaves: services stopped with `service stop` may start again.
 #[must_use]
-pub fn on_node_change(configuration: &Configuration) -> Option<Change> {
-    let mut change = Change { configuration: configuration.clone(), ..Change::default() };
+pub fn on_node_change(configuration: &Configuration) -> Option<ConfigurationChange> {
+    let mut change = ConfigurationChange { configuration: configuration.clone(), ..ConfigurationChange::default() };
     for id in configuration.policies.iter().filter(|(_, policy)| policy.is_paused).map(|(id, _)| id) {
         with_policy(&mut change, id, |policy| policy.is_paused = false);
     }
@@ -325,8 +332,8 @@ pub fn on_node_change(configuration: &Configuration) -> Option<Change> {
 /// The change when quorum forms again: `autostart` decides which services start, overriding earlier enables and
 /// disables.
 #[must_use]
-pub fn on_new_quorum(configuration: &Configuration) -> Option<Change> {
-    let mut change = Change { configuration: configuration.clone(), ..Change::default() };
+pub fn on_new_quorum(configuration: &Configuration) -> Option<ConfigurationChange> {
+    let mut change = ConfigurationChange { configuration: configuration.clone(), ..ConfigurationChange::default() };
     for service in &mut change.configuration.services {
         let Some(starts) = configuration.policies.get(&service.id).and_then(|policy| policy.starts_itself) else {
             continue;

@@ -13,15 +13,15 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::{Operation, Policy, Recovery, plan};
+use super::{Policy, RecoveryPolicy, ServiceOperation, plan};
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
-use crate::plan::{Fate, Plan, Task};
-use crate::status::{Moment, Record, Status};
+use crate::plan::{Placement, Plan, Task};
+use crate::status::{OperationRecord, Status, Timestamp};
 use crate::words::draft::all;
 
 /// The state of a service, in rgmanager's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum State {
+pub enum ServiceState {
     /// The service stays stopped until an operator enables it.
     Disabled,
     /// The service is not running, but may start when the cluster changes.
@@ -40,7 +40,7 @@ pub enum State {
     Frozen,
 }
 
-impl fmt::Display for State {
+impl fmt::Display for ServiceState {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::Disabled => "disabled",
@@ -55,11 +55,11 @@ impl fmt::Display for State {
     }
 }
 
-impl State {
+impl ServiceState {
     /// Whether `operation` is allowed in this state.
     #[must_use]
-    pub const fn allows(self, operation: Operation) -> bool {
-        use Operation::{Disable, Enable, Freeze, Relocate, Stop, Unfreeze};
+    pub const fn allows(self, operation: ServiceOperation) -> bool {
+        use ServiceOperation::{Disable, Enable, Freeze, Relocate, Stop, Unfreeze};
         match self {
             Self::Disabled => matches!(operation, Enable | Freeze),
             Self::Stopped => matches!(operation, Enable | Disable | Freeze),
@@ -74,35 +74,36 @@ impl State {
 
 /// Computes the rgmanager-style state of a top-level service.
 #[must_use]
-pub fn state(configuration: &Configuration, status: &Status, now: Moment, service: &Service) -> State {
+pub fn state(configuration: &Configuration, status: &Status, now: Timestamp, service: &Service) -> ServiceState {
     let policy = configuration.policies.get(&service.id).cloned().unwrap_or_default();
     let names = primitives(service);
     let is_up = |node: &String| status.nodes.get(node).is_some_and(|node| node.is_member);
     if policy.frozen_on.is_some() {
-        return State::Frozen;
+        return ServiceState::Frozen;
     }
     if records(status, &names).any(|(node, record)| record.operation == "stop" && has_failed(record) && is_up(node)) {
-        return State::Failed;
+        return ServiceState::Failed;
     }
     let plan = plan(configuration, status, now);
-    let fates: Vec<&Fate> = plan.fates.iter().filter(|fate| names.contains(fate.service.as_str())).collect();
-    let is_running = fates.iter().any(|fate| !fate.before.nodes.is_empty());
+    let placements: Vec<&Placement> =
+        plan.fates.iter().filter(|placement| names.contains(placement.service.as_str())).collect();
+    let is_running = placements.iter().any(|placement| !placement.before.nodes.is_empty());
     let (stops, starts) = (is_planned(&plan, &names, Task::Stop), is_planned(&plan, &names, Task::Start));
-    let is_hurt = records(status, &names).any(|(_, record)| has_failed(record));
-    let ends = fates.iter().all(|fate| fate.after.nodes.is_empty());
-    if is_disabled(configuration, service, &policy) || (ends && is_hurt && is_given_up(&policy)) {
+    let has_failure = records(status, &names).any(|(_, record)| has_failed(record));
+    let ends = placements.iter().all(|placement| placement.after.nodes.is_empty());
+    if is_disabled(configuration, service, &policy) || (ends && has_failure && disables_on_failure(&policy)) {
         return match is_running {
-            true => State::Stopping,
-            false if policy.is_paused => State::Stopped,
-            false => State::Disabled,
+            true => ServiceState::Stopping,
+            false if policy.is_paused => ServiceState::Stopped,
+            false => ServiceState::Disabled,
         };
     }
     match (stops, starts) {
-        (true, true) if is_hurt => State::Recovering,
-        (true, false) => State::Stopping,
-        (_, true) => State::Starting,
-        (false, false) if is_running => State::Started,
-        (false, false) => State::Stopped,
+        (true, true) if has_failure => ServiceState::Recovering,
+        (true, false) => ServiceState::Stopping,
+        (_, true) => ServiceState::Starting,
+        (false, false) if is_running => ServiceState::Started,
+        (false, false) => ServiceState::Stopped,
     }
 }
 
@@ -112,7 +113,10 @@ pub(super) fn primitives(service: &Service) -> BTreeSet<&str> {
     all.filter(|it| matches!(it.kind, ServiceKind::Primitive(_))).map(|it| it.id.as_str()).collect()
 }
 
-fn records<'a>(status: &'a Status, names: &'a BTreeSet<&str>) -> impl Iterator<Item = (&'a String, &'a Record)> {
+fn records<'a>(
+    status: &'a Status,
+    names: &'a BTreeSet<&str>,
+) -> impl Iterator<Item = (&'a String, &'a OperationRecord)> {
     status.nodes.iter().flat_map(move |(node, known)| {
         let own = known.history.iter().filter(|(service, _)| names.contains(service.as_str()));
         own.flat_map(move |(_, records)| records.iter().map(move |record| (node, record)))
@@ -120,7 +124,7 @@ fn records<'a>(status: &'a Status, names: &'a BTreeSet<&str>) -> impl Iterator<I
 }
 
 /// Whether the record is a failure. A probe result never is.
-fn has_failed(record: &Record) -> bool {
+fn has_failed(record: &OperationRecord) -> bool {
     let is_probe = record.operation == "monitor" && record.interval.is_zero();
     !is_probe && (!record.is_answered || record.code != record.expected)
 }
@@ -130,13 +134,13 @@ fn is_planned(plan: &Plan, names: &BTreeSet<&str>, task: Task) -> bool {
 }
 
 /// Whether the recovery policy can disable the service after a failure.
-const fn is_given_up(policy: &Policy) -> bool {
-    matches!(policy.recovery, Some(Recovery::Disable | Recovery::RestartDisable))
+const fn disables_on_failure(policy: &Policy) -> bool {
+    matches!(policy.recovery, Some(RecoveryPolicy::Disable | RecoveryPolicy::RestartDisable))
 }
 
 fn is_disabled(configuration: &Configuration, service: &Service, policy: &Policy) -> bool {
-    let said = configuration.meta_of(service).target_role;
-    let role = said.or(configuration.defaults.target_role);
-    let does_not_begin = policy.starts_itself == Some(false) && said.is_none();
-    role == Some(Role::Stopped) || policy.is_paused || does_not_begin
+    let target_role = configuration.meta_of(service).target_role;
+    let role = target_role.or(configuration.defaults.target_role);
+    let is_autostart_off = policy.starts_itself == Some(false) && target_role.is_none();
+    role == Some(Role::Stopped) || policy.is_paused || is_autostart_off
 }

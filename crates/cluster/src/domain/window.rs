@@ -5,20 +5,25 @@
 //! window, and an independently recovering branch has its own.
 
 use super::state::primitives;
-use super::{Bond, Policy, Recovery, Restarts};
+use super::{FailurePolicy, Policy, RecoveryPolicy, RestartLimit};
 use crate::configuration::Configuration;
 use crate::history::is_failure;
 use crate::score::Score;
-use crate::status::{NodeStatus, Record};
+use crate::status::{NodeStatus, OperationRecord};
 use crate::words::draft::root;
 
 /// Sets the fail count from the restart window after a failed monitor. `record` must already be counted, but not yet be
 /// in the node's history.
-pub(crate) fn slide(configuration: &Configuration, node: &mut NodeStatus, service: &str, record: &Record) {
+pub(crate) fn update_fail_count(
+    configuration: &Configuration,
+    node: &mut NodeStatus,
+    service: &str,
+    record: &OperationRecord,
+) {
     let Some(now) = record.at.filter(|_| is_failure(record) && !record.interval.is_zero()) else { return };
     let Some(root) = root(&configuration.services, service) else { return };
     let Some(policy) = configuration.policies.get(&root.id) else { return };
-    let Some(Recovery::Restart(Some(Restarts { per, .. }))) = policy.recovery else { return };
+    let Some(RecoveryPolicy::Restart(Some(RestartLimit { per: window, .. }))) = policy.recovery else { return };
     let mut members = primitives(root);
     members.retain(|member| branch(policy, member) == branch(policy, service));
     // Simultaneous failures of several monitors need only one restart, so they count once.
@@ -26,9 +31,9 @@ pub(crate) fn slide(configuration: &Configuration, node: &mut NodeStatus, servic
         node.restarts.entry(service.to_owned()).or_default().push(now);
     }
     let mut count = Score::ZERO;
-    for (_, moments) in node.restarts.iter_mut().filter(|(name, _)| members.contains(name.as_str())) {
-        moments.retain(|at| now.0.saturating_sub(at.0) < per.as_secs());
-        count = moments.iter().fold(count, |count, _| count + Score::LEAST);
+    for (_, times) in node.restarts.iter_mut().filter(|(name, _)| members.contains(name.as_str())) {
+        times.retain(|at| now.0.saturating_sub(at.0) < window.as_secs());
+        count = times.iter().fold(count, |count, _| count + Score::LEAST);
     }
     node.failures.retain(|it| it.service != service || it.interval.is_zero() || it.interval == record.interval);
     for failure in node.failures.iter_mut().filter(|it| it.service == service && it.interval == record.interval) {
@@ -36,12 +41,12 @@ pub(crate) fn slide(configuration: &Configuration, node: &mut NodeStatus, servic
     }
 }
 
-fn awaits_recovery(records: &[Record]) -> bool {
+fn awaits_recovery(records: &[OperationRecord]) -> bool {
     records.iter().rev().take_while(|record| !record.interval.is_zero()).any(is_failure)
 }
 
 /// The root of the independently recovering branch that contains `member`; `None` for the main group.
 fn branch<'a>(policy: &'a Policy, member: &'a str) -> Option<&'a str> {
-    let mut upwards = std::iter::successors(Some(member), |member| policy.branches.get(*member)?.parent.as_deref());
-    upwards.find(|member| policy.branches.get(*member).is_some_and(|branch| branch.bond != Bond::Whole))
+    let mut ancestors = std::iter::successors(Some(member), |member| policy.branches.get(*member)?.parent.as_deref());
+    ancestors.find(|member| policy.branches.get(*member).is_some_and(|branch| branch.bond != FailurePolicy::Whole))
 }

@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::{Found, Key, Terms, Wish, primitives};
-use crate::agent::notification::{Lists, Phase};
-use crate::agent::{Call, Class, Native};
+use super::{NestedPrimitive, NodeOperation, OperationKey, ResultContext, primitives};
+use crate::agent::notification::{NotifyLists, NotifyPhase};
+use crate::agent::{AgentCall, AgentClass, Native};
 use crate::cib::values::duration;
 use crate::configuration::{Configuration, OnFail, Operation, Primitive, Role, ServiceKind};
 use crate::digest;
@@ -13,18 +13,18 @@ use crate::history::Report;
 use crate::misconfiguration::is_rejection;
 use crate::plan::{Action, Plan, Task};
 use crate::state::ClusterState;
-use crate::status::{Moment, Told, code};
+use crate::status::{ParameterDigests, Timestamp, code};
 
 /// The timeout of an operation that has none configured.
 const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
 /// How a step is performed, and by which component.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Errand {
+pub(super) enum StepRequest {
     /// The node's executor runs this operation.
-    Node(Wish),
+    Node(NodeOperation),
     /// The volume's grant changes first, and then the node's executor runs this operation.
-    Volume(Wish),
+    Volume(NodeOperation),
     /// The node is fenced.
     Fence,
     /// This report is written to the cluster log.
@@ -36,41 +36,41 @@ pub(super) enum Errand {
 }
 
 /// The context needed to turn a plan's actions into requests.
-pub(super) struct Errands<'a> {
+pub(super) struct RequestBuilder<'a> {
     state: &'a ClusterState,
     plan: &'a Plan,
-    date: Moment,
+    date: Timestamp,
     fenced: BTreeSet<&'a str>,
     /// The notification lists of each clone with `notify=true`.
-    lists: BTreeMap<&'a str, Lists>,
+    lists: BTreeMap<&'a str, NotifyLists>,
 }
 
 /// The definition of a service, and the configuration revision in which it was found.
-struct Source<'a> {
+struct ServiceSource<'a> {
     configuration: &'a Configuration,
-    found: Found<'a>,
+    found: NestedPrimitive<'a>,
     /// The primitive with its template expanded, because only the latest revision is compiled.
     primitive: Primitive,
 }
 
-impl<'a> Errands<'a> {
-    pub(super) fn new(state: &'a ClusterState, plan: &'a Plan, date: Moment) -> Self {
+impl<'a> RequestBuilder<'a> {
+    pub(super) fn new(state: &'a ClusterState, plan: &'a Plan, date: Timestamp) -> Self {
         let fences = plan.actions.iter().filter(|action| action.task == Task::Fence);
         let fenced = fences.map(|action| action.node.as_str()).collect();
         let mut members: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
         let configuration = state.configuration();
         for found in configuration.map(primitives).unwrap_or_default() {
             let notifies = configuration.is_some_and(|all| found.meta(all).notifies == Some(true));
-            if let Some(clone) = found.clone_of().filter(|_| notifies) {
+            if let Some(clone) = found.enclosing_clone().filter(|_| notifies) {
                 members.entry(&clone.id).or_default().insert(&found.service.id);
             }
         }
-        let lists = members.into_iter().map(|(clone, members)| (clone, Lists::of(plan, &members))).collect();
+        let lists = members.into_iter().map(|(clone, members)| (clone, NotifyLists::of(plan, &members))).collect();
         Self { state, plan, date, fenced, lists }
     }
 
     /// The clones with notifications enabled, and their notification lists.
-    pub(super) fn talkative(&self) -> impl Iterator<Item = (&'a str, &Lists)> {
+    pub(super) fn notifying_clones(&self) -> impl Iterator<Item = (&'a str, &NotifyLists)> {
         self.lists.iter().map(|(clone, lists)| (*clone, lists))
     }
 
@@ -80,13 +80,13 @@ impl<'a> Errands<'a> {
 
     /// Finds a service in the newest revision that has it, so that a deleted service is stopped with its last
     /// definition.
-    fn source(&self, service: &str) -> Option<Source<'a>> {
+    fn source(&self, service: &str) -> Option<ServiceSource<'a>> {
         let revisions = self.state.revisions.iter().rev().map(|revision| &revision.configuration);
         revisions
             .filter_map(|configuration| {
                 let found = primitives(configuration).into_iter().find(|found| found.service.id == service)?;
                 let ServiceKind::Primitive(primitive) = &found.service.kind else { return None };
-                Some(Source { configuration, found, primitive: configuration.whole(primitive) })
+                Some(ServiceSource { configuration, found, primitive: configuration.whole(primitive) })
             })
             .next()
     }
@@ -96,31 +96,35 @@ impl<'a> Errands<'a> {
         last.is_some_and(|it| it.operation == "monitor" && it.interval.is_zero() && is_rejection(it.code))
     }
 
-    pub(super) fn of_action(&self, action: &Action) -> Errand {
+    pub(super) fn of_action(&self, action: &Action) -> StepRequest {
         if action.task == Task::Fence {
-            return Errand::Fence;
+            return StepRequest::Fence;
         }
         if self.is_fenced(&action.node) {
-            return Errand::ByFencing;
+            return StepRequest::ByFencing;
         }
         let (node, service) = (action.node.clone(), action.service.clone());
         match action.task {
             // Forgetting failures keeps a probe, whose result may have been due to parameters that have changed since.
             Task::Forgive if self.has_rejected_probe(&node, &service) => {
-                return Errand::Log(Report::Cleanup { service: Some(service), node: Some(node) });
+                return StepRequest::Log(Report::Cleanup { service: Some(service), node: Some(node) });
             }
-            Task::Forgive => return Errand::Log(Report::Forgiven { node, service }),
-            Task::Forget => return Errand::Log(Report::Cleanup { service: Some(service), node: Some(node) }),
-            Task::Shutdown => return Errand::Release,
+            Task::Forgive => return StepRequest::Log(Report::Forgiven { node, service }),
+            Task::Forget => return StepRequest::Log(Report::Cleanup { service: Some(service), node: Some(node) }),
+            Task::Shutdown => return StepRequest::Release,
             _ => {}
         }
         let source = self.source(&action.service);
         let primitive = source.as_ref().map(|source| &source.primitive);
-        let repeated = |interval| said(primitive?, None, interval).map(|said| said.name.as_str());
+        let repeated = |interval| find_operation(primitive?, None, interval).map(|configured| configured.name.as_str());
         let (operation, interval) = match action.task {
             Task::Cancel(interval) => {
                 let operation = repeated(interval).unwrap_or("monitor").into();
-                return Errand::Node(Wish::Cancel(Key { service: action.service.clone(), operation, interval }));
+                return StepRequest::Node(NodeOperation::Cancel(OperationKey {
+                    service: action.service.clone(),
+                    operation,
+                    interval,
+                }));
             }
             Task::Monitor(interval) => (repeated(interval).unwrap_or("monitor"), interval),
             Task::Start => ("start", Duration::ZERO),
@@ -132,45 +136,54 @@ impl<'a> Errands<'a> {
             Task::MigrateFrom => ("migrate_from", Duration::ZERO),
             Task::Probe | Task::Fence | Task::Forgive | Task::Forget | Task::Shutdown => ("monitor", Duration::ZERO),
         };
-        let said = primitive.and_then(|primitive| said(primitive, Some(operation), interval));
-        let expected = match (action.task, said.and_then(|said| said.role)) {
+        let configured = primitive.and_then(|primitive| find_operation(primitive, Some(operation), interval));
+        let expected = match (action.task, configured.and_then(|configured| configured.role)) {
             (Task::Probe, _) | (Task::Monitor(_), Some(Role::Stopped)) => code::NOT_RUNNING,
             (Task::Monitor(_), Some(Role::Promoted)) => code::PROMOTED,
             _ => code::OK,
         };
-        let delay = said.and_then(|said| said.attributes.get("start-delay")).and_then(|text| duration(text));
+        let delay =
+            configured.and_then(|configured| configured.attributes.get("start-delay")).and_then(|text| duration(text));
         let mut call = self.call(source.as_ref(), &action.service, &action.node, operation, interval);
         let joins = self.state.status.nodes.get(&action.node).map(|node| node.joins);
-        let mut terms = Terms { told: Some(told(&call, said)), joins, ..Terms::of(expected) };
+        let mut context =
+            ResultContext { told: Some(parameter_digests(&call, configured)), joins, ..ResultContext::of(expected) };
         if let Some((from, to)) = self.plan.journey(&action.service).filter(|_| operation.starts_with("migrate_")) {
             call.meta.extend([("migrate_source".into(), from.into()), ("migrate_target".into(), to.into())]);
-            terms.peer = Some(if action.node == from { to.into() } else { from.into() });
+            context.peer = Some(if action.node == from { to.into() } else { from.into() });
         }
-        let is_volume = call.name().is_ok_and(|name| name.class == Class::Native(Native::Volume));
-        let wish = Wish::Call { call, terms, delay: delay.unwrap_or_default() };
+        let is_volume = call.name().is_ok_and(|name| name.class == AgentClass::Native(Native::Volume));
+        let node_operation = NodeOperation::Call { call, terms: context, delay: delay.unwrap_or_default() };
         match action.task {
-            Task::Promote | Task::Demote if is_volume => Errand::Volume(wish),
-            _ => Errand::Node(wish),
+            Task::Promote | Task::Demote if is_volume => StepRequest::Volume(node_operation),
+            _ => StepRequest::Node(node_operation),
         }
     }
 
     /// Builds the `notify` call that informs one instance of an action on its clone.
-    pub(super) fn of_notice(&self, clone: &str, service: &str, node: &str, phase: Phase, task: Task) -> Errand {
+    pub(super) fn of_notification(
+        &self,
+        clone: &str,
+        service: &str,
+        node: &str,
+        phase: NotifyPhase,
+        task: Task,
+    ) -> StepRequest {
         let source = self.source(service);
         let mut call = self.call(source.as_ref(), service, node, "notify", Duration::ZERO);
         call.meta.extend(self.lists.get(clone).map(|lists| lists.notification(phase, task)).unwrap_or_default());
-        Errand::Node(Wish::Call { call, terms: Terms::of(code::OK), delay: Duration::ZERO })
+        StepRequest::Node(NodeOperation::Call { call, terms: ResultContext::of(code::OK), delay: Duration::ZERO })
     }
 
     fn call(
         &self,
-        source: Option<&Source<'_>>,
+        source: Option<&ServiceSource<'_>>,
         service: &str,
         node: &str,
         operation: &str,
         interval: Duration,
-    ) -> Call {
-        let mut call = Call {
+    ) -> AgentCall {
+        let mut call = AgentCall {
             service: service.into(),
             agent: String::new(),
             operation: operation.into(),
@@ -181,16 +194,16 @@ impl<'a> Errands<'a> {
             check_level: None,
         };
         // No revision has the service. The node may still know the agent and parameters, if it started the service.
-        let Some(Source { configuration, found, primitive }) = source else { return call };
-        let said = said(primitive, Some(operation), interval);
+        let Some(ServiceSource { configuration, found, primitive }) = source else { return call };
+        let configured = find_operation(primitive, Some(operation), interval);
         call.agent.clone_from(&primitive.agent);
         call.timeout = timeout(configuration, primitive, operation, interval);
         call.parameters =
             configuration.parameters(service, primitive, &self.attributes(configuration, node), self.date);
-        call.check_level = said.and_then(|said| said.attributes.get("OCF_CHECK_LEVEL")).cloned();
-        call.meta = said.map(about_operation).unwrap_or_default();
-        call.meta.extend(about_node(configuration, node));
-        call.meta.extend(self.about_clone(configuration, found, node));
+        call.check_level = configured.and_then(|configured| configured.attributes.get("OCF_CHECK_LEVEL")).cloned();
+        call.meta = configured.map(operation_meta).unwrap_or_default();
+        call.meta.extend(node_meta(configuration, node));
+        call.meta.extend(self.clone_meta(configuration, found, node));
         call
     }
 
@@ -202,73 +215,79 @@ impl<'a> Errands<'a> {
         all
     }
 
-    fn about_clone(&self, configuration: &Configuration, found: &Found<'_>, node: &str) -> BTreeMap<String, String> {
+    fn clone_meta(
+        &self,
+        configuration: &Configuration,
+        found: &NestedPrimitive<'_>,
+        node: &str,
+    ) -> BTreeMap<String, String> {
         let mut all = BTreeMap::new();
-        let Some(clone) = found.clone_of() else { return all };
+        let Some(clone) = found.enclosing_clone() else { return all };
         let meta = found.meta(configuration);
         let instances = meta.clone_max.unwrap_or(configuration.nodes.len()).max(1);
         // Instances are anonymous. Each node's instance gets a stable number, which is unique if there are enough
         // instances.
         let place = configuration.nodes.iter().position(|known| known.name == node).unwrap_or_default();
-        let mut say = |name: &str, value: String| all.insert(name.to_owned(), value);
-        say("clone", (place % instances).to_string());
-        say("clone_max", instances.to_string());
-        say("clone_node_max", "1".into());
-        say("globally_unique", "false".into());
-        say("notify", (meta.notifies == Some(true)).to_string());
+        let mut set = |name: &str, value: String| all.insert(name.to_owned(), value);
+        set("clone", (place % instances).to_string());
+        set("clone_max", instances.to_string());
+        set("clone_node_max", "1".into());
+        set("globally_unique", "false".into());
+        set("notify", (meta.notifies == Some(true)).to_string());
         if meta.is_promotable == Some(true) {
             let promoted_max = meta.promoted_max.unwrap_or(1).to_string();
             for name in ["promoted_max", "master_max"] {
-                say(name, promoted_max.clone());
+                set(name, promoted_max.clone());
             }
             for name in ["promoted_node_max", "master_node_max"] {
-                say(name, "1".into());
+                set(name, "1".into());
             }
         }
-        all.extend(self.lists.get(clone.id.as_str()).map(Lists::variables).unwrap_or_default());
+        all.extend(self.lists.get(clone.id.as_str()).map(NotifyLists::variables).unwrap_or_default());
         all
     }
 }
 
 /// The digest of a call's parameters, which the scheduler compares with the current configuration. The node adds the
 /// digest of the non-reloadable parameters, because only nodes can read the agent's metadata.
-fn told(call: &Call, said: Option<&Operation>) -> Told {
+fn parameter_digests(call: &AgentCall, configured: Option<&Operation>) -> ParameterDigests {
     let mut all = call.parameters.clone();
-    all.extend(said.iter().flat_map(|said| said.attributes.clone()));
-    let timeout = said.filter(|_| !call.interval.is_zero()).map(|said| said.timeout);
-    Told { digest: digest::of(&all, timeout), fixed: None }
+    all.extend(configured.iter().flat_map(|configured| configured.attributes.clone()));
+    let timeout = configured.filter(|_| !call.interval.is_zero()).map(|configured| configured.timeout);
+    ParameterDigests { digest: digest::of(&all, timeout), fixed: None }
 }
 
-fn about_node(configuration: &Configuration, node: &str) -> [(String, String); 2] {
+fn node_meta(configuration: &Configuration, node: &str) -> [(String, String); 2] {
     let known = configuration.nodes.iter().find(|known| known.name == node);
     let id = known.map_or(node, |known| &known.id);
     [("on_node".into(), node.into()), ("on_node_uuid".into(), id.into())]
 }
 
 /// Finds the configured operation with this interval and, if one is given, this name.
-fn said<'a>(primitive: &'a Primitive, name: Option<&str>, interval: Duration) -> Option<&'a Operation> {
-    let is_meant = |said: &&Operation| said.interval == interval && name.is_none_or(|name| said.name == name);
-    primitive.operations.iter().find(is_meant)
+fn find_operation<'a>(primitive: &'a Primitive, name: Option<&str>, interval: Duration) -> Option<&'a Operation> {
+    let matches =
+        |configured: &&Operation| configured.interval == interval && name.is_none_or(|name| configured.name == name);
+    primitive.operations.iter().find(matches)
 }
 
 /// The timeout of an operation. An unconfigured probe uses that of the most frequent monitor.
 fn timeout(configuration: &Configuration, primitive: &Primitive, operation: &str, interval: Duration) -> Duration {
-    let same = primitive.operations.iter().filter(|said| said.name == operation);
-    let exact = same.clone().find(|said| said.interval == interval);
-    let most_frequent = || same.filter(|_| operation == "monitor").min_by_key(|said| said.interval);
+    let same = primitive.operations.iter().filter(|configured| configured.name == operation);
+    let exact = same.clone().find(|configured| configured.interval == interval);
+    let most_frequent = || same.filter(|_| operation == "monitor").min_by_key(|configured| configured.interval);
     let default = || configuration.operation_defaults.timeout.unwrap_or(TIMEOUT_DEFAULT);
-    exact.or_else(most_frequent).map_or_else(default, |said| said.timeout)
+    exact.or_else(most_frequent).map_or_else(default, |configured| configured.timeout)
 }
 
 /// The settings of an operation, as meta attributes for the agent.
-fn about_operation(said: &Operation) -> BTreeMap<String, String> {
-    let passed = said.attributes.iter().filter(|(name, _)| *name != "OCF_CHECK_LEVEL");
+fn operation_meta(configured: &Operation) -> BTreeMap<String, String> {
+    let passed = configured.attributes.iter().filter(|(name, _)| *name != "OCF_CHECK_LEVEL");
     let mut all: BTreeMap<String, String> = passed.map(|(name, value)| (name.clone(), value.clone())).collect();
-    if let Some(role) = said.role {
+    if let Some(role) = configured.role {
         all.insert("role".into(), role.to_string());
     }
-    if let Some(on_fail) = said.on_fail {
-        let word = match on_fail {
+    if let Some(on_fail) = configured.on_fail {
+        let text_value = match on_fail {
             OnFail::Ignore => "ignore",
             OnFail::Demote => "demote",
             OnFail::Migrate => "migrate",
@@ -278,7 +297,7 @@ fn about_operation(said: &Operation) -> BTreeMap<String, String> {
             OnFail::Standby => "standby",
             OnFail::Fence => "fence",
         };
-        all.insert("on_fail".into(), word.into());
+        all.insert("on_fail".into(), text_value.into());
     }
     all
 }

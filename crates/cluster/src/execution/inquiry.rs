@@ -11,24 +11,24 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::Key;
+use super::OperationKey;
 use shimai_model::time::Instant;
 
 /// The delay before a node is asked again. It is short because operations can end at any time and the query is cheap.
-const PATIENCE: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// An operation that a node was asked to run and whose result is not in the cluster log yet.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct InFlight {
     /// The service, operation and interval.
-    pub key: Key,
+    pub key: OperationKey,
     /// How long the operation has been running or queued.
     pub age: Duration,
 }
 
 /// The query state of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Asked {
+struct NodeQuery {
     /// When to ask the node again.
     due: Instant,
     /// The node's operations in flight; `None` before its first reply.
@@ -37,28 +37,31 @@ struct Asked {
 
 /// Tracks a new leader's queries for the operations that nodes still have in flight.
 #[derive(Clone, Debug, Default)]
-pub struct Inquiry {
+pub struct InFlightQuery {
     /// The nodes still waited for, by name.
-    open: BTreeMap<String, Asked>,
+    pending: BTreeMap<String, NodeQuery>,
 }
 
-impl Inquiry {
+#[doc(hidden)]
+pub use self::InFlightQuery as Inquiry;
+
+impl InFlightQuery {
     /// Starts an inquiry of `nodes`, the online nodes.
     pub fn new(now: Instant, nodes: impl IntoIterator<Item = String>) -> Self {
-        Self { open: nodes.into_iter().map(|node| (node, Asked { due: now, in_flight: None })).collect() }
+        Self { pending: nodes.into_iter().map(|node| (node, NodeQuery { due: now, in_flight: None })).collect() }
     }
 
     /// Whether no node has an operation in flight any more.
     #[must_use]
     pub fn is_over(&self) -> bool {
-        self.open.is_empty()
+        self.pending.is_empty()
     }
 
     /// Returns the nodes to ask now, and schedules their next query.
     pub fn ask(&mut self, now: Instant) -> Vec<String> {
-        let due = self.open.iter_mut().filter(|(_, asked)| asked.due <= now);
-        due.map(|(node, asked)| {
-            asked.due = now + PATIENCE;
+        let due = self.pending.iter_mut().filter(|(_, queried)| queried.due <= now);
+        due.map(|(node, queried)| {
+            queried.due = now + RETRY_INTERVAL;
             node.clone()
         })
         .collect()
@@ -67,26 +70,26 @@ impl Inquiry {
     /// When to ask again.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.open.values().map(|asked| asked.due).min()
+        self.pending.values().map(|queried| queried.due).min()
     }
 
     /// Records a node's reply. An empty one ends the wait for that node.
     pub fn on_answer(&mut self, node: &str, in_flight: Vec<InFlight>) {
         if in_flight.is_empty() {
-            self.open.remove(node);
-        } else if let Some(asked) = self.open.get_mut(node) {
-            asked.in_flight = Some(in_flight);
+            self.pending.remove(node);
+        } else if let Some(queried) = self.pending.get_mut(node) {
+            queried.in_flight = Some(in_flight);
         }
     }
 
     /// Stops waiting for a node that is no longer a member.
     pub fn on_lost(&mut self, node: &str) {
-        self.open.remove(node);
+        self.pending.remove(node);
     }
 
     /// The nodes still waited for, each with the operations from its last reply.
     pub fn status(&self) -> impl Iterator<Item = (&str, &[InFlight])> {
-        self.open.iter().map(|(node, asked)| (node.as_str(), asked.in_flight.as_deref().unwrap_or_default()))
+        self.pending.iter().map(|(node, queried)| (node.as_str(), queried.in_flight.as_deref().unwrap_or_default()))
     }
 }
 
@@ -97,19 +100,19 @@ mod tests {
     #[test]
     fn new_leader_waits_for_operations_in_flight() {
         let now = Instant::from_nanos(0);
-        let mut inquiry = Inquiry::new(now, ["a".into(), "b".into(), "c".into()]);
-        assert_eq!(inquiry.ask(now), ["a", "b", "c"]);
-        assert_eq!(inquiry.ask(now), [""; 0]);
-        let key = Key { service: "web".into(), operation: "start".into(), interval: Duration::ZERO };
+        let mut query = InFlightQuery::new(now, ["a".into(), "b".into(), "c".into()]);
+        assert_eq!(query.ask(now), ["a", "b", "c"]);
+        assert_eq!(query.ask(now), [""; 0]);
+        let key = OperationKey { service: "web".into(), operation: "start".into(), interval: Duration::ZERO };
         let start = InFlight { key, age: Duration::from_secs(3) };
-        inquiry.on_answer("a", vec![]);
-        inquiry.on_answer("b", vec![start.clone()]);
-        assert_eq!(inquiry.status().collect::<Vec<_>>(), [("b", &[start][..]), ("c", &[])]);
-        let later = inquiry.next_deadline().unwrap();
-        assert_eq!(inquiry.ask(later), ["b", "c"]);
-        inquiry.on_lost("c");
-        assert!(!inquiry.is_over());
-        inquiry.on_answer("b", vec![]);
-        assert!(inquiry.is_over() && inquiry.next_deadline().is_none());
+        query.on_answer("a", vec![]);
+        query.on_answer("b", vec![start.clone()]);
+        assert_eq!(query.status().collect::<Vec<_>>(), [("b", &[start][..]), ("c", &[])]);
+        let later = query.next_deadline().unwrap();
+        assert_eq!(query.ask(later), ["b", "c"]);
+        query.on_lost("c");
+        assert!(!query.is_over());
+        query.on_answer("b", vec![]);
+        assert!(query.is_over() && query.next_deadline().is_none());
     }
 }

@@ -1,4 +1,4 @@
-//! Runs a plan, with one state machine on the leader (`Round`, a transition) and one on every node (`Executor`).
+//! Runs a plan, with one state machine on the leader (`Transition`, a transition) and one on every node (`Executor`).
 //!
 //! ```text
 //! leader   Inquiry ─ nothing is in flight any more ─▶ schedule ─▶ Round ─▶ Demand ─────┐        Round ends ─▶ schedule …
@@ -21,18 +21,22 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::agent::Call;
+use super::agent::AgentCall;
 use super::configuration::{Configuration, Meta, Service, ServiceKind};
 use super::state::LeaderId;
-use super::status::{Status, Told};
+use super::status::{ParameterDigests, Status};
 
-pub use inquiry::Inquiry;
+#[doc(hidden)]
+pub use self::InFlightQuery as Inquiry;
+#[doc(hidden)]
+pub use self::Transition as Round;
+pub use inquiry::InFlightQuery;
 pub use node::Executor;
-pub use round::Round;
+pub use round::Transition;
 
 /// The unique id of a request to a node. Ids of later leaders and transitions compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Ticket {
+pub struct OperationId {
     /// The leader that sent the request.
     pub leader: LeaderId,
     /// The number of that leader's transition.
@@ -41,40 +45,49 @@ pub struct Ticket {
     pub step: usize,
 }
 
+#[doc(hidden)]
+pub use self::OperationId as Ticket;
+
 /// A request from the leader to a node, for one step of a transition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Demand {
+pub struct NodeRequest {
     /// The id of the request.
-    pub ticket: Ticket,
+    pub ticket: OperationId,
     /// The configuration revision that the plan was computed from.
     pub revision: u64,
     /// The requested operation.
-    pub wish: Wish,
+    pub wish: NodeOperation,
 }
+
+#[doc(hidden)]
+pub use self::NodeRequest as Demand;
 
 /// An operation that the leader can request of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum NodeOperation {
     /// Call an agent, once or at a recurring interval.
     Call {
         /// The agent call.
-        call: Call,
+        call: AgentCall,
         /// The data to record with the result.
-        terms: Terms,
+        terms: ResultContext,
         /// The delay before the first run.
         delay: Duration,
     },
     /// Cancel a recurring operation.
-    Cancel(Key),
+    Cancel(OperationKey),
 }
+
+#[doc(hidden)]
+pub use self::NodeOperation as Wish;
 
 /// The data that is recorded with an operation's result, for the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Terms {
+pub struct ResultContext {
     /// The expected exit code.
     pub expected: u8,
     /// The digest of the call's parameters, used to detect configuration changes.
-    pub told: Option<Told>,
+    pub told: Option<ParameterDigests>,
     /// For a live migration, the other node.
     pub peer: Option<String>,
     /// The node's join count when this was planned. A result from before its latest join is ignored.
@@ -82,7 +95,10 @@ pub struct Terms {
     pub joins: Option<u64>,
 }
 
-impl Terms {
+#[doc(hidden)]
+pub use self::ResultContext as Terms;
+
+impl ResultContext {
     /// Creates terms with only an expected exit code.
     #[must_use]
     pub const fn of(expected: u8) -> Self {
@@ -92,7 +108,7 @@ impl Terms {
 
 /// Identifies an operation by service, name and interval.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub struct Key {
+pub struct OperationKey {
     /// The service's name.
     pub service: String,
     /// `start`, `stop`, `monitor` and so on.
@@ -101,9 +117,12 @@ pub struct Key {
     pub interval: Duration,
 }
 
+#[doc(hidden)]
+pub use self::OperationKey as Key;
+
 /// The extent to which the manager may act on a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Care {
+pub enum ManagementMode {
     /// The service is managed.
     #[default]
     Full,
@@ -113,36 +132,46 @@ pub enum Care {
     None,
 }
 
+#[doc(hidden)]
+pub use self::ManagementMode as Care;
+
 /// The primitives that are unmanaged or in maintenance on `node`, for its [`Executor`]. All others are managed.
 #[must_use]
-pub fn cares(configuration: &Configuration, status: &Status, node: &str) -> BTreeMap<String, Care> {
+pub fn management_modes(
+    configuration: &Configuration,
+    status: &Status,
+    node: &str,
+) -> BTreeMap<String, ManagementMode> {
     let is_true = |value: &String| matches!(value.to_ascii_lowercase().as_str(), "true" | "on" | "yes" | "y" | "1");
-    let for_now = status.nodes.get(node).and_then(|node| node.attributes.get("maintenance"));
+    let transient = status.nodes.get(node).and_then(|node| node.attributes.get("maintenance"));
     let known = configuration.nodes.iter().find(|known| known.name == node);
-    let for_good = known.and_then(|node| node.attributes.get("maintenance"));
-    let is_node_maintained = for_now.or(for_good).is_some_and(is_true);
-    let is_left_alone = configuration.options.is_maintained || is_node_maintained;
-    let mut cares = BTreeMap::new();
+    let permanent = known.and_then(|node| node.attributes.get("maintenance"));
+    let is_node_maintained = transient.or(permanent).is_some_and(is_true);
+    let is_unmanaged = configuration.options.is_maintained || is_node_maintained;
+    let mut modes = BTreeMap::new();
     for primitive in primitives(configuration) {
         let meta = primitive.meta(configuration);
-        let care = match (is_left_alone || meta.is_maintained == Some(true), meta.is_managed) {
-            (true, _) => Care::None,
-            (false, Some(false)) => Care::Watched,
+        let mode = match (is_unmanaged || meta.is_maintained == Some(true), meta.is_managed) {
+            (true, _) => ManagementMode::None,
+            (false, Some(false)) => ManagementMode::Watched,
             (false, _) => continue,
         };
-        cares.insert(primitive.service.id.clone(), care);
+        modes.insert(primitive.service.id.clone(), mode);
     }
-    cares
+    modes
 }
+
+#[doc(hidden)]
+pub use self::management_modes as cares;
 
 /// A primitive with its enclosing groups and clones, outermost first.
 #[derive(Clone, Debug)]
-struct Found<'a> {
+struct NestedPrimitive<'a> {
     service: &'a Service,
     outer: Vec<&'a Service>,
 }
 
-impl<'a> Found<'a> {
+impl<'a> NestedPrimitive<'a> {
     /// The effective meta attributes, including inherited ones and defaults.
     fn meta(&self, configuration: &Configuration) -> Meta {
         let outer = self.outer.iter().fold(configuration.defaults.clone(), |meta, outer| outer.meta.or(&meta));
@@ -150,22 +179,22 @@ impl<'a> Found<'a> {
     }
 
     /// The clone that contains the primitive, if any.
-    fn clone_of(&self) -> Option<&'a Service> {
+    fn enclosing_clone(&self) -> Option<&'a Service> {
         self.outer.iter().find(|outer| matches!(outer.kind, ServiceKind::Clone(_))).copied()
     }
 }
 
 /// All primitives of a configuration, including nested ones.
-fn primitives(configuration: &Configuration) -> Vec<Found<'_>> {
+fn primitives(configuration: &Configuration) -> Vec<NestedPrimitive<'_>> {
     let mut found = Vec::new();
     configuration.services.iter().for_each(|service| collect(service, &[], &mut found));
     found
 }
 
-fn collect<'a>(service: &'a Service, outer: &[&'a Service], found: &mut Vec<Found<'a>>) {
+fn collect<'a>(service: &'a Service, outer: &[&'a Service], found: &mut Vec<NestedPrimitive<'a>>) {
     let within = || [outer, &[service]].concat();
     match &service.kind {
-        ServiceKind::Primitive(_) => found.push(Found { service, outer: outer.to_vec() }),
+        ServiceKind::Primitive(_) => found.push(NestedPrimitive { service, outer: outer.to_vec() }),
         ServiceKind::Group(members) => members.iter().for_each(|member| collect(member, &within(), found)),
         ServiceKind::Clone(inner) => collect(inner, &within(), found),
     }

@@ -19,14 +19,14 @@ mod service;
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::inquiry::InFlight;
-use super::{Care, Demand, Key, Ticket, Wish};
-use crate::agent::{Answer, Call};
+use super::{ManagementMode, NodeOperation, NodeRequest, OperationId, OperationKey};
+use crate::agent::{AgentCall, AgentResult};
 use crate::configuration::Configuration;
-use crate::dependencies::Resources;
+use crate::dependencies::ResourceIndex;
 use crate::history::Report;
 use crate::state::{Incarnation, LeaderId};
-use crate::status::Moment;
-use service::{Once, Service, Watch};
+use crate::status::Timestamp;
+use service::{QueuedOperation, RecurringOperation, ServiceState};
 use shimai_model::time::Instant;
 
 /// An input to a node's executor.
@@ -35,13 +35,13 @@ pub enum Event<'a> {
     /// Time has passed.
     Tick,
     /// A leader requests an operation.
-    Demand(Demand),
+    Demand(NodeRequest),
     /// The call with this number has ended.
     Ended {
         /// The number of the call.
         number: i64,
         /// The agent's result.
-        answer: Answer,
+        answer: AgentResult,
     },
     /// This report is in the cluster log, whether or not it changed the state.
     Recorded(&'a Report),
@@ -50,7 +50,7 @@ pub enum Event<'a> {
         /// The number of the revision.
         revision: u64,
         /// The restrictions by service. Services that are not listed are managed.
-        cares: BTreeMap<String, Care>,
+        cares: BTreeMap<String, ManagementMode>,
     },
     /// There is a new leader. Results that are not in the log are reported again.
     Leader(LeaderId),
@@ -64,14 +64,14 @@ pub enum Action {
         /// The number of the call.
         number: i64,
         /// The agent call.
-        call: Call,
+        call: AgentCall,
     },
     /// Propose this report to the cluster log.
     Report(Report),
     /// Notify the leader that a request is declined and will have no result in the log.
     Decline {
         /// The id of the declined request.
-        ticket: Ticket,
+        ticket: OperationId,
         /// Why it is declined.
         reason: String,
     },
@@ -86,22 +86,22 @@ pub struct Executor {
     /// The newest known leader and its newest transition. Older requests are ignored.
     latest: (LeaderId, u64),
     /// The steps of that transition that were already requested.
-    demanded: BTreeSet<usize>,
+    requested_steps: BTreeSet<usize>,
     revision: u64,
-    cares: BTreeMap<String, Care>,
-    services: BTreeMap<String, Service>,
+    modes: BTreeMap<String, ManagementMode>,
+    services: BTreeMap<String, ServiceState>,
 }
 
 /// The node-level context that the executor passes to each service.
-struct Host<'a> {
+struct NodeContext<'a> {
     node: &'a str,
     incarnation: Incarnation,
     last_call: &'a mut i64,
     now: Instant,
-    date: Moment,
+    date: Timestamp,
 }
 
-impl Host<'_> {
+impl NodeContext<'_> {
     fn next_call(&mut self) -> i64 {
         *self.last_call += 1;
         *self.last_call
@@ -117,9 +117,9 @@ impl Executor {
             incarnation,
             last_call: 0,
             latest: Default::default(),
-            demanded: BTreeSet::new(),
+            requested_steps: BTreeSet::new(),
             revision: 0,
-            cares: BTreeMap::new(),
+            modes: BTreeMap::new(),
             services: BTreeMap::new(),
         }
     }
@@ -136,7 +136,7 @@ impl Executor {
         if node.as_ref().is_some_and(|node| *node != self.node) {
             return;
         }
-        let resources = Resources::of(configuration);
+        let resources = ResourceIndex::of(configuration);
         for (name, service) in &mut self.services {
             if cleaned.as_ref().is_none_or(|cleaned| cleaned == name) && resources.root(name).is_none() {
                 service.forget_start();
@@ -146,27 +146,27 @@ impl Executor {
 
     /// Processes an event and appends the resulting actions. `date` is the wall-clock time; it is recorded in results
     /// and affects no decision.
-    pub fn handle(&mut self, now: Instant, date: Moment, event: Event<'_>, actions: &mut Vec<Action>) {
+    pub fn handle(&mut self, now: Instant, date: Timestamp, event: Event<'_>, actions: &mut Vec<Action>) {
         match event {
             Event::Tick => {}
-            Event::Demand(demand) => self.on_demand(now, date, demand, actions),
-            Event::Ended { number, answer } => self.on_ended(now, date, number, answer),
+            Event::Demand(request) => self.on_request(now, date, request, actions),
+            Event::Ended { number, answer: reply } => self.on_call_ended(now, date, number, reply),
             Event::Recorded(report) => self.on_recorded(report),
-            Event::Cares { revision, cares } => self.on_cares(revision, cares, actions),
+            Event::Cares { revision, cares: modes } => self.on_modes(revision, modes, actions),
             Event::Leader(leader) => self.on_leader(leader),
         }
         for service in self.services.values_mut() {
             let last_call = &mut self.last_call;
-            let mut host = Host { node: &self.node, incarnation: self.incarnation, last_call, now, date };
-            service.go_on(&mut host, actions);
+            let mut context = NodeContext { node: &self.node, incarnation: self.incarnation, last_call, now, date };
+            service.advance(&mut context, actions);
         }
-        self.services.retain(|_, service| !service.is_forgotten());
+        self.services.retain(|_, service| !service.is_empty());
     }
 
     /// When the next timer is due, if any.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.services.values().filter_map(Service::next_deadline).min()
+        self.services.values().filter_map(ServiceState::next_deadline).min()
     }
 
     /// The requested operations whose results are not in the log, which a new leader must wait for. First pass that
@@ -179,59 +179,59 @@ impl Executor {
     fn on_leader(&mut self, leader: LeaderId) {
         if leader > self.latest.0 {
             self.latest = (leader, 0);
-            self.demanded.clear();
-            self.services.values_mut().for_each(Service::report_again);
+            self.requested_steps.clear();
+            self.services.values_mut().for_each(ServiceState::report_again);
         }
     }
 
-    fn on_demand(&mut self, now: Instant, date: Moment, demand: Demand, actions: &mut Vec<Action>) {
-        let Demand { ticket, revision, wish } = demand;
-        let round = (ticket.leader, ticket.round);
-        if round < self.latest {
+    fn on_request(&mut self, now: Instant, date: Timestamp, request: NodeRequest, actions: &mut Vec<Action>) {
+        let NodeRequest { ticket: operation_id, revision, wish: operation } = request;
+        let transition = (operation_id.leader, operation_id.round);
+        if transition < self.latest {
             return;
         }
-        if round > self.latest {
-            self.on_leader(ticket.leader);
-            self.latest = round;
-            self.demanded.clear();
+        if transition > self.latest {
+            self.on_leader(operation_id.leader);
+            self.latest = transition;
+            self.requested_steps.clear();
         }
-        if !self.demanded.insert(ticket.step) {
+        if !self.requested_steps.insert(operation_id.step) {
             return;
         }
-        let name = match &wish {
-            Wish::Call { call, .. } => &call.service,
-            Wish::Cancel(key) => &key.service,
+        let name = match &operation {
+            NodeOperation::Call { call, .. } => &call.service,
+            NodeOperation::Cancel(key) => &key.service,
         };
         // Local restrictions apply only to a plan from an older revision.
-        let care = if revision < self.revision { self.care(name) } else { Care::Full };
+        let mode = if revision < self.revision { self.mode_of(name) } else { ManagementMode::Full };
         let service = self.services.entry(name.clone()).or_default();
-        match wish {
-            Wish::Cancel(key) => service.cancel(&self.node, &key),
-            Wish::Call { call, .. } if !may(care, &call) => {
-                actions.push(Action::Decline { ticket, reason: declined(care).into() });
+        match operation {
+            NodeOperation::Cancel(key) => service.cancel(&self.node, &key),
+            NodeOperation::Call { call, .. } if !is_allowed(mode, &call) => {
+                actions.push(Action::Decline { ticket: operation_id, reason: decline_reason(mode).into() });
             }
-            Wish::Call { call, terms, delay } if !call.interval.is_zero() => {
-                service.watch(Watch::new(ticket, call, terms, now + delay));
+            NodeOperation::Call { call, terms: result_context, delay } if !call.interval.is_zero() => {
+                service.add_recurring(RecurringOperation::new(operation_id, call, result_context, now + delay));
             }
-            Wish::Call { call, terms, .. } => {
+            NodeOperation::Call { call, terms: result_context, .. } => {
                 let last_call = &mut self.last_call;
-                let mut host = Host { node: &self.node, incarnation: self.incarnation, last_call, now, date };
-                let number = host.next_call();
-                service.queue(host.node, Once { number, ticket, call, terms, since: now });
+                let mut context = NodeContext { node: &self.node, incarnation: self.incarnation, last_call, now, date };
+                let number = context.next_call();
+                service.queue(context.node, QueuedOperation { number, operation_id, call, result_context, since: now });
             }
         }
     }
 
-    fn care(&self, service: &str) -> Care {
-        self.cares.get(service).copied().unwrap_or_default()
+    fn mode_of(&self, service: &str) -> ManagementMode {
+        self.modes.get(service).copied().unwrap_or_default()
     }
 
-    fn on_ended(&mut self, now: Instant, date: Moment, number: i64, answer: Answer) {
+    fn on_call_ended(&mut self, now: Instant, date: Timestamp, number: i64, reply: AgentResult) {
         let last_call = &mut self.last_call;
-        let mut host = Host { node: &self.node, incarnation: self.incarnation, last_call, now, date };
+        let mut context = NodeContext { node: &self.node, incarnation: self.incarnation, last_call, now, date };
         let service = self.services.values_mut().find(|service| service.runs(number));
         if let Some(service) = service {
-            service.on_ended(&mut host, answer);
+            service.on_call_ended(&mut context, reply);
         }
     }
 
@@ -250,12 +250,12 @@ impl Executor {
     }
 
     /// Applies new restrictions, and declines the queued operations that they forbid.
-    fn on_cares(&mut self, revision: u64, cares: BTreeMap<String, Care>, actions: &mut Vec<Action>) {
-        (self.revision, self.cares) = (revision, cares);
+    fn on_modes(&mut self, revision: u64, modes: BTreeMap<String, ManagementMode>, actions: &mut Vec<Action>) {
+        (self.revision, self.modes) = (revision, modes);
         for (name, service) in &mut self.services {
-            let care = self.cares.get(name).copied().unwrap_or_default();
-            for ticket in service.care(&self.node, care) {
-                actions.push(Action::Decline { ticket, reason: declined(care).into() });
+            let mode = self.modes.get(name).copied().unwrap_or_default();
+            for operation_id in service.apply_mode(&self.node, mode) {
+                actions.push(Action::Decline { ticket: operation_id, reason: decline_reason(mode).into() });
             }
         }
     }
@@ -277,26 +277,26 @@ impl Executor {
 }
 
 /// Whether the restriction `care` allows `call`.
-fn may(care: Care, call: &Call) -> bool {
-    let is_look = call.operation == "monitor";
-    match care {
-        Care::Full => true,
-        Care::Watched => is_look,
-        Care::None => is_look && call.interval.is_zero(),
+fn is_allowed(mode: ManagementMode, call: &AgentCall) -> bool {
+    let is_monitor = call.operation == "monitor";
+    match mode {
+        ManagementMode::Full => true,
+        ManagementMode::Watched => is_monitor,
+        ManagementMode::None => is_monitor && call.interval.is_zero(),
     }
 }
 
-const fn declined(care: Care) -> &'static str {
-    match care {
-        Care::Full => "it is managed",
-        Care::Watched => "it is not managed",
-        Care::None => "it is in maintenance",
+const fn decline_reason(mode: ManagementMode) -> &'static str {
+    match mode {
+        ManagementMode::Full => "it is managed",
+        ManagementMode::Watched => "it is not managed",
+        ManagementMode::None => "it is in maintenance",
     }
 }
 
 /// The service, operation and interval of a call.
-fn key(call: &Call) -> Key {
-    Key { service: call.service.clone(), operation: call.operation.clone(), interval: call.interval }
+fn key(call: &AgentCall) -> OperationKey {
+    OperationKey { service: call.service.clone(), operation: call.operation.clone(), interval: call.interval }
 }
 
 #[cfg(test)]

@@ -5,14 +5,16 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::node::{Action as NodeAction, Event as NodeEvent};
-use super::round::{Action, End, Event, Limits};
+use super::round::{Action, ConcurrencyLimits, Event, TransitionEnd};
 use super::*;
-use crate::agent::Answer;
-use crate::configuration::{Configuration, Meta, Node, Operation, Options, Order, OrderedAction, Primitive, Role};
+use crate::agent::AgentResult;
+use crate::configuration::{
+    ClusterOptions, Configuration, Meta, Node, Operation, OrderConstraint, OrderedAction, Primitive, Role,
+};
 use crate::history::Report;
 use crate::schedule;
 use crate::state::{ClusterState, Entry, Incarnation, Revision};
-use crate::status::{Moment, code};
+use crate::status::{Timestamp, code};
 use shimai_model::time::Instant;
 
 const NODES: [&str; 3] = ["a", "b", "c"];
@@ -38,7 +40,7 @@ fn configuration() -> Configuration {
         kind: ServiceKind::Clone(Box::new(primitive("db"))),
     };
     let group = ServiceKind::Group(vec![primitive("ip"), primitive("web")]);
-    let order = Order {
+    let order = OrderConstraint {
         id: "o".into(),
         first: "db-clone".into(),
         first_action: OrderedAction::Promote,
@@ -48,7 +50,7 @@ fn configuration() -> Configuration {
         is_symmetric: true,
     };
     Configuration {
-        options: Options { fences: false, is_start_failure_fatal: false, ..Options::default() },
+        options: ClusterOptions { fences: false, is_start_failure_fatal: false, ..ClusterOptions::default() },
         nodes: NODES.map(|name| Node { name: name.into(), id: name.into(), ..Node::default() }).into(),
         services: vec![clone, Service { id: "front".into(), meta: Meta::default(), kind: group }, primitive("log")],
         orders: vec![order],
@@ -56,29 +58,29 @@ fn configuration() -> Configuration {
     }
 }
 
-struct World {
+struct Simulation {
     now: Instant,
-    dice: u64,
+    random_state: u64,
     state: ClusterState,
     executors: BTreeMap<&'static str, Executor>,
     /// The running agent calls: node, number, call and end time.
-    calls: Vec<(&'static str, i64, Call, Instant)>,
+    calls: Vec<(&'static str, i64, AgentCall, Instant)>,
     /// The actual role of each service on each node.
-    truth: BTreeMap<(String, &'static str), Role>,
+    actual_roles: BTreeMap<(String, &'static str), Role>,
     leader: LeaderId,
-    inquiry: Option<Inquiry>,
-    round: Option<Round>,
-    rounds: u64,
+    in_flight_query: Option<InFlightQuery>,
+    transition: Option<Transition>,
+    transition_count: u64,
     /// Whether faults are injected.
-    is_rough: bool,
+    injects_faults: bool,
 }
 
-impl World {
+impl Simulation {
     fn new(seed: u64) -> Self {
         let leader = LeaderId { term: 1, member: 1 };
         let mut state = ClusterState::default();
-        let (by, sentence) = (String::new(), String::new());
-        let revision = Revision { number: 0, at: Moment(0), by, sentence, configuration: configuration() };
+        let (by, description) = (String::new(), String::new());
+        let revision = Revision { number: 0, at: Timestamp(0), by, description, configuration: configuration() };
         state.apply(leader, &Entry::Configure { from: 0, revision }).unwrap();
         state.status.has_quorum = true;
         for node in NODES {
@@ -89,41 +91,41 @@ impl World {
         let executor = |node: &'static str| (node, Executor::new(node.into(), Incarnation::default()));
         Self {
             now: Instant::from_nanos(0),
-            dice: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
+            random_state: seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1,
             state,
             executors: NODES.map(executor).into(),
             calls: Vec::new(),
-            truth: BTreeMap::new(),
+            actual_roles: BTreeMap::new(),
             leader,
-            inquiry: None,
-            round: None,
-            rounds: 0,
-            is_rough: true,
+            in_flight_query: None,
+            transition: None,
+            transition_count: 0,
+            injects_faults: true,
         }
     }
 
     fn below(&mut self, limit: u64) -> u64 {
-        self.dice ^= self.dice << 13;
-        self.dice ^= self.dice >> 7;
-        self.dice ^= self.dice << 17;
-        self.dice % limit
+        self.random_state ^= self.random_state << 13;
+        self.random_state ^= self.random_state >> 7;
+        self.random_state ^= self.random_state << 17;
+        self.random_state % limit
     }
 
-    fn happens(&mut self, one_in: u64) -> bool {
-        self.is_rough && self.below(one_in) == 0
+    fn one_in(&mut self, one_in: u64) -> bool {
+        self.injects_faults && self.below(one_in) == 0
     }
 
     /// Elects a new leader, which knows nothing of the previous transition.
     fn elect(&mut self) {
         self.leader.term += 1;
-        self.round = None;
-        self.inquiry = Some(Inquiry::new(self.now, NODES.map(String::from)));
+        self.transition = None;
+        self.in_flight_query = Some(InFlightQuery::new(self.now, NODES.map(String::from)));
     }
 
-    fn tell(&mut self, node: &'static str, event: NodeEvent<'_>) {
+    fn drive_executor(&mut self, node: &'static str, event: NodeEvent<'_>) {
         let mut actions = Vec::new();
         let executor = self.executors.get_mut(node).unwrap();
-        executor.handle(self.now, Moment(0), event, &mut actions);
+        executor.handle(self.now, Timestamp(0), event, &mut actions);
         executor.check();
         for action in actions {
             match action {
@@ -135,42 +137,44 @@ impl World {
                     self.calls.push((node, number, call, ends));
                 }
                 // Drop the proposal; the executor must repeat it.
-                NodeAction::Report(_) if self.happens(5) => {}
+                NodeAction::Report(_) if self.one_in(5) => {}
                 NodeAction::Report(report) => {
-                    let is_news = self.state.apply(self.leader, &Entry::Report(report.clone())).is_ok();
-                    if is_news {
-                        self.lead(Event::Report(&report));
+                    let is_new = self.state.apply(self.leader, &Entry::Report(report.clone())).is_ok();
+                    if is_new {
+                        self.drive_transition(Event::Report(&report));
                     }
-                    self.tell(node, NodeEvent::Recorded(&report));
+                    self.drive_executor(node, NodeEvent::Recorded(&report));
                 }
-                NodeAction::Decline { ticket, reason } => self.lead(Event::Declined { ticket, reason }),
+                NodeAction::Decline { ticket: operation_id, reason } => {
+                    self.drive_transition(Event::Declined { ticket: operation_id, reason })
+                }
             }
         }
     }
 
-    fn lead(&mut self, event: Event<'_>) {
-        let Some(mut round) = self.round.take() else { return };
+    fn drive_transition(&mut self, event: Event<'_>) {
+        let Some(mut transition) = self.transition.take() else { return };
         let mut actions = Vec::new();
-        round.handle(self.now, event, &mut actions);
-        round.check();
-        self.round = Some(round);
+        transition.handle(self.now, event, &mut actions);
+        transition.check();
+        self.transition = Some(transition);
         for action in actions {
-            let (Action::Demand { node, demand } | Action::Turn { node, demand }) = action else {
+            let (Action::Demand { node, demand: request } | Action::Turn { node, demand: request }) = action else {
                 panic!("no fencing")
             };
             let node = NODES.into_iter().find(|known| *known == node).unwrap();
-            if !self.happens(8) {
-                self.tell(node, NodeEvent::Demand(demand));
+            if !self.one_in(8) {
+                self.drive_executor(node, NodeEvent::Demand(request));
             }
         }
     }
 
     /// The model of an agent.
-    fn answer(&mut self, node: &'static str, call: &Call) -> u8 {
-        let fails = self.happens(25);
+    fn run_agent(&mut self, node: &'static str, call: &AgentCall) -> u8 {
+        let fails = self.one_in(25);
         let is_clone = call.service == "db";
         let key = (call.service.clone(), node);
-        let role = self.truth.get(&key).copied().unwrap_or_default();
+        let role = self.actual_roles.get(&key).copied().unwrap_or_default();
         let (next, found) = match call.operation.as_str() {
             "start" if fails => (role, code::FAILED),
             "start" => (role.max(Role::Started), code::OK),
@@ -183,63 +187,65 @@ impl World {
             "notify" => (role, code::OK),
             _ => (role, [code::NOT_RUNNING, code::OK, code::OK, code::PROMOTED][role as usize]),
         };
-        self.truth.insert(key, next);
-        let ups = self.truth.iter().filter(|((service, _), role)| *service == call.service && **role > Role::Stopped);
+        self.actual_roles.insert(key, next);
+        let ups =
+            self.actual_roles.iter().filter(|((service, _), role)| *service == call.service && **role > Role::Stopped);
         assert!(is_clone || ups.count() < 2, "{} runs twice", call.service);
         found
     }
 
     fn step(&mut self) {
         self.now = self.now + Duration::from_millis(500);
-        if self.happens(60) {
+        if self.one_in(60) {
             self.elect();
         }
-        if self.happens(60) {
+        if self.one_in(60) {
             // A random service dies.
-            let at = self.below(1 + self.truth.len() as u64) as usize;
-            if let Some(role) = self.truth.values_mut().nth(at) {
+            let at = self.below(1 + self.actual_roles.len() as u64) as usize;
+            if let Some(role) = self.actual_roles.values_mut().nth(at) {
                 *role = Role::Stopped;
             }
         }
         for _ in 0..self.calls.len() {
             let due = self.calls.iter().position(|(_, _, _, ends)| *ends <= self.now);
             let Some((node, number, call, _)) = due.map(|at| self.calls.remove(at)) else { break };
-            let answer = Answer::of(self.answer(node, &call));
-            self.tell(node, NodeEvent::Ended { number, answer });
+            let reply = AgentResult::of(self.run_agent(node, &call));
+            self.drive_executor(node, NodeEvent::Ended { number, answer: reply });
         }
-        NODES.into_iter().for_each(|node| self.tell(node, NodeEvent::Tick));
-        self.lead(Event::Tick);
-        self.inquire();
+        NODES.into_iter().for_each(|node| self.drive_executor(node, NodeEvent::Tick));
+        self.drive_transition(Event::Tick);
+        self.query_in_flight();
         self.plan();
     }
 
-    fn inquire(&mut self) {
-        let Some(mut inquiry) = self.inquiry.take() else { return };
-        for node in inquiry.ask(self.now) {
+    fn query_in_flight(&mut self) {
+        let Some(mut in_flight_query) = self.in_flight_query.take() else { return };
+        for node in in_flight_query.ask(self.now) {
             let node = NODES.into_iter().find(|known| *known == node).unwrap();
-            self.tell(node, NodeEvent::Leader(self.leader));
-            if !self.happens(4) {
-                inquiry.on_answer(node, self.executors[node].in_flight(self.now));
+            self.drive_executor(node, NodeEvent::Leader(self.leader));
+            if !self.one_in(4) {
+                in_flight_query.on_answer(node, self.executors[node].in_flight(self.now));
             }
         }
-        self.inquiry = Some(inquiry).filter(|inquiry| !inquiry.is_over());
+        self.in_flight_query = Some(in_flight_query).filter(|in_flight_query| !in_flight_query.is_over());
     }
 
     fn plan(&mut self) {
-        let is_idle = match self.round.as_ref().map(Round::end) {
+        let is_idle = match self.transition.as_ref().map(Transition::end) {
             Some(None) => false,
-            Some(Some(End::Done)) => {
+            Some(Some(TransitionEnd::Done)) => {
                 // The finished transition still receives later events, and halts on them.
-                self.round.as_ref().is_some_and(|round| round.halted().is_some())
+                self.transition.as_ref().is_some_and(|transition| transition.halted().is_some())
             }
-            Some(Some(End::Again)) | None => true,
+            Some(Some(TransitionEnd::Again)) | None => true,
         };
-        if is_idle && self.inquiry.is_none() {
-            self.rounds += 1;
-            let plan = schedule(self.state.configuration().unwrap(), &self.state.status, Moment(0));
-            let limits = Limits { cluster: None, node: Some(2) };
-            self.round = Some(Round::new(self.leader, self.rounds, &plan, &self.state, Moment(0), limits));
-            self.lead(Event::Tick);
+        if is_idle && self.in_flight_query.is_none() {
+            self.transition_count += 1;
+            let plan = schedule(self.state.configuration().unwrap(), &self.state.status, Timestamp(0));
+            let limits = ConcurrencyLimits { cluster: None, node: Some(2) };
+            self.transition =
+                Some(Transition::new(self.leader, self.transition_count, &plan, &self.state, Timestamp(0), limits));
+            self.drive_transition(Event::Tick);
         }
     }
 }
@@ -247,24 +253,29 @@ impl World {
 #[test]
 fn cluster_converges_to_the_configured_state_after_faults_end() {
     for seed in 1..60 {
-        let mut world = World::new(seed);
+        let mut simulation = Simulation::new(seed);
         for _ in 0..600 {
-            world.step();
+            simulation.step();
         }
-        world.is_rough = false;
+        simulation.injects_faults = false;
         for _ in 0..400 {
-            world.step();
+            simulation.step();
         }
-        let rounds = world.rounds;
+        let transition_count = simulation.transition_count;
         for _ in 0..60 {
-            world.step();
+            simulation.step();
         }
-        assert_eq!(world.rounds, rounds, "seed {seed}: there is no rest");
+        assert_eq!(simulation.transition_count, transition_count, "seed {seed}: there is no rest");
         let up = |service: &str, role| {
-            world.truth.iter().filter(|((name, _), known)| name == service && **known == role).count()
+            simulation.actual_roles.iter().filter(|((name, _), known)| name == service && **known == role).count()
         };
         let found = (up("db", Role::Promoted), up("db", Role::Started), up("ip", Role::Started));
-        assert_eq!(found, (1, 2, 1), "seed {seed}: {:?}\n{:#?}", world.truth, world.state.status);
-        assert_eq!((up("web", Role::Started), up("log", Role::Started)), (1, 1), "seed {seed}: {:?}", world.truth);
+        assert_eq!(found, (1, 2, 1), "seed {seed}: {:?}\n{:#?}", simulation.actual_roles, simulation.state.status);
+        assert_eq!(
+            (up("web", Role::Started), up("log", Role::Started)),
+            (1, 1),
+            "seed {seed}: {:?}",
+            simulation.actual_roles
+        );
     }
 }

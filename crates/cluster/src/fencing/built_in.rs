@@ -4,9 +4,9 @@
 
 use std::time::Duration;
 
-use super::device::Device;
-use super::metadata::{Metadata, Offer, Parameter};
-use super::parameters::Parameters;
+use super::device::FenceDevice;
+use super::metadata::{FenceMetadata, FenceParameter, SupportedAction};
+use super::parameters::FenceParameters;
 use crate::cib::values::{boolean, duration};
 
 /// The name of the poison pill agent. Each node polls its slot on a shared disk, and resets itself if the slot orders
@@ -23,34 +23,39 @@ const WHOLE_NODE: &str = "whole-node";
 const LEASE: Duration = Duration::from_secs(2);
 
 /// The margin added to the watchdog wait for a call's timeout.
-const SLACK: Duration = Duration::from_secs(10);
+const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 
 /// Whether the agent is built in.
 #[must_use]
-pub fn is_one(agent: &str) -> bool {
+pub fn is_built_in(agent: &str) -> bool {
     agent == POISON_PILL || agent == WATCHDOG
 }
 
+#[doc(hidden)]
+pub use self::is_built_in as is_one;
+
 /// The metadata of a built-in fence agent; `None` for other agents.
-pub(super) fn metadata(agent: &str) -> Option<Metadata> {
-    let parameter = |name: &str, words: &str| Parameter {
+pub(super) fn metadata(agent: &str) -> Option<FenceMetadata> {
+    let parameter = |name: &str, description: &str| FenceParameter {
         name: name.into(),
         is_required: true,
-        words: words.into(),
-        ..Parameter::default()
+        description: description.into(),
+        ..FenceParameter::default()
     };
-    let offers = |names: &[&str]| names.iter().map(|name| Offer { name: (*name).into(), ..Offer::default() }).collect();
-    let (words, parameters, actions) = match agent {
+    let supported = |names: &[&str]| {
+        names.iter().map(|name| SupportedAction { name: (*name).into(), ..SupportedAction::default() }).collect()
+    };
+    let (description, parameters, actions) = match agent {
         POISON_PILL => (
             "A node polls its slot on a shared disk, and resets itself when the slot orders it to",
             vec![parameter("disk", "A dedicated disk or file that all nodes can access")],
-            offers(&["off", "reboot", "status", "list", "monitor"]),
+            supported(&["off", "reboot", "status", "list", "monitor"]),
         ),
         WATCHDOG => (
             "A node that has lost its lease is reset by its own watchdog",
             vec![
                 parameter("timeout", "The timeout of the nodes' watchdogs"),
-                Parameter {
+                FenceParameter {
                     is_required: false,
                     ..parameter(
                         WHOLE_NODE,
@@ -58,11 +63,11 @@ pub(super) fn metadata(agent: &str) -> Option<Metadata> {
                     )
                 },
             ],
-            offers(&["off", "reboot", "monitor"]),
+            supported(&["off", "reboot", "monitor"]),
         ),
         _ => return None,
     };
-    Some(Metadata { name: agent.into(), words: words.into(), parameters, actions })
+    Some(FenceMetadata { name: agent.into(), description: description.into(), parameters, actions })
 }
 
 /// The time after the last contact by which a watchdog with `timeout` has certainly reset its node. Allows for clock
@@ -74,24 +79,24 @@ pub fn watchdog_wait(timeout: Duration) -> Duration {
 
 /// The watchdog `timeout` parameter; `None` if it is missing or invalid.
 #[must_use]
-pub fn timeout_of(parameters: &Parameters) -> Option<Duration> {
+pub fn timeout_of(parameters: &FenceParameters) -> Option<Duration> {
     parameters.0.get("timeout").and_then(|timeout| duration(timeout))
 }
 
 /// Whether `whole-node` is set: the watchdog must also stop software that shimai does not manage.
 #[must_use]
-pub fn guards_whole_node(parameters: &Parameters) -> bool {
-    parameters.0.get(WHOLE_NODE).and_then(|said| boolean(said)) == Some(true)
+pub fn guards_whole_node(parameters: &FenceParameters) -> bool {
+    parameters.0.get(WHOLE_NODE).and_then(|value| boolean(value)) == Some(true)
 }
 
 /// The watchdog wait for these parameters; `None` if they have no valid `timeout`.
 #[must_use]
-pub fn wait_of(parameters: &Parameters) -> Option<Duration> {
+pub fn wait_of(parameters: &FenceParameters) -> Option<Duration> {
     timeout_of(parameters).map(watchdog_wait)
 }
 
 /// The minimum timeout of a device's actions. It is zero except for the watchdog device.
-pub(super) fn least_timeout(device: &Device) -> Duration {
+pub(super) fn timeout_min(device: &FenceDevice) -> Duration {
     let wait = wait_of(&device.parameters).filter(|_| device.agent == WATCHDOG);
-    wait.map_or(Duration::ZERO, |wait| wait + SLACK)
+    wait.map_or(Duration::ZERO, |wait| wait + TIMEOUT_MARGIN)
 }

@@ -6,20 +6,20 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::device::{Device, Verb};
-use super::hosts::Listing;
-use super::parameters::Parameters;
+use super::device::{FenceDevice, FenceVerb};
+use super::hosts::PlugList;
+use super::parameters::FenceParameters;
 use shimai_model::time::Instant;
 
 /// How long to wait for a result beyond the call's timeout. An agent that hangs in the kernel cannot be killed.
-const LATE: Duration = Duration::from_secs(5);
+const RESULT_GRACE: Duration = Duration::from_secs(5);
 
 /// The maximum number of characters kept from an agent's error message.
-const WORDS_MAX: usize = 200;
+const MESSAGE_LENGTH_MAX: usize = 200;
 
 /// A request to run a fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Call {
+pub struct FenceCall {
     /// The id of the call, which is returned with the result.
     pub ticket: u64,
     /// The device's name.
@@ -27,18 +27,21 @@ pub struct Call {
     /// The device's agent.
     pub agent: String,
     /// The action to perform.
-    pub verb: Verb,
+    pub verb: FenceVerb,
     /// The target node, if the action has one.
     pub target: Option<String>,
     /// The agent's standard input. A value may name a file that contains a secret.
-    pub input: Parameters,
+    pub input: FenceParameters,
     /// The call's timeout.
     pub timeout: Duration,
 }
 
+#[doc(hidden)]
+pub use self::FenceCall as Call;
+
 /// The result of a fence agent call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Answer {
+pub enum FenceResult {
     /// The agent exited by itself.
     Ended {
         /// Its exit code.
@@ -54,16 +57,22 @@ pub enum Answer {
     Failed(String),
 }
 
+#[doc(hidden)]
+pub use self::FenceResult as Answer;
+
 /// A node's power state, as reported by a fence agent's `status` action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Power {
+pub enum PowerState {
     /// The node is on.
     On,
     /// The node is off.
     Off,
 }
 
-impl Answer {
+#[doc(hidden)]
+pub use self::PowerState as Power;
+
+impl FenceResult {
     /// Whether the agent exited with 0.
     #[must_use]
     pub fn is_success(&self) -> bool {
@@ -72,16 +81,16 @@ impl Answer {
 
     /// Interprets the result of a `status` action; `None` if it failed.
     #[must_use]
-    pub fn power(&self) -> Option<Power> {
+    pub fn power(&self) -> Option<PowerState> {
         match self {
-            Self::Ended { code: 0, .. } => Some(Power::On),
-            Self::Ended { code: 2, .. } => Some(Power::Off),
+            Self::Ended { code: 0, .. } => Some(PowerState::On),
+            Self::Ended { code: 2, .. } => Some(PowerState::Off),
             _ => None,
         }
     }
 }
 
-impl fmt::Display for Answer {
+impl fmt::Display for FenceResult {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Ended { code: 0, .. } => f.write_str("done"),
@@ -90,7 +99,7 @@ impl fmt::Display for Answer {
                 // The last line of output usually has the final error.
                 let last = |text: &str| text.lines().map(str::trim).rfind(|line| !line.is_empty()).map(str::to_owned);
                 match last(errors).or_else(|| last(output)) {
-                    Some(words) => write!(f, ": {}", words.chars().take(WORDS_MAX).collect::<String>()),
+                    Some(message) => write!(f, ": {}", message.chars().take(MESSAGE_LENGTH_MAX).collect::<String>()),
                     None => Ok(()),
                 }
             }
@@ -102,46 +111,46 @@ impl fmt::Display for Answer {
 
 /// Why a call was made.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) enum Purpose {
+pub(super) enum CallPurpose {
     /// To list the nodes that the device can fence.
     List,
     /// To check whether the device can fence this node.
-    Ask(String),
+    CheckTarget(String),
     /// As a step in fencing this node.
     Step(String),
 }
 
 /// A queued or running call.
 #[derive(Clone, Debug)]
-pub(super) struct Open {
-    pub(super) call: Call,
-    pub(super) purpose: Purpose,
+pub(super) struct PendingCall {
+    pub(super) call: FenceCall,
+    pub(super) purpose: CallPurpose,
     calls_max: Option<usize>,
     /// When the agent was started; `None` while the call is queued.
-    begun: Option<Instant>,
+    started_at: Option<Instant>,
 }
 
 /// All queued and running fence agent calls.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Calls {
+pub(super) struct CallQueue {
     last_ticket: u64,
-    running: BTreeMap<u64, Open>,
-    waiting: VecDeque<Open>,
+    running: BTreeMap<u64, PendingCall>,
+    waiting: VecDeque<PendingCall>,
 }
 
-impl Calls {
+impl CallQueue {
     /// Queues a call until the device is below its concurrency limit, and returns its ticket.
     pub(super) fn add(
         &mut self,
-        device: &Device,
-        verb: Verb,
+        device: &FenceDevice,
+        verb: FenceVerb,
         target: Option<&str>,
-        listing: Option<&Listing>,
+        listing: Option<&PlugList>,
         timeout: Duration,
-        purpose: Purpose,
+        purpose: CallPurpose,
     ) -> u64 {
         self.last_ticket += 1;
-        let call = Call {
+        let call = FenceCall {
             ticket: self.last_ticket,
             device: device.name.clone(),
             agent: device.agent.clone(),
@@ -150,70 +159,74 @@ impl Calls {
             input: device.input(verb, target, listing),
             timeout,
         };
-        let open = Open { call, purpose, calls_max: device.calls_max, begun: None };
-        match open.purpose {
+        let pending = PendingCall { call, purpose, calls_max: device.calls_max, started_at: None };
+        match pending.purpose {
             // Fencing steps take priority over queries.
-            Purpose::Step(_) => self.waiting.push_front(open),
-            _ => self.waiting.push_back(open),
+            CallPurpose::Step(_) => self.waiting.push_front(pending),
+            _ => self.waiting.push_back(pending),
         }
         self.last_ticket
     }
 
     /// Marks the queued calls that fit within their device's limit as running, and returns them.
-    pub(super) fn due(&mut self, now: Instant) -> Vec<Call> {
+    pub(super) fn start_due(&mut self, now: Instant) -> Vec<FenceCall> {
         let mut due = Vec::new();
-        for mut open in std::mem::take(&mut self.waiting) {
-            let count = self.running.values().filter(|other| other.call.device == open.call.device).count();
-            if open.calls_max.is_some_and(|limit| count >= limit) {
-                self.waiting.push_back(open);
+        for mut pending in std::mem::take(&mut self.waiting) {
+            let count = self.running.values().filter(|other| other.call.device == pending.call.device).count();
+            if pending.calls_max.is_some_and(|limit| count >= limit) {
+                self.waiting.push_back(pending);
                 continue;
             }
-            open.begun = Some(now);
-            due.push(open.call.clone());
-            self.running.insert(open.call.ticket, open);
+            pending.started_at = Some(now);
+            due.push(pending.call.clone());
+            self.running.insert(pending.call.ticket, pending);
         }
         due
     }
 
     /// Removes a finished call, and returns it with its duration. `None` if the ticket is not running.
-    pub(super) fn end(&mut self, now: Instant, ticket: u64) -> Option<(Open, Duration)> {
-        let open = self.running.remove(&ticket)?;
-        let took = now.since(open.begun.unwrap_or(now));
-        Some((open, took))
+    pub(super) fn end(&mut self, now: Instant, ticket: u64) -> Option<(PendingCall, Duration)> {
+        let pending = self.running.remove(&ticket)?;
+        let took = now.since(pending.started_at.unwrap_or(now));
+        Some((pending, took))
     }
 
     /// Drops the queued calls for `target`.
-    pub(super) fn forget(&mut self, target: &str) {
+    pub(super) fn cancel_queued(&mut self, target: &str) {
         self.waiting
-            .retain(|open| !matches!(&open.purpose, Purpose::Step(node) | Purpose::Ask(node) if node == target));
+            .retain(|pending| !matches!(&pending.purpose, CallPurpose::Step(node) | CallPurpose::CheckTarget(node) if node == target));
     }
 
     /// The tickets of the running calls that are past their deadline.
     pub(super) fn overdue(&self, now: Instant) -> Vec<u64> {
-        let is_overdue = |open: &&Open| open.deadline().is_some_and(|deadline| deadline <= now);
-        self.running.values().filter(is_overdue).map(|open| open.call.ticket).collect()
+        let is_overdue = |pending: &&PendingCall| pending.deadline().is_some_and(|deadline| deadline <= now);
+        self.running.values().filter(is_overdue).map(|pending| pending.call.ticket).collect()
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        self.running.values().filter_map(Open::deadline).min()
+        self.running.values().filter_map(PendingCall::deadline).min()
     }
 
     /// Whether the call is still queued or running.
-    pub(super) fn is_open(&self, ticket: u64) -> bool {
-        self.running.contains_key(&ticket) || self.waiting.iter().any(|open| open.call.ticket == ticket)
+    pub(super) fn is_pending(&self, ticket: u64) -> bool {
+        self.running.contains_key(&ticket) || self.waiting.iter().any(|pending| pending.call.ticket == ticket)
     }
 
     /// Asserts that no device exceeds its concurrency limit.
     pub(super) fn check(&self) {
-        for open in self.running.values() {
-            let count = self.running.values().filter(|other| other.call.device == open.call.device).count();
-            assert!(open.calls_max.is_none_or(|limit| count <= limit), "{} is asked {count} things", open.call.device);
+        for pending in self.running.values() {
+            let count = self.running.values().filter(|other| other.call.device == pending.call.device).count();
+            assert!(
+                pending.calls_max.is_none_or(|limit| count <= limit),
+                "{} is asked {count} things",
+                pending.call.device
+            );
         }
     }
 }
 
-impl Open {
+impl PendingCall {
     fn deadline(&self) -> Option<Instant> {
-        Some(self.begun? + self.call.timeout + LATE)
+        Some(self.started_at? + self.call.timeout + RESULT_GRACE)
     }
 }

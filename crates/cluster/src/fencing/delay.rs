@@ -13,7 +13,7 @@ use crate::score::Score;
 
 /// One side of a partition, with the properties that rank it in a fence race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Side<'a> {
+pub struct PartitionSide<'a> {
     /// Whether the side holds a grant, so that it has the newest data and waiting clients.
     pub is_holder: bool,
     /// The [`priority`] of the services that run there.
@@ -22,12 +22,15 @@ pub struct Side<'a> {
     pub name: &'a str,
 }
 
-impl Side<'_> {
+#[doc(hidden)]
+pub use self::PartitionSide as Side;
+
+impl PartitionSide<'_> {
     /// Whether this side fences immediately while `other` waits. With the same information, this is true for exactly
     /// one side.
     #[must_use]
-    pub fn goes_before(self, other: Side<'_>) -> bool {
-        let rank = |side: Side<'_>| (side.is_holder, side.priority);
+    pub fn goes_before(self, other: PartitionSide<'_>) -> bool {
+        let rank = |side: PartitionSide<'_>| (side.is_holder, side.priority);
         // Node names are unique, so there is no tie.
         (rank(self), other.name) > (rank(other), self.name)
     }
@@ -49,23 +52,24 @@ pub fn priority(configuration: &Configuration, plan: &Plan, node: &str) -> Score
             ServiceKind::Clone(inner) => open.push((inner, meta)),
         }
     }
-    let here = plan.fates.iter().filter(|fate| fate.before.nodes.iter().any(|name| name == node));
-    let worth = here.filter_map(|fate| {
-        let priority = priorities.get(fate.service.as_str()).copied().filter(|priority| *priority > Score::ZERO)?;
-        Some(if fate.before.role == Role::Promoted { priority + Score::LEAST } else { priority })
+    let here = plan.fates.iter().filter(|placement| placement.before.nodes.iter().any(|name| name == node));
+    let value = here.filter_map(|placement| {
+        let priority =
+            priorities.get(placement.service.as_str()).copied().filter(|priority| *priority > Score::ZERO)?;
+        Some(if placement.before.role == Role::Promoted { priority + Score::LEAST } else { priority })
     });
-    worth.fold(Score::ZERO, |sum, priority| sum + priority)
+    value.fold(Score::ZERO, |sum, priority| sum + priority)
 }
 
 impl Delays {
-    /// How long the device waits before it fences `node`. `chance` is a random number.
+    /// How long the device waits before it fences `node`. `seed` is a random number.
     #[must_use]
-    pub fn before(&self, node: &str, chance: u64) -> Duration {
+    pub fn before(&self, node: &str, seed: u64) -> Duration {
         // With per-node delays, `base` is zero, so an unlisted node has no base delay.
         let base = self.base_for.get(node).copied().unwrap_or(self.base);
-        let room = self.max.saturating_sub(base);
-        let room = u64::try_from(room.as_millis()).unwrap_or(u64::MAX);
-        let part = if room == 0 { 0 } else { mix(chance) % (room + 1) };
+        let range = self.max.saturating_sub(base);
+        let range = u64::try_from(range.as_millis()).unwrap_or(u64::MAX);
+        let part = if range == 0 { 0 } else { mix(seed) % (range + 1) };
         let total = base + Duration::from_millis(part);
         if self.max.is_zero() { total } else { total.min(self.max) }
     }
@@ -83,15 +87,15 @@ pub(super) fn mix(seed: u64) -> u64 {
 mod tests {
     use super::*;
     use crate::configuration::Primitive;
-    use crate::plan::{Fate, Place};
+    use crate::plan::{Assignment, Placement};
 
     #[test]
     fn of_two_sides_exactly_one_waits() {
         let ranks = [(false, 0), (false, 5), (true, 0), (true, 5)].map(|(holds, value)| (holds, Score::new(value)));
         for (is_holder, priority) in ranks {
             for (other_is_holder, other_priority) in ranks {
-                let a = Side { is_holder, priority, name: "a" };
-                let b = Side { is_holder: other_is_holder, priority: other_priority, name: "b" };
+                let a = PartitionSide { is_holder, priority, name: "a" };
+                let b = PartitionSide { is_holder: other_is_holder, priority: other_priority, name: "b" };
                 assert_ne!(a.goes_before(b), b.goes_before(a), "{a:?} {b:?}");
                 if is_holder && !other_is_holder {
                     assert!(a.goes_before(b), "who holds the data shoots first");
@@ -112,17 +116,17 @@ mod tests {
         let disk =
             Service { kind: ServiceKind::Clone(Box::new(primitive("disk", Some(10)))), ..primitive("disks", None) };
         let configuration = Configuration { services: vec![group, disk], ..Configuration::default() };
-        let fate = |service: &str, node: &str, role| {
-            let before = Place { nodes: vec![node.into()], role };
-            Fate { service: service.into(), after: before.clone(), before, reason: None }
+        let placement = |service: &str, node: &str, role| {
+            let before = Assignment { nodes: vec![node.into()], role };
+            Placement { service: service.into(), after: before.clone(), before, reason: None }
         };
-        let fates = vec![
-            fate("ip", "a", Role::Started),
-            fate("web", "a", Role::Started),
-            fate("disk", "a", Role::Promoted),
-            fate("disk", "b", Role::Unpromoted),
+        let placements = vec![
+            placement("ip", "a", Role::Started),
+            placement("web", "a", Role::Started),
+            placement("disk", "a", Role::Promoted),
+            placement("disk", "b", Role::Unpromoted),
         ];
-        let plan = Plan { fates, ..Plan::default() };
+        let plan = Plan { fates: placements, ..Plan::default() };
         let found = ["a", "b", "c"].map(|node| priority(&configuration, &plan, node));
         assert_eq!(found, [18, 10, 0].map(Score::new));
     }
@@ -131,7 +135,7 @@ mod tests {
     fn random_delay_lies_between_base_and_max() {
         let seconds = Duration::from_secs;
         let delays = Delays { base: seconds(2), base_for: [("b".to_owned(), seconds(9))].into(), max: seconds(5) };
-        let all: Vec<Duration> = (0..200).map(|chance| delays.before("a", chance)).collect();
+        let all: Vec<Duration> = (0..200).map(|seed| delays.before("a", seed)).collect();
         assert!(all.iter().all(|delay| (seconds(2)..=seconds(5)).contains(delay)));
         assert!(all.iter().any(|delay| *delay < seconds(3)) && all.iter().any(|delay| *delay > seconds(4)));
         assert_eq!(delays.before("b", 1), seconds(5), "no more than the most");

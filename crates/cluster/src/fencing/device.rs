@@ -14,9 +14,9 @@ use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
 use super::built_in;
-use super::hosts::{HostCheck, Hosts, Listing};
-use super::metadata::Metadata;
-use super::parameters::{Parameters, normal, shown};
+use super::hosts::{HostCheck, Hosts, PlugList};
+use super::metadata::FenceMetadata;
+use super::parameters::{FenceParameters, mask_secret, normalize};
 use super::power;
 use crate::cib::values::{boolean, duration};
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
@@ -29,7 +29,7 @@ pub const PROVIDES: &str = "provides";
 pub const UNFENCING: &str = "unfencing";
 
 /// The default number of attempts of an action within its timeout.
-const TRIES: u32 = 2;
+const ATTEMPTS_DEFAULT: u32 = 2;
 
 /// Pairs of old and current names of fence agent parameters.
 const RENAMED: &[(&str, &str)] = &[
@@ -44,7 +44,7 @@ const RENAMED: &[(&str, &str)] = &[
 
 /// An action of a fence agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
-pub enum Verb {
+pub enum FenceVerb {
     /// Switch the node off and on again.
     Reboot,
     /// Switch the node off.
@@ -59,7 +59,10 @@ pub enum Verb {
     Monitor,
 }
 
-impl Verb {
+#[doc(hidden)]
+pub use self::FenceVerb as Verb;
+
+impl FenceVerb {
     const ALL: [Self; 6] = [Self::Reboot, Self::Off, Self::On, Self::List, Self::Status, Self::Monitor];
 
     /// The action's name in the fence agent API.
@@ -76,7 +79,7 @@ impl Verb {
     }
 }
 
-impl fmt::Display for Verb {
+impl fmt::Display for FenceVerb {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.word())
     }
@@ -119,14 +122,18 @@ pub enum DeviceError {
 
 /// The options for one action of a device (`pcmk_ACTION_action`, `_timeout` and `_retries`).
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Manner {
+pub struct ActionOptions {
     /// The action name to send to the agent instead of the usual one.
     pub word: Option<String>,
     /// The action's timeout.
     pub timeout: Option<Duration>,
     /// The number of attempts within the timeout.
-    pub tries: Option<u32>,
+    #[serde(rename = "tries")]
+    pub attempts: Option<u32>,
 }
+
+#[doc(hidden)]
+pub use self::ActionOptions as Manner;
 
 /// The delay before a device fences a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -141,17 +148,17 @@ pub struct Delays {
 
 /// A fence device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Device {
+pub struct FenceDevice {
     /// The device's name.
     pub name: String,
     /// The agent: a `fence_*` program, or a built-in one.
     pub agent: String,
     /// The parameters for the agent.
-    pub parameters: Parameters,
+    pub parameters: FenceParameters,
     /// The nodes that the device can fence.
     pub hosts: Hosts,
     /// The options for individual actions.
-    pub manners: BTreeMap<Verb, Manner>,
+    pub manners: BTreeMap<FenceVerb, ActionOptions>,
     /// The maximum number of concurrent actions; `None` is unlimited.
     pub calls_max: Option<usize>,
     /// The delay before fencing.
@@ -162,10 +169,13 @@ pub struct Device {
     #[serde(default)]
     pub provides_unfencing: bool,
     /// The agent's metadata; `None` if it could not be queried.
-    pub metadata: Option<Metadata>,
+    pub metadata: Option<FenceMetadata>,
 }
 
-impl Device {
+#[doc(hidden)]
+pub use self::FenceDevice as Device;
+
+impl FenceDevice {
     /// Parses the parameters of a device.
     ///
     /// # Errors
@@ -174,7 +184,7 @@ impl Device {
         let mut device = Self { name: name.into(), agent: agent.into(), calls_max: Some(1), ..Self::default() };
         device.metadata = built_in::metadata(agent);
         for (name, value) in parameters {
-            device.take(&normal(name), name, value)?;
+            device.set_option(&normalize(name), name, value)?;
         }
         Ok(device)
     }
@@ -187,11 +197,11 @@ impl Device {
                 configuration.locations.iter().filter(|rule| rule.service == service.id && rule.node == node);
             rules.any(|rule| rule.score == Score::NEVER)
         };
-        Self::all_but(configuration, is_banned)
+        Self::all_except(configuration, is_banned)
     }
 
     /// The enabled devices for which `is_banned` is false, and the errors of the invalid ones.
-    pub(super) fn all_but(
+    pub(super) fn all_except(
         configuration: &Configuration,
         is_banned: impl Fn(&Service) -> bool,
     ) -> (Vec<Self>, Vec<DeviceError>) {
@@ -216,20 +226,21 @@ impl Device {
         (devices, errors)
     }
 
-    fn take(&mut self, name: &str, spelled: &str, value: &str) -> Result<(), DeviceError> {
-        let wrong = |allowed| {
-            let (device, name, value) = (self.name.clone(), spelled.to_owned(), shown(spelled, value).to_owned());
+    fn set_option(&mut self, name: &str, given_name: &str, value: &str) -> Result<(), DeviceError> {
+        let invalid = |allowed| {
+            let (device, name, value) =
+                (self.name.clone(), given_name.to_owned(), mask_secret(given_name, value).to_owned());
             DeviceError::Value { device, name, value, allowed }
         };
-        let time = || duration(value).ok_or_else(|| wrong("a duration such as 5, 5s or 2min"));
+        let time = || duration(value).ok_or_else(|| invalid("a duration such as 5, 5s or 2min"));
         match name {
             "pcmk_host_list" => self.hosts.list = super::hosts::names(value),
             "pcmk_host_map" => {
-                self.hosts.plugs = super::hosts::pairs(value).ok_or_else(|| wrong("like node1:1;node2:2,3"))?;
+                self.hosts.plugs = super::hosts::pairs(value).ok_or_else(|| invalid("like node1:1;node2:2,3"))?;
             }
             "pcmk_host_check" => {
-                let check = HostCheck::read(value);
-                self.hosts.check = Some(check.ok_or_else(|| wrong("static-list, dynamic-list, status or none"))?);
+                let check = HostCheck::parse(value);
+                self.hosts.check = Some(check.ok_or_else(|| invalid("static-list, dynamic-list, status or none"))?);
             }
             "pcmk_host_argument" => self.hosts.argument = Some(value.to_owned()),
             "pcmk_action_limit" => {
@@ -240,7 +251,7 @@ impl Device {
                             .parse()
                             .ok()
                             .filter(|limit| *limit > 0)
-                            .ok_or_else(|| wrong("1 or more, or -1 for any number"))?,
+                            .ok_or_else(|| invalid("1 or more, or -1 for any number"))?,
                     ),
                 };
             }
@@ -252,37 +263,37 @@ impl Device {
                     let times = pairs.iter().map(|(node, time)| Some((node.clone(), duration(time)?)));
                     let times = times.collect::<Option<BTreeMap<_, _>>>().filter(|times| !times.is_empty());
                     self.delays.base_for =
-                        times.ok_or_else(|| wrong("a duration, or one per node such as node1:5s;node2:0"))?;
+                        times.ok_or_else(|| invalid("a duration, or one per node such as node1:5s;node2:0"))?;
                 }
             },
-            "switches_power" => self.switches_power = Some(boolean(value).ok_or_else(|| wrong("yes or no"))?),
+            "switches_power" => self.switches_power = Some(boolean(value).ok_or_else(|| invalid("yes or no"))?),
             PROVIDES => {
-                self.provides_unfencing = (value == UNFENCING).then_some(true).ok_or_else(|| wrong(UNFENCING))?
+                self.provides_unfencing = (value == UNFENCING).then_some(true).ok_or_else(|| invalid(UNFENCING))?
             }
             "action" | "option" => {
                 let instead = "pcmk_reboot_action or pcmk_off_action";
-                return Err(DeviceError::Reserved { device: self.name.clone(), name: spelled.into(), instead });
+                return Err(DeviceError::Reserved { device: self.name.clone(), name: given_name.into(), instead });
             }
             _ if name.starts_with("pcmk_") => {
-                let told = Verb::ALL
+                let lookup = FenceVerb::ALL
                     .into_iter()
                     .find_map(|verb| Some((verb, name[5..].strip_prefix(verb.word())?.strip_prefix('_')?)));
-                let unknown = || DeviceError::Unknown { device: self.name.clone(), name: spelled.into() };
-                let (verb, what) = told.ok_or_else(unknown)?;
-                let mut manner = self.manners.get(&verb).cloned().unwrap_or_default();
+                let unknown = || DeviceError::Unknown { device: self.name.clone(), name: given_name.into() };
+                let (verb, what) = lookup.ok_or_else(unknown)?;
+                let mut options = self.manners.get(&verb).cloned().unwrap_or_default();
                 match what {
-                    "action" => manner.word = Some(value.to_owned()),
-                    "timeout" => manner.timeout = Some(time()?),
+                    "action" => options.word = Some(value.to_owned()),
+                    "timeout" => options.timeout = Some(time()?),
                     "retries" => {
-                        let tries = value.parse().ok().filter(|tries| (1..=100).contains(tries));
-                        manner.tries = Some(tries.ok_or_else(|| wrong("1 to 100"))?);
+                        let attempts = value.parse().ok().filter(|attempts| (1..=100).contains(attempts));
+                        options.attempts = Some(attempts.ok_or_else(|| invalid("1 to 100"))?);
                     }
                     _ => return Err(unknown()),
                 }
-                self.manners.insert(verb, manner);
+                self.manners.insert(verb, options);
             }
             _ => {
-                self.parameters.0.insert(spelled.to_owned(), value.to_owned());
+                self.parameters.0.insert(given_name.to_owned(), value.to_owned());
             }
         }
         Ok(())
@@ -290,27 +301,27 @@ impl Device {
 
     /// The action name that the agent receives for `verb`, after any override.
     #[must_use]
-    pub fn word(&self, verb: Verb) -> &str {
-        self.manners.get(&verb).and_then(|manner| manner.word.as_deref()).unwrap_or(verb.word())
+    pub fn word(&self, verb: FenceVerb) -> &str {
+        self.manners.get(&verb).and_then(|options| options.word.as_deref()).unwrap_or(verb.word())
     }
 
     /// Whether the agent's metadata lists the action.
     #[must_use]
-    pub fn offers(&self, verb: Verb) -> bool {
+    pub fn offers(&self, verb: FenceVerb) -> bool {
         self.metadata.as_ref().is_some_and(|metadata| metadata.offers(self.word(verb)))
     }
 
     /// The timeout of an action: the configured one, or else `default`, raised to the device's minimum.
     #[must_use]
-    pub fn timeout(&self, verb: Verb, default: Duration) -> Duration {
-        let said = self.manners.get(&verb).and_then(|manner| manner.timeout);
-        said.unwrap_or_else(|| default.max(built_in::least_timeout(self)))
+    pub fn timeout(&self, verb: FenceVerb, default: Duration) -> Duration {
+        let configured = self.manners.get(&verb).and_then(|options| options.timeout);
+        configured.unwrap_or_else(|| default.max(built_in::timeout_min(self)))
     }
 
     /// The number of attempts of an action within its timeout.
     #[must_use]
-    pub fn tries(&self, verb: Verb) -> u32 {
-        self.manners.get(&verb).and_then(|manner| manner.tries).unwrap_or(TRIES)
+    pub fn tries(&self, verb: FenceVerb) -> u32 {
+        self.manners.get(&verb).and_then(|options| options.attempts).unwrap_or(ATTEMPTS_DEFAULT)
     }
 
     /// How to determine which nodes the device can fence: as configured, or else the best method available.
@@ -319,8 +330,8 @@ impl Device {
         let has_names = !self.hosts.list.is_empty() || !self.hosts.plugs.is_empty();
         self.hosts.check.unwrap_or(match has_names {
             true => HostCheck::StaticList,
-            false if self.offers(Verb::List) => HostCheck::DynamicList,
-            false if self.offers(Verb::Status) => HostCheck::Status,
+            false if self.offers(FenceVerb::List) => HostCheck::DynamicList,
+            false if self.offers(FenceVerb::Status) => HostCheck::Status,
             false => HostCheck::None,
         })
     }
@@ -334,34 +345,34 @@ impl Device {
             .parameters
             .0
             .iter()
-            .any(|(name, value)| normal(name) == "network_fencing" && boolean(value).unwrap_or(true));
+            .any(|(name, value)| normalize(name) == "network_fencing" && boolean(value).unwrap_or(true));
         let is_power = self.switches_power.unwrap_or_else(|| power::is_known(&self.agent));
         is_power
             && !cuts_network
             && !self.provides_unfencing
-            && !built_in::is_one(&self.agent)
-            && self.offers(Verb::Status)
+            && !built_in::is_built_in(&self.agent)
+            && self.offers(FenceVerb::Status)
     }
 
     /// Builds the agent's standard input for an action.
     #[must_use]
-    pub fn input(&self, verb: Verb, node: Option<&str>, listing: Option<&Listing>) -> Parameters {
+    pub fn input(&self, verb: FenceVerb, node: Option<&str>, listing: Option<&PlugList>) -> FenceParameters {
         let mut input = BTreeMap::new();
         for (name, value) in &self.parameters.0 {
-            input.insert(self.spelled(name), value.clone());
+            input.insert(self.agent_parameter_name(name), value.clone());
         }
         input.insert("action".into(), self.word(verb).into());
         if let Some(node) = node {
             input.insert("nodename".into(), node.into());
             if let Some(argument) = self.plug_argument() {
                 // A configured plug is kept: such a device serves one node.
-                let is_open = input.get(&argument).is_none_or(|said| said == "dynamic");
+                let is_open = input.get(&argument).is_none_or(|configured| configured == "dynamic");
                 if is_open {
                     input.insert(argument, self.hosts.plug(node, listing));
                 }
             }
         }
-        Parameters(input)
+        FenceParameters(input)
     }
 
     /// The name of the agent parameter that selects the plug.
@@ -378,17 +389,17 @@ impl Device {
     }
 
     /// Translates a parameter name to the one that the agent uses. An unknown name is returned unchanged.
-    fn spelled(&self, name: &str) -> String {
+    fn agent_parameter_name(&self, name: &str) -> String {
         let Some(metadata) = &self.metadata else { return name.to_owned() };
-        let plain = normal(name);
+        let plain = normalize(name);
         let newer =
-            metadata.parameters.iter().find(|known| known.obsoletes.as_deref().map(normal).as_ref() == Some(&plain));
-        let twin = RENAMED.iter().find_map(|(old, new)| match plain == *old {
+            metadata.parameters.iter().find(|known| known.obsoletes.as_deref().map(normalize).as_ref() == Some(&plain));
+        let alias = RENAMED.iter().find_map(|(old, new)| match plain == *old {
             true => Some(*new),
             false => (plain == *new).then_some(*old),
         });
         let known =
-            newer.or_else(|| metadata.parameter(name)).or_else(|| twin.and_then(|twin| metadata.parameter(twin)));
+            newer.or_else(|| metadata.parameter(name)).or_else(|| alias.and_then(|alias| metadata.parameter(alias)));
         known.map_or_else(|| name.to_owned(), |known| known.name.clone())
     }
 
@@ -396,13 +407,13 @@ impl Device {
     /// reported success would mean nothing.
     #[must_use]
     pub fn lacks_unfencing(&self) -> bool {
-        !self.provides_unfencing && self.metadata.as_ref().is_some_and(Metadata::lets_in)
+        !self.provides_unfencing && self.metadata.as_ref().is_some_and(FenceMetadata::lets_in)
     }
 
     /// Warnings about secrets that are stored in the configuration.
     #[must_use]
     pub fn advice(&self) -> Vec<String> {
-        let plain = self.parameters.0.iter().filter(|(name, value)| shown(name, value) != value.as_str());
+        let plain = self.parameters.0.iter().filter(|(name, value)| mask_secret(name, value) != value.as_str());
         plain
             .map(|(name, _)| {
                 format!("{name} is stored in the configuration; use {name}=@/FILE to read it from a file instead")
@@ -417,20 +428,21 @@ impl Device {
         if self.lacks_unfencing() {
             return vec![format!("{} requires unfencing; set {PROVIDES}={UNFENCING}", self.agent)];
         }
-        let input = self.input(Verb::Off, Some("node"), None);
-        let is_there = |name: &str| input.0.keys().any(|said| normal(said) == normal(name));
-        let mut faults = Vec::new();
+        let input = self.input(FenceVerb::Off, Some("node"), None);
+        let is_set = |name: &str| input.0.keys().any(|configured| normalize(configured) == normalize(name));
+        let mut errors = Vec::new();
         for wanted in metadata.parameters.iter().filter(|wanted| wanted.is_required && !wanted.is_deprecated) {
-            if !is_there(&wanted.name) && wanted.default.is_none() {
-                faults.push(format!("{} is missing", wanted.name));
+            if !is_set(&wanted.name) && wanted.default.is_none() {
+                errors.push(format!("{} is missing", wanted.name));
             }
         }
-        let unknown = self.parameters.0.keys().filter(|name| metadata.parameter(&self.spelled(name)).is_none());
-        faults.extend(unknown.map(|name| format!("{} has no parameter {name}", self.agent)));
-        if !self.offers(Verb::Off) && !self.offers(Verb::Reboot) {
-            faults.push(format!("{} supports neither reboot nor off", self.agent));
+        let unknown =
+            self.parameters.0.keys().filter(|name| metadata.parameter(&self.agent_parameter_name(name)).is_none());
+        errors.extend(unknown.map(|name| format!("{} has no parameter {name}", self.agent)));
+        if !self.offers(FenceVerb::Off) && !self.offers(FenceVerb::Reboot) {
+            errors.push(format!("{} supports neither reboot nor off", self.agent));
         }
-        faults
+        errors
     }
 }
 
@@ -439,10 +451,10 @@ mod tests {
     use super::*;
     use crate::fencing::metadata::tests::POWER;
 
-    fn device(parameters: &[(&str, &str)]) -> Result<Device, DeviceError> {
+    fn device(parameters: &[(&str, &str)]) -> Result<FenceDevice, DeviceError> {
         let parameters = parameters.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned())).collect();
-        let device = Device::read("bmc", "fence_ipmilan", &parameters)?;
-        Ok(Device { metadata: Metadata::parse(POWER).ok(), ..device })
+        let device = FenceDevice::read("bmc", "fence_ipmilan", &parameters)?;
+        Ok(FenceDevice { metadata: FenceMetadata::parse(POWER).ok(), ..device })
     }
 
     #[test]
@@ -455,27 +467,28 @@ mod tests {
             ("pcmk_reboot_action", "off"),
         ])
         .unwrap();
-        let told = |verb, node| device.input(verb, node, None).to_string();
+        let lookup = |verb, node| device.input(verb, node, None).to_string();
         let rest = "ip=192.0.2.1 nodename=n2 password=@/etc/secret plug=2,3";
-        assert_eq!(told(Verb::Off, Some("n2")), format!("Strange=x action=off {rest}"));
-        assert_eq!(told(Verb::Reboot, Some("n2")), format!("Strange=x action=off {rest}"));
-        assert_eq!(told(Verb::Monitor, None), "Strange=x action=monitor ip=192.0.2.1 password=@/etc/secret");
+        assert_eq!(lookup(FenceVerb::Off, Some("n2")), format!("Strange=x action=off {rest}"));
+        assert_eq!(lookup(FenceVerb::Reboot, Some("n2")), format!("Strange=x action=off {rest}"));
+        assert_eq!(lookup(FenceVerb::Monitor, None), "Strange=x action=monitor ip=192.0.2.1 password=@/etc/secret");
         assert_eq!(device.faults(), ["fence_ipmilan has no parameter Strange"]);
     }
 
     #[test]
     fn configured_plug_is_not_replaced_by_the_node_name() {
-        let told =
-            |parameters: &[(&str, &str)]| device(parameters).unwrap().input(Verb::Off, Some("n1"), None).to_string();
-        assert_eq!(told(&[("port", "7")]), "action=off nodename=n1 plug=7");
-        assert_eq!(told(&[]), "action=off nodename=n1 plug=n1");
-        assert_eq!(told(&[("pcmk_host_argument", "none")]), "action=off nodename=n1");
-        assert_eq!(told(&[("pcmk_host_argument", "uuid")]), "action=off nodename=n1 uuid=n1");
+        let lookup = |parameters: &[(&str, &str)]| {
+            device(parameters).unwrap().input(FenceVerb::Off, Some("n1"), None).to_string()
+        };
+        assert_eq!(lookup(&[("port", "7")]), "action=off nodename=n1 plug=7");
+        assert_eq!(lookup(&[]), "action=off nodename=n1 plug=n1");
+        assert_eq!(lookup(&[("pcmk_host_argument", "none")]), "action=off nodename=n1");
+        assert_eq!(lookup(&[("pcmk_host_argument", "uuid")]), "action=off nodename=n1 uuid=n1");
     }
 
     #[test]
     fn invalid_device_option_is_refused_with_the_allowed_values() {
-        for (name, value, words) in [
+        for (name, value, fragment) in [
             ("pcmk_host_chck", "none", "there is no option pcmk_host_chck"),
             ("pcmk_off_tmeout", "1", "there is no option pcmk_off_tmeout"),
             ("pcmk_host_check", "maybe", "must be static-list, dynamic-list, status or none"),
@@ -485,14 +498,14 @@ mod tests {
             ("action", "off", "pcmk_reboot_action"),
         ] {
             let error = device(&[(name, value)]).unwrap_err().to_string();
-            assert!(error.starts_with("device bmc: ") && error.contains(words), "{error}");
+            assert!(error.starts_with("device bmc: ") && error.contains(fragment), "{error}");
         }
     }
 
     #[test]
     fn only_power_fence_devices_count_as_stopping_a_node() {
         let with = |parameters: &[(&str, &str)], agent: &str| {
-            Device { agent: agent.into(), ..device(parameters).unwrap() }.ends_the_run()
+            FenceDevice { agent: agent.into(), ..device(parameters).unwrap() }.ends_the_run()
         };
         assert!(with(&[], "fence_ipmilan"));
         assert!(!with(&[], "fence_brocade") && !with(&[], "fence_of_our_own"));

@@ -32,7 +32,7 @@ pub enum HostCheck {
 
 impl HostCheck {
     /// Reads `pcmk_host_check`.
-    pub(super) fn read(text: &str) -> Option<Self> {
+    pub(super) fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "static-list" => Self::StaticList,
             "dynamic-list" => Self::DynamicList,
@@ -45,9 +45,12 @@ impl HostCheck {
 
 /// The output of a fence agent's `list` action: each plug with its aliases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Listing(pub BTreeMap<String, Vec<String>>);
+pub struct PlugList(pub BTreeMap<String, Vec<String>>);
 
-impl Listing {
+#[doc(hidden)]
+pub use self::PlugList as Listing;
+
+impl PlugList {
     /// Parses the output of `list`. Each line has a plug, followed by its aliases.
     #[must_use]
     pub fn read(output: &str) -> Self {
@@ -81,36 +84,36 @@ impl Hosts {
 
     /// Whether `listing` contains all plugs mapped to the node or, without a mapping, the node's name.
     #[must_use]
-    pub fn is_listed(&self, node: &str, listing: &Listing) -> bool {
-        let said = self.said(node).unwrap_or(node);
-        said.split(',').all(|plug| listing.plug(plug.trim()).is_some())
+    pub fn is_listed(&self, node: &str, listing: &PlugList) -> bool {
+        let mapped = self.mapped_plugs(node).unwrap_or(node);
+        mapped.split(',').all(|plug| listing.plug(plug.trim()).is_some())
     }
 
     /// The plug to pass to the agent: from the host map, else from `listing`, else the node's name.
     #[must_use]
-    pub fn plug(&self, node: &str, listing: Option<&Listing>) -> String {
-        self.said(node).or_else(|| listing?.plug(node)).unwrap_or(node).to_owned()
+    pub fn plug(&self, node: &str, listing: Option<&PlugList>) -> String {
+        self.mapped_plugs(node).or_else(|| listing?.plug(node)).unwrap_or(node).to_owned()
     }
 
-    fn said(&self, node: &str) -> Option<&str> {
+    fn mapped_plugs(&self, node: &str) -> Option<&str> {
         self.plugs.iter().find(|(name, _)| name.eq_ignore_ascii_case(node)).map(|(_, plug)| plug.as_str())
     }
 }
 
 /// Parses names separated by commas, semicolons or whitespace.
 pub(super) fn names(text: &str) -> BTreeSet<String> {
-    let is_between = |c: char| c == ',' || c == ';' || c.is_whitespace();
-    text.split(is_between).filter(|name| !name.is_empty()).map(str::to_owned).collect()
+    let is_separator = |c: char| c == ',' || c == ';' || c.is_whitespace();
+    text.split(is_separator).filter(|name| !name.is_empty()).map(str::to_owned).collect()
 }
 
 /// Parses `name:value;name:value`. Whitespace may replace `;`, and `=` may replace `:`.
 pub(super) fn pairs(text: &str) -> Option<BTreeMap<String, String>> {
-    let words = text.split(|c: char| c == ';' || c.is_whitespace()).filter(|word| !word.is_empty());
-    let pair = |word: &str| {
-        let (name, value) = word.split_once([':', '='])?;
+    let items = text.split(|c: char| c == ';' || c.is_whitespace()).filter(|item| !item.is_empty());
+    let pair = |item: &str| {
+        let (name, value) = item.split_once([':', '='])?;
         (!name.is_empty() && !value.is_empty()).then(|| (name.to_owned(), value.to_owned()))
     };
-    words.map(pair).collect()
+    items.map(pair).collect()
 }
 
 #[cfg(test)]
@@ -120,13 +123,13 @@ mod tests {
     #[test]
     fn plugs_are_found_by_any_of_their_names() {
         let hosts = |map: &str| Hosts { plugs: pairs(map).unwrap(), ..Hosts::default() };
-        let listing = Listing::read("1,Outlet 1\n2,node2\n\n3,\n");
+        let listing = PlugList::read("1,Outlet 1\n2,node2\n\n3,\n");
         assert!(hosts("").is_listed("node2", &listing) && !hosts("").is_listed("node3", &listing));
         assert_eq!(hosts("").plug("node2", Some(&listing)), "2");
         assert!(hosts("a:1,3 b=4").is_listed("A", &listing) && !hosts("a:1,4").is_listed("a", &listing));
         assert_eq!(hosts("a:1,3").plug("a", Some(&listing)), "1,3");
         assert_eq!(hosts("").plug("node9", Some(&listing)), "node9");
-        let machines = Listing::read("web  6d1a  on\ndb  77b0  off\n");
+        let machines = PlugList::read("web  6d1a  on\ndb  77b0  off\n");
         assert!(hosts("").is_listed("web", &machines) && hosts("").plug("77b0", Some(&machines)) == "db");
     }
 

@@ -16,13 +16,15 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
-use super::call::{Answer, Call, Calls, Purpose};
-use super::case::{Case, Stage};
-use super::device::{Device, Verb};
-use super::hosts::{HostCheck, Listing};
-use super::report::{Confirmation, End, Proof, Record, Refusal, Report, VoidReason};
-use super::steps::Wish;
-use super::topology::Level;
+use super::call::{CallPurpose, CallQueue, FenceCall, FenceResult};
+use super::case::{FenceOperation, OperationStage};
+use super::device::{FenceDevice, FenceVerb};
+use super::hosts::{HostCheck, PlugList};
+use super::report::{
+    Confirmation, ConfirmationSource, FenceOutcome, FenceRecord, FenceRefusal, FenceReport, VoidReason,
+};
+use super::steps::FenceAction;
+use super::topology::FencingLevel;
 use crate::state::Incarnation;
 use shimai_model::time::Instant;
 
@@ -30,22 +32,25 @@ use shimai_model::time::Instant;
 const HISTORY_MAX: usize = 100;
 
 /// The default timeout for asking a device which nodes it can fence. It is short because another device may be ready.
-const QUESTION: Duration = Duration::from_secs(20);
+const QUERY_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 
 /// The fencing configuration: devices, levels and limits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Setup {
+pub struct FencingSettings {
     /// The devices in the order of the configuration.
-    pub devices: Vec<Device>,
+    pub devices: Vec<FenceDevice>,
     /// The fencing topology.
-    pub levels: Vec<Level>,
+    pub levels: Vec<FencingLevel>,
     /// The timeout of an action if its device sets none.
     pub timeout: Duration,
     /// The number of passes through all levels before a request fails.
     pub rounds_max: u32,
 }
 
-impl Default for Setup {
+#[doc(hidden)]
+pub use self::FencingSettings as Setup;
+
+impl Default for FencingSettings {
     fn default() -> Self {
         Self { devices: Vec::new(), levels: Vec::new(), timeout: Duration::from_secs(60), rounds_max: 10 }
     }
@@ -53,13 +58,13 @@ impl Default for Setup {
 
 /// A request to fence a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Request {
+pub struct FenceRequest {
     /// The node to fence.
     pub node: String,
     /// The incarnation to fence; `None` if the node was never seen.
     pub incarnation: Option<Incarnation>,
     /// The fence action: reboot or off.
-    pub wish: Wish,
+    pub wish: FenceAction,
     /// The requester's name.
     pub by: String,
     /// The node's attributes, for levels that target an attribute.
@@ -72,19 +77,22 @@ pub struct Request {
     pub chance: u64,
 }
 
+#[doc(hidden)]
+pub use self::FenceRequest as Request;
+
 /// An input to the fencing state machine.
 #[derive(Clone, Debug)]
 pub enum Event {
     /// The devices or levels have changed.
-    Configured(Setup),
+    Configured(FencingSettings),
     /// A node is to be fenced.
-    Requested(Request),
+    Requested(FenceRequest),
     /// A fence agent call has finished.
     Ended {
         /// The call's ticket.
         ticket: u64,
         /// The call's result.
-        answer: Answer,
+        answer: FenceResult,
     },
     /// A message from a node was received.
     Heard {
@@ -109,7 +117,7 @@ pub enum Event {
         /// The node that no longer needs fencing.
         node: String,
     },
-    /// The time of [`Fencing::next_deadline`] has come.
+    /// The time of [`Fencer::next_deadline`] has come.
     Timer,
 }
 
@@ -117,46 +125,49 @@ pub enum Event {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
     /// Run a fence agent, and return its result as an `Ended` event.
-    Run(Call),
+    Run(FenceCall),
     /// Publish a result of fencing.
-    Report(Report),
+    Report(FenceReport),
 }
 
 /// The fencing state machine: devices, operations in progress, confirmations and history.
 #[derive(Clone, Debug, Default)]
-pub struct Fencing {
-    pub(super) setup: Setup,
+pub struct Fencer {
+    pub(super) settings: FencingSettings,
     /// The output of each device's `list` action, by device name.
-    pub(super) listings: BTreeMap<String, Listing>,
-    pub(super) calls: Calls,
+    pub(super) listings: BTreeMap<String, PlugList>,
+    pub(super) calls: CallQueue,
     /// The operations in progress, by target node.
-    pub(super) cases: BTreeMap<String, Case>,
+    pub(super) operations: BTreeMap<String, FenceOperation>,
     /// The valid confirmations, by fenced node.
     pub(super) confirmations: BTreeMap<String, Confirmation>,
-    pub(super) history: VecDeque<Record>,
+    pub(super) history: VecDeque<FenceRecord>,
 }
 
-impl Fencing {
+#[doc(hidden)]
+pub use self::Fencer as Fencing;
+
+impl Fencer {
     /// Processes an event and appends the resulting actions.
     pub fn handle(&mut self, now: Instant, event: Event, actions: &mut Vec<Action>) {
         match event {
-            Event::Configured(setup) => self.on_configured(setup),
+            Event::Configured(settings) => self.on_configured(settings),
             Event::Requested(request) => self.on_requested(now, request, actions),
-            Event::Ended { ticket, answer } => self.on_ended(now, ticket, answer, actions),
-            Event::Heard { node, incarnation } => self.on_heard(now, &node, incarnation, actions),
+            Event::Ended { ticket, answer: result } => self.on_call_ended(now, ticket, result, actions),
+            Event::Heard { node, incarnation } => self.on_contact(now, &node, incarnation, actions),
             Event::Acknowledged { node, incarnation, typed, by } => {
                 self.on_acknowledged(now, node, incarnation, typed, by, actions);
             }
             Event::Withdrawn { node } => self.on_withdrawn(now, node, actions),
             Event::Timer => self.on_timer(now, actions),
         }
-        actions.extend(self.calls.due(now).into_iter().map(Action::Run));
+        actions.extend(self.calls.start_due(now).into_iter().map(Action::Run));
     }
 
     /// When [`Event::Timer`] is due.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.cases.values().filter_map(Case::deadline).chain(self.calls.next_deadline()).min()
+        self.operations.values().filter_map(FenceOperation::deadline).chain(self.calls.next_deadline()).min()
     }
 
     /// The confirmation that `node` is fenced, if any. In a two-node failover, the survivor must check `ends_the_run`
@@ -168,22 +179,22 @@ impl Fencing {
 
     /// The devices in the order of the configuration.
     #[must_use]
-    pub fn devices(&self) -> &[Device] {
-        &self.setup.devices
+    pub fn devices(&self) -> &[FenceDevice] {
+        &self.settings.devices
     }
 
     /// The devices that fence a node, level by level, without querying them. Devices that check by `status` are assumed
     /// to be capable.
     #[must_use]
     pub fn levels_of(&self, node: &str, attributes: &BTreeMap<String, String>) -> Vec<Vec<String>> {
-        let asked = self.setup.devices.iter().filter(|device| device.host_check() == HostCheck::Status);
-        self.ways(node, attributes, &asked.map(|device| device.name.clone()).collect())
+        let queried = self.settings.devices.iter().filter(|device| device.host_check() == HostCheck::Status);
+        self.devices_by_level(node, attributes, &queried.map(|device| device.name.clone()).collect())
     }
 
     /// Whether a fencing operation on `node` is in progress.
     #[must_use]
     pub fn is_busy_with(&self, node: &str) -> bool {
-        self.cases.contains_key(node)
+        self.operations.contains_key(node)
     }
 
     /// Whether some level for `node` has a verifiable power fence device. Without one, two-node failover needs an
@@ -196,72 +207,72 @@ impl Fencing {
     /// Whether any of the named devices cuts the power and can verify that.
     #[must_use]
     pub fn ends_the_run(&self, devices: &[String]) -> bool {
-        devices.iter().filter_map(|name| self.device(name)).any(Device::ends_the_run)
+        devices.iter().filter_map(|name| self.device(name)).any(FenceDevice::ends_the_run)
     }
 
     /// Asserts the invariants.
     pub fn check(&self) {
         self.calls.check();
-        for (node, case) in &self.cases {
+        for (node, operation) in &self.operations {
             assert!(
-                case.tickets().all(|ticket| self.calls.is_open(ticket)),
+                operation.tickets().all(|ticket| self.calls.is_pending(ticket)),
                 "{node} waits for an answer that will not come"
             );
-            let has_future = case.deadline().is_some() || case.tickets().next().is_some();
-            assert!(has_future, "{node} is forgotten: {case:?}");
+            let has_future = operation.deadline().is_some() || operation.tickets().next().is_some();
+            assert!(has_future, "{node} is forgotten: {operation:?}");
         }
     }
 
-    pub(super) fn device(&self, name: &str) -> Option<&Device> {
-        self.setup.devices.iter().find(|device| device.name == name)
+    pub(super) fn device(&self, name: &str) -> Option<&FenceDevice> {
+        self.settings.devices.iter().find(|device| device.name == name)
     }
 
-    fn on_configured(&mut self, setup: Setup) {
-        self.setup = setup;
-        let devices = &self.setup.devices;
+    fn on_configured(&mut self, settings: FencingSettings) {
+        self.settings = settings;
+        let devices = &self.settings.devices;
         self.listings.retain(|name, _| devices.iter().any(|device| device.name == *name));
         // Query in advance, because there may be no time when a node must be fenced.
         for device in devices.iter().filter(|device| device.host_check() == HostCheck::DynamicList) {
-            let timeout = device.timeout(Verb::List, QUESTION);
-            self.calls.add(device, Verb::List, None, None, timeout, Purpose::List);
+            let timeout = device.timeout(FenceVerb::List, QUERY_TIMEOUT_DEFAULT);
+            self.calls.add(device, FenceVerb::List, None, None, timeout, CallPurpose::List);
         }
     }
 
-    fn on_requested(&mut self, now: Instant, request: Request, actions: &mut Vec<Action>) {
+    fn on_requested(&mut self, now: Instant, request: FenceRequest, actions: &mut Vec<Action>) {
         let mut end = None;
-        if let Some(case) = self.cases.get_mut(&request.node).filter(|case| !case.is_confirmed()) {
-            let refuse = |refusal| Action::Report(Report::Refused { node: request.node.clone(), refusal });
-            let is_same = request.incarnation.is_none() || request.incarnation == case.request.incarnation;
-            match (request.incarnation, case.request.incarnation) {
-                (Some(asked), Some(fenced)) if asked.counter < fenced.counter => {
-                    return actions.push(refuse(Refusal::OldStart(fenced)));
+        if let Some(operation) = self.operations.get_mut(&request.node).filter(|operation| !operation.is_confirmed()) {
+            let refuse = |refusal| Action::Report(FenceReport::Refused { node: request.node.clone(), refusal });
+            let is_same = request.incarnation.is_none() || request.incarnation == operation.request.incarnation;
+            match (request.incarnation, operation.request.incarnation) {
+                (Some(queried), Some(fenced)) if queried.counter < fenced.counter => {
+                    return actions.push(refuse(FenceRefusal::OldStart(fenced)));
                 }
-                _ if is_same => return case.join(request),
-                (Some(later), _) => end = Some(End::Void(VoidReason::StartedAgain(later))),
+                _ if is_same => return operation.merge(request),
+                (Some(later), _) => end = Some(FenceOutcome::Void(VoidReason::StartedAgain(later))),
                 _ => {}
             }
         }
-        self.close(now, &request.node, end);
+        self.finish_operation(now, &request.node, end);
         let node = request.node.clone();
-        self.cases.insert(node.clone(), Case::new(now, request));
-        self.begin_round(now, &node, actions);
+        self.operations.insert(node.clone(), FenceOperation::new(now, request));
+        self.begin_pass(now, &node, actions);
     }
 
-    fn on_heard(&mut self, now: Instant, node: &str, incarnation: Incarnation, actions: &mut Vec<Action>) {
+    fn on_contact(&mut self, now: Instant, node: &str, incarnation: Incarnation, actions: &mut Vec<Action>) {
         let is_later = |known: Option<Incarnation>| {
             known.is_none_or(|known| known != incarnation && known.counter <= incarnation.counter)
         };
         if self.confirmations.get(node).is_some_and(|known| is_later(known.incarnation)) {
             self.confirmations.remove(node);
         }
-        let Some(case) = self.cases.get_mut(node) else { return };
-        if !case.is_confirmed() && is_later(case.request.incarnation) {
+        let Some(operation) = self.operations.get_mut(node) else { return };
+        if !operation.is_confirmed() && is_later(operation.request.incarnation) {
             let reason = VoidReason::StartedAgain(incarnation);
-            actions.push(Action::Report(Report::Void { node: node.to_owned(), reason }));
-            case.end = Some(End::Void(reason));
-            self.calls.forget(node);
+            actions.push(Action::Report(FenceReport::Void { node: node.to_owned(), reason }));
+            operation.end = Some(FenceOutcome::Void(reason));
+            self.calls.cancel_queued(node);
             // Switch on what was already switched off, because the node needs both of its power supplies.
-            self.begin_return(now, node);
+            self.begin_power_on(now, node);
         }
     }
 
@@ -275,66 +286,76 @@ impl Fencing {
         actions: &mut Vec<Action>,
     ) {
         if typed != node {
-            return actions.push(Action::Report(Report::Refused { node, refusal: Refusal::Name(typed) }));
+            return actions.push(Action::Report(FenceReport::Refused { node, refusal: FenceRefusal::Name(typed) }));
         }
-        let case = self.cases.get(&node);
-        let (incarnation, asked) = case.map_or((incarnation, now), |case| (case.request.incarnation, case.begun));
-        let proof = Proof::Operator(by.clone());
-        if case.is_none() {
-            let (verb, begun, took, tries) = (Verb::Off, now, Duration::ZERO, Vec::new());
-            let (by, end) = (vec![by], End::Confirmed(proof.clone()));
-            self.remember(Record { node: node.clone(), incarnation, verb, by, begun, took, end, tries });
+        let operation = self.operations.get(&node);
+        let (incarnation, queried) =
+            operation.map_or((incarnation, now), |operation| (operation.request.incarnation, operation.started_at));
+        let proof = ConfirmationSource::Operator(by.clone());
+        if operation.is_none() {
+            let (verb, started_at, took, attempts) = (FenceVerb::Off, now, Duration::ZERO, Vec::new());
+            let (by, end) = (vec![by], FenceOutcome::Confirmed(proof.clone()));
+            self.add_to_history(FenceRecord {
+                node: node.clone(),
+                incarnation,
+                verb,
+                by,
+                begun: started_at,
+                took,
+                end,
+                attempts,
+            });
         } else {
-            self.close(now, &node, Some(End::Confirmed(proof.clone())));
+            self.finish_operation(now, &node, Some(FenceOutcome::Confirmed(proof.clone())));
         }
-        self.confirm(Confirmation { node, incarnation, ends_the_run: true, proof, asked }, actions);
+        self.confirm(Confirmation { node, incarnation, is_powered_off: true, source: proof, asked: queried }, actions);
     }
 
     fn on_withdrawn(&mut self, now: Instant, node: String, actions: &mut Vec<Action>) {
-        let Some(case) = self.cases.get_mut(&node) else { return };
-        case.is_withdrawn = true;
-        let report = match case.has_shot && !matches!(case.stage, Stage::Resting { .. }) {
-            true => Report::Refused { node, refusal: Refusal::TooLate },
+        let Some(operation) = self.operations.get_mut(&node) else { return };
+        operation.is_withdrawn = true;
+        let report = match operation.has_issued_action && !matches!(operation.stage, OperationStage::Backoff { .. }) {
+            true => FenceReport::Refused { node, refusal: FenceRefusal::TooLate },
             false => {
-                self.close(now, &node, Some(End::Void(VoidReason::Withdrawn)));
-                Report::Void { node, reason: VoidReason::Withdrawn }
+                self.finish_operation(now, &node, Some(FenceOutcome::Void(VoidReason::Withdrawn)));
+                FenceReport::Void { node, reason: VoidReason::Withdrawn }
             }
         };
         actions.push(Action::Report(report));
     }
 
-    fn on_ended(&mut self, now: Instant, ticket: u64, answer: Answer, actions: &mut Vec<Action>) {
-        let Some((open, took)) = self.calls.end(now, ticket) else { return };
-        match open.purpose {
-            Purpose::List => self.on_listed(&open.call.device, &answer),
-            Purpose::Ask(node) => {
-                if open.call.verb == Verb::List {
-                    self.on_listed(&open.call.device, &answer);
+    fn on_call_ended(&mut self, now: Instant, ticket: u64, result: FenceResult, actions: &mut Vec<Action>) {
+        let Some((pending, took)) = self.calls.end(now, ticket) else { return };
+        match pending.purpose {
+            CallPurpose::List => self.on_listed(&pending.call.device, &result),
+            CallPurpose::CheckTarget(node) => {
+                if pending.call.verb == FenceVerb::List {
+                    self.on_listed(&pending.call.device, &result);
                 }
-                self.on_known(now, &node, &open.call, &answer, actions);
+                self.on_target_checked(now, &node, &pending.call, &result, actions);
             }
-            Purpose::Step(node) => self.on_step_ended(now, &node, &open.call, answer, took, actions),
+            CallPurpose::Step(node) => self.on_step_ended(now, &node, &pending.call, result, took, actions),
         }
     }
 
-    fn on_listed(&mut self, device: &str, answer: &Answer) {
+    fn on_listed(&mut self, device: &str, result: &FenceResult) {
         // If the query failed, keep the old list.
-        if let Answer::Ended { code: 0, output, .. } = answer {
-            self.listings.insert(device.to_owned(), Listing::read(output));
+        if let FenceResult::Ended { code: 0, output, .. } = result {
+            self.listings.insert(device.to_owned(), PlugList::read(output));
         }
     }
 
     fn on_timer(&mut self, now: Instant, actions: &mut Vec<Action>) {
         for ticket in self.calls.overdue(now) {
-            self.on_ended(now, ticket, Answer::Failed("the result is unknown".into()), actions);
+            self.on_call_ended(now, ticket, FenceResult::Failed("the result is unknown".into()), actions);
         }
-        let is_due = |case: &Case| case.deadline().is_some_and(|deadline| deadline <= now);
+        let is_due = |operation: &FenceOperation| operation.deadline().is_some_and(|deadline| deadline <= now);
         let due: Vec<String> =
-            self.cases.iter().filter(|(_, case)| is_due(case)).map(|(node, _)| node.clone()).collect();
+            self.operations.iter().filter(|(_, operation)| is_due(operation)).map(|(node, _)| node.clone()).collect();
         for node in due {
-            match self.cases[&node].stage {
-                Stage::Resting { .. } => self.begin_round(now, &node, actions),
-                _ => self.go_on(now, &node, actions),
+            match self.operations[&node].stage {
+                OperationStage::Backoff { .. } => self.begin_pass(now, &node, actions),
+                _ => self.queue_step_call(now, &node, actions),
             }
         }
     }
@@ -342,18 +363,18 @@ impl Fencing {
     /// Records and reports that a node is fenced.
     pub(super) fn confirm(&mut self, confirmation: Confirmation, actions: &mut Vec<Action>) {
         self.confirmations.insert(confirmation.node.clone(), confirmation.clone());
-        actions.push(Action::Report(Report::Confirmed(confirmation)));
+        actions.push(Action::Report(FenceReport::Confirmed(confirmation)));
     }
 
     /// Ends the operation on a node and adds it to the history. Running calls continue, but their results are ignored.
-    pub(super) fn close(&mut self, now: Instant, node: &str, end: Option<End>) {
-        self.calls.forget(node);
-        if let Some(record) = self.cases.remove(node).and_then(|case| case.into_record(now, end)) {
-            self.remember(record);
+    pub(super) fn finish_operation(&mut self, now: Instant, node: &str, end: Option<FenceOutcome>) {
+        self.calls.cancel_queued(node);
+        if let Some(record) = self.operations.remove(node).and_then(|operation| operation.into_record(now, end)) {
+            self.add_to_history(record);
         }
     }
 
-    fn remember(&mut self, record: Record) {
+    fn add_to_history(&mut self, record: FenceRecord) {
         self.history.push_back(record);
         if self.history.len() > HISTORY_MAX {
             self.history.pop_front();
@@ -361,17 +382,20 @@ impl Fencing {
     }
 
     /// Queries the devices that are not yet known to be able to fence `node`, and returns the tickets of those calls.
-    pub(super) fn ask_about(&mut self, node: &str) -> BTreeSet<u64> {
+    pub(super) fn query_devices(&mut self, node: &str) -> BTreeSet<u64> {
         let mut tickets = BTreeSet::new();
-        for device in &self.setup.devices {
+        for device in &self.settings.devices {
             let listing = self.listings.get(&device.name);
             let verb = match device.host_check() {
-                HostCheck::DynamicList if !listing.is_some_and(|it| device.hosts.is_listed(node, it)) => Verb::List,
-                HostCheck::Status => Verb::Status,
+                HostCheck::DynamicList if !listing.is_some_and(|it| device.hosts.is_listed(node, it)) => {
+                    FenceVerb::List
+                }
+                HostCheck::Status => FenceVerb::Status,
                 _ => continue,
             };
-            let (timeout, target) = (device.timeout(verb, QUESTION), (verb == Verb::Status).then_some(node));
-            let purpose = Purpose::Ask(node.to_owned());
+            let (timeout, target) =
+                (device.timeout(verb, QUERY_TIMEOUT_DEFAULT), (verb == FenceVerb::Status).then_some(node));
+            let purpose = CallPurpose::CheckTarget(node.to_owned());
             tickets.insert(self.calls.add(device, verb, target, listing, timeout, purpose));
         }
         tickets

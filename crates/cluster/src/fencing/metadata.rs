@@ -7,11 +7,11 @@ use quick_xml::{Reader, XmlVersion};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-use super::parameters::normal;
+use super::parameters::normalize;
 
 /// Why a fence agent's metadata cannot be parsed.
 #[derive(Debug, Error)]
-pub enum MetadataError {
+pub enum FenceMetadataError {
     /// The text is not valid XML.
     #[error("byte {at}: invalid XML: {source}")]
     Xml {
@@ -25,22 +25,29 @@ pub enum MetadataError {
     Missing(&'static str),
 }
 
+#[doc(hidden)]
+pub use self::FenceMetadataError as MetadataError;
+
 /// The parsed metadata of a fence agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Metadata {
+pub struct FenceMetadata {
     /// The agent's name.
     pub name: String,
     /// The agent's short description.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub description: String,
     /// The parameters that the agent accepts.
-    pub parameters: Vec<Parameter>,
+    pub parameters: Vec<FenceParameter>,
     /// The actions that the agent supports.
-    pub actions: Vec<Offer>,
+    pub actions: Vec<SupportedAction>,
 }
+
+#[doc(hidden)]
+pub use self::FenceMetadata as Metadata;
 
 /// One parameter in a fence agent's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parameter {
+pub struct FenceParameter {
     /// The parameter's name.
     pub name: String,
     /// Whether the parameter must be set.
@@ -52,97 +59,105 @@ pub struct Parameter {
     /// The value that the agent uses if the parameter is unset.
     pub default: Option<String>,
     /// The parameter's short description.
-    pub words: String,
+    #[serde(rename = "words")]
+    pub description: String,
 }
+
+#[doc(hidden)]
+pub use self::FenceParameter as Parameter;
 
 /// An action that a fence agent supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Offer {
+pub struct SupportedAction {
     /// `off`, `on`, `status` and so on.
     pub name: String,
     /// For `on`: whether every node must be unfenced with it before it takes part in the cluster.
     pub is_automatic: bool,
 }
 
-impl Metadata {
+#[doc(hidden)]
+pub use self::SupportedAction as Offer;
+
+impl FenceMetadata {
     /// Parses the output of an agent's `metadata` action.
     ///
     /// # Errors
     /// If it is not XML, or has no `resource-agent` or `action` element.
-    pub fn parse(text: &str) -> Result<Self, MetadataError> {
+    pub fn parse(text: &str) -> Result<Self, FenceMetadataError> {
         let mut reader = Reader::from_str(text);
         // The only element text that is kept is the `shortdesc` of a parameter.
-        let (mut found, mut is_words) = (None, false);
+        let (mut found, mut is_description) = (None, false);
         loop {
             let at = reader.buffer_position();
-            let fail = |source: quick_xml::Error| MetadataError::Xml { at, source: Box::new(source) };
+            let fail = |source: quick_xml::Error| FenceMetadataError::Xml { at, source: Box::new(source) };
             match reader.read_event().map_err(fail)? {
                 Event::Start(tag) | Event::Empty(tag) => {
-                    is_words = tag.name().as_ref() == "shortdesc";
-                    take(&mut found, &tag).map_err(fail)?;
+                    is_description = tag.name().as_ref() == "shortdesc";
+                    read_tag(&mut found, &tag).map_err(fail)?;
                 }
-                Event::End(_) => is_words = false,
-                Event::Text(text) if is_words => say(&mut found, &text.xml10_content()),
-                Event::GeneralRef(entity) if is_words => {
+                Event::End(_) => is_description = false,
+                Event::Text(text) if is_description => append_description(&mut found, &text.xml10_content()),
+                Event::GeneralRef(entity) if is_description => {
                     let known = quick_xml::escape::resolve_xml_entity(&entity).map(str::to_owned);
                     let character = entity.resolve_char_ref().map_err(fail)?.map(String::from);
-                    say(&mut found, &known.or(character).unwrap_or_default());
+                    append_description(&mut found, &known.or(character).unwrap_or_default());
                 }
                 Event::Eof => break,
                 _ => {}
             }
         }
-        let found: Self = found.ok_or(MetadataError::Missing("resource-agent"))?;
-        if found.actions.is_empty() { Err(MetadataError::Missing("action")) } else { Ok(found) }
+        let found: Self = found.ok_or(FenceMetadataError::Missing("resource-agent"))?;
+        if found.actions.is_empty() { Err(FenceMetadataError::Missing("action")) } else { Ok(found) }
     }
 
     /// Whether the agent supports the action.
     #[must_use]
     pub fn offers(&self, action: &str) -> bool {
-        self.actions.iter().any(|offer| offer.name == action)
+        self.actions.iter().any(|supported| supported.name == action)
     }
 
     /// Whether the agent requires unfencing: its `on` action is marked `automatic`.
     #[must_use]
     pub fn lets_in(&self) -> bool {
-        self.actions.iter().any(|offer| offer.name == "on" && offer.is_automatic)
+        self.actions.iter().any(|supported| supported.name == "on" && supported.is_automatic)
     }
 
     /// Finds a parameter by name, treating `-` and `_` as equal.
     #[must_use]
-    pub fn parameter(&self, name: &str) -> Option<&Parameter> {
-        self.parameters.iter().find(|parameter| normal(&parameter.name) == normal(name))
+    pub fn parameter(&self, name: &str) -> Option<&FenceParameter> {
+        self.parameters.iter().find(|parameter| normalize(&parameter.name) == normalize(name))
     }
 }
 
-fn take(found: &mut Option<Metadata>, tag: &BytesStart<'_>) -> Result<(), quick_xml::Error> {
+fn read_tag(found: &mut Option<FenceMetadata>, tag: &BytesStart<'_>) -> Result<(), quick_xml::Error> {
     let name = String::from(tag.name().as_ref());
     if name == "resource-agent" {
-        *found = Some(Metadata {
+        *found = Some(FenceMetadata {
             name: value(tag, "name")?.unwrap_or_default(),
-            words: value(tag, "shortdesc")?.unwrap_or_default(),
-            ..Metadata::default()
+            description: value(tag, "shortdesc")?.unwrap_or_default(),
+            ..FenceMetadata::default()
         });
         return Ok(());
     }
     let Some(found) = found else { return Ok(()) };
     let is_set = |name| Ok::<_, quick_xml::Error>(value(tag, name)?.is_some_and(|value| value == "1"));
     match name.as_str() {
-        "parameter" => found.parameters.push(Parameter {
+        "parameter" => found.parameters.push(FenceParameter {
             name: value(tag, "name")?.unwrap_or_default(),
             is_required: is_set("required")?,
             obsoletes: value(tag, "obsoletes")?,
             is_deprecated: is_set("deprecated")?,
-            ..Parameter::default()
+            ..FenceParameter::default()
         }),
         "content" => {
             if let Some(parameter) = found.parameters.last_mut() {
                 parameter.default = value(tag, "default")?;
             }
         }
-        "action" => found
-            .actions
-            .push(Offer { name: value(tag, "name")?.unwrap_or_default(), is_automatic: is_set("automatic")? }),
+        "action" => found.actions.push(SupportedAction {
+            name: value(tag, "name")?.unwrap_or_default(),
+            is_automatic: is_set("automatic")?,
+        }),
         _ => {}
     }
     Ok(())
@@ -153,9 +168,9 @@ fn value(tag: &BytesStart<'_>, name: &str) -> Result<Option<String>, quick_xml::
     Ok(Some(attribute.normalized_value(XmlVersion::Implicit1_0)?.into_owned()))
 }
 
-fn say(found: &mut Option<Metadata>, words: &str) {
+fn append_description(found: &mut Option<FenceMetadata>, description: &str) {
     if let Some(parameter) = found.as_mut().and_then(|found| found.parameters.last_mut()) {
-        parameter.words.push_str(words);
+        parameter.description.push_str(description);
     }
 }
 
@@ -183,11 +198,11 @@ pub(super) mod tests {
 
     #[test]
     fn parameters_and_actions_are_read() {
-        let metadata = Metadata::parse(POWER).unwrap();
-        assert_eq!((metadata.name.as_str(), metadata.words.as_str()), ("fence_ipmilan", "Fence agent for IPMI"));
+        let metadata = FenceMetadata::parse(POWER).unwrap();
+        assert_eq!((metadata.name.as_str(), metadata.description.as_str()), ("fence_ipmilan", "Fence agent for IPMI"));
         let ip = metadata.parameter("ip").unwrap();
         assert_eq!((ip.is_required, ip.obsoletes.as_deref()), (true, Some("ipaddr")));
-        assert_eq!(ip.words, "Address <or> name!");
+        assert_eq!(ip.description, "Address <or> name!");
         assert_eq!(metadata.parameter("action").unwrap().default.as_deref(), Some("reboot"));
         assert!(metadata.offers("off") && !metadata.offers("metadata-all") && !metadata.lets_in());
     }
@@ -197,7 +212,7 @@ pub(super) mod tests {
         for text in
             ["", "usage: fence_x", "<a/>", "<resource-agent name=\"x\"/>", "<resource-agent><action></resource-agent>"]
         {
-            assert!(Metadata::parse(text).is_err(), "{text}");
+            assert!(FenceMetadata::parse(text).is_err(), "{text}");
         }
     }
 }

@@ -13,19 +13,22 @@ const MASK: &str = "********";
 
 /// Parameters by name. Printing them shows no secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Parameters(pub BTreeMap<String, String>);
+pub struct FenceParameters(pub BTreeMap<String, String>);
 
-impl fmt::Debug for Parameters {
+#[doc(hidden)]
+pub use self::FenceParameters as Parameters;
+
+impl fmt::Debug for FenceParameters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_map().entries(self.0.iter().map(|(name, value)| (name, shown(name, value)))).finish()
+        f.debug_map().entries(self.0.iter().map(|(name, value)| (name, mask_secret(name, value)))).finish()
     }
 }
 
-impl fmt::Display for Parameters {
+impl fmt::Display for FenceParameters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         for (index, (name, value)) in self.0.iter().enumerate() {
             let space = if index > 0 { " " } else { "" };
-            write!(f, "{space}{name}={}", shown(name, value))?;
+            write!(f, "{space}{name}={}", mask_secret(name, value))?;
         }
         Ok(())
     }
@@ -33,14 +36,17 @@ impl fmt::Display for Parameters {
 
 /// The value for display: masked if it is a secret, unless it only names a file.
 #[must_use]
-pub fn shown<'a>(name: &str, value: &'a str) -> &'a str {
+pub fn mask_secret<'a>(name: &str, value: &'a str) -> &'a str {
     if is_secret(name) && secret_file(value).is_none() { MASK } else { value }
 }
+
+#[doc(hidden)]
+pub use self::mask_secret as shown;
 
 /// Whether a parameter of this name holds a secret, such as a password or token.
 #[must_use]
 pub fn is_secret(name: &str) -> bool {
-    let name = normal(name);
+    let name = normalize(name);
     let is_program = name.ends_with("_script");
     let has = |part: &str| name.contains(part);
     !is_program
@@ -54,7 +60,7 @@ pub fn secret_file(value: &str) -> Option<&str> {
 }
 
 /// Normalizes a parameter name to lower case with `_`, because agents treat `-` and `_` as equal.
-pub(super) fn normal(name: &str) -> String {
+pub(super) fn normalize(name: &str) -> String {
     name.replace('-', "_").to_ascii_lowercase()
 }
 
@@ -66,11 +72,11 @@ mod tests {
     fn secrets_are_not_shown() {
         let pairs =
             [("ip", "192.0.2.1"), ("passwd", "hunter2"), ("snmp-priv-passwd", "x"), ("password_script", "/bin/p")];
-        let parameters = Parameters(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
+        let parameters = FenceParameters(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).into());
         let expected = "ip=192.0.2.1 passwd=******** password_script=/bin/p snmp-priv-passwd=********";
         assert_eq!(parameters.to_string(), expected);
         assert!(!format!("{parameters:?}").contains("hunter2"));
-        assert_eq!(shown("password", "@/etc/shimai/bmc"), "@/etc/shimai/bmc");
-        assert_eq!(shown("password", "@home"), MASK, "no file: the secret begins like that");
+        assert_eq!(mask_secret("password", "@/etc/shimai/bmc"), "@/etc/shimai/bmc");
+        assert_eq!(mask_secret("password", "@home"), MASK, "no file: the secret begins like that");
     }
 }

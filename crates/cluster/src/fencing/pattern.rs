@@ -23,26 +23,27 @@ const NESTING_MAX: usize = 4 * LENGTH_MAX;
 pub struct Pattern {
     text: String,
     /// The top-level alternatives.
-    choices: Vec<Vec<Piece>>,
+    #[serde(rename = "choices")]
+    alternatives: Vec<Vec<Piece>>,
 }
 
 /// A syntax error in a regular expression, with its position.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-#[error("character {at}: {what}")]
+#[error("character {at}: {reason}")]
 pub struct PatternError {
     at: usize,
-    what: &'static str,
+    reason: &'static str,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 struct Piece {
-    unit: Unit,
-    least: usize,
-    most: usize,
+    atom: Atom,
+    min: usize,
+    max: usize,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Unit {
+enum Atom {
     Any,
     Character(char),
     Class { ranges: Vec<(char, char)>, is_negated: bool },
@@ -59,21 +60,21 @@ impl Pattern {
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         let mut parser = Parser { text: text.chars().collect(), at: 0, depth: 0 };
         if parser.text.len() > LENGTH_MAX {
-            return Err(PatternError { at: LENGTH_MAX + 1, what: "the expression is too long" });
+            return Err(PatternError { at: LENGTH_MAX + 1, reason: "the expression is too long" });
         }
-        let choices = parser.choices()?;
+        let alternatives = parser.alternatives()?;
         if parser.at < parser.text.len() {
             return Err(parser.fail("unmatched closing parenthesis"));
         }
-        Ok(Self { text: text.to_owned(), choices })
+        Ok(Self { text: text.to_owned(), alternatives })
     }
 
     /// Whether a part of the name matches.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
         let name: Vec<char> = name.chars().take(LENGTH_MAX).collect();
-        let mut search = Search { name: &name, steps: 0, nesting: 0 };
-        (0..=name.len()).any(|start| search.any(&self.choices, start, &mut |_, _| true))
+        let mut matcher = Matcher { name: &name, steps: 0, nesting: 0 };
+        (0..=name.len()).any(|start| matcher.match_any(&self.alternatives, start, &mut |_, _| true))
     }
 
     /// The source text of the expression.
@@ -104,8 +105,8 @@ struct Parser {
 }
 
 impl Parser {
-    fn fail(&self, what: &'static str) -> PatternError {
-        PatternError { at: self.at + 1, what }
+    fn fail(&self, reason: &'static str) -> PatternError {
+        PatternError { at: self.at + 1, reason }
     }
 
     fn peek(&self) -> Option<char> {
@@ -118,26 +119,26 @@ impl Parser {
         Ok(found)
     }
 
-    fn choices(&mut self) -> Result<Vec<Vec<Piece>>, PatternError> {
-        let mut choices = vec![Vec::new()];
+    fn alternatives(&mut self) -> Result<Vec<Vec<Piece>>, PatternError> {
+        let mut alternatives = vec![Vec::new()];
         while let Some(c) = self.peek().filter(|c| *c != ')') {
             if c == '|' {
                 self.at += 1;
-                choices.push(Vec::new());
+                alternatives.push(Vec::new());
                 continue;
             }
             let piece = self.piece()?;
-            choices.last_mut().expect("there is always one").push(piece);
+            alternatives.last_mut().expect("there is always one").push(piece);
         }
-        Ok(choices)
+        Ok(alternatives)
     }
 
     fn piece(&mut self) -> Result<Piece, PatternError> {
-        let unit = match self.next("the expression is empty")? {
-            '.' => Unit::Any,
-            '^' => Unit::Begin,
-            '$' => Unit::End,
-            '\\' => Unit::Character(self.next("the expression ends with a backslash")?),
+        let atom = match self.next("the expression is empty")? {
+            '.' => Atom::Any,
+            '^' => Atom::Begin,
+            '$' => Atom::End,
+            '\\' => Atom::Character(self.next("the expression ends with a backslash")?),
             '[' => self.class()?,
             '(' => self.group()?,
             '*' | '+' | '?' => {
@@ -148,30 +149,30 @@ impl Parser {
                 self.at -= 1;
                 return Err(self.fail("repetitions in braces are not supported"));
             }
-            c => Unit::Character(c),
+            c => Atom::Character(c),
         };
-        let (least, most) = match self.peek() {
+        let (min, max) = match self.peek() {
             Some('*') => (0, usize::MAX),
             Some('+') => (1, usize::MAX),
             Some('?') => (0, 1),
-            _ => return Ok(Piece { unit, least: 1, most: 1 }),
+            _ => return Ok(Piece { atom, min: 1, max: 1 }),
         };
         self.at += 1;
-        Ok(Piece { unit, least, most })
+        Ok(Piece { atom, min, max })
     }
 
-    fn group(&mut self) -> Result<Unit, PatternError> {
+    fn group(&mut self) -> Result<Atom, PatternError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(self.fail("groups are nested too deeply"));
         }
-        let choices = self.choices()?;
+        let alternatives = self.alternatives()?;
         self.next("the parenthesis is not closed")?;
         self.depth -= 1;
-        Ok(Unit::Group(choices))
+        Ok(Atom::Group(alternatives))
     }
 
-    fn class(&mut self) -> Result<Unit, PatternError> {
+    fn class(&mut self) -> Result<Atom, PatternError> {
         const OPEN: &str = "the bracket is not closed";
         let is_negated = self.peek() == Some('^');
         self.at += usize::from(is_negated);
@@ -179,7 +180,7 @@ impl Parser {
         loop {
             let first = self.next(OPEN)?;
             if first == ']' && !ranges.is_empty() {
-                return Ok(Unit::Class { ranges, is_negated });
+                return Ok(Atom::Class { ranges, is_negated });
             }
             if first == '[' && self.peek() == Some(':') {
                 return Err(self.fail("named character classes are not supported"));
@@ -195,52 +196,54 @@ impl Parser {
     }
 }
 
-struct Search<'a> {
+struct Matcher<'a> {
     name: &'a [char],
     steps: usize,
     nesting: usize,
 }
 
 /// The continuation: matches the rest of the expression from a position.
-type Rest<'a> = &'a mut (dyn FnMut(&mut Search<'_>, usize) -> bool + 'a);
+type Continuation<'a> = &'a mut (dyn FnMut(&mut Matcher<'_>, usize) -> bool + 'a);
 
-impl Search<'_> {
-    fn any(&mut self, choices: &[Vec<Piece>], at: usize, rest: Rest<'_>) -> bool {
-        choices.iter().any(|pieces| self.all(pieces, at, rest))
+impl Matcher<'_> {
+    fn match_any(&mut self, alternatives: &[Vec<Piece>], at: usize, rest: Continuation<'_>) -> bool {
+        alternatives.iter().any(|pieces| self.match_sequence(pieces, at, rest))
     }
 
-    fn all(&mut self, pieces: &[Piece], at: usize, rest: Rest<'_>) -> bool {
+    fn match_sequence(&mut self, pieces: &[Piece], at: usize, rest: Continuation<'_>) -> bool {
         match pieces.split_first() {
             None => rest(self, at),
-            Some((piece, others)) => self.repeated(piece, 0, at, &mut |search, at| search.all(others, at, rest)),
+            Some((piece, others)) => {
+                self.match_repeated(piece, 0, at, &mut |matcher, at| matcher.match_sequence(others, at, rest))
+            }
         }
     }
 
-    fn repeated(&mut self, piece: &Piece, times: usize, at: usize, rest: Rest<'_>) -> bool {
+    fn match_repeated(&mut self, piece: &Piece, times: usize, at: usize, rest: Continuation<'_>) -> bool {
         self.steps += 1;
         if self.steps > STEPS_MAX || self.nesting == NESTING_MAX {
             return false;
         }
         self.nesting += 1;
-        let goes_on = times < piece.most
-            && self.once(&piece.unit, at, &mut |search, next| {
+        let continues = times < piece.max
+            && self.match_atom(&piece.atom, at, &mut |matcher, next| {
                 // Stop repeating an empty match once the minimum count is reached.
-                (next > at || times < piece.least) && search.repeated(piece, times + 1, next, rest)
+                (next > at || times < piece.min) && matcher.match_repeated(piece, times + 1, next, rest)
             });
-        let matches = goes_on || (times >= piece.least && rest(self, at));
+        let matches = continues || (times >= piece.min && rest(self, at));
         self.nesting -= 1;
         matches
     }
 
-    fn once(&mut self, unit: &Unit, at: usize, rest: Rest<'_>) -> bool {
+    fn match_atom(&mut self, atom: &Atom, at: usize, rest: Continuation<'_>) -> bool {
         let found = self.name.get(at).copied();
-        let matches = match unit {
-            Unit::Group(choices) => return self.any(choices, at, rest),
-            Unit::Begin => return at == 0 && rest(self, at),
-            Unit::End => return found.is_none() && rest(self, at),
-            Unit::Any => found.is_some(),
-            Unit::Character(wanted) => found == Some(*wanted),
-            Unit::Class { ranges, is_negated } => {
+        let matches = match atom {
+            Atom::Group(alternatives) => return self.match_any(alternatives, at, rest),
+            Atom::Begin => return at == 0 && rest(self, at),
+            Atom::End => return found.is_none() && rest(self, at),
+            Atom::Any => found.is_some(),
+            Atom::Character(wanted) => found == Some(*wanted),
+            Atom::Class { ranges, is_negated } => {
                 let is_in = |c: char| ranges.iter().any(|(first, last)| (*first..=*last).contains(&c));
                 found.is_some_and(|c| is_in(c) != *is_negated)
             }
@@ -281,7 +284,7 @@ mod tests {
 
     #[test]
     fn invalid_pattern_is_refused_with_its_position() {
-        for (pattern, words) in [
+        for (pattern, message) in [
             ("[a", "character 3: the bracket is not closed"),
             ("(a", "character 3: the parenthesis is not closed"),
             ("a)", "character 2: unmatched closing parenthesis"),
@@ -291,7 +294,7 @@ mod tests {
             ("[b-a]", "character 5: this range is empty"),
             ("a\\", "character 3: the expression ends with a backslash"),
         ] {
-            assert_eq!(Pattern::parse(pattern).unwrap_err().to_string(), words);
+            assert_eq!(Pattern::parse(pattern).unwrap_err().to_string(), message);
         }
         assert!(Pattern::parse(&"(".repeat(100_000)).is_err());
     }

@@ -3,18 +3,18 @@
 use std::fmt;
 use std::time::Duration;
 
-use super::call::Answer;
-use super::device::Verb;
+use super::call::FenceResult;
+use super::device::FenceVerb;
 use crate::state::Incarnation;
 use shimai_model::time::Instant;
 
 /// A result that the fencing state machine reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Report {
+pub enum FenceReport {
     /// A node is confirmed as fenced.
     Confirmed(Confirmation),
     /// A pass through all levels has failed. It may be retried.
-    Failed(Failure),
+    Failed(FenceFailure),
     /// A device reported a successful `off`, but its `status` shows the node as on. It is unreliable.
     Lied {
         /// The unreliable device.
@@ -34,9 +34,12 @@ pub enum Report {
         /// The target node.
         node: String,
         /// Why it was refused.
-        refusal: Refusal,
+        refusal: FenceRefusal,
     },
 }
+
+#[doc(hidden)]
+pub use self::FenceReport as Report;
 
 /// Why a fencing operation has become obsolete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -49,7 +52,7 @@ pub enum VoidReason {
 
 /// Why the fencing state machine refuses an event.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Refusal {
+pub enum FenceRefusal {
     /// The name that the operator typed is not the node's.
     Name(String),
     /// The request is for an old incarnation, and this later one is being fenced.
@@ -57,6 +60,9 @@ pub enum Refusal {
     /// The request cannot be withdrawn, because a device is already fencing the node.
     TooLate,
 }
+
+#[doc(hidden)]
+pub use self::FenceRefusal as Refusal;
 
 /// The confirmation that a node is fenced. It applies to one incarnation, and is removed when a later one is seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -66,74 +72,86 @@ pub struct Confirmation {
     /// The fenced incarnation; `None` if the node was never seen.
     pub incarnation: Option<Incarnation>,
     /// Whether the node is certainly powered off. Two-node failover requires this.
-    pub ends_the_run: bool,
+    pub is_powered_off: bool,
     /// The source of the confirmation.
-    pub proof: Proof,
+    pub source: ConfirmationSource,
     /// When the first fencing request arrived.
     pub asked: Instant,
 }
 
 /// The source of a fencing confirmation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Proof {
+pub enum ConfirmationSource {
     /// The devices of the level that succeeded.
     Devices(Vec<String>),
     /// The named operator, who confirmed by typing the node's name.
     Operator(String),
 }
 
+#[doc(hidden)]
+pub use self::ConfirmationSource as Proof;
+
 /// A failed pass through all fencing levels of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Failure {
+pub struct FenceFailure {
     /// The target node.
     pub node: String,
     /// The target's incarnation.
     pub incarnation: Option<Incarnation>,
     /// The number of passes so far.
-    pub rounds: u32,
+    pub passes: u32,
     /// Whether no retry follows.
     pub is_final: bool,
     /// The attempts of this pass.
-    pub tries: Vec<Try>,
+    pub attempts: Vec<Attempt>,
 }
+
+#[doc(hidden)]
+pub use self::FenceFailure as Failure;
 
 /// One attempt of a fence action on one device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Try {
+pub struct Attempt {
     /// The level, from 1. It is 0 for an attempt outside the levels, such as the power-on.
     pub level: usize,
     /// The device's name.
     pub device: String,
     /// The action that was run.
-    pub verb: Verb,
+    pub verb: FenceVerb,
     /// The attempt's outcome.
-    pub outcome: Outcome,
+    pub outcome: AttemptOutcome,
     /// The attempt's duration.
     pub took: Duration,
 }
 
+#[doc(hidden)]
+pub use self::Attempt as Try;
+
 /// The outcome of one attempt of a fence action.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Outcome {
+pub enum AttemptOutcome {
     /// The action succeeded.
     Done,
     /// The action failed, with this agent result.
-    Failed(Answer),
+    Failed(FenceResult),
     /// The device reported a successful `off`, but its `status` shows the node as on.
     Lied,
     /// The device does not exist or cannot be used, for this reason.
     Unusable(&'static str),
 }
 
+#[doc(hidden)]
+pub use self::AttemptOutcome as Outcome;
+
 /// A finished fencing operation in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Record {
+pub struct FenceRecord {
     /// The target node.
     pub node: String,
     /// The target's incarnation.
     pub incarnation: Option<Incarnation>,
     /// `reboot` or `off`.
-    pub verb: Verb,
+    pub verb: FenceVerb,
     /// The names of the requesters.
     pub by: Vec<String>,
     /// When the operation started.
@@ -141,28 +159,34 @@ pub struct Record {
     /// The operation's duration.
     pub took: Duration,
     /// The operation's outcome.
-    pub end: End,
+    pub end: FenceOutcome,
     /// The attempts, oldest first.
-    pub tries: Vec<Try>,
+    pub attempts: Vec<Attempt>,
 }
+
+#[doc(hidden)]
+pub use self::FenceRecord as Record;
 
 /// The outcome of a fencing operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum End {
+pub enum FenceOutcome {
     /// The node is confirmed as fenced.
-    Confirmed(Proof),
+    Confirmed(ConfirmationSource),
     /// All levels failed.
     Failed,
     /// The operation became obsolete.
     Void(VoidReason),
 }
 
-impl fmt::Display for Report {
+#[doc(hidden)]
+pub use self::FenceOutcome as End;
+
+impl fmt::Display for FenceReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Confirmed(Confirmation { node, ends_the_run, proof, .. }) => {
-                write!(f, "{node} is fenced, confirmed by {proof}")?;
-                if *ends_the_run {
+            Self::Confirmed(Confirmation { node, is_powered_off, source, .. }) => {
+                write!(f, "{node} is fenced, confirmed by {source}")?;
+                if *is_powered_off {
                     Ok(())
                 } else {
                     f.write_str("; the node may still be running, so this does not allow a two-node failover")
@@ -187,7 +211,7 @@ impl fmt::Display for VoidReason {
     }
 }
 
-impl fmt::Display for Refusal {
+impl fmt::Display for FenceRefusal {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Name(typed) => write!(f, "type the node's name to confirm that it is off; you typed {typed:?}"),
@@ -199,7 +223,7 @@ impl fmt::Display for Refusal {
     }
 }
 
-impl fmt::Display for Proof {
+impl fmt::Display for ConfirmationSource {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Devices(names) => f.write_str(&names.join(" and ")),
@@ -208,23 +232,23 @@ impl fmt::Display for Proof {
     }
 }
 
-impl fmt::Display for Failure {
+impl fmt::Display for FenceFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, rounds, is_final, tries, .. } = self;
-        write!(f, "{node} cannot be fenced (attempt {rounds}{})", if *is_final { ", the last one" } else { "" })?;
-        for (index, tried) in tries.iter().enumerate() {
-            write!(f, "{} {tried}", if index == 0 { ":" } else { ";" })?;
+        let Self { node, passes, is_final, attempts, .. } = self;
+        write!(f, "{node} cannot be fenced (attempt {passes}{})", if *is_final { ", the last one" } else { "" })?;
+        for (index, attempt) in attempts.iter().enumerate() {
+            write!(f, "{} {attempt}", if index == 0 { ":" } else { ";" })?;
         }
         Ok(())
     }
 }
 
-impl fmt::Display for Try {
+impl fmt::Display for Attempt {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Self { level, device, verb, outcome, took } = self;
         match outcome {
-            Outcome::Unusable(why) if device.is_empty() => f.write_str(why),
-            Outcome::Unusable(why) => write!(f, "level {level}, {device}: {why}"),
+            AttemptOutcome::Unusable(why) if device.is_empty() => f.write_str(why),
+            AttemptOutcome::Unusable(why) => write!(f, "level {level}, {device}: {why}"),
             _ => {
                 if *level > 0 {
                     write!(f, "level {level}, ")?;
@@ -235,21 +259,21 @@ impl fmt::Display for Try {
     }
 }
 
-impl fmt::Display for Outcome {
+impl fmt::Display for AttemptOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::Done => f.write_str("done"),
-            Self::Failed(answer) => answer.fmt(f),
+            Self::Failed(result) => result.fmt(f),
             Self::Lied => f.write_str("the device reported that the node is off, but the node is on"),
             Self::Unusable(why) => f.write_str(why),
         }
     }
 }
 
-impl fmt::Display for End {
+impl fmt::Display for FenceOutcome {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Confirmed(proof) => write!(f, "fenced, confirmed by {proof}"),
+            Self::Confirmed(source) => write!(f, "fenced, confirmed by {source}"),
             Self::Failed => f.write_str("failed"),
             Self::Void(reason) => reason.fmt(f),
         }

@@ -20,19 +20,22 @@
 use bytes::{Buf, BufMut};
 use thiserror::Error;
 
-use crate::grants::Mark;
+use crate::grants::QuorumMark;
 use crate::state::{Charter, Incarnation};
 
 /// The block size in bytes, which is the largest sector size of any disk.
 pub const BLOCK: usize = 4096;
 
 /// The number of blocks per node: order, life and mark.
-pub const PLACE_BLOCKS: u64 = 3;
+pub const SLOT_BLOCKS: u64 = 3;
+
+#[doc(hidden)]
+pub use self::SLOT_BLOCKS as PLACE_BLOCKS;
 
 const MAGIC: &[u8; 8] = b"shimaiPP";
 const VERSION: u32 = 2;
-const BODY: usize = 16;
-const CHECKSUM: usize = BLOCK - 4;
+const BODY_OFFSET: usize = 16;
+const CHECKSUM_OFFSET: usize = BLOCK - 4;
 
 /// The maximum length of a name, which is stored in one byte.
 const NAME_MAX: usize = 255;
@@ -59,38 +62,47 @@ pub enum SlotError {
 
 /// The first block of the shared disk, which lists the nodes that have a slot.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Directory {
+pub struct SlotDirectory {
     /// A random id that identifies the disk.
     pub disk: u64,
     /// The nodes, in slot order.
     pub names: Vec<String>,
 }
 
+#[doc(hidden)]
+pub use self::SlotDirectory as Directory;
+
 /// A poison pill: an order to a node to reset or power off itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Order {
+pub struct PoisonPill {
     /// A random id that identifies the order.
     pub number: u64,
     /// The incarnation that the order applies to.
     pub incarnation: Incarnation,
     /// Whether the node must reboot or power off.
-    pub ending: Ending,
+    pub action: SelfFenceAction,
     /// The name of the order's sender.
     pub by: String,
 }
 
+#[doc(hidden)]
+pub use self::PoisonPill as Order;
+
 /// How a node stops itself when it is fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Ending {
+pub enum SelfFenceAction {
     /// The machine reboots.
     Reboot,
     /// The machine powers off.
     Off,
 }
 
+#[doc(hidden)]
+pub use self::SelfFenceAction as Ending;
+
 /// A node's heartbeat block, which shows that it is polling its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Life {
+pub struct SlotHeartbeat {
     /// The node's incarnation.
     pub incarnation: Incarnation,
     /// A counter that increases with each heartbeat.
@@ -103,12 +115,15 @@ pub struct Life {
     pub taken: u64,
 }
 
-impl Directory {
+#[doc(hidden)]
+pub use self::SlotHeartbeat as Life;
+
+impl SlotDirectory {
     /// The number of a node's order block. Its life and mark blocks follow.
     #[must_use]
     pub fn order_block(&self, node: &str) -> Option<u64> {
-        let place = self.names.iter().position(|name| name == node)?;
-        Some(1 + PLACE_BLOCKS * place as u64)
+        let slot = self.names.iter().position(|name| name == node)?;
+        Some(1 + SLOT_BLOCKS * slot as u64)
     }
 
     /// Encodes the directory as a block.
@@ -122,7 +137,7 @@ impl Directory {
         for name in &self.names {
             put_text(&mut body, name);
         }
-        if BODY + body.len() > CHECKSUM { Err(SlotError::Full) } else { Ok(seal(1, &body)) }
+        if BODY_OFFSET + body.len() > CHECKSUM_OFFSET { Err(SlotError::Full) } else { Ok(encode_block(1, &body)) }
     }
 
     /// Decodes a directory block.
@@ -130,26 +145,26 @@ impl Directory {
     /// # Errors
     /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Self, SlotError> {
-        let mut body = open(1, block)?.ok_or(SlotError::Foreign)?;
+        let mut body = decode_block(1, block)?.ok_or(SlotError::Foreign)?;
         let (disk, count) = (body.get_u64_le(), body.get_u16_le());
         let names = (0..count).map(|_| text(&mut body)).collect::<Result<_, _>>()?;
         Ok(Self { disk, names })
     }
 }
 
-impl Order {
+impl PoisonPill {
     /// Encodes the order as a block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
         body.put_u64_le(self.number);
         put_incarnation(&mut body, self.incarnation);
-        body.put_u8(match self.ending {
-            Ending::Reboot => 1,
-            Ending::Off => 2,
+        body.put_u8(match self.action {
+            SelfFenceAction::Reboot => 1,
+            SelfFenceAction::Off => 2,
         });
         put_text(&mut body, &self.by);
-        seal(2, &body)
+        encode_block(2, &body)
     }
 
     /// Decodes an order block; `None` if it was never written.
@@ -157,18 +172,18 @@ impl Order {
     /// # Errors
     /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
-        let Some(mut body) = open(2, block)? else { return Ok(None) };
+        let Some(mut body) = decode_block(2, block)? else { return Ok(None) };
         let (number, incarnation) = (body.get_u64_le(), incarnation(&mut body));
-        let ending = match body.get_u8() {
-            1 => Ending::Reboot,
-            2 => Ending::Off,
+        let action = match body.get_u8() {
+            1 => SelfFenceAction::Reboot,
+            2 => SelfFenceAction::Off,
             _ => return Err(SlotError::Contents),
         };
-        Ok(Some(Self { number, incarnation, ending, by: text(&mut body)? }))
+        Ok(Some(Self { number, incarnation, action, by: text(&mut body)? }))
     }
 }
 
-impl Life {
+impl SlotHeartbeat {
     /// Encodes the heartbeat as a block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
@@ -178,7 +193,7 @@ impl Life {
         body.put_u32_le(self.patience_ms);
         body.put_u32_le(self.watchdog_ms);
         body.put_u64_le(self.taken);
-        seal(3, &body)
+        encode_block(3, &body)
     }
 
     /// Decodes a heartbeat block; `None` if it was never written.
@@ -186,7 +201,7 @@ impl Life {
     /// # Errors
     /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
-        let Some(mut body) = open(3, block)? else { return Ok(None) };
+        let Some(mut body) = decode_block(3, block)? else { return Ok(None) };
         Ok(Some(Self {
             incarnation: incarnation(&mut body),
             beat: body.get_u64_le(),
@@ -197,15 +212,15 @@ impl Life {
     }
 }
 
-impl Mark {
+impl QuorumMark {
     /// Encodes the vote claim as a block.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
-        body.put_u64_le(self.charter.number);
-        body.put_u64_le(self.charter.random);
+        body.put_u64_le(self.epoch.number);
+        body.put_u64_le(self.epoch.random);
         body.put_u8(self.claims.into());
-        seal(4, &body)
+        encode_block(4, &body)
     }
 
     /// Decodes a mark block; `None` if it was never written.
@@ -213,38 +228,38 @@ impl Mark {
     /// # Errors
     /// If the block is of another kind, or damaged.
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
-        let Some(mut body) = open(4, block)? else { return Ok(None) };
-        let charter = Charter { number: body.get_u64_le(), random: body.get_u64_le() };
-        Ok(Some(Self { charter, claims: body.get_u8() != 0 }))
+        let Some(mut body) = decode_block(4, block)? else { return Ok(None) };
+        let epoch = Charter { number: body.get_u64_le(), random: body.get_u64_le() };
+        Ok(Some(Self { epoch, claims: body.get_u8() != 0 }))
     }
 }
 
-fn seal(kind: u32, body: &[u8]) -> Vec<u8> {
+fn encode_block(kind: u32, body: &[u8]) -> Vec<u8> {
     let mut block = Vec::with_capacity(BLOCK);
     block.put_slice(MAGIC);
     block.put_u32_le(kind);
     block.put_u32_le(VERSION);
     block.put_slice(body);
-    block.resize(CHECKSUM, 0);
+    block.resize(CHECKSUM_OFFSET, 0);
     block.put_u32_le(crc32c::crc32c(&block));
     block
 }
 
 /// Validates a block of the given kind, and returns its body with the padding; `None` if it was never written.
-fn open(kind: u32, block: &[u8]) -> Result<Option<&[u8]>, SlotError> {
+fn decode_block(kind: u32, block: &[u8]) -> Result<Option<&[u8]>, SlotError> {
     assert_eq!(block.len(), BLOCK, "blocks are read whole");
     if block.iter().all(|byte| *byte == 0) {
         return Ok(None);
     }
     let Some(mut head) = block.strip_prefix(MAGIC) else { return Err(SlotError::Foreign) };
     let (found, version) = (head.get_u32_le(), head.get_u32_le());
-    if crc32c::crc32c(&block[..CHECKSUM]) != (&block[CHECKSUM..]).get_u32_le() {
+    if crc32c::crc32c(&block[..CHECKSUM_OFFSET]) != (&block[CHECKSUM_OFFSET..]).get_u32_le() {
         return Err(SlotError::Checksum);
     }
     match (found, version) {
         (_, version) if version != VERSION => Err(SlotError::Version(version)),
         (found, _) if found != kind => Err(SlotError::Contents),
-        _ => Ok(Some(&block[BODY..CHECKSUM])),
+        _ => Ok(Some(&block[BODY_OFFSET..CHECKSUM_OFFSET])),
     }
 }
 
@@ -278,29 +293,30 @@ mod tests {
 
     #[test]
     fn blocks_round_trip() {
-        let directory = Directory { disk: 9, names: vec!["n1".into(), "n2".into()] };
-        assert_eq!(Directory::decode(&directory.encode().unwrap()), Ok(directory.clone()));
+        let directory = SlotDirectory { disk: 9, names: vec!["n1".into(), "n2".into()] };
+        assert_eq!(SlotDirectory::decode(&directory.encode().unwrap()), Ok(directory.clone()));
         assert_eq!((directory.order_block("n2"), directory.order_block("n3")), (Some(4), None));
-        let order = Order { number: 5, incarnation: START, ending: Ending::Off, by: "n1".into() };
-        assert_eq!(Order::decode(&order.encode()), Ok(Some(order)));
-        let life = Life { incarnation: START, beat: 3, patience_ms: 10_000, watchdog_ms: 0, taken: 5 };
-        assert_eq!(Life::decode(&life.encode()), Ok(Some(life)));
-        let mark = Mark { charter: Charter { number: 3, random: 9 }, claims: true };
-        assert_eq!(Mark::decode(&mark.encode()), Ok(Some(mark)));
+        let pill = PoisonPill { number: 5, incarnation: START, action: SelfFenceAction::Off, by: "n1".into() };
+        assert_eq!(PoisonPill::decode(&pill.encode()), Ok(Some(pill)));
+        let heartbeat = SlotHeartbeat { incarnation: START, beat: 3, patience_ms: 10_000, watchdog_ms: 0, taken: 5 };
+        assert_eq!(SlotHeartbeat::decode(&heartbeat.encode()), Ok(Some(heartbeat)));
+        let mark = QuorumMark { epoch: Charter { number: 3, random: 9 }, claims: true };
+        assert_eq!(QuorumMark::decode(&mark.encode()), Ok(Some(mark)));
     }
 
     proptest::proptest! {
         #[test]
         fn any_body_behind_a_good_checksum_is_read_or_refused(kind in 0..6u32, body: Vec<u8>) {
-            let block = seal(kind, &body);
-            let _ = (Directory::decode(&block), Order::decode(&block), Life::decode(&block), Mark::decode(&block));
+            let block = encode_block(kind, &body);
+            let _ = (SlotDirectory::decode(&block), PoisonPill::decode(&block), SlotHeartbeat::decode(&block), QuorumMark::decode(&block));
         }
     }
 
     /// Other versions read this format, so it must not change unnoticed.
     #[test]
     fn the_bytes_of_an_order_are_these() {
-        let block = Order { number: 5, incarnation: START, ending: Ending::Reboot, by: "n1".into() }.encode();
+        let block =
+            PoisonPill { number: 5, incarnation: START, action: SelfFenceAction::Reboot, by: "n1".into() }.encode();
         let expected =
             b"shimaiPP\x02\0\0\0\x02\0\0\0\x05\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0\x01\x02n1\0";
         assert_eq!((&block[..expected.len()], block.len()), (&expected[..], BLOCK));
@@ -308,20 +324,21 @@ mod tests {
 
     #[test]
     fn blank_torn_and_foreign_blocks_are_distinguished() {
-        let mut block = Life { incarnation: START, beat: 3, patience_ms: 1, watchdog_ms: 2, taken: 0 }.encode();
-        assert_eq!(Order::decode(&block), Err(SlotError::Contents));
+        let mut block =
+            SlotHeartbeat { incarnation: START, beat: 3, patience_ms: 1, watchdog_ms: 2, taken: 0 }.encode();
+        assert_eq!(PoisonPill::decode(&block), Err(SlotError::Contents));
         block[40] ^= 1;
-        assert_eq!(Life::decode(&block), Err(SlotError::Checksum));
-        assert_eq!(Life::decode(&[0; BLOCK]), Ok(None));
-        assert_eq!(Directory::decode(&[0; BLOCK]), Err(SlotError::Foreign));
-        assert_eq!(Life::decode(&[0x5a; BLOCK]), Err(SlotError::Foreign));
-        let many = Directory { disk: 1, names: vec!["n".repeat(200); 21] };
+        assert_eq!(SlotHeartbeat::decode(&block), Err(SlotError::Checksum));
+        assert_eq!(SlotHeartbeat::decode(&[0; BLOCK]), Ok(None));
+        assert_eq!(SlotDirectory::decode(&[0; BLOCK]), Err(SlotError::Foreign));
+        assert_eq!(SlotHeartbeat::decode(&[0x5a; BLOCK]), Err(SlotError::Foreign));
+        let many = SlotDirectory { disk: 1, names: vec!["n".repeat(200); 21] };
         assert_eq!(many.encode(), Err(SlotError::Full));
         // The checksum is valid, but the name count is too high.
         let mut broken = vec![0; 10];
         broken[8] = 0xff;
         broken[9] = 0xff;
         broken.extend([0xff; 4000]);
-        assert_eq!(Directory::decode(&seal(1, &broken)), Err(SlotError::Contents));
+        assert_eq!(SlotDirectory::decode(&encode_block(1, &broken)), Err(SlotError::Contents));
     }
 }

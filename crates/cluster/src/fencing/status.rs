@@ -3,60 +3,60 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::device::Device;
+use super::device::FenceDevice;
 use super::hosts::HostCheck;
-use super::machine::Fencing;
-use super::report::Record;
+use super::machine::Fencer;
+use super::report::FenceRecord;
 use shimai_model::time::Instant;
 
-impl Fencing {
+impl Fencer {
     /// The devices, one a line: `bmc1 (fence_ipmilan): n1; ip=192.0.2.1 password=********`.
     #[must_use]
     pub fn device_lines(&self) -> Vec<String> {
-        let line = |device: &Device| {
+        let line = |device: &FenceDevice| {
             let run = if device.ends_the_run() { "" } else { "; not sufficient for a two-node failover" };
             let hosts = self.hosts_of(device);
             format!("{} ({}): {hosts}; {}{run}", device.name, device.agent, device.parameters)
         };
-        self.setup.devices.iter().map(line).collect()
+        self.settings.devices.iter().map(line).collect()
     }
 
     /// How a node is fenced, one level a line: `n1: level 1: bmc1`.
     #[must_use]
     pub fn level_lines(&self, node: &str, attributes: &BTreeMap<String, String>) -> Vec<String> {
-        let ways = self.levels_of(node, attributes);
-        if ways.is_empty() {
+        let levels = self.levels_of(node, attributes);
+        if levels.is_empty() {
             return vec![format!("{node}: no device can fence it")];
         }
         let line = |(index, devices): (usize, &Vec<String>)| {
             let run = if self.ends_the_run(devices) { "" } else { " (not sufficient for a two-node failover)" };
             format!("{node}: level {}: {}{run}", index + 1, devices.join(" and "))
         };
-        ways.iter().enumerate().map(line).collect()
+        levels.iter().enumerate().map(line).collect()
     }
 
     /// Status lines for the running operations, followed by the finished ones, newest first.
     #[must_use]
     pub fn history_lines(&self, now: Instant) -> Vec<String> {
         let mut lines = Vec::new();
-        for (node, case) in &self.cases {
-            lines.push(format!("{node}: {}", case.words(now)));
-            lines.extend(case.tries().iter().map(|tried| format!("  {tried}")));
+        for (node, operation) in &self.operations {
+            lines.push(format!("{node}: {}", operation.describe(now)));
+            lines.extend(operation.attempts().iter().map(|attempt| format!("  {attempt}")));
         }
-        for Record { node, verb, by, begun, took, end, tries, .. } in self.history.iter().rev() {
-            let (ago, by) = (age(now.since(*begun)), by.join(", "));
+        for FenceRecord { node, verb, by, begun: started_at, took, end, attempts, .. } in self.history.iter().rev() {
+            let (ago, by) = (age(now.since(*started_at)), by.join(", "));
             lines.push(format!("{node}: {verb} {ago} ago, requested by {by}: {end} ({:.1} s)", took.as_secs_f64()));
-            lines.extend(tries.iter().map(|tried| format!("  {tried}")));
+            lines.extend(attempts.iter().map(|attempt| format!("  {attempt}")));
         }
         lines
     }
 
     /// The finished fencing operations, oldest first.
-    pub fn history(&self) -> impl Iterator<Item = &Record> {
+    pub fn history(&self) -> impl Iterator<Item = &FenceRecord> {
         self.history.iter()
     }
 
-    fn hosts_of(&self, device: &Device) -> String {
+    fn hosts_of(&self, device: &FenceDevice) -> String {
         let names = |names: Vec<&str>| if names.is_empty() { "no node".to_owned() } else { names.join(" ") };
         match device.host_check() {
             HostCheck::StaticList => {

@@ -8,138 +8,150 @@ use std::collections::VecDeque;
 
 use serde::{Deserialize, Serialize};
 
-use super::device::{Device, Verb};
+use super::device::{FenceDevice, FenceVerb};
 use shimai_model::mutants::Mutant;
 
 /// The requested fence action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Wish {
+pub enum FenceAction {
     /// Stop the node and start it again.
     Reboot,
     /// Stop the node and leave it off.
     Off,
 }
 
-impl Wish {
+#[doc(hidden)]
+pub use self::FenceAction as Wish;
+
+impl FenceAction {
     /// The corresponding fence agent action.
     #[must_use]
-    pub const fn verb(self) -> Verb {
+    pub const fn verb(self) -> FenceVerb {
         match self {
-            Self::Reboot => Verb::Reboot,
-            Self::Off => Verb::Off,
+            Self::Reboot => FenceVerb::Reboot,
+            Self::Off => FenceVerb::Off,
         }
     }
 }
 
 /// One step of a level: a task for one device.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct Step {
+pub(super) struct FenceStep {
     /// The device's name.
     pub(super) device: String,
     /// The task to run.
-    pub(super) task: Task,
+    pub(super) task: FenceTask,
 }
 
 /// What a step asks of a device.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Task {
+pub(super) enum FenceTask {
     /// Fence the node with this action.
-    Shoot(Verb),
+    Shoot(FenceVerb),
     /// Query the power state. With `is_off` the node must be off; after a `reboot` it may be on or off.
     Verify { is_off: bool },
 }
 
-impl Task {
-    pub(super) const fn verb(self) -> Verb {
+impl FenceTask {
+    pub(super) const fn verb(self) -> FenceVerb {
         match self {
             Self::Shoot(verb) => verb,
-            Self::Verify { .. } => Verb::Status,
+            Self::Verify { .. } => FenceVerb::Status,
         }
     }
 }
 
 /// Builds the steps of a level: for each device, the fence action and, if it supports `status`, a verification.
-pub(super) fn plan(devices: &[&Device], wish: Wish) -> VecDeque<Step> {
+pub(super) fn plan(devices: &[&FenceDevice], action: FenceAction) -> VecDeque<FenceStep> {
     let mut steps = VecDeque::new();
     for device in devices {
-        let mut add = |task| steps.push_back(Step { device: device.name.clone(), task });
-        let verb = shot(device, wish, devices.len() == 1);
-        add(Task::Shoot(verb));
-        if device.offers(Verb::Status) && !Mutant::TrustFenceWithoutStatus.active() {
-            add(Task::Verify { is_off: device.word(verb) == "off" });
+        let mut add = |task| steps.push_back(FenceStep { device: device.name.clone(), task });
+        let verb = fence_verb(device, action, devices.len() == 1);
+        add(FenceTask::Shoot(verb));
+        if device.offers(FenceVerb::Status) && !Mutant::TrustFenceWithoutStatus.active() {
+            add(FenceTask::Verify { is_off: device.word(verb) == "off" });
         }
     }
     steps
 }
 
-/// Chooses `off` or `reboot` as a device's fence action. `is_alone` is true if it is the only device in its level.
-fn shot(device: &Device, wish: Wish, is_alone: bool) -> Verb {
-    let is_told = device.manners.get(&Verb::Reboot).is_some_and(|manner| manner.word.is_some());
-    let can_split = device.offers(Verb::Off) && device.offers(Verb::On) && device.offers(Verb::Status);
-    match wish {
-        _ if device.provides_unfencing => Verb::Off,
-        Wish::Reboot if is_alone && (is_told || !can_split) && device.offers(Verb::Reboot) => Verb::Reboot,
-        _ => Verb::Off,
+/// Chooses `off` or `reboot` as a device's fence action. `is_only_device` is true if it is the only device in its level.
+fn fence_verb(device: &FenceDevice, action: FenceAction, is_only_device: bool) -> FenceVerb {
+    let is_configured = device.manners.get(&FenceVerb::Reboot).is_some_and(|options| options.word.is_some());
+    let can_split = device.offers(FenceVerb::Off) && device.offers(FenceVerb::On) && device.offers(FenceVerb::Status);
+    match action {
+        _ if device.provides_unfencing => FenceVerb::Off,
+        FenceAction::Reboot if is_only_device && (is_configured || !can_split) && device.offers(FenceVerb::Reboot) => {
+            FenceVerb::Reboot
+        }
+        _ => FenceVerb::Off,
     }
 }
 
 /// Whether the device must switch the node on again after `off`. An unfencing device does not: the node unfences itself
 /// after a reboot.
-pub(super) fn returns(device: &Device, wish: Wish, verb: Verb) -> bool {
-    wish == Wish::Reboot && verb == Verb::Off && device.offers(Verb::On) && !device.provides_unfencing
+pub(super) fn needs_power_on(device: &FenceDevice, action: FenceAction, verb: FenceVerb) -> bool {
+    action == FenceAction::Reboot
+        && verb == FenceVerb::Off
+        && device.offers(FenceVerb::On)
+        && !device.provides_unfencing
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::fencing::metadata::{Metadata, Offer};
+    use crate::fencing::metadata::{FenceMetadata, SupportedAction};
 
-    fn device(name: &str, offers: &[&str], reboot_action: Option<&str>) -> Device {
-        let said = reboot_action.map(|word| ("pcmk_reboot_action".to_owned(), word.to_owned()));
-        let actions = offers.iter().map(|name| Offer { name: (*name).into(), ..Offer::default() }).collect();
-        let device = Device::read(name, "fence_x", &said.into_iter().collect()).unwrap();
-        Device { metadata: Some(Metadata { actions, ..Metadata::default() }), ..device }
+    fn device(name: &str, supported: &[&str], reboot_action: Option<&str>) -> FenceDevice {
+        let option = reboot_action.map(|value| ("pcmk_reboot_action".to_owned(), value.to_owned()));
+        let actions = supported
+            .iter()
+            .map(|name| SupportedAction { name: (*name).into(), ..SupportedAction::default() })
+            .collect();
+        let device = FenceDevice::read(name, "fence_x", &option.into_iter().collect()).unwrap();
+        FenceDevice { metadata: Some(FenceMetadata { actions, ..FenceMetadata::default() }), ..device }
     }
 
-    fn check(devices: &[&Device], wish: Wish, expected: &str) {
-        let steps = plan(devices, wish);
-        let words = steps.iter().map(|step| format!("{} {}", step.device, step.task.verb()));
-        assert_eq!(words.collect::<Vec<_>>().join(", "), expected);
+    fn check(devices: &[&FenceDevice], action: FenceAction, expected: &str) {
+        let steps = plan(devices, action);
+        let descriptions = steps.iter().map(|step| format!("{} {}", step.device, step.task.verb()));
+        assert_eq!(descriptions.collect::<Vec<_>>().join(", "), expected);
     }
 
     #[test]
     fn reboot_is_split_into_off_and_status_where_possible() {
         let all = ["on", "off", "reboot", "status"];
         let (a, b) = (device("a", &all, None), device("b", &all, None));
-        check(&[&a], Wish::Reboot, "a off, a status");
-        check(&[&a, &b], Wish::Reboot, "a off, a status, b off, b status");
+        check(&[&a], FenceAction::Reboot, "a off, a status");
+        check(&[&a, &b], FenceAction::Reboot, "a off, a status, b off, b status");
         let cycle = device("c", &all, Some("cycle"));
-        let cycle = Device {
-            metadata: cycle.metadata.map(|it| Metadata {
-                actions: [it.actions, vec![Offer { name: "cycle".into(), ..Offer::default() }]].concat(),
+        let cycle = FenceDevice {
+            metadata: cycle.metadata.map(|it| FenceMetadata {
+                actions: [it.actions, vec![SupportedAction { name: "cycle".into(), ..SupportedAction::default() }]]
+                    .concat(),
                 ..it
             }),
             ..cycle
         };
-        check(&[&cycle], Wish::Reboot, "c reboot, c status");
-        check(&[&cycle, &a], Wish::Reboot, "c off, c status, a off, a status");
-        check(&[&device("d", &["off", "on", "reboot"], None)], Wish::Reboot, "d reboot");
-        check(&[&device("d", &["off"], None)], Wish::Reboot, "d off");
+        check(&[&cycle], FenceAction::Reboot, "c reboot, c status");
+        check(&[&cycle, &a], FenceAction::Reboot, "c off, c status, a off, a status");
+        check(&[&device("d", &["off", "on", "reboot"], None)], FenceAction::Reboot, "d reboot");
+        check(&[&device("d", &["off"], None)], FenceAction::Reboot, "d off");
     }
 
     #[test]
     fn unfencing_device_does_not_switch_the_fenced_node_on() {
-        let fabric = Device { provides_unfencing: true, ..device("a", &["on", "off", "reboot"], None) };
-        check(&[&fabric], Wish::Reboot, "a off");
-        assert!(!returns(&fabric, Wish::Reboot, Verb::Off));
+        let fabric = FenceDevice { provides_unfencing: true, ..device("a", &["on", "off", "reboot"], None) };
+        check(&[&fabric], FenceAction::Reboot, "a off");
+        assert!(!needs_power_on(&fabric, FenceAction::Reboot, FenceVerb::Off));
     }
 
     #[test]
     fn reboot_mapped_to_off_is_verified_as_powered_off() {
         let device = device("a", &["on", "off", "reboot", "status"], Some("off"));
-        let steps = plan(&[&device], Wish::Reboot);
-        assert_eq!(steps[0].task, Task::Shoot(Verb::Reboot));
-        assert_eq!(steps[1].task, Task::Verify { is_off: true });
-        assert!(!returns(&device, Wish::Reboot, Verb::Reboot));
+        let steps = plan(&[&device], FenceAction::Reboot);
+        assert_eq!(steps[0].task, FenceTask::Shoot(FenceVerb::Reboot));
+        assert_eq!(steps[1].task, FenceTask::Verify { is_off: true });
+        assert!(!needs_power_on(&device, FenceAction::Reboot, FenceVerb::Reboot));
     }
 }

@@ -15,18 +15,21 @@ const INDEX_MAX: u8 = 9;
 
 /// A fencing level: devices that must all succeed to fence a target node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Level {
+pub struct FencingLevel {
     /// The nodes that the level applies to.
-    pub target: Target,
+    pub target: LevelTarget,
     /// The level's position among those of the same target, from 1 to 9.
     pub index: u8,
     /// The device names, in the order in which they are used.
     pub devices: Vec<String>,
 }
 
+#[doc(hidden)]
+pub use self::FencingLevel as Level;
+
 /// The nodes that a fencing level applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Target {
+pub enum LevelTarget {
     /// One node.
     Node(String),
     /// Nodes whose names match a regular expression.
@@ -39,6 +42,9 @@ pub enum Target {
         value: String,
     },
 }
+
+#[doc(hidden)]
+pub use self::LevelTarget as Target;
 
 /// Why a fencing level is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -68,7 +74,7 @@ pub enum LevelError {
     Empty,
 }
 
-impl Level {
+impl FencingLevel {
     /// Parses a level from its index, its target (`node2`, `regexp%web.*` or `attrib%rack=3`) and its devices.
     ///
     /// # Errors
@@ -76,19 +82,19 @@ impl Level {
     pub fn read(index: &str, target: &str, devices: &[String]) -> Result<Self, LevelError> {
         let number = index.parse().ok().filter(|index| (1..=INDEX_MAX).contains(index));
         let index = number.ok_or_else(|| LevelError::Index { found: index.into() })?;
-        let strange = || LevelError::Target { found: target.into() };
+        let invalid = || LevelError::Target { found: target.into() };
         let chosen = match target.split_once('%') {
-            None if !target.is_empty() => Target::Node(target.into()),
-            Some(("node", name)) if !name.is_empty() => Target::Node(name.into()),
+            None if !target.is_empty() => LevelTarget::Node(target.into()),
+            Some(("node", name)) if !name.is_empty() => LevelTarget::Node(name.into()),
             Some(("regexp", pattern)) => {
                 let pattern = Pattern::parse(pattern);
-                Target::Names(pattern.map_err(|source| LevelError::Pattern { found: target.into(), source })?)
+                LevelTarget::Names(pattern.map_err(|source| LevelError::Pattern { found: target.into(), source })?)
             }
             Some(("attrib", rule)) => {
-                let (name, value) = rule.split_once('=').ok_or_else(strange)?;
-                Target::Attribute { name: name.into(), value: value.into() }
+                let (name, value) = rule.split_once('=').ok_or_else(invalid)?;
+                LevelTarget::Attribute { name: name.into(), value: value.into() }
             }
-            _ => return Err(strange()),
+            _ => return Err(invalid()),
         };
         let names = devices.iter().flat_map(|names| names.split(',')).filter(|name| !name.is_empty());
         let devices: Vec<String> = names.map(str::to_owned).collect();
@@ -102,14 +108,18 @@ impl Level {
 /// The levels for a node, sorted by index. Only the most specific kind of target is used: name, then pattern, then
 /// attribute.
 #[must_use]
-pub fn levels_of<'a>(levels: &'a [Level], node: &str, attributes: &BTreeMap<String, String>) -> Vec<&'a Level> {
-    let rank = |level: &Level| match &level.target {
-        Target::Node(name) => name.eq_ignore_ascii_case(node).then_some(0),
-        Target::Names(pattern) => pattern.matches(node).then_some(1),
-        Target::Attribute { name, value } => (attributes.get(name) == Some(value)).then_some(2),
+pub fn levels_of<'a>(
+    levels: &'a [FencingLevel],
+    node: &str,
+    attributes: &BTreeMap<String, String>,
+) -> Vec<&'a FencingLevel> {
+    let rank = |level: &FencingLevel| match &level.target {
+        LevelTarget::Node(name) => name.eq_ignore_ascii_case(node).then_some(0),
+        LevelTarget::Names(pattern) => pattern.matches(node).then_some(1),
+        LevelTarget::Attribute { name, value } => (attributes.get(name) == Some(value)).then_some(2),
     };
     let Some(best) = levels.iter().filter_map(rank).min() else { return Vec::new() };
-    let mut found: Vec<&Level> = levels.iter().filter(|level| rank(level) == Some(best)).collect();
+    let mut found: Vec<&FencingLevel> = levels.iter().filter(|level| rank(level) == Some(best)).collect();
     found.sort_by_key(|level| level.index);
     found
 }
@@ -118,8 +128,8 @@ pub fn levels_of<'a>(levels: &'a [Level], node: &str, attributes: &BTreeMap<Stri
 mod tests {
     use super::*;
 
-    fn level(index: &str, target: &str, devices: &str) -> Level {
-        Level::read(index, target, &[devices.to_owned()]).unwrap()
+    fn level(index: &str, target: &str, devices: &str) -> FencingLevel {
+        FencingLevel::read(index, target, &[devices.to_owned()]).unwrap()
     }
 
     #[test]
@@ -137,13 +147,13 @@ mod tests {
         assert_eq!(found("n1"), ["bmc1", "pdu1+pdu2"]);
         assert_eq!(found("n2"), ["all"]);
         assert_eq!(found("n3"), ["rack"]);
-        assert_eq!(levels_of(&levels, "n3", &BTreeMap::new()), Vec::<&Level>::new());
+        assert_eq!(levels_of(&levels, "n3", &BTreeMap::new()), Vec::<&FencingLevel>::new());
     }
 
     #[test]
     fn invalid_level_is_refused() {
         let refused = |index: &str, target: &str, devices: &str| {
-            Level::read(index, target, &[devices.to_owned()]).unwrap_err().to_string()
+            FencingLevel::read(index, target, &[devices.to_owned()]).unwrap_err().to_string()
         };
         assert_eq!(refused("10", "n1", "d"), "level \"10\": must be 1 to 9");
         assert!(refused("1", "attrib%rack", "d").contains("attrib%NAME=VALUE"));

@@ -11,7 +11,7 @@
 //!
 //! `manager::fencing::unfencing` runs the agents.
 
-use super::device::Device;
+use super::device::FenceDevice;
 use super::hosts::HostCheck;
 use crate::configuration::Configuration;
 use crate::status::Status;
@@ -26,21 +26,24 @@ pub const JUST_JOINED: &str = "it has only just joined";
 /// The devices that must unfence `node`. This includes devices that are banned from it, because other nodes fence with
 /// them.
 #[must_use]
-pub fn devices(configuration: &Configuration, node: &str) -> Vec<Device> {
-    let mut devices = Device::all_but(configuration, |_| false).0;
-    let is_meant = |device: &Device| device.host_check() != HostCheck::StaticList || device.hosts.names(node);
-    devices.retain(|device| device.provides_unfencing && is_meant(device));
+pub fn devices(configuration: &Configuration, node: &str) -> Vec<FenceDevice> {
+    let mut devices = FenceDevice::all_except(configuration, |_| false).0;
+    let matches = |device: &FenceDevice| device.host_check() != HostCheck::StaticList || device.hosts.names(node);
+    devices.retain(|device| device.provides_unfencing && matches(device));
     devices
 }
 
 /// Whether some node has joined and not yet reported the result of its unfencing.
 #[must_use]
-pub fn is_under_way(status: &Status) -> bool {
+pub fn is_in_progress(status: &Status) -> bool {
     status
         .nodes
         .values()
         .any(|node| node.is_member && node.attributes.get(NOT_UNFENCED).is_some_and(|it| it == JUST_JOINED))
 }
+
+#[doc(hidden)]
+pub use self::is_in_progress as is_under_way;
 
 /// One warning for each node that is not unfenced, with the reason.
 #[must_use]
@@ -54,7 +57,7 @@ mod tests {
     use super::*;
     use crate::history::Report;
     use crate::state::{Entry, LeaderId};
-    use crate::status::Moment;
+    use crate::status::Timestamp;
     use crate::{effective, schedule};
 
     #[test]
@@ -65,13 +68,13 @@ mod tests {
         );
         let mut start_after = |report| {
             state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
-            let plan = schedule(&effective::configuration(&state), &effective::status(&state, true), Moment(0));
+            let plan = schedule(&effective::configuration(&state), &effective::status(&state, true), Timestamp(0));
             plan.actions.iter().map(ToString::to_string).find(|action| action.starts_with("start web")).unwrap()
         };
         let joined = |node: &str| Report::Joined { node: node.into(), daemon: None, at: None };
         assert_eq!(start_after(joined("b")), "start web on a", "who was there before the device goes on");
         assert_eq!(start_after(joined("a")), "start web on b", "the device does not know b");
-        let let_in = Report::Attribute { node: "a".into(), name: NOT_UNFENCED.into(), value: None };
-        assert_eq!(start_after(let_in), "start web on a");
+        let unfenced = Report::Attribute { node: "a".into(), name: NOT_UNFENCED.into(), value: None };
+        assert_eq!(start_after(unfenced), "start web on a");
     }
 }

@@ -12,9 +12,9 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::lease::{Answer, Permit, Renewal, Timing};
-use super::record::{Entry, Grantee};
-use super::seat::{Context, Seat, Step};
+use super::lease::{LeaseTiming, Permit, Renewal, RenewalReply};
+use super::record::{GrantEntry, Grantee};
+use super::seat::{HolderContext, LeaseState, RoleStep};
 use crate::state::{ClusterState, Incarnation};
 use shimai_model::ids::Ticket;
 use shimai_model::mutants::Mutant;
@@ -24,7 +24,7 @@ use shimai_model::time::Instant;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Event {
     /// The leader has answered a renewal.
-    Answer(Answer),
+    Answer(RenewalReply),
     /// A majority is reachable again. Renewals sent meanwhile may have been lost.
     Reachable,
     /// A promotion or demotion step has completed.
@@ -113,7 +113,7 @@ pub enum Action {
         /// The resource's name.
         resource: String,
         /// The change to the grant record.
-        entry: Entry,
+        entry: GrantEntry,
     },
     /// Set whether the local replica is in the in-sync set. If it is not, it becomes Outdated and remembers that.
     Standing {
@@ -138,7 +138,7 @@ pub enum Action {
         /// The epoch of the grant.
         epoch: u64,
         /// The step to perform.
-        step: Step,
+        step: RoleStep,
     },
     /// Write the record's new generations to the local disks, then reply with `Durable`. This replaces DRBD's
     /// `fence-peer` handler.
@@ -172,13 +172,13 @@ pub enum Action {
 }
 
 /// How long services have to stop after a lease expires.
-pub const SELF_STOP: Duration = Duration::from_secs(20);
+pub const SELF_STOP_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The settings of the holder state machine.
 #[derive(Clone, Copy, Debug)]
 pub struct Settings {
     /// The lease timing, which is the same on all members.
-    pub timing: Timing,
+    pub timing: LeaseTiming,
     /// How long services may take to stop after a lease expires.
     pub self_stop_timeout: Duration,
     /// Whether virtual IPs and services stay when the lease expires. True in a pair with power fencing and no third
@@ -188,7 +188,7 @@ pub struct Settings {
 
 impl Default for Settings {
     fn default() -> Self {
-        Self { timing: Timing::ORDINARY, self_stop_timeout: SELF_STOP, freezes: false }
+        Self { timing: LeaseTiming::ORDINARY, self_stop_timeout: SELF_STOP_TIMEOUT, freezes: false }
     }
 }
 
@@ -200,17 +200,17 @@ pub struct Holder {
     settings: Settings,
     /// The seed for new generation UUIDs.
     seed: u64,
-    tickets: u64,
-    seats: BTreeMap<String, Seat>,
+    last_ticket: u64,
+    leases: BTreeMap<String, LeaseState>,
     /// The number of the last renewal. `sent` has the send time of each renewal that may still be answered.
     nonce: u64,
     sent: BTreeMap<u64, Instant>,
-    heard: Option<u64>,
+    last_reply: Option<u64>,
     /// The grants in the last renewal, and when it was sent.
-    renewed: Option<(BTreeMap<String, u64>, Instant)>,
+    last_renewal: Option<(BTreeMap<String, u64>, Instant)>,
     /// The send time of the last answered renewal (initially, of the first one), and whether `Silence` was reported
     /// since.
-    answered: (Instant, bool),
+    last_replied: (Instant, bool),
 }
 
 impl Holder {
@@ -222,13 +222,13 @@ impl Holder {
             incarnation,
             settings,
             seed: incarnation.random ^ incarnation.counter.rotate_left(32),
-            tickets: 0,
-            seats: BTreeMap::new(),
+            last_ticket: 0,
+            leases: BTreeMap::new(),
             nonce: 0,
             sent: BTreeMap::new(),
-            heard: None,
-            renewed: None,
-            answered: (Instant::default(), false),
+            last_reply: None,
+            last_renewal: None,
+            last_replied: (Instant::default(), false),
         }
     }
 
@@ -242,20 +242,20 @@ impl Holder {
     /// read after the event occurred.
     pub fn handle(&mut self, now: Instant, state: &ClusterState, event: Event, actions: &mut Vec<Action>) {
         for (resource, record) in state.grants.records() {
-            if !self.seats.contains_key(resource) {
-                self.seats.insert(resource.to_owned(), Seat::default());
+            if !self.leases.contains_key(resource) {
+                self.leases.insert(resource.to_owned(), LeaseState::default());
             }
-            self.with(now, resource, actions, |seat, context| seat.read(record, context));
+            self.with_lease(now, resource, actions, |lease, context| lease.on_record(record, context));
         }
         match event {
-            Event::Overtaken { resource, floor } => {
-                self.with(now, &resource, actions, |seat, context| seat.on_overtaken(floor, context));
+            Event::Overtaken { resource, floor: epoch_min } => {
+                self.with_lease(now, &resource, actions, |lease, context| lease.on_superseded(epoch_min, context));
             }
-            event => self.follow(now, event),
+            event => self.dispatch(now, event),
         }
-        let resources: Vec<String> = self.seats.keys().cloned().collect();
+        let resources: Vec<String> = self.leases.keys().cloned().collect();
         for resource in &resources {
-            self.with(now, resource, actions, Seat::settle);
+            self.with_lease(now, resource, actions, LeaseState::settle);
         }
         self.renew(now, actions);
     }
@@ -264,134 +264,138 @@ impl Holder {
     /// demotion, even if the log still shows the grant.
     #[must_use]
     pub fn epoch(&self, resource: &str) -> Option<u64> {
-        self.seats.get(resource)?.sending()
+        self.leases.get(resource)?.active_epoch()
     }
 
     /// When the last answered renewal was sent. A successor's wait starts no earlier. `None` if there can be no
     /// successor, because nothing is held or this node freezes.
     #[must_use]
     pub fn answered(&self) -> Option<Instant> {
-        (self.holds_anything() && !self.settings.freezes).then_some(self.answered.0)
+        (self.holds_any_grant() && !self.settings.freezes).then_some(self.last_replied.0)
     }
 
     /// When the caller must send `Tick` if no other event occurs.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let seats = self.seats.values().filter_map(|seat| seat.next_deadline(&self.settings));
-        let renewal = self.renewed.as_ref().map(|(_, at)| *at + self.settings.timing.renewal());
-        seats.chain(renewal.filter(|_| self.holds_anything())).min()
+        let leases = self.leases.values().filter_map(|lease| lease.next_deadline(&self.settings));
+        let renewal = self.last_renewal.as_ref().map(|(_, at)| *at + self.settings.timing.renewal());
+        leases.chain(renewal.filter(|_| self.holds_any_grant())).min()
     }
 
     /// Whether the watchdog may be fed. False while a service still runs here past its self-stop timeout.
     #[must_use]
     pub fn may_feed_watchdog(&self, now: Instant) -> bool {
-        !self.seats.values().any(|seat| seat.is_overdue(now, &self.settings))
+        !self.leases.values().any(|lease| lease.is_overdue(now, &self.settings))
     }
 
     /// Asserts all invariants.
     pub fn check(&self) {
-        self.seats.values().for_each(Seat::check);
+        self.leases.values().for_each(LeaseState::check);
     }
 
-    fn follow(&mut self, now: Instant, event: Event) {
+    fn dispatch(&mut self, now: Instant, event: Event) {
         match event {
-            Event::Answer(answer) => self.on_answer(now, &answer),
-            Event::Reachable => self.renewed.iter_mut().for_each(|(asked, _)| asked.clear()),
-            Event::Done { ticket } => self.seats.values_mut().for_each(|seat| seat.on_done(ticket)),
-            Event::Disk { ticket, carried } => {
-                self.seats.values_mut().for_each(|seat| seat.on_disk(ticket, carried.as_ref()));
+            Event::Answer(reply) => self.on_renewal_reply(now, &reply),
+            Event::Reachable => self.last_renewal.iter_mut().for_each(|(requested, _)| requested.clear()),
+            Event::Done { ticket } => self.leases.values_mut().for_each(|lease| lease.on_step_done(ticket)),
+            Event::Disk { ticket, carried: on_disk } => {
+                self.leases.values_mut().for_each(|lease| lease.on_disk_checked(ticket, on_disk.as_ref()));
             }
             Event::Lost { resource, node } => {
-                if let Some(seat) = self.seats.get_mut(&resource) {
-                    seat.on_lost(&node, &mut self.seed);
+                if let Some(lease) = self.leases.get_mut(&resource) {
+                    lease.on_peer_lost(&node, &mut self.seed);
                 }
             }
-            Event::Back { resource, node } => self.tell(&resource, |seat| seat.on_back(&node)),
+            Event::Back { resource, node } => self.update_lease(&resource, |lease| lease.on_peer_back(&node)),
             Event::Meets { resource, replica, is_mirrored, is_current } => {
-                if let Some(seat) = self.seats.get_mut(&resource) {
-                    seat.on_meets(replica, is_mirrored, &mut self.seed);
-                    is_current.into_iter().for_each(|is_current| seat.on_own_state(is_current));
+                if let Some(lease) = self.leases.get_mut(&resource) {
+                    lease.on_peer_state(replica, is_mirrored, &mut self.seed);
+                    is_current.into_iter().for_each(|is_current| lease.on_local_state(is_current));
                 }
             }
-            Event::Durable { resource, generations } => self.tell(&resource, |seat| seat.on_durable(&generations)),
-            Event::Carries { resource, generations } => self.tell(&resource, |seat| seat.on_carries(generations)),
-            Event::Release { resource } => self.tell(&resource, Seat::on_release),
-            Event::Stopped { resource } => self.tell(&resource, Seat::on_stopped),
+            Event::Durable { resource, generations } => {
+                self.update_lease(&resource, |lease| lease.on_durable(&generations))
+            }
+            Event::Carries { resource, generations } => {
+                self.update_lease(&resource, |lease| lease.on_disk_generations(generations))
+            }
+            Event::Release { resource } => self.update_lease(&resource, LeaseState::on_release),
+            Event::Stopped { resource } => self.update_lease(&resource, LeaseState::on_stopped),
             Event::Overtaken { .. } | Event::Tick => {}
         }
     }
 
-    fn tell(&mut self, resource: &str, work: impl FnOnce(&mut Seat)) {
-        if let Some(seat) = self.seats.get_mut(resource) {
-            work(seat);
+    fn update_lease(&mut self, resource: &str, work: impl FnOnce(&mut LeaseState)) {
+        if let Some(lease) = self.leases.get_mut(resource) {
+            work(lease);
         }
     }
 
-    fn with(
+    fn with_lease(
         &mut self,
         now: Instant,
         resource: &str,
         actions: &mut Vec<Action>,
-        work: impl FnOnce(&mut Seat, &mut Context<'_>),
+        work: impl FnOnce(&mut LeaseState, &mut HolderContext<'_>),
     ) {
-        let Some(seat) = self.seats.get_mut(resource) else { return };
-        let mut context = Context {
+        let Some(lease) = self.leases.get_mut(resource) else { return };
+        let mut context = HolderContext {
             now,
             resource,
             node: &self.node,
             incarnation: self.incarnation,
             settings: &self.settings,
-            tickets: &mut self.tickets,
+            last_ticket: &mut self.last_ticket,
             actions,
         };
-        work(seat, &mut context);
+        work(lease, &mut context);
     }
 
     /// Extends the leases in the leader's reply. They count from when the renewal was sent, so delays can only shorten
     /// them.
-    fn on_answer(&mut self, now: Instant, answer: &Answer) {
-        let Some(sent) = self.sent.remove(&answer.nonce) else { return };
-        self.heard = self.heard.max(Some(answer.nonce));
-        if sent >= self.answered.0 {
-            self.answered = (sent, false);
+    fn on_renewal_reply(&mut self, now: Instant, reply: &RenewalReply) {
+        let Some(sent) = self.sent.remove(&reply.nonce) else { return };
+        self.last_reply = self.last_reply.max(Some(reply.nonce));
+        if sent >= self.last_replied.0 {
+            self.last_replied = (sent, false);
         }
         let ends = if Mutant::LeaseStartsAtReply.active() { now } else { sent } + self.settings.timing.lease();
-        for (resource, epoch) in &answer.grants {
-            if let Some(seat) = self.seats.get_mut(resource) {
-                seat.renew(*epoch, ends);
+        for (resource, epoch) in &reply.grants {
+            if let Some(lease) = self.leases.get_mut(resource) {
+                lease.renew(*epoch, ends);
             }
         }
         // Something may have waited for the lease: the caller settles all seats after this.
     }
 
-    fn holds_anything(&self) -> bool {
-        self.seats.values().any(|seat| seat.epoch().is_some())
+    fn holds_any_grant(&self) -> bool {
+        self.leases.values().any(|lease| lease.epoch().is_some())
     }
 
     /// Renews all leases in one message, at the renewal interval or immediately if the grants have changed.
     fn renew(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let held = self.seats.iter().filter_map(|(resource, seat)| Some((resource.clone(), seat.epoch()?)));
+        let held = self.leases.iter().filter_map(|(resource, lease)| Some((resource.clone(), lease.epoch()?)));
         let grants: BTreeMap<String, u64> = held.collect();
         if grants.is_empty() {
-            self.renewed = None;
+            self.last_renewal = None;
             return;
         }
         let timing = self.settings.timing;
-        match &self.renewed {
-            None => self.answered = (now, false),
+        match &self.last_renewal {
+            None => self.last_replied = (now, false),
             Some((last, at)) if *last == grants && now.since(*at) < timing.renewal() => return,
             Some(_) => {}
         }
-        if !self.answered.1 && now.since(self.answered.0) >= timing.lease() / 2 {
-            self.answered.1 = true;
+        if !self.last_replied.1 && now.since(self.last_replied.0) >= timing.lease() / 2 {
+            self.last_replied.1 = true;
             actions.push(Action::Silence);
         }
         self.nonce += 1;
         self.sent.retain(|_, at| now.since(*at) < timing.lease());
         self.sent.insert(self.nonce, now);
-        self.renewed = Some((grants.clone(), now));
+        self.last_renewal = Some((grants.clone(), now));
         let (node, incarnation, nonce) = (self.node.clone(), self.incarnation, self.nonce);
-        actions.push(Action::Renew(Renewal { node, incarnation, nonce, heard: self.heard, grants }));
+        actions.push(Action::Renew(Renewal { node, incarnation, nonce, last_contact: self.last_reply, grants }));
     }
 }
 

@@ -11,9 +11,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::lease::{Answer, Renewal, Timing};
+use super::lease::{LeaseTiming, Renewal, RenewalReply};
 use super::next_generation;
-use super::record::{Entry, Grantee, Record};
+use super::record::{GrantEntry, Grantee, Record};
 use crate::state::{ClusterState, Incarnation, LeaderId};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
@@ -83,7 +83,7 @@ pub enum Action {
         /// The holder's node.
         node: String,
         /// The reply, which lists the renewed leases.
-        answer: Answer,
+        answer: RenewalReply,
     },
     /// Report that an operator's `Force` is refused, because the holder is alive and must release the resource first.
     Refuse {
@@ -95,25 +95,25 @@ pub enum Action {
         /// The resource's name.
         resource: String,
         /// The change to the grant record.
-        entry: Entry,
+        entry: GrantEntry,
     },
 }
 
 /// The leader's state machine for grants: it answers lease renewals and proposes successors.
 #[derive(Clone, Debug)]
 pub struct Leader {
-    timing: Timing,
+    timing: LeaseTiming,
     /// The seed for new generation UUIDs.
     seed: u64,
-    rounds: u64,
+    round_count: u64,
     /// The wanted holder of each resource.
-    wants: BTreeMap<String, String>,
-    reign: Option<Reign>,
+    wanted_holders: BTreeMap<String, String>,
+    term: Option<TermState>,
 }
 
 /// The grant state for one term of this process as leader.
 #[derive(Clone, Debug)]
-struct Reign {
+struct TermState {
     leader: LeaderId,
     since: Instant,
     /// The running confirmation round: its number, its start, and the renewals that it will answer.
@@ -121,23 +121,23 @@ struct Reign {
     /// The latest renewal of each node that arrived after the running round started.
     waiting: BTreeMap<String, Renewal>,
     /// By resource: which epoch was renewed last, and when that was answered.
-    answered: BTreeMap<String, (u64, Instant)>,
+    last_renewed: BTreeMap<String, (u64, Instant)>,
     /// By node: the first reply that it has not acknowledged.
-    unheard: BTreeMap<String, Unheard>,
+    unacknowledged: BTreeMap<String, UnacknowledgedReply>,
     /// By resource: the epoch of the grant whose successor is proposed but undecided.
     proposed: BTreeMap<String, u64>,
-    forced: BTreeMap<String, Force>,
+    forced: BTreeMap<String, PendingForce>,
 }
 
 #[derive(Clone, Copy, Debug)]
-struct Unheard {
+struct UnacknowledgedReply {
     incarnation: Incarnation,
     nonce: u64,
     since: Instant,
 }
 
 #[derive(Clone, Debug)]
-struct Force {
+struct PendingForce {
     /// The record's version when the operator gave the command. Any later change voids it.
     version: u64,
     node: String,
@@ -148,29 +148,29 @@ struct Force {
 impl Leader {
     /// Creates the state machine, not yet leading. `seed` must differ for each process.
     #[must_use]
-    pub fn new(timing: Timing, seed: u64) -> Self {
-        Self { timing, seed, rounds: 0, wants: BTreeMap::new(), reign: None }
+    pub fn new(timing: LeaseTiming, seed: u64) -> Self {
+        Self { timing, seed, round_count: 0, wanted_holders: BTreeMap::new(), term: None }
     }
 
     /// Processes an event and appends the resulting actions. `state` is this member's applied state.
     pub fn handle(&mut self, now: Instant, state: &ClusterState, event: Event, actions: &mut Vec<Action>) {
         match event {
-            Event::Elected { leader, since } => self.reign = Some(Reign::new(leader, since)),
-            Event::Deposed => self.reign = None,
+            Event::Elected { leader, since } => self.term = Some(TermState::new(leader, since)),
+            Event::Deposed => self.term = None,
             Event::Renewal(renewal) => self.on_renewal(now, state, renewal, actions),
             Event::Confirmed { round } => self.on_confirmed(now, state, round, actions),
             Event::Unconfirmed { round } => self.on_unconfirmed(round),
-            Event::Want { resource, node: Some(node) } => _ = self.wants.insert(resource, node),
-            Event::Want { resource, node: None } => _ = self.wants.remove(&resource),
+            Event::Want { resource, node: Some(node) } => _ = self.wanted_holders.insert(resource, node),
+            Event::Want { resource, node: None } => _ = self.wanted_holders.remove(&resource),
             Event::Force { resource, node, lost, found } => {
                 let version = state.grants.record(&resource).map_or(0, |record| record.version);
-                if let Some(reign) = &mut self.reign {
-                    reign.forced.insert(resource, Force { version, node, lost, found });
+                if let Some(term) = &mut self.term {
+                    term.forced.insert(resource, PendingForce { version, node, lost, found });
                 }
             }
             Event::Decided { resource } => {
-                if let Some(reign) = &mut self.reign {
-                    reign.proposed.remove(&resource);
+                if let Some(term) = &mut self.term {
+                    term.proposed.remove(&resource);
                 }
             }
             Event::Tick => {}
@@ -181,13 +181,13 @@ impl Leader {
     /// When the caller must send `Tick` if no other event occurs.
     #[must_use]
     pub fn next_deadline(&self, state: &ClusterState) -> Option<Instant> {
-        let reign = self.reign.as_ref()?;
-        let resources = self.wants.keys().chain(reign.forced.keys());
-        let open = resources.filter(|resource| !reign.proposed.contains_key(*resource));
+        let term = self.term.as_ref()?;
+        let resources = self.wanted_holders.keys().chain(term.forced.keys());
+        let open = resources.filter(|resource| !term.proposed.contains_key(*resource));
         let due = |resource: &String| {
             let record = state.grants.record(resource)?;
             self.successor(state, resource, record)?;
-            Some(reign.vacant_at(self.timing, resource, record))
+            Some(term.leases_expired_at(self.timing, resource, record))
         };
         open.filter_map(due).min()
     }
@@ -195,90 +195,90 @@ impl Leader {
     /// Whether this process is the leader, as far as it knows.
     #[must_use]
     pub fn is_leading(&self) -> bool {
-        self.reign.is_some()
+        self.term.is_some()
     }
 
     fn on_renewal(&mut self, now: Instant, state: &ClusterState, renewal: Renewal, actions: &mut Vec<Action>) {
         let interval = self.timing.renewal();
-        let Some(reign) = &mut self.reign else { return };
-        reign.note_heard(&renewal);
+        let Some(term) = &mut self.term else { return };
+        term.record_acknowledgement(&renewal);
         if Mutant::RenewWithoutMajority.active() {
-            return self.answer(now, state, &renewal, actions);
+            return self.reply_to_renewal(now, state, &renewal, actions);
         }
-        reign.waiting.insert(renewal.node.clone(), renewal);
+        term.waiting.insert(renewal.node.clone(), renewal);
         // Abandon a round that hangs. The next one answers its renewals.
-        if reign.round.as_ref().is_none_or(|(_, since, _)| now.since(*since) >= interval) {
+        if term.round.as_ref().is_none_or(|(_, since, _)| now.since(*since) >= interval) {
             self.begin_round(now, actions);
         }
     }
 
     fn begin_round(&mut self, now: Instant, actions: &mut Vec<Action>) {
-        let Some(reign) = &mut self.reign else { return };
-        self.rounds += 1;
-        let mut renewals = reign.round.take().map(|(_, _, renewals)| renewals).unwrap_or_default();
-        renewals.append(&mut reign.waiting);
-        reign.round = Some((self.rounds, now, renewals));
-        actions.push(Action::Confirm { round: self.rounds });
+        let Some(term) = &mut self.term else { return };
+        self.round_count += 1;
+        let mut renewals = term.round.take().map(|(_, _, renewals)| renewals).unwrap_or_default();
+        renewals.append(&mut term.waiting);
+        term.round = Some((self.round_count, now, renewals));
+        actions.push(Action::Confirm { round: self.round_count });
     }
 
     fn on_confirmed(&mut self, now: Instant, state: &ClusterState, round: u64, actions: &mut Vec<Action>) {
-        let Some(reign) = &mut self.reign else { return };
-        let Some((_, _, renewals)) = reign.round.take_if(|(number, _, _)| *number == round) else { return };
-        if !reign.waiting.is_empty() {
+        let Some(term) = &mut self.term else { return };
+        let Some((_, _, renewals)) = term.round.take_if(|(number, _, _)| *number == round) else { return };
+        if !term.waiting.is_empty() {
             self.begin_round(now, actions);
         }
-        renewals.values().for_each(|renewal| self.answer(now, state, renewal, actions));
+        renewals.values().for_each(|renewal| self.reply_to_renewal(now, state, renewal, actions));
     }
 
     fn on_unconfirmed(&mut self, round: u64) {
-        if let Some(reign) = &mut self.reign {
+        if let Some(term) = &mut self.term {
             // Its renewals get no reply. The next renewal starts a new round.
-            reign.round.take_if(|(number, _, _)| *number == round);
+            term.round.take_if(|(number, _, _)| *number == round);
         }
     }
 
-    fn answer(&mut self, now: Instant, state: &ClusterState, renewal: &Renewal, actions: &mut Vec<Action>) {
-        let Some(reign) = &mut self.reign else { return };
-        if reign.is_deaf(now, &renewal.node, self.timing) {
+    fn reply_to_renewal(&mut self, now: Instant, state: &ClusterState, renewal: &Renewal, actions: &mut Vec<Action>) {
+        let Some(term) = &mut self.term else { return };
+        if term.is_missing_replies(now, &renewal.node, self.timing) {
             return;
         }
         let mut grants = renewal.grants.clone();
         grants.retain(|resource, epoch| {
-            let is_open = reign.proposed.contains_key(resource);
+            let is_open = term.proposed.contains_key(resource);
             let record = state.grants.record(resource);
-            let stands =
+            let is_valid =
                 |record: &Record| record.epoch == *epoch && record.is_held_by(&renewal.node, renewal.incarnation);
-            !is_open && record.is_some_and(stands)
+            !is_open && record.is_some_and(is_valid)
         });
         if latest(state, &renewal.node) != Some(renewal.incarnation) || grants.is_empty() {
             return;
         }
         for (resource, epoch) in &grants {
-            reign.answered.insert(resource.clone(), (*epoch, now));
-            if reign.forced.remove(resource).is_some() {
+            term.last_renewed.insert(resource.clone(), (*epoch, now));
+            if term.forced.remove(resource).is_some() {
                 actions.push(Action::Refuse { resource: resource.clone() });
             }
         }
-        let first = Unheard { incarnation: renewal.incarnation, nonce: renewal.nonce, since: now };
-        reign.unheard.entry(renewal.node.clone()).or_insert(first);
-        let answer = Answer { nonce: renewal.nonce, grants };
-        actions.push(Action::Answer { node: renewal.node.clone(), answer });
+        let first = UnacknowledgedReply { incarnation: renewal.incarnation, nonce: renewal.nonce, since: now };
+        term.unacknowledged.entry(renewal.node.clone()).or_insert(first);
+        let reply = RenewalReply { nonce: renewal.nonce, grants };
+        actions.push(Action::Answer { node: renewal.node.clone(), answer: reply });
     }
 
     /// Proposes every grant that is wanted and may be proposed now.
     fn propose(&mut self, now: Instant, state: &ClusterState, actions: &mut Vec<Action>) {
-        if let Some(reign) = &mut self.reign {
+        if let Some(term) = &mut self.term {
             let version = |resource: &str| state.grants.record(resource).map_or(0, |record| record.version);
-            reign.forced.retain(|resource, force| force.version == version(resource));
+            term.forced.retain(|resource, force| force.version == version(resource));
         }
-        let Some(reign) = &self.reign else { return };
-        let resources: BTreeSet<&String> = self.wants.keys().chain(reign.forced.keys()).collect();
+        let Some(term) = &self.term else { return };
+        let resources: BTreeSet<&String> = self.wanted_holders.keys().chain(term.forced.keys()).collect();
         let blank = Record::default();
         let mut due = Vec::new();
         for resource in resources {
             let record = state.grants.record(resource).unwrap_or(&blank);
             let is_free =
-                !reign.proposed.contains_key(resource) && now >= reign.vacant_at(self.timing, resource, record);
+                !term.proposed.contains_key(resource) && now >= term.leases_expired_at(self.timing, resource, record);
             let is_free = is_free || Mutant::FencingShortensLease.active() && is_fenced(state, record);
             if let Some(grantee) = self.successor(state, resource, record).filter(|_| is_free) {
                 due.push((resource.clone(), grantee, record));
@@ -290,31 +290,31 @@ impl Leader {
         }
     }
 
-    fn grant(&mut self, now: Instant, resource: &str, grantee: Grantee, record: &Record) -> Entry {
-        let reign = self.reign.as_mut().expect("only a leader proposes");
-        reign.proposed.insert(resource.to_owned(), record.epoch);
+    fn grant(&mut self, now: Instant, resource: &str, grantee: Grantee, record: &Record) -> GrantEntry {
+        let term = self.term.as_mut().expect("only a leader proposes");
+        term.proposed.insert(resource.to_owned(), record.epoch);
         // Give the new holder time for its first renewal before another node can replace it.
-        reign.answered.insert(resource.to_owned(), (record.epoch + 1, now));
-        let judged = record.holder.is_some().then_some(reign.leader);
+        term.last_renewed.insert(resource.to_owned(), (record.epoch + 1, now));
+        let expiry_checked_by = record.holder.is_some().then_some(term.leader);
         let after = record.epoch;
         let mut name = |volume: &u16| (*volume, next_generation(&mut self.seed));
-        match reign.forced.remove(resource) {
-            Some(Force { version, lost, found, .. }) => {
+        match term.forced.remove(resource) {
+            Some(PendingForce { version, lost, found, .. }) => {
                 let generations = found.keys().map(&mut name).collect();
-                Entry::Force { grantee, lost, version, found, generations, judged }
+                GrantEntry::Force { grantee, lost, version, found, generations, judged: expiry_checked_by }
             }
             None => {
                 let generations = record.generations.keys().map(&mut name).collect();
-                Entry::Grant { grantee, after, generations, judged }
+                GrantEntry::Grant { grantee, after, generations, judged: expiry_checked_by }
             }
         }
     }
 
     /// The node to grant the resource to; `None` if no change is wanted or the wanted node is not eligible.
     fn successor(&self, state: &ClusterState, resource: &str, record: &Record) -> Option<Grantee> {
-        let reign = self.reign.as_ref()?;
-        let force = reign.forced.get(resource);
-        let node = force.map(|force| &force.node).or_else(|| self.wants.get(resource))?;
+        let term = self.term.as_ref()?;
+        let force = term.forced.get(resource);
+        let node = force.map(|force| &force.node).or_else(|| self.wanted_holders.get(resource))?;
         let may_hold = record.candidates(|node| latest(state, node)).contains(&node.as_str())
             || Mutant::GrantToAnyReplica.active();
         let incarnation = latest(state, node)?;
@@ -324,26 +324,26 @@ impl Leader {
     }
 }
 
-impl Reign {
+impl TermState {
     fn new(leader: LeaderId, since: Instant) -> Self {
         Self {
             leader,
             since,
             round: None,
             waiting: BTreeMap::new(),
-            answered: BTreeMap::new(),
-            unheard: BTreeMap::new(),
+            last_renewed: BTreeMap::new(),
+            unacknowledged: BTreeMap::new(),
             proposed: BTreeMap::new(),
             forced: BTreeMap::new(),
         }
     }
 
     /// The time after which every lease of the current holder must have expired.
-    fn vacant_at(&self, timing: Timing, resource: &str, record: &Record) -> Instant {
+    fn leases_expired_at(&self, timing: LeaseTiming, resource: &str, record: &Record) -> Instant {
         if record.holder.is_none() || Mutant::PromoteBeforeLeaseEnds.active() {
             return self.since;
         }
-        let renewed = self.answered.get(resource).filter(|(epoch, _)| *epoch == record.epoch).map(|(_, at)| *at);
+        let renewed = self.last_renewed.get(resource).filter(|(epoch, _)| *epoch == record.epoch).map(|(_, at)| *at);
         let since = if Mutant::NewLeaderSkipsLeaseWait.active() {
             renewed.unwrap_or_default()
         } else {
@@ -353,22 +353,22 @@ impl Reign {
     }
 
     /// Records which replies the holder has received, according to its renewal.
-    fn note_heard(&mut self, renewal: &Renewal) {
-        let has_heard = |first: &Unheard| {
-            first.incarnation != renewal.incarnation || renewal.heard.is_some_and(|nonce| nonce >= first.nonce)
+    fn record_acknowledgement(&mut self, renewal: &Renewal) {
+        let has_acknowledged = |first: &UnacknowledgedReply| {
+            first.incarnation != renewal.incarnation || renewal.last_contact.is_some_and(|nonce| nonce >= first.nonce)
         };
-        if self.unheard.get(&renewal.node).is_some_and(has_heard) {
-            self.unheard.remove(&renewal.node);
+        if self.unacknowledged.get(&renewal.node).is_some_and(has_acknowledged) {
+            self.unacknowledged.remove(&renewal.node);
         }
     }
 
     /// Whether the holder has missed all replies for a whole lease. It is then not serving, and further replies would
     /// block a successor. Replies resume if no successor has taken over by the time that one could.
-    fn is_deaf(&mut self, now: Instant, node: &str, timing: Timing) -> bool {
-        let Some(first) = self.unheard.get(node) else { return false };
+    fn is_missing_replies(&mut self, now: Instant, node: &str, timing: LeaseTiming) -> bool {
+        let Some(first) = self.unacknowledged.get(node) else { return false };
         let silence = now.since(first.since);
         if silence >= timing.lease() + timing.wait() + timing.renewal() {
-            self.unheard.remove(node);
+            self.unacknowledged.remove(node);
             return false;
         }
         silence >= timing.lease()

@@ -17,11 +17,11 @@ const MARGIN_PERCENT: u32 = 25;
 
 /// The minimum time for which an address is allowed to stay, because the kernel counts address lifetimes in seconds.
 /// With shorter leases, the address outlasts the lease.
-const LENT_LEAST: Duration = Duration::from_millis(1125);
+const ADDRESS_LEASE_MIN: Duration = Duration::from_millis(1125);
 
 /// The lease duration and the times derived from it, which are the same on all members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Timing {
+pub struct LeaseTiming {
     lease: Duration,
 }
 
@@ -43,7 +43,7 @@ pub enum TimingError {
     },
 }
 
-impl Timing {
+impl LeaseTiming {
     /// The default 1.5 s lease, for election timeouts of 150 to 300 ms.
     pub const ORDINARY: Self = Self { lease: Duration::from_millis(1500) };
 
@@ -55,10 +55,10 @@ impl Timing {
     /// # Errors
     /// If the lease is too short for that.
     pub fn new(lease: Duration, election_max: Duration) -> Result<Self, TimingError> {
-        let least = election_max * 4;
+        let minimum = election_max * 4;
         // Of the lease, a quarter may have gone by when the leader is lost.
         if lease < lease / 4 + election_max * 3 {
-            return Err(TimingError::TooShort { lease, election_max, least });
+            return Err(TimingError::TooShort { lease, election_max, least: minimum });
         }
         Ok(Self { lease })
     }
@@ -90,10 +90,10 @@ impl Timing {
     }
 
     /// Until when a node may keep its virtual IPs and feed its watchdog, if its last contact with a majority was at
-    /// `heard`. This is at most one lease after that contact.
+    /// `last_contact`. This is at most one lease after that contact.
     #[must_use]
-    pub fn lent_until(&self, now: Instant, heard: Instant) -> Instant {
-        now.min(heard + self.renewal()) + (self.lease - self.renewal()).max(LENT_LEAST)
+    pub fn lent_until(&self, now: Instant, last_contact: Instant) -> Instant {
+        now.min(last_contact + self.renewal()) + (self.lease - self.renewal()).max(ADDRESS_LEASE_MIN)
     }
 }
 
@@ -107,14 +107,15 @@ pub struct Renewal {
     /// The renewal's number, which increases within one process.
     pub nonce: u64,
     /// The number of the last renewal whose reply arrived. If replies stop arriving, the leader must stop renewing.
-    pub heard: Option<u64>,
+    #[serde(rename = "heard")]
+    pub last_contact: Option<u64>,
     /// The epoch of each resource.
     pub grants: BTreeMap<String, u64>,
 }
 
 /// The leader's reply to a lease renewal.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Answer {
+pub struct RenewalReply {
     /// The number of the renewal.
     pub nonce: u64,
     /// The renewed grants: the epoch of each resource.
@@ -143,16 +144,16 @@ mod tests {
     fn addresses_stay_at_most_one_lease_after_the_last_majority_contact() {
         let at = |milliseconds| Instant::default() + Duration::from_millis(milliseconds);
         for (now, until) in [(0, 1125), (300, 1425), (375, 1500), (570, 1500)] {
-            assert_eq!(Timing::ORDINARY.lent_until(at(now), at(0)), at(until));
+            assert_eq!(LeaseTiming::ORDINARY.lent_until(at(now), at(0)), at(until));
         }
     }
 
     #[test]
     fn a_lease_survives_three_elections() {
         let milliseconds = Duration::from_millis;
-        assert_eq!(Timing::new(milliseconds(1500), milliseconds(300)), Ok(Timing::ORDINARY));
-        assert_eq!(Timing::new(milliseconds(500), milliseconds(100)), Ok(Timing::TIGHT));
-        let error = Timing::new(milliseconds(1000), milliseconds(300)).unwrap_err();
+        assert_eq!(LeaseTiming::new(milliseconds(1500), milliseconds(300)), Ok(LeaseTiming::ORDINARY));
+        assert_eq!(LeaseTiming::new(milliseconds(500), milliseconds(100)), Ok(LeaseTiming::TIGHT));
+        let error = LeaseTiming::new(milliseconds(1000), milliseconds(300)).unwrap_err();
         assert_eq!(
             error,
             TimingError::TooShort {
@@ -161,12 +162,12 @@ mod tests {
                 least: milliseconds(1200),
             }
         );
-        assert!(Timing::new(milliseconds(1200), milliseconds(300)).is_ok(), "what the message names is enough");
+        assert!(LeaseTiming::new(milliseconds(1200), milliseconds(300)).is_ok(), "what the message names is enough");
     }
 
     #[test]
     fn successor_wait_covers_the_worst_clock_drift() {
-        let wait = Timing::ORDINARY.wait().as_secs_f64();
-        assert!(wait / 1.1 > Timing::ORDINARY.lease().as_secs_f64() / 0.9);
+        let wait = LeaseTiming::ORDINARY.wait().as_secs_f64();
+        assert!(wait / 1.1 > LeaseTiming::ORDINARY.lease().as_secs_f64() / 0.9);
     }
 }

@@ -23,13 +23,44 @@ mod record;
 mod register;
 mod seat;
 
-pub use holder::{Action as HolderAction, Event as HolderEvent, Holder, SELF_STOP, Settings as HolderSettings};
+#[doc(hidden)]
+pub use self::FailoverMethod as Means;
+#[doc(hidden)]
+pub use self::ForcedGrant as Forced;
+#[doc(hidden)]
+pub use self::GenerationChain as Fork;
+#[doc(hidden)]
+pub use self::GrantEntry as Entry;
+#[doc(hidden)]
+pub use self::GrantLedger as Ledger;
+#[doc(hidden)]
+pub use self::GrantRefusal as Refusal;
+#[doc(hidden)]
+pub use self::HolderClaim as Claim;
+#[doc(hidden)]
+pub use self::LeaseTiming as Timing;
+#[doc(hidden)]
+pub use self::QuorumMark as Mark;
+#[doc(hidden)]
+pub use self::RenewalReply as Answer;
+#[doc(hidden)]
+pub use self::RoleStep as Step;
+#[doc(hidden)]
+pub use self::SELF_STOP_TIMEOUT as SELF_STOP;
+#[doc(hidden)]
+pub use self::TwoNodeFailover as Pair;
+#[doc(hidden)]
+pub use self::missing_incarnation as forgotten_start;
+pub use holder::{Action as HolderAction, Event as HolderEvent, Holder, SELF_STOP_TIMEOUT, Settings as HolderSettings};
 pub use leader::{Action as LeaderAction, Event as LeaderEvent, Leader};
-pub use lease::{Answer, Permit, Renewal, Timing, TimingError};
-pub use pair::{Action as PairAction, Event as PairEvent, Means, Pair, View as PairView, forgotten_start, goes_first};
-pub use record::{Claim, Entry, Forced, Fork, Grantee, Ledger, Record, Refusal};
-pub use register::{Mark, Vote};
-pub use seat::Step;
+pub use lease::{LeaseTiming, Permit, Renewal, RenewalReply, TimingError};
+pub use pair::{
+    Action as PairAction, Event as PairEvent, FailoverMethod, TwoNodeFailover, View as PairView, goes_first,
+    missing_incarnation,
+};
+pub use record::{ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record};
+pub use register::{QuorumMark, Vote};
+pub use seat::RoleStep;
 pub use shimai_model::mutants::mutant;
 
 /// Returns the next UUID for a new generation, from a pseudo-random sequence that does not repeat.

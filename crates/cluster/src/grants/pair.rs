@@ -15,34 +15,34 @@
 //! boots alone is not armed, and waits for its peer. It waits with a quorum disk too, because an operator may have let
 //! the peer continue while the disk was unreachable.
 //!
-//! Handled elsewhere: power switches, the disk's vote (`register`), and rewriting the cluster store.
+//! Handled elsewhere: power switches, the disk's vote (`quorum_disk`), and rewriting the cluster store.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::next_generation;
 use super::record::Grantee;
-use super::register::{Mark, Register, Vote};
-use crate::fencing::delay::{Side, priority};
+use super::register::{QuorumDisk, QuorumMark, Vote};
+use crate::fencing::delay::{PartitionSide, priority};
 use crate::state::{Charter, ClusterState, Incarnation};
-use crate::status::Moment;
+use crate::status::Timestamp;
 use crate::{effective, schedule};
 use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// The delay before an unconfirmed fence request, or an `Arm` proposal, is repeated.
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// How long the lower-ranked node waits before it claims the quorum disk, and the pause after a failed claim. It
 /// exceeds the difference in when the two nodes detect the partition.
-const COURTESY: Duration = Duration::from_secs(1);
+const CLAIM_DELAY: Duration = Duration::from_secs(1);
 
 /// How long an operator's confirmation waits for the quorum disk, which may be unreachable too.
-const DISK_PATIENCE: Duration = Duration::from_secs(5);
+const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// How one node of a pair makes sure that the other does not continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Means {
+pub enum FailoverMethod {
     /// It cuts the peer's power.
     Fencing,
     /// It wins the vote of the quorum disk.
@@ -70,7 +70,7 @@ pub enum Event {
     /// The result of `Action::Mark`.
     Marked {
         /// The peer's mark, read after this node's was durable; `None` if there is none or the disk has failed.
-        other: Option<Mark>,
+        other: Option<QuorumMark>,
     },
     /// An operator has confirmed, by typing its name, that the unreachable peer is dead.
     Buried,
@@ -100,7 +100,7 @@ pub enum Action {
         victim: Grantee,
     },
     /// Write this mark durably to this node's block of the quorum disk, then read the peer's.
-    Mark(Mark),
+    Mark(QuorumMark),
     /// Refuse the operator's confirmation, because the quorum disk shows that the peer continued alone.
     Refuse,
     /// Make this node the only voter. Durably write the new voter-set epoch and a membership entry after the end of the
@@ -126,34 +126,34 @@ pub struct View<'a> {
     /// Whether this node is the leader.
     pub is_leading: bool,
     /// The voter-set epoch in the cluster store. `state` gets it later.
-    pub charter: Charter,
+    pub epoch: Charter,
     /// The failover method. `None` unless each node has half of the votes and the peer cannot be using a different
     /// method.
-    pub means: Option<Means>,
+    pub means: Option<FailoverMethod>,
     /// Whether a tie-breaker forbids this node to act, because it may be the one that is cut off from its clients.
     pub is_vetoed: bool,
 }
 
 /// The state machine for two-node failover, by power fencing or a quorum disk.
 #[derive(Clone, Debug)]
-pub struct Pair {
+pub struct TwoNodeFailover {
     node: String,
     incarnation: Incarnation,
     /// The default delay before the lower-ranked node fences its peer.
-    head_start: Duration,
+    fence_delay: Duration,
     seed: u64,
     requests: u64,
     /// The latest incarnation of the peer that this node has seen.
-    heard: Option<Incarnation>,
-    stage: Stage,
+    peer_incarnation: Option<Incarnation>,
+    stage: FailoverStage,
     /// When `Arm` was proposed last.
     armed_at: Option<Instant>,
-    register: Register,
+    quorum_disk: QuorumDisk,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Stage {
-    Together,
+enum FailoverStage {
+    Connected,
     /// Waiting for the delay to end or, if `until` is `None`, for a veto to be lifted.
     Waiting {
         until: Option<Instant>,
@@ -161,33 +161,33 @@ enum Stage {
     Claiming {
         since: Instant,
         /// If an operator has confirmed the peer dead, the time after which the disk is no longer waited for.
-        buried_by: Option<Instant>,
+        disk_deadline: Option<Instant>,
     },
     Fencing {
         request: u64,
         since: Instant,
-        victim: Grantee,
-        again_at: Option<Instant>,
+        target: Grantee,
+        retry_at: Option<Instant>,
     },
     Rewriting,
 }
 
-impl Pair {
+impl TwoNodeFailover {
     /// Creates the state machine. Every incarnation starts unarmed.
     #[must_use]
-    pub fn new(node: String, incarnation: Incarnation, head_start: Duration) -> Self {
+    pub fn new(node: String, incarnation: Incarnation, fence_delay: Duration) -> Self {
         let seed = incarnation.random;
-        let stage = Stage::Together;
+        let stage = FailoverStage::Connected;
         Self {
             node,
             incarnation,
-            head_start,
+            fence_delay,
             seed,
             requests: 0,
-            heard: None,
+            peer_incarnation: None,
             stage,
             armed_at: None,
-            register: Register::default(),
+            quorum_disk: QuorumDisk::default(),
         }
     }
 
@@ -195,19 +195,21 @@ impl Pair {
     pub fn handle(&mut self, now: Instant, view: View<'_>, event: Event, actions: &mut Vec<Action>) {
         match event {
             Event::Lost => self.on_lost(now, view),
-            Event::Marked { other } => self.on_marked(now, view, other, actions),
-            Event::Heard { incarnation } => self.on_heard(incarnation, actions),
+            Event::Marked { other } => self.on_mark_written(now, view, other, actions),
+            Event::Heard { incarnation } => self.on_contact(incarnation, actions),
             Event::Fenced { request, is_confirmed } => self.on_fenced(now, view, request, is_confirmed, actions),
-            Event::Buried => self.on_buried(now, view, actions),
-            Event::Rewritten if self.stage == Stage::Rewriting => (self.stage, self.heard) = (Stage::Together, None),
+            Event::Buried => self.on_confirmed_dead(now, view, actions),
+            Event::Rewritten if self.stage == FailoverStage::Rewriting => {
+                (self.stage, self.peer_incarnation) = (FailoverStage::Connected, None)
+            }
             Event::Rewritten | Event::Tick => {}
         }
         if self.peer(view).is_none() {
             // The next peer may be another machine, or may restart its incarnation counter.
-            self.heard = None;
+            self.peer_incarnation = None;
         }
-        self.act(now, view, actions);
-        self.mark(now, view, actions);
+        self.advance(now, view, actions);
+        self.update_mark(now, view, actions);
         self.arm(now, view, actions);
     }
 
@@ -215,44 +217,48 @@ impl Pair {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         match &self.stage {
-            Stage::Waiting { until } => *until,
-            Stage::Fencing { again_at, .. } => *again_at,
-            Stage::Claiming { buried_by, .. } => *buried_by,
-            Stage::Together | Stage::Rewriting => None,
+            FailoverStage::Waiting { until } => *until,
+            FailoverStage::Fencing { retry_at, .. } => *retry_at,
+            FailoverStage::Claiming { disk_deadline, .. } => *disk_deadline,
+            FailoverStage::Connected | FailoverStage::Rewriting => None,
         }
     }
 
     /// The peer that this node may fence in order to continue alone; `None` if the pair is not armed.
     #[must_use]
     pub fn armed_against(&self, view: View<'_>) -> Option<Grantee> {
-        let starts =
-            if Mutant::RewriteVotersUnarmed.active() { latest_starts(view.state) } else { view.state.armed.clone() };
-        let is_pair = starts.keys().eq(view.voters) || Mutant::ArmLearner.active();
-        let (node, incarnation) = starts.iter().find(|(node, _)| **node != self.node)?;
+        let incarnations = if Mutant::RewriteVotersUnarmed.active() {
+            latest_incarnations(view.state)
+        } else {
+            view.state.armed.clone()
+        };
+        let is_pair = incarnations.keys().eq(view.voters) || Mutant::ArmLearner.active();
+        let (node, incarnation) = incarnations.iter().find(|(node, _)| **node != self.node)?;
         // A later incarnation of the peer has not agreed to the arming.
-        let is_latest = self.heard.is_none_or(|heard| heard == *incarnation);
-        let is_armed = is_pair && starts.get(&self.node) == Some(&self.incarnation) && is_latest;
+        let is_latest = self.peer_incarnation.is_none_or(|peer_incarnation| peer_incarnation == *incarnation);
+        let is_armed = is_pair && incarnations.get(&self.node) == Some(&self.incarnation) && is_latest;
         (is_armed || Mutant::RewriteVotersUnarmed.active())
             .then(|| Grantee { node: node.clone(), incarnation: *incarnation })
     }
 
     /// The method by which this node would continue if its peer were lost now, if any.
     #[must_use]
-    pub fn readiness(&self, now: Instant, view: View<'_>) -> Option<Means> {
-        self.means(view).filter(|means| *means == Means::Fencing || self.vote(now, view.charter) == Vote::Free)
+    pub fn readiness(&self, now: Instant, view: View<'_>) -> Option<FailoverMethod> {
+        self.failover_method(view)
+            .filter(|method| *method == FailoverMethod::Fencing || self.vote(now, view.epoch) == Vote::Free)
     }
 
     /// The state of the quorum disk's vote when it was last read.
     #[must_use]
-    pub fn vote(&self, now: Instant, charter: Charter) -> Vote {
-        self.register.vote(now, charter)
+    pub fn vote(&self, now: Instant, epoch: Charter) -> Vote {
+        self.quorum_disk.vote(now, epoch)
     }
 
     /// The failover method, if this incarnation is allowed to use it.
-    fn means(&self, view: View<'_>) -> Option<Means> {
-        view.means.filter(|means| match means {
-            Means::Fencing => self.armed_against(view).is_some(),
-            Means::Register => view.state.start_of(&self.node) == Some(self.incarnation),
+    fn failover_method(&self, view: View<'_>) -> Option<FailoverMethod> {
+        view.means.filter(|method| match method {
+            FailoverMethod::Fencing => self.armed_against(view).is_some(),
+            FailoverMethod::Register => view.state.start_of(&self.node) == Some(self.incarnation),
         })
     }
 
@@ -261,148 +267,164 @@ impl Pair {
     }
 
     fn on_lost(&mut self, now: Instant, view: View<'_>) {
-        let (Stage::Together, Some(means), Some(peer)) = (&self.stage, self.means(view), self.peer(view)) else {
-            return;
-        };
-        let configured = view.state.configuration().map(|it| it.options.priority_fencing_delay);
-        let delay = match means {
-            _ if goes_first(view.state, &self.node, peer) => Duration::ZERO,
-            Means::Fencing => configured.filter(|delay| !delay.is_zero()).unwrap_or(self.head_start),
-            Means::Register => COURTESY,
-        };
-        self.stage = Stage::Waiting { until: Some(now + delay) };
-    }
-
-    fn on_marked(&mut self, now: Instant, view: View<'_>, other: Option<Mark>, actions: &mut Vec<Action>) {
-        let (Some(vote), &Stage::Claiming { since, buried_by }) = (self.register.complete(now, other), &self.stage)
+        let (FailoverStage::Connected, Some(method), Some(peer)) =
+            (&self.stage, self.failover_method(view), self.peer(view))
         else {
             return;
         };
-        if buried_by.is_some() && vote != Vote::Taken {
-            return self.rewrite(view, self.peer(view).cloned(), since, actions);
+        let configured = view.state.configuration().map(|it| it.options.priority_fencing_delay);
+        let delay = match method {
+            _ if goes_first(view.state, &self.node, peer) => Duration::ZERO,
+            FailoverMethod::Fencing => configured.filter(|delay| !delay.is_zero()).unwrap_or(self.fence_delay),
+            FailoverMethod::Register => CLAIM_DELAY,
+        };
+        self.stage = FailoverStage::Waiting { until: Some(now + delay) };
+    }
+
+    fn on_mark_written(&mut self, now: Instant, view: View<'_>, other: Option<QuorumMark>, actions: &mut Vec<Action>) {
+        let (Some(vote), &FailoverStage::Claiming { since, disk_deadline }) =
+            (self.quorum_disk.complete(now, other), &self.stage)
+        else {
+            return;
+        };
+        if disk_deadline.is_some() && vote != Vote::Taken {
+            return self.rewrite_voters(view, self.peer(view).cloned(), since, actions);
         }
-        actions.extend(buried_by.map(|_| Action::Refuse));
-        if vote == Vote::Free && self.means(view) == Some(Means::Register) {
-            return self.rewrite(view, None, since, actions);
+        actions.extend(disk_deadline.map(|_| Action::Refuse));
+        if vote == Vote::Free && self.failover_method(view) == Some(FailoverMethod::Register) {
+            return self.rewrite_voters(view, None, since, actions);
         }
         // Both may have seen each other's claim, so they retry after different pauses.
-        let pause = if view.voters.first() == Some(&self.node) { COURTESY } else { 2 * COURTESY };
-        self.stage = Stage::Waiting { until: Some(now + pause) };
+        let pause = if view.voters.first() == Some(&self.node) { CLAIM_DELAY } else { 2 * CLAIM_DELAY };
+        self.stage = FailoverStage::Waiting { until: Some(now + pause) };
         actions.push(Action::StartConsensus);
     }
 
     /// Abandons a failover because the peer is alive. Earlier confirmations do not apply to this incarnation.
-    fn on_heard(&mut self, incarnation: Incarnation, actions: &mut Vec<Action>) {
-        self.heard = self.heard.max(Some(incarnation));
+    fn on_contact(&mut self, incarnation: Incarnation, actions: &mut Vec<Action>) {
+        self.peer_incarnation = self.peer_incarnation.max(Some(incarnation));
         match self.stage {
-            Stage::Waiting { .. } => self.stage = Stage::Together,
-            Stage::Fencing { .. } | Stage::Claiming { .. } => {
-                self.stage = Stage::Together;
+            FailoverStage::Waiting { .. } => self.stage = FailoverStage::Connected,
+            FailoverStage::Fencing { .. } | FailoverStage::Claiming { .. } => {
+                self.stage = FailoverStage::Connected;
                 actions.push(Action::StartConsensus);
             }
             // The peer will find out from the new voter-set epoch.
-            Stage::Together | Stage::Rewriting => {}
+            FailoverStage::Connected | FailoverStage::Rewriting => {}
         }
     }
 
     fn on_fenced(&mut self, now: Instant, view: View<'_>, request: u64, is_confirmed: bool, actions: &mut Vec<Action>) {
         let since = match &mut self.stage {
-            Stage::Fencing { request: latest, since, .. } if *latest == request && is_confirmed => *since,
-            Stage::Fencing { request: latest, again_at, .. } if *latest == request => {
-                *again_at = Some(now + PAUSE);
+            FailoverStage::Fencing { request: latest, since, .. } if *latest == request && is_confirmed => *since,
+            FailoverStage::Fencing { request: latest, retry_at, .. } if *latest == request => {
+                *retry_at = Some(now + RETRY_DELAY);
                 return;
             }
-            Stage::Together if Mutant::ConfirmationOutlivesRequest.active() && is_confirmed => {
+            FailoverStage::Connected if Mutant::ConfirmationOutlivesRequest.active() && is_confirmed => {
                 actions.push(Action::StopConsensus);
                 now
             }
             // The result is for an abandoned request.
             _ => return,
         };
-        self.rewrite(view, self.peer(view).cloned(), since, actions);
+        self.rewrite_voters(view, self.peer(view).cloned(), since, actions);
     }
 
     /// Handles an operator's confirmation that the peer is dead. The pair need not be armed for that.
-    fn on_buried(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
+    fn on_confirmed_dead(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         let since = match self.stage {
-            Stage::Rewriting => return,
-            Stage::Fencing { since, .. } | Stage::Claiming { since, .. } => since,
-            Stage::Together | Stage::Waiting { .. } => {
+            FailoverStage::Rewriting => return,
+            FailoverStage::Fencing { since, .. } | FailoverStage::Claiming { since, .. } => since,
+            FailoverStage::Connected | FailoverStage::Waiting { .. } => {
                 actions.push(Action::StopConsensus);
                 now
             }
         };
         match view.means {
             // Record it on the disk, or the peer could later get the same confirmation and continue with old data.
-            Some(Means::Register) => self.stage = Stage::Claiming { since, buried_by: Some(now + DISK_PATIENCE) },
-            _ => self.rewrite(view, self.peer(view).cloned(), since, actions),
+            Some(FailoverMethod::Register) => {
+                self.stage = FailoverStage::Claiming { since, disk_deadline: Some(now + DISK_TIMEOUT) }
+            }
+            _ => self.rewrite_voters(view, self.peer(view).cloned(), since, actions),
         }
     }
 
-    fn rewrite(&mut self, view: View<'_>, dead: Option<String>, since: Instant, actions: &mut Vec<Action>) {
-        self.stage = Stage::Rewriting;
-        let charter = Charter { number: view.charter.number + 1, random: next_generation(&mut self.seed) };
-        actions.push(Action::Rewrite { charter, dead, since });
+    fn rewrite_voters(&mut self, view: View<'_>, dead: Option<String>, since: Instant, actions: &mut Vec<Action>) {
+        self.stage = FailoverStage::Rewriting;
+        let epoch = Charter { number: view.epoch.number + 1, random: next_generation(&mut self.seed) };
+        actions.push(Action::Rewrite { charter: epoch, dead, since });
     }
 
     /// Starts or retries fencing or claiming once its delay has ended.
-    fn act(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
+    fn advance(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
         match self.stage.clone() {
-            Stage::Waiting { until } if until.is_none_or(|until| now >= until) => self.begin(now, view, actions),
-            Stage::Claiming { since, buried_by: Some(at) } if now >= at => {
-                self.rewrite(view, self.peer(view).cloned(), since, actions);
+            FailoverStage::Waiting { until } if until.is_none_or(|until| now >= until) => {
+                self.begin(now, view, actions)
             }
-            Stage::Fencing { request, since, victim, again_at: Some(at) } if now >= at => match view.is_vetoed {
-                true => self.stage = Stage::Fencing { request, since, victim, again_at: Some(now + PAUSE) },
-                false => self.shoot(since, victim, actions),
-            },
+            FailoverStage::Claiming { since, disk_deadline: Some(at) } if now >= at => {
+                self.rewrite_voters(view, self.peer(view).cloned(), since, actions);
+            }
+            FailoverStage::Fencing { request, since, target, retry_at: Some(at) } if now >= at => {
+                match view.is_vetoed {
+                    true => {
+                        self.stage =
+                            FailoverStage::Fencing { request, since, target, retry_at: Some(now + RETRY_DELAY) }
+                    }
+                    false => self.request_fencing(since, target, actions),
+                }
+            }
             _ => {}
         }
     }
 
     fn begin(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
-        match (self.means(view).filter(|_| !view.is_vetoed), self.armed_against(view)) {
-            (Some(Means::Fencing), Some(victim)) => {
+        match (self.failover_method(view).filter(|_| !view.is_vetoed), self.armed_against(view)) {
+            (Some(FailoverMethod::Fencing), Some(target)) => {
                 actions.push(Action::StopConsensus);
-                self.shoot(now, victim, actions);
+                self.request_fencing(now, target, actions);
             }
-            (Some(Means::Register), _) => {
+            (Some(FailoverMethod::Register), _) => {
                 actions.push(Action::StopConsensus);
-                self.stage = Stage::Claiming { since: now, buried_by: None };
+                self.stage = FailoverStage::Claiming { since: now, disk_deadline: None };
             }
-            _ => self.stage = Stage::Waiting { until: None },
+            _ => self.stage = FailoverStage::Waiting { until: None },
         }
     }
 
     /// Keeps this node's mark on the quorum disk in line with the stage. A winning claim is never withdrawn; the next
     /// mark names a later voter-set epoch.
-    fn mark(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
-        let mark = Mark { charter: view.charter, claims: matches!(self.stage, Stage::Claiming { .. }) };
-        if view.means == Some(Means::Register) && self.stage != Stage::Rewriting && self.register.begin(now, mark) {
+    fn update_mark(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
+        let mark = QuorumMark { epoch: view.epoch, claims: matches!(self.stage, FailoverStage::Claiming { .. }) };
+        if view.means == Some(FailoverMethod::Register)
+            && self.stage != FailoverStage::Rewriting
+            && self.quorum_disk.begin(now, mark)
+        {
             actions.push(Action::Mark(mark));
         }
     }
 
-    fn shoot(&mut self, since: Instant, victim: Grantee, actions: &mut Vec<Action>) {
+    fn request_fencing(&mut self, since: Instant, target: Grantee, actions: &mut Vec<Action>) {
         self.requests += 1;
         let request = self.requests;
-        self.stage = Stage::Fencing { request, since, victim: victim.clone(), again_at: None };
-        actions.push(Action::Fence { request, victim });
+        self.stage = FailoverStage::Fencing { request, since, target: target.clone(), retry_at: None };
+        actions.push(Action::Fence { request, victim: target });
     }
 
     /// On the leader, proposes `Arm` once both nodes are voters, so that each may continue without the other.
     fn arm(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
-        let is_pair = view.means == Some(Means::Fencing) && view.voters.len() == 2 || Mutant::ArmLearner.active();
-        if !view.is_leading || !is_pair || self.stage != Stage::Together {
+        let is_pair =
+            view.means == Some(FailoverMethod::Fencing) && view.voters.len() == 2 || Mutant::ArmLearner.active();
+        if !view.is_leading || !is_pair || self.stage != FailoverStage::Connected {
             return;
         }
-        let mut starts = latest_starts(view.state);
-        starts.retain(|node, _| view.voters.contains(node) || Mutant::ArmLearner.active());
-        let is_complete = starts.len() == 2;
-        let is_fresh = self.armed_at.is_some_and(|at| now.since(at) < PAUSE);
-        if is_complete && view.state.armed != starts && !is_fresh {
+        let mut incarnations = latest_incarnations(view.state);
+        incarnations.retain(|node, _| view.voters.contains(node) || Mutant::ArmLearner.active());
+        let is_complete = incarnations.len() == 2;
+        let is_fresh = self.armed_at.is_some_and(|at| now.since(at) < RETRY_DELAY);
+        if is_complete && view.state.armed != incarnations && !is_fresh {
             self.armed_at = Some(now);
-            actions.push(Action::Arm { starts });
+            actions.push(Action::Arm { starts: incarnations });
         }
     }
 }
@@ -412,23 +434,27 @@ impl Pair {
 #[must_use]
 pub fn goes_first(state: &ClusterState, node: &str, other: &str) -> bool {
     let configuration = effective::configuration(state);
-    let plan = schedule(&configuration, &effective::status(state, true), Moment(0));
+    let plan = schedule(&configuration, &effective::status(state, true), Timestamp(0));
     let side = |name| {
         let mut holders = state.grants.records().filter_map(|(_, record)| record.holder.as_ref());
-        Side { is_holder: holders.any(|it| it.node == name), priority: priority(&configuration, &plan, name), name }
+        PartitionSide {
+            is_holder: holders.any(|it| it.node == name),
+            priority: priority(&configuration, &plan, name),
+            name,
+        }
     };
     side(node).goes_before(side(other))
 }
 
-fn latest_starts(state: &ClusterState) -> BTreeMap<String, Incarnation> {
+fn latest_incarnations(state: &ClusterState) -> BTreeMap<String, Incarnation> {
     state.members.iter().filter_map(|(node, member)| Some((node.clone(), member.incarnation?))).collect()
 }
 
-/// Finds an incarnation in `remembered` that a cluster store's list `shown` lacks. Such a store was restored from a
+/// Finds an incarnation in `known` that a cluster store's list `stored` lacks. Such a store was restored from a
 /// copy, and may have forgotten its votes and entries.
 #[must_use]
-pub fn forgotten_start(shown: &[Incarnation], remembered: &[Incarnation]) -> Option<Incarnation> {
-    remembered.iter().find(|start| !shown.contains(start)).copied()
+pub fn missing_incarnation(stored: &[Incarnation], known: &[Incarnation]) -> Option<Incarnation> {
+    known.iter().find(|start| !stored.contains(start)).copied()
 }
 
 #[cfg(test)]

@@ -1,7 +1,7 @@
 //! The grant record: which node holds a resource, and which replicas have every acknowledged write.
 //!
 //! Every member validates an entry in the same way when it applies it, without a clock. A refused entry has no effect.
-//! Each proposal names the state that it was based on (`Claim`, `after`), so an entry that commits late is harmless.
+//! Each proposal names the state that it was based on (`HolderClaim`, `after`), so an entry that commits late is harmless.
 //!
 //! Invariants: the version grows with every change, and the epoch by one with every grant. Once the in-sync set has a
 //! member it never becomes empty, unless the resource was never served.
@@ -23,20 +23,21 @@ pub struct Record {
     pub holder: Option<Grantee>,
     /// The in-sync set: the nodes whose replicas have every acknowledged write, each with the incarnation that was
     /// added.
-    pub counted: BTreeMap<String, Incarnation>,
+    #[serde(rename = "counted")]
+    pub in_sync: BTreeMap<String, Incarnation>,
     /// In-sync nodes that got the grant but had no disk or the wrong one. That incarnation is not granted the resource
     /// again.
     pub unfit: BTreeMap<String, Incarnation>,
     /// The generation that all in-sync replicas have, by volume number.
-    pub generations: BTreeMap<u16, Fork>,
+    pub generations: BTreeMap<u16, GenerationChain>,
     /// After a `Force`, the previous in-sync set and generations, until the holder has written the new generation. Any
     /// generation is accepted meanwhile, because what the operator saw may be outdated. They are restored if the
     /// holder's disk is unusable.
-    pub before_force: Option<Former>,
+    pub before_force: Option<PreForceState>,
     /// The record's version, which increases with every change.
     pub version: u64,
     /// The forced grants, which may have lost data, oldest first. They are kept permanently.
-    pub forced: Vec<Forced>,
+    pub forced: Vec<ForcedGrant>,
 }
 
 /// A node and one incarnation of its daemon.
@@ -50,16 +51,17 @@ pub struct Grantee {
 
 /// The in-sync set and generations from before a forced grant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Former {
-    /// As [`Record::counted`].
-    pub counted: BTreeMap<String, Incarnation>,
+pub struct PreForceState {
+    /// As [`Record::in_sync`].
+    #[serde(rename = "counted")]
+    pub in_sync: BTreeMap<String, Incarnation>,
     /// As [`Record::generations`].
-    pub generations: BTreeMap<u16, Fork>,
+    pub generations: BTreeMap<u16, GenerationChain>,
 }
 
 /// The current generation of a volume, with the parents that an in-sync replica may still have on disk.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Fork {
+pub struct GenerationChain {
     /// The current UUID that in-sync replicas have or are about to write.
     pub current: u64,
     /// The earlier UUIDs, newest first. There are several if a holder was lost before it wrote the last one.
@@ -68,7 +70,7 @@ pub struct Fork {
 
 /// The record of a forced grant, in which an operator accepted the loss of data.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Forced {
+pub struct ForcedGrant {
     /// The epoch of the forced grant.
     pub epoch: u64,
     /// The node whose replica became the only in-sync one.
@@ -79,7 +81,7 @@ pub struct Forced {
 
 /// Identifies the holder that proposes an entry, and the record version that the proposal is based on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Claim {
+pub struct HolderClaim {
     /// The epoch of the holder's grant.
     pub epoch: u64,
     /// The holder's incarnation.
@@ -90,7 +92,7 @@ pub struct Claim {
 
 /// A log entry that changes a grant record.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Entry {
+pub enum GrantEntry {
     /// Grants the resource to an in-sync node. Proposed by the leader.
     Grant {
         /// The new holder.
@@ -106,7 +108,7 @@ pub enum Entry {
     /// Removes a replica from the in-sync set. Writes acknowledged from now on may be missing there.
     Drop {
         /// The proposing holder.
-        claim: Claim,
+        claim: HolderClaim,
         /// The node to remove; the holder itself if its disk has failed.
         node: String,
         /// A new generation for each volume. Empty if the holder drops itself: it has no in-sync disk to write to, and
@@ -116,7 +118,7 @@ pub enum Entry {
     /// Adds a fully synchronized replica to the in-sync set.
     Count {
         /// The proposing holder.
-        claim: Claim,
+        claim: HolderClaim,
         /// The replica's node and incarnation.
         replica: Grantee,
     },
@@ -124,19 +126,19 @@ pub enum Entry {
     /// or the holder lost its disk.
     Adopt {
         /// The proposing holder.
-        claim: Claim,
+        claim: HolderClaim,
         /// The generation on the holder's disk, by volume number.
         generations: BTreeMap<u16, u64>,
     },
     /// Records that the current generation is durable on every in-sync replica, which removes its parents.
     Bumped {
         /// The proposing holder.
-        claim: Claim,
+        claim: HolderClaim,
     },
     /// The holder has stopped serving and gives up the grant.
     Release {
         /// The proposing holder.
-        claim: Claim,
+        claim: HolderClaim,
         /// Whether the holder's disk turned out not to be the in-sync copy.
         is_unfit: bool,
     },
@@ -159,7 +161,7 @@ pub enum Entry {
 
 /// Why an entry for a grant record is refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum Refusal {
+pub enum GrantRefusal {
     /// The record has changed since the entry was proposed.
     #[error("the grant record has changed: its version is {found} instead of {expected}")]
     Version {
@@ -215,22 +217,22 @@ impl Record {
         })
     }
 
-    /// Whether `carried` are valid generations for an in-sync replica. The Primary flag in bit 0 is ignored.
+    /// Whether `on_disk` are valid generations for an in-sync replica. The Primary flag in bit 0 is ignored.
     #[must_use]
-    pub fn fits(&self, carried: &BTreeMap<u16, u64>) -> bool {
-        let is_known = |fork: &Fork, found: u64| {
+    pub fn fits(&self, on_disk: &BTreeMap<u16, u64>) -> bool {
+        let is_known = |chain: &GenerationChain, found: u64| {
             self.before_force.is_some()
-                || fork.current & !1 == found & !1
-                || fork.parents.iter().any(|parent| parent & !1 == found & !1)
+                || chain.current & !1 == found & !1
+                || chain.parents.iter().any(|parent| parent & !1 == found & !1)
         };
-        self.generations.len() == carried.len()
-            && self.generations.iter().all(|(volume, fork)| carried.get(volume).is_some_and(|id| is_known(fork, *id)))
+        self.generations.len() == on_disk.len()
+            && self.generations.iter().all(|(volume, chain)| on_disk.get(volume).is_some_and(|id| is_known(chain, *id)))
     }
 
     /// The current generation of each volume, which in-sync replicas have or are about to write.
     #[must_use]
     pub fn current(&self) -> BTreeMap<u16, u64> {
-        self.generations.iter().map(|(volume, fork)| (*volume, fork.current)).collect()
+        self.generations.iter().map(|(volume, chain)| (*volume, chain.current)).collect()
     }
 
     /// The nodes that can be promoted, best first. A node whose daemon restarted since it joined the in-sync set comes
@@ -238,75 +240,75 @@ impl Record {
     #[must_use]
     pub fn candidates(&self, latest: impl Fn(&str) -> Option<Incarnation>) -> Vec<&str> {
         let is_fit = |node: &String| self.unfit.get(node).is_none_or(|unfit| latest(node) != Some(*unfit));
-        let fit = self.counted.iter().filter(|(node, _)| is_fit(node));
-        let (steady, restarted): (Vec<_>, Vec<_>) = fit.partition(|(node, start)| latest(node) == Some(**start));
-        steady.into_iter().chain(restarted).map(|(node, _)| node.as_str()).collect()
+        let fit = self.in_sync.iter().filter(|(node, _)| is_fit(node));
+        let (not_restarted, restarted): (Vec<_>, Vec<_>) = fit.partition(|(node, start)| latest(node) == Some(**start));
+        not_restarted.into_iter().chain(restarted).map(|(node, _)| node.as_str()).collect()
     }
 
-    fn follow(
+    fn apply_entry(
         &mut self,
         by: LeaderId,
-        entry: &Entry,
+        entry: &GrantEntry,
         latest: &impl Fn(&str) -> Option<Incarnation>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GrantRefusal> {
         match entry {
-            Entry::Grant { grantee, after, generations, judged } => {
-                self.expect_grant(by, grantee, *after, *judged, latest)?;
-                if !self.counted.contains_key(&grantee.node) && !Mutant::GrantToAnyReplica.active() {
-                    return Err(Refusal::NotCounted(grantee.node.clone()));
+            GrantEntry::Grant { grantee, after, generations, judged: expiry_checked_by } => {
+                self.check_grant(by, grantee, *after, *expiry_checked_by, latest)?;
+                if !self.in_sync.contains_key(&grantee.node) && !Mutant::GrantToAnyReplica.active() {
+                    return Err(GrantRefusal::NotCounted(grantee.node.clone()));
                 }
                 if self.unfit.get(&grantee.node) == Some(&grantee.incarnation) {
-                    return Err(Refusal::Unfit(grantee.node.clone()));
+                    return Err(GrantRefusal::Unfit(grantee.node.clone()));
                 }
                 self.grant(grantee, generations)
             }
-            Entry::Drop { claim, node, generations } => {
-                self.expect_holder(claim)?;
-                if self.counted.keys().all(|other| other == node) {
-                    return Err(Refusal::LastReplica(node.clone()));
+            GrantEntry::Drop { claim, node, generations } => {
+                self.check_holder(claim)?;
+                if self.in_sync.keys().all(|other| other == node) {
+                    return Err(GrantRefusal::LastReplica(node.clone()));
                 }
                 // The node may not be in the set but have a pending `Count`, which the new version makes stale.
-                self.counted.remove(node);
+                self.in_sync.remove(node);
                 let is_own = self.holder.as_ref().is_some_and(|holder| holder.node == *node);
-                if is_own && generations.is_empty() { Ok(()) } else { self.fork(generations) }
+                if is_own && generations.is_empty() { Ok(()) } else { self.start_generations(generations) }
             }
-            Entry::Count { claim, replica } => {
-                self.expect_holder(claim)?;
-                expect_latest(replica, latest)?;
-                self.counted.insert(replica.node.clone(), replica.incarnation);
+            GrantEntry::Count { claim, replica } => {
+                self.check_holder(claim)?;
+                check_latest(replica, latest)?;
+                self.in_sync.insert(replica.node.clone(), replica.incarnation);
                 self.unfit.remove(&replica.node);
-                self.forget_parents();
+                self.clear_parents();
                 Ok(())
             }
-            Entry::Adopt { claim, generations } => {
-                self.expect_holder(claim)?;
-                self.fork(generations)
+            GrantEntry::Adopt { claim, generations } => {
+                self.check_holder(claim)?;
+                self.start_generations(generations)
             }
-            Entry::Bumped { claim } => {
-                self.expect_holder(claim)?;
-                if self.generations.values().all(|fork| fork.parents.is_empty()) {
-                    return Err(Refusal::Nothing);
+            GrantEntry::Bumped { claim } => {
+                self.check_holder(claim)?;
+                if self.generations.values().all(|chain| chain.parents.is_empty()) {
+                    return Err(GrantRefusal::Nothing);
                 }
-                self.forget_parents();
+                self.clear_parents();
                 Ok(())
             }
-            Entry::Release { claim, is_unfit } => {
-                self.expect_holder(claim)?;
+            GrantEntry::Release { claim, is_unfit } => {
+                self.check_holder(claim)?;
                 let holder = self.holder.take();
-                if let Some(Former { counted, generations }) = self.before_force.take_if(|_| *is_unfit) {
-                    (self.counted, self.generations) = (counted, generations);
+                if let Some(PreForceState { in_sync, generations }) = self.before_force.take_if(|_| *is_unfit) {
+                    (self.in_sync, self.generations) = (in_sync, generations);
                     self.forced.pop();
                 }
                 self.unfit.extend(holder.filter(|_| *is_unfit).map(|holder| (holder.node, holder.incarnation)));
                 Ok(())
             }
-            Entry::Force { grantee, lost, version, found, generations, judged } => {
+            GrantEntry::Force { grantee, lost, version, found, generations, judged: expiry_checked_by } => {
                 if *version != self.version {
-                    return Err(Refusal::Version { expected: *version, found: self.version });
+                    return Err(GrantRefusal::Version { expected: *version, found: self.version });
                 }
-                self.expect_grant(by, grantee, self.epoch, *judged, latest)?;
-                if let Some(node) = self.counted.keys().find(|node| **node != grantee.node && !lost.contains(*node)) {
-                    return Err(Refusal::NotNamed(node.clone()));
+                self.check_grant(by, grantee, self.epoch, *expiry_checked_by, latest)?;
+                if let Some(node) = self.in_sync.keys().find(|node| **node != grantee.node && !lost.contains(*node)) {
+                    return Err(GrantRefusal::NotNamed(node.clone()));
                 }
                 self.force(grantee, lost, found, generations)
             }
@@ -314,42 +316,43 @@ impl Record {
     }
 
     /// Checks the preconditions for any new holder.
-    fn expect_grant(
+    fn check_grant(
         &self,
         by: LeaderId,
         grantee: &Grantee,
         after: u64,
-        judged: Option<LeaderId>,
+        expiry_checked_by: Option<LeaderId>,
         latest: &impl Fn(&str) -> Option<Incarnation>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GrantRefusal> {
         if after != self.epoch {
-            return Err(Refusal::Epoch { expected: after, found: self.epoch });
+            return Err(GrantRefusal::Epoch { expected: after, found: self.epoch });
         }
-        expect_latest(grantee, latest)?;
-        let is_judged = judged == Some(by) || judged.is_some() && Mutant::TrustOtherLeadersClock.active();
-        if self.holder.is_some() && !is_judged { Err(Refusal::Judgement) } else { Ok(()) }
+        check_latest(grantee, latest)?;
+        let is_expiry_checked =
+            expiry_checked_by == Some(by) || expiry_checked_by.is_some() && Mutant::TrustOtherLeadersClock.active();
+        if self.holder.is_some() && !is_expiry_checked { Err(GrantRefusal::Judgement) } else { Ok(()) }
     }
 
-    fn expect_holder(&self, claim: &Claim) -> Result<(), Refusal> {
+    fn check_holder(&self, claim: &HolderClaim) -> Result<(), GrantRefusal> {
         if claim.epoch != self.epoch || self.holder.as_ref().is_none_or(|it| it.incarnation != claim.incarnation) {
-            return Err(Refusal::NotHolder);
+            return Err(GrantRefusal::NotHolder);
         }
         if claim.version != self.version && !Mutant::AcceptAnyRecordVersion.active() {
-            return Err(Refusal::Version { expected: claim.version, found: self.version });
+            return Err(GrantRefusal::Version { expected: claim.version, found: self.version });
         }
         Ok(())
     }
 
-    fn grant(&mut self, grantee: &Grantee, generations: &BTreeMap<u16, u64>) -> Result<(), Refusal> {
-        let is_takeover = self.holder.is_some();
-        let is_alone = self.counted.keys().eq([&grantee.node]);
+    fn grant(&mut self, grantee: &Grantee, generations: &BTreeMap<u16, u64>) -> Result<(), GrantRefusal> {
+        let had_holder = self.holder.is_some();
+        let is_alone = self.in_sync.keys().eq([&grantee.node]);
         // The only in-sync replica needs no new generation, because no other replica ever had its current one.
-        if is_takeover && !is_alone {
-            self.fork(generations)?;
-            self.counted.clear();
+        if had_holder && !is_alone {
+            self.start_generations(generations)?;
+            self.in_sync.clear();
         }
-        self.counted.insert(grantee.node.clone(), grantee.incarnation);
-        self.become_held(grantee);
+        self.in_sync.insert(grantee.node.clone(), grantee.incarnation);
+        self.set_holder(grantee);
         Ok(())
     }
 
@@ -359,61 +362,62 @@ impl Record {
         lost: &BTreeSet<String>,
         found: &BTreeMap<u16, u64>,
         generations: &BTreeMap<u16, u64>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GrantRefusal> {
         if generations.is_empty() || !generations.keys().eq(found.keys()) {
-            return Err(Refusal::Volumes);
+            return Err(GrantRefusal::Volumes);
         }
-        let fork =
-            |(volume, current): (&u16, &u64)| (*volume, Fork { current: *current, parents: vec![found[volume]] });
-        let former = Former {
-            generations: std::mem::replace(&mut self.generations, generations.iter().map(fork).collect()),
-            counted: std::mem::replace(
-                &mut self.counted,
+        let chain = |(volume, current): (&u16, &u64)| {
+            (*volume, GenerationChain { current: *current, parents: vec![found[volume]] })
+        };
+        let former = PreForceState {
+            generations: std::mem::replace(&mut self.generations, generations.iter().map(chain).collect()),
+            in_sync: std::mem::replace(
+                &mut self.in_sync,
                 BTreeMap::from([(grantee.node.clone(), grantee.incarnation)]),
             ),
         };
         self.before_force.get_or_insert(former);
         self.unfit.clear();
-        self.become_held(grantee);
-        self.forced.push(Forced { epoch: self.epoch, node: grantee.node.clone(), lost: lost.clone() });
+        self.set_holder(grantee);
+        self.forced.push(ForcedGrant { epoch: self.epoch, node: grantee.node.clone(), lost: lost.clone() });
         Ok(())
     }
 
-    fn become_held(&mut self, grantee: &Grantee) {
+    fn set_holder(&mut self, grantee: &Grantee) {
         self.epoch += 1;
         self.holder = Some(grantee.clone());
     }
 
     /// Starts a new generation for each volume. The old one becomes a parent, because it may still be on the disks.
-    fn fork(&mut self, generations: &BTreeMap<u16, u64>) -> Result<(), Refusal> {
+    fn start_generations(&mut self, generations: &BTreeMap<u16, u64>) -> Result<(), GrantRefusal> {
         if !generations.keys().eq(self.generations.keys()) {
-            return Err(Refusal::Volumes);
+            return Err(GrantRefusal::Volumes);
         }
-        for (volume, fork) in &mut self.generations {
-            let former = std::mem::replace(&mut fork.current, generations[volume]);
-            fork.parents.insert(0, former);
+        for (volume, chain) in &mut self.generations {
+            let former = std::mem::replace(&mut chain.current, generations[volume]);
+            chain.parents.insert(0, former);
         }
         Ok(())
     }
 
-    fn forget_parents(&mut self) {
+    fn clear_parents(&mut self) {
         self.before_force = None;
-        self.generations.values_mut().for_each(|fork| fork.parents.clear());
+        self.generations.values_mut().for_each(|chain| chain.parents.clear());
     }
 }
 
-fn expect_latest(grantee: &Grantee, latest: &impl Fn(&str) -> Option<Incarnation>) -> Result<(), Refusal> {
+fn check_latest(grantee: &Grantee, latest: &impl Fn(&str) -> Option<Incarnation>) -> Result<(), GrantRefusal> {
     let is_latest = latest(&grantee.node) == Some(grantee.incarnation);
-    if is_latest { Ok(()) } else { Err(Refusal::OldStart(grantee.node.clone())) }
+    if is_latest { Ok(()) } else { Err(GrantRefusal::OldStart(grantee.node.clone())) }
 }
 
 /// The grant records of all resources.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Ledger {
+pub struct GrantLedger {
     records: BTreeMap<String, Record>,
 }
 
-impl Ledger {
+impl GrantLedger {
     /// Validates an entry and applies it. `by` is the leader that wrote it, and `latest` returns a node's latest
     /// incarnation.
     ///
@@ -423,11 +427,11 @@ impl Ledger {
         &mut self,
         by: LeaderId,
         resource: &str,
-        entry: &Entry,
+        entry: &GrantEntry,
         latest: impl Fn(&str) -> Option<Incarnation>,
-    ) -> Result<(), Refusal> {
+    ) -> Result<(), GrantRefusal> {
         let mut record = self.records.get(resource).cloned().unwrap_or_default();
-        record.follow(by, entry, &latest)?;
+        record.apply_entry(by, entry, &latest)?;
         record.version += 1;
         self.records.insert(resource.to_owned(), record);
         Ok(())

@@ -24,13 +24,13 @@ use shimai_model::mutants::Mutant;
 use shimai_model::time::Instant;
 
 /// How often an unchanged mark is rewritten, so that a failed disk is detected before it is needed.
-const INTERVAL: Duration = Duration::from_secs(2);
+const REWRITE_INTERVAL: Duration = Duration::from_secs(2);
 
 /// A node's block on the quorum disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Mark {
+pub struct QuorumMark {
     /// The node's voter-set epoch.
-    pub charter: Charter,
+    pub epoch: Charter,
     /// Whether the node claims the vote, to continue alone from that epoch.
     pub claims: bool,
 }
@@ -48,16 +48,17 @@ pub enum Vote {
 
 /// One node's state for the quorum disk.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Register {
-    writing: Option<Mark>,
+pub(super) struct QuorumDisk {
+    writing: Option<QuorumMark>,
     /// The last mark written, when the write ended, and the vote read after it.
-    written: Option<(Mark, Instant, Vote)>,
+    written: Option<(QuorumMark, Instant, Vote)>,
 }
 
-impl Register {
+impl QuorumDisk {
     /// Returns true if `mark` must be written now, and records that write as in flight.
-    pub(super) fn begin(&mut self, now: Instant, mark: Mark) -> bool {
-        let is_fresh = self.written.is_some_and(|(own, at, _)| own == mark && !mark.claims && now.since(at) < INTERVAL);
+    pub(super) fn begin(&mut self, now: Instant, mark: QuorumMark) -> bool {
+        let is_fresh =
+            self.written.is_some_and(|(own, at, _)| own == mark && !mark.claims && now.since(at) < REWRITE_INTERVAL);
         let is_due = self.writing.is_none() && !is_fresh;
         if is_due {
             self.writing = Some(mark);
@@ -67,13 +68,13 @@ impl Register {
 
     /// Completes the write, with `other` read after it. For a claim, returns the vote; `Free` means that the claim has
     /// won.
-    pub(super) fn complete(&mut self, now: Instant, other: Option<Mark>) -> Option<Vote> {
+    pub(super) fn complete(&mut self, now: Instant, other: Option<QuorumMark>) -> Option<Vote> {
         let own = self.writing.take()?;
         let vote = match other {
-            Some(other) if other.charter == own.charter && (!other.claims || Mutant::IgnorePeerDiskClaim.active()) => {
+            Some(other) if other.epoch == own.epoch && (!other.claims || Mutant::IgnorePeerDiskClaim.active()) => {
                 Vote::Free
             }
-            Some(other) if other.charter == own.charter || other.charter.number > own.charter.number => Vote::Taken,
+            Some(other) if other.epoch == own.epoch || other.epoch.number > own.epoch.number => Vote::Taken,
             _ => Vote::Unknown,
         };
         self.written = Some((own, now, vote));
@@ -81,8 +82,8 @@ impl Register {
     }
 
     /// The vote last read in this voter-set epoch; `Unknown` if that reading is stale because the disk hangs.
-    pub(super) fn vote(&self, now: Instant, charter: Charter) -> Vote {
-        let latest = self.written.filter(|(own, at, _)| own.charter == charter && now.since(*at) < 3 * INTERVAL);
+    pub(super) fn vote(&self, now: Instant, epoch: Charter) -> Vote {
+        let latest = self.written.filter(|(own, at, _)| own.epoch == epoch && now.since(*at) < 3 * REWRITE_INTERVAL);
         latest.map_or(Vote::Unknown, |(.., vote)| vote)
     }
 }

@@ -4,16 +4,16 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::*;
-use crate::configuration::Order;
+use crate::configuration::OrderConstraint;
 use crate::state::{Entry, Revision};
-use crate::status::{Moment, NodeStatus, Record};
+use crate::status::{NodeStatus, OperationRecord, Timestamp};
 
 fn load(text: &str) -> Configuration {
     words::load(&Configuration::default(), text).unwrap().configuration
 }
 
 fn with_orders(count: usize) -> Configuration {
-    let orders = (0..count).map(|number| Order::new(format!("o{number}"), "a", "b")).collect();
+    let orders = (0..count).map(|number| OrderConstraint::new(format!("o{number}"), "a", "b")).collect();
     Configuration { orders, ..load("resource create a Dummy\nresource create b Dummy") }
 }
 
@@ -22,16 +22,16 @@ fn with_rule(rule: &str) -> Configuration {
 }
 
 fn revision(number: u64, configuration: Configuration) -> Revision {
-    Revision { number, at: Moment(0), by: String::new(), sentence: String::new(), configuration }
+    Revision { number, at: Timestamp(0), by: String::new(), description: String::new(), configuration }
 }
 
 #[test]
 fn limit_admits_small_changes_in_its_margin_and_any_change_that_does_not_grow() {
     let check = |before, after| check_change(Some(&with_orders(before)), &with_orders(after));
     assert_eq!(check(0, 5000), Ok(()));
-    assert_eq!(check(0, 5001), Err(Excess::Constraints(5001)));
+    assert_eq!(check(0, 5001), Err(LimitExceeded::Constraints(5001)));
     assert_eq!(check(5000, 5001), Ok(()));
-    assert_eq!(check(5250, 5251), Err(Excess::Constraints(5251)));
+    assert_eq!(check(5250, 5251), Err(LimitExceeded::Constraints(5251)));
     assert_eq!(check(7000, 6999), Ok(()));
 }
 
@@ -39,9 +39,12 @@ fn limit_admits_small_changes_in_its_margin_and_any_change_that_does_not_grow() 
 fn long_values_many_conditions_and_large_templates_are_refused() {
     let check = |configuration: Configuration| check_change(None, &configuration).unwrap_err();
     let with_value = |bytes: usize| load(&format!("resource create a Dummy state={}", "x".repeat(bytes)));
-    assert!(matches!(check(with_value(950 << 10)), Excess::Text(_)));
-    assert!(matches!(check(with_value(5 << 20)), Excess::Stored(_)));
-    assert_eq!(check(with_rule(&format!("defined a{}", " or defined b".repeat(10_000)))), Excess::Conditions(10_001));
+    assert!(matches!(check(with_value(950 << 10)), LimitExceeded::Text(_)));
+    assert!(matches!(check(with_value(5 << 20)), LimitExceeded::Stored(_)));
+    assert_eq!(
+        check(with_rule(&format!("defined a{}", " or defined b".repeat(10_000)))),
+        LimitExceeded::Conditions(10_001)
+    );
 
     let mut templated = with_value(100 << 10);
     let ServiceKind::Primitive(primitive) = &mut templated.services[0].kind else { panic!("it is a primitive") };
@@ -50,7 +53,7 @@ fn long_values_many_conditions_and_large_templates_are_refused() {
     primitive.parameters.clear();
     primitive.template = Some("large".into());
     templated.services = vec![templated.services[0].clone(); 100];
-    assert!(matches!(check(templated), Excess::Expanded(_)));
+    assert!(matches!(check(templated), LimitExceeded::Expanded(_)));
 }
 
 #[test]
@@ -85,8 +88,18 @@ fn history_keeps_what_fits_and_the_definition_of_a_deleted_resource_that_still_r
     assert_eq!(kept(&state, 2 << 20), [7, 8, 9, 10]);
     assert_eq!(kept(&state, 20 << 20), [9, 10]);
 
-    let (operation, interval, at, told, peer) = ("start".to_owned(), Duration::ZERO, None, None, None);
-    let started = Record { call: 1, operation, interval, is_answered: true, code: 0, expected: 0, at, told, peer };
+    let (operation, interval, at, digests, peer) = ("start".to_owned(), Duration::ZERO, None, None, None);
+    let started = OperationRecord {
+        call: 1,
+        operation,
+        interval,
+        is_answered: true,
+        code: 0,
+        expected: 0,
+        at,
+        told: digests,
+        peer,
+    };
     let history = BTreeMap::from([("old".to_owned(), vec![started])]);
     state.status.nodes.insert("a".into(), NodeStatus { history, ..NodeStatus::default() });
     assert_eq!(kept(&state, 2 << 20), [2, 7, 8, 9, 10]);
@@ -94,8 +107,8 @@ fn history_keeps_what_fits_and_the_definition_of_a_deleted_resource_that_still_r
 
 #[test]
 fn long_command_is_cut_at_a_character_boundary() {
-    assert_eq!(abridged("node standby a".into()), "node standby a");
-    assert_eq!(abridged("\u{3042}".repeat(2000)), "\u{3042}".repeat(1365) + "...");
+    assert_eq!(truncate_command("node standby a".into()), "node standby a");
+    assert_eq!(truncate_command("\u{3042}".repeat(2000)), "\u{3042}".repeat(1365) + "...");
 }
 
 #[test]

@@ -7,15 +7,15 @@ use proptest::prelude::*;
 use proptest::test_runner::RngSeed;
 
 use super::*;
-use crate::agent::{Answer, Call};
+use crate::agent::{AgentCall, AgentResult};
 use crate::configuration::Role;
-use crate::execution::round::{self, Limits};
-use crate::execution::{Executor, Round, node};
+use crate::execution::round::{self, ConcurrencyLimits};
+use crate::execution::{Executor, Transition, node};
 use crate::history::Report;
 use crate::plan::{Plan, Task};
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Revision};
-use crate::status::Moment;
-use crate::words::{self, Change};
+use crate::status::Timestamp;
+use crate::words::{self, ConfigurationChange};
 use crate::{effective, schedule};
 use shimai_model::time::Instant;
 
@@ -27,17 +27,17 @@ const MODES: [&str; 10] = ["good", "good", "good", "1", "2", "5", "6", "127", "h
 struct Cluster {
     state: ClusterState,
     executors: [Executor; 2],
-    round: Option<Round>,
-    rounds: u64,
+    transition: Option<Transition>,
+    transition_count: u64,
     now: Instant,
     /// Calls that have not ended. The latest ends first, which exposes a missing order.
-    calls: Vec<(usize, i64, Call)>,
+    calls: Vec<(usize, i64, AgentCall)>,
     /// What really runs, by resource and node.
     running: BTreeMap<(String, usize), Role>,
     /// The nodes that lack the model agent.
     uninstalled: BTreeSet<usize>,
     /// Whether the model agent fails to stop what it has started.
-    is_jammed: bool,
+    fails_to_stop: bool,
     fenced: Vec<String>,
 }
 
@@ -51,13 +51,13 @@ impl Cluster {
         Self {
             state,
             executors: NODES.map(|node| Executor::new(node.into(), Incarnation::default())),
-            round: None,
-            rounds: 0,
+            transition: None,
+            transition_count: 0,
             now: Instant::from_nanos(0),
             calls: Vec::new(),
             running: BTreeMap::new(),
             uninstalled: BTreeSet::new(),
-            is_jammed: false,
+            fails_to_stop: false,
             fenced: Vec::new(),
         }
     }
@@ -65,64 +65,69 @@ impl Cluster {
     /// Runs a command, a batch of commands or an accident, and lets the cluster react. A refused command changes nothing.
     fn run(&mut self, text: &str) {
         let before = effective::written(&self.state);
-        let side = |name: &str| NODES.iter().position(|it| *it == name).unwrap();
+        let node_index = |name: &str| NODES.iter().position(|it| *it == name).unwrap();
         let change = match text.split_once(' ').unwrap_or((text, "")) {
-            ("uninstall", node) => return self.then(|it| _ = it.uninstalled.insert(side(node))),
-            ("install", node) => return self.then(|it| _ = it.uninstalled.remove(&side(node))),
-            ("cleanup", _) => return self.then(|it| it.record(&Report::Cleanup { service: None, node: None })),
-            ("rollback", back) => self
-                .state
-                .revisions
-                .iter()
-                .rev()
-                .nth(back.parse().unwrap())
-                .map(|revision| Change { configuration: revision.configuration.clone(), ..Change::default() }),
+            ("uninstall", node) => return self.change_and_settle(|it| _ = it.uninstalled.insert(node_index(node))),
+            ("install", node) => return self.change_and_settle(|it| _ = it.uninstalled.remove(&node_index(node))),
+            ("cleanup", _) => {
+                return self.change_and_settle(|it| it.record(&Report::Cleanup { service: None, node: None }));
+            }
+            ("rollback", back) => self.state.revisions.iter().rev().nth(back.parse().unwrap()).map(|revision| {
+                ConfigurationChange { configuration: revision.configuration.clone(), ..ConfigurationChange::default() }
+            }),
             ("replace", text) => words::import(&before, text, true).ok(),
             _ => words::load(&before, text).ok(),
         };
         let Some(mut change) = change else { return };
         if words::review(&before, &mut change).is_ok() {
-            let Change { configuration, sentence, .. } = change;
-            let revision = Revision { number: 0, at: Moment(0), by: String::new(), sentence, configuration };
+            let ConfigurationChange { configuration, sentence: description, .. } = change;
+            let revision = Revision { number: 0, at: Timestamp(0), by: String::new(), description, configuration };
             self.state.apply(LeaderId::default(), &Entry::Configure { from: self.state.revision(), revision }).unwrap();
-            self.then(|_| {});
+            self.change_and_settle(|_| {});
         }
     }
 
     /// Makes a change, lets the monitors run, and carries out plans until nothing is left to do.
-    fn then(&mut self, change: impl FnOnce(&mut Self)) {
+    fn change_and_settle(&mut self, change: impl FnOnce(&mut Self)) {
         change(self);
         self.now = self.now + Duration::from_secs(11);
-        (0..2).for_each(|side| self.tell(side, node::Event::Tick));
+        (0..2).for_each(|node_index| self.drive_executor(node_index, node::Event::Tick));
         for _ in 0..20 {
-            while let Some((side, number, call)) = self.calls.pop() {
-                let answer = self.answer(side, &call);
-                self.tell(side, node::Event::Ended { number, answer });
+            while let Some((node_index, number, call)) = self.calls.pop() {
+                let reply = self.run_agent(node_index, &call);
+                self.drive_executor(node_index, node::Event::Ended { number, answer: reply });
             }
             let plan = self.plan();
             self.fenced.extend(plan.actions.iter().filter(|it| it.task == Task::Fence).map(|it| it.node.clone()));
             if plan.actions.is_empty() || !self.fenced.is_empty() {
                 return;
             }
-            self.rounds += 1;
-            let round = Round::new(LeaderId::default(), self.rounds, &plan, &self.state, Moment(0), Limits::default());
-            self.round = Some(round);
-            self.lead(round::Event::Tick);
+            self.transition_count += 1;
+            let transition = Transition::new(
+                LeaderId::default(),
+                self.transition_count,
+                &plan,
+                &self.state,
+                Timestamp(0),
+                ConcurrencyLimits::default(),
+            );
+            self.transition = Some(transition);
+            self.drive_transition(round::Event::Tick);
         }
     }
 
     fn plan(&self) -> Plan {
-        schedule(&effective::configuration(&self.state), &effective::status(&self.state, true), Moment(0))
+        schedule(&effective::configuration(&self.state), &effective::status(&self.state, true), Timestamp(0))
     }
 
-    fn lead(&mut self, event: round::Event<'_>) {
+    fn drive_transition(&mut self, event: round::Event<'_>) {
         let mut actions = Vec::new();
-        self.round.iter_mut().for_each(|round| round.handle(self.now, event.clone(), &mut actions));
-        self.round.take_if(|round| round.end().is_some());
+        self.transition.iter_mut().for_each(|transition| transition.handle(self.now, event.clone(), &mut actions));
+        self.transition.take_if(|transition| transition.end().is_some());
         for action in actions {
             match action {
-                round::Action::Demand { node, demand } | round::Action::Turn { node, demand } => {
-                    self.tell(usize::from(node == NODES[1]), node::Event::Demand(demand));
+                round::Action::Demand { node, demand: request } | round::Action::Turn { node, demand: request } => {
+                    self.drive_executor(usize::from(node == NODES[1]), node::Event::Demand(request));
                 }
                 round::Action::Propose(report) => self.record(&report),
                 other => panic!("{other:?}"),
@@ -130,12 +135,12 @@ impl Cluster {
         }
     }
 
-    fn tell(&mut self, side: usize, event: node::Event<'_>) {
+    fn drive_executor(&mut self, node_index: usize, event: node::Event<'_>) {
         let mut actions = Vec::new();
-        self.executors[side].handle(self.now, Moment(0), event, &mut actions);
+        self.executors[node_index].handle(self.now, Timestamp(0), event, &mut actions);
         for action in actions {
             match action {
-                node::Action::Run { number, call } => self.calls.push((side, number, call)),
+                node::Action::Run { number, call } => self.calls.push((node_index, number, call)),
                 node::Action::Report(report) => self.record(&report),
                 node::Action::Decline { reason, .. } => panic!("{reason}"),
             }
@@ -149,27 +154,29 @@ impl Cluster {
             // The operator has ended by hand what was deleted and could not be stopped.
             self.running.retain(|(service, _), _| draft::find(&configuration.services, service).is_some());
         }
-        for side in 0..2 {
-            self.executors[side].forget_deleted(&configuration, report);
-            self.tell(side, node::Event::Recorded(report));
+        for node_index in 0..2 {
+            self.executors[node_index].forget_deleted(&configuration, report);
+            self.drive_executor(node_index, node::Event::Recorded(report));
         }
-        self.lead(round::Event::Report(report));
+        self.drive_transition(round::Event::Report(report));
     }
 
-    fn role(&self, service: &str, side: usize) -> Role {
-        self.running.get(&(service.to_owned(), side)).copied().unwrap_or_default()
+    fn role(&self, service: &str, node_index: usize) -> Role {
+        self.running.get(&(service.to_owned(), node_index)).copied().unwrap_or_default()
     }
 
-    fn answer(&mut self, side: usize, call: &Call) -> Answer {
+    fn run_agent(&mut self, node_index: usize, call: &AgentCall) -> AgentResult {
         let (service, operation) = (call.service.as_str(), call.operation.as_str());
-        let (role, mode) = (self.role(service, side), call.parameters.get("mode").map_or("good", String::as_str));
-        if call.agent == "ocf:lab:model" && self.uninstalled.contains(&side) {
-            return Answer::because(code::NOT_INSTALLED, "no agent");
+        let (role, mode) = (self.role(service, node_index), call.parameters.get("mode").map_or("good", String::as_str));
+        if call.agent == "ocf:lab:model" && self.uninstalled.contains(&node_index) {
+            return AgentResult::because(code::NOT_INSTALLED, "no agent");
         }
         match (service, operation) {
-            ("files", "start") if self.role("data", side) != Role::Promoted => return Answer::of(code::FAILED),
+            ("files", "start") if self.role("data", node_index) != Role::Promoted => {
+                return AgentResult::of(code::FAILED);
+            }
             ("data", "demote" | "stop") => {
-                assert_eq!(self.role("files", side), Role::Stopped, "{operation} under a mount")
+                assert_eq!(self.role("files", node_index), Role::Stopped, "{operation} under a mount")
             }
             (_, "stop") if role != Role::Stopped => {
                 assert_eq!(mode, "good", "the stop has other parameters than the start")
@@ -177,22 +184,25 @@ impl Cluster {
             _ => {}
         }
         let next = match (mode, operation) {
-            ("hangs", _) => return Answer::none("timed out"),
-            _ if call.timeout < Duration::from_millis(10) => return Answer::none("timed out"),
-            ("fails-to-start", "start") => return Answer::of(code::FAILED),
-            ("good", "stop") if self.is_jammed => return Answer::of(code::FAILED),
+            ("hangs", _) => return AgentResult::none("timed out"),
+            _ if call.timeout < Duration::from_millis(10) => return AgentResult::none("timed out"),
+            ("fails-to-start", "start") => return AgentResult::of(code::FAILED),
+            ("good", "stop") if self.fails_to_stop => return AgentResult::of(code::FAILED),
             ("good" | "fails-to-start", "monitor") => {
-                return Answer::of([code::NOT_RUNNING, code::OK, code::OK, code::PROMOTED][role as usize]);
+                return AgentResult::of([code::NOT_RUNNING, code::OK, code::OK, code::PROMOTED][role as usize]);
             }
             ("good", "start" | "demote") => Role::Started,
             ("good", "promote") => Role::Promoted,
             ("good" | "fails-to-start", _) => Role::Stopped,
-            (exit, _) => return Answer::because(exit.parse().unwrap(), "bad mode"),
+            (exit, _) => return AgentResult::because(exit.parse().unwrap(), "bad mode"),
         };
-        self.running.insert((service.to_owned(), side), next);
+        self.running.insert((service.to_owned(), node_index), next);
         let is_clone = matches!(service, "data" | "many");
-        assert!(is_clone || (0..2).any(|side| self.role(service, side) == Role::Stopped), "{service} runs twice");
-        Answer::of(code::OK)
+        assert!(
+            is_clone || (0..2).any(|node_index| self.role(service, node_index) == Role::Stopped),
+            "{service} runs twice"
+        );
+        AgentResult::of(code::OK)
     }
 
     /// The last failed operation of a resource on a node, with its reason.
@@ -264,7 +274,7 @@ fn resource_that_has_never_worked_is_blocked_when_its_stop_fails() {
 fn failed_stop_of_a_working_resource_fences_its_node_unless_it_was_deleted() {
     for (command, fenced) in [("node standby a", vec!["a"]), ("resource delete web", vec![])] {
         let mut cluster = after(&[WEB]);
-        cluster.is_jammed = true;
+        cluster.fails_to_stop = true;
         cluster.run(command);
         assert_eq!(cluster.fenced, fenced, "{command}");
     }

@@ -5,71 +5,73 @@
 
 use std::fmt::Write;
 
-use super::Round;
+use super::Scheduler;
 use super::machine::NodeIndex;
-use super::outcome::described;
-use super::part::{Kind, PartIndex, Scores};
-use crate::configuration::{LocationRule, Worth};
+use super::outcome::describe_node;
+use super::part::{PartIndex, PartKind, Scores};
+use crate::configuration::{LocationRule, ScoreSource};
 use crate::effective;
 use crate::score::Score;
 
 /// The maximum number of node and colocation lines in an explanation, to keep it readable.
 const LINES_MAX: usize = 16;
 
-impl Round<'_> {
+impl Scheduler<'_> {
     /// Explains in text where `service` is placed and why. Returns `None` if there is no such service.
-    pub(crate) fn account(mut self, service: &str) -> Option<String> {
-        let part = self.named(service)?;
-        self.learn();
-        self.choose_fenced();
-        self.weigh();
+    pub(crate) fn explain_placement(mut self, service: &str) -> Option<String> {
+        let part = self.find_part(service)?;
+        self.replay_histories();
+        self.select_fence_targets();
+        self.compute_location_scores();
         let leaf = self.leaves(part).first().copied().unwrap_or(part);
-        let beforehand = self[leaf].scores.clone();
+        let initial_scores = self[leaf].scores.clone();
         for root in self.roots_by_priority() {
             self.assign(root, None);
         }
         // Placing one instance bans nodes for the others, so for a clone show the scores from before placement.
         let is_cloned = self.instance(leaf).is_some();
-        let scores = if is_cloned { beforehand } else { self[leaf].scores.clone() };
-        let mut lines: Vec<String> = self.nodes().map(|node| self.about(part, leaf, node, &scores)).collect();
-        lines.extend(self.whom_it_goes_by(part));
+        let scores = if is_cloned { initial_scores } else { self[leaf].scores.clone() };
+        let mut lines: Vec<String> = self.nodes().map(|node| self.explain_node(part, leaf, node, &scores)).collect();
+        lines.extend(self.explain_colocations(part));
         let left = lines.len().saturating_sub(LINES_MAX);
         lines.truncate(LINES_MAX);
         lines.extend((left > 0).then(|| format!("  and {left} more")));
         Some(lines.join("\n"))
     }
 
-    fn about(&self, part: PartIndex, leaf: PartIndex, node: NodeIndex, scores: &Scores) -> String {
-        let (name, state) = described(&self[node]);
+    fn explain_node(&self, part: PartIndex, leaf: PartIndex, node: NodeIndex, scores: &Scores) -> String {
+        let (name, state) = describe_node(&self[node]);
         // The scores of a clone are from before unavailable nodes are ruled out.
-        let is_out = !self[node].is_available() && !self[node].is_maintained;
-        let score = if is_out { Some(&Score::NEVER) } else { scores.get(&node) };
-        let score = score.map_or("no constraint allows it on this node".to_owned(), |score| in_words(*score));
+        let is_excluded = !self[node].is_available() && !self[node].is_in_maintenance;
+        let score = if is_excluded { Some(&Score::NEVER) } else { scores.get(&node) };
+        let score = score.map_or("no constraint allows it on this node".to_owned(), |score| describe_score(*score));
         let mut reasons = Vec::new();
         if state != "online" {
             reasons.push(format!("the node is {state}"));
         }
-        let family = self.family(part);
+        let constraint_names = self.constraint_names(part);
         let locations = self.configuration.locations.iter().filter(|it| it.node == name);
-        for location in locations.filter(|it| family.contains(&it.service.as_str())) {
-            reasons.push(effect(&location.id, location.score, location.is_for_promoted));
+        for location in locations.filter(|it| constraint_names.contains(&it.service.as_str())) {
+            reasons.push(describe_constraint(&location.id, location.score, location.is_for_promoted));
         }
-        let rules = self.configuration.location_rules.iter().filter(|it| family.contains(&it.service.as_str()));
-        reasons.extend(rules.filter_map(|rule| self.about_rule(rule, node)));
-        let alike: Vec<PartIndex> = self.all().filter(|other| self[*other].name() == self[leaf].name()).collect();
-        if alike.iter().any(|other| self[*other].running_on.contains(&node)) {
+        let rules =
+            self.configuration.location_rules.iter().filter(|it| constraint_names.contains(&it.service.as_str()));
+        reasons.extend(rules.filter_map(|rule| self.explain_rule(rule, node)));
+        let same_name: Vec<PartIndex> =
+            self.all_parts().filter(|other| self[*other].name() == self[leaf].name()).collect();
+        if same_name.iter().any(|other| self[*other].running_on.contains(&node)) {
             let stickiness = self[leaf].meta.stickiness.unwrap_or_default();
             reasons.push(format!("it is running there (resource-stickiness {stickiness})"));
         }
         if self.can_be_promoted(leaf) && self[node].is_available() {
-            reasons.push(self.about_promotion(leaf, node));
+            reasons.push(self.explain_promotion(leaf, node));
         }
         let history = self.status.nodes.get(&name).and_then(|status| status.history.get(self[leaf].name()));
         if let Some(probe) = history.into_iter().flatten().find(|record| self.is_unavailable(leaf, record)) {
-            let (result, service) = (crate::agent::answer::words(probe.code), self[leaf].name());
+            let (result, service) = (crate::agent::answer::describe_code(probe.code), self[leaf].name());
             reasons.push(format!("its probe returned '{result}' (to probe again: shimai resource cleanup {service})"));
         }
-        let failures = self.failures(leaf, node);
+        let failures = self.fail_count(leaf, node);
         if failures > Score::ZERO {
             let threshold = self[leaf].meta.migration_threshold.unwrap_or(Score::ALWAYS);
             reasons.push(match failures {
@@ -90,46 +92,48 @@ impl Round<'_> {
     }
 
     /// What a location rule does on a node; `None` if its condition does not hold there.
-    fn about_rule(&self, rule: &LocationRule, node: NodeIndex) -> Option<String> {
+    fn explain_rule(&self, rule: &LocationRule, node: NodeIndex) -> Option<String> {
         let attributes = &self[node].attributes;
         if !rule.rule.holds(attributes, self.now) {
             return None;
         }
-        let name = format!("rule {} ({})", rule.id, crate::words::rule::words(&rule.rule).join(" "));
+        let name = format!("rule {} ({})", rule.id, crate::words::rule::to_arguments(&rule.rule).join(" "));
         let score = match &rule.worth {
-            Worth::Score(score) => *score,
-            Worth::Attribute(attribute) => match attributes.get(attribute) {
+            ScoreSource::Score(score) => *score,
+            ScoreSource::Attribute(attribute) => match attributes.get(attribute) {
                 Some(text) => text.parse().unwrap_or_default(),
                 None => return Some(format!("{name} bans it, because the node has no attribute {attribute}")),
             },
         };
-        Some(effect(&name, score, rule.is_for_promoted))
+        Some(describe_constraint(&name, score, rule.is_for_promoted))
     }
 
-    fn about_promotion(&self, leaf: PartIndex, node: NodeIndex) -> String {
+    fn explain_promotion(&self, leaf: PartIndex, node: NodeIndex) -> String {
         let (service, attributes) = (self[leaf].name(), &self[node].attributes);
         let score = attributes.get(&format!("master-{service}")).and_then(|score| score.parse::<Score>().ok());
         let volume = effective::granted_volumes(self.configuration).remove(service);
-        let obstacle = match (score, volume) {
+        let stop_reason = match (score, volume) {
             (Some(score), Some(_)) if score.may_run() => return "its copy is up to date".to_owned(),
             (Some(score), None) if score.may_run() => {
                 return format!("its agent allows promotion there (score {score})");
             }
             (None, Some(_)) => "no copy is known to be up to date",
             (None, None) => "its agent has set no promotion score",
-            (_, Some(volume)) if attributes.contains_key(&effective::diskless(&volume)) => {
+            (_, Some(volume)) if attributes.contains_key(&effective::diskless_attribute(&volume)) => {
                 "the node has no usable disk"
             }
-            (_, Some(_)) if attributes.contains_key(effective::VETO) => "quorum-ping or quorum-exec fails on the node",
+            (_, Some(_)) if attributes.contains_key(effective::VETO_ATTRIBUTE) => {
+                "quorum-ping or quorum-exec fails on the node"
+            }
             (_, Some(_)) => "its copy is not up to date",
             (_, None) => "its agent has set a negative promotion score",
         };
-        format!("it cannot be promoted there: {obstacle}")
+        format!("it cannot be promoted there: {stop_reason}")
     }
 
     /// The names under which a constraint can affect a part: its own, its ancestors', and those along its chain of
     /// first children.
-    fn family(&self, part: PartIndex) -> Vec<&str> {
+    fn constraint_names(&self, part: PartIndex) -> Vec<&str> {
         let mut names = vec![self[part].name()];
         let mut outer = self[part].parent;
         while let Some(index) = outer {
@@ -137,31 +141,33 @@ impl Round<'_> {
             outer = self[index].parent;
         }
         let mut inner = part;
-        while let Some(child) = self[inner].children.first().copied().filter(|_| self[inner].kind != Kind::Primitive) {
+        while let Some(child) =
+            self[inner].children.first().copied().filter(|_| self[inner].kind != PartKind::Primitive)
+        {
             names.push(self[child].name());
             inner = child;
         }
         names
     }
 
-    fn whom_it_goes_by(&self, part: PartIndex) -> Vec<String> {
-        let family = self.family(part);
+    fn explain_colocations(&self, part: PartIndex) -> Vec<String> {
+        let constraint_names = self.constraint_names(part);
         let mut lines = Vec::new();
-        for tie in &self.configuration.colocations {
-            if !family.contains(&tie.dependent.as_str()) {
+        for colocation in &self.configuration.colocations {
+            if !constraint_names.contains(&colocation.dependent.as_str()) {
                 continue;
             }
-            let role = tie.primary_role.map(|role| format!(" {role}")).unwrap_or_default();
-            let (one, other) = (&tie.dependent, &tie.primary);
-            let rule = match tie.score {
+            let role = colocation.primary_role.map(|role| format!(" {role}")).unwrap_or_default();
+            let (one, other) = (&colocation.dependent, &colocation.primary);
+            let rule = match colocation.score {
                 Score::ALWAYS => format!("{one} must run on the same node as {other}{role}"),
                 Score::NEVER => format!("{one} must not run on the same node as {other}{role}"),
                 score if score < Score::ZERO => format!("{one} prefers not to run on the same node as {other}{role}"),
                 _ => format!("{one} prefers to run on the same node as {other}{role}"),
             };
-            lines.push(match tie.score {
-                Score::ALWAYS | Score::NEVER => format!("  {rule} ({})", tie.id),
-                score => format!("  {rule} ({}: {score})", tie.id),
+            lines.push(match colocation.score {
+                Score::ALWAYS | Score::NEVER => format!("  {rule} ({})", colocation.id),
+                score => format!("  {rule} ({}: {score})", colocation.id),
             });
         }
         lines
@@ -169,16 +175,16 @@ impl Round<'_> {
 }
 
 /// What the constraint called `name` does with its score.
-fn effect(name: &str, score: Score, is_for_promoted: bool) -> String {
+fn describe_constraint(name: &str, score: Score, is_for_promoted: bool) -> String {
     match (score, is_for_promoted) {
         (Score::NEVER, false) => format!("{name} bans it"),
         (Score::NEVER, true) => format!("{name} bans its promotion"),
-        (_, false) => format!("{name} says {}", in_words(score)),
-        (_, true) => format!("{name} says {} for being promoted", in_words(score)),
+        (_, false) => format!("{name} says {}", describe_score(score)),
+        (_, true) => format!("{name} says {} for being promoted", describe_score(score)),
     }
 }
 
-fn in_words(score: Score) -> String {
+fn describe_score(score: Score) -> String {
     match score {
         Score::NEVER => "never".to_owned(),
         Score::ALWAYS => "always".to_owned(),
@@ -191,11 +197,11 @@ mod tests {
     use std::time::Duration;
 
     use crate::configuration::Configuration;
-    use crate::status::{Join, Moment, NodeStatus, Record, Status, code};
+    use crate::status::{JoinState, NodeStatus, OperationRecord, Status, Timestamp, code};
     use crate::{why, words};
 
     fn node(runs: Option<&str>) -> NodeStatus {
-        let started = Record {
+        let started = OperationRecord {
             call: 1,
             operation: "start".into(),
             interval: Duration::ZERO,
@@ -209,7 +215,7 @@ mod tests {
         NodeStatus {
             is_member: true,
             has_manager: true,
-            join: Join::Member,
+            join: JoinState::Member,
             is_expected: true,
             history: runs.map(|service| (service.to_owned(), vec![started])).into_iter().collect(),
             ..NodeStatus::default()
@@ -229,7 +235,8 @@ mod tests {
                 ("monitor".into(), code::NOT_INSTALLED, code::NOT_RUNNING);
         }
         let nodes = [("a".to_owned(), probed), ("b".to_owned(), node(None))].into();
-        why(&configuration, &Status { has_quorum: true, had_quorum: true, nodes }, Moment(0), "web").expect("it exists")
+        why(&configuration, &Status { has_quorum: true, had_quorum: true, nodes }, Timestamp(0), "web")
+            .expect("it exists")
     }
 
     #[test]
@@ -253,15 +260,15 @@ mod tests {
         let configuration = words::load(&Configuration::default(), text).expect("it can be read").configuration;
         let nodes = [("a".to_owned(), node(Some("web"))), ("b".to_owned(), node(None))].into();
         let status = Status { has_quorum: true, had_quorum: true, nodes };
-        let told = why(&configuration, &status, Moment(0), "web").expect("there is one");
+        let explanation = why(&configuration, &status, Timestamp(0), "web").expect("there is one");
         for line in [
             "web: Started on a",
             "  a: 50: location-web-a-50 says 50; it is running there (resource-stickiness 0)",
             "  b: never: the node is standby",
             "  web must run on the same node as db (colocation-web-db-INFINITY)",
         ] {
-            assert!(told.lines().any(|found| found == line), "{line:?} is missing in\n{told}");
+            assert!(explanation.lines().any(|found| found == line), "{line:?} is missing in\n{explanation}");
         }
-        assert_eq!(why(&configuration, &status, Moment(0), "nothing"), None);
+        assert_eq!(why(&configuration, &status, Timestamp(0), "nothing"), None);
     }
 }

@@ -5,66 +5,66 @@
 use std::cmp::{Ordering, Reverse};
 use std::collections::BTreeMap;
 
-use super::Round;
+use super::Scheduler;
 use super::machine::NodeIndex;
 use super::part::{Assignment, PartIndex};
-use super::ties::Hearing;
+use super::ties::MergeOptions;
 use crate::plan::Reason;
 use crate::score::Score;
 
 /// The number of a clone's instances assigned to each node so far.
-type Crowd = BTreeMap<NodeIndex, usize>;
+type InstanceCounts = BTreeMap<NodeIndex, usize>;
 
-impl Round<'_> {
+impl Scheduler<'_> {
     /// Assigns nodes to all instances of a clone, and chooses the ones to promote.
     pub(super) fn assign_instances(&mut self, clone: PartIndex) {
         let is_promotable = self.can_be_promoted(clone);
         if is_promotable {
-            self.add_promotion_wishes(clone);
+            self.add_promotion_scores(clone);
         }
-        for tie in self.ties_of(clone) {
-            self.assign(tie.primary, None);
+        for colocation in self.colocations_as_dependent(clone) {
+            self.assign(colocation.primary, None);
         }
-        for tie in self.listened(clone) {
-            let hearing = Hearing { keeps_likes: true, ..Hearing::of(tie) };
+        for colocation in self.influencing_colocations(clone) {
+            let options = MergeOptions { cannot_ban: true, ..MergeOptions::for_colocation(colocation) };
             let scores = self[clone].scores.clone();
-            self[clone].scores = self.heard(tie.dependent, scores, hearing);
+            self[clone].scores = self.merged_scores(colocation.dependent, scores, options);
         }
-        self.spread(clone);
+        self.distribute_instances(clone);
         if is_promotable {
-            self.promote_some(clone);
+            self.choose_promoted(clone);
         }
     }
 
-    fn spread(&mut self, clone: PartIndex) {
-        let wanted = self.instances_wanted(clone);
+    fn distribute_instances(&mut self, clone: PartIndex) {
+        let wanted = self.clone_max(clone);
         let available = self[clone].scores.keys().filter(|node| self[**node].is_available()).count();
         let share = (wanted.checked_div(available).unwrap_or(0)).max(1);
-        let mut crowd = Crowd::new();
+        let mut counts = InstanceCounts::new();
         let mut instances = self[clone].children.clone();
-        let pulls = self.pulls(clone);
-        instances.sort_by(|one, other| self.compare_instances(*one, *other, &pulls));
+        let colocation_scores = self.colocation_scores(clone);
+        instances.sort_by(|one, other| self.compare_instances(*one, *other, &colocation_scores));
         // Later phases visit the instances in this order.
         self[clone].children.clone_from(&instances);
         let mut placed = 0;
         for instance in &instances {
             let Some(node) = self[*instance].running_on.first().copied() else { continue };
-            let has_room = crowd.get(&node).copied().unwrap_or(0) < share;
+            let is_below_limit = counts.get(&node).copied().unwrap_or(0) < share;
             let is_healthy = !self.leaves(*instance).iter().any(|leaf| self[*leaf].is_failed);
-            if placed < wanted && is_healthy && has_room && self[node].is_available() {
-                placed += usize::from(self.place_instance(clone, *instance, Some(node), &mut crowd));
+            if placed < wanted && is_healthy && is_below_limit && self[node].is_available() {
+                placed += usize::from(self.place_instance(clone, *instance, Some(node), &mut counts));
             }
         }
         for instance in instances {
-            if self[instance].assignment != Assignment::Open {
+            if self[instance].assignment != Assignment::Unassigned {
                 continue;
             }
             if placed < wanted {
-                placed += usize::from(self.place_instance(clone, instance, None, &mut crowd));
+                placed += usize::from(self.place_instance(clone, instance, None, &mut counts));
             } else {
                 self.ban(instance);
                 for leaf in self.leaves(instance) {
-                    self[leaf].obstacle.get_or_insert(Reason::EnoughInstances);
+                    self[leaf].stop_reason.get_or_insert(Reason::EnoughInstances);
                 }
                 self.assign(instance, None);
             }
@@ -77,7 +77,7 @@ impl Round<'_> {
         clone: PartIndex,
         instance: PartIndex,
         only: Option<NodeIndex>,
-        crowd: &mut Crowd,
+        counts: &mut InstanceCounts,
     ) -> bool {
         if let Some(only) = only
             && !self[instance].scores.get(&only).is_some_and(|score| score.may_run())
@@ -87,53 +87,56 @@ impl Round<'_> {
         let nodes: Vec<NodeIndex> = self[instance].scores.keys().copied().collect();
         for node in nodes {
             let is_allowed = self[clone].scores.get(&node).is_some_and(|score| score.may_run());
-            let has_room =
-                crowd.get(&node).copied().unwrap_or(0) < self[clone].crowd_max() && self[node].is_available();
-            let limit = if is_allowed && has_room { Score::ZERO } else { Score::NEVER };
-            self.lean(instance, node, limit);
+            let is_below_limit =
+                counts.get(&node).copied().unwrap_or(0) < self[clone].clone_node_max() && self[node].is_available();
+            let limit = if is_allowed && is_below_limit { Score::ZERO } else { Score::NEVER };
+            self.add_score_recursively(instance, node, limit);
         }
         let before: Vec<_> =
-            self.with_everything_in(instance).into_iter().map(|part| (part, self[part].clone())).collect();
+            self.with_descendants(instance).into_iter().map(|part| (part, self[part].clone())).collect();
         self.assign(instance, only);
         let node = self.instance_node(instance);
         if only.is_some() && node.is_some() && node != only {
             // Another node is better, so leave this instance to the second pass.
-            self.take_back(instance);
+            self.unassign(instance);
             for (part, saved) in before {
                 self[part] = saved;
             }
             return false;
         }
         if let Some(node) = node {
-            *crowd.entry(node).or_default() += 1;
+            *counts.entry(node).or_default() += 1;
         }
         node.is_some()
     }
 
-    fn with_everything_in(&self, part: PartIndex) -> Vec<PartIndex> {
+    fn with_descendants(&self, part: PartIndex) -> Vec<PartIndex> {
         let mut all = vec![part];
-        all.extend(self[part].children.iter().flat_map(|child| self.with_everything_in(*child)));
+        all.extend(self[part].children.iter().flat_map(|child| self.with_descendants(*child)));
         all
     }
 
     /// For each active instance, the score that the clone's colocations, in both directions, give its current node.
-    pub(super) fn pulls(&mut self, clone: PartIndex) -> BTreeMap<PartIndex, Score> {
-        let mut pulls = BTreeMap::new();
+    pub(super) fn colocation_scores(&mut self, clone: PartIndex) -> BTreeMap<PartIndex, Score> {
+        let mut colocation_scores = BTreeMap::new();
         for instance in self[clone].children.clone() {
             let Some(node) = self[instance].running_on.first().copied() else { continue };
-            let is_going = self[node].is_leaving || !self[node].is_online;
+            let is_going = self[node].is_shutting_down || !self[node].is_online;
             let mut scores = BTreeMap::from([(node, if is_going { Score::NEVER } else { Score::ZERO })]);
-            for tie in self.ties_of(clone) {
-                let hearing = Hearing { may_be_dropped: false, ..Hearing::of(tie) };
-                scores = self.heard(tie.primary, scores, hearing);
+            for colocation in self.colocations_as_dependent(clone) {
+                let options = MergeOptions { is_optional: false, ..MergeOptions::for_colocation(colocation) };
+                scores = self.merged_scores(colocation.primary, scores, options);
             }
-            for tie in self.ties_on(clone).into_iter().filter(|tie| tie.has_say) {
-                let hearing = Hearing { may_be_dropped: false, keeps_likes: true, ..Hearing::of(tie) };
-                scores = self.heard(tie.dependent, scores, hearing);
+            for colocation in
+                self.colocations_as_primary(clone).into_iter().filter(|colocation| colocation.has_influence)
+            {
+                let options =
+                    MergeOptions { is_optional: false, cannot_ban: true, ..MergeOptions::for_colocation(colocation) };
+                scores = self.merged_scores(colocation.dependent, scores, options);
             }
-            pulls.insert(instance, scores[&node]);
+            colocation_scores.insert(instance, scores[&node]);
         }
-        pulls
+        colocation_scores
     }
 
     /// Orders instances for placement: healthy ones on an allowed node first, then other active ones, then the rest.
@@ -141,7 +144,7 @@ impl Round<'_> {
         &self,
         one: PartIndex,
         other: PartIndex,
-        pulls: &BTreeMap<PartIndex, Score>,
+        colocation_scores: &BTreeMap<PartIndex, Score>,
     ) -> Ordering {
         let place = |part: PartIndex| self[part].running_on.first().copied();
         let is_allowed = |part: PartIndex| {
@@ -152,7 +155,7 @@ impl Round<'_> {
         let rank = |part: PartIndex| {
             (
                 !is_allowed(part),
-                Reverse(self[part].promotion),
+                Reverse(self[part].promotion_priority),
                 !is_allowed(part) || place(part).is_none(),
                 !is_available(part),
                 has_failed(part),
@@ -161,9 +164,10 @@ impl Round<'_> {
         let both_run = place(one).is_some() && place(other).is_some();
         let copies = self[one].running_on.len().cmp(&self[other].running_on.len());
         let copies = if both_run { copies } else { Ordering::Equal };
-        let pull =
-            |part: PartIndex| Reverse(pulls.get(&part).copied().filter(|_| is_allowed(part)).unwrap_or_default());
+        let colocation_score = |part: PartIndex| {
+            Reverse(colocation_scores.get(&part).copied().filter(|_| is_allowed(part)).unwrap_or_default())
+        };
         let by_rank = copies.then_with(|| rank(one).cmp(&rank(other)));
-        by_rank.then_with(|| pull(one).cmp(&pull(other))).then(one.cmp(&other))
+        by_rank.then_with(|| colocation_score(one).cmp(&colocation_score(other))).then(one.cmp(&other))
     }
 }

@@ -2,8 +2,8 @@
 
 use std::collections::BTreeMap;
 
-use crate::configuration::{Configuration, Node, Options};
-use crate::status::{Join, NodeStatus, Status};
+use crate::configuration::{ClusterOptions, Configuration, Node};
+use crate::status::{JoinState, NodeStatus, Status};
 
 /// The node attribute that is `true` on the leader, which Pacemaker calls the DC.
 pub(crate) const IS_DC: &str = "#is_dc";
@@ -12,13 +12,13 @@ pub(crate) const IS_DC: &str = "#is_dc";
 /// and the lower number wins a tie.
 pub(crate) const STATUS_POSITION: &str = "#status-position";
 
-/// The index of a node in `Round::machines`.
+/// The index of a node in `Round::nodes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NodeIndex(pub(super) usize);
 
 /// The scheduler's state for one node.
 #[derive(Clone, Debug)]
-pub(super) struct Machine {
+pub(super) struct NodeInfo {
     pub(super) name: String,
     pub(super) is_online: bool,
     /// The node may still run services, and cannot be relied on to stop them.
@@ -28,9 +28,9 @@ pub(super) struct Machine {
     /// The node is a member but has not finished joining.
     pub(super) is_pending: bool,
     /// The node is shutting down gracefully, and waits for its services to leave.
-    pub(super) is_leaving: bool,
+    pub(super) is_shutting_down: bool,
     pub(super) is_standby: bool,
-    pub(super) is_maintained: bool,
+    pub(super) is_in_maintenance: bool,
     /// The node's permanent attributes, overridden by its transient ones.
     pub(super) attributes: BTreeMap<String, String>,
     /// The node's remaining utilization capacity.
@@ -39,8 +39,8 @@ pub(super) struct Machine {
     pub(super) load: usize,
 }
 
-impl Machine {
-    fn new(node: &Node, status: Option<&NodeStatus>, options: &Options) -> Self {
+impl NodeInfo {
+    fn new(node: &Node, status: Option<&NodeStatus>, options: &ClusterOptions) -> Self {
         let mut attributes = node.attributes.clone();
         attributes.extend(status.iter().flat_map(|status| status.attributes.clone()));
         let facts = [("#uname", &node.name), ("#id", &node.id), ("#kind", &"cluster".to_owned())];
@@ -49,38 +49,38 @@ impl Machine {
         let site = attributes.get("site-name").or(attributes.get("#cluster-name")).cloned();
         attributes.extend(site.map(|site| ("#site-name".to_owned(), site)));
         let is_set = |name: &str| attributes.get(name).is_some_and(|value| is_true(value));
-        let fences = options.fences;
-        let mut machine = Self {
+        let is_fencing_enabled = options.fences;
+        let mut node_info = Self {
             name: node.name.clone(),
             is_online: false,
             // A node that was never seen may be running anything.
-            is_unclean: fences && options.fences_unseen && status.is_none(),
+            is_unclean: is_fencing_enabled && options.fences_unseen && status.is_none(),
             is_fenced: false,
             is_pending: false,
-            is_leaving: attributes.get("shutdown").is_some_and(|since| since != "0"),
+            is_shutting_down: attributes.get("shutdown").is_some_and(|since| since != "0"),
             is_standby: is_set("standby"),
-            is_maintained: is_set("maintenance"),
+            is_in_maintenance: is_set("maintenance"),
             attributes: BTreeMap::new(),
             capacity: node.capacity.clone(),
             load: 0,
         };
         if let Some(status) = status {
-            let is_there = status.is_member && status.has_manager;
-            machine.is_online = is_there && status.join == Join::Member;
-            machine.is_pending = is_there && status.join == Join::Pending;
+            let is_member = status.is_member && status.has_manager;
+            node_info.is_online = is_member && status.join == JoinState::Member;
+            node_info.is_pending = is_member && status.join == JoinState::Pending;
             // A node that announced its shutdown is not lost.
-            let is_lost = !is_there && status.is_expected && !machine.is_leaving;
-            let is_sentenced = is_there && !machine.is_leaving && is_set("terminate");
-            machine.is_unclean = fences && (is_lost || is_sentenced);
+            let is_lost = !is_member && status.is_expected && !node_info.is_shutting_down;
+            let must_terminate = is_member && !node_info.is_shutting_down && is_set("terminate");
+            node_info.is_unclean = is_fencing_enabled && (is_lost || must_terminate);
         }
-        machine.attributes = attributes;
-        machine
+        node_info.attributes = attributes;
+        node_info
     }
 
     /// Whether services on this node are checked for configuration changes. That is unnecessary if they must leave it
     /// anyway.
-    pub(super) const fn is_compared(&self) -> bool {
-        self.is_available() || (self.is_maintained && self.is_online && !self.is_unclean)
+    pub(super) const fn is_checked_for_changes(&self) -> bool {
+        self.is_available() || (self.is_in_maintenance && self.is_online && !self.is_unclean)
     }
 
     /// Whether services may be placed on this node.
@@ -88,9 +88,9 @@ impl Machine {
         self.is_online
             && !self.is_unclean
             && !self.is_pending
-            && !self.is_leaving
+            && !self.is_shutting_down
             && !self.is_standby
-            && !self.is_maintained
+            && !self.is_in_maintenance
     }
 }
 
@@ -99,12 +99,12 @@ fn is_true(value: &str) -> bool {
 }
 
 /// Builds the state of all configured nodes, sorted by name.
-pub(super) fn all(configuration: &Configuration, status: &Status) -> Vec<Machine> {
-    let mut machines: Vec<Machine> = configuration
+pub(super) fn build_nodes(configuration: &Configuration, status: &Status) -> Vec<NodeInfo> {
+    let mut nodes: Vec<NodeInfo> = configuration
         .nodes
         .iter()
-        .map(|node| Machine::new(node, status.nodes.get(&node.name), &configuration.options))
+        .map(|node| NodeInfo::new(node, status.nodes.get(&node.name), &configuration.options))
         .collect();
-    machines.sort_by(|one, other| one.name.cmp(&other.name));
-    machines
+    nodes.sort_by(|one, other| one.name.cmp(&other.name));
+    nodes
 }

@@ -2,18 +2,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::Round;
-use super::machine::{Machine, NodeIndex};
+use super::Scheduler;
+use super::machine::{NodeIndex, NodeInfo};
 use super::part::PartIndex;
 use super::steps::StepIndex;
 use crate::configuration::{NoQuorum, Role};
-use crate::plan::{Action, Fate, Place, Plan, Reason, Task};
+use crate::plan::{Action, Assignment, Placement, Plan, Reason, Task};
 
-impl Round<'_> {
+impl Scheduler<'_> {
     /// Builds the plan from the final steps.
-    pub(super) fn outcome(mut self) -> Plan {
+    pub(super) fn into_plan(mut self) -> Plan {
         let before = self.predecessors();
-        let done = in_order(&before);
+        let done = topological_sort(&before);
         let places: BTreeMap<StepIndex, usize> = done.iter().enumerate().map(|(place, step)| (*step, place)).collect();
         let mut order = Vec::new();
         for (then, firsts) in &before {
@@ -21,20 +21,20 @@ impl Round<'_> {
         }
         order.sort_unstable();
         let actions = done.iter().map(|step| self.action(*step)).collect();
-        self.explain();
-        let nodes = self.machines.iter().map(described).collect();
+        self.record_block_reasons();
+        let nodes = self.nodes.iter().map(describe_node).collect();
         let (fencing_delays, next_change) = (self.fencing_delays(), self.next_change());
-        Plan { nodes, fates: self.fates(&done), actions, order, fencing_delays, next_change }
+        Plan { nodes, fates: self.service_results(&done), actions, order, fencing_delays, next_change }
     }
 
     /// For each action in the plan, the actions that must finish before it begins.
     fn predecessors(&self) -> BTreeMap<StepIndex, BTreeSet<StepIndex>> {
         let mut direct: BTreeMap<StepIndex, Vec<StepIndex>> = BTreeMap::new();
-        for bond in &self.steps.bonds {
-            direct.entry(bond.then).or_default().push(bond.first);
+        for edge in &self.steps.edges {
+            direct.entry(edge.then).or_default().push(edge.first);
         }
         let all = (0..self.steps.all.len()).map(StepIndex);
-        let done = all.filter(|step| self.is_action(*step) && self.steps.is_done(*step));
+        let done = all.filter(|step| self.is_action(*step) && self.steps.is_planned(*step));
         done.map(|step| {
             let (mut found, mut passed) = (BTreeSet::new(), BTreeSet::new());
             let mut left = direct.get(&step).cloned().unwrap_or_default();
@@ -42,11 +42,11 @@ impl Round<'_> {
                 match &self.steps.all[first.0].milestone {
                     Some(milestone) => left.extend(&milestone.steps),
                     // A pseudo-action is not executed, but it passes its ordering on.
-                    None if self.steps.all[first.0].is_pretended && self.steps.is_done(first) => {
+                    None if self.steps.all[first.0].is_pseudo && self.steps.is_planned(first) => {
                         let earlier = direct.get(&first).filter(|_| passed.insert(first));
                         left.extend(earlier.into_iter().flatten());
                     }
-                    None if self.steps.is_done(first) && first != step => {
+                    None if self.steps.is_planned(first) && first != step => {
                         found.insert(first);
                     }
                     None => {}
@@ -60,7 +60,7 @@ impl Round<'_> {
     /// Whether a step needs execution: it is neither a milestone nor a pseudo-action.
     fn is_action(&self, StepIndex(index): StepIndex) -> bool {
         let step = &self.steps.all[index];
-        step.milestone.is_none() && !step.is_pretended
+        step.milestone.is_none() && !step.is_pseudo
     }
 
     fn action(&self, StepIndex(index): StepIndex) -> Action {
@@ -75,53 +75,55 @@ impl Round<'_> {
     }
 
     /// Records why each primitive that cannot start is blocked.
-    fn explain(&mut self) {
+    fn record_block_reasons(&mut self) {
         for part in self.primitives() {
-            let starts = self.steps.of(part, Task::Start);
+            let starts = self.steps.of_task(part, Task::Start);
             let blocked = starts.iter().map(|start| &self.steps.all[start.0]).find(|step| !step.is_possible);
-            let because_of = blocked.map(|step| step.because_of);
-            let reason = match because_of {
+            let blocked_by = blocked.map(|step| step.blocked_by);
+            let reason = match blocked_by {
                 Some(Some(first)) => Reason::Waits(self[first].name().into()),
-                Some(None) if self.without_quorum() != NoQuorum::Ignore => Reason::NoQuorum,
+                Some(None) if self.no_quorum_policy() != NoQuorum::Ignore => Reason::NoQuorum,
                 _ if !self[part].is_managed => Reason::Unmanaged,
                 _ => continue,
             };
-            self[part].obstacle.get_or_insert(reason);
+            self[part].stop_reason.get_or_insert(reason);
         }
     }
 
     /// The state of each primitive before and after the plan. A clone's stopped instances are listed once, and only if
     /// no instance is active.
-    fn fates(&self, done: &[StepIndex]) -> Vec<Fate> {
+    fn service_results(&self, done: &[StepIndex]) -> Vec<Placement> {
         let mut steps: BTreeMap<PartIndex, Vec<StepIndex>> = BTreeMap::new();
         for step in done {
             if let Some(part) = self.steps.all[step.0].part {
                 steps.entry(part).or_default().push(*step);
             }
         }
-        let is_idle = |fate: &Fate| fate.before.nodes.is_empty() && fate.after.nodes.is_empty();
-        let mut fates = Vec::new();
+        let is_idle = |result: &Placement| result.before.nodes.is_empty() && result.after.nodes.is_empty();
+        let mut service_results = Vec::new();
         for part in self.primitives() {
             let now = &self[part];
-            let before = (now.places(), now.role);
-            let after = self.after(part, steps.get(&part).map_or(&[], Vec::as_slice));
-            fates.push(Fate {
+            let before = (now.active_nodes(), now.role);
+            let after = self.state_after(part, steps.get(&part).map_or(&[], Vec::as_slice));
+            service_results.push(Placement {
                 service: now.name().into(),
                 before: self.place(&before.0, before.1),
-                reason: now.obstacle.clone().filter(|reason| after.0.is_empty() || *reason == Reason::Blocked),
+                reason: now.stop_reason.clone().filter(|reason| after.0.is_empty() || *reason == Reason::Blocked),
                 after: self.place(&after.0, after.1),
             });
         }
         let busy: BTreeSet<String> =
-            fates.iter().filter(|fate| !is_idle(fate)).map(|fate| fate.service.clone()).collect();
-        let mut told = BTreeSet::new();
-        fates.retain(|fate| !is_idle(fate) || (!busy.contains(&fate.service) && told.insert(fate.service.clone())));
-        fates
+            service_results.iter().filter(|result| !is_idle(result)).map(|result| result.service.clone()).collect();
+        let mut reported = BTreeSet::new();
+        service_results.retain(|result| {
+            !is_idle(result) || (!busy.contains(&result.service) && reported.insert(result.service.clone()))
+        });
+        service_results
     }
 
     /// The nodes and role of a service after the steps in `done`.
-    fn after(&self, part: PartIndex, done: &[StepIndex]) -> (Vec<NodeIndex>, Role) {
-        let (mut nodes, mut role) = (self[part].places(), self[part].role);
+    fn state_after(&self, part: PartIndex, done: &[StepIndex]) -> (Vec<NodeIndex>, Role) {
+        let (mut nodes, mut role) = (self[part].active_nodes(), self[part].role);
         nodes.retain(|node| !self[*node].is_fenced);
         let can_be_promoted = self.can_be_promoted(part);
         for StepIndex(index) in done {
@@ -142,15 +144,15 @@ impl Round<'_> {
         (nodes, role)
     }
 
-    fn place(&self, nodes: &[NodeIndex], role: Role) -> Place {
+    fn place(&self, nodes: &[NodeIndex], role: Role) -> Assignment {
         let role = if nodes.is_empty() { Role::Stopped } else { role };
-        Place { nodes: nodes.iter().map(|node| self[*node].name.clone()).collect(), role }
+        Assignment { nodes: nodes.iter().map(|node| self[*node].name.clone()).collect(), role }
     }
 }
 
 /// Sorts steps topologically, lowest index first among those that are ready. A cycle, which only contradictory
 /// constraints can cause, is broken at the lowest remaining index.
-fn in_order(before: &BTreeMap<StepIndex, BTreeSet<StepIndex>>) -> Vec<StepIndex> {
+fn topological_sort(before: &BTreeMap<StepIndex, BTreeSet<StepIndex>>) -> Vec<StepIndex> {
     let mut after: BTreeMap<StepIndex, Vec<StepIndex>> = BTreeMap::new();
     let mut waits: BTreeMap<StepIndex, usize> = BTreeMap::new();
     for (then, firsts) in before {
@@ -178,16 +180,16 @@ fn in_order(before: &BTreeMap<StepIndex, BTreeSet<StepIndex>>) -> Vec<StepIndex>
 }
 
 /// A node's name, and its state as text.
-pub(super) fn described(machine: &Machine) -> (String, &'static str) {
-    let state = match machine {
-        Machine { is_unclean: true, is_online: true, .. } => "unclean (online)",
-        Machine { is_unclean: true, .. } => "unclean (offline)",
-        Machine { is_pending: true, .. } => "pending",
-        Machine { is_online: false, .. } => "offline",
-        Machine { is_leaving: true, .. } => "shutting down",
-        Machine { is_maintained: true, .. } => "maintenance",
-        Machine { is_standby: true, .. } => "standby",
+pub(super) fn describe_node(node_info: &NodeInfo) -> (String, &'static str) {
+    let state = match node_info {
+        NodeInfo { is_unclean: true, is_online: true, .. } => "unclean (online)",
+        NodeInfo { is_unclean: true, .. } => "unclean (offline)",
+        NodeInfo { is_pending: true, .. } => "pending",
+        NodeInfo { is_online: false, .. } => "offline",
+        NodeInfo { is_shutting_down: true, .. } => "shutting down",
+        NodeInfo { is_in_maintenance: true, .. } => "maintenance",
+        NodeInfo { is_standby: true, .. } => "standby",
         _ => "online",
     };
-    (machine.name.clone(), state)
+    (node_info.name.clone(), state)
 }

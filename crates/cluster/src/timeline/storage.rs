@@ -6,9 +6,9 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Happening, Kind, Timeline};
+use super::{EventKind, Timeline, TimelineEvent};
 use crate::status::Status;
-use crate::storage::{self, Event, StorageReport};
+use crate::storage::{self, StorageEvent, StorageReport};
 
 /// What happened to a replicated resource.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -49,64 +49,64 @@ pub enum StorageKind {
 }
 
 /// How one kind is named, stored and printed.
-struct Row {
+struct KindInfo {
     kind: StorageKind,
     name: &'static str,
-    stored_as: Kind,
+    stored_as: EventKind,
     /// The stored service is `OBJECT of SUBJECT`.
     object: &'static str,
     phrase: &'static str,
 }
 
-const fn row(
+const fn kind_info(
     kind: StorageKind,
     name: &'static str,
-    stored_as: Kind,
+    stored_as: EventKind,
     object: &'static str,
     phrase: &'static str,
-) -> Row {
-    Row { kind, name, stored_as, object, phrase }
+) -> KindInfo {
+    KindInfo { kind, name, stored_as, object, phrase }
 }
 
 #[rustfmt::skip]
-const ROWS: [Row; 14] = {
-    use {Kind::{Failed, Started, Stopped}, StorageKind as S};
+const KIND_INFO: [KindInfo; 14] = {
+    use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
-        row(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
-        row(S::DiskDetached, "disk-detached", Stopped, "disk", "disk of {services} detached on {node}"),
-        row(S::DiskAttached, "disk-attached", Started, "disk", "disk of {services} attached on {node}"),
-        row(S::LinkLost, "link-lost", Failed, "link", "replication link of {services} lost on {node}: {detail}"),
-        row(S::LinkConnected, "link-connected", Started, "link", "replication link of {services} connected between {node} and {detail}"),
-        row(S::SplitBrain, "split-brain", Failed, "replication", "split brain of {services} between {node} and {detail}"),
-        row(S::ResyncStarted, "resync-started", Started, "resync", "resync of {services} from {node} to {detail} started"),
-        row(S::ResyncFinished, "resync-finished", Stopped, "resync", "resync of {services} from {node} to {detail} finished"),
-        row(S::ResyncInterrupted, "resync-interrupted", Failed, "resync", "resync of {services} from {node} to {detail} was interrupted"),
-        row(S::VerifyPassed, "verify-passed", Stopped, "verify", "verify of {services} passed on {node}: {detail}"),
-        row(S::VerifyFailed, "verify-failed", Failed, "verify", "verify of {services} failed on {node}: {detail}"),
-        row(S::Resized, "resized", Stopped, "resize", "volume {services} resized to {detail}"),
-        row(S::Restored, "restored", Stopped, "restore", "restore of {services} finished on {node}: {detail}"),
-        row(S::RestoreFailed, "restore-failed", Failed, "restore", "restore of {services} failed on {node}: {detail}"),
+        kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
+        kind_info(S::DiskDetached, "disk-detached", Stopped, "disk", "disk of {services} detached on {node}"),
+        kind_info(S::DiskAttached, "disk-attached", Started, "disk", "disk of {services} attached on {node}"),
+        kind_info(S::LinkLost, "link-lost", Failed, "link", "replication link of {services} lost on {node}: {detail}"),
+        kind_info(S::LinkConnected, "link-connected", Started, "link", "replication link of {services} connected between {node} and {detail}"),
+        kind_info(S::SplitBrain, "split-brain", Failed, "replication", "split brain of {services} between {node} and {detail}"),
+        kind_info(S::ResyncStarted, "resync-started", Started, "resync", "resync of {services} from {node} to {detail} started"),
+        kind_info(S::ResyncFinished, "resync-finished", Stopped, "resync", "resync of {services} from {node} to {detail} finished"),
+        kind_info(S::ResyncInterrupted, "resync-interrupted", Failed, "resync", "resync of {services} from {node} to {detail} was interrupted"),
+        kind_info(S::VerifyPassed, "verify-passed", Stopped, "verify", "verify of {services} passed on {node}: {detail}"),
+        kind_info(S::VerifyFailed, "verify-failed", Failed, "verify", "verify of {services} failed on {node}: {detail}"),
+        kind_info(S::Resized, "resized", Stopped, "resize", "volume {services} resized to {detail}"),
+        kind_info(S::Restored, "restored", Stopped, "restore", "restore of {services} finished on {node}: {detail}"),
+        kind_info(S::RestoreFailed, "restore-failed", Failed, "restore", "restore of {services} failed on {node}: {detail}"),
     ]
 };
 
 impl StorageKind {
-    fn row(self) -> Option<&'static Row> {
-        ROWS.iter().find(|row| row.kind == self)
+    fn kind_info(self) -> Option<&'static KindInfo> {
+        KIND_INFO.iter().find(|kind_info| kind_info.kind == self)
     }
 
     /// The name in JSON and in alerts, such as `disk-failed`.
     #[must_use]
     pub fn name(self) -> &'static str {
-        self.row().map_or("unknown", |row| row.name)
+        self.kind_info().map_or("unknown", |kind_info| kind_info.name)
     }
 
     /// Whether the event reduces redundancy or needs an operator.
     pub(crate) fn is_failure(self) -> bool {
-        self == Self::DiskDetached || self.row().is_some_and(|row| row.stored_as == Kind::Failed)
+        self == Self::DiskDetached || self.kind_info().is_some_and(|kind_info| kind_info.stored_as == EventKind::Failed)
     }
 
     pub(super) fn phrase(self) -> &'static str {
-        self.row().map_or("", |row| row.phrase)
+        self.kind_info().map_or("", |kind_info| kind_info.phrase)
     }
 
     const fn is_about_link(self) -> bool {
@@ -114,26 +114,29 @@ impl StorageKind {
     }
 }
 
-impl Happening {
+impl TimelineEvent {
     /// For a storage event: its kind, and the resource or `RESOURCE/VOLUME`.
     #[must_use]
     pub fn storage(&self) -> Option<(StorageKind, &str)> {
         let [service] = self.services.as_slice() else { return None };
         let (object, subject) = service.split_once(" of ")?;
-        ROWS.iter().find(|row| row.stored_as == self.kind && row.object == object).map(|row| (row.kind, subject))
+        KIND_INFO
+            .iter()
+            .find(|kind_info| kind_info.stored_as == self.kind && kind_info.object == object)
+            .map(|kind_info| (kind_info.kind, subject))
     }
 
     /// The event as `timeline --json` prints it. A storage event has the key `storage` in addition.
     #[must_use]
     pub fn json(&self) -> String {
         #[derive(Serialize)]
-        struct Line<'a> {
+        struct JsonEvent<'a> {
             #[serde(flatten)]
-            happening: &'a Happening,
+            event: &'a TimelineEvent,
             #[serde(skip_serializing_if = "Option::is_none")]
             storage: Option<StorageKind>,
         }
-        let line = Line { happening: self, storage: self.storage().map(|(kind, _)| kind) };
+        let line = JsonEvent { event: self, storage: self.storage().map(|(kind, _)| kind) };
         serde_json::to_string(&line).expect("its keys are strings")
     }
 }
@@ -149,15 +152,16 @@ impl Timeline {
             // A node that rejoins loses its attributes, so only the timeline shows what it has reported before.
             let is_repeated =
                 previous.is_none() && self.after(0).any(|old| old.number <= before && is_same(old, event));
-            if let Some(row) = event.kind.row().filter(|_| !is_repeated && !self.is_reported_by_peer(event)) {
-                let service = [row.object, &event.subject].join(" of ");
-                self.add(Some(event.at), row.stored_as, &event.node, [&service], &event.detail);
+            if let Some(kind_info) = event.kind.kind_info().filter(|_| !is_repeated && !self.is_reported_by_peer(event))
+            {
+                let service = [kind_info.object, &event.subject].join(" of ");
+                self.add(Some(event.at), kind_info.stored_as, &event.node, [&service], &event.detail);
             }
         }
     }
 
     /// Whether the event repeats the latest of its class. Both nodes see link changes and resizes, and both report them.
-    fn is_reported_by_peer(&self, event: &Event) -> bool {
+    fn is_reported_by_peer(&self, event: &StorageEvent) -> bool {
         let mut earlier = self.after(0).rev().filter_map(|old| {
             old.storage().filter(|(_, subject)| *subject == event.subject).map(|(kind, _)| (kind, old))
         });
@@ -173,7 +177,7 @@ impl Timeline {
     }
 }
 
-fn is_same(old: &Happening, event: &Event) -> bool {
+fn is_same(old: &TimelineEvent, event: &StorageEvent) -> bool {
     old.storage() == Some((event.kind, &event.subject)) && (old.at, &old.node) == (event.at, &event.node)
 }
 
@@ -183,17 +187,18 @@ mod tests {
     use super::*;
     use crate::history::Report;
     use crate::state::{ClusterState, Entry, LeaderId};
-    use crate::status::Moment;
-    use crate::storage::Condition;
-    use crate::timeline::tell;
+    use crate::status::Timestamp;
+    use crate::storage::StorageCondition;
+    use crate::timeline::format_events;
 
     fn apply(state: &mut ClusterState, report: Report) {
         state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
     }
 
     fn report(state: &mut ClusterState, node: &str, first: u64, kinds: &[S]) {
-        let events = (first..).zip(kinds).map(|(at, kind)| Event::new(*kind, Moment(at), "R", node, "D")).collect();
-        let value = Some(StorageReport::new(Condition::default(), 7, first, events).encode());
+        let events =
+            (first..).zip(kinds).map(|(at, kind)| StorageEvent::new(*kind, Timestamp(at), "R", node, "D")).collect();
+        let value = Some(StorageReport::new(StorageCondition::default(), 7, first, events).encode());
         apply(state, Report::Attribute { node: node.into(), name: storage::attribute("R"), value });
     }
 
@@ -204,10 +209,11 @@ mod tests {
     /// Monitoring matches on these: a line may be added, and none may change.
     #[test]
     fn every_kind_is_stored_recognized_and_has_its_stable_phrase() {
-        let (mut state, all) = (ClusterState::default(), ROWS.map(|row| row.kind));
+        let (mut state, all) = (ClusterState::default(), KIND_INFO.map(|kind_info| kind_info.kind));
         report(&mut state, "N", 0, &all);
         assert_eq!(kinds(&state), all);
-        let lines: Vec<String> = tell(state.timeline.after(0), &str::to_owned).into_iter().map(|it| it.1).collect();
+        let lines: Vec<String> =
+            format_events(state.timeline.after(0), &str::to_owned).into_iter().map(|it| it.1).collect();
         let expected = "\
 disk of R failed on N: D
 disk of R detached on N

@@ -6,47 +6,47 @@ use super::*;
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId};
 
 #[derive(Default)]
-struct Story {
+struct Scenario {
     state: ClusterState,
     calls: i64,
     seen: u64,
 }
 
-impl Story {
+impl Scenario {
     /// A cluster in which these nodes have joined.
     fn of(nodes: &[&str]) -> Self {
-        let mut story = Self::default();
-        nodes.iter().for_each(|node| story.report(joined(node)));
-        story.seen = story.state.timeline.last();
-        story
+        let mut scenario = Self::default();
+        nodes.iter().for_each(|node| scenario.report(joined(node)));
+        scenario.seen = scenario.state.timeline.last();
+        scenario
     }
 
     fn report(&mut self, report: Report) {
-        self.follow(&Entry::Report(report));
+        self.apply(&Entry::Report(report));
     }
 
-    fn follow(&mut self, entry: &Entry) {
+    fn apply(&mut self, entry: &Entry) {
         self.state.apply(LeaderId::default(), entry).unwrap();
     }
 
     /// Reports an operation result written like `start web on a` or `monitor web on a: 7`.
-    fn ends(&mut self, text: &str) {
-        let (words, found) = text.split_once(": ").unwrap_or((text, "0"));
-        let [operation, service, _, node] = words.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
+    fn report_result(&mut self, text: &str) {
+        let (head, found) = text.split_once(": ").unwrap_or((text, "0"));
+        let [operation, service, _, node] = head.split(' ').collect::<Vec<_>>()[..] else { panic!("{text}") };
         self.calls += 1;
         let (operation, interval) = match operation {
             "probe" => ("monitor", Duration::ZERO),
             "monitor" => ("monitor", Duration::from_secs(10)),
             other => (other, Duration::ZERO),
         };
-        let record = Record {
+        let record = OperationRecord {
             call: self.calls,
             operation: operation.into(),
             interval,
             is_answered: true,
             code: found.parse().unwrap(),
             expected: 0,
-            at: Some(Moment(1)),
+            at: Some(Timestamp(1)),
             told: None,
             peer: (operation == "migrate_from").then(|| "a".into()),
         };
@@ -56,112 +56,116 @@ impl Story {
     }
 
     /// The timeline lines added since the last call.
-    fn told(&mut self) -> Vec<String> {
-        let told = tell(self.state.timeline.after(self.seen), &str::to_owned);
+    fn new_lines(&mut self) -> Vec<String> {
+        let lines = format_events(self.state.timeline.after(self.seen), &str::to_owned);
         self.seen = self.state.timeline.last();
-        told.into_iter().map(|(_, words)| words).collect()
+        lines.into_iter().map(|(_, head)| head).collect()
     }
 }
 
 fn joined(node: &str) -> Report {
-    Report::Joined { node: node.into(), daemon: None, at: Some(Moment(0)) }
+    Report::Joined { node: node.into(), daemon: None, at: Some(Timestamp(0)) }
 }
 
 fn lost(node: &str) -> Report {
-    Report::Lost { node: node.into(), at: Some(Moment(1)) }
+    Report::Lost { node: node.into(), at: Some(Timestamp(1)) }
 }
 
 #[test]
 fn failover_has_begin_and_success_events() {
-    let mut story = Story::of(&["a", "b"]);
+    let mut scenario = Scenario::of(&["a", "b"]);
     for call in ["start data on a", "start data on b", "promote data on a", "monitor data on a", "start shop on a"] {
-        story.ends(call);
+        scenario.report_result(call);
     }
     let begun = ["data started on a", "data started on b", "data promoted on a", "shop started on a"];
-    assert_eq!(story.told(), begun);
-    story.report(lost("a"));
+    assert_eq!(scenario.new_lines(), begun);
+    scenario.report(lost("a"));
     // The report may be committed twice.
-    story.report(lost("a"));
-    assert_eq!(story.told(), ["Node a is lost", "Start to fail-over from a: data, shop"]);
-    let fencing =
-        |at: u64, stage: Stage| Entry::Fencing(Fencing { node: "a".into(), by: "b".into(), at: Moment(at), stage });
+    scenario.report(lost("a"));
+    assert_eq!(scenario.new_lines(), ["Node a is lost", "Start to fail-over from a: data, shop"]);
+    let fencing = |at: u64, stage: FencingStage| {
+        Entry::Fencing(FencingProgress { node: "a".into(), by: "b".into(), at: Timestamp(at), stage })
+    };
     for entry in [
-        fencing(2, Stage::Begun),
-        fencing(3, Stage::Begun),
-        fencing(4, Stage::Succeeded("ipmi".into())),
-        fencing(4, Stage::Succeeded("ipmi".into())),
+        fencing(2, FencingStage::Begun),
+        fencing(3, FencingStage::Begun),
+        fencing(4, FencingStage::Succeeded("ipmi".into())),
+        fencing(4, FencingStage::Succeeded("ipmi".into())),
     ] {
-        story.follow(&entry);
+        scenario.apply(&entry);
     }
-    story.report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(4) });
-    assert_eq!(story.told(), ["Fencing of a begins, by b", "Fencing of a succeeded, as ipmi says"]);
+    scenario.report(Report::Fenced { node: "a".into(), daemon: None, at: Timestamp(4) });
+    assert_eq!(scenario.new_lines(), ["Fencing of a begins, by b", "Fencing of a succeeded, as ipmi says"]);
     for call in ["promote data on b", "monitor data on b", "start shop on b"] {
-        story.ends(call);
+        scenario.report_result(call);
     }
-    assert_eq!(story.told(), ["data promoted on b", "shop started on b", "Fail-over from a succeeded: data, shop"]);
-    story.report(joined("a"));
-    story.ends("start data on a");
-    assert_eq!(story.told(), ["Node a has joined", "data started on a"]);
+    assert_eq!(
+        scenario.new_lines(),
+        ["data promoted on b", "shop started on b", "Fail-over from a succeeded: data, shop"]
+    );
+    scenario.report(joined("a"));
+    scenario.report_result("start data on a");
+    assert_eq!(scenario.new_lines(), ["Node a has joined", "data started on a"]);
 }
 
 #[test]
 fn failures_and_role_changes_add_events_but_probes_and_monitors_do_not() {
-    let mut story = Story::of(&["a", "b"]);
+    let mut scenario = Scenario::of(&["a", "b"]);
     for call in ["probe web on a: 7", "start web on a", "monitor web on a", "notify web on a"] {
-        story.ends(call);
+        scenario.report_result(call);
     }
-    assert_eq!(story.told(), ["web started on a"]);
-    story.ends("monitor web on a: 7");
-    story.ends("stop web on a");
-    story.ends("start web on b: 5");
-    story.ends("stop web on b");
+    assert_eq!(scenario.new_lines(), ["web started on a"]);
+    scenario.report_result("monitor web on a: 7");
+    scenario.report_result("stop web on a");
+    scenario.report_result("start web on b: 5");
+    scenario.report_result("stop web on b");
     assert_eq!(
-        story.told(),
+        scenario.new_lines(),
         ["web failed on a: monitor: not running", "web stopped on a", "web failed on b: start: not installed"]
     );
-    story.ends("start vm on a");
-    story.ends("migrate_to vm on a");
-    story.ends("migrate_from vm on b");
-    story.ends("stop vm on a");
-    assert_eq!(story.told(), ["vm started on a", "vm moved from a to b"]);
+    scenario.report_result("start vm on a");
+    scenario.report_result("migrate_to vm on a");
+    scenario.report_result("migrate_from vm on b");
+    scenario.report_result("stop vm on a");
+    assert_eq!(scenario.new_lines(), ["vm started on a", "vm moved from a to b"]);
 }
 
 #[test]
 fn differences_reported_by_both_nodes_appear_once() {
-    let mut story = Story::of(&["a", "b"]);
+    let mut scenario = Scenario::of(&["a", "b"]);
     for (node, value) in [("a", Some("12@5")), ("b", Some("12@6")), ("a", None), ("b", None)] {
         let (name, value) = (differences::attribute("data"), value.map(str::to_owned));
-        story.report(Report::Attribute { node: node.into(), name, value });
+        scenario.report(Report::Attribute { node: node.into(), name, value });
     }
-    assert_eq!(story.told(), ["verify of data failed on a: 12 KiB differ between the copies"]);
+    assert_eq!(scenario.new_lines(), ["verify of data failed on a: 12 KiB differ between the copies"]);
 }
 
 #[test]
 fn a_node_without_services_is_only_lost() {
-    let mut story = Story::of(&["a", "b"]);
+    let mut scenario = Scenario::of(&["a", "b"]);
     for call in ["start clone on a", "start clone on b", "start web on a", "stop web on a"] {
-        story.ends(call);
+        scenario.report_result(call);
     }
-    story.told();
-    story.report(lost("a"));
-    assert_eq!(story.told(), ["Node a is lost"]);
+    scenario.new_lines();
+    scenario.report(lost("a"));
+    assert_eq!(scenario.new_lines(), ["Node a is lost"]);
     // The node is fenced before it is declared lost.
-    story.report(Report::Fenced { node: "b".into(), daemon: None, at: Moment(4) });
-    assert_eq!(story.told(), ["Node b is lost", "Start to fail-over from b: clone"]);
+    scenario.report(Report::Fenced { node: "b".into(), daemon: None, at: Timestamp(4) });
+    assert_eq!(scenario.new_lines(), ["Node b is lost", "Start to fail-over from b: clone"]);
 }
 
 #[test]
 fn timeline_is_bounded_and_survives_a_snapshot() {
-    let mut story = Story::of(&["a"]);
-    for _ in 0..HAPPENINGS_MAX {
-        story.ends("start web on a");
-        story.ends("stop web on a");
+    let mut scenario = Scenario::of(&["a"]);
+    for _ in 0..EVENTS_MAX {
+        scenario.report_result("start web on a");
+        scenario.report_result("stop web on a");
     }
-    let timeline = &story.state.timeline;
-    assert_eq!(timeline.after(0).count(), HAPPENINGS_MAX);
-    assert_eq!(timeline.last(), 2 * HAPPENINGS_MAX as u64 + 1);
-    let text = serde_json::to_string(&story.state).unwrap();
-    assert_eq!(serde_json::from_str::<ClusterState>(&text).unwrap(), story.state);
+    let timeline = &scenario.state.timeline;
+    assert_eq!(timeline.after(0).count(), EVENTS_MAX);
+    assert_eq!(timeline.last(), 2 * EVENTS_MAX as u64 + 1);
+    let text = serde_json::to_string(&scenario.state).unwrap();
+    assert_eq!(serde_json::from_str::<ClusterState>(&text).unwrap(), scenario.state);
     // A snapshot from a version without a timeline.
     let mut older: serde_json::Value = serde_json::from_str(&text).unwrap();
     older.as_object_mut().unwrap().remove("timeline").unwrap();
@@ -170,15 +174,20 @@ fn timeline_is_bounded_and_survives_a_snapshot() {
 
 #[test]
 fn each_event_links_to_its_cause() {
-    let mut story = Story::of(&["a", "b"]);
+    let mut scenario = Scenario::of(&["a", "b"]);
     for call in ["start web on a", "monitor web on a: 7", "stop web on a", "start web on a", "stop web on a: 1"] {
-        story.ends(call);
+        scenario.report_result(call);
     }
-    story.follow(&Entry::Fencing(Fencing { node: "a".into(), by: "b".into(), at: Moment(1), stage: Stage::Begun }));
-    story.report(lost("a"));
-    story.ends("start web on b");
-    story.ends("stop web on b");
-    let told = tell_with_causes(story.state.timeline.after(2), &str::to_owned);
+    scenario.apply(&Entry::Fencing(FencingProgress {
+        node: "a".into(),
+        by: "b".into(),
+        at: Timestamp(1),
+        stage: FencingStage::Begun,
+    }));
+    scenario.report(lost("a"));
+    scenario.report_result("start web on b");
+    scenario.report_result("stop web on b");
+    let lines = format_with_causes(scenario.state.timeline.after(2), &str::to_owned);
     let expected = [
         "#3  web started on a",
         "#4  web failed on a: monitor: not running",
@@ -192,5 +201,5 @@ fn each_event_links_to_its_cause() {
         "#12 <- #10  Fail-over from a succeeded: web",
         "#13  web stopped on b",
     ];
-    assert_eq!(told.into_iter().map(|(_, words)| words).collect::<Vec<_>>(), expected);
+    assert_eq!(lines.into_iter().map(|(_, head)| head).collect::<Vec<_>>(), expected);
 }

@@ -5,8 +5,8 @@ use crate::effective::tests::state;
 use crate::history::Report;
 use crate::plan::Plan;
 use crate::state::{Entry, LeaderId};
-use crate::status::Moment;
-use crate::words::{self, Command};
+use crate::status::Timestamp;
+use crate::words::{self, ParsedCommand};
 use crate::{doubt, schedule};
 
 const VOLUME: &str = "property set stonith-enabled=false\nresource create data volume promotable\n";
@@ -17,17 +17,17 @@ fn plan(text: &str) -> Plan {
     let mut state = state(&format!("{VOLUME}{text}"));
     let score = Report::Attribute { node: "b".into(), name: "master-data".into(), value: Some("10".into()) };
     state.apply(LeaderId::default(), &Entry::Report(score)).unwrap();
-    schedule(&effective::configuration(&state), &effective::status(&state, true), Moment(0))
+    schedule(&effective::configuration(&state), &effective::status(&state, true), Timestamp(0))
 }
 
 fn comes_before(plan: &Plan, first: usize, then: usize) -> bool {
     plan.order.iter().any(|(one, other)| *other == then && (*one == first || comes_before(plan, first, *one)))
 }
 
-fn shown(text: &str, line: &str) -> String {
-    let words: Vec<String> = line.split(' ').map(str::to_owned).collect();
-    match words::read(&effective::written(&state(&format!("{VOLUME}{text}"))), &words) {
-        Ok(Command::Show(text)) => text,
+fn command_output(text: &str, line: &str) -> String {
+    let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+    match words::read(&effective::written(&state(&format!("{VOLUME}{text}"))), &arguments) {
+        Ok(ParsedCommand::Show(text)) => text,
         other => panic!("{other:?}"),
     }
 }
@@ -66,24 +66,24 @@ fn constraint_list_shows_implied_constraints_unless_they_are_explicit() {
 # implied by volume=data of files: shimai constraint colocation add files with Promoted data-clone INFINITY id=implied-colocation-files-data-clone
 # implied by volume=data of files: shimai constraint order promote data-clone then start files id=implied-order-data-clone-files";
     for line in ["constraint list", "constraint ref files", "constraint ref data-clone"] {
-        assert_eq!(shown(FILES, line), expected);
+        assert_eq!(command_output(FILES, line), expected);
     }
-    assert_eq!(shown(&format!("{FILES}\nresource create web Dummy"), "constraint ref web"), "");
+    assert_eq!(command_output(&format!("{FILES}\nresource create web Dummy"), "constraint ref web"), "");
     for explicit in ["--with data", "--group g --with data"] {
-        assert!(!shown(&format!("{FILES} {explicit}"), "constraint list").contains("implied"), "{explicit}");
+        assert!(!command_output(&format!("{FILES} {explicit}"), "constraint list").contains("implied"), "{explicit}");
     }
-    assert!(!shown(FILES, "config show").contains("implied"));
+    assert!(!command_output(FILES, "config show").contains("implied"));
 }
 
 #[test]
 fn stored_order_in_the_opposite_direction_gets_a_warning_and_no_cycle() {
     let text = format!("{FILES}\nconstraint order files then promote data");
     assert!(plan(&text).order.iter().all(|(first, then)| first < then));
-    assert!(shown(&text, "constraint list").contains("# warning: files must start after data-clone"));
+    assert!(command_output(&text, "constraint list").contains("# warning: files must start after data-clone"));
 }
 
 #[test]
 fn address_in_the_group_of_a_user_is_bound_to_the_lease_of_the_volume() {
     let state = state(&format!("{VOLUME}{FILES} --group g\nresource create front vip address=192.0.2.1 --group g"));
-    assert_eq!(Vec::from_iter(doubt::under_leases(&effective::configuration(&state))), ["files", "front"]);
+    assert_eq!(Vec::from_iter(doubt::lease_bound_services(&effective::configuration(&state))), ["files", "front"]);
 }

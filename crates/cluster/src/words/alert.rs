@@ -2,79 +2,79 @@
 
 use std::collections::BTreeSet;
 
-use super::Outcome;
+use super::HandlerOutcome;
 use super::draft::Draft;
-use super::error::WordError;
-use super::phrase::{Pair, Phrase, Word};
+use super::error::CommandError;
+use super::phrase::{Argument, ArgumentCursor, Pair};
 use super::spelling::ALERT_KINDS;
 use crate::configuration::{Alert, Recipient};
 
 /// `alert create path=PATH [id=ID] [options NAME=VALUE...] [meta NAME=VALUE...]`
-pub(super) fn create(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let mut alert = Alert::default();
-    for pair in phrase.pairs() {
+    for pair in cursor.pairs() {
         match pair.name {
-            "id" => alert.id = draft.fresh(Word { at: pair.at, text: pair.value })?,
+            "id" => alert.id = draft.new_name(Argument { index: pair.index, text: pair.value })?,
             "path" => alert.path = path(pair)?,
             _ => return Err(pair.unknown("option here", ["path", "id"])),
         }
     }
     if alert.path.is_empty() {
-        return Err(phrase.missing("path=PATH"));
+        return Err(cursor.missing("path=PATH"));
     }
     if alert.id.is_empty() {
         alert.id = draft.unused("alert");
     }
-    details(&mut alert, phrase)?;
-    let sentence = format!("{} will be run for cluster events, as alert {}", alert.path, alert.id);
+    parse_details(&mut alert, cursor)?;
+    let message = format!("{} will be run for cluster events, as alert {}", alert.path, alert.id);
     draft.configuration.alerts.push(alert);
-    Ok(Outcome::Changed(sentence))
+    Ok(HandlerOutcome::Changed(message))
 }
 
-fn path(pair: Pair<'_>) -> Result<String, WordError> {
+fn path(pair: Pair<'_>) -> Result<String, CommandError> {
     pair.read(pair.value.starts_with('/').then(|| pair.value.to_owned()), "an absolute path")
 }
 
-fn alert<'a>(draft: &'a mut Draft, word: Word<'_>) -> Result<&'a mut Alert, WordError> {
-    let unknown = word.unknown("alert", draft.configuration.alerts.iter().map(|alert| alert.id.clone()));
-    draft.configuration.alerts.iter_mut().find(|alert| alert.id == word.text).ok_or(unknown)
+fn alert<'a>(draft: &'a mut Draft, argument: Argument<'_>) -> Result<&'a mut Alert, CommandError> {
+    let unknown = argument.unknown("alert", draft.configuration.alerts.iter().map(|alert| alert.id.clone()));
+    draft.configuration.alerts.iter_mut().find(|alert| alert.id == argument.text).ok_or(unknown)
 }
 
 /// `alert update ID [path=PATH] [options NAME=VALUE...] [meta NAME=VALUE...]`
-pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let word = phrase.next("an alert")?;
-    let alert = alert(draft, word)?;
-    for pair in phrase.pairs() {
+pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let argument = cursor.next("an alert")?;
+    let alert = alert(draft, argument)?;
+    for pair in cursor.pairs() {
         match pair.name {
             "path" => alert.path = path(pair)?,
             _ => return Err(pair.unknown("option here", ["path"])),
         }
     }
-    details(alert, phrase)?;
-    Ok(Outcome::Changed(format!("{} was updated", word.text)))
+    parse_details(alert, cursor)?;
+    Ok(HandlerOutcome::Changed(format!("{} was updated", argument.text)))
 }
 
-fn details(alert: &mut Alert, phrase: &mut Phrase<'_>) -> Result<(), WordError> {
+fn parse_details(alert: &mut Alert, cursor: &mut ArgumentCursor<'_>) -> Result<(), CommandError> {
     loop {
-        if phrase.follows("options") {
-            for pair in phrase.pairs() {
+        if cursor.take_if("options") {
+            for pair in cursor.pairs() {
                 match pair.value {
                     "" => alert.variables.remove(pair.name),
                     value => alert.variables.insert(pair.name.to_owned(), value.to_owned()),
                 };
             }
-        } else if phrase.follows("meta") {
-            phrase.pairs().into_iter().try_for_each(|pair| set(alert, pair))?;
+        } else if cursor.take_if("meta") {
+            cursor.pairs().into_iter().try_for_each(|pair| set(alert, pair))?;
         } else {
             return Ok(());
         }
     }
 }
 
-fn set(alert: &mut Alert, pair: Pair<'_>) -> Result<(), WordError> {
+fn set(alert: &mut Alert, pair: Pair<'_>) -> Result<(), CommandError> {
     match pair.name {
-        "timeout" => alert.timeout = pair.spelled()?,
-        "enabled" => alert.is_enabled = pair.spelled()?,
+        "timeout" => alert.timeout = pair.parse()?,
+        "enabled" => alert.is_enabled = pair.parse()?,
         "timestamp-format" => alert.timestamp_format = pair.value.to_owned(),
         "kinds" => {
             let kind = |name: &str| ALERT_KINDS.iter().find(|(known, _)| *known == name).map(|(_, kind)| *kind);
@@ -87,37 +87,43 @@ fn set(alert: &mut Alert, pair: Pair<'_>) -> Result<(), WordError> {
 }
 
 /// `alert remove ID...`
-pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let ids = phrase.rest("an alert")?;
+pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let ids = cursor.rest("an alert")?;
     for id in &ids {
         alert(draft, *id)?;
         draft.configuration.alerts.retain(|alert| alert.id != id.text);
     }
-    Ok(Outcome::Changed(format!("{} was removed", super::resource::list(&ids))))
+    Ok(HandlerOutcome::Changed(format!("{} was removed", super::resource::join_arguments(&ids))))
 }
 
 /// `alert recipient add ALERT value=VALUE [id=ID]`
-pub(super) fn recipient_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let word = phrase.next("an alert")?;
-    alert(draft, word)?;
+pub(super) fn recipient_add(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    let argument = cursor.next("an alert")?;
+    alert(draft, argument)?;
     let (mut id, mut value) = (None, None);
-    for pair in phrase.pairs() {
+    for pair in cursor.pairs() {
         match pair.name {
-            "id" => id = Some(draft.fresh(Word { at: pair.at, text: pair.value })?),
+            "id" => id = Some(draft.new_name(Argument { index: pair.index, text: pair.value })?),
             "value" => value = Some(pair.value.to_owned()),
             _ => return Err(pair.unknown("option here", ["value", "id"])),
         }
     }
-    let value = value.ok_or_else(|| phrase.missing("value=VALUE"))?;
-    let id = id.unwrap_or_else(|| draft.unused(&format!("{}-recipient", word.text)));
-    let sentence = format!("{} will be run for {value}, as recipient {id}", word.text);
-    alert(draft, word)?.recipients.push(Recipient { id, value });
-    Ok(Outcome::Changed(sentence))
+    let value = value.ok_or_else(|| cursor.missing("value=VALUE"))?;
+    let id = id.unwrap_or_else(|| draft.unused(&format!("{}-recipient", argument.text)));
+    let message = format!("{} will be run for {value}, as recipient {id}", argument.text);
+    alert(draft, argument)?.recipients.push(Recipient { id, value });
+    Ok(HandlerOutcome::Changed(message))
 }
 
 /// `alert recipient remove RECIPIENT...`
-pub(super) fn recipient_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let ids = phrase.rest("a recipient")?;
+pub(super) fn recipient_remove(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    let ids = cursor.rest("a recipient")?;
     for id in &ids {
         let all = draft.configuration.alerts.iter().flat_map(|alert| &alert.recipients);
         let known: Vec<String> = all.map(|recipient| recipient.id.clone()).collect();
@@ -128,5 +134,5 @@ pub(super) fn recipient_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Re
             alert.recipients.retain(|recipient| recipient.id != id.text);
         }
     }
-    Ok(Outcome::Changed(format!("{} was removed", super::resource::list(&ids))))
+    Ok(HandlerOutcome::Changed(format!("{} was removed", super::resource::join_arguments(&ids))))
 }

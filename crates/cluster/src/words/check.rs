@@ -6,9 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use thiserror::Error;
 
-use super::draft::{all, find, names, parts, root};
+use super::draft::{all, children, find, names, root};
 use super::spelling::duration;
-use super::{HIDDEN, level};
+use super::{SECRET_MASK, level};
 use crate::configuration::{
     Configuration, OrderKind, OrderSet, OrderedAction, OrderedSet, Primitive, Service, ServiceKind,
 };
@@ -18,7 +18,7 @@ pub(super) const SERVICES_MAX: usize = 1000;
 
 /// The reason why a configuration is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Fault {
+pub enum ConfigurationError {
     /// A reference to an object that does not exist.
     #[error("{by} refers to {what} {name:?}, which does not exist")]
     Missing {
@@ -74,53 +74,57 @@ pub enum Fault {
 ///
 /// # Errors
 /// The first fault that is found.
-pub fn check(configuration: &Configuration) -> Result<(), Fault> {
+pub fn check(configuration: &Configuration) -> Result<(), ConfigurationError> {
     let services = all(&configuration.services);
     if services.len() > SERVICES_MAX {
-        return Err(Fault::Services(services.len()));
+        return Err(ConfigurationError::Services(services.len()));
     }
-    unique(names(configuration).into_iter())?;
-    unique(configuration.nodes.iter().map(|node| node.name.as_str()))?;
+    check_unique(names(configuration).into_iter())?;
+    check_unique(configuration.nodes.iter().map(|node| node.name.as_str()))?;
     configuration.templates.iter().try_for_each(|template| check_operations(&template.id, &template.primitive))?;
     services.iter().try_for_each(|service| check_service(service, configuration))?;
     let metas = services.iter().map(|service| &service.meta).chain([&configuration.defaults]);
     let metas = metas.chain(configuration.templates.iter().map(|template| &template.meta));
     if metas.chain(configuration.meta_rules.iter().map(|rule| &rule.meta)).any(|meta| meta.is_unique == Some(true)) {
-        return Err(Fault::Numbered);
+        return Err(ConfigurationError::Numbered);
     }
-    references(configuration)?;
-    circles(configuration)
+    check_references(configuration)?;
+    check_ordering_cycles(configuration)
 }
 
-fn unique<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), Fault> {
+fn check_unique<'a>(names: impl Iterator<Item = &'a str>) -> Result<(), ConfigurationError> {
     let mut seen = BTreeSet::new();
     for name in names {
         if !seen.insert(name) {
-            return Err(Fault::Twice(name.to_owned()));
+            return Err(ConfigurationError::Twice(name.to_owned()));
         }
     }
     Ok(())
 }
 
-fn check_service(service: &Service, configuration: &Configuration) -> Result<(), Fault> {
-    let nested = |inner: &Service| Err(Fault::Nested(inner.id.clone(), service.id.clone()));
+fn check_service(service: &Service, configuration: &Configuration) -> Result<(), ConfigurationError> {
+    let nested = |inner: &Service| Err(ConfigurationError::Nested(inner.id.clone(), service.id.clone()));
     match &service.kind {
         ServiceKind::Group(members) => {
             if members.is_empty() {
-                return Err(Fault::Empty(service.id.clone()));
+                return Err(ConfigurationError::Empty(service.id.clone()));
             }
-            if let Some(strange) = members.iter().find(|member| !matches!(member.kind, ServiceKind::Primitive(_))) {
-                return nested(strange);
+            if let Some(invalid) = members.iter().find(|member| !matches!(member.kind, ServiceKind::Primitive(_))) {
+                return nested(invalid);
             }
         }
         ServiceKind::Clone(inner) if matches!(inner.kind, ServiceKind::Clone(_)) => return nested(inner),
         ServiceKind::Clone(_) => {}
         ServiceKind::Primitive(primitive) => {
-            let fits = |it: &Primitive| it.agent == primitive.agent && it.template.is_none() && !it.is_device();
+            let is_valid = |it: &Primitive| it.agent == primitive.agent && it.template.is_none() && !it.is_device();
             if let Some(name) = &primitive.template
-                && !configuration.template(name).is_some_and(|template| fits(&template.primitive))
+                && !configuration.template(name).is_some_and(|template| is_valid(&template.primitive))
             {
-                return Err(Fault::Missing { by: service.id.clone(), what: "the template", name: name.clone() });
+                return Err(ConfigurationError::Missing {
+                    by: service.id.clone(),
+                    what: "the template",
+                    name: name.clone(),
+                });
             }
             check_operations(&service.id, &configuration.whole(primitive))?;
         }
@@ -128,22 +132,24 @@ fn check_service(service: &Service, configuration: &Configuration) -> Result<(),
     Ok(())
 }
 
-fn check_operations(id: &str, primitive: &Primitive) -> Result<(), Fault> {
+fn check_operations(id: &str, primitive: &Primitive) -> Result<(), ConfigurationError> {
     let mut seen = BTreeSet::new();
     for operation in &primitive.operations {
         if operation.timeout.is_zero() {
-            return Err(Fault::NoTime(id.to_owned(), operation.name.clone()));
+            return Err(ConfigurationError::NoTime(id.to_owned(), operation.name.clone()));
         }
         if !seen.insert((&operation.name, operation.interval)) {
             let (operation, interval) = (operation.name.clone(), duration(operation.interval));
-            return Err(Fault::Operations { service: id.to_owned(), operation, interval });
+            return Err(ConfigurationError::Operations { service: id.to_owned(), operation, interval });
         }
     }
     Ok(())
 }
 
-fn references(configuration: &Configuration) -> Result<(), Fault> {
-    let missing = |by: &str, what, name: &str| Err(Fault::Missing { by: by.to_owned(), what, name: name.to_owned() });
+fn check_references(configuration: &Configuration) -> Result<(), ConfigurationError> {
+    let missing = |by: &str, what, name: &str| {
+        Err(ConfigurationError::Missing { by: by.to_owned(), what, name: name.to_owned() })
+    };
     let ids: BTreeSet<&str> = all(&configuration.services).into_iter().map(|service| service.id.as_str()).collect();
     let has_service = |id: &str| ids.contains(id);
     let has_node = |name: &str| configuration.nodes.iter().any(|node| node.name == name);
@@ -171,23 +177,23 @@ fn references(configuration: &Configuration) -> Result<(), Fault> {
         configuration.order_sets.iter().map(|it| (&it.id, it.sets.iter().flat_map(|it| &it.set.services).collect()));
     for (id, services) in rules.chain(colocation_sets).chain(order_sets) {
         if services.is_empty() {
-            return Err(Fault::Empty(id.clone()));
+            return Err(ConfigurationError::Empty(id.clone()));
         }
         if let Some(name) = services.into_iter().find(|name| !has_service(name)) {
             return missing(id, "the resource", name);
         }
     }
-    if let Some((what, name)) = level::missing(configuration) {
+    if let Some((what, name)) = level::missing_reference(configuration) {
         return missing("a fencing level", what, name);
     }
     let of_metas = configuration.meta_rules.iter().filter_map(|it| it.service.as_ref());
-    let mut ruled = of_metas.chain(configuration.parameter_rules.iter().map(|it| &it.service));
-    if let Some(name) = ruled.find(|name| !has_service(name)) {
+    let mut with_rules = of_metas.chain(configuration.parameter_rules.iter().map(|it| &it.service));
+    if let Some(name) = with_rules.find(|name| !has_service(name)) {
         return missing("a rule", "the resource", name);
     }
     for domain in &configuration.domains {
         if domain.members.is_empty() {
-            return Err(Fault::Empty(domain.id.clone()));
+            return Err(ConfigurationError::Empty(domain.id.clone()));
         }
         if let Some(name) = domain.members.keys().find(|name| !has_node(name)) {
             return missing(&domain.id, "the node", name);
@@ -201,7 +207,7 @@ fn references(configuration: &Configuration) -> Result<(), Fault> {
         if let Some(name) = policy.domain.iter().find(|name| !has_domain(name)) {
             return missing(id, "the domain", name);
         }
-        let is_member = |name: &String| parts(service).iter().any(|member| member.id == *name);
+        let is_member = |name: &String| children(service).iter().any(|member| member.id == *name);
         let parents = policy.branches.values().filter_map(|branch| branch.parent.as_ref());
         if let Some(name) = policy.branches.keys().chain(parents).find(|name| !is_member(name)) {
             return missing(&format!("the tree of {id}"), "the member", name);
@@ -211,13 +217,13 @@ fn references(configuration: &Configuration) -> Result<(), Fault> {
 }
 
 /// Checks that the mandatory start orderings and the service trees have no cycles.
-fn circles(configuration: &Configuration) -> Result<(), Fault> {
+fn check_ordering_cycles(configuration: &Configuration) -> Result<(), ConfigurationError> {
     let mut after: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
-    let is_up = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
-    let outermost = |id: &'_ str| root(&configuration.services, id).map(|root| root.id.as_str());
+    let is_start = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
+    let top_level = |id: &'_ str| root(&configuration.services, id).map(|root| root.id.as_str());
     for order in configuration.orders.iter().filter(|order| order.is_mandatory) {
-        let (Some(first), Some(then)) = (outermost(&order.first), outermost(&order.then)) else { continue };
-        match (is_up(order.first_action), is_up(order.then_action)) {
+        let (Some(first), Some(then)) = (top_level(&order.first), top_level(&order.then)) else { continue };
+        match (is_start(order.first_action), is_start(order.then_action)) {
             // A group already orders its members, so a constraint in the same direction adds nothing.
             _ if first == then => {}
             (true, true) => after.entry(first).or_default().push(then),
@@ -225,29 +231,29 @@ fn circles(configuration: &Configuration) -> Result<(), Fault> {
             _ => {}
         }
     }
-    for (first, then) in configuration.order_sets.iter().flat_map(neighbours) {
-        if let (Some(first), Some(then)) = (outermost(first), outermost(then))
+    for (first, then) in configuration.order_sets.iter().flat_map(ordered_pairs) {
+        if let (Some(first), Some(then)) = (top_level(first), top_level(then))
             && first != then
         {
             after.entry(first).or_default().push(then);
         }
     }
-    circle(&after)?;
+    check_acyclic(&after)?;
     for policy in configuration.policies.values() {
         let mut children: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
         for (child, branch) in &policy.branches {
             branch.parent.iter().for_each(|parent| children.entry(parent).or_default().push(child));
         }
-        circle(&children)?;
+        check_acyclic(&children)?;
     }
     Ok(())
 }
 
 /// The pairs of services whose start order a mandatory set constraint fixes.
-fn neighbours(order: &OrderSet) -> Vec<(&str, &str)> {
+fn ordered_pairs(order: &OrderSet) -> Vec<(&str, &str)> {
     let mut found = Vec::new();
-    let is_up = |it: &OrderedSet| matches!(it.action, OrderedAction::Start | OrderedAction::Promote);
-    if order.kind != OrderKind::Mandatory || !order.sets.iter().all(is_up) {
+    let is_start = |it: &OrderedSet| matches!(it.action, OrderedAction::Start | OrderedAction::Promote);
+    if order.kind != OrderKind::Mandatory || !order.sets.iter().all(is_start) {
         return found;
     }
     for it in order.sets.iter().filter(|it| it.set.is_sequential) {
@@ -262,7 +268,7 @@ fn neighbours(order: &OrderSet) -> Vec<(&str, &str)> {
 }
 
 /// Depth-first search without recursion: a chain can be as long as there are resources.
-fn circle(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), Fault> {
+fn check_acyclic(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), ConfigurationError> {
     let successors = |id: &str| after.get(id).map_or(&[][..], Vec::as_slice).iter();
     let mut done = BTreeSet::new();
     for first in after.keys() {
@@ -271,7 +277,7 @@ fn circle(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), Fault> {
             match rest.next() {
                 Some(next) if on_path.contains(next) => {
                     let ids = path.iter().map(|(id, _)| *id).skip_while(|id| id != next);
-                    return Err(Fault::Circle(ids.chain([*next]).map(str::to_owned).collect()));
+                    return Err(ConfigurationError::Circle(ids.chain([*next]).map(str::to_owned).collect()));
                 }
                 Some(next) if done.contains(next) => {}
                 Some(next) => {
@@ -290,28 +296,41 @@ fn circle(after: &BTreeMap<&str, Vec<&str>>) -> Result<(), Fault> {
 }
 
 /// Replaces masked secrets with their values from the previous configuration, `before`.
-pub(super) fn uncover(configuration: &mut Configuration, before: &Configuration) -> Result<(), Fault> {
-    fn walk(service: &mut Service, before: &Configuration) -> Result<(), Fault> {
+pub(super) fn restore_secrets(
+    configuration: &mut Configuration,
+    before: &Configuration,
+) -> Result<(), ConfigurationError> {
+    fn restore_in_service(service: &mut Service, before: &Configuration) -> Result<(), ConfigurationError> {
         match &mut service.kind {
-            ServiceKind::Group(members) => members.iter_mut().try_for_each(|member| walk(member, before)),
-            ServiceKind::Clone(inner) => walk(inner, before),
+            ServiceKind::Group(members) => members.iter_mut().try_for_each(|member| restore_in_service(member, before)),
+            ServiceKind::Clone(inner) => restore_in_service(inner, before),
             ServiceKind::Primitive(primitive) => match find(&before.services, &service.id).map(|it| &it.kind) {
-                Some(ServiceKind::Primitive(known)) => put_back(&service.id, primitive, Some(&before.whole(known))),
-                _ => put_back(&service.id, primitive, None),
+                Some(ServiceKind::Primitive(known)) => {
+                    restore_in_primitive(&service.id, primitive, Some(&before.whole(known)))
+                }
+                _ => restore_in_primitive(&service.id, primitive, None),
             },
         }
     }
     for template in &mut configuration.templates {
-        put_back(&template.id, &mut template.primitive, before.template(&template.id).map(|it| &it.primitive))?;
+        restore_in_primitive(
+            &template.id,
+            &mut template.primitive,
+            before.template(&template.id).map(|it| &it.primitive),
+        )?;
     }
-    configuration.services.iter_mut().try_for_each(|service| walk(service, before))
+    configuration.services.iter_mut().try_for_each(|service| restore_in_service(service, before))
 }
 
-fn put_back(id: &str, primitive: &mut Primitive, before: Option<&Primitive>) -> Result<(), Fault> {
-    for (name, value) in primitive.parameters.iter_mut().filter(|(_, value)| *value == HIDDEN) {
+fn restore_in_primitive(
+    id: &str,
+    primitive: &mut Primitive,
+    before: Option<&Primitive>,
+) -> Result<(), ConfigurationError> {
+    for (name, value) in primitive.parameters.iter_mut().filter(|(_, value)| *value == SECRET_MASK) {
         let known = before.and_then(|before| before.parameters.get(name));
-        let hidden = || Fault::Hidden { service: id.to_owned(), name: name.clone() };
-        value.clone_from(known.filter(|known| *known != HIDDEN).ok_or_else(hidden)?);
+        let hidden = || ConfigurationError::Hidden { service: id.to_owned(), name: name.clone() };
+        value.clone_from(known.filter(|known| *known != SECRET_MASK).ok_or_else(hidden)?);
     }
     Ok(())
 }

@@ -3,19 +3,19 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Outcome;
-use super::constraint::{colocation_name, order_name, subject};
+use super::HandlerOutcome;
+use super::constraint::{colocation_name, constrained_service, order_name};
 use super::draft::{Draft, root};
-use super::error::{Unfit, WordError};
+use super::error::{CommandError, Inapplicable};
 use super::options::set_meta;
-use super::phrase::{Pair, Phrase, Word};
-use super::spelling::{Spelled, quoted};
+use super::phrase::{Argument, ArgumentCursor, Pair};
+use super::spelling::{OptionValue, quoted};
 use crate::agent::catalogue::Description;
-use crate::agent::metadata::Advice;
-use crate::agent::{Name, Native};
+use crate::agent::metadata::AdvisedOperation;
+use crate::agent::{AgentName, Native};
 use crate::cib::values;
 use crate::configuration::{
-    Colocation, Configuration, Meta, Operation, Order, OrderedAction, Primitive, Role, Service, ServiceKind,
+    Colocation, Configuration, Meta, Operation, OrderConstraint, OrderedAction, Primitive, Role, Service, ServiceKind,
     TIMEOUT_DEFAULT,
 };
 use crate::fencing::device::PROVIDES;
@@ -41,15 +41,15 @@ pub(crate) const OPERATIONS: [&str; 9] =
     ["monitor", "start", "stop", "promote", "demote", "notify", "migrate_to", "migrate_from", "reload-agent"];
 
 /// The default operation timeout of this configuration.
-pub(super) fn usual_timeout(configuration: &Configuration) -> Duration {
+pub(super) fn default_timeout(configuration: &Configuration) -> Duration {
     configuration.operation_defaults.timeout.unwrap_or(TIMEOUT_DEFAULT)
 }
 
 /// The default operation timeouts for one agent.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Timeouts {
-    usual: Duration,
-    advice: Vec<Advice>,
+    default: Duration,
+    advice: Vec<AdvisedOperation>,
 }
 
 impl Timeouts {
@@ -59,21 +59,21 @@ impl Timeouts {
             (Some(Description::Agent(metadata)), None) => metadata.operations.clone(),
             _ => Vec::new(),
         };
-        Self { usual: usual_timeout(&draft.configuration), advice }
+        Self { default: default_timeout(&draft.configuration), advice }
     }
 
     /// The default timeout of an operation. An agent's advice is a minimum, so it can only raise the timeout.
     fn of(&self, name: &str, depth: Option<&String>) -> Duration {
-        let meant =
+        let matches =
             self.advice.iter().filter(|it| it.name == name && (it.depth.is_none() || it.depth.as_ref() == depth));
-        meant.filter_map(|it| it.timeout).fold(self.usual, Duration::max)
+        matches.filter_map(|it| it.timeout).fold(self.default, Duration::max)
     }
 
     /// Adds each named operation that is not configured and whose advised timeout exceeds the default.
-    fn complete(&self, operations: &mut Vec<Operation>, names: &[&str]) {
+    fn add_advised(&self, operations: &mut Vec<Operation>, names: &[&str]) {
         for name in names {
             let timeout = self.of(name, None);
-            if timeout > self.usual && operations.iter().all(|said| said.name != *name) {
+            if timeout > self.default && operations.iter().all(|configured| configured.name != *name) {
                 operations.push(Operation { timeout, ..Operation::new(*name, Duration::ZERO) });
             }
         }
@@ -81,81 +81,85 @@ impl Timeouts {
 }
 
 /// Takes the resource name from a command. With `--force`, exempts that resource from validation against its agent.
-pub(super) fn forcible<'a>(
+pub(super) fn name_and_force<'a>(
     draft: &mut Draft,
-    phrase: &mut Phrase<'a>,
+    cursor: &mut ArgumentCursor<'a>,
     what: &'static str,
-) -> Result<Word<'a>, WordError> {
-    let is_forced = phrase.flag("--force");
-    let id = phrase.next(what)?;
+) -> Result<Argument<'a>, CommandError> {
+    let is_forced = cursor.flag("--force");
+    let id = cursor.next(what)?;
     draft.forced.extend(is_forced.then(|| id.text.to_owned()));
     Ok(id)
 }
 
 /// `resource create ID AGENT ...`
-pub(super) fn resource(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = forcible(draft, phrase, "a name for the resource")?;
-    let name = draft.fresh(id)?;
-    let spelled = phrase.next("an agent")?;
-    let template =
-        spelled.text.strip_prefix('@').map(|text| draft.template(Word { text, ..spelled }).cloned()).transpose()?;
-    let agent = template.as_ref().map_or_else(|| agent(spelled), |template| Ok(template.primitive.agent.clone()))?;
-    let is_disabled = phrase.flag("--disabled");
-    let is_bare = phrase.flag("--no-default-ops");
-    let companion = phrase.option("--with", "a resource")?;
-    let place = Place::read(phrase)?;
-    let mut body = Body::new(draft, &agent);
-    body.take_program(spelled);
-    body.read(phrase)?;
+pub(super) fn resource(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let id = name_and_force(draft, cursor, "a name for the resource")?;
+    let name = draft.new_name(id)?;
+    let agent_argument = cursor.next("an agent")?;
+    let template = agent_argument
+        .text
+        .strip_prefix('@')
+        .map(|text| draft.template(Argument { text, ..agent_argument }).cloned())
+        .transpose()?;
+    let agent =
+        template.as_ref().map_or_else(|| agent(agent_argument), |template| Ok(template.primitive.agent.clone()))?;
+    let is_disabled = cursor.flag("--disabled");
+    let is_bare = cursor.flag("--no-default-ops");
+    let companion = cursor.option("--with", "a resource")?;
+    let position = GroupPosition::read(cursor)?;
+    let mut body = ResourceBody::new(draft, &agent);
+    body.expand_exec_agent(agent_argument);
+    body.read(cursor)?;
     if is_disabled {
         body.meta.target_role = Some(Role::Stopped);
     }
-    let around = clone_words(draft, phrase, &name)?;
-    let group = place.as_ref().map(|place| place.group.text);
+    let around = parse_clone(draft, cursor, &name)?;
+    let group = position.as_ref().map(|position| position.group.text);
     if group == Some(&name) || around.as_ref().is_some_and(|(clone, _)| *clone == name) {
-        return Err(id.unfit(Unfit::IsItself));
+        return Err(id.inapplicable(Inapplicable::IsItself));
     }
     let is_promotable = around.as_ref().is_some_and(|(_, meta)| meta.is_promotable == Some(true));
     if !is_bare {
         // A template got the default operations when it was created, except those for clones.
         let inherited = template.as_ref().map_or(&[][..], |template| &template.primitive.operations);
         match template {
-            None => body.add_usual(draft, &name, is_promotable),
-            Some(_) if is_promotable => body.watch_promoted(inherited),
+            None => body.add_default_operations(draft, &name, is_promotable),
+            Some(_) if is_promotable => body.add_promoted_monitor(inherited),
             Some(_) => {}
         }
         if around.is_some() {
             let mut names = vec!["promote", "demote", "notify"];
-            names.retain(|name| inherited.iter().all(|said| said.name != *name));
-            body.timeouts.complete(&mut body.operations, &names);
+            names.retain(|name| inherited.iter().all(|configured| configured.name != *name));
+            body.timeouts.add_advised(&mut body.operations, &names);
         }
     }
     let (meta, primitive) = body.finish(agent);
     let primitive = Primitive { template: template.map(|template| template.id), ..primitive };
     let service = Service { id: name.clone(), meta, kind: ServiceKind::Primitive(primitive) };
-    match (place, around) {
-        (Some(place), None) => place.put(draft, vec![service])?,
-        (Some(place), Some(_)) => return Err(place.group.unfit(Unfit::NotForGroups)),
+    match (position, around) {
+        (Some(position), None) => position.insert(draft, vec![service])?,
+        (Some(position), Some(_)) => return Err(position.group.inapplicable(Inapplicable::NotForGroups)),
         (None, Some((id, meta))) => {
             draft.configuration.services.push(Service { id, meta, kind: ServiceKind::Clone(Box::new(service)) });
         }
         (None, None) => draft.configuration.services.push(service),
     }
     if let Some(companion) = companion {
-        accompany(draft, &name, companion)?;
+        colocate_with(draft, &name, companion)?;
     }
-    Ok(Outcome::Changed(format!("{name} was created")))
+    Ok(HandlerOutcome::Changed(format!("{name} was created")))
 }
 
 /// Implements `--with ID`: the new resource, or its group, runs only on the companion's node and starts after it. For a
 /// promotable companion, the promoted instance counts. This adds two ordinary constraints.
-fn accompany(draft: &mut Draft, name: &str, companion: Word<'_>) -> Result<(), WordError> {
+fn colocate_with(draft: &mut Draft, name: &str, companion: Argument<'_>) -> Result<(), CommandError> {
     let dependent = root(&draft.configuration.services, name).expect("it was just made").id.clone();
-    let primary = subject(draft, companion, false)?;
+    let primary = constrained_service(draft, companion, false)?;
     if root(&draft.configuration.services, &primary).is_some_and(|root| root.id == dependent) {
-        return Err(companion.unfit(Unfit::IsItself));
+        return Err(companion.inapplicable(Inapplicable::IsItself));
     }
-    let is_promotable = draft.service(Word { text: &primary, ..companion })?.meta.is_promotable == Some(true);
+    let is_promotable = draft.service(Argument { text: &primary, ..companion })?.meta.is_promotable == Some(true);
     let primary_role = is_promotable.then_some(Role::Promoted);
     let first_action = if is_promotable { OrderedAction::Promote } else { OrderedAction::Start };
     let id = draft.unused(&colocation_name(&dependent, &primary, Score::ALWAYS));
@@ -163,17 +167,17 @@ fn accompany(draft: &mut Draft, name: &str, companion: Word<'_>) -> Result<(), W
         Colocation { primary_role, ..Colocation::new(id, dependent.clone(), primary.clone(), Score::ALWAYS) };
     draft.configuration.colocations.push(colocation);
     let id = draft.unused(&order_name(&primary, &dependent, true));
-    draft.configuration.orders.push(Order { first_action, ..Order::new(id, primary, dependent) });
+    draft.configuration.orders.push(OrderConstraint { first_action, ..OrderConstraint::new(id, primary, dependent) });
     Ok(())
 }
 
 /// `stonith create ID AGENT ...`
-pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = forcible(draft, phrase, "a name for the device")?;
-    let name = draft.fresh(id)?;
-    let agent = phrase.next("a fence agent")?;
+pub(super) fn device(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let id = name_and_force(draft, cursor, "a name for the device")?;
+    let name = draft.new_name(id)?;
+    let agent = cursor.next("a fence agent")?;
     if agent.text.starts_with('@') {
-        return Err(agent.unfit(Unfit::DeviceFromTemplate));
+        return Err(agent.inapplicable(Inapplicable::DeviceFromTemplate));
     }
     let kind = agent.text.strip_prefix("stonith:").unwrap_or(agent.text);
     agent.value(
@@ -181,14 +185,14 @@ pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         (!kind.is_empty() && !kind.contains([':', '/'])).then_some(()),
         "a program such as fence_ipmilan",
     )?;
-    let (is_disabled, is_bare) = (phrase.flag("--disabled"), phrase.flag("--no-default-ops"));
-    let mut body = Body::new(draft, &format!("stonith:{kind}"));
-    body.read(phrase)?;
+    let (is_disabled, is_bare) = (cursor.flag("--disabled"), cursor.flag("--no-default-ops"));
+    let mut body = ResourceBody::new(draft, &format!("stonith:{kind}"));
+    body.read(cursor)?;
     if is_disabled {
         body.meta.target_role = Some(Role::Stopped);
     }
-    let timeout = body.timeouts.usual;
-    if !is_bare && !is_watched(&body.operations) {
+    let timeout = body.timeouts.default;
+    if !is_bare && !has_monitor(&body.operations) {
         body.operations.push(Operation { timeout, ..Operation::new("monitor", DEVICE_MONITOR_INTERVAL) });
     }
     let primitive = Primitive {
@@ -202,43 +206,45 @@ pub(super) fn device(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outco
         meta: body.meta,
         kind: ServiceKind::Primitive(primitive),
     });
-    Ok(Outcome::Changed(format!("the fencing device {name} was created")))
+    Ok(HandlerOutcome::Changed(format!("the fencing device {name} was created")))
 }
 
 /// Parses an agent name: `CLASS:PROVIDER:TYPE`, `CLASS:TYPE`, or a bare type for a built-in or `ocf:heartbeat` agent.
-pub(super) fn agent(word: Word<'_>) -> Result<String, WordError> {
-    let parts: Vec<&str> = word.text.split(':').collect();
+pub(super) fn agent(argument: Argument<'_>) -> Result<String, CommandError> {
+    let parts: Vec<&str> = argument.text.split(':').collect();
     let class = parts[0];
-    if word.text.starts_with("fence_") {
-        return Err(word.unfit(Unfit::IsDevice));
+    if argument.text.starts_with("fence_") {
+        return Err(argument.inapplicable(Inapplicable::IsDevice));
     }
     let allowed = "ocf:PROVIDER:TYPE, systemd:UNIT, lsb:SCRIPT, service:NAME, exec:PROGRAM or nagios:PLUGIN";
     let is_whole = parts.iter().all(|part| !part.is_empty() && !part.contains('/'));
     match parts.len() {
         _ if class == "exec" => Ok(class.to_owned()),
-        2 if class == "shimai" => match word.text.parse::<Name>() {
+        2 if class == "shimai" => match argument.text.parse::<AgentName>() {
             Ok(name) => Ok(name.to_string()),
-            Err(_) => Err(Word { text: parts[1], ..word }.unknown("built-in agent", Native::all().map(Native::name))),
+            Err(_) => {
+                Err(Argument { text: parts[1], ..argument }.unknown("built-in agent", Native::all().map(Native::name)))
+            }
         },
-        _ if !is_whole => word.value("the agent", None, allowed),
+        _ if !is_whole => argument.value("the agent", None, allowed),
         // Built-in agents need no class.
-        1 if class.parse::<Name>().is_ok() => Ok(class.to_owned()),
+        1 if class.parse::<AgentName>().is_ok() => Ok(class.to_owned()),
         1 => Ok(format!("ocf:heartbeat:{class}")),
-        _ if !CLASSES.contains(&class) => Err(Word { text: class, ..word }.unknown("agent class", CLASSES)),
-        3 if class == "ocf" => Ok(word.text.to_owned()),
+        _ if !CLASSES.contains(&class) => Err(Argument { text: class, ..argument }.unknown("agent class", CLASSES)),
+        3 if class == "ocf" => Ok(argument.text.to_owned()),
         // Unit names may contain colons.
-        _ if class != "ocf" => Ok(word.text.to_owned()),
-        _ => word.value("the agent", None, allowed),
+        _ if class != "ocf" => Ok(argument.text.to_owned()),
+        _ => argument.value("the agent", None, allowed),
     }
 }
 
 /// Whether the operations include a recurring monitor.
-pub(super) fn is_watched(operations: &[Operation]) -> bool {
+pub(super) fn has_monitor(operations: &[Operation]) -> bool {
     operations.iter().any(|operation| operation.name == "monitor" && !operation.interval.is_zero())
 }
 
-fn watch(draft: &mut Draft, body: &mut Body, name: &str, is_promotable: bool) {
-    if is_watched(&body.operations) {
+fn add_default_monitors(draft: &mut Draft, body: &mut ResourceBody, name: &str, is_promotable: bool) {
+    if has_monitor(&body.operations) {
         return;
     }
     body.add_monitor(MONITOR_INTERVAL, None);
@@ -253,10 +259,10 @@ fn watch(draft: &mut Draft, body: &mut Body, name: &str, is_promotable: bool) {
 
 /// The parameters, operations and meta attributes parsed from a command.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Body {
+pub(super) struct ResourceBody {
     pub(super) parameters: BTreeMap<String, String>,
     /// Whether the command updates an existing resource, so that an empty value removes a parameter.
-    pub(super) is_change: bool,
+    pub(super) is_update: bool,
     pub(super) operations: Vec<Operation>,
     pub(super) meta: Meta,
     /// The timeouts for operations that specify none.
@@ -265,22 +271,22 @@ pub(super) struct Body {
     pub(super) is_device: bool,
 }
 
-impl Body {
+impl ResourceBody {
     /// An empty body for a resource with this agent.
     pub(super) fn new(draft: &Draft, agent: &str) -> Self {
         Self { timeouts: Timeouts::new(draft, agent), is_device: agent.starts_with("stonith:"), ..Self::default() }
     }
 
     /// Parses parameters and any following `op` and `meta` sections, on top of the current values.
-    pub(super) fn read(&mut self, phrase: &mut Phrase<'_>) -> Result<(), WordError> {
-        self.take_parameters(&phrase.pairs())?;
+    pub(super) fn read(&mut self, cursor: &mut ArgumentCursor<'_>) -> Result<(), CommandError> {
+        self.take_parameters(&cursor.pairs())?;
         loop {
-            if phrase.follows("op") {
-                self.operations.extend(operations(phrase, &self.timeouts)?);
-            } else if phrase.follows("meta") {
+            if cursor.take_if("op") {
+                self.operations.extend(operations(cursor, &self.timeouts)?);
+            } else if cursor.take_if("meta") {
                 // pcs treats `provides` as a meta attribute, but shimai stores it with the device's parameters.
                 let (provided, options): (Vec<_>, Vec<_>) =
-                    phrase.pairs().into_iter().partition(|pair| self.is_device && pair.name == PROVIDES);
+                    cursor.pairs().into_iter().partition(|pair| self.is_device && pair.name == PROVIDES);
                 self.take_parameters(&provided)?;
                 set_meta(&mut self.meta, &options)?;
             } else {
@@ -290,7 +296,7 @@ impl Body {
     }
 
     /// Expands `exec:PROGRAM` into the parameters `start`, `stop` and `monitor`.
-    pub(super) fn take_program(&mut self, agent: Word<'_>) {
+    pub(super) fn expand_exec_agent(&mut self, agent: Argument<'_>) {
         if let Some(program) = agent.text.strip_prefix("exec:").filter(|program| !program.is_empty()) {
             self.parameters
                 .extend(["start", "stop", "monitor"].map(|verb| (verb.into(), format!("{} {verb}", quoted(program)))));
@@ -298,9 +304,10 @@ impl Body {
     }
 
     /// Adds the default operations: a monitor, and those that need a longer timeout.
-    pub(super) fn add_usual(&mut self, draft: &mut Draft, name: &str, is_promotable: bool) {
-        watch(draft, self, name, is_promotable);
-        self.timeouts.complete(&mut self.operations, &["start", "stop", "reload-agent", "migrate_to", "migrate_from"]);
+    pub(super) fn add_default_operations(&mut self, draft: &mut Draft, name: &str, is_promotable: bool) {
+        add_default_monitors(draft, self, name, is_promotable);
+        self.timeouts
+            .add_advised(&mut self.operations, &["start", "stop", "reload-agent", "migrate_to", "migrate_from"]);
     }
 
     /// Converts the body into meta attributes and a primitive.
@@ -312,9 +319,10 @@ impl Body {
     }
 
     /// Adds a monitor for the Promoted role if the resource inherits only monitors for other roles.
-    fn watch_promoted(&mut self, inherited: &[Operation]) {
-        let is_for_promoted = |said: &Operation| said.name == "monitor" && said.role == Some(Role::Promoted);
-        if !is_watched(&self.operations) && is_watched(inherited) && !inherited.iter().any(is_for_promoted) {
+    fn add_promoted_monitor(&mut self, inherited: &[Operation]) {
+        let is_for_promoted =
+            |configured: &Operation| configured.name == "monitor" && configured.role == Some(Role::Promoted);
+        if !has_monitor(&self.operations) && has_monitor(inherited) && !inherited.iter().any(is_for_promoted) {
             self.add_monitor(PROMOTED_MONITOR_INTERVAL, Some(Role::Promoted));
         }
     }
@@ -324,11 +332,11 @@ impl Body {
         self.operations.push(Operation { role, timeout, ..Operation::new("monitor", interval) });
     }
 
-    fn take_parameters(&mut self, pairs: &[Pair<'_>]) -> Result<(), WordError> {
+    fn take_parameters(&mut self, pairs: &[Pair<'_>]) -> Result<(), CommandError> {
         for pair in pairs {
             pair.read((!pair.name.is_empty()).then_some(()), "the value of an option")?;
             match pair.value {
-                "" if self.is_change => {
+                "" if self.is_update => {
                     self.parameters.remove(pair.name);
                 }
                 value => {
@@ -341,17 +349,17 @@ impl Body {
 }
 
 /// Parses one or more operations, each `ACTION [NAME=VALUE]...`.
-pub(super) fn operations(phrase: &mut Phrase<'_>, timeouts: &Timeouts) -> Result<Vec<Operation>, WordError> {
+pub(super) fn operations(cursor: &mut ArgumentCursor<'_>, timeouts: &Timeouts) -> Result<Vec<Operation>, CommandError> {
     let mut found = Vec::new();
     loop {
-        let name = phrase.next("an operation")?;
+        let name = cursor.next("an operation")?;
         if !OPERATIONS.contains(&name.text) {
             return Err(name.unknown("operation", OPERATIONS));
         }
         let is_monitor = name.text == "monitor";
         let interval = if is_monitor { MONITOR_INTERVAL } else { Duration::ZERO };
         let mut operation = Operation::new(name.text, interval);
-        let pairs = phrase.pairs();
+        let pairs = cursor.pairs();
         for pair in &pairs {
             set_operation(&mut operation, *pair)?;
         }
@@ -359,19 +367,19 @@ pub(super) fn operations(phrase: &mut Phrase<'_>, timeouts: &Timeouts) -> Result
             operation.timeout = timeouts.of(name.text, operation.attributes.get("OCF_CHECK_LEVEL"));
         }
         found.push(operation);
-        let next = phrase.peek();
-        if next.is_none_or(|word| SECTIONS.contains(&word.text) || !OPERATIONS.contains(&word.text)) {
+        let next = cursor.peek();
+        if next.is_none_or(|argument| SECTIONS.contains(&argument.text) || !OPERATIONS.contains(&argument.text)) {
             return Ok(found);
         }
     }
 }
 
-fn set_operation(operation: &mut Operation, pair: Pair<'_>) -> Result<(), WordError> {
+fn set_operation(operation: &mut Operation, pair: Pair<'_>) -> Result<(), CommandError> {
     match pair.name {
-        "interval" => operation.interval = pair.spelled()?,
-        "timeout" => operation.timeout = pair.spelled()?,
-        "on-fail" => operation.on_fail = Some(pair.spelled()?),
-        "enabled" => operation.is_enabled = pair.spelled()?,
+        "interval" => operation.interval = pair.parse()?,
+        "timeout" => operation.timeout = pair.parse()?,
+        "on-fail" => operation.on_fail = Some(pair.parse()?),
+        "enabled" => operation.is_enabled = pair.parse()?,
         "role" => {
             let role = values::role(pair.value);
             // Started matches every running service, so it is no restriction.
@@ -395,75 +403,78 @@ fn set_operation(operation: &mut Operation, pair: Pair<'_>) -> Result<(), WordEr
 }
 
 /// Parses an optional `clone [ID] [NAME=VALUE]...` after a resource, and returns the clone's id and options.
-pub(super) fn clone_words(
+pub(super) fn parse_clone(
     draft: &Draft,
-    phrase: &mut Phrase<'_>,
+    cursor: &mut ArgumentCursor<'_>,
     inner: &str,
-) -> Result<Option<(String, Meta)>, WordError> {
-    let Some(is_promotable) = phrase.one_of(&[("clone", false), ("promotable", true), ("master", true)]) else {
+) -> Result<Option<(String, Meta)>, CommandError> {
+    let Some(is_promotable) = cursor.take_one_of(&[("clone", false), ("promotable", true), ("master", true)]) else {
         return Ok(None);
     };
-    clone_options(draft, phrase, inner, is_promotable).map(Some)
+    clone_options(draft, cursor, inner, is_promotable).map(Some)
 }
 
 /// Parses a clone's optional id and its options, after the keyword `clone` or `promotable`.
 pub(super) fn clone_options(
     draft: &Draft,
-    phrase: &mut Phrase<'_>,
+    cursor: &mut ArgumentCursor<'_>,
     inner: &str,
     is_promotable: bool,
-) -> Result<(String, Meta), WordError> {
-    let is_name = phrase.peek().is_some_and(|word| word.text != "meta" && !word.text.contains('='));
-    let id = if is_name { draft.fresh(phrase.next("a name")?)? } else { draft.unused(&format!("{inner}-clone")) };
+) -> Result<(String, Meta), CommandError> {
+    let is_name = cursor.peek().is_some_and(|argument| argument.text != "meta" && !argument.text.contains('='));
+    let id = if is_name { draft.new_name(cursor.next("a name")?)? } else { draft.unused(&format!("{inner}-clone")) };
     let mut meta = Meta { is_promotable: is_promotable.then_some(true), ..Meta::default() };
-    phrase.follows("meta");
-    set_meta(&mut meta, &phrase.pairs())?;
+    cursor.take_if("meta");
+    set_meta(&mut meta, &cursor.pairs())?;
     Ok((id, meta))
 }
 
 /// A position in a group.
-pub(super) struct Place<'a> {
-    pub(super) group: Word<'a>,
+pub(super) struct GroupPosition<'a> {
+    pub(super) group: Argument<'a>,
     /// The member to insert next to, and `true` for after it. `None` appends.
-    pub(super) beside: Option<(Word<'a>, bool)>,
+    pub(super) neighbour: Option<(Argument<'a>, bool)>,
 }
 
-impl<'a> Place<'a> {
+impl<'a> GroupPosition<'a> {
     /// `--group ID [--before ID | --after ID]`
-    pub(super) fn read(phrase: &mut Phrase<'a>) -> Result<Option<Self>, WordError> {
-        let group = phrase.option("--group", "a group")?;
-        let beside = Self::beside(phrase)?;
-        match (group, beside) {
-            (None, Some((word, _))) => Err(word.unfit(Unfit::Needs("--group"))),
+    pub(super) fn read(cursor: &mut ArgumentCursor<'a>) -> Result<Option<Self>, CommandError> {
+        let group = cursor.option("--group", "a group")?;
+        let neighbour = Self::neighbour(cursor)?;
+        match (group, neighbour) {
+            (None, Some((argument, _))) => Err(argument.inapplicable(Inapplicable::Needs("--group"))),
             (None, None) => Ok(None),
-            (Some(group), beside) => Ok(Some(Self { group, beside })),
+            (Some(group), neighbour) => Ok(Some(Self { group, neighbour })),
         }
     }
 
-    pub(super) fn beside(phrase: &mut Phrase<'a>) -> Result<Option<(Word<'a>, bool)>, WordError> {
-        let before = phrase.option("--before", "a member of the group")?.map(|word| (word, false));
-        let after = phrase.option("--after", "a member of the group")?.map(|word| (word, true));
+    pub(super) fn neighbour(cursor: &mut ArgumentCursor<'a>) -> Result<Option<(Argument<'a>, bool)>, CommandError> {
+        let before = cursor.option("--before", "a member of the group")?.map(|argument| (argument, false));
+        let after = cursor.option("--after", "a member of the group")?.map(|argument| (argument, true));
         Ok(before.or(after))
     }
 
     /// Inserts members at this position. Creates the group if it does not exist.
-    pub(super) fn put(&self, draft: &mut Draft, members: Vec<Service>) -> Result<(), WordError> {
+    pub(super) fn insert(&self, draft: &mut Draft, members: Vec<Service>) -> Result<(), CommandError> {
         if draft.service(self.group).is_err() {
-            let id = draft.fresh(self.group)?;
+            let id = draft.new_name(self.group)?;
             let meta = Meta::default();
             draft.configuration.services.push(Service { id, meta, kind: ServiceKind::Group(Vec::new()) });
         }
         let group = draft.service_mut(self.group)?;
-        let ServiceKind::Group(existing) = &mut group.kind else { return Err(self.group.unfit(Unfit::IsNoGroup)) };
-        let place = match self.beside {
+        let ServiceKind::Group(existing) = &mut group.kind else {
+            return Err(self.group.inapplicable(Inapplicable::IsNoGroup));
+        };
+        let position = match self.neighbour {
             None => existing.len(),
-            Some((word, is_after)) => {
-                let known = existing.iter().position(|member| member.id == word.text);
-                let place = known.ok_or_else(|| word.unfit(Unfit::IsNotIn(self.group.text.to_owned())))?;
-                place + usize::from(is_after)
+            Some((argument, is_after)) => {
+                let known = existing.iter().position(|member| member.id == argument.text);
+                let position =
+                    known.ok_or_else(|| argument.inapplicable(Inapplicable::IsNotIn(self.group.text.to_owned())))?;
+                position + usize::from(is_after)
             }
         };
-        existing.splice(place..place, members);
+        existing.splice(position..position, members);
         Ok(())
     }
 }

@@ -13,9 +13,10 @@ pub fn difference(before: &Configuration, after: &Configuration) -> Vec<String> 
     let (shown, others) = (render(&without_secrets(before)), render(&without_secrets(after)));
     let mut lines = Vec::new();
     let (mut old, mut new) = (shown.as_slice(), others.as_slice());
-    for common in common(&shown, &others) {
+    for longest_common_subsequence in longest_common_subsequence(&shown, &others) {
         for (sign, side) in [('-', &mut old), ('+', &mut new)] {
-            let end = side.iter().position(|line| line == common).expect("it is in both, in this order");
+            let end =
+                side.iter().position(|line| line == longest_common_subsequence).expect("it is in both, in this order");
             lines.extend(side[..end].iter().map(|line| format!("{sign} {line}")));
             *side = &side[end + 1..];
         }
@@ -29,7 +30,7 @@ pub fn difference(before: &Configuration, after: &Configuration) -> Vec<String> 
 }
 
 /// The longest common subsequence of two lists of lines.
-fn common<'a>(one: &'a [String], other: &[String]) -> Vec<&'a String> {
+fn longest_common_subsequence<'a>(one: &'a [String], other: &[String]) -> Vec<&'a String> {
     // The length of the longest common subsequence from each pair of positions on.
     let mut lengths = vec![vec![0_usize; other.len() + 1]; one.len() + 1];
     for (i, line) in one.iter().enumerate().rev() {

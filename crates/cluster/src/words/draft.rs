@@ -2,11 +2,11 @@
 
 use std::collections::BTreeSet;
 
-use super::error::{Unfit, WordError};
+use super::error::{CommandError, Inapplicable};
 use super::level;
-use super::phrase::Word;
+use super::phrase::Argument;
 use super::spelling::is_name;
-use crate::agent::catalogue::Catalogue;
+use crate::agent::catalogue::AgentCatalogue;
 use crate::configuration::{Configuration, Meta, Primitive, Service, ServiceKind, ServiceSet};
 use crate::history::Report;
 use crate::template::Template;
@@ -22,13 +22,13 @@ pub(super) struct Draft {
     /// Resources that are exempt from validation against their agents (`--force`).
     pub(super) forced: BTreeSet<String>,
     /// The agents' metadata, for their advised timeouts.
-    pub(super) catalogue: Catalogue,
+    pub(super) catalogue: AgentCatalogue,
     /// Whether fence devices may be grouped and cloned, as imported configurations do.
     pub(super) nests_devices: bool,
 }
 
 /// The direct children of a group or clone.
-pub(crate) fn parts(service: &Service) -> &[Service] {
+pub(crate) fn children(service: &Service) -> &[Service] {
     match &service.kind {
         ServiceKind::Primitive(_) => &[],
         ServiceKind::Group(members) => members,
@@ -36,7 +36,7 @@ pub(crate) fn parts(service: &Service) -> &[Service] {
     }
 }
 
-fn parts_mut(service: &mut Service) -> &mut [Service] {
+fn children_mut(service: &mut Service) -> &mut [Service] {
     match &mut service.kind {
         ServiceKind::Primitive(_) => &mut [],
         ServiceKind::Group(members) => members,
@@ -49,7 +49,7 @@ pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
     fn collect<'a>(services: &'a [Service], into: &mut Vec<&'a Service>) {
         for service in services {
             into.push(service);
-            collect(parts(service), into);
+            collect(children(service), into);
         }
     }
     let mut found = Vec::with_capacity(services.len());
@@ -59,18 +59,18 @@ pub(crate) fn all(services: &[Service]) -> Vec<&Service> {
 
 /// Finds a service by id, at any nesting level.
 pub(crate) fn find<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
-    services.iter().find_map(|service| if service.id == id { Some(service) } else { find(parts(service), id) })
+    services.iter().find_map(|service| if service.id == id { Some(service) } else { find(children(service), id) })
 }
 
 /// The top-level service that is or contains `id`.
 pub(crate) fn root<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
-    services.iter().find(|service| service.id == id || find(parts(service), id).is_some())
+    services.iter().find(|service| service.id == id || find(children(service), id).is_some())
 }
 
 /// The group or clone that directly contains `id`.
 pub(crate) fn parent<'a>(services: &'a [Service], id: &str) -> Option<&'a Service> {
-    let holds = |service: &Service| parts(service).iter().any(|part| part.id == id);
-    services.iter().find_map(|service| if holds(service) { Some(service) } else { parent(parts(service), id) })
+    let contains = |service: &Service| children(service).iter().any(|part| part.id == id);
+    services.iter().find_map(|service| if contains(service) { Some(service) } else { parent(children(service), id) })
 }
 
 /// Finds a service by id, at any nesting level, for modification.
@@ -79,7 +79,7 @@ pub(crate) fn find_mut<'a>(services: &'a mut [Service], id: &str) -> Option<&'a 
         if service.id == id {
             return Some(service);
         }
-        if let Some(found) = find_mut(parts_mut(service), id) {
+        if let Some(found) = find_mut(children_mut(service), id) {
             return Some(found);
         }
     }
@@ -99,10 +99,10 @@ pub(crate) fn for_each_primitive(services: &mut [Service], change: &mut impl FnM
 
 /// Removes a service from the tree and returns it. Removing a clone's inner service also removes the clone.
 fn detach(services: &mut Vec<Service>, id: &str) -> Option<Service> {
-    let is_it =
+    let is_match =
         |service: &Service| service.id == id || matches!(&service.kind, ServiceKind::Clone(inner) if inner.id == id);
-    if let Some(place) = services.iter().position(is_it) {
-        let found = services.remove(place);
+    if let Some(index) = services.iter().position(is_match) {
+        let found = services.remove(index);
         return Some(match found.kind {
             ServiceKind::Clone(inner) if inner.id == id => *inner,
             kind => Service { kind, ..found },
@@ -125,14 +125,14 @@ impl Draft {
             hints: Vec::new(),
             reports: Vec::new(),
             forced: BTreeSet::new(),
-            catalogue: Catalogue::new(),
+            catalogue: AgentCatalogue::new(),
             nests_devices: false,
         }
     }
 
     /// Adds a note for the operator.
-    pub(super) fn hint(&mut self, sentence: impl Into<String>) {
-        self.hints.push(sentence.into());
+    pub(super) fn hint(&mut self, message: impl Into<String>) {
+        self.hints.push(message.into());
     }
 
     /// Names of all services.
@@ -146,31 +146,31 @@ impl Draft {
     }
 
     /// The service that an argument names.
-    pub(super) fn service(&self, word: Word<'_>) -> Result<&Service, WordError> {
-        find(&self.configuration.services, word.text).ok_or_else(|| self.no_service(word))
+    pub(super) fn service(&self, argument: Argument<'_>) -> Result<&Service, CommandError> {
+        find(&self.configuration.services, argument.text).ok_or_else(|| self.unknown_service_error(argument))
     }
 
     /// The service that an argument names, for modification.
-    pub(super) fn service_mut(&mut self, word: Word<'_>) -> Result<&mut Service, WordError> {
-        self.service(word)?;
-        Ok(find_mut(&mut self.configuration.services, word.text).expect("it was just found"))
+    pub(super) fn service_mut(&mut self, argument: Argument<'_>) -> Result<&mut Service, CommandError> {
+        self.service(argument)?;
+        Ok(find_mut(&mut self.configuration.services, argument.text).expect("it was just found"))
     }
 
-    fn no_service(&self, word: Word<'_>) -> WordError {
-        match self.configuration.template(word.text) {
-            Some(_) => word.unfit(Unfit::IsTemplate),
-            None => word.unknown("resource", self.services()),
+    fn unknown_service_error(&self, argument: Argument<'_>) -> CommandError {
+        match self.configuration.template(argument.text) {
+            Some(_) => argument.inapplicable(Inapplicable::IsTemplate),
+            None => argument.unknown("resource", self.services()),
         }
     }
 
     /// The template that an argument names.
-    pub(super) fn template(&self, word: Word<'_>) -> Result<&Template, WordError> {
+    pub(super) fn template(&self, argument: Argument<'_>) -> Result<&Template, CommandError> {
         let known = self.configuration.templates.iter().map(|template| template.id.clone());
-        self.configuration.template(word.text).ok_or_else(|| word.unknown("template", known))
+        self.configuration.template(argument.text).ok_or_else(|| argument.unknown("template", known))
     }
 
     /// The meta attributes of a service and of its ancestors, innermost first.
-    pub(super) fn metas_around(&mut self, id: &str) -> Vec<&mut Meta> {
+    pub(super) fn metas_with_ancestors(&mut self, id: &str) -> Vec<&mut Meta> {
         let mut around: Vec<String> = vec![id.to_owned()];
         while let Some(outer) = parent(&self.configuration.services, around.last().expect("it has one")) {
             around.push(outer.id.clone());
@@ -192,29 +192,33 @@ impl Draft {
     }
 
     /// The name of the node that an argument names. Fails if there is none.
-    pub(super) fn node(&self, word: Word<'_>) -> Result<String, WordError> {
-        let is_known = self.configuration.nodes.iter().any(|node| node.name == word.text);
-        if is_known { Ok(word.text.to_owned()) } else { Err(word.unknown("node", self.nodes())) }
+    pub(super) fn node(&self, argument: Argument<'_>) -> Result<String, CommandError> {
+        let is_known = self.configuration.nodes.iter().any(|node| node.name == argument.text);
+        if is_known { Ok(argument.text.to_owned()) } else { Err(argument.unknown("node", self.nodes())) }
     }
 
     /// Checks that an argument is a valid, unused name, and returns it.
-    pub(super) fn fresh(&self, word: Word<'_>) -> Result<String, WordError> {
-        word.value(
+    pub(super) fn new_name(&self, argument: Argument<'_>) -> Result<String, CommandError> {
+        argument.value(
             "a name",
-            is_name(word.text).then_some(()),
+            is_name(argument.text).then_some(()),
             "a name of letters, digits, _ - and . that starts with a letter",
         )?;
-        match names(&self.configuration).into_iter().find(|name| *name == word.text) {
-            Some(_) if find(&self.configuration.services, word.text).is_some() => Err(word.taken("a resource")),
-            Some(_) if self.configuration.template(word.text).is_some() => Err(word.taken("a template")),
-            Some(_) => Err(word.taken("something")),
-            None => Ok(word.text.to_owned()),
+        match names(&self.configuration).into_iter().find(|name| *name == argument.text) {
+            Some(_) if find(&self.configuration.services, argument.text).is_some() => {
+                Err(argument.already_taken("a resource"))
+            }
+            Some(_) if self.configuration.template(argument.text).is_some() => {
+                Err(argument.already_taken("a template"))
+            }
+            Some(_) => Err(argument.already_taken("something")),
+            None => Ok(argument.text.to_owned()),
         }
     }
 
-    /// An unused name: `wish`, with a numeric suffix if necessary.
-    pub(super) fn unused(&self, wish: &str) -> String {
-        unused_name(&self.configuration, wish)
+    /// An unused name: `preferred`, with a numeric suffix if necessary.
+    pub(super) fn unused(&self, preferred: &str) -> String {
+        unused_name(&self.configuration, preferred)
     }
 
     /// Removes a service and returns it. Also removes a group or clone that this leaves empty.
@@ -223,35 +227,35 @@ impl Draft {
         let found = detach(&mut self.configuration.services, id)?;
         let was_clone = outer.as_ref().is_some_and(|outer| find(&self.configuration.services, outer).is_none());
         if let Some(outer) = outer {
-            let is_empty = find(&self.configuration.services, &outer).is_some_and(|outer| parts(outer).is_empty());
+            let is_empty = find(&self.configuration.services, &outer).is_some_and(|outer| children(outer).is_empty());
             if is_empty {
                 // The group is now empty, so remove it together with any clone around it.
                 let around = parent(&self.configuration.services, &outer).map(|around| around.id.clone());
                 detach(&mut self.configuration.services, around.as_deref().unwrap_or(&outer));
-                around.into_iter().for_each(|around| self.forget(&around));
+                around.into_iter().for_each(|around| self.remove_references(&around));
             }
             if is_empty || was_clone {
-                self.forget(&outer);
+                self.remove_references(&outer);
             }
         }
         Some(found)
     }
 
     /// Transfers the constraints and policy of `from` to `to`. Drops constraints between the two.
-    pub(super) fn hand_over(&mut self, from: &str, to: &str) {
+    pub(super) fn transfer_references(&mut self, from: &str, to: &str) {
         let configuration = &mut self.configuration;
         let is_between = |one: &str, other: &str| (one == from && other == to) || (one == to && other == from);
         configuration.colocations.retain(|it| !is_between(&it.dependent, &it.primary));
         configuration.orders.retain(|it| !is_between(&it.first, &it.then));
-        let names_it = |set: &ServiceSet| set.services.iter().any(|service| service == to);
+        let refers_to = |set: &ServiceSet| set.services.iter().any(|service| service == to);
         for it in &mut configuration.colocation_sets {
-            if it.sets.iter().any(|(set, _)| names_it(set)) {
-                it.sets.retain_mut(|(set, _)| leave_out(set, from));
+            if it.sets.iter().any(|(set, _)| refers_to(set)) {
+                it.sets.retain_mut(|(set, _)| remove_from_set(set, from));
             }
         }
         for it in &mut configuration.order_sets {
-            if it.sets.iter().any(|it| names_it(&it.set)) {
-                it.sets.retain_mut(|it| leave_out(&mut it.set, from));
+            if it.sets.iter().any(|it| refers_to(&it.set)) {
+                it.sets.retain_mut(|it| remove_from_set(&mut it.set, from));
             }
         }
         let locations = configuration.locations.iter_mut().map(|it| &mut it.service);
@@ -271,12 +275,12 @@ impl Draft {
     }
 
     /// Removes all references to a deleted service, and lists the removed constraints in a hint.
-    pub(super) fn forget(&mut self, id: &str) {
+    pub(super) fn remove_references(&mut self, id: &str) {
         let configuration = &mut self.configuration;
-        let mut gone: Vec<String> = Vec::new();
+        let mut removed: Vec<String> = Vec::new();
         let mut keep = |constraint: &str, mentions: bool| {
             if mentions {
-                gone.push(constraint.to_owned());
+                removed.push(constraint.to_owned());
             }
             !mentions
         };
@@ -285,16 +289,16 @@ impl Draft {
         configuration.orders.retain(|it| keep(&it.id, it.first == id || it.then == id));
         configuration.location_rules.retain(|it| keep(&it.id, it.service == id));
         for sets in configuration.colocation_sets.iter_mut().map(|it| &mut it.sets) {
-            sets.retain_mut(|(set, _)| leave_out(set, id));
+            sets.retain_mut(|(set, _)| remove_from_set(set, id));
         }
         for sets in configuration.order_sets.iter_mut().map(|it| &mut it.sets) {
-            sets.retain_mut(|it| leave_out(&mut it.set, id));
+            sets.retain_mut(|it| remove_from_set(&mut it.set, id));
         }
         configuration.colocation_sets.retain(|it| keep(&it.id, it.sets.is_empty()));
         configuration.order_sets.retain(|it| keep(&it.id, it.sets.is_empty()));
         configuration.meta_rules.retain(|it| it.service.as_deref() != Some(id));
         configuration.parameter_rules.retain(|it| it.service != id);
-        level::forget(&mut configuration.levels, id);
+        level::remove_device(&mut configuration.levels, id);
         configuration.policies.remove(id);
         for policy in configuration.policies.values_mut() {
             let above = policy.branches.remove(id).and_then(|branch| branch.parent);
@@ -302,17 +306,17 @@ impl Draft {
                 branch.parent.clone_from(&above);
             }
         }
-        if !gone.is_empty() {
+        if !removed.is_empty() {
             self.hint(format!(
                 "the constraints and settings that referred to {id} were removed too: {}",
-                gone.join(", ")
+                removed.join(", ")
             ));
         }
     }
 }
 
 /// Removes a service from a set, and returns whether the set still has members.
-fn leave_out(set: &mut ServiceSet, id: &str) -> bool {
+fn remove_from_set(set: &mut ServiceSet, id: &str) -> bool {
     set.services.retain(|service| service != id);
     !set.services.is_empty()
 }
@@ -339,10 +343,10 @@ pub(super) fn names(configuration: &Configuration) -> Vec<&str> {
     services.chain(templates).chain(constraints).chain(domains).chain(alerts).chain(recipients).collect()
 }
 
-/// An unused name: `wish`, with a numeric suffix if necessary.
-pub(crate) fn unused_name(configuration: &Configuration, wish: &str) -> String {
-    let names: BTreeSet<&str> = names(configuration).into_iter().filter(|name| name.starts_with(wish)).collect();
-    let numbered = (1..).map(|number| format!("{wish}-{number}"));
-    let mut all = std::iter::once(wish.to_owned()).chain(numbered);
+/// An unused name: `preferred`, with a numeric suffix if necessary.
+pub(crate) fn unused_name(configuration: &Configuration, preferred: &str) -> String {
+    let names: BTreeSet<&str> = names(configuration).into_iter().filter(|name| name.starts_with(preferred)).collect();
+    let numbered = (1..).map(|number| format!("{preferred}-{number}"));
+    let mut all = std::iter::once(preferred.to_owned()).chain(numbered);
     all.find(|name| !names.contains(name.as_str())).expect("there are more numbers than names")
 }

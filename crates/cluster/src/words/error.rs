@@ -4,7 +4,7 @@ use std::fmt;
 
 use thiserror::Error;
 
-use super::check::Fault;
+use super::check::ConfigurationError;
 use shimai_model::names;
 
 /// The most choices that a message lists. With more, it only suggests the closest one.
@@ -12,9 +12,9 @@ const LISTED_MAX: usize = 12;
 
 /// The reason why a command was refused. `at` is the index of the argument, from 0.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum WordError {
+pub enum CommandError {
     /// An argument is not valid at its position.
-    #[error("{word:?} is not a valid {what}{}", Advice { nearest, allowed })]
+    #[error("{word:?} is not a valid {what}{}", Suggestion { nearest, allowed })]
     Unknown {
         /// The index of the argument.
         at: usize,
@@ -77,16 +77,16 @@ pub enum WordError {
         /// The argument.
         word: String,
         /// The reason.
-        why: Unfit,
+        why: Inapplicable,
     },
     /// The arguments are valid, but the resulting configuration is not.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    Fault(#[from] ConfigurationError),
 }
 
 /// The reason why a command does not apply to a service or other object.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum Unfit {
+pub enum Inapplicable {
     /// Only primitives have parameters and operations.
     #[error("it is a group or clone, which has only meta attributes; use `resource meta`")]
     NoPrimitive,
@@ -149,7 +149,7 @@ pub enum Unfit {
     Needs(&'static str),
 }
 
-impl WordError {
+impl CommandError {
     /// The index of the wrong or missing argument, from 0. `None` if no single argument is at fault.
     #[must_use]
     pub const fn place(&self) -> Option<usize> {
@@ -166,17 +166,17 @@ impl WordError {
 }
 
 /// Builds the error for an argument that is not in `allowed`, with the closest choice as a suggestion.
-pub(super) fn unknown(at: usize, word: &str, what: &'static str, allowed: Vec<String>) -> WordError {
-    let nearest = names::nearest(word, allowed.iter().map(String::as_str));
-    WordError::Unknown { at, word: word.to_owned(), what, nearest, allowed }
+pub(super) fn unknown(at: usize, argument: &str, what: &'static str, allowed: Vec<String>) -> CommandError {
+    let nearest = names::nearest(argument, allowed.iter().map(String::as_str));
+    CommandError::Unknown { at, word: argument.to_owned(), what, nearest, allowed }
 }
 
-struct Advice<'a> {
+struct Suggestion<'a> {
     nearest: &'a Option<String>,
     allowed: &'a [String],
 }
 
-impl fmt::Display for Advice<'_> {
+impl fmt::Display for Suggestion<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match (self.nearest, self.allowed) {
             (Some(nearest), _) => write!(f, "; did you mean {nearest:?}?"),

@@ -5,10 +5,10 @@
 
 use std::fmt;
 
-use super::draft::{all, find, parts, root};
+use super::draft::{all, children, find, root};
 use crate::configuration::{Configuration, NoQuorum, OrderedAction, Primitive, Role, Service, ServiceKind};
 use crate::effective;
-use crate::fencing::parameters::shown;
+use crate::fencing::parameters::mask_secret;
 use crate::score::Score;
 
 /// A risky setting found in a configuration.
@@ -19,20 +19,20 @@ pub struct Hazard {
     /// A description of what can go wrong.
     pub sentence: String,
     /// The command that fixes the hazard, without the leading `shimai`.
-    pub cure: String,
+    pub fix: String,
     /// The cluster property that causes the hazard, if any.
     pub property: Option<&'static str>,
 }
 
 impl fmt::Display for Hazard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}\n  shimai {}", self.id, self.sentence, self.cure)
+        write!(f, "{}: {}\n  shimai {}", self.id, self.sentence, self.fix)
     }
 }
 
 /// The agent types that provide IP addresses.
-const ADDRESSES: [&str; 4] = ["vip", "IPaddr2", "IPaddr", "IPv6addr"];
-const FILES: [&str; 2] = ["mount", "Filesystem"];
+const ADDRESS_AGENTS: [&str; 4] = ["vip", "IPaddr2", "IPaddr", "IPv6addr"];
+const FILE_SYSTEM_AGENTS: [&str; 2] = ["mount", "Filesystem"];
 const CLUSTER_FILE_SYSTEMS: [&str; 3] = ["gfs2", "ocfs2", "gfs"];
 
 /// Finds all hazards in a configuration, most serious first.
@@ -40,34 +40,34 @@ const CLUSTER_FILE_SYSTEMS: [&str; 3] = ["gfs2", "ocfs2", "gfs"];
 pub fn hazards(written: &Configuration) -> Vec<Hazard> {
     let configuration = &written.written_out();
     let mut found = Vec::new();
-    fencing(configuration, &mut found);
-    kernel_peers(written, &mut found);
+    check_fencing(configuration, &mut found);
+    check_kernel_peers(written, &mut found);
     for service in &configuration.services {
-        address_first(service, &mut found);
-        single_primary(service, configuration, &mut found);
+        check_address_order(service, &mut found);
+        check_single_primary(service, configuration, &mut found);
     }
     for service in all(&configuration.services) {
         if let ServiceKind::Primitive(primitive) = &service.kind {
-            secret(service, primitive, &mut found);
-            unwatched(service, primitive, &mut found);
-            address_of_replicas(service, primitive, configuration, &mut found);
+            check_plain_secrets(service, primitive, &mut found);
+            check_missing_monitor(service, primitive, &mut found);
+            check_replica_address(service, primitive, configuration, &mut found);
         }
     }
-    promoted(configuration, &mut found);
-    left_over(configuration, &mut found);
-    restless(configuration, &mut found);
+    check_promotion_colocation(configuration, &mut found);
+    check_leftover_constraints(configuration, &mut found);
+    check_stickiness(configuration, &mut found);
     found
 }
 
-fn hazard(id: &'static str, sentence: impl Into<String>, cure: impl Into<String>) -> Hazard {
-    Hazard { id, sentence: sentence.into(), cure: cure.into(), property: None }
+fn hazard(id: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Hazard {
+    Hazard { id, sentence: message.into(), fix: fix.into(), property: None }
 }
 
 fn kind(primitive: &Primitive) -> &str {
     primitive.agent.rsplit(':').next().unwrap_or_default()
 }
 
-fn fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
+fn check_fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
     let options = &configuration.options;
     let is_device = |service: &&Service| matches!(&service.kind, ServiceKind::Primitive(it) if it.is_device());
     let has_device = all(&configuration.services).iter().any(is_device);
@@ -112,14 +112,14 @@ fn fencing(configuration: &Configuration, found: &mut Vec<Hazard>) {
 }
 
 /// Reports a group that starts its IP address before its file system, so that clients reach a node that is not ready.
-fn address_first(service: &Service, found: &mut Vec<Hazard>) {
+fn check_address_order(service: &Service, found: &mut Vec<Hazard>) {
     let group = match &service.kind {
         ServiceKind::Clone(inner) => inner,
         _ => service,
     };
     let ServiceKind::Group(members) = &group.kind else { return };
     let is_address =
-        |member: &Service| matches!(&member.kind, ServiceKind::Primitive(it) if ADDRESSES.contains(&kind(it)));
+        |member: &Service| matches!(&member.kind, ServiceKind::Primitive(it) if ADDRESS_AGENTS.contains(&kind(it)));
     let first = members.iter().position(is_address);
     // The address must stay before a member that names it, such as a server that binds to it or a `portblock`.
     let users = first.and_then(|first| (first..members.len()).find(|at| names_address(&members[*at], &members[first])));
@@ -128,7 +128,7 @@ fn address_first(service: &Service, found: &mut Vec<Hazard>) {
     if let (Some(first), Some(last)) = (first, last_other)
         && first < last
         // Some servers need the address to bind to it, so report only an address before a file system.
-        && members[first..].iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if FILES.contains(&kind(it))))
+        && members[first..].iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if FILE_SYSTEM_AGENTS.contains(&kind(it))))
     {
         let (group, address, last) = (&group.id, &members[first].id, &members[last].id);
         found.push(hazard(
@@ -150,11 +150,11 @@ fn names_address(user: &Service, holder: &Service) -> bool {
     let written = ["ip", "address", "ipv6addr"].into_iter().filter_map(|name| holder.parameters.get(name));
     let mut addresses = written.filter_map(|value| value.split('/').next());
     let is_named = |address: &str| user.parameters.values().any(|value| value.contains(address));
-    kind(user) == "portblock" || !ADDRESSES.contains(&kind(user)) && addresses.any(is_named)
+    kind(user) == "portblock" || !ADDRESS_AGENTS.contains(&kind(user)) && addresses.any(is_named)
 }
 
 /// Reports a cloned cluster file system on a volume that only one node may write.
-fn single_primary(service: &Service, configuration: &Configuration, found: &mut Vec<Hazard>) {
+fn check_single_primary(service: &Service, configuration: &Configuration, found: &mut Vec<Hazard>) {
     let ServiceKind::Clone(_) = &service.kind else { return };
     let is_shared = |it: &&Service| match &it.kind {
         ServiceKind::Primitive(it) => {
@@ -164,10 +164,10 @@ fn single_primary(service: &Service, configuration: &Configuration, found: &mut 
         }
         _ => false,
     };
-    let Some(files) = all(parts(service)).into_iter().find(is_shared) else { return };
-    let cure = |data: &Service| {
+    let Some(files) = all(children(service)).into_iter().find(is_shared) else { return };
+    let fix = |data: &Service| {
         let has = |agent: fn(&Primitive) -> bool| {
-            parts(data).iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if agent(it)))
+            children(data).iter().any(|it| matches!(&it.kind, ServiceKind::Primitive(it) if agent(it)))
         };
         // A grant allows only one writer, whatever `promoted-max` is.
         if has(effective::is_volume) {
@@ -177,18 +177,18 @@ fn single_primary(service: &Service, configuration: &Configuration, found: &mut 
         is_single.then(|| format!("resource meta {} promoted-max=2", data.id))
     };
     let mut promotable = configuration.services.iter().filter(|it| it.meta.is_promotable == Some(true));
-    if let Some((data, cure)) = promotable.find_map(|data| Some((data, cure(data)?))) {
+    if let Some((data, fix)) = promotable.find_map(|data| Some((data, fix(data)?))) {
         found.push(hazard(
             "DUAL-PRIMARY",
             format!("{} is mounted on several nodes, but {} allows only one writer", files.id, data.id),
-            cure,
+            fix,
         ));
     }
 }
 
 /// Reports a fence device's plain-text secrets, which anyone who can read the configuration can see.
-fn secret(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
-    let plain = primitive.parameters.iter().filter(|(name, value)| shown(name, value) != value.as_str());
+fn check_plain_secrets(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
+    let plain = primitive.parameters.iter().filter(|(name, value)| mask_secret(name, value) != value.as_str());
     for (name, _) in plain.filter(|_| primitive.is_device()) {
         let id = &service.id;
         found.push(hazard(
@@ -199,10 +199,10 @@ fn secret(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
     }
 }
 
-fn unwatched(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
-    let is_watching =
+fn check_missing_monitor(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) {
+    let is_monitor =
         |it: &crate::configuration::Operation| it.name == "monitor" && !it.interval.is_zero() && it.is_enabled;
-    if !primitive.is_device() && !primitive.operations.iter().any(is_watching) {
+    if !primitive.is_device() && !primitive.operations.iter().any(is_monitor) {
         let id = &service.id;
         found.push(hazard(
             "NOT-WATCHED",
@@ -213,7 +213,7 @@ fn unwatched(service: &Service, primitive: &Primitive, found: &mut Vec<Hazard>) 
 }
 
 /// Reports replicas whose `master_ip` is an address that starts only after the promotion.
-fn address_of_replicas(
+fn check_replica_address(
     service: &Service,
     primitive: &Primitive,
     configuration: &Configuration,
@@ -224,18 +224,17 @@ fn address_of_replicas(
         ["ip", "address"]
             .iter()
             .filter_map(|name| it.parameters.get(*name))
-            .any(|said| said.split([',', ' ', '/']).any(|word| word == address))
+            .any(|parameter| parameter.split([',', ' ', '/']).any(|token| token == address))
     };
-    let has_it =
-        |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if ADDRESSES.contains(&kind(it)) && holds(it));
+    let has_it = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if ADDRESS_AGENTS.contains(&kind(it)) && holds(it));
     let Some(holder) = all(&configuration.services).into_iter().find(has_it) else { return };
-    let outermost = |id: &str| root(&configuration.services, id).map(|root| root.id.clone());
-    let (own, other) = (outermost(&service.id), outermost(&holder.id));
-    let is_later = |order: &&crate::configuration::Order| {
+    let top_level = |id: &str| root(&configuration.services, id).map(|root| root.id.clone());
+    let (own, other) = (top_level(&service.id), top_level(&holder.id));
+    let is_later = |order: &&crate::configuration::OrderConstraint| {
         order.first_action == OrderedAction::Promote
             && order.is_symmetric
-            && outermost(&order.first) == own
-            && outermost(&order.then) == other
+            && top_level(&order.first) == own
+            && top_level(&order.then) == other
     };
     if let Some(order) = configuration.orders.iter().find(is_later) {
         found.push(hazard(
@@ -254,15 +253,15 @@ fn address_of_replicas(
 }
 
 /// Reports a service that is ordered after a promotion but not colocated with the promoted instance.
-fn promoted(configuration: &Configuration, found: &mut Vec<Hazard>) {
+fn check_promotion_colocation(configuration: &Configuration, found: &mut Vec<Hazard>) {
     for order in configuration.orders.iter().filter(|order| order.first_action == OrderedAction::Promote) {
-        let is_tied = configuration.colocations.iter().any(|it| {
+        let is_colocated = configuration.colocations.iter().any(|it| {
             it.dependent == order.then
                 && it.primary == order.first
                 && it.primary_role == Some(Role::Promoted)
                 && it.score == Score::ALWAYS
         });
-        if !is_tied {
+        if !is_colocated {
             let (first, then) = (&order.first, &order.then);
             found.push(hazard(
                 "NOT-TOGETHER",
@@ -273,10 +272,10 @@ fn promoted(configuration: &Configuration, found: &mut Vec<Hazard>) {
     }
 }
 
-fn kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
+fn check_kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
     for service in effective::unprotected_volumes(configuration).into_keys() {
         let template = find(&configuration.services, &service).and_then(|it| configuration.template_of(it));
-        let cure = match template.filter(|template| !effective::has_grants(&template.primitive.parameters)) {
+        let fix = match template.filter(|template| !effective::has_grants(&template.primitive.parameters)) {
             // Override it on this resource only, because other users of the template have their own peers.
             Some(_) => format!("resource update {service} peer-kind=shimai"),
             None => format!("resource update {service} peer-kind="),
@@ -287,13 +286,13 @@ fn kernel_peers(configuration: &Configuration, found: &mut Vec<Hazard>) {
                 "{service} is not protected: its kernel DRBD peer does not support grants, so there is no \
                  automatic promotion; once the peer runs shimai:"
             ),
-            cure,
+            fix,
         ));
     }
 }
 
 /// Reports permanent constraints left by `move` or `ban`.
-fn left_over(configuration: &Configuration, found: &mut Vec<Hazard>) {
+fn check_leftover_constraints(configuration: &Configuration, found: &mut Vec<Hazard>) {
     for location in configuration.locations.iter().filter(|it| !it.is_temporary) {
         if location.id.starts_with("cli-ban-") || location.id.starts_with("cli-prefer-") {
             let (service, node) = (&location.service, &location.node);
@@ -307,13 +306,13 @@ fn left_over(configuration: &Configuration, found: &mut Vec<Hazard>) {
 }
 
 /// Reports missing stickiness, which lets resources move when a node returns.
-fn restless(configuration: &Configuration, found: &mut Vec<Hazard>) {
+fn check_stickiness(configuration: &Configuration, found: &mut Vec<Hazard>) {
     let is_movable = |it: &&Service| {
         let is_device = matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
         !is_device && !matches!(it.kind, ServiceKind::Clone(_)) && it.meta.stickiness.is_none()
     };
-    let has_say = configuration.defaults.stickiness.is_some();
-    if !has_say && configuration.services.iter().filter(is_movable).count() > 1 {
+    let has_stickiness = configuration.defaults.stickiness.is_some();
+    if !has_stickiness && configuration.services.iter().filter(is_movable).count() > 1 {
         found.push(hazard(
             "RESTLESS",
             "resources move whenever that balances the load, for example when a node returns, and each move \
@@ -335,7 +334,7 @@ mod tests {
         let found = hazards(&configuration);
         assert_eq!(found.iter().map(|hazard| hazard.id).collect::<Vec<_>>(), expected, "{text}");
         for hazard in found {
-            for command in hazard.cure.split(" && shimai ") {
+            for command in hazard.fix.split(" && shimai ") {
                 let change = load(&configuration, command).unwrap_or_else(|error| panic!("{command}: {error}"));
                 configuration = change.configuration;
             }

@@ -5,13 +5,13 @@
 use super::render;
 use crate::configuration::Configuration;
 use crate::domain;
-use crate::volume_users::{self, Implied};
+use crate::volume_users::{self, ImpliedConstraints};
 
 /// One line for each implied constraint; with `only`, for those that concern this resource.
 pub(super) fn lines(configuration: &Configuration, only: Option<&str>) -> Vec<String> {
     let mut lines = Vec::new();
     let all = volume_users::implied(&domain::compile(configuration));
-    for Implied { cause, provider, colocation, order, is_contradicted } in all {
+    for ImpliedConstraints { cause, provider, colocation, order, is_contradicted } in all {
         let (user, resource) = (&cause.user, &cause.resource);
         let dependent = colocation.iter().map(|it| &it.dependent);
         if only.is_some_and(|only| dependent.chain([user, resource, &provider]).all(|it| it != only)) {

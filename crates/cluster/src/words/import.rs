@@ -9,13 +9,15 @@ use thiserror::Error;
 
 use super::draft::{Draft, all, find};
 use super::options::{self, PROPERTIES};
-use super::{Change, Fault, LineError, WordError, finish, follow_lines, hazards, render, table, text};
-use crate::cib::import::Source;
+use super::{
+    CommandError, ConfigurationChange, ConfigurationError, LineError, finish, hazards, render, run_lines, table, text,
+};
+use crate::cib::import::CibSource;
 use crate::cib::{CibError, Element};
-use crate::configuration::{Configuration, Node, Options};
+use crate::configuration::{ClusterOptions, Configuration, Node};
 
 /// The prefix of the argument that carries a file's text to the daemon.
-pub const TEXT: &str = "--text=";
+pub const TEXT_PREFIX: &str = "--text=";
 
 /// Why a file is not loaded.
 #[derive(Debug, Error)]
@@ -32,7 +34,7 @@ pub enum ImportError {
         /// The first words of the command.
         command: String,
         /// The reason why the command was refused.
-        source: Box<WordError>,
+        source: Box<CommandError>,
     },
     /// The CIB has an option that the scheduler supports but no command can express, so it would be lost.
     #[error("{id} has the unsupported option `{option}`; remove it from the file")]
@@ -44,7 +46,7 @@ pub enum ImportError {
     },
     /// The resulting configuration is invalid.
     #[error(transparent)]
-    Fault(#[from] Fault),
+    Fault(#[from] ConfigurationError),
     /// The file names a node that is not in this cluster.
     #[error("{0} is not a node of this cluster; join it first, or remove it from the file")]
     Stranger(String),
@@ -57,65 +59,66 @@ pub enum ImportError {
 ///
 /// # Errors
 /// If any part of the text is refused.
-pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<Change, ImportError> {
+pub fn import(before: &Configuration, text: &str, replaces: bool) -> Result<ConfigurationChange, ImportError> {
     let bare = |node: &Node| Node { name: node.name.clone(), id: node.id.clone(), ..Node::default() };
     let empty = Configuration { nodes: before.nodes.iter().map(bare).collect(), ..Configuration::default() };
     let mut draft = Draft::new(if replaces { &empty } else { before });
     let text = text.trim_start_matches('\u{feff}');
     let mut warnings = Vec::new();
     if text.trim_start().starts_with('<') {
-        let source = Source::parse(text)?;
+        let source = CibSource::parse(text)?;
         warnings.extend(source.warnings.iter().map(ToString::to_string));
         let mut commands = commands_of_configuration(&source)?;
         for alert in source.element.descendants("alert") {
             commands.extend(commands_of_alert(alert)?);
         }
-        for words in commands.into_iter().map(unnumbered) {
-            table::follow(&mut draft, &words).map_err(|source| ImportError::Command {
-                command: words[..words.len().min(3)].join(" "),
+        for arguments in commands.into_iter().map(without_node_id) {
+            table::run_command(&mut draft, &arguments).map_err(|source| ImportError::Command {
+                command: arguments[..arguments.len().min(3)].join(" "),
                 source: Box::new(source),
             })?;
         }
     } else {
-        let lines: Vec<_> = text::commands(text)?.into_iter().map(|(line, words)| (line, unnumbered(words))).collect();
+        let lines: Vec<_> =
+            text::commands(text)?.into_iter().map(|(line, arguments)| (line, without_node_id(arguments))).collect();
         if lines.is_empty() {
             return Err(ImportError::Empty);
         }
-        follow_lines(&mut draft, &lines)?;
+        run_lines(&mut draft, &lines)?;
     }
-    let is_stranger = |node: &&Node| before.nodes.iter().all(|known| known.name != node.name);
-    if let Some(node) = draft.configuration.nodes.iter().find(is_stranger) {
+    let is_unknown_node = |node: &&Node| before.nodes.iter().all(|known| known.name != node.name);
+    if let Some(node) = draft.configuration.nodes.iter().find(is_unknown_node) {
         return Err(ImportError::Stranger(node.name.clone()));
     }
     // Recompute the hints, because later lines may have made earlier ones obsolete.
-    draft.hints = consequences(before, &draft.configuration);
+    draft.hints = change_hints(before, &draft.configuration);
     draft.hints.extend(warnings);
-    let sentence = if replaces { "the configuration was replaced" } else { "the file was loaded" };
-    Ok(finish(before, draft, sentence.into())?)
+    let message = if replaces { "the configuration was replaced" } else { "the file was loaded" };
+    Ok(finish(before, draft, message.into())?)
 }
 
 /// Drops `id=` from `node add`, because members keep the ids that this cluster assigned.
-fn unnumbered(mut words: Vec<String>) -> Vec<String> {
-    if words.iter().take(2).eq(["node", "add"]) {
-        words.retain(|word| !word.starts_with("id="));
+fn without_node_id(mut arguments: Vec<String>) -> Vec<String> {
+    if arguments.iter().take(2).eq(["node", "add"]) {
+        arguments.retain(|argument| !argument.starts_with("id="));
     }
-    words
+    arguments
 }
 
-fn consequences(before: &Configuration, after: &Configuration) -> Vec<String> {
-    let gone = all(&before.services).into_iter().filter(|it| find(&after.services, &it.id).is_none());
+fn change_hints(before: &Configuration, after: &Configuration) -> Vec<String> {
+    let removed = all(&before.services).into_iter().filter(|it| find(&after.services, &it.id).is_none());
     let known = hazards(before);
     let new = hazards(after).into_iter().filter(|hazard| !known.contains(hazard));
-    gone.map(|it| format!("{} was removed", it.id)).chain(new.map(|hazard| hazard.to_string())).collect()
+    removed.map(|it| format!("{} was removed", it.id)).chain(new.map(|hazard| hazard.to_string())).collect()
 }
 
 /// The commands for everything in a CIB except its alerts.
-pub(super) fn commands_of_configuration(source: &Source) -> Result<Vec<Vec<String>>, ImportError> {
+pub(super) fn commands_of_configuration(source: &CibSource) -> Result<Vec<Vec<String>>, ImportError> {
     let said = &source.element;
-    let configuration = Configuration { options: Options::default(), ..source.read()? };
-    ensure_words(&configuration)?;
+    let configuration = Configuration { options: ClusterOptions::default(), ..source.read()? };
+    ensure_expressible(&configuration)?;
     let lines = text::commands(&render(&configuration).join("\n"))?;
-    let mut commands: Vec<Vec<String>> = lines.into_iter().map(|(_, words)| words).collect();
+    let mut commands: Vec<Vec<String>> = lines.into_iter().map(|(_, arguments)| arguments).collect();
     // Take properties from the XML: the parsed form omits limits and alerts, and does not distinguish defaults from
     // explicit values.
     let is_known =
@@ -126,7 +129,7 @@ pub(super) fn commands_of_configuration(source: &Source) -> Result<Vec<Vec<Strin
     Ok(commands)
 }
 
-fn ensure_words(configuration: &Configuration) -> Result<(), ImportError> {
+fn ensure_expressible(configuration: &Configuration) -> Result<(), ImportError> {
     let colocations = configuration.colocations.iter().flat_map(|it| {
         let id = it.id.as_str();
         [it.attribute.as_ref().map(|_| (id, "node-attribute")), it.has_say.map(|_| (id, "influence"))]
@@ -174,7 +177,7 @@ fn pairs(element: &Element, name: &str) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::cib;
-    use crate::words::{difference, load, without_secret_words};
+    use crate::words::{difference, load, mask_secret_arguments};
 
     fn cluster() -> Configuration {
         let text = "node add a id=7\nnode add b id=8\nnode add c id=9\nproperty set stonith-enabled=false\nresource create old Dummy";
@@ -210,12 +213,12 @@ mod tests {
             )
         };
         let rule = "<rule id='r' score='1'><expression id='e' attribute='a' operation='defined'/></rule>";
-        let heir = "<primitive id='x' template='t'/>";
+        let user = "<primitive id='x' template='t'/>";
         for (class, said, service, expected) in [
-            ("stonith", set("", "1"), heir.to_owned(), "stonith create x y port=1"),
-            ("lsb", set(rule, "1"), heir.to_owned(), "resource update x port=1 when"),
+            ("stonith", set("", "1"), user.to_owned(), "stonith create x y port=1"),
+            ("lsb", set(rule, "1"), user.to_owned(), "resource update x port=1 when"),
             // A group's parameters become its members' own, and would then override the template.
-            ("lsb", set("", "1"), format!("<group id='g'>{}{heir}</group>", set("", "2")), "create x lsb:y port=1"),
+            ("lsb", set("", "1"), format!("<group id='g'>{}{user}</group>", set("", "2")), "create x lsb:y port=1"),
         ] {
             let text = format!(
                 "<configuration><resources><template id='t' class='{class}' type='y'>{said}</template>{service}</resources></configuration>"
@@ -240,7 +243,7 @@ mod tests {
     #[test]
     fn cib_option_without_a_command_is_refused() {
         let loose = "<meta_attributes id='m'><nvpair id='n' name='collocated' value='false'/></meta_attributes>";
-        for (meta, tie, why) in [
+        for (meta, constraint, why) in [
             (loose, "", "g has the unsupported option `collocated`"),
             ("", "node-attribute='rack'", "t has the unsupported option `node-attribute`"),
             ("", "influence='false'", "t has the unsupported option `influence`"),
@@ -248,7 +251,7 @@ mod tests {
             let agent = "class='ocf' provider='heartbeat' type='Dummy'";
             let text = format!(
                 "<configuration><resources><group id='g'>{meta}<primitive id='x' {agent}/></group><primitive id='y' {agent}/>\
-                 </resources><constraints><rsc_colocation id='t' rsc='y' with-rsc='g' score='1' {tie}/></constraints></configuration>"
+                 </resources><constraints><rsc_colocation id='t' rsc='y' with-rsc='g' score='1' {constraint}/></constraints></configuration>"
             );
             let error = import(&cluster(), &text, false).unwrap_err().to_string();
             assert!(error.contains(why), "{error}");
@@ -276,6 +279,6 @@ mod tests {
 
     #[test]
     fn loaded_file_text_is_omitted_from_displayed_commands() {
-        assert_eq!(without_secret_words(&["load".into(), format!("{TEXT}a password=b")]), ["load"]);
+        assert_eq!(mask_secret_arguments(&["load".into(), format!("{TEXT_PREFIX}a password=b")]), ["load"]);
     }
 }

@@ -2,98 +2,99 @@
 //! is tried.
 
 use super::draft::{Draft, find};
-use super::error::{Unfit, WordError};
-use super::phrase::{Phrase, Word};
-use super::{Outcome, render};
+use super::error::{CommandError, Inapplicable};
+use super::phrase::{Argument, ArgumentCursor};
+use super::{HandlerOutcome, render};
 use crate::configuration::ServiceKind;
-use crate::fencing::topology::{Level, LevelError, Target};
+use crate::fencing::topology::{FencingLevel, LevelError, LevelTarget};
 
 /// The valid forms of a target, for error messages.
 const TARGETS: &str = "a node, regexp%PATTERN or attrib%NAME=VALUE";
 
 /// Formats a level's target as a command argument.
-pub(crate) fn target_word(target: &Target) -> String {
+pub(crate) fn target_argument(target: &LevelTarget) -> String {
     match target {
-        Target::Node(name) => name.clone(),
-        Target::Names(pattern) => format!("regexp%{}", pattern.as_str()),
-        Target::Attribute { name, value } => format!("attrib%{name}={value}"),
+        LevelTarget::Node(name) => name.clone(),
+        LevelTarget::Names(pattern) => format!("regexp%{}", pattern.as_str()),
+        LevelTarget::Attribute { name, value } => format!("attrib%{name}={value}"),
     }
 }
 
 /// Strips an optional `node%` from a target, and checks that a plain name is a known node.
-fn target<'a>(draft: &Draft, word: Word<'a>) -> Result<Word<'a>, WordError> {
-    let word = word.text.strip_prefix("node%").map_or(word, |text| Word { text, ..word });
-    if !word.text.contains('%') {
-        draft.node(word)?;
+fn target<'a>(draft: &Draft, argument: Argument<'a>) -> Result<Argument<'a>, CommandError> {
+    let argument = argument.text.strip_prefix("node%").map_or(argument, |text| Argument { text, ..argument });
+    if !argument.text.contains('%') {
+        draft.node(argument)?;
     }
-    Ok(word)
+    Ok(argument)
 }
 
 /// `stonith level add INDEX TARGET DEVICE...`
-pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let index = phrase.next("the number of the level")?;
-    let target = target(draft, phrase.next("a node")?)?;
-    let words = phrase.rest("a fencing device")?;
+pub(super) fn add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let index = cursor.next("the number of the level")?;
+    let target = target(draft, cursor.next("a node")?)?;
+    let arguments = cursor.rest("a fencing device")?;
     let mut devices = Vec::new();
-    for word in &words {
-        for text in word.text.split(',').filter(|text| !text.is_empty()) {
-            let device = Word { text, ..*word };
+    for argument in &arguments {
+        for text in argument.text.split(',').filter(|text| !text.is_empty()) {
+            let device = Argument { text, ..*argument };
             match &draft.service(device)?.kind {
                 ServiceKind::Primitive(primitive) if primitive.is_device() => devices.push(text.to_owned()),
-                _ => return Err(device.unfit(Unfit::IsNoDevice)),
+                _ => return Err(device.inapplicable(Inapplicable::IsNoDevice)),
             }
         }
     }
-    let level = Level::read(index.text, target.text, &devices).map_err(|error| match error {
+    let level = FencingLevel::read(index.text, target.text, &devices).map_err(|error| match error {
         LevelError::Index { .. } => index.value::<()>("the level", None, "a number from 1 to 9").unwrap_err(),
-        LevelError::Empty => phrase.missing("a fencing device"),
+        LevelError::Empty => cursor.missing("a fencing device"),
         LevelError::Target { .. } | LevelError::Pattern { .. } => {
             target.value::<()>("the target", None, TARGETS).unwrap_err()
         }
     })?;
     if draft.configuration.levels.iter().any(|it| it.index == level.index && it.target == level.target) {
-        return Err(index.taken("fencing level of this node"));
+        return Err(index.already_taken("fencing level of this node"));
     }
-    let sentence = format!("{} is fenced by {} in level {}", target.text, level.devices.join(" and "), level.index);
+    let message = format!("{} is fenced by {} in level {}", target.text, level.devices.join(" and "), level.index);
     draft.configuration.levels.push(level);
-    Ok(Outcome::Changed(sentence))
+    Ok(HandlerOutcome::Changed(message))
 }
 
 /// `stonith level remove INDEX [TARGET]`
-pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let index = phrase.next("the number of the level")?;
+pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let index = cursor.next("the number of the level")?;
     let number: u8 = index.value("the level", index.text.parse().ok(), "a number from 1 to 9")?;
-    phrase.follows("target");
-    let target = match phrase.peek() {
-        Some(_) => Some(target(draft, phrase.next("a node")?)?),
+    cursor.take_if("target");
+    let target = match cursor.peek() {
+        Some(_) => Some(target(draft, cursor.next("a node")?)?),
         None => None,
     };
-    let is_meant =
-        |level: &Level| level.index == number && target.is_none_or(|target| target_word(&level.target) == target.text);
-    if !draft.configuration.levels.iter().any(is_meant) {
+    let matches = |level: &FencingLevel| {
+        level.index == number && target.is_none_or(|target| target_argument(&level.target) == target.text)
+    };
+    if !draft.configuration.levels.iter().any(matches) {
         return Err(index.unknown("level", draft.configuration.levels.iter().map(|level| level.index.to_string())));
     }
-    draft.configuration.levels.retain(|level| !is_meant(level));
-    Ok(Outcome::Changed(format!("level {number} was removed")))
+    draft.configuration.levels.retain(|level| !matches(level));
+    Ok(HandlerOutcome::Changed(format!("level {number} was removed")))
 }
 
 /// `stonith level clear [TARGET]`
-pub(super) fn clear(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let target = match phrase.peek() {
-        Some(_) => Some(target(draft, phrase.next("a node")?)?),
+pub(super) fn clear(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let target = match cursor.peek() {
+        Some(_) => Some(target(draft, cursor.next("a node")?)?),
         None => None,
     };
-    draft.configuration.levels.retain(|it| target.is_some_and(|target| target_word(&it.target) != target.text));
-    Ok(Outcome::Changed("the levels were removed; any device that can fence a node will be used".into()))
+    draft.configuration.levels.retain(|it| target.is_some_and(|target| target_argument(&it.target) != target.text));
+    Ok(HandlerOutcome::Changed("the levels were removed; any device that can fence a node will be used".into()))
 }
 
 /// `stonith level list`
-pub(super) fn list(draft: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    Ok(Outcome::Text(render::levels(&draft.configuration).join("\n")))
+pub(super) fn list(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    Ok(HandlerOutcome::Text(render::levels(&draft.configuration).join("\n")))
 }
 
 /// Removes a deleted device from all levels, and drops levels that become empty.
-pub(super) fn forget(levels: &mut Vec<Level>, device: &str) {
+pub(super) fn remove_device(levels: &mut Vec<FencingLevel>, device: &str) {
     for level in levels.iter_mut() {
         level.devices.retain(|known| known != device);
     }
@@ -101,7 +102,9 @@ pub(super) fn forget(levels: &mut Vec<Level>, device: &str) {
 }
 
 /// The kind and name of the first device or node that a level refers to but that does not exist.
-pub(super) fn missing(configuration: &crate::configuration::Configuration) -> Option<(&'static str, &String)> {
+pub(super) fn missing_reference(
+    configuration: &crate::configuration::Configuration,
+) -> Option<(&'static str, &String)> {
     let is_device = |id: &String| match find(&configuration.services, id).map(|service| &service.kind) {
         Some(ServiceKind::Primitive(primitive)) => primitive.is_device(),
         _ => false,
@@ -109,7 +112,9 @@ pub(super) fn missing(configuration: &crate::configuration::Configuration) -> Op
     configuration.levels.iter().find_map(|level| {
         let device = level.devices.iter().find(|device| !is_device(device)).map(|name| ("the fencing device", name));
         device.or_else(|| match &level.target {
-            Target::Node(name) if configuration.nodes.iter().all(|node| node.name != *name) => Some(("the node", name)),
+            LevelTarget::Node(name) if configuration.nodes.iter().all(|node| node.name != *name) => {
+                Some(("the node", name))
+            }
             _ => None,
         })
     })

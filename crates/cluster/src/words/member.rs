@@ -1,15 +1,15 @@
 //! Commands for cluster membership and votes. They also work on a node that has no cluster yet.
 
-use super::Outcome;
+use super::HandlerOutcome;
 use super::draft::Draft;
-use super::error::WordError;
-use super::phrase::Phrase;
-use super::wish::Wish;
+use super::error::CommandError;
+use super::phrase::ArgumentCursor;
+use super::wish::AdminOperation;
 use crate::state::VOTES_MAX;
 
 /// A request that concerns cluster membership.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Membership {
+pub enum MembershipCommand {
     /// `cluster init`: create a cluster on this node.
     Found {
         /// The cluster's name.
@@ -63,76 +63,79 @@ pub enum Membership {
     },
 }
 
-fn wish(membership: Membership) -> Result<Outcome, WordError> {
-    Ok(Outcome::Wish(Wish::Membership(membership)))
+fn admin_outcome(membership: MembershipCommand) -> Result<HandlerOutcome, CommandError> {
+    Ok(HandlerOutcome::Admin(AdminOperation::Membership(membership)))
 }
 
-fn addresses(phrase: &mut Phrase<'_>) -> Result<Vec<String>, WordError> {
+fn addresses(cursor: &mut ArgumentCursor<'_>) -> Result<Vec<String>, CommandError> {
     let mut found = Vec::new();
-    while let Some(word) = phrase.option("--address", "an address")? {
-        found.push(word.text.to_owned());
+    while let Some(argument) = cursor.option("--address", "an address")? {
+        found.push(argument.text.to_owned());
     }
     Ok(found)
 }
 
-fn maybe_next(phrase: &mut Phrase<'_>, what: &'static str) -> Result<Option<String>, WordError> {
-    phrase.peek().map(|_| phrase.next(what).map(|word| word.text.to_owned())).transpose()
+fn optional_argument(cursor: &mut ArgumentCursor<'_>, what: &'static str) -> Result<Option<String>, CommandError> {
+    cursor.peek().map(|_| cursor.next(what).map(|argument| argument.text.to_owned())).transpose()
 }
 
-pub(super) fn init(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let (is_tight, addresses) = (phrase.flag("--tight"), addresses(phrase)?);
-    let name = phrase.next("the cluster's name")?.text.to_owned();
-    wish(Membership::Found { name, addresses, is_tight })
+pub(super) fn init(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let (is_tight, addresses) = (cursor.flag("--tight"), addresses(cursor)?);
+    let name = cursor.next("the cluster's name")?.text.to_owned();
+    admin_outcome(MembershipCommand::Found { name, addresses, is_tight })
 }
 
-pub(super) fn token(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Membership::Invite { node: maybe_next(phrase, "a node")? })
+pub(super) fn token(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(MembershipCommand::Invite { node: optional_argument(cursor, "a node")? })
 }
 
-pub(super) fn join(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let (is_arbiter, addresses) = (phrase.flag("--arbiter"), addresses(phrase)?);
-    wish(Membership::Join { token: maybe_next(phrase, "a token")?, is_arbiter, addresses })
+pub(super) fn join(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let (is_arbiter, addresses) = (cursor.flag("--arbiter"), addresses(cursor)?);
+    admin_outcome(MembershipCommand::Join { token: optional_argument(cursor, "a token")?, is_arbiter, addresses })
 }
 
-pub(super) fn leave(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let is_forced = phrase.flag("--force");
-    wish(Membership::Leave { node: phrase.next("a member")?.text.to_owned(), is_forced })
+pub(super) fn leave(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let is_forced = cursor.flag("--force");
+    admin_outcome(MembershipCommand::Leave { node: cursor.next("a member")?.text.to_owned(), is_forced })
 }
 
-pub(super) fn status(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Membership::Status { is_json: phrase.flag("--json") | phrase.flag("-j") })
+pub(super) fn status(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(MembershipCommand::Status { is_json: cursor.flag("--json") | cursor.flag("-j") })
 }
 
-pub(super) fn destroy(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let is_forced = phrase.flag("--force");
-    let name = phrase.option("--confirm", "the cluster's name")?;
-    let name = name.ok_or_else(|| phrase.missing("--confirm with the cluster's name"))?.text.to_owned();
-    wish(Membership::Destroy { name, is_forced })
+pub(super) fn destroy(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let is_forced = cursor.flag("--force");
+    let name = cursor.option("--confirm", "the cluster's name")?;
+    let name = name.ok_or_else(|| cursor.missing("--confirm with the cluster's name"))?.text.to_owned();
+    admin_outcome(MembershipCommand::Destroy { name, is_forced })
 }
 
-pub(super) fn promote(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let resource = phrase.next("a replicated resource")?.text.to_owned();
-    if !phrase.follows("--alone") {
-        return Err(phrase.missing("--alone"));
+pub(super) fn promote(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let resource = cursor.next("a replicated resource")?.text.to_owned();
+    if !cursor.take_if("--alone") {
+        return Err(cursor.missing("--alone"));
     }
-    let lost = phrase.rest("the missing members")?.iter().map(|word| word.text.to_owned()).collect();
-    wish(Membership::Promote { resource, lost })
+    let lost = cursor.rest("the missing members")?.iter().map(|argument| argument.text.to_owned()).collect();
+    admin_outcome(MembershipCommand::Promote { resource, lost })
 }
 
-pub(super) fn resume(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Membership::Resume)
+pub(super) fn resume(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(MembershipCommand::Resume)
 }
 
-pub(super) fn votes(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    Ok(Outcome::Wish(Wish::Votes { is_explained: false }))
+pub(super) fn votes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    Ok(HandlerOutcome::Admin(AdminOperation::Votes { is_explained: false }))
 }
 
-pub(super) fn votes_explained(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    Ok(Outcome::Wish(Wish::Votes { is_explained: true }))
+pub(super) fn explain_votes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    Ok(HandlerOutcome::Admin(AdminOperation::Votes { is_explained: true }))
 }
 
-pub(super) fn weigh(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let (node, word) = (phrase.next("a member")?.text.to_owned(), phrase.next("a number of votes")?);
-    let votes = word.text.parse().ok().filter(|votes| (1..=VOTES_MAX).contains(votes));
-    Ok(Outcome::Wish(Wish::Weigh { node, votes: word.value("votes", votes, &format!("1 to {VOTES_MAX}"))? }))
+pub(super) fn set_votes(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let (node, argument) = (cursor.next("a member")?.text.to_owned(), cursor.next("a number of votes")?);
+    let votes = argument.text.parse().ok().filter(|votes| (1..=VOTES_MAX).contains(votes));
+    Ok(HandlerOutcome::Admin(AdminOperation::Weigh {
+        node,
+        votes: argument.value("votes", votes, &format!("1 to {VOTES_MAX}"))?,
+    }))
 }

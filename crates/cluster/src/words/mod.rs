@@ -7,7 +7,7 @@
 //! One table (`table`) has each command's syntax, description and example; help, messages and the manual come from it.
 //! The syntax is that of `pcs`, including its old spellings.
 //!
-//! Not here: executing operations (`Wish` only describes them), and scheduling (`schedule`).
+//! Not here: executing operations (`AdminOperation` only describes them), and scheduling (`schedule`).
 
 mod alert;
 mod check;
@@ -41,48 +41,75 @@ mod text;
 mod wait;
 mod wish;
 
-pub use check::{Fault, check};
+#[doc(hidden)]
+pub use self::AdminOperation as Wish;
+#[doc(hidden)]
+pub use self::COMMANDS as VERBS;
+#[doc(hidden)]
+pub use self::CommandError as WordError;
+#[doc(hidden)]
+pub use self::CommandSpec as Verb;
+#[doc(hidden)]
+pub use self::ConfigurationError as Fault;
+#[doc(hidden)]
+pub use self::Inapplicable as Unfit;
+#[doc(hidden)]
+pub use self::LineErrorKind as LineFault;
+#[doc(hidden)]
+pub use self::MembershipCommand as Membership;
+#[doc(hidden)]
+pub use self::TEXT_PREFIX as TEXT;
+#[doc(hidden)]
+pub use self::TimelineOptions as Telling;
+#[doc(hidden)]
+pub use self::mask_secret_arguments as without_secret_words;
+pub use check::{ConfigurationError, check};
 pub(crate) use create::OPERATIONS;
 pub use difference::difference;
-pub use error::{Unfit, WordError};
+pub use error::{CommandError, Inapplicable};
 pub use hazard::{Hazard, hazards};
-pub use import::{ImportError, TEXT, import};
+pub use import::{ImportError, TEXT_PREFIX, import};
 pub use listing::{NODE_LIST, node_list};
-pub use member::Membership;
+pub use member::MembershipCommand;
 pub use options::{META, OptionRow, PROPERTIES};
-pub use render::{render, without_secret_words, without_secrets};
+pub use render::{mask_secret_arguments, render, without_secrets};
 pub use safety::review;
-pub use table::{VERBS, Verb, explain, help, is_unforced_move, manual};
-pub use text::{LineError, LineFault};
-pub use wait::{Wait, is_wait_option};
-pub(crate) use wish::Wish as AdminOperation;
-pub use wish::{Since, Telling, Wish};
+pub use table::{COMMANDS, CommandSpec, explain, help, is_unforced_move, manual};
+pub use text::{LineError, LineErrorKind};
+pub use wait::{WaitCondition, is_wait_option};
+pub use wish::{AdminOperation, Since, TimelineOptions};
 
 use std::collections::BTreeSet;
 
-use super::agent::catalogue::Catalogue;
+use super::agent::catalogue::AgentCatalogue;
 use super::configuration::Configuration;
 use super::history::Report;
 use super::limits::{CONSTRAINTS_MAX, constraint_count};
 use draft::Draft;
 
 /// The mask that replaces a secret in displayed configurations. As input, it keeps the previous value.
-pub const HIDDEN: &str = "********";
+pub const SECRET_MASK: &str = "********";
+
+#[doc(hidden)]
+pub use self::SECRET_MASK as HIDDEN;
 
 /// The result of interpreting a command.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Command {
+pub enum ParsedCommand {
     /// The command changes the configuration.
-    Edit(Box<Change>),
+    Edit(Box<ConfigurationChange>),
     /// The command requests an admin operation, which the caller executes.
-    Wish(Wish),
+    Wish(AdminOperation),
     /// The command only prints this text.
     Show(String),
 }
 
+#[doc(hidden)]
+pub use self::ParsedCommand as Command;
+
 /// A new configuration, with the messages and side effects of the change.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Change {
+pub struct ConfigurationChange {
     /// The new configuration.
     pub configuration: Configuration,
     /// A summary of the change, for the operator.
@@ -95,12 +122,15 @@ pub struct Change {
     pub forced: BTreeSet<String>,
 }
 
+#[doc(hidden)]
+pub use self::ConfigurationChange as Change;
+
 /// The result of a command handler.
-enum Outcome {
+enum HandlerOutcome {
     /// The handler changed the draft. Holds a summary of the change.
     Changed(String),
     /// The command requests an admin operation.
-    Wish(Wish),
+    Admin(AdminOperation),
     /// The command prints this text.
     Text(String),
 }
@@ -109,91 +139,101 @@ enum Outcome {
 ///
 /// # Errors
 /// If the arguments or the resulting configuration are invalid.
-pub fn read(configuration: &Configuration, words: &[String]) -> Result<Command, WordError> {
-    read_advised(configuration, &Catalogue::new(), words)
+pub fn read(configuration: &Configuration, arguments: &[String]) -> Result<ParsedCommand, CommandError> {
+    read_with_catalogue(configuration, &AgentCatalogue::new(), arguments)
 }
 
 /// Like [`read`], but new operations get the timeouts that their agents advise in `catalogue`.
 ///
 /// # Errors
 /// As [`read`].
-pub fn read_advised(
+pub fn read_with_catalogue(
     configuration: &Configuration,
-    catalogue: &Catalogue,
-    words: &[String],
-) -> Result<Command, WordError> {
+    catalogue: &AgentCatalogue,
+    arguments: &[String],
+) -> Result<ParsedCommand, CommandError> {
     let mut draft = Draft { catalogue: catalogue.clone(), ..Draft::new(configuration) };
-    Ok(match table::follow(&mut draft, words)? {
-        Outcome::Changed(sentence) => Command::Edit(Box::new(finish(configuration, draft, sentence)?)),
-        Outcome::Wish(wish) => Command::Wish(wish),
-        Outcome::Text(text) => Command::Show(text),
+    Ok(match table::run_command(&mut draft, arguments)? {
+        HandlerOutcome::Changed(message) => ParsedCommand::Edit(Box::new(finish(configuration, draft, message)?)),
+        HandlerOutcome::Admin(operation) => ParsedCommand::Wish(operation),
+        HandlerOutcome::Text(text) => ParsedCommand::Show(text),
     })
 }
+
+#[doc(hidden)]
+pub use self::read_with_catalogue as read_advised;
 
 /// Applies a command to a configuration. Queries and admin operations return it unchanged.
 ///
 /// # Errors
 /// As [`read`].
-pub fn edit(configuration: &Configuration, words: &[String]) -> Result<Change, WordError> {
-    match read(configuration, words)? {
-        Command::Edit(change) => Ok(*change),
-        Command::Wish(_) | Command::Show(_) => Ok(Change {
+pub fn edit(configuration: &Configuration, arguments: &[String]) -> Result<ConfigurationChange, CommandError> {
+    match read(configuration, arguments)? {
+        ParsedCommand::Edit(change) => Ok(*change),
+        ParsedCommand::Wish(_) | ParsedCommand::Show(_) => Ok(ConfigurationChange {
             configuration: configuration.clone(),
             sentence: "nothing has changed".into(),
-            ..Change::default()
+            ..ConfigurationChange::default()
         }),
     }
 }
 
-fn finish(before: &Configuration, mut draft: Draft, sentence: String) -> Result<Change, Fault> {
-    check::uncover(&mut draft.configuration, before)?;
+fn finish(
+    before: &Configuration,
+    mut draft: Draft,
+    message: String,
+) -> Result<ConfigurationChange, ConfigurationError> {
+    check::restore_secrets(&mut draft.configuration, before)?;
     check(&draft.configuration)?;
     let Draft { configuration, hints, reports, forced, .. } = draft;
-    Ok(Change { configuration, sentence, hints, reports, forced })
+    Ok(ConfigurationChange { configuration, sentence: message, hints, reports, forced })
 }
 
 /// Applies the commands in a text, one per line, atomically.
 ///
 /// # Errors
 /// If a command or the final configuration is invalid.
-pub fn load(configuration: &Configuration, text: &str) -> Result<Change, LineError> {
-    follow_all(configuration, Draft::new(configuration), text)
+pub fn load(configuration: &Configuration, text: &str) -> Result<ConfigurationChange, LineError> {
+    run_text(configuration, Draft::new(configuration), text)
 }
 
 /// Builds a configuration from only the commands in a text. Masked secrets take their values from `before`.
 ///
 /// # Errors
 /// As [`load`].
-pub fn replace(before: &Configuration, text: &str) -> Result<Change, LineError> {
-    follow_all(before, Draft::new(&Configuration::default()), text)
+pub fn replace(before: &Configuration, text: &str) -> Result<ConfigurationChange, LineError> {
+    run_text(before, Draft::new(&Configuration::default()), text)
 }
 
-fn follow_all(before: &Configuration, mut draft: Draft, text: &str) -> Result<Change, LineError> {
+fn run_text(before: &Configuration, mut draft: Draft, text: &str) -> Result<ConfigurationChange, LineError> {
     let commands = text::commands(text)?;
-    follow_lines(&mut draft, &commands)?;
-    let sentence = match commands.len() {
+    run_lines(&mut draft, &commands)?;
+    let message = match commands.len() {
         1 => "one command was applied".to_owned(),
         count => format!("{count} commands were applied"),
     };
     let last = commands.last().map_or(1, |(line, _)| *line);
-    finish(before, draft, sentence).map_err(|source| LineError { line: last, source: WordError::from(source).into() })
+    finish(before, draft, message).map_err(|source| LineError { line: last, source: CommandError::from(source).into() })
 }
 
-fn follow_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(), LineError> {
+fn run_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(), LineError> {
     let constraints_max = CONSTRAINTS_MAX.max(constraint_count(&draft.configuration));
-    for (line, words) in commands {
-        let fault = |source: LineFault| LineError { line: *line, source };
-        if !matches!(table::follow(draft, words).map_err(|error| fault(error.into()))?, Outcome::Changed(_)) {
-            return Err(fault(LineFault::NoChange));
+    for (line, arguments) in commands {
+        let fault = |source: LineErrorKind| LineError { line: *line, source };
+        if !matches!(
+            table::run_command(draft, arguments).map_err(|error| fault(error.into()))?,
+            HandlerOutcome::Changed(_)
+        ) {
+            return Err(fault(LineErrorKind::NoChange));
         }
         // Each line takes longer than the one before, so a long file is refused without reading all of it.
         let (services, constraints) = (draft.configuration.services.len(), constraint_count(&draft.configuration));
         if services > 2 * check::SERVICES_MAX {
-            return Err(fault(WordError::from(Fault::Services(services)).into()));
+            return Err(fault(CommandError::from(ConfigurationError::Services(services)).into()));
         }
         if constraints > constraints_max {
             let (name, allowed) = ("the number of constraints".into(), format!("0 to {CONSTRAINTS_MAX}"));
-            return Err(fault(WordError::Value { at: 0, name, value: constraints.to_string(), allowed }.into()));
+            return Err(fault(CommandError::Value { at: 0, name, value: constraints.to_string(), allowed }.into()));
         }
     }
     Ok(())

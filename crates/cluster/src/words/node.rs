@@ -2,22 +2,22 @@
 
 use std::collections::BTreeMap;
 
-use super::Outcome;
+use super::HandlerOutcome;
 use super::draft::Draft;
-use super::error::{Unfit, WordError};
-use super::phrase::{Phrase, Word};
-use super::resource::set_amount;
+use super::error::{CommandError, Inapplicable};
+use super::phrase::{Argument, ArgumentCursor};
+use super::resource::set_utilization;
 use crate::configuration::Node;
-use crate::fencing::topology::Target;
+use crate::fencing::topology::LevelTarget;
 
 /// `node add NAME [id=ID]`: declares a node, so that a whole configuration can be saved as commands. Members are added
 /// by `join`.
-pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let name = phrase.next("a name for the node")?;
+pub(super) fn add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let name = cursor.next("a name for the node")?;
     let is_host = !name.text.is_empty() && name.text.chars().all(|c| c.is_ascii_alphanumeric() || ".-_".contains(c));
     name.value("the node", is_host.then_some(()), "a host name")?;
     let mut id = None;
-    for pair in phrase.pairs() {
+    for pair in cursor.pairs() {
         match pair.name {
             "id" => id = Some(pair.read((!pair.value.is_empty()).then(|| pair.value.to_owned()), "a number")?),
             _ => return Err(pair.unknown("option here", ["id"])),
@@ -26,8 +26,8 @@ pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
     let nodes = &draft.configuration.nodes;
     if let Some(known) = nodes.iter().find(|node| node.name == name.text) {
         return match id.is_none_or(|id| id == known.id) {
-            true => Ok(Outcome::Changed(format!("{} is already defined", name.text))),
-            false => Err(name.taken("a node")),
+            true => Ok(HandlerOutcome::Changed(format!("{} is already defined", name.text))),
+            false => Err(name.already_taken("a node")),
         };
     }
     let numbers = (1..).map(|number: usize| number.to_string());
@@ -38,33 +38,33 @@ pub(super) fn add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome,
     });
     let attributes = BTreeMap::new();
     draft.configuration.nodes.push(Node { name: name.text.to_owned(), id, attributes, capacity: BTreeMap::new() });
-    Ok(Outcome::Changed(format!("the node {} was added", name.text)))
+    Ok(HandlerOutcome::Changed(format!("the node {} was added", name.text)))
 }
 
 /// `node remove NAME`
-pub(super) fn remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let word = phrase.next("a node")?;
-    let name = draft.node(word)?;
+pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let argument = cursor.next("a node")?;
+    let name = draft.node(argument)?;
     let domain = draft.configuration.domains.iter().find(|it| it.members.len() == 1 && it.members.contains_key(&name));
     if let Some(domain) = domain {
-        return Err(word.unfit(Unfit::IsUsedBy(domain.id.clone())));
+        return Err(argument.inapplicable(Inapplicable::IsUsedBy(domain.id.clone())));
     }
     let configuration = &mut draft.configuration;
     configuration.nodes.retain(|node| node.name != name);
     configuration.locations.retain(|location| location.node != name);
-    configuration.levels.retain(|level| level.target != Target::Node(name.clone()));
+    configuration.levels.retain(|level| level.target != LevelTarget::Node(name.clone()));
     for domain in &mut configuration.domains {
         domain.members.remove(&name);
     }
-    Ok(Outcome::Changed(format!("the node {name} was removed")))
+    Ok(HandlerOutcome::Changed(format!("the node {name} was removed")))
 }
 
 /// The nodes that the arguments name, or all nodes with `--all`.
-fn chosen(draft: &Draft, phrase: &mut Phrase<'_>) -> Result<Vec<String>, WordError> {
-    if phrase.flag("--all") {
+fn selected_nodes(draft: &Draft, cursor: &mut ArgumentCursor<'_>) -> Result<Vec<String>, CommandError> {
+    if cursor.flag("--all") {
         return Ok(draft.nodes());
     }
-    phrase.rest("a node (or --all)")?.into_iter().map(|word| draft.node(word)).collect()
+    cursor.rest("a node (or --all)")?.into_iter().map(|argument| draft.node(argument)).collect()
 }
 
 /// Sets an attribute of a node. An empty value removes it.
@@ -79,76 +79,83 @@ fn set(draft: &mut Draft, node: &str, name: &str, value: &str) {
 
 fn switch(
     draft: &mut Draft,
-    phrase: &mut Phrase<'_>,
+    cursor: &mut ArgumentCursor<'_>,
     (name, value): (&str, &str),
-    sentence: &str,
-) -> Result<Outcome, WordError> {
-    let nodes = chosen(draft, phrase)?;
+    message: &str,
+) -> Result<HandlerOutcome, CommandError> {
+    let nodes = selected_nodes(draft, cursor)?;
     nodes.iter().for_each(|node| set(draft, node, name, value));
-    Ok(Outcome::Changed(sentence.replace("{nodes}", &nodes.join(", "))))
+    Ok(HandlerOutcome::Changed(message.replace("{nodes}", &nodes.join(", "))))
 }
 
 /// `node standby NODE...`
-pub(super) fn standby(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("standby", "on"), "{nodes} is in standby: its services move away, and it keeps its vote")
+pub(super) fn standby(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    switch(draft, cursor, ("standby", "on"), "{nodes} is in standby: its services move away, and it keeps its vote")
 }
 
 /// `node unstandby NODE...`
-pub(super) fn unstandby(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("standby", ""), "{nodes} may run resources")
+pub(super) fn unstandby(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    switch(draft, cursor, ("standby", ""), "{nodes} may run resources")
 }
 
 /// `node maintenance NODE...`
-pub(super) fn maintenance(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+pub(super) fn maintenance(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     switch(
         draft,
-        phrase,
+        cursor,
         ("maintenance", "on"),
         "{nodes} is in maintenance: its services are not started, stopped or monitored",
     )
 }
 
 /// `node unmaintenance NODE...`
-pub(super) fn unmaintenance(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    switch(draft, phrase, ("maintenance", ""), "{nodes} is managed again")
+pub(super) fn unmaintenance(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    switch(draft, cursor, ("maintenance", ""), "{nodes} is managed again")
 }
 
 /// `node attribute NODE [NAME=VALUE]...`
-pub(super) fn attribute(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let Some(_) = phrase.peek() else {
-        let all = draft.configuration.nodes.iter().map(|node| format!("{}: {}", node.name, listed(&node.attributes)));
-        return Ok(Outcome::Text(all.collect::<Vec<_>>().join("\n")));
+pub(super) fn attribute(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let Some(_) = cursor.peek() else {
+        let all = draft
+            .configuration
+            .nodes
+            .iter()
+            .map(|node| format!("{}: {}", node.name, format_attributes(&node.attributes)));
+        return Ok(HandlerOutcome::Text(all.collect::<Vec<_>>().join("\n")));
     };
-    let node = draft.node(phrase.next("a node")?)?;
-    let pairs = phrase.pairs();
+    let node = draft.node(cursor.next("a node")?)?;
+    let pairs = cursor.pairs();
     if pairs.is_empty() {
         let known = draft.configuration.nodes.iter().find(|it| it.name == node);
-        return Ok(Outcome::Text(known.map(|it| listed(&it.attributes)).unwrap_or_default()));
+        return Ok(HandlerOutcome::Text(known.map(|it| format_attributes(&it.attributes)).unwrap_or_default()));
     }
     for pair in &pairs {
-        Word { at: pair.at, text: pair.name }.value(
+        Argument { index: pair.index, text: pair.name }.value(
             "the attribute",
             (!pair.name.is_empty()).then_some(()),
             "a name",
         )?;
         set(draft, &node, pair.name, pair.value);
     }
-    Ok(Outcome::Changed(format!("the attributes of {node} were updated")))
+    Ok(HandlerOutcome::Changed(format!("the attributes of {node} were updated")))
 }
 
 /// `node utilization NODE NAME=NUMBER...`
-pub(super) fn utilization(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let node = draft.node(phrase.next("a node")?)?;
-    let pairs = phrase.pairs();
+pub(super) fn utilization(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let node = draft.node(cursor.next("a node")?)?;
+    let pairs = cursor.pairs();
     if pairs.is_empty() {
-        return Err(phrase.missing("NAME=NUMBER"));
+        return Err(cursor.missing("NAME=NUMBER"));
     }
     let known = draft.configuration.nodes.iter_mut().find(|it| it.name == node).expect("it was looked for");
-    pairs.into_iter().try_for_each(|pair| set_amount(&mut known.capacity, pair))?;
-    Ok(Outcome::Changed(format!("the utilization of {node} was updated")))
+    pairs.into_iter().try_for_each(|pair| set_utilization(&mut known.capacity, pair))?;
+    Ok(HandlerOutcome::Changed(format!("the utilization of {node} was updated")))
 }
 
-fn listed(attributes: &BTreeMap<String, String>) -> String {
+fn format_attributes(attributes: &BTreeMap<String, String>) -> String {
     let pairs = attributes.iter().map(|(name, value)| format!("{name}={value}")).collect::<Vec<_>>().join(" ");
     shimai_model::text::single_line(&pairs)
 }

@@ -3,9 +3,9 @@
 //! A row has an option's name, aliases, default and description. Commands, messages, `config show`, the CIB and the
 //! manual read these tables, so that the names are defined only here.
 
-use super::error::{Unfit, WordError};
+use super::error::{CommandError, Inapplicable};
 use super::phrase::Pair;
-use super::spelling::Spelled;
+use super::spelling::OptionValue;
 use crate::configuration::{Configuration, Meta};
 
 /// The definition of one option that is stored in a `T`.
@@ -34,11 +34,11 @@ impl<T> OptionRow<T> {
     }
 }
 
-const fn allowed<V: Spelled>(_: &V) -> &'static str {
+const fn allowed<V: OptionValue>(_: &V) -> &'static str {
     V::ALLOWED
 }
 
-const fn allowed_if_said<V: Spelled>(_: &Option<V>) -> &'static str {
+const fn allowed_optional<V: OptionValue>(_: &Option<V>) -> &'static str {
     V::ALLOWED
 }
 
@@ -49,10 +49,10 @@ macro_rules! meta {
             aliases: &[$($alias),*],
             default: $default,
             sentence: $sentence,
-            allowed: |meta| allowed_if_said(&meta.$field),
-            set: |meta, text| Spelled::read(text).map(|value| meta.$field = Some(value)),
+            allowed: |meta| allowed_optional(&meta.$field),
+            set: |meta, text| OptionValue::read(text).map(|value| meta.$field = Some(value)),
             unset: |meta| meta.$field = None,
-            show: |meta| meta.$field.as_ref().map(Spelled::show),
+            show: |meta| meta.$field.as_ref().map(OptionValue::show),
         }),*]
     };
 }
@@ -65,11 +65,11 @@ macro_rules! properties {
             default: $default,
             sentence: $sentence,
             allowed: |configuration| allowed(&configuration.$part.$field),
-            set: |configuration, text| Spelled::read(text).map(|value| configuration.$part.$field = value),
+            set: |configuration, text| OptionValue::read(text).map(|value| configuration.$part.$field = value),
             unset: |configuration| configuration.$part.$field = Configuration::default().$part.$field,
             show: |configuration| {
-                let said = &configuration.$part.$field;
-                (*said != Configuration::default().$part.$field).then(|| said.show())
+                let value = &configuration.$part.$field;
+                (*value != Configuration::default().$part.$field).then(|| value.show())
             },
         }),*]
     };
@@ -126,24 +126,24 @@ pub const PROPERTIES: &[OptionRow<Configuration>] = properties! {
 };
 
 /// Pacemaker properties that cannot be set in shimai, with the reason.
-const PROPERTIES_ELSEWHERE: &[(&str, Unfit)] = &[
-    ("have-watchdog", Unfit::IsFact),
-    ("cluster-name", Unfit::IsFact),
-    ("concurrent-fencing", Unfit::HasNoUse("all lost nodes are fenced at the same time")),
-    ("cluster-infrastructure", Unfit::IsFact),
-    ("dc-version", Unfit::IsFact),
-    ("last-lrm-refresh", Unfit::IsFact),
-    ("cluster-recheck-interval", Unfit::HasNoUse("the scheduler runs every ten seconds")),
-    ("shutdown-escalation", Unfit::HasNoUse("a node shuts down when its resources have moved away")),
-    ("dc-deadtime", Unfit::HasNoUse("a leader is elected as soon as a majority is present")),
-    ("election-timeout", Unfit::HasNoUse("a leader is elected as soon as a majority is present")),
-    ("join-integration-timeout", Unfit::HasNoUse("a node joins as soon as it has the cluster log")),
-    ("join-finalization-timeout", Unfit::HasNoUse("a node joins as soon as it has the cluster log")),
-    ("cluster-delay", Unfit::HasNoUse("lost nodes are detected by heartbeats, not by late actions")),
-    ("transition-delay", Unfit::HasNoUse("changes that arrive together are scheduled together")),
+const UNSUPPORTED_PROPERTIES: &[(&str, Inapplicable)] = &[
+    ("have-watchdog", Inapplicable::IsFact),
+    ("cluster-name", Inapplicable::IsFact),
+    ("concurrent-fencing", Inapplicable::HasNoUse("all lost nodes are fenced at the same time")),
+    ("cluster-infrastructure", Inapplicable::IsFact),
+    ("dc-version", Inapplicable::IsFact),
+    ("last-lrm-refresh", Inapplicable::IsFact),
+    ("cluster-recheck-interval", Inapplicable::HasNoUse("the scheduler runs every ten seconds")),
+    ("shutdown-escalation", Inapplicable::HasNoUse("a node shuts down when its resources have moved away")),
+    ("dc-deadtime", Inapplicable::HasNoUse("a leader is elected as soon as a majority is present")),
+    ("election-timeout", Inapplicable::HasNoUse("a leader is elected as soon as a majority is present")),
+    ("join-integration-timeout", Inapplicable::HasNoUse("a node joins as soon as it has the cluster log")),
+    ("join-finalization-timeout", Inapplicable::HasNoUse("a node joins as soon as it has the cluster log")),
+    ("cluster-delay", Inapplicable::HasNoUse("lost nodes are detected by heartbeats, not by late actions")),
+    ("transition-delay", Inapplicable::HasNoUse("changes that arrive together are scheduled together")),
 ];
 
-impl Spelled for String {
+impl OptionValue for String {
     const ALLOWED: &'static str = "reboot or off";
 
     /// Parses `stonith-action`, the only option of type `String`.
@@ -162,21 +162,26 @@ pub(super) fn find<T>(table: &'static [OptionRow<T>], name: &str) -> Option<&'st
 }
 
 /// Sets meta attributes from `NAME=VALUE` pairs. An empty value unsets one.
-pub(super) fn set_meta(meta: &mut Meta, pairs: &[Pair<'_>]) -> Result<(), WordError> {
+pub(super) fn set_meta(meta: &mut Meta, pairs: &[Pair<'_>]) -> Result<(), CommandError> {
     pairs.iter().try_for_each(|pair| set(META, "resource option", meta, *pair))
 }
 
 /// Sets a cluster property. A Pacemaker property that shimai does not need is accepted, with a hint that says why it
 /// has no effect.
-pub(super) fn set_property(configuration: &mut Configuration, pair: Pair<'_>) -> Result<Option<String>, WordError> {
-    match PROPERTIES_ELSEWHERE.iter().find(|(name, _)| *name == pair.name) {
-        Some((name, why @ Unfit::HasNoUse(_))) => Ok(Some(format!("{name} has no effect: {why}"))),
-        Some((_, why)) => Err(pair.unfit(why.clone())),
+pub(super) fn set_property(configuration: &mut Configuration, pair: Pair<'_>) -> Result<Option<String>, CommandError> {
+    match UNSUPPORTED_PROPERTIES.iter().find(|(name, _)| *name == pair.name) {
+        Some((name, why @ Inapplicable::HasNoUse(_))) => Ok(Some(format!("{name} has no effect: {why}"))),
+        Some((_, why)) => Err(pair.inapplicable(why.clone())),
         None => set(PROPERTIES, "cluster property", configuration, pair).map(|()| None),
     }
 }
 
-fn set<T>(table: &'static [OptionRow<T>], what: &'static str, target: &mut T, pair: Pair<'_>) -> Result<(), WordError> {
+fn set<T>(
+    table: &'static [OptionRow<T>],
+    what: &'static str,
+    target: &mut T,
+    pair: Pair<'_>,
+) -> Result<(), CommandError> {
     let row = find(table, pair.name).ok_or_else(|| pair.unknown(what, table.iter().map(|row| row.name)))?;
     if pair.value.is_empty() {
         (row.unset)(target);
@@ -187,7 +192,7 @@ fn set<T>(table: &'static [OptionRow<T>], what: &'static str, target: &mut T, pa
 }
 
 /// The options that are set, as `NAME=VALUE`.
-pub(crate) fn said<'a, T>(table: &'static [OptionRow<T>], target: &'a T) -> impl Iterator<Item = String> + 'a {
+pub(crate) fn assignments<'a, T>(table: &'static [OptionRow<T>], target: &'a T) -> impl Iterator<Item = String> + 'a {
     pairs(table, target).map(|(name, value)| format!("{name}={value}"))
 }
 

@@ -3,76 +3,82 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::create::{Body, Place, Timeouts, clone_options, forcible, operations, usual_timeout};
-use super::draft::{self, Draft, find, for_each_primitive, parent, parts, root};
-use super::error::{Unfit, WordError};
+use super::create::{
+    GroupPosition, ResourceBody, Timeouts, clone_options, default_timeout, name_and_force, operations,
+};
+use super::draft::{self, Draft, children, find, for_each_primitive, parent, root};
+use super::error::{CommandError, Inapplicable};
 use super::options::set_meta;
-use super::phrase::{Pair, Phrase, Word};
-use super::spelling::Spelled;
-use super::{Outcome, rule};
+use super::phrase::{Argument, ArgumentCursor, Pair};
+use super::spelling::OptionValue;
+use super::{HandlerOutcome, rule};
 use crate::configuration::{
-    Balance, Configuration, Meta, MetaRule, Operation, OperationDefaults, ParameterRule, Primitive, Role, Service,
-    ServiceKind,
+    Configuration, Meta, MetaRule, Operation, OperationDefaults, ParameterRule, PlacementStrategy, Primitive, Role,
+    Service, ServiceKind,
 };
 use crate::template::replaces;
 
 /// The primitive or template that an argument names.
-fn primitive<'a>(draft: &'a mut Draft, id: Word<'_>) -> Result<(&'a mut Meta, &'a mut Primitive), WordError> {
-    if let Some(place) = draft.configuration.templates.iter().position(|template| template.id == id.text) {
-        let template = &mut draft.configuration.templates[place];
+fn primitive<'a>(draft: &'a mut Draft, id: Argument<'_>) -> Result<(&'a mut Meta, &'a mut Primitive), CommandError> {
+    if let Some(index) = draft.configuration.templates.iter().position(|template| template.id == id.text) {
+        let template = &mut draft.configuration.templates[index];
         return Ok((&mut template.meta, &mut template.primitive));
     }
     let service = draft.service_mut(id)?;
     match &mut service.kind {
         ServiceKind::Primitive(primitive) => Ok((&mut service.meta, primitive)),
-        _ => Err(id.unfit(Unfit::NoPrimitive)),
+        _ => Err(id.inapplicable(Inapplicable::NoPrimitive)),
     }
 }
 
 /// `resource update ID [NAME=VALUE]... [op ...] [meta ...]`
-pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = forcible(draft, phrase, "a resource")?;
-    change(draft, phrase, id)
+pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let id = name_and_force(draft, cursor, "a resource")?;
+    change(draft, cursor, id)
 }
 
 /// Applies the remaining arguments of an `update` command to the resource or template `id`.
-pub(super) fn change(draft: &mut Draft, phrase: &mut Phrase<'_>, id: Word<'_>) -> Result<Outcome, WordError> {
-    if phrase.peek().is_none() {
-        return Err(phrase.missing("a change"));
+pub(super) fn change(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+    id: Argument<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    if cursor.peek().is_none() {
+        return Err(cursor.missing("a change"));
     }
-    if phrase.has("when") {
+    if cursor.has("when") {
         draft.service(id)?;
         primitive(draft, id)?;
-        let pairs = phrase.pairs();
-        if pairs.is_empty() || !phrase.follows("when") {
-            return Err(phrase.missing("NAME=VALUE before `when`"));
+        let pairs = cursor.pairs();
+        if pairs.is_empty() || !cursor.take_if("when") {
+            return Err(cursor.missing("NAME=VALUE before `when`"));
         }
         let parameters = pairs.iter().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect();
-        let (service, rule) = (id.text.to_owned(), rule::condition(phrase)?);
+        let (service, rule) = (id.text.to_owned(), rule::condition(cursor)?);
         draft.configuration.parameter_rules.push(ParameterRule { service, rule, parameters });
-        return Ok(Outcome::Changed(format!(
+        return Ok(HandlerOutcome::Changed(format!(
             "the parameters of {} were updated for when the condition holds",
             id.text
         )));
     }
     let agent = primitive(draft, id)?.1.agent.clone();
-    let (body, before) = (Body::new(draft, &agent), told(&draft.configuration, id.text));
+    let (body, before) = (ResourceBody::new(draft, &agent), effective_parameters(&draft.configuration, id.text));
     let (meta, primitive) = primitive(draft, id)?;
     let parameters = primitive.parameters.clone();
-    let mut body = Body { parameters, meta: meta.clone(), is_change: true, ..body };
-    body.read(phrase)?;
+    let mut body = ResourceBody { parameters, meta: meta.clone(), is_update: true, ..body };
+    body.read(cursor)?;
     for operation in body.operations {
         replace_operation(&mut primitive.operations, operation);
     }
     (primitive.parameters, *meta) = (body.parameters, body.meta);
-    for (service, _) in told(&draft.configuration, id.text).iter().filter(|now| !before.contains(now)) {
+    for (service, _) in effective_parameters(&draft.configuration, id.text).iter().filter(|now| !before.contains(now)) {
         draft.hint(format!("{service} will be restarted where it is running, or reloaded if its agent supports that"));
     }
-    Ok(Outcome::Changed(format!("{} was updated", id.text)))
+    Ok(HandlerOutcome::Changed(format!("{} was updated", id.text)))
 }
 
 /// The effective parameters of the resource `id`, or of each resource that uses the template `id`.
-fn told(configuration: &Configuration, id: &str) -> Vec<(String, BTreeMap<String, String>)> {
+fn effective_parameters(configuration: &Configuration, id: &str) -> Vec<(String, BTreeMap<String, String>)> {
     let of = |service: &Service| match &service.kind {
         ServiceKind::Primitive(it) if service.id == id || it.template.as_deref() == Some(id) => {
             Some((service.id.clone(), configuration.whole(it).parameters))
@@ -92,67 +98,69 @@ fn inherited_operations(configuration: &Configuration, id: &str) -> Option<(Stri
 /// Replaces the operation with the same name and interval, or else the only one with the same name and role. Otherwise
 /// appends `new`.
 fn replace_operation(all: &mut Vec<Operation>, new: Operation) {
-    let is_alike = |old: &Operation| old.name == new.name && old.role == new.role;
+    let is_similar = |old: &Operation| old.name == new.name && old.role == new.role;
     let same = all.iter().position(|old| old.name == new.name && old.interval == new.interval);
-    let alike: Vec<usize> = (0..all.len()).filter(|place| is_alike(&all[*place])).collect();
-    match (same, alike.as_slice()) {
-        (Some(place), _) => all[place] = new,
-        (None, [place]) => all[*place] = new,
+    let similar: Vec<usize> = (0..all.len()).filter(|index| is_similar(&all[*index])).collect();
+    match (same, similar.as_slice()) {
+        (Some(index), _) => all[index] = new,
+        (None, [index]) => all[*index] = new,
         _ => all.push(new),
     }
 }
 
 /// `resource delete ID...`
-pub(super) fn delete(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+pub(super) fn delete(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let mut names = Vec::new();
-    for id in phrase.rest("a resource")? {
-        let gone: Vec<String> =
+    for id in cursor.rest("a resource")? {
+        let removed: Vec<String> =
             draft::all(std::slice::from_ref(draft.service(id)?)).iter().map(|it| it.id.clone()).collect();
         draft.detach(id.text);
-        gone.iter().for_each(|id| draft.forget(id));
+        removed.iter().for_each(|id| draft.remove_references(id));
         names.push(id.text);
     }
-    Ok(Outcome::Changed(format!("{} was removed", names.join(", "))))
+    Ok(HandlerOutcome::Changed(format!("{} was removed", names.join(", "))))
 }
 
 /// `resource group add GROUP ID... [--before ID | --after ID]`
-pub(super) fn group_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let beside = Place::beside(phrase)?;
-    let group = phrase.next("a group")?;
-    let ids = phrase.rest("a resource")?;
+pub(super) fn group_add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let neighbour = GroupPosition::neighbour(cursor)?;
+    let group = cursor.next("a group")?;
+    let ids = cursor.rest("a resource")?;
     let mut members = Vec::new();
-    for (place, id) in ids.iter().enumerate() {
+    for (index, id) in ids.iter().enumerate() {
         let service = draft.service(*id)?;
-        let ServiceKind::Primitive(primitive) = &service.kind else { return Err(id.unfit(Unfit::NotForGroups)) };
+        let ServiceKind::Primitive(primitive) = &service.kind else {
+            return Err(id.inapplicable(Inapplicable::NotForGroups));
+        };
         if primitive.is_device() && !draft.nests_devices {
-            return Err(id.unfit(Unfit::IsDevice));
+            return Err(id.inapplicable(Inapplicable::IsDevice));
         }
-        if ids[..place].iter().any(|other| other.text == id.text)
-            || beside.is_some_and(|(word, _)| word.text == id.text)
+        if ids[..index].iter().any(|other| other.text == id.text)
+            || neighbour.is_some_and(|(argument, _)| argument.text == id.text)
         {
-            return Err(id.unfit(Unfit::IsItself));
+            return Err(id.inapplicable(Inapplicable::IsItself));
         }
         if let Some(outer) = parent(&draft.configuration.services, id.text)
             && matches!(outer.kind, ServiceKind::Clone(_))
         {
-            return Err(id.unfit(Unfit::IsIn(outer.id.clone())));
+            return Err(id.inapplicable(Inapplicable::IsIn(outer.id.clone())));
         }
     }
     // A new group takes its first member's position, so that the order of other services is unchanged.
     let services = &draft.configuration.services;
     if find(services, group.text).is_none() {
         let first = services.iter().position(|service| service.id == ids[0].text);
-        let id = draft.fresh(group)?;
+        let id = draft.new_name(group)?;
         let new = Service { id, meta: Meta::default(), kind: ServiceKind::Group(Vec::new()) };
-        let place = first.unwrap_or(draft.configuration.services.len());
-        draft.configuration.services.insert(place, new);
+        let index = first.unwrap_or(draft.configuration.services.len());
+        draft.configuration.services.insert(index, new);
     } else if !matches!(draft.service(group)?.kind, ServiceKind::Group(_)) {
-        return Err(group.unfit(Unfit::IsNoGroup));
+        return Err(group.inapplicable(Inapplicable::IsNoGroup));
     }
     for id in &ids {
         // Detaching the group's only member would delete the group.
         let is_alone = parent(&draft.configuration.services, id.text)
-            .is_some_and(|outer| outer.id == group.text && parts(outer).len() == 1);
+            .is_some_and(|outer| outer.id == group.text && children(outer).len() == 1);
         if !is_alone {
             members.extend(draft.detach(id.text));
         }
@@ -160,254 +168,280 @@ pub(super) fn group_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Ou
             draft.hint(format!("{} now uses the recovery policy of {}", id.text, group.text));
         }
     }
-    Place { group, beside }.put(draft, members)?;
+    GroupPosition { group, neighbour }.insert(draft, members)?;
     let names: Vec<&str> = ids.iter().map(|id| id.text).collect();
-    Ok(Outcome::Changed(format!("{} is in the group {}", names.join(", "), group.text)))
+    Ok(HandlerOutcome::Changed(format!("{} is in the group {}", names.join(", "), group.text)))
 }
 
 /// `resource group remove GROUP [ID]...`: makes the members top-level resources again.
-pub(super) fn group_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let group = phrase.next("a group")?;
-    let ServiceKind::Group(members) = &draft.service(group)?.kind else { return Err(group.unfit(Unfit::IsNoGroup)) };
+pub(super) fn group_remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let group = cursor.next("a group")?;
+    let ServiceKind::Group(members) = &draft.service(group)?.kind else {
+        return Err(group.inapplicable(Inapplicable::IsNoGroup));
+    };
     let all: Vec<String> = members.iter().map(|member| member.id.clone()).collect();
-    let chosen = if phrase.peek().is_some() { phrase.rest("a resource")? } else { Vec::new() };
-    if let Some(stranger) = chosen.iter().find(|id| !all.iter().any(|member| member == id.text)) {
-        return Err(stranger.unfit(Unfit::IsNotIn(group.text.to_owned())));
+    let chosen = if cursor.peek().is_some() { cursor.rest("a resource")? } else { Vec::new() };
+    if let Some(non_member) = chosen.iter().find(|id| !all.iter().any(|member| member == id.text)) {
+        return Err(non_member.inapplicable(Inapplicable::IsNotIn(group.text.to_owned())));
     }
-    let is_chosen = |id: &String| chosen.is_empty() || chosen.iter().any(|word| word.text == id);
+    let is_chosen = |id: &String| chosen.is_empty() || chosen.iter().any(|argument| argument.text == id);
     let leaving: Vec<String> = all.into_iter().filter(is_chosen).collect();
-    let place_of = |draft: &Draft, root: &str| draft.configuration.services.iter().position(|it| it.id == root);
-    let outermost = root(&draft.configuration.services, group.text).map_or_else(String::new, |root| root.id.clone());
-    let before = place_of(draft, &outermost).unwrap_or(0);
+    let index_of = |draft: &Draft, root: &str| draft.configuration.services.iter().position(|it| it.id == root);
+    let top_level = root(&draft.configuration.services, group.text).map_or_else(String::new, |root| root.id.clone());
+    let before = index_of(draft, &top_level).unwrap_or(0);
     let members: Vec<Service> = leaving.iter().filter_map(|id| draft.detach(id)).collect();
     // Insert after the group, or at its position if it was removed.
-    let place = place_of(draft, &outermost).map_or(before, |place| place + 1);
-    draft.configuration.services.splice(place..place, members);
-    Ok(Outcome::Changed(format!("{} is no longer in a group", leaving.join(", "))))
+    let index = index_of(draft, &top_level).map_or(before, |index| index + 1);
+    draft.configuration.services.splice(index..index, members);
+    Ok(HandlerOutcome::Changed(format!("{} is no longer in a group", leaving.join(", "))))
 }
 
 /// `resource clone ID [CLONE-ID] [NAME=VALUE]...`
-pub(super) fn clone(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    into_clone(draft, phrase, false)
+pub(super) fn clone(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    into_clone(draft, cursor, false)
 }
 
 /// `resource promotable ID [CLONE-ID] [NAME=VALUE]...`
-pub(super) fn promotable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    into_clone(draft, phrase, true)
+pub(super) fn promotable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    into_clone(draft, cursor, true)
 }
 
-fn into_clone(draft: &mut Draft, phrase: &mut Phrase<'_>, is_promotable: bool) -> Result<Outcome, WordError> {
-    let id = phrase.next("a resource or a group")?;
+fn into_clone(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+    is_promotable: bool,
+) -> Result<HandlerOutcome, CommandError> {
+    let id = cursor.next("a resource or a group")?;
     let service = draft.service(id)?;
     match &service.kind {
-        ServiceKind::Clone(_) => return Err(id.unfit(Unfit::IsEverywhere)),
+        ServiceKind::Clone(_) => return Err(id.inapplicable(Inapplicable::IsEverywhere)),
         ServiceKind::Primitive(primitive) if primitive.is_device() && !draft.nests_devices => {
-            return Err(id.unfit(Unfit::IsDevice));
+            return Err(id.inapplicable(Inapplicable::IsDevice));
         }
         _ => {}
     }
     if let Some(outer) = parent(&draft.configuration.services, id.text) {
-        return Err(id.unfit(Unfit::IsIn(outer.id.clone())));
+        return Err(id.inapplicable(Inapplicable::IsIn(outer.id.clone())));
     }
-    let (name, meta) = clone_options(draft, phrase, id.text, is_promotable)?;
+    let (name, meta) = clone_options(draft, cursor, id.text, is_promotable)?;
     let services = &mut draft.configuration.services;
-    let place = services.iter().position(|service| service.id == id.text).expect("it stands in nothing");
-    let inner = Box::new(services.remove(place));
-    services.insert(place, Service { id: name.clone(), meta, kind: ServiceKind::Clone(inner) });
-    draft.hand_over(id.text, &name);
-    Ok(Outcome::Changed(format!("{} was cloned as {name}", id.text)))
+    let index = services.iter().position(|service| service.id == id.text).expect("it stands in nothing");
+    let inner = Box::new(services.remove(index));
+    services.insert(index, Service { id: name.clone(), meta, kind: ServiceKind::Clone(inner) });
+    draft.transfer_references(id.text, &name);
+    Ok(HandlerOutcome::Changed(format!("{} was cloned as {name}", id.text)))
 }
 
 /// `resource unclone ID`, where ID names the clone or its inner resource.
-pub(super) fn unclone(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = phrase.next("a clone")?;
+pub(super) fn unclone(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let id = cursor.next("a clone")?;
     draft.service(id)?;
-    let is_it = |service: &Service| matches!(&service.kind, ServiceKind::Clone(inner) if service.id == id.text || inner.id == id.text);
-    let place = draft.configuration.services.iter().position(is_it).ok_or_else(|| id.unfit(Unfit::IsNoClone))?;
-    let clone = draft.configuration.services.remove(place);
+    let is_match = |service: &Service| matches!(&service.kind, ServiceKind::Clone(inner) if service.id == id.text || inner.id == id.text);
+    let index = draft
+        .configuration
+        .services
+        .iter()
+        .position(is_match)
+        .ok_or_else(|| id.inapplicable(Inapplicable::IsNoClone))?;
+    let clone = draft.configuration.services.remove(index);
     let ServiceKind::Clone(inner) = clone.kind else { unreachable!("only clones were looked for") };
     let name = inner.id.clone();
-    draft.configuration.services.insert(place, *inner);
-    draft.hand_over(&clone.id, &name);
+    draft.configuration.services.insert(index, *inner);
+    draft.transfer_references(&clone.id, &name);
     draft.configuration.meta_rules.retain(|it| it.service.as_ref() != Some(&clone.id));
-    Ok(Outcome::Changed(format!("{name} is no longer a clone")))
+    Ok(HandlerOutcome::Changed(format!("{name} is no longer a clone")))
 }
 
 /// `resource enable ID...`
-pub(super) fn enable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let ids = phrase.rest("a resource")?;
+pub(super) fn enable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let ids = cursor.rest("a resource")?;
     for id in &ids {
         draft.service(*id)?;
-        for meta in draft.metas_around(id.text) {
+        for meta in draft.metas_with_ancestors(id.text) {
             meta.target_role = meta.target_role.filter(|role| *role != Role::Stopped);
         }
-        if said_elsewhere(draft, *id)?.target_role == Some(Role::Stopped) {
+        if inherited_meta(draft, *id)?.target_role == Some(Role::Stopped) {
             draft.service_mut(*id)?.meta.target_role = Some(Role::Started);
         }
-        let inner = draft::all(parts(draft.service(*id)?));
+        let inner = draft::all(children(draft.service(*id)?));
         let stopped = inner.iter().filter(|part| draft.configuration.meta_of(part).target_role == Some(Role::Stopped));
         let stopped: Vec<String> = stopped.map(|part| part.id.clone()).collect();
         if !stopped.is_empty() {
             draft.hint(format!("these members of {} are still disabled: {}", id.text, stopped.join(", ")));
         }
     }
-    Ok(Outcome::Changed(format!("{} is enabled", list(&ids))))
+    Ok(HandlerOutcome::Changed(format!("{} is enabled", join_arguments(&ids))))
 }
 
 /// The meta attributes that a resource gets from its template and from the defaults.
-fn said_elsewhere(draft: &Draft, id: Word<'_>) -> Result<Meta, WordError> {
+fn inherited_meta(draft: &Draft, id: Argument<'_>) -> Result<Meta, CommandError> {
     let Draft { configuration, .. } = draft;
     let template = configuration.template_of(draft.service(id)?);
     Ok(template.map_or_else(|| configuration.defaults.clone(), |template| template.meta.or(&configuration.defaults)))
 }
 
 /// `resource disable ID...`
-pub(super) fn disable(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let ids = phrase.rest("a resource")?;
+pub(super) fn disable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let ids = cursor.rest("a resource")?;
     for id in &ids {
         draft.service_mut(*id)?.meta.target_role = Some(Role::Stopped);
     }
-    Ok(Outcome::Changed(format!("{} is disabled and will be stopped", list(&ids))))
+    Ok(HandlerOutcome::Changed(format!("{} is disabled and will be stopped", join_arguments(&ids))))
 }
 
 /// `resource manage ID...`
-pub(super) fn manage(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let ids = phrase.rest("a resource")?;
+pub(super) fn manage(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let ids = cursor.rest("a resource")?;
     for id in &ids {
         draft.service(*id)?;
-        draft.metas_around(id.text).into_iter().for_each(|meta| meta.is_managed = meta.is_managed.filter(|it| *it));
-        if said_elsewhere(draft, *id)?.is_managed == Some(false) {
+        draft
+            .metas_with_ancestors(id.text)
+            .into_iter()
+            .for_each(|meta| meta.is_managed = meta.is_managed.filter(|it| *it));
+        if inherited_meta(draft, *id)?.is_managed == Some(false) {
             draft.service_mut(*id)?.meta.is_managed = Some(true);
         }
     }
-    Ok(Outcome::Changed(format!("{} is managed", list(&ids))))
+    Ok(HandlerOutcome::Changed(format!("{} is managed", join_arguments(&ids))))
 }
 
 /// `resource unmanage ID...`
-pub(super) fn unmanage(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let ids = phrase.rest("a resource")?;
+pub(super) fn unmanage(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let ids = cursor.rest("a resource")?;
     for id in &ids {
         draft.service_mut(*id)?.meta.is_managed = Some(false);
     }
     draft.hint("it is still monitored, and its failures are counted; `maintenance=true` stops that too");
-    Ok(Outcome::Changed(format!("{} is unmanaged, so the cluster no longer starts or stops it", list(&ids))))
+    Ok(HandlerOutcome::Changed(format!(
+        "{} is unmanaged, so the cluster no longer starts or stops it",
+        join_arguments(&ids)
+    )))
 }
 
 /// `resource meta ID NAME=VALUE...`
-pub(super) fn meta(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = phrase.next("a resource")?;
-    let pairs = phrase.pairs();
+pub(super) fn meta(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let id = cursor.next("a resource")?;
+    let pairs = cursor.pairs();
     if pairs.is_empty() {
-        return Err(phrase.missing("an option"));
+        return Err(cursor.missing("an option"));
     }
-    if phrase.follows("when") {
+    if cursor.take_if("when") {
         let service = Some(draft.service(id)?.id.clone());
-        return meta_when(draft, phrase, service, &pairs);
+        return add_conditional_meta(draft, cursor, service, &pairs);
     }
     set_meta(&mut draft.service_mut(id)?.meta, &pairs)?;
-    Ok(Outcome::Changed(format!("the meta attributes of {} were updated", id.text)))
+    Ok(HandlerOutcome::Changed(format!("the meta attributes of {} were updated", id.text)))
 }
 
 /// Adds meta attributes that apply while a condition holds. The condition is about time, because meta attributes do not
 /// vary by node.
-fn meta_when(
+fn add_conditional_meta(
     draft: &mut Draft,
-    phrase: &mut Phrase<'_>,
+    cursor: &mut ArgumentCursor<'_>,
     service: Option<String>,
     pairs: &[Pair<'_>],
-) -> Result<Outcome, WordError> {
+) -> Result<HandlerOutcome, CommandError> {
     let mut meta = Meta::default();
     set_meta(&mut meta, pairs)?;
     if meta == Meta::default() {
-        return Err(phrase.missing("an option with a value"));
+        return Err(cursor.missing("an option with a value"));
     }
-    let rule = rule::condition(phrase)?;
+    let rule = rule::condition(cursor)?;
     draft.configuration.meta_rules.push(MetaRule { service, rule, meta });
-    Ok(Outcome::Changed("the options apply while the condition holds".into()))
+    Ok(HandlerOutcome::Changed("the options apply while the condition holds".into()))
 }
 
 /// `resource when clear [ID]`
-pub(super) fn clear_when(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let service = match phrase.peek() {
-        Some(_) => Some(draft.service(phrase.next("a resource")?)?.id.clone()),
+pub(super) fn clear_conditional(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    let service = match cursor.peek() {
+        Some(_) => Some(draft.service(cursor.next("a resource")?)?.id.clone()),
         None => None,
     };
     draft.configuration.meta_rules.retain(|it| it.service != service);
     draft.configuration.parameter_rules.retain(|it| service.as_ref() != Some(&it.service));
-    Ok(Outcome::Changed("the conditional options were removed".into()))
+    Ok(HandlerOutcome::Changed("the conditional options were removed".into()))
 }
 
 /// `resource defaults [update] [NAME=VALUE]...`
-pub(super) fn defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    phrase.follows("update");
-    let pairs = phrase.pairs();
+pub(super) fn defaults(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    cursor.take_if("update");
+    let pairs = cursor.pairs();
     if pairs.is_empty() {
-        let said: Vec<String> = super::options::said(super::options::META, &draft.configuration.defaults).collect();
-        return Ok(Outcome::Text(said.join("\n")));
+        let assignments: Vec<String> =
+            super::options::assignments(super::options::META, &draft.configuration.defaults).collect();
+        return Ok(HandlerOutcome::Text(assignments.join("\n")));
     }
-    if phrase.follows("when") {
-        return meta_when(draft, phrase, None, &pairs);
+    if cursor.take_if("when") {
+        return add_conditional_meta(draft, cursor, None, &pairs);
     }
     set_meta(&mut draft.configuration.defaults, &pairs)?;
-    Ok(Outcome::Changed("the resource defaults were updated".into()))
+    Ok(HandlerOutcome::Changed("the resource defaults were updated".into()))
 }
 
 /// `resource op defaults [update] [timeout=TIME] [on-fail=...]`
-pub(super) fn operation_defaults(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    phrase.follows("update");
-    let before = usual_timeout(&draft.configuration);
-    let pairs = phrase.pairs();
+pub(super) fn operation_defaults(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    cursor.take_if("update");
+    let before = default_timeout(&draft.configuration);
+    let pairs = cursor.pairs();
     if pairs.is_empty() {
-        return Ok(Outcome::Text(operation_defaults_said(&draft.configuration.operation_defaults).join("\n")));
+        return Ok(HandlerOutcome::Text(
+            operation_default_assignments(&draft.configuration.operation_defaults).join("\n"),
+        ));
     }
     let defaults = &mut draft.configuration.operation_defaults;
     for pair in pairs {
         match (pair.name, pair.value) {
             ("timeout", "") => defaults.timeout = None,
             ("on-fail", "") => defaults.on_fail = None,
-            ("timeout", _) => defaults.timeout = Some(pair.spelled()?),
-            ("on-fail", _) => defaults.on_fail = Some(pair.spelled()?),
+            ("timeout", _) => defaults.timeout = Some(pair.parse()?),
+            ("on-fail", _) => defaults.on_fail = Some(pair.parse()?),
             _ => return Err(pair.unknown("operation default", ["timeout", "on-fail"])),
         }
     }
     // Operations with the old default timeout get the new one.
-    let after = usual_timeout(&draft.configuration);
+    let after = default_timeout(&draft.configuration);
     let mut follow = |primitive: &mut Primitive| {
-        let usual = primitive.operations.iter_mut().filter(|operation| operation.timeout == before);
-        usual.for_each(|operation| operation.timeout = after);
+        let default_timeout = primitive.operations.iter_mut().filter(|operation| operation.timeout == before);
+        default_timeout.for_each(|operation| operation.timeout = after);
     };
     for_each_primitive(&mut draft.configuration.services, &mut follow);
     draft.configuration.templates.iter_mut().for_each(|template| follow(&mut template.primitive));
-    Ok(Outcome::Changed("the operation defaults were updated".into()))
+    Ok(HandlerOutcome::Changed("the operation defaults were updated".into()))
 }
 
 /// The operation defaults that are set, as `NAME=VALUE`.
-pub(super) fn operation_defaults_said(defaults: &OperationDefaults) -> Vec<String> {
+pub(super) fn operation_default_assignments(defaults: &OperationDefaults) -> Vec<String> {
     let timeout = defaults.timeout.map(|timeout| format!("timeout={}", timeout.show()));
     let on_fail = defaults.on_fail.map(|on_fail| format!("on-fail={}", on_fail.show()));
     timeout.into_iter().chain(on_fail).collect()
 }
 
 /// `resource utilization ID NAME=NUMBER...`
-pub(super) fn utilization(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = phrase.next("a resource")?;
-    let pairs = phrase.pairs();
+pub(super) fn utilization(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let id = cursor.next("a resource")?;
+    let pairs = cursor.pairs();
     if pairs.is_empty() {
-        return Err(phrase.missing("NAME=NUMBER"));
+        return Err(cursor.missing("NAME=NUMBER"));
     }
     let (_, primitive) = primitive(draft, id)?;
-    pairs.into_iter().try_for_each(|pair| set_amount(&mut primitive.needs, pair))?;
-    if draft.configuration.options.balance == Balance::Number {
+    pairs.into_iter().try_for_each(|pair| set_utilization(&mut primitive.needs, pair))?;
+    if draft.configuration.options.balance == PlacementStrategy::Number {
         draft.hint(
             "utilization is ignored while placement-strategy is `default`; run `shimai property set \
              placement-strategy=balanced`",
         );
     }
-    Ok(Outcome::Changed(format!("the utilization of {} was updated", id.text)))
+    Ok(HandlerOutcome::Changed(format!("the utilization of {} was updated", id.text)))
 }
 
 /// Sets a utilization amount of a node or resource. An empty value removes it.
-pub(super) fn set_amount(amounts: &mut BTreeMap<String, i64>, pair: Pair<'_>) -> Result<(), WordError> {
+pub(super) fn set_utilization(amounts: &mut BTreeMap<String, i64>, pair: Pair<'_>) -> Result<(), CommandError> {
     if pair.value.is_empty() {
         amounts.remove(pair.name);
         return Ok(());
@@ -418,12 +452,17 @@ pub(super) fn set_amount(amounts: &mut BTreeMap<String, i64>, pair: Pair<'_>) ->
 }
 
 /// `resource op add ID ACTION [NAME=VALUE]...`
-pub(super) fn operation_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = phrase.next("a resource")?;
+pub(super) fn operation_add(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    let id = cursor.next("a resource")?;
     let agent = primitive(draft, id)?.1.agent.clone();
-    let new = operations(phrase, &Timeouts::new(draft, &agent))?;
+    let new = operations(cursor, &Timeouts::new(draft, &agent))?;
     let (_, inherited) = inherited_operations(&draft.configuration, id.text).unwrap_or_default();
-    for Operation { name, .. } in new.iter().filter(|new| inherited.iter().any(|said| replaces(new, said))) {
+    for Operation { name, .. } in
+        new.iter().filter(|new| inherited.iter().any(|assignments| replaces(new, assignments)))
+    {
         draft.hint(format!(
             "{} no longer inherits {name} from its template; add its own with `resource op add`",
             id.text
@@ -431,34 +470,37 @@ pub(super) fn operation_add(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Resul
     }
     let (_, primitive) = primitive(draft, id)?;
     primitive.operations.extend(new);
-    Ok(Outcome::Changed(format!("the operation was added to {}", id.text)))
+    Ok(HandlerOutcome::Changed(format!("the operation was added to {}", id.text)))
 }
 
 /// `resource op remove ID ACTION [interval=TIME]`
-pub(super) fn operation_remove(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = phrase.next("a resource")?;
-    let name = phrase.next("an operation")?;
-    let pairs = phrase.pairs();
+pub(super) fn operation_remove(
+    draft: &mut Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<HandlerOutcome, CommandError> {
+    let id = cursor.next("a resource")?;
+    let name = cursor.next("an operation")?;
+    let pairs = cursor.pairs();
     let interval: Option<Duration> = match pairs.as_slice() {
         [] => None,
-        [pair] if pair.name == "interval" => Some(pair.spelled()?),
+        [pair] if pair.name == "interval" => Some(pair.parse()?),
         [pair, ..] => return Err(pair.unknown("option here", ["interval"])),
     };
     let (template, inherited) = inherited_operations(&draft.configuration, id.text).unwrap_or_default();
     let (_, primitive) = primitive(draft, id)?;
-    let is_meant =
+    let matches =
         |operation: &Operation| operation.name == name.text && interval.is_none_or(|it| it == operation.interval);
-    if !primitive.operations.iter().any(is_meant) {
-        if inherited.iter().any(is_meant) {
-            return Err(name.unfit(Unfit::IsInherited(template)));
+    if !primitive.operations.iter().any(matches) {
+        if inherited.iter().any(matches) {
+            return Err(name.inapplicable(Inapplicable::IsInherited(template)));
         }
         return Err(name.unknown("operation of this resource", primitive.operations.iter().map(|it| it.name.clone())));
     }
-    primitive.operations.retain(|operation| !is_meant(operation));
-    Ok(Outcome::Changed(format!("{} no longer has that {} operation", id.text, name.text)))
+    primitive.operations.retain(|operation| !matches(operation));
+    Ok(HandlerOutcome::Changed(format!("{} no longer has that {} operation", id.text, name.text)))
 }
 
 /// Joins arguments with commas.
-pub(super) fn list(words: &[Word<'_>]) -> String {
-    words.iter().map(|word| word.text).collect::<Vec<_>>().join(", ")
+pub(super) fn join_arguments(arguments: &[Argument<'_>]) -> String {
+    arguments.iter().map(|argument| argument.text).collect::<Vec<_>>().join(", ")
 }

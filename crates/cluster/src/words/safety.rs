@@ -4,10 +4,10 @@
 
 use std::collections::BTreeSet;
 
-use super::Change;
-use super::spelling::Spelled;
+use super::ConfigurationChange;
+use super::spelling::OptionValue;
 use crate::configuration::{Configuration, Node};
-use crate::volume_users::{self, Implied};
+use crate::volume_users::{self, ImpliedConstraints};
 use crate::{domain, effective};
 
 /// Refuses a change that would take a volume from its users or get a node fenced, and adds hints about the constraints
@@ -15,7 +15,7 @@ use crate::{domain, effective};
 ///
 /// # Errors
 /// The text says what is wrong and what to do.
-pub fn review(before: &Configuration, change: &mut Change) -> Result<(), String> {
+pub fn review(before: &Configuration, change: &mut ConfigurationChange) -> Result<(), String> {
     let after = &change.configuration;
     refuse_terminate(before, after)?;
     refuse_second_provider(before, after)?;
@@ -40,7 +40,9 @@ pub fn review(before: &Configuration, change: &mut Change) -> Result<(), String>
         }
     }
     let known = volume_users::implied(&domain::compile(before));
-    for Implied { cause, provider, is_contradicted, colocation, .. } in volume_users::implied(&domain::compile(after)) {
+    for ImpliedConstraints { cause, provider, is_contradicted, colocation, .. } in
+        volume_users::implied(&domain::compile(after))
+    {
         let (user, resource) = (&cause.user, &cause.resource);
         let earlier = known.iter().find(|it| it.cause == cause);
         if is_contradicted && !earlier.is_some_and(|it| it.is_contradicted) {
@@ -85,15 +87,15 @@ mod tests {
     use crate::effective::tests::state;
     use crate::words::{load, replace};
 
-    const FILES: &str = "resource create files mount volume=data directory=/srv";
+    const MOUNT_COMMAND: &str = "resource create files mount volume=data directory=/srv";
 
-    fn reviewed(before: &Configuration, mut change: Change) -> String {
+    fn reviewed(before: &Configuration, mut change: ConfigurationChange) -> String {
         review(before, &mut change).map_or_else(|why| format!("refused: {why}"), |()| change.hints.join("\n"))
     }
 
     #[test]
     fn change_that_endangers_a_volume_or_a_node_is_refused() {
-        let before = effective::written(&state(&format!("resource create data volume promotable\n{FILES}")));
+        let before = effective::written(&state(&format!("resource create data volume promotable\n{MOUNT_COMMAND}")));
         for (text, is_refused, expected) in [
             ("resource delete data", true, "run `shimai resource delete files` first"),
             ("resource delete data-clone", true, "in use by files"),
@@ -111,13 +113,13 @@ mod tests {
             let found = reviewed(&before, load(&before, text).unwrap());
             assert!(found.contains(expected) && found.starts_with("refused") == is_refused, "{text}: {found}");
         }
-        assert!(reviewed(&before, replace(&before, FILES).unwrap()).contains("in use by files"));
+        assert!(reviewed(&before, replace(&before, MOUNT_COMMAND).unwrap()).contains("in use by files"));
     }
 
     #[test]
     fn stored_faults_do_not_block_other_changes() {
         let text = format!(
-            "resource create data volume promotable\nresource create twin volume resource=data\n{FILES}\n\
+            "resource create data volume promotable\nresource create twin volume resource=data\n{MOUNT_COMMAND}\n\
              constraint order files then promote data\nnode attribute a terminate=true\nresource create raw disk volume=gone"
         );
         let before = effective::written(&state(&text));

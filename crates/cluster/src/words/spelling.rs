@@ -5,12 +5,13 @@ use std::time::Duration;
 
 use crate::cib::values;
 use crate::configuration::{
-    AbsolutePath, AlertKind, Balance, Discovery, MultipleActive, NoQuorum, OnFail, OrderedAction, Requirement, Role,
+    AbsolutePath, AlertKind, Discovery, MultipleActive, NoQuorum, OnFail, OrderedAction, PlacementStrategy,
+    Requirement, Role,
 };
 use crate::score::Score;
 
 /// An option value that can be parsed from text and formatted.
-pub(crate) trait Spelled: Sized {
+pub(crate) trait OptionValue: Sized {
     /// A description of the valid values, for error messages.
     const ALLOWED: &'static str;
 
@@ -21,7 +22,7 @@ pub(crate) trait Spelled: Sized {
     fn show(&self) -> String;
 }
 
-impl Spelled for Duration {
+impl OptionValue for Duration {
     const ALLOWED: &'static str = "a time (30, 30s, 5min, 500ms)";
 
     fn read(text: &str) -> Option<Self> {
@@ -33,7 +34,7 @@ impl Spelled for Duration {
     }
 }
 
-impl Spelled for bool {
+impl OptionValue for bool {
     const ALLOWED: &'static str = "true or false";
 
     fn read(text: &str) -> Option<Self> {
@@ -45,7 +46,7 @@ impl Spelled for bool {
     }
 }
 
-impl Spelled for Score {
+impl OptionValue for Score {
     const ALLOWED: &'static str = "an integer, INFINITY or -INFINITY";
 
     fn read(text: &str) -> Option<Self> {
@@ -57,7 +58,7 @@ impl Spelled for Score {
     }
 }
 
-impl Spelled for usize {
+impl OptionValue for usize {
     const ALLOWED: &'static str = "a number of 0 or more";
 
     fn read(text: &str) -> Option<Self> {
@@ -69,7 +70,7 @@ impl Spelled for usize {
     }
 }
 
-impl Spelled for Option<AbsolutePath> {
+impl OptionValue for Option<AbsolutePath> {
     const ALLOWED: &'static str = "a path that begins with /, or none";
 
     fn read(text: &str) -> Option<Self> {
@@ -81,20 +82,24 @@ impl Spelled for Option<AbsolutePath> {
     }
 }
 
-impl Spelled for Vec<IpAddr> {
+impl OptionValue for Vec<IpAddr> {
     const ALLOWED: &'static str = "IP addresses with commas between them, or none";
 
     fn read(text: &str) -> Option<Self> {
-        if text == "none" { Some(Vec::new()) } else { text.split(',').map(|word| word.trim().parse().ok()).collect() }
+        if text == "none" {
+            Some(Vec::new())
+        } else {
+            text.split(',').map(|argument| argument.trim().parse().ok()).collect()
+        }
     }
 
     fn show(&self) -> String {
-        let words: Vec<String> = self.iter().map(ToString::to_string).collect();
-        if words.is_empty() { "none".into() } else { words.join(",") }
+        let arguments: Vec<String> = self.iter().map(ToString::to_string).collect();
+        if arguments.is_empty() { "none".into() } else { arguments.join(",") }
     }
 }
 
-impl Spelled for Role {
+impl OptionValue for Role {
     const ALLOWED: &'static str = "Stopped, Started, Unpromoted or Promoted";
 
     fn read(text: &str) -> Option<Self> {
@@ -106,7 +111,7 @@ impl Spelled for Role {
     }
 }
 
-impl Spelled for OnFail {
+impl OptionValue for OnFail {
     const ALLOWED: &'static str = "ignore, demote, restart, migrate, block, stop, standby or fence";
 
     fn read(text: &str) -> Option<Self> {
@@ -118,10 +123,10 @@ impl Spelled for OnFail {
     }
 }
 
-/// Implements `Spelled` for an enum from one list of names, used for both parsing and formatting.
+/// Implements `OptionValue` for an enum from one list of names, used for both parsing and formatting.
 macro_rules! named {
     ($type:ty, $allowed:literal, $($name:literal => $value:path,)*) => {
-        impl Spelled for $type {
+        impl OptionValue for $type {
             const ALLOWED: &'static str = $allowed;
 
             fn read(text: &str) -> Option<Self> {
@@ -149,11 +154,11 @@ named! { NoQuorum, "stop, freeze, ignore, demote or suicide",
     "suicide" => NoQuorum::Suicide,
 }
 
-named! { Balance, "default, utilization, balanced or minimal",
-    "default" => Balance::Number,
-    "utilization" => Balance::Room,
-    "balanced" => Balance::Free,
-    "minimal" => Balance::Few,
+named! { PlacementStrategy, "default, utilization, balanced or minimal",
+    "default" => PlacementStrategy::Number,
+    "utilization" => PlacementStrategy::Room,
+    "balanced" => PlacementStrategy::Free,
+    "minimal" => PlacementStrategy::Few,
 }
 
 named! { MultipleActive, "stop_start, stop_only, block or stop_unexpected",
@@ -241,15 +246,15 @@ pub(super) fn is_name(text: &str) -> bool {
 }
 
 /// Quotes an argument for a shell, if necessary.
-pub(super) fn quoted(word: &str) -> String {
+pub(super) fn quoted(argument: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/=+,@%".contains(c);
-    if !word.is_empty() && word.chars().all(is_plain) {
-        return word.to_owned();
+    if !argument.is_empty() && argument.chars().all(is_plain) {
+        return argument.to_owned();
     }
     // Leave an option's name unquoted for readability.
-    match word.split_once('=') {
+    match argument.split_once('=') {
         Some((name, value)) if !name.is_empty() && name.chars().all(is_plain) => format!("{name}={}", quote(value)),
-        _ => quote(word),
+        _ => quote(argument),
     }
 }
 
@@ -282,8 +287,8 @@ mod tests {
             ("", "''"),
             ("a=$HOME", "a='$HOME'"),
         ];
-        for (word, expected) in cases {
-            assert_eq!(quoted(word), expected);
+        for (argument, expected) in cases {
+            assert_eq!(quoted(argument), expected);
         }
     }
 }

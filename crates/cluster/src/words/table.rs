@@ -3,35 +3,36 @@
 use std::fmt::Write;
 
 use super::draft::Draft;
-use super::error::{WordError, unknown};
+use super::error::{CommandError, unknown};
 use super::options::{META, OptionRow, PROPERTIES};
-use super::phrase::Phrase;
+use super::phrase::ArgumentCursor;
 use super::{
-    Outcome, alert, constraint, create, level, member, node, property, resource, rule, service, set, template, wish,
+    HandlerOutcome, alert, constraint, create, level, member, node, property, resource, rule, service, set, template,
+    wish,
 };
-use crate::domain::Operation;
+use crate::domain::ServiceOperation;
 
 /// The definition of one command.
-pub struct Verb {
+pub struct CommandSpec {
     /// The words of the command's name, separated by spaces.
     pub path: &'static str,
     /// The syntax of the arguments.
     pub grammar: &'static str,
     /// The command's description.
-    pub sentence: &'static str,
+    pub description: &'static str,
     /// Example arguments that work.
     pub example: &'static str,
-    act: fn(&mut Draft, &mut Phrase<'_>) -> Result<Outcome, WordError>,
+    handler: fn(&mut Draft, &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError>,
 }
 
-macro_rules! verbs {
-    ($($path:literal $grammar:literal $act:expr, $sentence:literal $example:literal;)*) => {
-        &[$(Verb { path: $path, grammar: $grammar, sentence: $sentence, example: $example, act: $act }),*]
+macro_rules! commands {
+    ($($path:literal $grammar:literal $handler:expr, $description:literal $example:literal;)*) => {
+        &[$(CommandSpec { path: $path, grammar: $grammar, description: $description, example: $example, handler: $handler }),*]
     };
 }
 
 /// All commands, in the order in which help shows them.
-pub const VERBS: &[Verb] = verbs! {
+pub const COMMANDS: &[CommandSpec] = commands! {
     "status" "[resources|nodes|ID]..." wish::status,
         "Shows where resources run, and which have failed." "";
 
@@ -62,9 +63,9 @@ pub const VERBS: &[Verb] = verbs! {
         "Deletes the cluster state on this node. Confirm with the cluster's name. Volumes and their data are kept." "--confirm lab";
     "quorum status" "" member::votes,
         "Shows the votes, the missing members, and whether this partition has quorum." "";
-    "quorum explain" "" member::votes_explained,
+    "quorum explain" "" member::explain_votes,
         "Shows the quorum status, and the effect of losing one more member." "";
-    "quorum votes" "NODE NUMBER" member::weigh,
+    "quorum votes" "NODE NUMBER" member::set_votes,
         "Gives a member 1 to 8 votes. Quorum needs more than half of all votes." "a 2";
 
     "resource create" "ID AGENT|@TEMPLATE [NAME=VALUE]... [op ACTION [NAME=VALUE]...]... [meta NAME=VALUE...] [clone|promotable [ID] [NAME=VALUE]...] [--group ID [--before ID|--after ID]] [--with ID] [--disabled] [--no-default-ops] [--force]"
@@ -83,7 +84,7 @@ pub const VERBS: &[Verb] = verbs! {
         "Shows resources as the commands that create them, and the settings inherited from templates." "web";
     "resource meta" "ID NAME=VALUE... [when CONDITION]" resource::meta,
         "Sets options of a resource, a group or a clone." "web resource-stickiness=100";
-    "resource when clear" "[ID]" resource::clear_when,
+    "resource when clear" "[ID]" resource::clear_conditional,
         "Removes the settings that were made with `when`, for one resource or for all." "web";
     "resource defaults" "[update] [NAME=VALUE]... [when CONDITION]" resource::defaults,
         "Sets default options for all resources; without arguments, shows them." "resource-stickiness=1";
@@ -137,18 +138,18 @@ pub const VERBS: &[Verb] = verbs! {
         "Clears the recorded state of resources, and probes them again." "web";
     "resource failcount" "[show|reset] [ID] [node=NODE]" wish::failures,
         "Shows or resets the fail counts of resources." "show web";
-    "resource debug-start" "ID" |draft, phrase| wish::debug(draft, phrase, "start"),
+    "resource debug-start" "ID" |draft, cursor| wish::debug(draft, cursor, "start"),
         "Runs the agent's `start` action on this node, and shows the result." "web";
-    "resource debug-stop" "ID" |draft, phrase| wish::debug(draft, phrase, "stop"),
+    "resource debug-stop" "ID" |draft, cursor| wish::debug(draft, cursor, "stop"),
         "Runs the agent's `stop` action on this node, and shows the result." "web";
-    "resource debug-promote" "ID" |draft, phrase| wish::debug(draft, phrase, "promote"),
+    "resource debug-promote" "ID" |draft, cursor| wish::debug(draft, cursor, "promote"),
         "Runs the agent's `promote` action on this node, and shows the result." "data";
-    "resource debug-demote" "ID" |draft, phrase| wish::debug(draft, phrase, "demote"),
+    "resource debug-demote" "ID" |draft, cursor| wish::debug(draft, cursor, "demote"),
         "Runs the agent's `demote` action on this node, and shows the result." "data";
-    "resource debug-monitor" "ID" |draft, phrase| wish::debug(draft, phrase, "monitor"),
+    "resource debug-monitor" "ID" |draft, cursor| wish::debug(draft, cursor, "monitor"),
         "Runs the agent's `monitor` action on this node, and shows the result." "web";
 
-    "constraint location" "ID prefers|avoids NODE[=SCORE]..." constraint::location_wish,
+    "constraint location" "ID prefers|avoids NODE[=SCORE]..." constraint::location_preference,
         "Sets the nodes that a resource prefers or avoids. Without a score, it runs there whenever possible, or never." "web prefers a=50 b=20";
     "constraint location rule" "ID [score=SCORE|score-attribute=NAME] [role=Promoted] [resource-discovery=...] [id=NAME] CONDITION" rule::location_rule,
         "Gives a resource a score on the nodes, and at the times, that match a condition. Pacemaker's form `constraint location ID rule ...` also works." "web score=-INFINITY pingd lt 1 or not_defined pingd";
@@ -260,17 +261,17 @@ pub const VERBS: &[Verb] = verbs! {
         "Sets rgmanager's options for a service; an empty value removes an option." "web domain=west exclusive=true";
     "service tree" "GROUP [PARENT/]MEMBER[:independent|:non-critical]..." service::tree,
         "Sets the dependencies between the members of a group. Parents start before their children." "shop files files/address";
-    "service enable" "ID [NODE]" |draft, phrase| service::operate(draft, phrase, Operation::Enable),
+    "service enable" "ID [NODE]" |draft, cursor| service::operate(draft, cursor, ServiceOperation::Enable),
         "Starts a service, on NODE if possible." "web b";
-    "service disable" "ID" |draft, phrase| service::operate(draft, phrase, Operation::Disable),
+    "service disable" "ID" |draft, cursor| service::operate(draft, cursor, ServiceOperation::Disable),
         "Stops a service until it is enabled. This is the only way to leave the `failed` state." "web";
-    "service stop" "ID" |draft, phrase| service::operate(draft, phrase, Operation::Stop),
+    "service stop" "ID" |draft, cursor| service::operate(draft, cursor, ServiceOperation::Stop),
         "Stops a service until a node joins or leaves." "web";
-    "service relocate" "ID [NODE] [--force]" |draft, phrase| service::operate(draft, phrase, Operation::Relocate),
+    "service relocate" "ID [NODE] [--force]" |draft, cursor| service::operate(draft, cursor, ServiceOperation::Relocate),
         "Moves a service to another node. If no other node can start it, it restarts on its current node." "web b";
-    "service freeze" "ID" |draft, phrase| service::operate(draft, phrase, Operation::Freeze),
+    "service freeze" "ID" |draft, cursor| service::operate(draft, cursor, ServiceOperation::Freeze),
         "Stops managing a service, even if the service or its node fails." "web";
-    "service unfreeze" "ID [--force]" |draft, phrase| service::operate(draft, phrase, Operation::Unfreeze),
+    "service unfreeze" "ID [--force]" |draft, cursor| service::operate(draft, cursor, ServiceOperation::Unfreeze),
         "Resumes managing a frozen service." "web";
     "service leftovers" "ID" wish::leftovers,
         "Shows what remains of a service on each node: mounts and their users, processes and addresses. Check this before you disable a failed service." "shop";
@@ -291,7 +292,7 @@ pub const VERBS: &[Verb] = verbs! {
         "Lists earlier revisions of the configuration." "";
     "config diff" "[FROM [TO]]" wish::difference,
         "Shows the differences between two revisions." "3 4";
-    "config rollback" "REVISION" wish::back,
+    "config rollback" "REVISION" wish::rollback,
         "Restores an earlier revision of the configuration." "3";
 };
 
@@ -315,7 +316,7 @@ alert recipient add mail value=ops@example.org
 ";
 
 /// The manual's section on differences from rgmanager.
-const RGMANAGER: &str = "
+const RGMANAGER_SECTION: &str = "
 ## Differences from rgmanager
 
 `domain` manages failover domains, and `service` replaces `clusvcadm`. They behave as in rgmanager, with these exceptions:
@@ -395,7 +396,7 @@ pub(super) const ALIASES: &[(&str, &str)] = &[
 ];
 
 /// The command that runs when a first word has no further arguments.
-pub(super) const ALONE: &[(&str, &str)] = &[
+pub(super) const DEFAULT_SUBCOMMANDS: &[(&str, &str)] = &[
     ("resource", "status"),
     ("constraint", "constraint list"),
     ("property", "property show"),
@@ -406,133 +407,139 @@ pub(super) const ALONE: &[(&str, &str)] = &[
     ("quorum", "quorum status"),
 ];
 
-/// The number of words in `path`, if `words` begins with it.
-fn matched(path: &str, words: &[String]) -> Option<usize> {
+/// The number of words in `path`, if `arguments` begins with it.
+fn match_length(path: &str, arguments: &[String]) -> Option<usize> {
     let count = path.split(' ').count();
-    let is_there = words.len() >= count && path.split(' ').zip(words).all(|(part, word)| part == word);
-    is_there.then_some(count)
+    let is_match = arguments.len() >= count && path.split(' ').zip(arguments).all(|(part, argument)| part == argument);
+    is_match.then_some(count)
 }
 
-fn verb(path: &str) -> &'static Verb {
-    VERBS.iter().find(|verb| verb.path == path).expect("aliases name verbs of the table")
+fn spec_by_path(path: &str) -> &'static CommandSpec {
+    COMMANDS.iter().find(|spec| spec.path == path).expect("aliases name verbs of the table")
 }
 
-/// Finds the command that `words` begins with, and the number of words in its name.
-pub(super) fn recognise(words: &[String]) -> Result<(&'static Verb, usize), WordError> {
-    if let [word] = words
-        && let Some((_, path)) = ALONE.iter().find(|(alone, _)| alone == word)
+/// Finds the command that `arguments` begins with, and the number of words in its name.
+pub(super) fn find_command(arguments: &[String]) -> Result<(&'static CommandSpec, usize), CommandError> {
+    if let [argument] = arguments
+        && let Some((_, path)) = DEFAULT_SUBCOMMANDS.iter().find(|(alone, _)| alone == argument)
     {
-        return Ok((verb(path), 1));
+        return Ok((spec_by_path(path), 1));
     }
-    let direct = VERBS.iter().filter_map(|verb| Some((matched(verb.path, words)?, verb)));
-    let others = ALIASES.iter().filter_map(|(alias, path)| Some((matched(alias, words)?, verb(path))));
+    let direct = COMMANDS.iter().filter_map(|spec| Some((match_length(spec.path, arguments)?, spec)));
+    let others = ALIASES.iter().filter_map(|(alias, path)| Some((match_length(alias, arguments)?, spec_by_path(path))));
     match direct.chain(others).max_by_key(|(count, _)| *count) {
-        Some((count, verb)) => Ok((verb, count)),
-        None => Err(no_command(words)),
+        Some((count, spec)) => Ok((spec, count)),
+        None => Err(unknown_command_error(arguments)),
     }
 }
 
 /// The error for an unknown command, pointing at the first word that matches none.
-fn no_command(words: &[String]) -> WordError {
-    let fits = |path: &&str, count: usize| path.split(' ').zip(words).take(count).all(|(part, word)| part == word);
-    let paths = || VERBS.iter().map(|verb| verb.path);
-    let known = (1..=words.len())
-        .take_while(|count| paths().any(|path| path.split(' ').count() >= *count && fits(&path, *count)));
+fn unknown_command_error(arguments: &[String]) -> CommandError {
+    let matches =
+        |path: &&str, count: usize| path.split(' ').zip(arguments).take(count).all(|(part, argument)| part == argument);
+    let paths = || COMMANDS.iter().map(|spec| spec.path);
+    let known = (1..=arguments.len())
+        .take_while(|count| paths().any(|path| path.split(' ').count() >= *count && matches(&path, *count)));
     let at = known.count();
-    let mut allowed: Vec<String> =
-        paths().filter(|path| fits(path, at)).filter_map(|path| path.split(' ').nth(at)).map(str::to_owned).collect();
+    let mut allowed: Vec<String> = paths()
+        .filter(|path| matches(path, at))
+        .filter_map(|path| path.split(' ').nth(at))
+        .map(str::to_owned)
+        .collect();
     allowed.dedup();
-    match words.get(at) {
-        Some(word) => unknown(at, word, "command", allowed),
-        None => WordError::Missing { at, what: "a command", usage: allowed.join("|") },
+    match arguments.get(at) {
+        Some(argument) => unknown(at, argument, "command", allowed),
+        None => CommandError::Missing { at, what: "a command", usage: allowed.join("|") },
     }
 }
 
 /// Runs one command against the draft.
-pub(super) fn follow(draft: &mut Draft, words: &[String]) -> Result<Outcome, WordError> {
-    let (verb, count) = recognise(words)?;
-    let mut phrase = Phrase::new(words, count, format!("{} {}", verb.path, verb.grammar));
-    if MOVES.contains(&verb.path) {
+pub(super) fn run_command(draft: &mut Draft, arguments: &[String]) -> Result<HandlerOutcome, CommandError> {
+    let (spec, count) = find_command(arguments)?;
+    let mut cursor = ArgumentCursor::new(arguments, count, format!("{} {}", spec.path, spec.grammar));
+    if MOVE_COMMANDS.contains(&spec.path) {
         // The manager acts on it; see `is_unforced_move`.
-        phrase.flag("--force");
+        cursor.flag("--force");
     }
-    super::wait::take(verb, &mut phrase)?;
-    let outcome = (verb.act)(draft, &mut phrase)?;
-    phrase.end()?;
+    super::wait::take(spec, &mut cursor)?;
+    let outcome = (spec.handler)(draft, &mut cursor)?;
+    cursor.expect_end()?;
     Ok(outcome)
 }
 
 /// Commands that ask for a planned move.
-const MOVES: [&str; 4] = ["resource move", "resource ban", "node standby", "service relocate"];
+const MOVE_COMMANDS: [&str; 4] = ["resource move", "resource ban", "node standby", "service relocate"];
 
 /// Whether the words ask for a planned move, without `--force`.
 #[must_use]
-pub fn is_unforced_move(words: &[String]) -> bool {
-    recognise(words).is_ok_and(|(verb, _)| MOVES.contains(&verb.path)) && !words.iter().any(|word| word == "--force")
+pub fn is_unforced_move(arguments: &[String]) -> bool {
+    find_command(arguments).is_ok_and(|(spec, _)| MOVE_COMMANDS.contains(&spec.path))
+        && !arguments.iter().any(|argument| argument == "--force")
 }
 
 /// The help text for a command or a group of commands. For unknown words, an error and the list of all commands.
 #[must_use]
-pub fn help(words: &[String]) -> String {
-    explain(words).unwrap_or_else(|error| format!("{error}\n\n{}", overview(VERBS.iter().collect())))
+pub fn help(arguments: &[String]) -> String {
+    explain(arguments).unwrap_or_else(|error| format!("{error}\n\n{}", overview(COMMANDS.iter().collect())))
 }
 
 /// The help text for a command or a group of commands. Arguments after a command's name are ignored.
 ///
 /// # Errors
-/// If no command begins with `words`.
-pub fn explain(words: &[String]) -> Result<String, WordError> {
-    if let Ok((verb, count)) = recognise(words)
-        && (count > 1 || verb.path == words[..count].join(" "))
+/// If no command begins with `arguments`.
+pub fn explain(arguments: &[String]) -> Result<String, CommandError> {
+    if let Ok((spec, count)) = find_command(arguments)
+        && (count > 1 || spec.path == arguments[..count].join(" "))
     {
-        let Verb { path, grammar, sentence, example, .. } = verb;
-        let sentence = [*sentence, super::wait::help(verb)].concat();
-        let text = format!("shimai {path} {grammar}\n\n{sentence}\n\nFor example: shimai {path} {example}\n");
+        let CommandSpec { path, grammar: syntax, description, example, .. } = spec;
+        let description = [*description, super::wait::help(spec)].concat();
+        let text = format!("shimai {path} {syntax}\n\n{description}\n\nFor example: shimai {path} {example}\n");
         return Ok(text.replace(" \n", "\n"));
     }
     // A one-word alias also stands for its command's group.
-    let group = ALIASES.iter().find(|(alias, _)| [*alias] == *words).and_then(|(_, path)| path.split(' ').next());
-    let begins = |verb: &&Verb| match group {
-        Some(group) => verb.path.split(' ').next() == Some(group),
-        None => matched_so_far(verb.path, words),
+    let group = ALIASES.iter().find(|(alias, _)| [*alias] == *arguments).and_then(|(_, path)| path.split(' ').next());
+    let begins = |spec: &&CommandSpec| match group {
+        Some(group) => spec.path.split(' ').next() == Some(group),
+        None => matches_prefix(spec.path, arguments),
     };
-    let chosen: Vec<&Verb> = VERBS.iter().filter(begins).collect();
-    if chosen.is_empty() { Err(no_command(words)) } else { Ok(overview(chosen)) }
+    let chosen: Vec<&CommandSpec> = COMMANDS.iter().filter(begins).collect();
+    if chosen.is_empty() { Err(unknown_command_error(arguments)) } else { Ok(overview(chosen)) }
 }
 
-fn overview(verbs: Vec<&Verb>) -> String {
+fn overview(specs: Vec<&CommandSpec>) -> String {
     let mut text = String::new();
-    let width = verbs.iter().map(|verb| verb.path.len()).max().unwrap_or_default();
-    for verb in verbs {
-        let _ = writeln!(text, "  {:width$}  {}", verb.path, verb.sentence);
+    let width = specs.iter().map(|spec| spec.path.len()).max().unwrap_or_default();
+    for spec in specs {
+        let _ = writeln!(text, "  {:width$}  {}", spec.path, spec.description);
     }
     text
 }
 
-fn matched_so_far(path: &str, words: &[String]) -> bool {
-    path.split(' ').count() >= words.len() && path.split(' ').zip(words).all(|(part, word)| part == word)
+fn matches_prefix(path: &str, arguments: &[String]) -> bool {
+    path.split(' ').count() >= arguments.len()
+        && path.split(' ').zip(arguments).all(|(part, argument)| part == argument)
 }
 
 /// Generates the command reference page, in Markdown.
 #[must_use]
 pub fn manual() -> String {
-    let mut text = String::from(OPENING);
+    let mut text = String::from(MANUAL_INTRODUCTION);
     let mut group = "";
-    for verb in VERBS {
-        let first = verb.path.split(' ').next().unwrap_or_default();
+    for spec in COMMANDS {
+        let first = spec.path.split(' ').next().unwrap_or_default();
         if first != group {
             let _ = write!(text, "\n## {first}\n\n");
             group = first;
         }
-        let Verb { path, grammar, sentence, example, .. } = verb;
-        let _ = write!(text, "`{}`  \n{sentence}", format!("{path} {grammar}").trim_end());
-        text.push_str(super::wait::help(verb));
+        let CommandSpec { path, grammar: syntax, description, example, .. } = spec;
+        let _ = write!(text, "`{}`  \n{description}", format!("{path} {syntax}").trim_end());
+        text.push_str(super::wait::help(spec));
         if !example.is_empty() {
             let _ = write!(text, " Example: `{path} {example}`");
         }
         text.push_str("\n\n");
     }
-    text.push_str(RGMANAGER);
+    text.push_str(RGMANAGER_SECTION);
     rows(&mut text, "Resource options", META);
     rows(&mut text, "Cluster properties", PROPERTIES);
     let _ = write!(text, "\n## Configuration used in the examples\n\n```\n{SAMPLE}```\n");
@@ -551,7 +558,7 @@ fn rows<T: Default>(text: &mut String, title: &str, table: &[OptionRow<T>]) {
     }
 }
 
-const OPENING: &str = "# Cluster commands\n
+const MANUAL_INTRODUCTION: &str = "# Cluster commands\n
 Each command on this page is an argument of `shimai`, and works on any member. Most follow the syntax of `pcs`.
 The configuration is a list of these commands: `shimai config show` prints it, and `shimai config load` also accepts `pcs` commands.
 This page is generated by `shimai help --page` from `crates/cluster/src/words/table.rs`.

@@ -2,88 +2,93 @@
 //!
 //! Not here: the inheritance rules (`cluster::template`).
 
-use super::create::{self, Body, forcible};
+use super::create::{self, ResourceBody, name_and_force};
 use super::draft::Draft;
-use super::error::{Unfit, WordError};
-use super::phrase::Phrase;
-use super::{Outcome, render, resource};
+use super::error::{CommandError, Inapplicable};
+use super::phrase::ArgumentCursor;
+use super::{HandlerOutcome, render, resource};
 use crate::template::Template;
 
 /// Arguments of `resource create` that place, group or clone a resource, and so are refused for templates.
-const PLACES: [&str; 5] = ["clone", "promotable", "master", "--group", "--with"];
+const PLACEMENT_KEYWORDS: [&str; 5] = ["clone", "promotable", "master", "--group", "--with"];
 
 /// `resource template create ID AGENT ...`
-pub(super) fn create(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = forcible(draft, phrase, "a name for the template")?;
-    let name = draft.fresh(id)?;
-    let spelled = phrase.next("an agent")?;
-    if spelled.text.starts_with('@') {
-        return Err(spelled.unfit(Unfit::NotForTemplates("a template must name an agent, not another template")));
+pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let id = name_and_force(draft, cursor, "a name for the template")?;
+    let name = draft.new_name(id)?;
+    let agent_argument = cursor.next("an agent")?;
+    if agent_argument.text.starts_with('@') {
+        return Err(agent_argument
+            .inapplicable(Inapplicable::NotForTemplates("a template must name an agent, not another template")));
     }
-    if ["fence_", "stonith:"].iter().any(|begin| spelled.text.starts_with(begin)) {
-        return Err(spelled.unfit(Unfit::DeviceFromTemplate));
+    if ["fence_", "stonith:"].iter().any(|begin| agent_argument.text.starts_with(begin)) {
+        return Err(agent_argument.inapplicable(Inapplicable::DeviceFromTemplate));
     }
-    let agent = create::agent(spelled)?;
-    let is_bare = phrase.flag("--no-default-ops");
-    let mut body = Body::new(draft, &agent);
-    body.take_program(spelled);
-    body.read(phrase)?;
-    if let Some(word) = phrase.peek().filter(|word| PLACES.iter().any(|place| word.text.starts_with(place))) {
-        return Err(word.unfit(Unfit::NotForTemplates("a template never runs; set this on the resources that use it")));
+    let agent = create::agent(agent_argument)?;
+    let is_bare = cursor.flag("--no-default-ops");
+    let mut body = ResourceBody::new(draft, &agent);
+    body.expand_exec_agent(agent_argument);
+    body.read(cursor)?;
+    if let Some(argument) =
+        cursor.peek().filter(|argument| PLACEMENT_KEYWORDS.iter().any(|place| argument.text.starts_with(place)))
+    {
+        return Err(argument.inapplicable(Inapplicable::NotForTemplates(
+            "a template never runs; set this on the resources that use it",
+        )));
     }
     if !is_bare {
-        body.add_usual(draft, &format!("every resource that uses {name}"), false);
+        body.add_default_operations(draft, &format!("every resource that uses {name}"), false);
     }
     let (meta, primitive) = body.finish(agent);
     draft.configuration.templates.push(Template { id: name.clone(), meta, primitive });
-    Ok(Outcome::Changed(format!("the template {name} was created")))
+    Ok(HandlerOutcome::Changed(format!("the template {name} was created")))
 }
 
 /// `resource template update ID [NAME=VALUE]... [op ...] [meta ...]`
-pub(super) fn update(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let id = forcible(draft, phrase, "a template")?;
+pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let id = name_and_force(draft, cursor, "a template")?;
     draft.template(id)?;
-    resource::change(draft, phrase, id)
+    resource::change(draft, cursor, id)
 }
 
 /// `resource template delete ID...`
-pub(super) fn delete(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let ids = phrase.rest("a template")?;
+pub(super) fn delete(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let ids = cursor.rest("a template")?;
     for id in &ids {
-        let heirs = draft.configuration.heirs(&draft.template(*id)?.id);
-        if !heirs.is_empty() {
-            return Err(id.unfit(Unfit::HasHeirs(heirs.into_iter().map(str::to_owned).collect())));
+        let users = draft.configuration.heirs(&draft.template(*id)?.id);
+        if !users.is_empty() {
+            return Err(id.inapplicable(Inapplicable::HasHeirs(users.into_iter().map(str::to_owned).collect())));
         }
         draft.configuration.templates.retain(|template| template.id != id.text);
     }
-    Ok(Outcome::Changed(format!("the template {} was removed", resource::list(&ids))))
+    Ok(HandlerOutcome::Changed(format!("the template {} was removed", resource::join_arguments(&ids))))
 }
 
 /// `resource template list`
-pub(super) fn list(draft: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+pub(super) fn list(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let line = |template: &Template| {
-        let heirs = draft.configuration.heirs(&template.id);
-        let heirs = if heirs.is_empty() { "no resource".to_owned() } else { heirs.join(", ") };
-        format!("{} ({}): used by {heirs}", template.id, template.primitive.agent)
+        let users = draft.configuration.heirs(&template.id);
+        let users = if users.is_empty() { "no resource".to_owned() } else { users.join(", ") };
+        format!("{} ({}): used by {users}", template.id, template.primitive.agent)
     };
-    Ok(Outcome::Text(draft.configuration.templates.iter().map(line).collect::<Vec<_>>().join("\n")))
+    Ok(HandlerOutcome::Text(draft.configuration.templates.iter().map(line).collect::<Vec<_>>().join("\n")))
 }
 
 /// `resource template config [ID]`
-pub(super) fn show(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let only = match phrase.peek() {
-        Some(_) => Some(draft.template(phrase.next("a template")?)?.id.clone()),
+pub(super) fn show(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let only = match cursor.peek() {
+        Some(_) => Some(draft.template(cursor.next("a template")?)?.id.clone()),
         None => None,
     };
     let shown = render::without_secrets(&draft.configuration);
-    let is_meant = |template: &Template| only.as_ref().is_none_or(|only| *only == template.id);
-    Ok(Outcome::Text(render::templates(&shown, is_meant).join("\n")))
+    let is_selected = |template: &Template| only.as_ref().is_none_or(|only| *only == template.id);
+    Ok(HandlerOutcome::Text(render::templates(&shown, is_selected).join("\n")))
 }
 
 #[cfg(test)]
 mod tests {
     use crate::configuration::Configuration;
-    use crate::words::{Change, Command, difference, load, read, render, replace, without_secrets};
+    use crate::words::{ConfigurationChange, ParsedCommand, difference, load, read, render, replace, without_secrets};
 
     const CLUSTER: &str = "resource template create site apache port=80 password=sesame meta priority=5
 resource create one @site
@@ -94,14 +99,14 @@ resource create other Dummy";
         load(&Configuration::default(), CLUSTER).unwrap().configuration
     }
 
-    fn typed(lines: &str) -> Change {
+    fn run_commands(lines: &str) -> ConfigurationChange {
         load(&cluster(), lines).unwrap_or_else(|error| panic!("{lines}: {error}"))
     }
 
     /// The output or error message of a command.
-    fn said(line: &str) -> String {
+    fn output_of(line: &str) -> String {
         match read(&cluster(), &line.split(' ').map(str::to_owned).collect::<Vec<_>>()) {
-            Ok(Command::Show(text)) => text.replace("shimai ", ""),
+            Ok(ParsedCommand::Show(text)) => text.replace("shimai ", ""),
             Ok(other) => panic!("{line}: {other:?}"),
             Err(error) => error.to_string(),
         }
@@ -135,7 +140,7 @@ resource create other Dummy";
             ),
             ("resource delete one two\nresource template delete site", "--group shop"),
         ] {
-            let after = typed(lines).configuration;
+            let after = run_commands(lines).configuration;
             let changed = difference(&cluster(), &after);
             assert!(changed.last().is_some_and(|line| line.ends_with(expected)), "{lines}: {changed:#?}");
             assert_eq!(replace(&after, &render(&without_secrets(&after)).join("\n")).unwrap().configuration, after);
@@ -146,11 +151,11 @@ resource create other Dummy";
     fn template_changes_give_hints_about_affected_resources() {
         let restarted =
             |id| format!("{id} will be restarted where it is running, or reloaded if its agent supports that");
-        assert_eq!(typed("resource template update site port=8080").hints, [restarted("one")]);
-        assert_eq!(typed("resource template update site a=b").hints, [restarted("one"), restarted("two")]);
-        assert_eq!(typed("resource update one port=80").hints, [""; 0]);
+        assert_eq!(run_commands("resource template update site port=8080").hints, [restarted("one")]);
+        assert_eq!(run_commands("resource template update site a=b").hints, [restarted("one"), restarted("two")]);
+        assert_eq!(run_commands("resource update one port=80").hints, [""; 0]);
         assert_eq!(
-            typed("resource op add one monitor interval=1min").hints,
+            run_commands("resource op add one monitor interval=1min").hints,
             ["one no longer inherits monitor from its template; add its own with `resource op add`"]
         );
     }
@@ -159,12 +164,12 @@ resource create other Dummy";
     fn template_listing_shows_users_and_inherited_settings() {
         let site = "resource template create site ocf:heartbeat:apache password='********' port=80 op monitor interval=10s \
                     meta priority=5";
-        assert_eq!(said("resource template list"), "site (ocf:heartbeat:apache): used by one, two");
-        assert_eq!(said("resource template config site"), site);
+        assert_eq!(output_of("resource template list"), "site (ocf:heartbeat:apache): used by one, two");
+        assert_eq!(output_of("resource template config site"), site);
         let two = "resource create two @site port=81 op monitor interval=5s --group shop";
         let inherited = "# two has from site: ocf:heartbeat:apache password='********' meta priority=5";
-        assert_eq!(said("resource config two"), [site, two, inherited].join("\n"));
-        assert!(!said("resource config other").contains("site"));
+        assert_eq!(output_of("resource config two"), [site, two, inherited].join("\n"));
+        assert!(!output_of("resource config other").contains("site"));
     }
 
     #[test]
@@ -189,7 +194,7 @@ resource create other Dummy";
             ("constraint order site then other", "site: it is a template"),
             ("resource op remove one monitor", "monitor: it comes from the template site"),
         ] {
-            assert!(said(line).starts_with(expected), "{line}: {}", said(line));
+            assert!(output_of(line).starts_with(expected), "{line}: {}", output_of(line));
         }
     }
 }

@@ -8,30 +8,30 @@ fn sample() -> Configuration {
     load(&Configuration::default(), SAMPLE).unwrap().configuration
 }
 
-fn words(line: &str) -> Vec<String> {
+fn split_arguments(line: &str) -> Vec<String> {
     line.split_whitespace().map(str::to_owned).collect()
 }
 
 /// Asserts the configuration diff that a command produces.
 fn check(line: &str, expected: &[&str]) {
     let before = sample();
-    let change = edit(&before, &words(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
+    let change = edit(&before, &split_arguments(line)).unwrap_or_else(|error| panic!("{line}: {error}"));
     let changed: Vec<String> =
         difference(&before, &change.configuration).iter().map(|line| line.replace("shimai ", "")).collect();
     assert_eq!(changed, expected, "{line}");
 }
 
-fn refused(line: &str, expected: &str) {
-    let error = read(&sample(), &words(line)).expect_err(line);
+fn assert_refused(line: &str, expected: &str) {
+    let error = read(&sample(), &split_arguments(line)).expect_err(line);
     assert_eq!(error.to_string(), expected, "{line}");
 }
 
 #[test]
 fn every_example_of_the_table_works() {
-    for verb in VERBS {
-        let line = format!("{} {}", verb.path, verb.example);
-        let command = read(&sample(), &words(&line)).unwrap_or_else(|error| panic!("{line}: {error}"));
-        if let Command::Edit(change) = command {
+    for spec in COMMANDS {
+        let line = format!("{} {}", spec.path, spec.example);
+        let command = read(&sample(), &split_arguments(&line)).unwrap_or_else(|error| panic!("{line}: {error}"));
+        if let ParsedCommand::Edit(change) = command {
             let is_lock = ["service unlock", "property unset no-quorum-policy", "service update"];
             let is_same = change.configuration == sample();
             let may_be_same = is_lock.iter().any(|path| line.starts_with(path))
@@ -42,15 +42,15 @@ fn every_example_of_the_table_works() {
             assert!(!is_same || may_be_same, "{line} changes nothing");
             assert!(!change.sentence.is_empty(), "{line}");
         }
-        assert!(help(&words(verb.path)).contains(verb.sentence), "{line}");
+        assert!(help(&split_arguments(spec.path)).contains(spec.description), "{line}");
     }
 }
 
 #[test]
 fn aliases_refer_to_existing_commands() {
-    for (alias, path) in table::ALIASES.iter().chain(table::ALONE) {
-        assert!(VERBS.iter().any(|verb| verb.path == *path), "{alias} -> {path}");
-        assert!(VERBS.iter().all(|verb| verb.path != *alias), "{alias} is a command itself");
+    for (alias, path) in table::ALIASES.iter().chain(table::DEFAULT_SUBCOMMANDS) {
+        assert!(COMMANDS.iter().any(|spec| spec.path == *path), "{alias} -> {path}");
+        assert!(COMMANDS.iter().all(|spec| spec.path != *alias), "{alias} is a command itself");
     }
 }
 
@@ -113,11 +113,11 @@ fn resource_create_with_adds_colocation_and_order() {
             "+ constraint order web then site",
         ],
     );
-    refused(
+    assert_refused(
         "resource defaults globally-unique=true",
         "globally-unique=true is not supported; create a separate resource for each instance",
     );
-    refused("resource create x systemd:x --group shop --with files", "files: it is named twice");
+    assert_refused("resource create x systemd:x --group shop --with files", "files: it is named twice");
 }
 
 #[test]
@@ -233,11 +233,11 @@ fn rule_conditions_accept_pcs_syntax() {
         "date in_range 2026-12-24 to duration days=2",
         "score=INFINITY date in_range 2026-12-24T00:00:00Z to 2026-12-26T00:00:00Z",
     );
-    refused(
+    assert_refused(
         "constraint location web rule pingd less 1",
         "\"less\" is not a valid comparison; the choices are lt, lte, eq, ne, gte, gt",
     );
-    refused(
+    assert_refused(
         "constraint location web rule a eq 1 b",
         "\"b\" is not a valid operator between conditions; the choices are and, or",
     );
@@ -262,7 +262,7 @@ fn set_constraints_cover_several_resources() {
         "constraint order web then shop kind=Serialize",
         &["+ constraint order set web set shop setoptions kind=Serialize id=order-web-shop-optional"],
     );
-    refused("constraint order set web set web", "web: it is named twice");
+    assert_refused("constraint order set web set web", "web: it is named twice");
 }
 
 #[test]
@@ -275,25 +275,26 @@ fn fencing_levels_validate_their_targets_and_devices() {
             "- stonith level add 1 b switch",
         ],
     );
-    refused("stonith level add 10 a switch", "the level cannot be \"10\"; expected a number from 1 to 9");
-    refused("stonith level add 1 a web", "web: it is not a fencing device; use the `resource` commands");
-    refused("stonith level add 1 b switch", "fencing level of this node \"1\" already exists");
+    assert_refused("stonith level add 10 a switch", "the level cannot be \"10\"; expected a number from 1 to 9");
+    assert_refused("stonith level add 1 a web", "web: it is not a fencing device; use the `resource` commands");
+    assert_refused("stonith level add 1 b switch", "fencing level of this node \"1\" already exists");
 }
 
 #[test]
 fn move_with_infinite_stickiness_bans_the_other_nodes() {
-    let stays = edit(&sample(), &words("resource meta web resource-stickiness=INFINITY")).unwrap().configuration;
-    let moved = edit(&stays, &words("resource move web b")).unwrap().configuration;
+    let stays =
+        edit(&sample(), &split_arguments("resource meta web resource-stickiness=INFINITY")).unwrap().configuration;
+    let moved = edit(&stays, &split_arguments("resource move web b")).unwrap().configuration;
     let new: Vec<String> = moved.locations[1..].iter().map(|it| format!("{} {}", it.node, it.score)).collect();
     assert_eq!(new, ["a -INFINITY", "c -INFINITY"]);
-    assert_eq!(edit(&moved, &words("resource clear web")).unwrap().configuration, stays);
+    assert_eq!(edit(&moved, &split_arguments("resource clear web")).unwrap().configuration, stays);
 }
 
 #[test]
 fn ban_hints_that_it_lasts_until_clear() {
-    let change = edit(&sample(), &words("resource ban web a")).unwrap();
+    let change = edit(&sample(), &split_arguments("resource ban web a")).unwrap();
     assert_eq!(change.hints, ["the constraint cli-ban-web-on-a stays until `shimai resource clear web`"]);
-    assert_eq!(edit(&change.configuration, &words("resource clear web")).unwrap().configuration, sample());
+    assert_eq!(edit(&change.configuration, &split_arguments("resource clear web")).unwrap().configuration, sample());
 }
 
 #[test]
@@ -328,21 +329,21 @@ fn property_node_alert_and_service_commands_edit_the_configuration() {
 
 #[test]
 fn admin_commands_parse_to_operations() {
-    let wish = |line: &str| match read(&sample(), &words(line)) {
-        Ok(Command::Wish(wish)) => wish,
+    let admin_operation = |line: &str| match read(&sample(), &split_arguments(line)) {
+        Ok(ParsedCommand::Wish(admin_operation)) => admin_operation,
         other => panic!("{line}: {other:?}"),
     };
     let services = vec!["files".to_owned(), "address".to_owned()];
     assert_eq!(
-        wish("resource cleanup shop --node a"),
-        Wish::Cleanup { services, node: Some("a".into()), is_whole: false }
+        admin_operation("resource cleanup shop --node a"),
+        AdminOperation::Cleanup { services, node: Some("a".into()), is_whole: false }
     );
-    assert_eq!(wish("fence c --off"), Wish::Fence { node: "c".into(), stays_off: true });
+    assert_eq!(admin_operation("fence c --off"), AdminOperation::Fence { node: "c".into(), stays_off: true });
     assert_eq!(
-        wish("resource move web"),
-        Wish::Leave { service: "web".into(), is_lasting: false, is_for_promoted: false }
+        admin_operation("resource move web"),
+        AdminOperation::Leave { service: "web".into(), is_lasting: false, is_for_promoted: false }
     );
-    assert_eq!(wish("resource"), Wish::Status { words: Vec::new() });
+    assert_eq!(admin_operation("resource"), AdminOperation::Status { words: Vec::new() });
 }
 
 #[test]
@@ -350,18 +351,19 @@ fn load_fails_as_a_whole_and_names_the_line() {
     let text = "pcs property set stonith-enabled=false\n\nresource create x Dummy \\\n  op monitor interval=5s\nresource delete y\n";
     let error = load(&Configuration::default(), text).unwrap_err();
     assert_eq!(error.to_string(), "line 5: \"y\" is not a valid resource; the choices are x");
-    assert_eq!(load(&sample(), "status").unwrap_err().source, LineFault::NoChange);
-    let circle = "constraint order web then shop\nconstraint order shop then web\n";
+    assert_eq!(load(&sample(), "status").unwrap_err().source, LineErrorKind::NoChange);
+    let cycle = "constraint order web then shop\nconstraint order shop then web\n";
     assert_eq!(
-        load(&sample(), circle).unwrap_err().to_string(),
+        load(&sample(), cycle).unwrap_err().to_string(),
         "line 2: the order constraints form a cycle: shop, then web, then shop"
     );
 }
 
 #[test]
 fn secrets_are_masked_on_show_and_restored_on_load() {
-    let secret = edit(&sample(), &words("stonith update switch passwd=x passwd_script=/y")).unwrap().configuration;
-    let Ok(Command::Show(text)) = read(&secret, &words("config show")) else { panic!("it shows") };
+    let secret =
+        edit(&sample(), &split_arguments("stonith update switch passwd=x passwd_script=/y")).unwrap().configuration;
+    let Ok(ParsedCommand::Show(text)) = read(&secret, &split_arguments("config show")) else { panic!("it shows") };
     assert!(text.contains("'passwd=********'") || text.contains("passwd='********'"), "{text}");
     assert!(text.contains("passwd_script=/y"), "{text}");
     assert_eq!(replace(&secret, &text).unwrap().configuration, secret);
@@ -408,15 +410,15 @@ fn errors_name_the_argument_and_the_valid_choices() {
         ("resource op add web monitor interval=10s", "web has two operations monitor with the interval 10s"),
     ];
     for (line, expected) in cases {
-        refused(line, expected);
+        assert_refused(line, expected);
     }
-    assert_eq!(read(&sample(), &words("resource delete wbe")).unwrap_err().place(), Some(2));
+    assert_eq!(read(&sample(), &split_arguments("resource delete wbe")).unwrap_err().place(), Some(2));
 }
 
 #[test]
 fn enabling_a_member_enables_its_disabled_group() {
-    let off = edit(&sample(), &words("resource disable shop")).unwrap().configuration;
+    let off = edit(&sample(), &split_arguments("resource disable shop")).unwrap().configuration;
     assert_eq!(draft::find(&off.services, "shop").unwrap().meta.target_role, Some(Role::Stopped));
-    let on = edit(&off, &words("resource enable files")).unwrap().configuration;
+    let on = edit(&off, &split_arguments("resource enable files")).unwrap().configuration;
     assert_eq!(on, sample());
 }

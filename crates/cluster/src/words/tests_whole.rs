@@ -8,11 +8,11 @@ use proptest::prelude::*;
 use super::*;
 use crate::cib::{self, Cib};
 use crate::configuration::*;
-use crate::domain::{Bond, Branch, Domain, Policy, Recovery, Restarts};
-use crate::fencing::topology::Level;
-use crate::rule::{Field, Range, Relation, Rule, ValueKind};
+use crate::domain::{Branch, Domain, FailurePolicy, Policy, RecoveryPolicy, RestartLimit};
+use crate::fencing::topology::FencingLevel;
+use crate::rule::{DateField, Range, Relation, Rule, ValueKind};
 use crate::score::Score;
-use crate::status::Moment;
+use crate::status::Timestamp;
 use crate::template::Template;
 
 /// Random numbers that drive the generator's choices. When they run out, the first choice is taken.
@@ -23,50 +23,50 @@ impl Choices {
         self.0.pop().map_or(0, |number| number as usize % count)
     }
 
-    fn one<T: Clone>(&mut self, of: &[T]) -> T {
+    fn pick<T: Clone>(&mut self, of: &[T]) -> T {
         of[self.below(of.len())].clone()
     }
 
-    fn yes(&mut self) -> bool {
+    fn flip(&mut self) -> bool {
         self.below(2) == 1
     }
 
     fn maybe<T>(&mut self, make: impl FnOnce(&mut Self) -> T) -> Option<T> {
-        self.yes().then(|| make(self))
+        self.flip().then(|| make(self))
     }
 
     fn score(&mut self) -> Score {
-        self.one(&[Score::ALWAYS, Score::NEVER, Score::new(7), Score::new(-50), Score::ZERO])
+        self.pick(&[Score::ALWAYS, Score::NEVER, Score::new(7), Score::new(-50), Score::ZERO])
     }
 
     fn duration(&mut self) -> Duration {
-        Duration::from_millis(self.one(&[1000, 10_000, 90_000, 1, 3_600_000]))
+        Duration::from_millis(self.pick(&[1000, 10_000, 90_000, 1, 3_600_000]))
     }
 
     fn pairs(&mut self) -> BTreeMap<String, String> {
         let names = ["ip", "options", "a-b"].into_iter().map(str::to_owned);
         let values = ["1", "a b", "it's", "x=y", "\"", "\u{e4}\u{f6}", "$HOME", "#"];
-        names.filter_map(|name| self.maybe(|it| (name, it.one(&values).to_owned()))).collect()
+        names.filter_map(|name| self.maybe(|it| (name, it.pick(&values).to_owned()))).collect()
     }
 
     fn amounts(&mut self) -> BTreeMap<String, i64> {
-        ["cpu", "memory"].into_iter().filter_map(|name| self.maybe(|it| (name.to_owned(), it.one(&[0, 5])))).collect()
+        ["cpu", "memory"].into_iter().filter_map(|name| self.maybe(|it| (name.to_owned(), it.pick(&[0, 5])))).collect()
     }
 
     fn rule(&mut self, depth: usize) -> Rule {
-        let name = |it: &mut Self| it.one(&["pingd", "#uname", "site"]).to_owned();
+        let name = |it: &mut Self| it.pick(&["pingd", "#uname", "site"]).to_owned();
         match self.below(if depth == 0 { 5 } else { 7 }) {
-            0 => Rule::Defined { attribute: name(self), is_defined: self.yes() },
+            0 => Rule::Defined { attribute: name(self), is_defined: self.flip() },
             1 | 2 => Rule::Attribute {
                 attribute: "pingd".into(),
-                relation: self.one(&[Relation::Less, Relation::Equal, Relation::GreaterOrEqual]),
-                value: self.one(&["1", "1.5", "a b", "integer"]).into(),
-                kind: self.one(&[ValueKind::Text, ValueKind::Integer, ValueKind::Number, ValueKind::Version]),
+                relation: self.pick(&[Relation::Less, Relation::Equal, Relation::GreaterOrEqual]),
+                value: self.pick(&["1", "1.5", "a b", "integer"]).into(),
+                kind: self.pick(&[ValueKind::Text, ValueKind::Integer, ValueKind::Number, ValueKind::Version]),
             },
             3 => {
-                let (start, end) = (self.one(&[1, 1_797_970_530]), 1_800_000_000);
-                let both = (Some(Moment(start)), Some(Moment(end)));
-                let (start, end) = self.one(&[both, (None, both.1), (both.0, None)]);
+                let (start, end) = (self.pick(&[1, 1_797_970_530]), 1_800_000_000);
+                let both = (Some(Timestamp(start)), Some(Timestamp(end)));
+                let (start, end) = self.pick(&[both, (None, both.1), (both.0, None)]);
                 Rule::Between(start, end)
             }
             4 => {
@@ -75,8 +75,8 @@ impl Choices {
                     Range { first: 3, last: None },
                     Range { first: 5, last: Some(5) },
                 ];
-                let hours = (Field::Hours, self.one(&ranges));
-                Rule::Calendar(self.maybe(|it| (Field::WeekDays, it.one(&ranges))).into_iter().fold(
+                let hours = (DateField::Hours, self.pick(&ranges));
+                Rule::Calendar(self.maybe(|it| (DateField::WeekDays, it.pick(&ranges))).into_iter().fold(
                     vec![hours],
                     |mut all, one| {
                         all.push(one);
@@ -90,7 +90,7 @@ impl Choices {
 
     fn rules(&mut self, depth: usize) -> Rule {
         let rules = (0..=self.below(3)).map(|_| self.rule(depth)).collect();
-        if self.yes() { Rule::All(rules) } else { Rule::Any(rules) }
+        if self.flip() { Rule::All(rules) } else { Rule::Any(rules) }
     }
 
     /// Random sets that use each service at most once and in order, to avoid cycles.
@@ -100,7 +100,7 @@ impl Choices {
             match self.below(4) {
                 0 => {}
                 1 if !sets.is_empty() => sets.last_mut().unwrap().services.push(name.clone()),
-                _ => sets.push(ServiceSet { services: vec![name.clone()], is_sequential: self.yes() }),
+                _ => sets.push(ServiceSet { services: vec![name.clone()], is_sequential: self.flip() }),
             }
         }
         sets
@@ -124,9 +124,9 @@ impl Choices {
         let on_fail = [OnFail::Ignore, OnFail::Restart, OnFail::Block, OnFail::Stop, OnFail::Standby, OnFail::Fence];
         Operation {
             timeout: self.duration(),
-            role: self.maybe(|it| it.one(&roles)),
-            on_fail: self.maybe(|it| it.one(&on_fail)),
-            is_enabled: self.yes(),
+            role: self.maybe(|it| it.pick(&roles)),
+            on_fail: self.maybe(|it| it.pick(&on_fail)),
+            is_enabled: self.flip(),
             attributes: self.maybe(|_| ("OCF_CHECK_LEVEL".to_owned(), "10".to_owned())).into_iter().collect(),
             ..Operation::new(name, Duration::from_secs(seconds))
         }
@@ -137,7 +137,7 @@ impl Choices {
         let operations = names.into_iter().filter_map(|(name, seconds)| self.maybe(|it| it.operation(name, seconds)));
         let operations = operations.collect();
         let primitive = Primitive {
-            agent: self.one(agents).into(),
+            agent: self.pick(agents).into(),
             parameters: self.pairs(),
             operations,
             needs: self.amounts(),
@@ -159,7 +159,7 @@ impl Choices {
             2 => self.group(id),
             kind => {
                 let inner = if kind == 3 { self.group(id.clone()) } else { self.primitive(id.clone(), AGENTS) };
-                let name = if self.yes() { format!("{id}-clone") } else { format!("c{number}") };
+                let name = if self.flip() { format!("{id}-clone") } else { format!("c{number}") };
                 Service { id: name, meta: self.meta(), kind: ServiceKind::Clone(Box::new(inner)) }
             }
         }
@@ -184,7 +184,7 @@ impl Choices {
         configuration.defaults = self.meta();
         configuration.operation_defaults = OperationDefaults {
             timeout: self.maybe(Self::duration),
-            on_fail: self.maybe(|it| it.one(&[OnFail::Ignore, OnFail::Restart])),
+            on_fail: self.maybe(|it| it.pick(&[OnFail::Ignore, OnFail::Restart])),
         };
         for number in 0..self.below(6) {
             let service = self.service(number);
@@ -206,7 +206,7 @@ impl Choices {
                 let clashes = |it: &Operation| {
                     inherited.iter().any(|other| (&it.name, it.interval) == (&other.name, other.interval))
                 };
-                if !own.is_device() && !own.operations.iter().any(clashes) && !self.yes() {
+                if !own.is_device() && !own.operations.iter().any(clashes) && !self.flip() {
                     (own.agent, own.template) = (template.primitive.agent.clone(), Some(template.id.clone()));
                 }
             });
@@ -221,13 +221,13 @@ impl Choices {
             return;
         }
         for number in 0..self.below(5) {
-            let (service, node) = (self.one(&names), self.one(&configuration.nodes).name);
+            let (service, node) = (self.pick(&names), self.pick(&configuration.nodes).name);
             let score = self.score();
-            let id = if self.yes() { format!("l{number}") } else { format!("location-{service}-{node}-{score}") };
+            let id = if self.flip() { format!("l{number}") } else { format!("location-{service}-{node}-{score}") };
             let location = Location::new(id, service, node, score);
             configuration.locations.push(Location {
-                is_for_promoted: self.yes(),
-                is_temporary: self.yes(),
+                is_for_promoted: self.flip(),
+                is_temporary: self.flip(),
                 ..location
             });
         }
@@ -240,39 +240,41 @@ impl Choices {
                 continue;
             }
             let roles = [Role::Promoted, Role::Unpromoted];
-            if self.yes() {
+            if self.flip() {
                 let actions = [OrderedAction::Start, OrderedAction::Promote];
-                let name = if self.yes() { format!("o{number}") } else { format!("order-{first}-{then}-mandatory") };
-                configuration.orders.push(Order {
-                    first_action: self.one(&actions),
-                    then_action: self.one(&actions),
-                    is_mandatory: self.yes(),
-                    is_symmetric: self.yes(),
-                    ..Order::new(name, first, then)
+                let name = if self.flip() { format!("o{number}") } else { format!("order-{first}-{then}-mandatory") };
+                configuration.orders.push(OrderConstraint {
+                    first_action: self.pick(&actions),
+                    then_action: self.pick(&actions),
+                    is_mandatory: self.flip(),
+                    is_symmetric: self.flip(),
+                    ..OrderConstraint::new(name, first, then)
                 });
             } else {
                 let score = self.score();
-                let name = if self.yes() { format!("k{number}") } else { format!("colocation-{first}-{then}-{score}") };
+                let name =
+                    if self.flip() { format!("k{number}") } else { format!("colocation-{first}-{then}-{score}") };
                 let colocation = Colocation::new(name, first, then, score);
-                let (dependent_role, primary_role) = (self.maybe(|it| it.one(&roles)), self.maybe(|it| it.one(&roles)));
+                let (dependent_role, primary_role) =
+                    (self.maybe(|it| it.pick(&roles)), self.maybe(|it| it.pick(&roles)));
                 configuration.colocations.push(Colocation { dependent_role, primary_role, ..colocation });
             }
         }
         for number in 0..self.below(3) {
-            let worths = [Worth::Score(self.score()), Worth::Attribute("pingd".into())];
+            let rule_scores = [ScoreSource::Score(self.score()), ScoreSource::Attribute("pingd".into())];
             configuration.location_rules.push(LocationRule {
                 id: format!("u{number}"),
-                service: self.one(&names),
+                service: self.pick(&names),
                 rule: self.rules(2),
-                worth: self.one(&worths),
-                is_for_promoted: self.yes(),
-                discovery: self.one(&[Discovery::Always, Discovery::Never, Discovery::Exclusive]),
+                worth: self.pick(&rule_scores),
+                is_for_promoted: self.flip(),
+                discovery: self.pick(&[Discovery::Always, Discovery::Never, Discovery::Exclusive]),
             });
         }
-        let outermost: Vec<String> = configuration.services.iter().map(|service| service.id.clone()).collect();
+        let top_level: Vec<String> = configuration.services.iter().map(|service| service.id.clone()).collect();
         for number in 0..self.below(3) {
             let roles = [None, Some(Role::Promoted)];
-            let sets: Vec<_> = self.sets(&outermost).into_iter().map(|set| (set, self.one(&roles))).collect();
+            let sets: Vec<_> = self.sets(&top_level).into_iter().map(|set| (set, self.pick(&roles))).collect();
             if !sets.is_empty() {
                 configuration.colocation_sets.push(ColocationSet {
                     id: format!("s{number}"),
@@ -281,26 +283,27 @@ impl Choices {
                 });
             }
             let actions = [OrderedAction::Start, OrderedAction::Promote];
-            let ordered = |it: &mut Self, set| OrderedSet { set, action: it.one(&actions), needs_all: it.yes() };
-            let sets: Vec<_> = self.sets(&outermost).into_iter().map(|set| ordered(self, set)).collect();
+            let ordered = |it: &mut Self, set| OrderedSet { set, action: it.pick(&actions), needs_all: it.flip() };
+            let sets: Vec<_> = self.sets(&top_level).into_iter().map(|set| ordered(self, set)).collect();
             if !sets.is_empty() {
-                let kind = self.one(&[OrderKind::Mandatory, OrderKind::Optional, OrderKind::Serialize]);
+                let kind = self.pick(&[OrderKind::Mandatory, OrderKind::Optional, OrderKind::Serialize]);
                 configuration.order_sets.push(OrderSet {
                     id: format!("t{number}"),
                     kind,
-                    is_symmetric: self.yes(),
+                    is_symmetric: self.flip(),
                     sets,
                 });
             }
         }
         for _ in 0..self.below(3) {
-            let service = self.maybe(|it| it.one(&names));
+            let service = self.maybe(|it| it.pick(&names));
             let mut meta = self.meta();
             meta.priority = Some(Score::new(3));
             configuration.meta_rules.push(MetaRule { service, rule: self.rules(1), meta });
         }
         let is_primitive = |it: &&Service| matches!(it.kind, ServiceKind::Primitive(_));
-        if let Some(service) = draft::all(&configuration.services).into_iter().find(is_primitive).filter(|_| self.yes())
+        if let Some(service) =
+            draft::all(&configuration.services).into_iter().find(is_primitive).filter(|_| self.flip())
         {
             let parameters = BTreeMap::from([("ip".to_owned(), "a b".to_owned())]);
             let rule = ParameterRule { service: service.id.clone(), rule: self.rules(1), parameters };
@@ -309,8 +312,8 @@ impl Choices {
         let is_device = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
         let devices: Vec<String> = configuration.services.iter().filter(is_device).map(|it| it.id.clone()).collect();
         for index in 1..=self.below(3) {
-            let target = self.one(&["n1", "regexp%^n[12]$", "attrib%rack=3"]);
-            configuration.levels.extend(Level::read(&index.to_string(), target, &devices).ok());
+            let target = self.pick(&["n1", "regexp%^n[12]$", "attrib%rack=3"]);
+            configuration.levels.extend(FencingLevel::read(&index.to_string(), target, &devices).ok());
         }
         let mut seen = BTreeSet::new();
         configuration.locations.retain(|it| seen.insert(it.id.clone()));
@@ -321,53 +324,54 @@ impl Choices {
     fn rest(&mut self, configuration: &mut Configuration) {
         let nodes: Vec<String> = configuration.nodes.iter().map(|node| node.name.clone()).collect();
         for number in 0..self.below(3) {
-            let members = nodes[..=self.below(nodes.len())].iter().map(|node| (node.clone(), self.one(&[1, 2, 100])));
+            let members = nodes[..=self.below(nodes.len())].iter().map(|node| (node.clone(), self.pick(&[1, 2, 100])));
             configuration.domains.push(Domain {
                 id: format!("d{number}"),
                 members: members.collect(),
-                is_ordered: self.yes(),
-                is_restricted: self.yes(),
-                fails_back: self.yes(),
+                is_ordered: self.flip(),
+                is_restricted: self.flip(),
+                fails_back: self.flip(),
             });
         }
-        let limit = Restarts { count_max: 3, per: Duration::from_secs(300) };
+        let limit = RestartLimit { count_max: 3, per: Duration::from_secs(300) };
         let recoveries = [
-            Recovery::Restart(None),
-            Recovery::Restart(Some(limit)),
-            Recovery::Relocate,
-            Recovery::RestartDisable,
-            Recovery::Disable,
+            RecoveryPolicy::Restart(None),
+            RecoveryPolicy::Restart(Some(limit)),
+            RecoveryPolicy::Relocate,
+            RecoveryPolicy::RestartDisable,
+            RecoveryPolicy::Disable,
         ];
         for service in &configuration.services {
             let is_device = matches!(&service.kind, ServiceKind::Primitive(it) if it.is_device());
             let mut policy = Policy {
-                domain: configuration.domains.first().map(|domain| domain.id.clone()).filter(|_| self.yes()),
-                recovery: self.maybe(|it| it.one(&recoveries)),
-                is_exclusive: self.yes(),
-                starts_itself: self.maybe(Self::yes),
-                is_paused: self.yes(),
+                domain: configuration.domains.first().map(|domain| domain.id.clone()).filter(|_| self.flip()),
+                recovery: self.maybe(|it| it.pick(&recoveries)),
+                is_exclusive: self.flip(),
+                starts_itself: self.maybe(Self::flip),
+                is_paused: self.flip(),
                 frozen_on: self.maybe(|it| nodes[..it.below(nodes.len() + 1)].to_vec()),
                 branches: BTreeMap::new(),
             };
             if let ServiceKind::Group(members) = &service.kind {
                 for (place, member) in members.iter().enumerate() {
-                    let parent = members[..place].last().map(|it| it.id.clone()).filter(|_| self.yes());
-                    let bond = self.one(&[Bond::Whole, Bond::Independent, Bond::NonCritical]);
-                    policy.branches.insert(member.id.clone(), Branch { parent, bond });
+                    let parent = members[..place].last().map(|it| it.id.clone()).filter(|_| self.flip());
+                    let failure_policy =
+                        self.pick(&[FailurePolicy::Whole, FailurePolicy::Independent, FailurePolicy::NonCritical]);
+                    policy.branches.insert(member.id.clone(), Branch { parent, bond: failure_policy });
                 }
             }
-            if !is_device && self.yes() && policy != Policy::default() {
+            if !is_device && self.flip() && policy != Policy::default() {
                 configuration.policies.insert(service.id.clone(), policy);
             }
         }
         for number in 0..self.below(3) {
             let kinds = [AlertKind::Nodes, AlertKind::Attributes, AlertKind::Fencing];
             let mut alert = Alert { id: format!("a{number}"), path: "/bin/a b".into(), ..Alert::default() };
-            (alert.variables, alert.is_enabled, alert.timeout) = (self.pairs(), self.yes(), self.duration());
-            if self.yes() {
+            (alert.variables, alert.is_enabled, alert.timeout) = (self.pairs(), self.flip(), self.duration());
+            if self.flip() {
                 alert.kinds = kinds[..=self.below(3)].iter().copied().collect();
             }
-            if self.yes() {
+            if self.flip() {
                 alert.recipients.push(Recipient { id: format!("a{number}-r"), value: "#ops night".into() });
             }
             configuration.alerts.push(alert);
@@ -388,9 +392,9 @@ impl std::fmt::Debug for Choices {
 }
 
 /// A random command with random arguments from the language's vocabulary.
-fn nonsense(choices: &mut Choices, configuration: &Configuration) -> Vec<String> {
-    let verb = &VERBS[choices.below(VERBS.len())];
-    let mut words: Vec<String> = verb.path.split(' ').map(str::to_owned).collect();
+fn random_command(choices: &mut Choices, configuration: &Configuration) -> Vec<String> {
+    let spec = &COMMANDS[choices.below(COMMANDS.len())];
+    let mut arguments: Vec<String> = spec.path.split(' ').map(str::to_owned).collect();
     let mut names: Vec<String> = draft::names(configuration).into_iter().map(str::to_owned).collect();
     names.extend(configuration.nodes.iter().map(|node| node.name.clone()));
     let others = "new then with prefers avoids op monitor meta clone promotable Promoted restart relocate INFINITY 5 ordered when --group set setoptions rule ( ) and or pingd lt defined sequential=false score=5 \
@@ -398,8 +402,8 @@ fn nonsense(choices: &mut Choices, configuration: &Configuration) -> Vec<String>
                   n1=5 n1:2 domain=d0 exclusive=true max-restarts=3 per=1min a=b a= path=/x value=y kinds=nodes options frozen=n1 \
                   IPaddr2 @p0 stonith-enabled=false";
     names.extend(others.split_whitespace().map(str::to_owned));
-    (0..choices.below(7)).for_each(|_| words.push(choices.one(&names)));
-    words
+    (0..choices.below(7)).for_each(|_| arguments.push(choices.pick(&names)));
+    arguments
 }
 
 proptest! {
@@ -419,12 +423,12 @@ proptest! {
     fn random_commands_keep_the_configuration_valid(mut choices in choices()) {
         let mut configuration = choices.configuration();
         for _ in 0..12 {
-            let words = nonsense(&mut choices, &configuration);
-            let Ok(change) = edit(&configuration, &words) else { continue };
+            let arguments = random_command(&mut choices, &configuration);
+            let Ok(change) = edit(&configuration, &arguments) else { continue };
             configuration = change.configuration;
-            prop_assert_eq!(check(&configuration), Ok(()), "{:?}", words);
+            prop_assert_eq!(check(&configuration), Ok(()), "{:?}", arguments);
             let again = load(&Configuration::default(), &render(&configuration).join("\n"));
-            prop_assert_eq!(again.map(|change| change.configuration), Ok(configuration.clone()), "{:?}", words);
+            prop_assert_eq!(again.map(|change| change.configuration), Ok(configuration.clone()), "{:?}", arguments);
         }
     }
 
@@ -433,7 +437,7 @@ proptest! {
         let mut configuration = choices.configuration();
         // Remove settings that a CIB cannot express, or that the parser ignores.
         (configuration.domains, configuration.policies) = (Vec::new(), BTreeMap::new());
-        (configuration.alerts, configuration.pace) = (Vec::new(), Pace::default());
+        (configuration.alerts, configuration.pace) = (Vec::new(), ActionLimits::default());
         (configuration.options.is_locked, configuration.options.fences) = (false, false);
         configuration.options.policy = None;
         configuration.tiebreakers = Configuration::default().tiebreakers;

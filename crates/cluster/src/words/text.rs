@@ -2,7 +2,7 @@
 
 use thiserror::Error;
 
-use super::error::WordError;
+use super::error::CommandError;
 
 /// An error in one line of a text of commands.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -12,15 +12,15 @@ pub struct LineError {
     pub line: usize,
     /// The reason why the line was refused.
     #[source]
-    pub source: LineFault,
+    pub source: LineErrorKind,
 }
 
 /// The reason why a line was refused.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum LineFault {
+pub enum LineErrorKind {
     /// The command is invalid.
     #[error(transparent)]
-    Word(#[from] WordError),
+    Word(#[from] CommandError),
     /// A quote is not closed.
     #[error("the quote {0} is not closed")]
     Quote(char),
@@ -43,13 +43,13 @@ pub(super) fn commands(text: &str) -> Result<Vec<(usize, Vec<String>)>, LineErro
     while let Some((number, line)) = lines.next() {
         let mut whole = line.to_owned();
         let line = number + 1;
-        let mut words = loop {
+        let mut arguments = loop {
             while whole.ends_with('\\') {
                 whole.pop();
                 whole.push_str(lines.next().map_or("", |(_, more)| more));
             }
-            match words(&whole) {
-                Ok(words) => break words,
+            match split_arguments(&whole) {
+                Ok(arguments) => break arguments,
                 // The quoted text continues on the next line.
                 Err(source) => {
                     let more = lines.next().filter(|(next, _)| next - number < QUOTED_LINES_MAX);
@@ -57,45 +57,45 @@ pub(super) fn commands(text: &str) -> Result<Vec<(usize, Vec<String>)>, LineErro
                 }
             }
         };
-        let named = words.iter().take_while(|word| PROGRAMS.contains(&word.as_str())).count();
-        words.drain(..named);
-        if !words.is_empty() {
-            found.push((line, words));
+        let named = arguments.iter().take_while(|argument| PROGRAMS.contains(&argument.as_str())).count();
+        arguments.drain(..named);
+        if !arguments.is_empty() {
+            found.push((line, arguments));
         }
     }
     Ok(found)
 }
 
 /// Splits a line into arguments as a shell would, without expanding variables.
-fn words(line: &str) -> Result<Vec<String>, LineFault> {
-    let (mut words, mut word): (Vec<String>, Option<String>) = (Vec::new(), None);
+fn split_arguments(line: &str) -> Result<Vec<String>, LineErrorKind> {
+    let (mut arguments, mut argument): (Vec<String>, Option<String>) = (Vec::new(), None);
     let mut characters = line.chars().peekable();
     while let Some(character) = characters.next() {
         match character {
-            '#' if word.is_none() => break,
-            c if c.is_whitespace() => words.extend(word.take()),
-            '\\' => word.get_or_insert_default().extend(characters.next()),
+            '#' if argument.is_none() => break,
+            c if c.is_whitespace() => arguments.extend(argument.take()),
+            '\\' => argument.get_or_insert_default().extend(characters.next()),
             '$' if characters.next_if_eq(&'\'').is_some() => {
-                let text = super::dollar_quote::read(&mut characters).ok_or(LineFault::Quote('\''))?;
-                word.get_or_insert_default().push_str(&text);
+                let text = super::dollar_quote::read(&mut characters).ok_or(LineErrorKind::Quote('\''))?;
+                argument.get_or_insert_default().push_str(&text);
             }
             quote @ ('\'' | '"') => {
-                let word = word.get_or_insert_default();
+                let argument = argument.get_or_insert_default();
                 loop {
-                    match characters.next().ok_or(LineFault::Quote(quote))? {
+                    match characters.next().ok_or(LineErrorKind::Quote(quote))? {
                         end if end == quote => break,
                         '\\' if quote == '"' && matches!(characters.peek(), Some('"' | '\\' | '$' | '`')) => {
-                            word.extend(characters.next());
+                            argument.extend(characters.next());
                         }
-                        inner => word.push(inner),
+                        inner => argument.push(inner),
                     }
                 }
             }
-            plain => word.get_or_insert_default().push(plain),
+            plain => argument.get_or_insert_default().push(plain),
         }
     }
-    words.extend(word);
-    Ok(words)
+    arguments.extend(argument);
+    Ok(arguments)
 }
 
 #[cfg(test)]
@@ -107,16 +107,17 @@ mod tests {
     fn lines_are_read_as_a_shell_reads_them() {
         let text = "# a comment\n\nsudo pcs resource create x \\\n  a='b c' d=\"e \\\"f\\\"\" # more\nshimai node add a\\ b ''\n";
         let found = commands(text).unwrap();
-        let words = |words: &[&str]| words.iter().map(|word| (*word).to_owned()).collect::<Vec<_>>();
-        assert_eq!(found[0], (3, words(&["resource", "create", "x", "a=b c", "d=e \"f\""])));
-        assert_eq!(found[1], (5, words(&["node", "add", "a b", ""])));
+        let arguments =
+            |arguments: &[&str]| arguments.iter().map(|argument| (*argument).to_owned()).collect::<Vec<_>>();
+        assert_eq!(found[0], (3, arguments(&["resource", "create", "x", "a=b c", "d=e \"f\""])));
+        assert_eq!(found[1], (5, arguments(&["node", "add", "a b", ""])));
         assert_eq!(commands("a\nb 'c").unwrap_err().to_string(), "line 2: the quote ' is not closed");
     }
 
     proptest::proptest! {
         #[test]
-        fn any_argument_round_trips_through_quoting(word in "[ -~\u{e4}\n\r\t\u{1b}\u{9b}\u{202e}]{0,12}") {
-            proptest::prop_assert_eq!(super::words(&quoted(&word)), Ok(vec![word]));
+        fn any_argument_round_trips_through_quoting(argument in "[ -~\u{e4}\n\r\t\u{1b}\u{9b}\u{202e}]{0,12}") {
+            proptest::prop_assert_eq!(super::split_arguments(&quoted(&argument)), Ok(vec![argument]));
         }
     }
 }

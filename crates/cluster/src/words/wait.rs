@@ -6,17 +6,17 @@
 
 use std::time::Duration;
 
-use super::error::WordError;
-use super::phrase::{Phrase, Word};
-use super::spelling::Spelled;
-use super::table::{Verb, recognise};
+use super::error::CommandError;
+use super::phrase::{Argument, ArgumentCursor};
+use super::spelling::OptionValue;
+use super::table::{CommandSpec, find_command};
 use crate::configuration::{Configuration, Role};
 use crate::effective;
-use crate::plan::{Fate, Plan, Reason, Task};
+use crate::plan::{Placement, Plan, Reason, Task};
 use crate::status::Status;
 
 /// The commands that take the option.
-const COMMANDS: [&str; 14] = [
+const WAITABLE_COMMANDS: [&str; 14] = [
     "resource create",
     "resource update",
     "resource delete",
@@ -39,14 +39,14 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
 /// What a command with `--wait` waits for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[non_exhaustive]
-pub struct Wait {
+pub struct WaitCondition {
     /// How long it waits at most.
     pub timeout: Duration,
-    goal: Goal,
+    goal: WaitGoal,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Goal {
+enum WaitGoal {
     /// Nothing beyond an idle cluster.
     Idle,
     /// These resources run, except for their disabled members.
@@ -63,60 +63,62 @@ enum Goal {
 
 /// Whether a word is `--wait` or `--wait=SECONDS`.
 #[must_use]
-pub fn is_wait_option(word: &str) -> bool {
-    word == "--wait" || word.starts_with("--wait=")
+pub fn is_wait_option(argument: &str) -> bool {
+    argument == "--wait" || argument.starts_with("--wait=")
 }
 
 /// The sentence about the option that follows a command's description; empty if the command does not take it.
-pub(super) fn help(verb: &Verb) -> &'static str {
-    if COMMANDS.contains(&verb.path) { "\nWith --wait[=SECONDS], it waits for the result." } else { "" }
+pub(super) fn help(spec: &CommandSpec) -> &'static str {
+    if WAITABLE_COMMANDS.contains(&spec.path) { "\nWith --wait[=SECONDS], it waits for the result." } else { "" }
 }
 
 /// Removes the option from the arguments of a command that takes it, and returns its timeout.
-pub(super) fn take(verb: &Verb, phrase: &mut Phrase<'_>) -> Result<Option<Duration>, WordError> {
-    if !COMMANDS.contains(&verb.path) {
+pub(super) fn take(spec: &CommandSpec, cursor: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, CommandError> {
+    if !WAITABLE_COMMANDS.contains(&spec.path) {
         return Ok(None);
     }
-    let is_plain = phrase.flag("--wait");
-    let read = |word: Word<'_>| word.value("--wait", Duration::read(word.text), Duration::ALLOWED);
-    let timeout = phrase.option("--wait", "a time")?.map(read).transpose()?;
+    let is_plain = cursor.flag("--wait");
+    let read = |argument: Argument<'_>| argument.value("--wait", Duration::read(argument.text), Duration::ALLOWED);
+    let timeout = cursor.option("--wait", "a time")?.map(read).transpose()?;
     let is_wanted = is_plain || timeout.is_some();
     Ok(is_wanted.then(|| timeout.filter(|it| !it.is_zero()).unwrap_or(TIMEOUT_DEFAULT)))
 }
 
-impl Wait {
+impl WaitCondition {
     /// What a valid command waits for; `None` without `--wait`. `before` returns the configuration and the plan from before
     /// the command.
     #[must_use]
-    pub fn of(words: &[String], before: impl FnOnce() -> (Configuration, Plan)) -> Option<Self> {
-        let (verb, count) = recognise(words).ok()?;
-        let mut phrase = Phrase::new(words, count, String::new());
-        let timeout = take(verb, &mut phrase).ok()??;
+    pub fn of(command_line: &[String], before: impl FnOnce() -> (Configuration, Plan)) -> Option<Self> {
+        let (spec, count) = find_command(command_line).ok()?;
+        let mut cursor = ArgumentCursor::new(command_line, count, String::new());
+        let timeout = take(spec, &mut cursor).ok()??;
         let (configuration, plan) = before();
-        let (is_for_all, is_for_promoted) = (phrase.flag("--all"), phrase.flag("--promoted") | phrase.flag("--master"));
+        let (is_for_all, is_for_promoted) = (cursor.flag("--all"), cursor.flag("--promoted") | cursor.flag("--master"));
         for option in ["--group", "--with", "--before", "--after"] {
-            phrase.option(option, "a resource").ok()?;
+            cursor.option(option, "a resource").ok()?;
         }
-        let arguments = phrase.until(&[]).into_iter().filter(|word| !word.text.starts_with("--"));
-        let arguments: Vec<String> = arguments.map(|word| word.text.to_owned()).collect();
-        let goal = match (verb.path, arguments.as_slice()) {
-            ("resource create" | "stonith create", [id, ..]) => Goal::Running(vec![id.clone()]),
-            ("resource enable" | "stonith enable", _) => Goal::Running(arguments),
-            ("resource disable" | "stonith disable", _) => Goal::Stopped(arguments),
+        let arguments = cursor.take_until(&[]).into_iter().filter(|argument| !argument.text.starts_with("--"));
+        let arguments: Vec<String> = arguments.map(|argument| argument.text.to_owned()).collect();
+        let goal = match (spec.path, arguments.as_slice()) {
+            ("resource create" | "stonith create", [id, ..]) => WaitGoal::Running(vec![id.clone()]),
+            ("resource enable" | "stonith enable", _) => WaitGoal::Running(arguments),
+            ("resource disable" | "stonith disable", _) => WaitGoal::Stopped(arguments),
             ("resource delete" | "stonith delete", ids) => {
-                Goal::Stopped(ids.iter().flat_map(|id| effective::primitives(&configuration, id)).collect())
+                WaitGoal::Stopped(ids.iter().flat_map(|id| effective::primitives(&configuration, id)).collect())
             }
-            ("resource move", [id, node]) => Goal::On(id.clone(), node.clone()),
+            ("resource move", [id, node]) => WaitGoal::On(id.clone(), node.clone()),
             ("resource move" | "resource ban", [id, nodes @ ..]) => {
-                let must_run = verb.path == "resource move";
+                let must_run = spec.path == "resource move";
                 let is_promotion = is_for_promoted || (must_run && is_promotable(&configuration, id));
-                let current = places(&fates(&configuration, &plan, id), is_promotion);
+                let current = active_nodes(&service_results(&configuration, &plan, id), is_promotion);
                 let nodes = if nodes.is_empty() { current } else { nodes.to_vec() };
-                Goal::Off { service: id.clone(), nodes, is_promotion, must_run }
+                WaitGoal::Off { service: id.clone(), nodes, is_promotion, must_run }
             }
-            ("node standby", _) if is_for_all => Goal::Empty(plan.nodes.into_iter().map(|(name, _)| name).collect()),
-            ("node standby", _) => Goal::Empty(arguments),
-            _ => Goal::Idle,
+            ("node standby", _) if is_for_all => {
+                WaitGoal::Empty(plan.nodes.into_iter().map(|(name, _)| name).collect())
+            }
+            ("node standby", _) => WaitGoal::Empty(arguments),
+            _ => WaitGoal::Idle,
         };
         Some(Self { timeout, goal })
     }
@@ -124,9 +126,9 @@ impl Wait {
     /// What the cluster still has to do according to a plan; `None` if it is idle.
     #[must_use]
     pub fn pending(plan: &Plan) -> Option<String> {
-        let is_upkeep = |task| matches!(task, Task::Monitor(_) | Task::Cancel(_) | Task::Forget);
-        let action = plan.actions.iter().find(|action| !is_upkeep(action.task)).map(ToString::to_string);
-        let mut reasons = plan.fates.iter().filter_map(|fate| fate.reason.as_ref());
+        let is_housekeeping = |task| matches!(task, Task::Monitor(_) | Task::Cancel(_) | Task::Forget);
+        let action = plan.actions.iter().find(|action| !is_housekeeping(action.task)).map(ToString::to_string);
+        let mut reasons = plan.fates.iter().filter_map(|result| result.reason.as_ref());
         action.or_else(|| reasons.find(|reason| matches!(reason, Reason::MayRun(_))).map(ToString::to_string))
     }
 
@@ -136,34 +138,39 @@ impl Wait {
     /// The command did not have its effect; the text says why.
     pub fn outcome(&self, configuration: &Configuration, status: &Status, plan: &Plan) -> Result<Vec<String>, String> {
         let mut lines = Vec::new();
-        let mut expect = |service: &str, is_met: &dyn Fn(&[&Fate]) -> bool| {
-            let fates = fates(configuration, plan, service);
-            let line = described(service, &fates);
-            if is_met(&fates) {
+        let mut expect = |service: &str, is_met: &dyn Fn(&[&Placement]) -> bool| {
+            let results = service_results(configuration, plan, service);
+            let line = describe(service, &results);
+            if is_met(&results) {
                 lines.push(line);
                 return Ok(());
             }
-            let state = cause(status, &fates).map_or_else(|| line.clone(), |cause| format!("{line} ({cause})"));
+            let state = cause(status, &results).map_or_else(|| line.clone(), |cause| format!("{line} ({cause})"));
             Err(format!("{state}; see `shimai why {service}`"))
         };
         match &self.goal {
-            Goal::Idle => {}
-            Goal::Running(ids) => {
-                let runs = |fate: &&Fate| {
-                    !fate.before.nodes.is_empty() || effective::disabled(configuration, &fate.service).is_some()
+            WaitGoal::Idle => {}
+            WaitGoal::Running(ids) => {
+                let runs = |result: &&Placement| {
+                    !result.before.nodes.is_empty() || effective::disabled(configuration, &result.service).is_some()
                 };
-                ids.iter()
-                    .try_for_each(|id| expect(id, &|fates| fates.iter().all(runs) && !is_blocked(status, fates)))?;
+                ids.iter().try_for_each(|id| {
+                    expect(id, &|results| results.iter().all(runs) && !is_blocked(status, results))
+                })?;
             }
-            Goal::Stopped(ids) => ids.iter().try_for_each(|id| expect(id, &|fates| places(fates, false).is_empty()))?,
-            Goal::On(id, node) => expect(id, &|fates| places(fates, is_promotable(configuration, id)).contains(node))?,
-            Goal::Off { service, nodes, is_promotion, must_run } => expect(service, &|fates| {
-                let places = places(fates, *is_promotion);
-                places.iter().all(|it| !nodes.contains(it)) && !(*must_run && places.is_empty())
+            WaitGoal::Stopped(ids) => {
+                ids.iter().try_for_each(|id| expect(id, &|results| active_nodes(results, false).is_empty()))?
+            }
+            WaitGoal::On(id, node) => {
+                expect(id, &|results| active_nodes(results, is_promotable(configuration, id)).contains(node))?
+            }
+            WaitGoal::Off { service, nodes, is_promotion, must_run } => expect(service, &|results| {
+                let active_nodes = active_nodes(results, *is_promotion);
+                active_nodes.iter().all(|it| !nodes.contains(it)) && !(*must_run && active_nodes.is_empty())
             })?,
-            Goal::Empty(nodes) => {
-                let is_there = |fate: &&Fate| fate.before.nodes.iter().any(|node| nodes.contains(node));
-                plan.fates.iter().filter(is_there).try_for_each(|fate| expect(&fate.service, &|_| false))?;
+            WaitGoal::Empty(nodes) => {
+                let is_on_node = |result: &&Placement| result.before.nodes.iter().any(|node| nodes.contains(node));
+                plan.fates.iter().filter(is_on_node).try_for_each(|result| expect(&result.service, &|_| false))?;
                 lines.extend(nodes.iter().map(|node| format!("{node} runs no resources")));
             }
         }
@@ -176,79 +183,83 @@ fn is_promotable(configuration: &Configuration, id: &str) -> bool {
 }
 
 /// The fates of a resource's primitives; of a deleted primitive, its own.
-fn fates<'a>(configuration: &Configuration, plan: &'a Plan, id: &str) -> Vec<&'a Fate> {
+fn service_results<'a>(configuration: &Configuration, plan: &'a Plan, id: &str) -> Vec<&'a Placement> {
     let primitives = effective::primitives(configuration, id);
-    plan.fates.iter().filter(|fate| fate.service == id || primitives.contains(&fate.service)).collect()
+    plan.fates.iter().filter(|result| result.service == id || primitives.contains(&result.service)).collect()
 }
 
 /// The nodes on which these primitives run, or are promoted.
-fn places(fates: &[&Fate], is_promotion: bool) -> Vec<String> {
-    let meant = fates.iter().filter(|fate| !is_promotion || fate.before.role == Role::Promoted);
-    meant.flat_map(|fate| fate.before.nodes.clone()).collect()
+fn active_nodes(results: &[&Placement], is_promotion: bool) -> Vec<String> {
+    let relevant = results.iter().filter(|result| !is_promotion || result.before.role == Role::Promoted);
+    relevant.flat_map(|result| result.before.nodes.clone()).collect()
 }
 
 /// A resource whose stop has failed counts as active on its node, but does not work.
-fn is_blocked(status: &Status, fates: &[&Fate]) -> bool {
+fn is_blocked(status: &Status, results: &[&Placement]) -> bool {
     let mut failures = status.nodes.values().flat_map(|node| &node.failures);
-    failures.any(|it| it.operation == "stop" && fates.iter().any(|fate| fate.service == it.service))
+    failures.any(|it| it.operation == "stop" && results.iter().any(|result| result.service == it.service))
 }
 
-fn described(service: &str, fates: &[&Fate]) -> String {
-    let mut places: Vec<String> = fates.iter().map(|fate| fate.before.to_string()).collect();
-    places.sort();
-    places.dedup();
-    format!("{service}: {}", if places.is_empty() { "Stopped".to_owned() } else { places.join(", ") })
+fn describe(service: &str, results: &[&Placement]) -> String {
+    let mut active_nodes: Vec<String> = results.iter().map(|result| result.before.to_string()).collect();
+    active_nodes.sort();
+    active_nodes.dedup();
+    format!("{service}: {}", if active_nodes.is_empty() { "Stopped".to_owned() } else { active_nodes.join(", ") })
 }
 
 /// The last failure of one of these primitives, or else the scheduler's reason.
-fn cause(status: &Status, fates: &[&Fate]) -> Option<String> {
-    let is_meant = |service: &String| fates.iter().any(|fate| fate.service == *service);
+fn cause(status: &Status, results: &[&Placement]) -> Option<String> {
+    let is_relevant = |service: &String| results.iter().any(|result| result.service == *service);
     let failed = status.nodes.iter().find_map(|(name, node)| {
-        let failure = node.failures.iter().rfind(|it| is_meant(&it.service))?;
+        let failure = node.failures.iter().rfind(|it| is_relevant(&it.service))?;
         let reason = node.reasons.get(&failure.service).filter(|it| !it.is_empty());
         let failed = format!("{} of {} failed on {name}", failure.operation, failure.service);
         Some(reason.map_or_else(|| failed.clone(), |reason| format!("{failed}: {reason}")))
     });
-    failed.or_else(|| fates.iter().find_map(|fate| fate.reason.as_ref()).map(ToString::to_string))
+    failed.or_else(|| results.iter().find_map(|result| result.reason.as_ref()).map(ToString::to_string))
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
     use crate::effective::tests::state;
-    use crate::plan::{Action, Place};
+    use crate::plan::{Action, Assignment};
     use crate::words::read;
 
     /// `web` runs on a, `mail` nowhere, and `db` is promoted on a and unpromoted on b.
     fn cluster() -> (Configuration, Plan) {
         let text = "resource create web Dummy\nresource create mail Dummy\nresource create db Stateful promotable";
-        let fate = |service: &str, node: Option<&str>, role| {
-            let place = Place { nodes: node.into_iter().map(str::to_owned).collect(), role };
+        let result = |service: &str, node: Option<&str>, role| {
+            let place = Assignment { nodes: node.into_iter().map(str::to_owned).collect(), role };
             let reason = node.is_none().then_some(Reason::NoNode);
-            Fate { service: service.into(), before: place.clone(), after: place, reason }
+            Placement { service: service.into(), before: place.clone(), after: place, reason }
         };
-        let fates = vec![
-            fate("web", Some("a"), Role::Started),
-            fate("mail", None, Role::Stopped),
-            fate("db", Some("a"), Role::Promoted),
-            fate("db", Some("b"), Role::Unpromoted),
+        let results = vec![
+            result("web", Some("a"), Role::Started),
+            result("mail", None, Role::Stopped),
+            result("db", Some("a"), Role::Promoted),
+            result("db", Some("b"), Role::Unpromoted),
         ];
-        (effective::written(&state(text)), Plan { fates, nodes: vec![("a".into(), "online")], ..Plan::default() })
+        (
+            effective::written(&state(text)),
+            Plan { fates: results, nodes: vec![("a".into(), "online")], ..Plan::default() },
+        )
     }
 
-    fn words(line: &str) -> Vec<String> {
+    fn split_arguments(line: &str) -> Vec<String> {
         line.split(' ').map(str::to_owned).collect()
     }
 
     #[test]
     fn option_gives_the_timeout_and_rejects_what_is_no_time() {
-        let timeout = |line: &str| Wait::of(&words(line), cluster).map(|wait| wait.timeout.as_secs());
+        let timeout =
+            |line: &str| WaitCondition::of(&split_arguments(line), cluster).map(|wait| wait.timeout.as_secs());
         assert_eq!(timeout("resource disable web"), None);
         assert_eq!(timeout("resource disable --wait web"), Some(3600));
         assert_eq!(timeout("resource disable web --wait=0"), Some(3600));
         assert_eq!(timeout("node online a --wait=30"), Some(30));
         assert_eq!(timeout("resource create x Dummy --wait=2min op monitor"), Some(120));
-        let error = |line: &str| read(&cluster().0, &words(line)).unwrap_err().to_string();
+        let error = |line: &str| read(&cluster().0, &split_arguments(line)).unwrap_err().to_string();
         for value in ["", "soon", "-1", "99999999999999999999"] {
             assert!(error(&format!("resource disable web --wait={value}")).starts_with("--wait cannot be"), "{value}");
         }
@@ -275,7 +286,7 @@ mod tests {
             ("node standby c", Ok("c runs no resources")),
             ("node unstandby a", Ok("")),
         ] {
-            let wait = Wait::of(&words(&format!("{line} --wait")), cluster).expect(line);
+            let wait = WaitCondition::of(&split_arguments(&format!("{line} --wait")), cluster).expect(line);
             match (wait.outcome(&configuration, &Status::default(), &plan), expected) {
                 (Ok(lines), Ok(expected)) => assert!(lines.join("; ").starts_with(expected), "{line}: {lines:?}"),
                 (Err(why), Err(expected)) => assert!(why.starts_with(expected), "{line}: {why}"),
@@ -290,7 +301,7 @@ mod tests {
             let actions = vec![Action { service: "web".into(), task, node: "a".into() }];
             Plan { actions, ..Plan::default() }
         };
-        assert_eq!(Wait::pending(&plan(Task::Monitor(Duration::from_secs(10)))), None);
-        assert_eq!(Wait::pending(&plan(Task::Start)).as_deref(), Some("start web on a"));
+        assert_eq!(WaitCondition::pending(&plan(Task::Monitor(Duration::from_secs(10)))), None);
+        assert_eq!(WaitCondition::pending(&plan(Task::Start)).as_deref(), Some("start web on a"));
     }
 }

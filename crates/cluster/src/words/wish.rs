@@ -2,21 +2,21 @@
 
 use std::time::Duration;
 
-use super::Outcome;
+use super::HandlerOutcome;
 use super::draft::{self, Draft};
-use super::error::WordError;
-use super::member::Membership;
-use super::phrase::{Phrase, Word};
-use super::spelling::Spelled;
+use super::error::CommandError;
+use super::member::MembershipCommand;
+use super::phrase::{Argument, ArgumentCursor};
+use super::spelling::OptionValue;
 use crate::configuration::ServiceKind;
 use crate::date::Date;
-use crate::domain::Operation;
-use crate::status::Moment;
+use crate::domain::ServiceOperation;
+use crate::status::Timestamp;
 use crate::timeline::Language;
 
 /// An admin operation for the manager to execute. The services and nodes that it names exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Wish {
+pub enum AdminOperation {
     /// Show where services run.
     Status {
         /// The sections or services to show. Empty for all.
@@ -36,7 +36,7 @@ pub enum Wish {
         /// The service to act on.
         service: String,
         /// The operation.
-        operation: Operation,
+        operation: ServiceOperation,
         /// The target node, if any.
         node: Option<String>,
         /// Whether to override the manager's safety checks.
@@ -157,7 +157,7 @@ pub enum Wish {
         service: String,
     },
     /// Show the timeline of cluster events.
-    Timeline(Telling),
+    Timeline(TimelineOptions),
     /// Set a member's number of votes.
     Weigh {
         /// The member.
@@ -166,7 +166,7 @@ pub enum Wish {
         votes: usize,
     },
     /// A request that concerns cluster membership.
-    Membership(Membership),
+    Membership(MembershipCommand),
     /// Predict the effect of hypothetical failures.
     Forecast {
         /// The members assumed to be lost.
@@ -185,7 +185,7 @@ pub enum Wish {
 
 /// The options of the `timeline` command.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct Telling {
+pub struct TimelineOptions {
     /// Show only events after the one with this number.
     pub after: u64,
     /// Show only events from this time on.
@@ -204,7 +204,7 @@ pub struct Telling {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Since {
     /// An absolute time.
-    Date(Moment),
+    Date(Timestamp),
     /// A duration before now.
     Ago(Duration),
 }
@@ -215,214 +215,222 @@ impl Since {
     }
 }
 
-fn wish(wish: Wish) -> Result<Outcome, WordError> {
-    Ok(Outcome::Wish(wish))
+fn admin_outcome(operation: AdminOperation) -> Result<HandlerOutcome, CommandError> {
+    Ok(HandlerOutcome::Admin(operation))
 }
 
 /// The ids of all primitives in the service that an argument names.
-fn primitives(draft: &Draft, word: Word<'_>) -> Result<Vec<String>, WordError> {
-    let all = draft::all(std::slice::from_ref(draft.service(word)?));
+fn primitives(draft: &Draft, argument: Argument<'_>) -> Result<Vec<String>, CommandError> {
+    let all = draft::all(std::slice::from_ref(draft.service(argument)?));
     let primitives = all.into_iter().filter(|service| matches!(service.kind, ServiceKind::Primitive(_)));
     Ok(primitives.map(|service| service.id.clone()).collect())
 }
 
 /// `[ID] [node=NODE]`, also as `--node NODE`.
-fn part(draft: &Draft, phrase: &mut Phrase<'_>) -> Result<(Vec<String>, Option<String>), WordError> {
-    let mut node = phrase.option("--node", "a node")?.map(|word| draft.node(word)).transpose()?;
+fn services_and_node(
+    draft: &Draft,
+    cursor: &mut ArgumentCursor<'_>,
+) -> Result<(Vec<String>, Option<String>), CommandError> {
+    let mut node = cursor.option("--node", "a node")?.map(|argument| draft.node(argument)).transpose()?;
     let mut services = Vec::new();
-    for word in phrase.until(&[]) {
-        services.extend(primitives(draft, word)?);
+    for argument in cursor.take_until(&[]) {
+        services.extend(primitives(draft, argument)?);
     }
-    for pair in phrase.pairs() {
+    for pair in cursor.pairs() {
         match pair.name {
-            "node" => node = Some(draft.node(Word { at: pair.at, text: pair.value })?),
+            "node" => node = Some(draft.node(Argument { index: pair.index, text: pair.value })?),
             _ => return Err(pair.unknown("option here", ["node"])),
         }
     }
     Ok((services, node))
 }
 
-pub(super) fn status(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let is_full = phrase.flag("--full");
-    if is_full && phrase.peek().is_none() {
-        return wish(Wish::Status { words: vec!["--full".to_owned()] });
+pub(super) fn status(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let is_full = cursor.flag("--full");
+    if is_full && cursor.peek().is_none() {
+        return admin_outcome(AdminOperation::Status { words: vec!["--full".to_owned()] });
     }
-    let words = if phrase.peek().is_some() { phrase.rest("a word")? } else { Vec::new() };
-    for word in words.iter().filter(|word| !["resources", "nodes"].contains(&word.text)) {
-        draft.service(*word)?;
+    let arguments = if cursor.peek().is_some() { cursor.rest("a word")? } else { Vec::new() };
+    for argument in arguments.iter().filter(|argument| !["resources", "nodes"].contains(&argument.text)) {
+        draft.service(*argument)?;
     }
-    wish(Wish::Status { words: words.iter().map(|word| word.text.to_owned()).collect() })
+    admin_outcome(AdminOperation::Status { words: arguments.iter().map(|argument| argument.text.to_owned()).collect() })
 }
 
-pub(super) fn forecast(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
+pub(super) fn forecast(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let mut all = |name: &str, what: &'static str| {
         let mut found = Vec::new();
-        while let Some(word) = phrase.option(name, what)? {
-            found.push(word.text.to_owned());
+        while let Some(argument) = cursor.option(name, what)? {
+            found.push(argument.text.to_owned());
         }
-        Ok::<_, WordError>(found)
+        Ok::<_, CommandError>(found)
     };
     let (lost, cuts) = (all("--fail", "a member")?, all("--cut", "two members, as a-b")?);
-    wish(Wish::Forecast { lost, cuts, bad_disks: all("--disk-fail", "a node")? })
+    admin_outcome(AdminOperation::Forecast { lost, cuts, bad_disks: all("--disk-fail", "a node")? })
 }
 
-pub(super) fn cleanup(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let (services, node) = part(draft, phrase)?;
-    wish(Wish::Cleanup { services, node, is_whole: false })
+pub(super) fn cleanup(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let (services, node) = services_and_node(draft, cursor)?;
+    admin_outcome(AdminOperation::Cleanup { services, node, is_whole: false })
 }
 
-pub(super) fn refresh(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    phrase.flag("--full");
-    let (services, node) = part(draft, phrase)?;
-    wish(Wish::Cleanup { services, node, is_whole: true })
+pub(super) fn refresh(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    cursor.flag("--full");
+    let (services, node) = services_and_node(draft, cursor)?;
+    admin_outcome(AdminOperation::Cleanup { services, node, is_whole: true })
 }
 
-pub(super) fn failures(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let resets = phrase.one_of(&[("show", false), ("reset", true)]).unwrap_or(false);
-    let (services, node) = part(draft, phrase)?;
-    wish(match resets {
-        true => Wish::Cleanup { services, node, is_whole: false },
-        false => Wish::Failures { services, node },
+pub(super) fn failures(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let resets = cursor.take_one_of(&[("show", false), ("reset", true)]).unwrap_or(false);
+    let (services, node) = services_and_node(draft, cursor)?;
+    admin_outcome(match resets {
+        true => AdminOperation::Cleanup { services, node, is_whole: false },
+        false => AdminOperation::Failures { services, node },
     })
 }
 
-pub(super) fn restart(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let service = draft.service(phrase.next("a resource")?)?.id.clone();
-    let node = match phrase.peek() {
-        Some(_) => Some(draft.node(phrase.next("a node")?)?),
+pub(super) fn restart(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let service = draft.service(cursor.next("a resource")?)?.id.clone();
+    let node = match cursor.peek() {
+        Some(_) => Some(draft.node(cursor.next("a node")?)?),
         None => None,
     };
-    wish(Wish::Restart { service, node })
+    admin_outcome(AdminOperation::Restart { service, node })
 }
 
-pub(super) fn debug(draft: &Draft, phrase: &mut Phrase<'_>, operation: &str) -> Result<Outcome, WordError> {
-    phrase.flag("--full");
-    let word = phrase.next("a resource")?;
-    match primitives(draft, word)?.as_slice() {
-        [service] => wish(Wish::Debug { service: service.clone(), operation: operation.to_owned() }),
-        several => Err(word.unknown("single resource", several.to_vec())),
+pub(super) fn debug(
+    draft: &Draft,
+    cursor: &mut ArgumentCursor<'_>,
+    operation: &str,
+) -> Result<HandlerOutcome, CommandError> {
+    cursor.flag("--full");
+    let argument = cursor.next("a resource")?;
+    match primitives(draft, argument)?.as_slice() {
+        [service] => admin_outcome(AdminOperation::Debug { service: service.clone(), operation: operation.to_owned() }),
+        several => Err(argument.unknown("single resource", several.to_vec())),
     }
 }
 
-pub(super) fn fence(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let stays_off = phrase.flag("--off");
-    let node = draft.node(phrase.next("a node")?)?;
-    wish(Wish::Fence { node, stays_off })
+pub(super) fn fence(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let stays_off = cursor.flag("--off");
+    let node = draft.node(cursor.next("a node")?)?;
+    admin_outcome(AdminOperation::Fence { node, stays_off })
 }
 
-pub(super) fn confirm(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let node = draft.node(phrase.next("a node")?)?;
-    wish(Wish::Confirm { node })
+pub(super) fn confirm(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let node = draft.node(cursor.next("a node")?)?;
+    admin_outcome(AdminOperation::Confirm { node })
 }
 
-pub(super) fn history(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    phrase.follows("show");
-    let node = match phrase.peek() {
-        Some(_) => Some(draft.node(phrase.next("a node")?)?),
+pub(super) fn history(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    cursor.take_if("show");
+    let node = match cursor.peek() {
+        Some(_) => Some(draft.node(cursor.next("a node")?)?),
         None => None,
     };
-    wish(Wish::FencingHistory { node })
+    admin_outcome(AdminOperation::FencingHistory { node })
 }
 
-pub(super) fn check_fencing(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Wish::CheckFencing)
+pub(super) fn check_fencing(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(AdminOperation::CheckFencing)
 }
 
-pub(super) fn devices(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Wish::Devices)
+pub(super) fn devices(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(AdminOperation::Devices)
 }
 
-pub(super) fn prepare(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let is_forced = phrase.flag("--force");
-    let disk = phrase.next("a disk")?.text.to_owned();
-    let nodes = phrase.rest("a node")?.into_iter().map(|word| draft.node(word)).collect::<Result<_, _>>()?;
-    wish(Wish::Prepare { disk, nodes, is_forced })
+pub(super) fn prepare(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let is_forced = cursor.flag("--force");
+    let disk = cursor.next("a disk")?.text.to_owned();
+    let nodes = cursor.rest("a node")?.into_iter().map(|argument| draft.node(argument)).collect::<Result<_, _>>()?;
+    admin_outcome(AdminOperation::Prepare { disk, nodes, is_forced })
 }
 
-pub(super) fn fencing_agents(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Wish::FencingAgents)
+pub(super) fn fencing_agents(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(AdminOperation::FencingAgents)
 }
 
-pub(super) fn why(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let service = draft.service(phrase.next("a resource")?)?.id.clone();
-    wish(Wish::Why { service })
+pub(super) fn why(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let service = draft.service(cursor.next("a resource")?)?.id.clone();
+    admin_outcome(AdminOperation::Why { service })
 }
 
-pub(super) fn timeline(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let mut telling = Telling {
-        is_once: phrase.flag("-1"),
-        is_json: phrase.flag("--json"),
-        has_causes: phrase.flag("--causes"),
-        ..Telling::default()
+pub(super) fn timeline(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let mut options = TimelineOptions {
+        is_once: cursor.flag("-1"),
+        is_json: cursor.flag("--json"),
+        has_causes: cursor.flag("--causes"),
+        ..TimelineOptions::default()
     };
-    if let Some(word) = phrase.option("--after", "a number")? {
-        telling.after = word.value("--after", word.text.parse().ok(), "the number of a timeline event")?;
+    if let Some(argument) = cursor.option("--after", "a number")? {
+        options.after = argument.value("--after", argument.text.parse().ok(), "the number of a timeline event")?;
     }
-    if let Some(word) = phrase.option("--since", "a time")? {
+    if let Some(argument) = cursor.option("--since", "a time")? {
         let allowed = "a date (2026-12-22 20:15, UTC) or an age (30min, 2h)";
-        telling.since = Some(word.value("--since", Since::read(word.text), allowed)?);
+        options.since = Some(argument.value("--since", Since::read(argument.text), allowed)?);
     }
-    telling.language = match phrase.option("--lang", "a language")? {
+    options.language = match cursor.option("--lang", "a language")? {
         None => None,
-        Some(Word { text: "en", .. }) => Some(Language::English),
-        Some(Word { text: "ja", .. }) => Some(Language::Japanese),
-        Some(word) => return Err(word.unknown("language", ["en", "ja"])),
+        Some(Argument { text: "en", .. }) => Some(Language::English),
+        Some(Argument { text: "ja", .. }) => Some(Language::Japanese),
+        Some(argument) => return Err(argument.unknown("language", ["en", "ja"])),
     };
-    wish(Wish::Timeline(telling))
+    admin_outcome(AdminOperation::Timeline(options))
 }
 
-pub(super) fn revisions(_: &mut Draft, _: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Wish::Revisions)
+pub(super) fn revisions(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(AdminOperation::Revisions)
 }
 
-fn revision(word: Word<'_>) -> Result<u64, WordError> {
-    word.value("the revision", word.text.parse().ok(), "a number that `config history` shows")
+fn revision(argument: Argument<'_>) -> Result<u64, CommandError> {
+    argument.value("the revision", argument.text.parse().ok(), "a number that `config history` shows")
 }
 
-pub(super) fn difference(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let mut next = || match phrase.peek() {
-        Some(_) => revision(phrase.next("a revision")?).map(Some),
+pub(super) fn difference(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let mut next = || match cursor.peek() {
+        Some(_) => revision(cursor.next("a revision")?).map(Some),
         None => Ok(None),
     };
-    wish(Wish::Difference { from: next()?, to: next()? })
+    admin_outcome(AdminOperation::Difference { from: next()?, to: next()? })
 }
 
-pub(super) fn back(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Wish::Return { to: revision(phrase.next("a revision")?)? })
+pub(super) fn rollback(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(AdminOperation::Return { to: revision(cursor.next("a revision")?)? })
 }
 
-pub(super) fn save(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    phrase.flag("-");
-    let mut rest = phrase.clone();
+pub(super) fn save(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    cursor.flag("-");
+    let mut rest = cursor.clone();
     let is_xml = rest.flag("--xml");
     rest.flag("--secrets");
-    if rest.peek().is_none_or(|word| word.text.starts_with("--")) {
-        return super::property::configuration(draft, phrase);
+    if rest.peek().is_none_or(|argument| argument.text.starts_with("--")) {
+        return super::property::configuration(draft, cursor);
     }
-    *phrase = rest;
-    wish(Wish::Save { file: phrase.next("a file")?.text.to_owned(), is_xml })
+    *cursor = rest;
+    admin_outcome(AdminOperation::Save { file: cursor.next("a file")?.text.to_owned(), is_xml })
 }
 
-pub(super) fn load(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let text = phrase.option(super::TEXT.trim_end_matches('='), "a text")?.map(|word| word.text.to_owned());
-    let (replaces, is_forced) = (phrase.flag("--replace"), phrase.flag("--force"));
-    wish(Wish::Load { file: phrase.next("a file")?.text.to_owned(), text, replaces, is_forced })
+pub(super) fn load(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let text =
+        cursor.option(super::TEXT_PREFIX.trim_end_matches('='), "a text")?.map(|argument| argument.text.to_owned());
+    let (replaces, is_forced) = (cursor.flag("--replace"), cursor.flag("--force"));
+    admin_outcome(AdminOperation::Load { file: cursor.next("a file")?.text.to_owned(), text, replaces, is_forced })
 }
 
-pub(super) fn agents(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let part = if phrase.peek().is_some() { phrase.next("a word")?.text } else { "" };
-    wish(Wish::Agents { part: part.to_owned() })
+pub(super) fn agents(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let services_and_node = if cursor.peek().is_some() { cursor.next("a word")?.text } else { "" };
+    admin_outcome(AdminOperation::Agents { part: services_and_node.to_owned() })
 }
 
-pub(super) fn describe(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Wish::Describe { agent: super::create::agent(phrase.next("an agent")?)? })
+pub(super) fn describe(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(AdminOperation::Describe { agent: super::create::agent(cursor.next("an agent")?)? })
 }
 
-pub(super) fn describe_device(_: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    let kind = phrase.next("a fence agent")?.text.trim_start_matches("stonith:");
-    wish(Wish::Describe { agent: format!("stonith:{kind}") })
+pub(super) fn describe_device(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let kind = cursor.next("a fence agent")?.text.trim_start_matches("stonith:");
+    admin_outcome(AdminOperation::Describe { agent: format!("stonith:{kind}") })
 }
 
-pub(super) fn leftovers(draft: &mut Draft, phrase: &mut Phrase<'_>) -> Result<Outcome, WordError> {
-    wish(Wish::Leftovers { services: primitives(draft, phrase.next("a service")?)? })
+pub(super) fn leftovers(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    admin_outcome(AdminOperation::Leftovers { services: primitives(draft, cursor.next("a service")?)? })
 }

@@ -39,7 +39,7 @@ impl File {
 
     pub(super) async fn write_all_at(&self, bytes: Bytes, offset: u64) -> io::Result<()> {
         match self {
-            Self::Uring(file) => file.write_all_at(Lent(bytes), offset).await.0,
+            Self::Uring(file) => file.write_all_at(WriteBuffer(bytes), offset).await.0,
             Self::Threads(file) => blocking(file, move |file| file.write_all_at(&bytes, offset)).await,
         }
     }
@@ -98,10 +98,10 @@ unsafe impl IoBufMut for AlignedBuffer {
 }
 
 /// Bytes lent to the kernel for a write.
-struct Lent(Bytes);
+struct WriteBuffer(Bytes);
 
 // SAFETY: `Bytes` points to memory that neither moves nor changes while a clone of it exists.
-unsafe impl IoBuf for Lent {
+unsafe impl IoBuf for WriteBuffer {
     fn stable_ptr(&self) -> *const u8 {
         self.0.as_ptr()
     }

@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use io_uring::types::Timespec;
 
-use super::flight::{Flight, ZeroMeans};
+use super::flight::{InFlight, ZeroMethod};
 use super::operation::{FallocateMode, OpKey, Operation, Pieces, Span};
 use super::pinned::{FreeList, Pinned, VECTORS_MAX};
 use crate::buffer::{BufferPool, Chunk};
@@ -109,7 +109,7 @@ impl OpKey {
     }
 }
 
-impl Flight {
+impl InFlight {
     /// The calls that perform what is left of the operation.
     pub(super) fn main_calls(&mut self, free: &mut FreeList) -> (Call, Option<Linked>) {
         let (done, pinned) = (self.done, &mut self.pinned);
@@ -186,19 +186,19 @@ impl Flight {
             unreachable!("called for writes only");
         };
         let offset = *offset + self.done as u64;
-        let (call, asked) = match pieces {
+        let (call, requested) = match pieces {
             Pieces::One(bytes) => {
                 let rest = rest(bytes, self.done);
                 (DiskCall::Write { start: rest.as_ptr(), len: rest.len(), offset }, rest.len())
             }
             Pieces::Many(pieces) => {
                 let pinned = self.pinned.get_or_insert_with(|| free.take());
-                let mut asked = 0;
-                let count = pinned.set_vectors(gather(pieces, self.done).inspect(|vector| asked += vector.iov_len));
-                (DiskCall::WriteVectors { vectors: pinned.vectors(), count, offset }, asked)
+                let mut requested = 0;
+                let count = pinned.set_vectors(gather(pieces, self.done).inspect(|vector| requested += vector.iov_len));
+                (DiskCall::WriteVectors { vectors: pinned.vectors(), count, offset }, requested)
             }
         };
-        (Call::Disk(call), (*durable && self.done + asked == pieces.len()).then_some(Linked::Sync))
+        (Call::Disk(call), (*durable && self.done + requested == pieces.len()).then_some(Linked::Sync))
     }
 
     /// The poll that waits until the operation's socket is ready.
@@ -211,11 +211,11 @@ impl Flight {
     }
 }
 
-fn zero(offset: u64, (means, len): (ZeroMeans, u64)) -> DiskCall {
-    match means {
-        ZeroMeans::Punch => DiskCall::Fallocate { offset, len, mode: FallocateMode::PunchHole },
-        ZeroMeans::Zero => DiskCall::Fallocate { offset, len, mode: FallocateMode::ZeroRange },
-        ZeroMeans::Write => {
+fn zero(offset: u64, (method, len): (ZeroMethod, u64)) -> DiskCall {
+    match method {
+        ZeroMethod::Punch => DiskCall::Fallocate { offset, len, mode: FallocateMode::PunchHole },
+        ZeroMethod::Zero => DiskCall::Fallocate { offset, len, mode: FallocateMode::ZeroRange },
+        ZeroMethod::Write => {
             let zeroes = zeroes();
             let len = usize::try_from(len).unwrap_or(usize::MAX).min(zeroes.len());
             DiskCall::Write { start: zeroes.as_ptr(), len, offset }
@@ -243,13 +243,13 @@ fn rest(bytes: &Bytes, done: usize) -> &[u8] {
 /// Vectors over what is left of several runs of bytes, as much as one call takes.
 fn gather(pieces: &[Bytes], done: usize) -> impl Iterator<Item = libc::iovec> {
     let mut skip = done;
-    let mut room = TRANSFER_BYTES_MAX;
+    let mut bytes_left = TRANSFER_BYTES_MAX;
     let rests = pieces.iter().map(move |piece| {
         let skipped = skip.min(piece.len());
         skip -= skipped;
         let rest = &piece[skipped..];
-        let rest = &rest[..rest.len().min(room)];
-        room -= rest.len();
+        let rest = &rest[..rest.len().min(bytes_left)];
+        bytes_left -= rest.len();
         libc::iovec { iov_base: rest.as_ptr().cast_mut().cast(), iov_len: rest.len() }
     });
     rests.filter(|vector| vector.iov_len > 0).take(VECTORS_MAX)

@@ -1,4 +1,4 @@
-//! A `Flight` is one operation in progress. It produces the queue entries, and interprets their completions.
+//! A `InFlight` is one operation in progress. It produces the queue entries, and interprets their completions.
 //!
 //! ```text
 //!            ┌───────────── Again: short, interrupted, fallback ──────────────┐
@@ -39,7 +39,7 @@ pub(super) enum Stage {
 /// The method that `WriteZeroes` uses for aligned ranges. Each falls back to the next. Unaligned ends are always
 /// written.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum ZeroMeans {
+pub(super) enum ZeroMethod {
     Punch,
     Zero,
     Write,
@@ -50,14 +50,14 @@ pub(super) enum Step {
     /// Another entry has yet to complete.
     Wait,
     /// Prepare it again.
-    Again,
+    Resubmit,
     /// Hand it to the helper thread.
-    Help(Job),
+    Offload(Job),
     /// It has ended.
     Finished(Result<Outcome, RingError>),
 }
 
-pub(super) struct Flight {
+pub(super) struct InFlight {
     pub(super) operation: Operation,
     pub(super) tag: u64,
     pub(super) generation: u32,
@@ -74,15 +74,15 @@ pub(super) struct Flight {
     pub(super) linked: Option<i32>,
     pub(super) linked_in_order: bool,
     pub(super) retries: u32,
-    pub(super) zero_means: ZeroMeans,
+    pub(super) zero_method: ZeroMethod,
     pub(super) pinned: Option<Pinned>,
 }
 
-impl Flight {
+impl InFlight {
     pub(super) fn new(operation: Operation, tag: u64, generation: u32) -> Self {
-        let zero_means = match &operation {
-            Operation::WriteZeroes { may_unmap: true, .. } => ZeroMeans::Punch,
-            _ => ZeroMeans::Zero,
+        let zero_method = match &operation {
+            Operation::WriteZeroes { may_unmap: true, .. } => ZeroMethod::Punch,
+            _ => ZeroMethod::Zero,
         };
         Self {
             operation,
@@ -97,15 +97,15 @@ impl Flight {
             linked: None,
             linked_in_order: false,
             retries: 0,
-            zero_means,
+            zero_method,
             pinned: None,
         }
     }
 
     /// Ends the flight: returns its pinned structures to the free list, and its operation to the caller.
-    pub(super) fn land(self, free: &mut FreeList) -> Operation {
+    pub(super) fn finish(self, free: &mut FreeList) -> Operation {
         if let Some(pinned) = self.pinned {
-            free.give_back(pinned);
+            free.recycle(pinned);
         }
         self.operation
     }
@@ -137,11 +137,11 @@ impl Flight {
         } else {
             self.main = Some(result);
         }
-        if self.pending > 0 { Step::Wait } else { self.judge() }
+        if self.pending > 0 { Step::Wait } else { self.next_step() }
     }
 
     /// Finishes the operation with the helper thread's result.
-    pub(super) fn on_helped(&mut self, result: io::Result<Outcome>) -> Step {
+    pub(super) fn on_helper_result(&mut self, result: io::Result<Outcome>) -> Step {
         match result {
             Ok(outcome) => Step::Finished(Ok(outcome)),
             Err(source) => Step::Finished(Err(RingError::System { operation: self.operation.name(), source })),
@@ -172,18 +172,18 @@ impl Flight {
     }
 
     /// The method and length for the next part of a `WriteZeroes`.
-    pub(super) fn zero_part(&self) -> (ZeroMeans, u64) {
+    pub(super) fn zero_part(&self) -> (ZeroMethod, u64) {
         let Operation::WriteZeroes { file, offset, len, .. } = &self.operation else {
             unreachable!("called for zeroes only");
         };
         let left = *len - self.done as u64;
         let unit = u64::from(file.space_unit());
-        let ragged = (*offset + self.done as u64) % unit;
-        match self.zero_means {
-            ZeroMeans::Write => (ZeroMeans::Write, left),
-            _ if ragged > 0 => (ZeroMeans::Write, left.min(unit - ragged)),
-            _ if left < unit => (ZeroMeans::Write, left),
-            means => (means, left - left % unit),
+        let unaligned = (*offset + self.done as u64) % unit;
+        match self.zero_method {
+            ZeroMethod::Write => (ZeroMethod::Write, left),
+            _ if unaligned > 0 => (ZeroMethod::Write, left.min(unit - unaligned)),
+            _ if left < unit => (ZeroMethod::Write, left),
+            method => (method, left - left % unit),
         }
     }
 

@@ -26,23 +26,23 @@ pub(super) enum Job {
 pub(super) struct Helper {
     /// Taken when the helper is dropped, which ends the thread.
     jobs: Option<mpsc::Sender<(OpKey, Job)>>,
-    answers: Mailbox<(OpKey, io::Result<Outcome>)>,
+    results: Mailbox<(OpKey, io::Result<Outcome>)>,
     thread: Option<JoinHandle<()>>,
 }
 
 impl Helper {
     pub(super) fn start(capacity: usize) -> io::Result<Self> {
-        let answers = Mailbox::new(capacity)?;
+        let results = Mailbox::new(capacity)?;
         let (jobs, queue) = mpsc::channel();
         let thread = worker::spawn("ring-helper", {
-            let answers = answers.clone();
-            move || serve(&queue, &answers)
+            let results = results.clone();
+            move || serve(&queue, &results)
         })?;
-        Ok(Self { jobs: Some(jobs), answers, thread: Some(thread) })
+        Ok(Self { jobs: Some(jobs), results, thread: Some(thread) })
     }
 
     pub(super) fn waker(&self) -> &Waker {
-        self.answers.waker()
+        self.results.waker()
     }
 
     pub(super) fn submit(&self, key: OpKey, job: Job) -> io::Result<()> {
@@ -51,7 +51,7 @@ impl Helper {
     }
 
     pub(super) fn drain(&self, into: &mut Vec<(OpKey, io::Result<Outcome>)>) {
-        self.answers.drain(into);
+        self.results.drain(into);
     }
 }
 
@@ -65,13 +65,13 @@ impl Drop for Helper {
     }
 }
 
-fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, answers: &Mailbox<(OpKey, io::Result<Outcome>)>) {
+fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, results: &Mailbox<(OpKey, io::Result<Outcome>)>) {
     while let Ok((key, job)) = queue.recv() {
         let result = match job {
             Job::Discard { file, offset, len } => discard(&file, offset, len).map(|()| Outcome::Done),
             Job::FindHoles { file, range, holes_max } => holes::find(&file, range, holes_max).map(Outcome::Holes),
         };
-        let posted = answers.post((key, result));
+        let posted = results.post((key, result));
         assert!(posted.is_ok(), "the mailbox holds as many answers as the ring holds operations");
     }
 }

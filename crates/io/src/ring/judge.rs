@@ -2,7 +2,7 @@
 
 use std::io;
 
-use super::flight::{Flight, Stage, Step, ZeroMeans};
+use super::flight::{InFlight, Stage, Step, ZeroMethod};
 use super::helper::Job;
 use super::operation::{Operation, Outcome, RingError, Span};
 use crate::buffer::Chunk;
@@ -12,10 +12,10 @@ use crate::descriptor::{DescriptorKind, owned};
 /// these would spin a CPU forever.
 const RETRIES_MAX: u32 = 64;
 
-impl Flight {
+impl InFlight {
     /// Decides the next step once all entries of a stage have completed.
-    pub(super) fn judge(&mut self) -> Step {
-        let has_failed = |result: &i32| *result < 0 && !is_passing(-result) && *result != -libc::ECANCELED;
+    pub(super) fn next_step(&mut self) -> Step {
+        let has_failed = |result: &i32| *result < 0 && !is_transient(-result) && *result != -libc::ECANCELED;
         let sync = if matches!(self.stage, Stage::Sync) { self.main } else { self.linked };
         if let (Operation::WriteAt { .. }, Some(result)) = (&self.operation, sync.filter(has_failed)) {
             // Report a failed sync whatever the write returned, because the kernel reports it only once.
@@ -29,7 +29,7 @@ impl Flight {
             Stage::Sync => Step::Finished(Ok(Outcome::Transferred(self.done))),
             Stage::Ready => {
                 self.stage = Stage::Main;
-                Step::Again
+                Step::Resubmit
             }
         }
     }
@@ -54,9 +54,9 @@ impl Flight {
             Operation::WriteZeroes { len, .. } => {
                 let total = *len;
                 let count = match self.zero_part() {
-                    (ZeroMeans::Write, _) => count,
+                    (ZeroMethod::Write, _) => count,
                     // `fallocate` returns 0 after handling the whole part.
-                    (ZeroMeans::Punch | ZeroMeans::Zero, part) => usize::try_from(part).expect("64 bits fit"),
+                    (ZeroMethod::Punch | ZeroMethod::Zero, part) => usize::try_from(part).expect("64 bits fit"),
                 };
                 match self.on_transferred(count, total) {
                     Step::Finished(Ok(_)) => Step::Finished(Ok(Outcome::Done)),
@@ -76,7 +76,7 @@ impl Flight {
                 Err(source) => Err(RingError::System { operation: "accept", source }),
             }),
             Operation::FindHoles { file, range, holes_max } => {
-                Step::Help(Job::FindHoles { file: file.clone(), range: range.clone(), holes_max: *holes_max })
+                Step::Offload(Job::FindHoles { file: file.clone(), range: range.clone(), holes_max: *holes_max })
             }
             Operation::PollAdd { .. } => Step::Finished(Ok(Outcome::Ready(result.cast_unsigned()))),
             Operation::Timeout { .. } => Step::Finished(Ok(Outcome::Expired)),
@@ -100,7 +100,7 @@ impl Flight {
         } else if count == 0 {
             Step::Finished(Err(self.short_transfer(total)))
         } else {
-            Step::Again
+            Step::Resubmit
         }
     }
 
@@ -111,7 +111,7 @@ impl Flight {
             // The link was broken or the sync did not come after the write: sync now.
             _ => {
                 self.stage = Stage::Sync;
-                Step::Again
+                Step::Resubmit
             }
         }
     }
@@ -124,19 +124,20 @@ impl Flight {
             }
             _ if errno == libc::ECANCELED => Step::Finished(Err(self.cancellation())),
             Operation::Connect { .. } | Operation::Close { .. } => Step::Finished(Err(self.system(errno))),
-            _ if is_passing(errno) => self.retry(errno),
+            _ if is_transient(errno) => self.retry(errno),
             // EINVAL means that the file does not support this range or mode.
             Operation::WriteZeroes { .. }
-                if (is_unsupported(errno) || errno == libc::EINVAL) && self.zero_part().0 != ZeroMeans::Write =>
+                if (is_unsupported(errno) || errno == libc::EINVAL) && self.zero_part().0 != ZeroMethod::Write =>
             {
-                self.zero_means = if self.zero_means == ZeroMeans::Punch { ZeroMeans::Zero } else { ZeroMeans::Write };
-                Step::Again
+                self.zero_method =
+                    if self.zero_method == ZeroMethod::Punch { ZeroMethod::Zero } else { ZeroMethod::Write };
+                Step::Resubmit
             }
             Operation::Discard { file, offset, len }
                 if file.kind() == DescriptorKind::BlockDevice && (is_unsupported(errno) || errno == libc::EINVAL) =>
             {
                 // Kernels before 6.12 know the discard of a block device only as an ioctl, which blocks.
-                Step::Help(Job::Discard { file: file.clone(), offset: *offset, len: *len })
+                Step::Offload(Job::Discard { file: file.clone(), offset: *offset, len: *len })
             }
             // After a short O_DIRECT read at the end of the file, the retry is unaligned and fails with EINVAL.
             Operation::ReadAt { buffer, .. } if errno == libc::EINVAL && self.done > 0 => {
@@ -158,7 +159,7 @@ impl Flight {
         if waits_for_peer && errno == libc::EAGAIN {
             self.stage = Stage::Ready;
         }
-        Step::Again
+        Step::Resubmit
     }
 
     pub(super) fn cancellation(&self) -> RingError {
@@ -186,7 +187,7 @@ pub(super) fn distribute(chunks: &mut [Chunk], layout: &[Span], count: usize) {
     }
 }
 
-pub(super) fn is_passing(errno: i32) -> bool {
+pub(super) fn is_transient(errno: i32) -> bool {
     errno == libc::EAGAIN || errno == libc::EINTR
 }
 

@@ -15,12 +15,12 @@
 //! durable: true }`, which links a data sync after the write. RWF_DSYNC is never used, because FUSE file systems
 //! silently ignore it.
 //!
-//! Invariants: a `Flight` (an operation in progress) owns the memory that its entries refer to until all its
+//! Invariants: a `InFlight` (an operation in progress) owns the memory that its entries refer to until all its
 //! completions are reaped. The caller never sees a short transfer: the ring completes it or reports an error.
 //! Operations start in `push` order but complete and take effect in any order; to order them, wait for the completion.
 //!
 //! Dropping a ring cancels the operations in flight and waits for every completion before freeing memory. Disk
-//! transfers cannot be cancelled, so this takes as long as the disk does. After [`DROP_PATIENCE`] the memory is leaked
+//! transfers cannot be cancelled, so this takes as long as the disk does. After [`DROP_TIMEOUT`] the memory is leaked
 //! rather than freed while the kernel may use it.
 //!
 //! The caller decides which operations to start, and in which order.
@@ -49,7 +49,7 @@ use slab::Slab;
 
 use self::calls::{Call, SocketCall, Submission};
 use self::driver::Driver;
-use self::flight::{Flight, LINKED, Step};
+use self::flight::{InFlight, LINKED, Step};
 use self::helper::{Helper, Job};
 pub use self::now::receive_now;
 pub use self::operation::{Completion, FallocateMode, OpKey, Operation, Outcome, Pieces, Refused, RingError, Span};
@@ -63,7 +63,10 @@ use crate::descriptor::Descriptor;
 pub const OPERATIONS_MAX: usize = 16_384;
 
 /// How long dropping a ring waits for the kernel.
-pub const DROP_PATIENCE: Duration = Duration::from_secs(60);
+pub const DROP_TIMEOUT: Duration = Duration::from_secs(60);
+
+#[doc(hidden)]
+pub use self::DROP_TIMEOUT as DROP_PATIENCE;
 
 /// User data of entries whose completion is ignored.
 const IGNORED: u64 = u64::MAX;
@@ -74,7 +77,7 @@ const HELPER: u64 = u64::MAX - 1;
 /// A back end and the operations in it. Belongs to the thread that made it.
 pub struct Ring {
     driver: Driver,
-    flights: Slab<Flight>,
+    in_flight: Slab<InFlight>,
     next_generation: u32,
     /// Flights that wait for room in the queue, in order.
     backlog: VecDeque<OpKey>,
@@ -109,7 +112,7 @@ impl Ring {
     /// io_uring is forced and unavailable, or the process has no descriptors or memory left.
     pub fn new(entries: u32) -> Result<Self, RingError> {
         let uring = backend::try_uring(|features| Driver::uring(entries, features)).map_err(RingError::Setup)?;
-        uring.map_or_else(Driver::threads, Ok).map(Self::over)
+        uring.map_or_else(Driver::threads, Ok).map(Self::with_driver)
     }
 
     /// The back end that performs this ring's operations.
@@ -118,10 +121,10 @@ impl Ring {
         self.driver.backend()
     }
 
-    fn over(driver: Driver) -> Self {
+    fn with_driver(driver: Driver) -> Self {
         Self {
             driver,
-            flights: Slab::new(),
+            in_flight: Slab::new(),
             next_generation: 0,
             backlog: VecDeque::new(),
             finished: Vec::new(),
@@ -159,19 +162,19 @@ impl Ring {
     /// How many operations have not completed yet.
     #[must_use]
     pub fn len(&self) -> usize {
-        self.flights.len()
+        self.in_flight.len()
     }
 
     /// Whether every operation has completed.
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.flights.is_empty()
+        self.in_flight.is_empty()
     }
 
     /// Whether nothing can be pushed before an operation has completed.
     #[must_use]
     pub fn is_full(&self) -> bool {
-        self.flights.len() >= OPERATIONS_MAX
+        self.in_flight.len() >= OPERATIONS_MAX
     }
 
     /// Queues an operation to start at the next [`submit_and_wait`](Self::submit_and_wait).
@@ -218,7 +221,7 @@ impl Ring {
         let generation = self.next_generation;
         // Skip `u32::MAX`, which could collide with the reserved user data values.
         self.next_generation = if generation == u32::MAX - 1 { 0 } else { generation + 1 };
-        let index = self.flights.insert(Flight { is_quiet, ..Flight::new(operation, tag, generation) });
+        let index = self.in_flight.insert(InFlight { is_quiet, ..InFlight::new(operation, tag, generation) });
         let key = OpKey { index: u32::try_from(index).expect("the number of operations is limited"), generation };
         self.begin(key);
         Ok(key)
@@ -233,7 +236,7 @@ impl Ring {
     pub fn submit_and_wait(&mut self, timeout: Option<Duration>) -> Result<(), RingError> {
         self.drain_backlog()?;
         let has_completions = !self.finished.is_empty() || self.driver.completed() > self.quiet as usize;
-        let nothing_to_wait_for = timeout.is_none() && self.flights.len() == self.quiet as usize;
+        let nothing_to_wait_for = timeout.is_none() && self.in_flight.len() == self.quiet as usize;
         if has_completions && !self.driver.has_queued() {
             return Ok(());
         }
@@ -260,8 +263,8 @@ impl Ring {
         }
     }
 
-    fn flight(&mut self, key: OpKey) -> Option<&mut Flight> {
-        self.flights.get_mut(key.index as usize).filter(|flight| flight.generation == key.generation)
+    fn flight(&mut self, key: OpKey) -> Option<&mut InFlight> {
+        self.in_flight.get_mut(key.index as usize).filter(|flight| flight.generation == key.generation)
     }
 
     /// Marks a flight so that it is not begun again; one that waits in the backlog ends there.
@@ -281,7 +284,7 @@ impl Ring {
     }
 
     fn queue(&mut self, key: OpKey) {
-        let flight = self.flights.get_mut(key.index as usize).filter(|flight| flight.generation == key.generation);
+        let flight = self.in_flight.get_mut(key.index as usize).filter(|flight| flight.generation == key.generation);
         let Some(flight) = flight else { return };
         if flight.cancelled || self.closing {
             let error = flight.cancellation();
@@ -338,31 +341,31 @@ impl Ring {
                     return;
                 };
                 let step = flight.on_result(user_data & LINKED != 0, result);
-                self.take(key, step);
+                self.apply_step(key, step);
             }
         }
     }
 
-    fn take(&mut self, key: OpKey, step: Step) {
+    fn apply_step(&mut self, key: OpKey, step: Step) {
         match step {
             Step::Wait => (),
-            Step::Again => self.begin(key),
-            Step::Help(job) => self.help(key, job),
+            Step::Resubmit => self.begin(key),
+            Step::Offload(job) => self.offload(key, job),
             Step::Finished(result) => self.finish(key, result),
         }
     }
 
     fn finish(&mut self, key: OpKey, result: Result<Outcome, RingError>) {
-        let flight = self.flights.remove(key.index as usize);
+        let flight = self.in_flight.remove(key.index as usize);
         assert_eq!(flight.pending, 0, "a flight ends when the kernel owes it nothing");
         let tag = flight.tag;
-        self.finished.push(Completion { key, tag, result, operation: flight.land(&mut self.free) });
+        self.finished.push(Completion { key, tag, result, operation: flight.finish(&mut self.free) });
     }
 
-    fn help(&mut self, key: OpKey, job: Job) {
+    fn offload(&mut self, key: OpKey, job: Job) {
         let submitted = self.helper().and_then(|helper| helper.submit(key, job));
         if let Err(error) = submitted {
-            self.on_helped(key, Err(error));
+            self.on_helper_result(key, Err(error));
         }
     }
 
@@ -382,20 +385,20 @@ impl Ring {
     }
 
     fn on_helper_ready(&mut self) {
-        let mut answers = Vec::new();
+        let mut results = Vec::new();
         if let Some(helper) = &self.helper {
-            helper.drain(&mut answers);
+            helper.drain(&mut results);
         }
-        for (key, result) in answers {
-            self.on_helped(key, result);
+        for (key, result) in results {
+            self.on_helper_result(key, result);
         }
         self.poll_helper();
     }
 
-    fn on_helped(&mut self, key: OpKey, result: io::Result<Outcome>) {
+    fn on_helper_result(&mut self, key: OpKey, result: io::Result<Outcome>) {
         if let Some(flight) = self.flight(key) {
-            let step = flight.on_helped(result);
-            self.take(key, step);
+            let step = flight.on_helper_result(result);
+            self.apply_step(key, step);
         }
     }
 
@@ -414,11 +417,11 @@ impl Ring {
         if self.driver.can_cancel_all() {
             return vec![Call::CancelAll];
         }
-        let key = |(index, flight): (usize, &Flight)| OpKey {
+        let key = |(index, flight): (usize, &InFlight)| OpKey {
             index: u32::try_from(index).expect("the number of operations is limited"),
             generation: flight.generation,
         };
-        self.flights.iter().map(|flight| Call::Cancel(key(flight).user_data())).collect()
+        self.in_flight.iter().map(|flight| Call::Cancel(key(flight).user_data())).collect()
     }
 }
 
@@ -426,8 +429,8 @@ impl Drop for Ring {
     fn drop(&mut self) {
         (self.closing, self.quiet) = (true, 0);
         let mut cancellations = self.cancellations().into_iter().peekable();
-        let deadline = crate::clock::now() + DROP_PATIENCE;
-        while !self.flights.is_empty() {
+        let deadline = crate::clock::now() + DROP_TIMEOUT;
+        while !self.in_flight.is_empty() {
             while cancellations.next_if(|call| self.push_internal(&Submission::bare(IGNORED, *call))).is_some() {}
             let left = deadline.since(crate::clock::now());
             let entered =
@@ -436,10 +439,10 @@ impl Drop for Ring {
             self.finished.clear();
             if entered.is_err() || left.is_zero() {
                 tracing::error!(
-                    operations = self.flights.len(),
+                    operations = self.in_flight.len(),
                     "the kernel did not return its buffers, so they are leaked"
                 );
-                std::mem::forget(std::mem::take(&mut self.flights));
+                std::mem::forget(std::mem::take(&mut self.in_flight));
                 std::mem::forget(self.helper.take());
                 return;
             }

@@ -4,7 +4,7 @@ use std::io;
 use std::os::fd::AsRawFd;
 
 use super::calls::scatter;
-use super::judge::{distribute, is_passing};
+use super::judge::{distribute, is_transient};
 use super::operation::{Operation, RingError, Span};
 use super::validate::why_invalid;
 
@@ -42,6 +42,6 @@ pub fn receive_now(operation: &mut Operation) -> Option<Result<usize, RingError>
         return (count > 0).then_some(Ok(count));
     }
     let source = io::Error::last_os_error();
-    let passes = source.raw_os_error().is_some_and(is_passing);
+    let passes = source.raw_os_error().is_some_and(is_transient);
     (!passes).then_some(Err(RingError::System { operation: name, source }))
 }

@@ -90,7 +90,7 @@ impl FreeList {
         self.0.pop().unwrap_or_else(Pinned::new)
     }
 
-    pub(super) fn give_back(&mut self, pinned: Pinned) {
+    pub(super) fn recycle(&mut self, pinned: Pinned) {
         if self.0.len() < FREE_MAX {
             self.0.push(pinned);
         }

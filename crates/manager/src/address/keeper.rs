@@ -8,16 +8,16 @@ use std::net::IpAddr;
 use tokio::io::unix::AsyncFd;
 use tokio::sync::{mpsc, oneshot};
 
-use super::Request;
-use super::neighbours::Neighbours;
-use super::table::{self, Snapshot, Table};
-use shimai_cluster::address::finding::{Report, judge};
-use shimai_cluster::address::frames::Claim;
-use shimai_cluster::address::holder::{Action, Event, Holder};
-use shimai_cluster::address::parameters::Parameters;
-use shimai_cluster::address::place::{Interface, Place, PlaceError};
-use shimai_cluster::address::{Lease, Link};
-use shimai_io::alarm::{Alarm, awaited};
+use super::AddressRequest;
+use super::neighbours::NeighbourSocket;
+use super::table::{self, AddressTable, Snapshot};
+use shimai_cluster::address::finding::{OcfResult, check_addresses};
+use shimai_cluster::address::frames::AddressClaim;
+use shimai_cluster::address::holder::{Action, AddressHolder, Event};
+use shimai_cluster::address::parameters::VipParameters;
+use shimai_cluster::address::place::{AssignError, Interface, VirtualIp};
+use shimai_cluster::address::{Lease, LinkState};
+use shimai_io::alarm::{Alarm, register_async};
 use shimai_io::netlink::InterfaceChanges;
 use shimai_io::{clock, connections};
 use shimai_model::time::Instant;
@@ -26,49 +26,56 @@ use shimai_model::time::Instant;
 const CLAIMS_MAX: usize = 64;
 
 /// The state of the virtual IP task.
-pub(super) struct Keeper {
-    table: Table,
+pub(super) struct AddressTask {
+    table: AddressTable,
     changes: AsyncFd<InterfaceChanges>,
-    held: BTreeMap<IpAddr, Held>,
+    held: BTreeMap<IpAddr, HeldAddress>,
     /// The starts in progress, by service.
-    starts: BTreeMap<String, Start>,
-    hearing: mpsc::Sender<(IpAddr, Claim)>,
-    heard: mpsc::Receiver<(IpAddr, Claim)>,
+    starts: BTreeMap<String, PendingStart>,
+    claim_sender: mpsc::Sender<(IpAddr, AddressClaim)>,
+    claim_receiver: mpsc::Receiver<(IpAddr, AddressClaim)>,
 }
 
-struct Held {
+struct HeldAddress {
     service: String,
-    place: Place,
-    holder: Holder,
+    place: VirtualIp,
+    holder: AddressHolder,
     /// The ARP or neighbour discovery socket. `None` on an interface without neighbours, such as loopback.
-    neighbours: Option<Neighbours>,
+    neighbours: Option<NeighbourSocket>,
 }
 
-impl Held {
+impl HeldAddress {
     /// The address's place, if we have currently added it to the kernel.
-    fn own(&self) -> Option<&Place> {
+    fn configured_place(&self) -> Option<&VirtualIp> {
         Some(&self.place).filter(|_| self.holder.is_held())
     }
 }
 
-struct Start {
+struct PendingStart {
     addresses_left: usize,
-    answer: oneshot::Sender<Report>,
+    reply: oneshot::Sender<OcfResult>,
 }
 
-impl Keeper {
+impl AddressTask {
     pub(super) fn open() -> io::Result<Self> {
-        let (hearing, heard) = mpsc::channel(CLAIMS_MAX);
-        let changes = awaited(InterfaceChanges::open()?)?;
-        Ok(Self { table: Table::open()?, changes, held: BTreeMap::new(), starts: BTreeMap::new(), hearing, heard })
+        let (claim_sender, claim_receiver) = mpsc::channel(CLAIMS_MAX);
+        let changes = register_async(InterfaceChanges::open()?)?;
+        Ok(Self {
+            table: AddressTable::open()?,
+            changes,
+            held: BTreeMap::new(),
+            starts: BTreeMap::new(),
+            claim_sender,
+            claim_receiver,
+        })
     }
 
     /// Runs the task until all request senders are dropped.
-    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<Request>, mut alarm: Alarm) {
+    pub(super) async fn run(mut self, mut requests: mpsc::Receiver<AddressRequest>, mut alarm: Alarm) {
         loop {
             // Check deadlines on every iteration, so that a flood of requests or claims cannot delay renewing or
             // removing an address.
-            self.on_time();
+            self.on_timer();
             let deadline = self.held.values().filter_map(|held| held.holder.next_deadline()).min();
             tokio::select! {
                 () = sleep_until(&mut alarm, deadline) => {}
@@ -76,32 +83,36 @@ impl Keeper {
                     Some(request) => self.on_request(request),
                     None => return,
                 },
-                Some((address, claim)) = self.heard.recv() => self.tell(address, Event::Claimed(claim)),
+                Some((address, claim)) = self.claim_receiver.recv() => self.dispatch(address, Event::Claimed(claim)),
                 Ok(mut ready) = self.changes.readable() => {
                     // Drain the notifications, so that the next change wakes the task.
                     while let Ok(Ok(())) = ready.try_io(|changes| changes.get_ref().take()) {}
                     drop(ready);
-                    self.on_interfaces();
+                    self.on_interface_change();
                 }
             }
         }
     }
 
-    fn on_request(&mut self, request: Request) {
+    fn on_request(&mut self, request: AddressRequest) {
         match request {
-            Request::Start { service, parameters, lease, answer } => self.start(service, &parameters, lease, answer),
+            AddressRequest::Start { service, parameters, lease, reply } => {
+                self.start(service, &parameters, lease, reply)
+            }
             // A send fails only if the caller no longer waits for the reply.
-            Request::Stop { service, parameters, answer } => drop(answer.send(self.stop(&service, &parameters))),
-            Request::Monitor { service, parameters, answer } => drop(answer.send(self.monitor(&service, &parameters))),
-            Request::Extend { service, until } => self.tell_all(Some(&service), &Event::Extended(until)),
-            Request::Healed => self.tell_all(None, &Event::Healed),
+            AddressRequest::Stop { service, parameters, reply } => drop(reply.send(self.stop(&service, &parameters))),
+            AddressRequest::Monitor { service, parameters, reply } => {
+                drop(reply.send(self.monitor(&service, &parameters)))
+            }
+            AddressRequest::Extend { service, until } => self.dispatch_to_all(Some(&service), &Event::Extended(until)),
+            AddressRequest::NodeReturned => self.dispatch_to_all(None, &Event::Healed),
         }
     }
 
-    fn start(&mut self, service: String, parameters: &Parameters, lease: Lease, answer: oneshot::Sender<Report>) {
+    fn start(&mut self, service: String, parameters: &VipParameters, lease: Lease, reply: oneshot::Sender<OcfResult>) {
         let (snapshot, places) = match self.prepare(&service, parameters) {
             Ok(prepared) => prepared,
-            Err(report) => return drop(answer.send(report)),
+            Err(report) => return drop(reply.send(report)),
         };
         // Addresses that are still wanted stay in the kernel, and get new holders.
         for address in self.addresses_of(&service) {
@@ -110,54 +121,56 @@ impl Keeper {
                 self.remove(address, former.as_ref());
             }
         }
-        if let Some(former) = self.starts.insert(service.clone(), Start { addresses_left: places.len(), answer }) {
-            let _ = former.answer.send(Report::failed("the resource was restarted before the address was added"));
+        if let Some(former) = self.starts.insert(service.clone(), PendingStart { addresses_left: places.len(), reply })
+        {
+            let _ = former.reply.send(OcfResult::failed("the resource was restarted before the address was added"));
         }
         self.hold(&service, places, &snapshot, lease);
     }
 
-    fn read(&mut self) -> Result<Snapshot, Report> {
+    fn read(&mut self) -> Result<Snapshot, OcfResult> {
         let read = self.table.read();
         let mut snapshot =
-            read.map_err(|error| Report::failed(format!("cannot list the kernel's addresses: {error}")))?;
-        self.held.values().filter_map(Held::own).for_each(|place| snapshot.claim(place));
+            read.map_err(|error| OcfResult::failed(format!("cannot list the kernel's addresses: {error}")))?;
+        self.held.values().filter_map(HeldAddress::configured_place).for_each(|place| snapshot.claim(place));
         Ok(snapshot)
     }
 
     /// Chooses the interface for each address. Fails if another service or program already has one of them.
-    fn prepare(&mut self, service: &str, parameters: &Parameters) -> Result<(Snapshot, Vec<Place>), Report> {
+    fn prepare(&mut self, service: &str, parameters: &VipParameters) -> Result<(Snapshot, Vec<VirtualIp>), OcfResult> {
         let snapshot = self.read()?;
-        let places = parameters.places(&snapshot.interfaces).map_err(|error| Report::from(&error))?;
-        for Place { address, .. } in &places {
+        let places = parameters.places(&snapshot.interfaces).map_err(|error| OcfResult::from(&error))?;
+        for VirtualIp { address, .. } in &places {
             if let Some(held) = self.held.get(address).filter(|held| held.service != service) {
-                return Err(Report::failed(format!("{address} is already held on this node for {}", held.service)));
+                return Err(OcfResult::failed(format!("{address} is already held on this node for {}", held.service)));
             }
-            if let Some(interface) = snapshot.other(*address) {
-                let words = format!("{address} is already on {interface}, where another program added it");
-                return Err(Report::failed(words));
+            if let Some(interface) = snapshot.foreign_interface(*address) {
+                let message = format!("{address} is already on {interface}, where another program added it");
+                return Err(OcfResult::failed(message));
             }
         }
         Ok((snapshot, places))
     }
 
-    fn hold(&mut self, service: &str, places: Vec<Place>, snapshot: &Snapshot, lease: Lease) {
+    fn hold(&mut self, service: &str, places: Vec<VirtualIp>, snapshot: &Snapshot, lease: Lease) {
         for place in places {
             let address = place.address;
-            let is_there = snapshot.has(&place);
+            let is_present = snapshot.has(&place);
             // Changing a permanent IPv6 address to a limited lifetime makes the kernel drop the route to its network,
             // which other addresses also use.
-            let is_to_be_lent = address.is_ipv6() && lease != Lease::Permanent && !snapshot.is_on_loan(address);
-            if !is_there || is_to_be_lent {
+            let needs_lifetime = address.is_ipv6() && lease != Lease::Permanent && !snapshot.has_lifetime(address);
+            if !is_present || needs_lifetime {
                 // After a configuration change, the address may be on another interface or have another prefix.
                 self.remove(address, None);
             }
             let interface = snapshot.interfaces.iter().find(|interface| interface.index == place.index);
-            let link = interface.map_or(Link::Down, |interface| interface.link);
-            let neighbours = interface.and_then(|interface| self.meet(address, interface));
-            let asks = place.checks_duplicates && neighbours.is_some();
+            let link = interface.map_or(LinkState::Down, |interface| interface.link);
+            let neighbours = interface.and_then(|interface| self.open_neighbour_socket(address, interface));
+            let should_probe = place.checks_duplicates && neighbours.is_some();
             let mut actions = Vec::new();
-            let holder = Holder::start(clock::now(), address, lease, link, (asks, is_there), &mut actions);
-            self.held.insert(address, Held { service: service.to_owned(), place, holder, neighbours });
+            let holder =
+                AddressHolder::start(clock::now(), address, lease, link, (should_probe, is_present), &mut actions);
+            self.held.insert(address, HeldAddress { service: service.to_owned(), place, holder, neighbours });
             self.perform(address, actions);
             if !self.held.contains_key(&address) {
                 // The start failed, and the service's other addresses were released.
@@ -166,9 +179,9 @@ impl Keeper {
         }
     }
 
-    fn meet(&self, address: IpAddr, interface: &Interface) -> Option<Neighbours> {
+    fn open_neighbour_socket(&self, address: IpAddr, interface: &Interface) -> Option<NeighbourSocket> {
         let own = interface.hardware?;
-        match Neighbours::meet(address, interface.index, own, self.hearing.clone()) {
+        match NeighbourSocket::open(address, interface.index, own, self.claim_sender.clone()) {
             Ok(neighbours) => Some(neighbours),
             Err(error) => {
                 tracing::warn!("cannot probe or announce {address} on {}: {error}", interface.name);
@@ -177,9 +190,9 @@ impl Keeper {
         }
     }
 
-    fn stop(&mut self, service: &str, parameters: &Parameters) -> Report {
+    fn stop(&mut self, service: &str, parameters: &VipParameters) -> OcfResult {
         if let Some(start) = self.starts.remove(service) {
-            let _ = start.answer.send(Report::failed("the resource was stopped before the address was added"));
+            let _ = start.reply.send(OcfResult::failed("the resource was stopped before the address was added"));
         }
         let mut addresses = self.addresses_of(service);
         let named = parameters.addresses.iter().map(|(address, _)| *address);
@@ -188,21 +201,21 @@ impl Keeper {
         for address in addresses {
             let held = self.held.remove(&address);
             if held.is_some() {
-                say_goodbye(address);
+                reset_connections(address);
             }
-            if let Err(error) = self.table.remove(address, held.as_ref().and_then(Held::own)) {
+            if let Err(error) = self.table.remove(address, held.as_ref().and_then(HeldAddress::configured_place)) {
                 faults.push(format!("{address} cannot be removed: {error}"));
             } else if held.is_some() {
                 tracing::info!("removed the address {address}");
             }
         }
-        if faults.is_empty() { Report::good() } else { Report::failed(faults.join("; ")) }
+        if faults.is_empty() { OcfResult::good() } else { OcfResult::failed(faults.join("; ")) }
     }
 
-    fn monitor(&mut self, service: &str, parameters: &Parameters) -> Report {
+    fn monitor(&mut self, service: &str, parameters: &VipParameters) -> OcfResult {
         // Run due timers first, because they may restore an address.
-        self.on_time();
-        self.on_interfaces();
+        self.on_timer();
+        self.on_interface_change();
         let snapshot = match self.read() {
             Ok(snapshot) => snapshot,
             Err(report) => return report,
@@ -210,7 +223,7 @@ impl Keeper {
         let mut present = snapshot.present();
         for (address, _) in &parameters.addresses {
             // An earlier run left this address. Its lease is no longer renewed, so it is about to expire.
-            if !self.held.contains_key(address) && snapshot.is_on_loan(*address) {
+            if !self.held.contains_key(address) && snapshot.has_lifetime(*address) {
                 self.remove(*address, None);
                 present.retain(|found| found.address != *address);
             }
@@ -221,16 +234,22 @@ impl Keeper {
                 let is_ours =
                     |(address, _): &(IpAddr, _)| present.iter().any(|found| found.is_ours && found.address == *address);
                 let is_here = parameters.addresses.iter().any(is_ours);
-                return if is_here { Report::failed(error.to_string()) } else { Report::stopped(error.to_string()) };
+                return if is_here {
+                    OcfResult::failed(error.to_string())
+                } else {
+                    OcfResult::stopped(error.to_string())
+                };
             }
         };
-        let link = |place: &Place| {
+        let link = |place: &VirtualIp| {
             snapshot.interfaces.iter().find(|interface| interface.index == place.index).map(|it| it.link)
         };
-        let is_claimed = |place: &Place| self.held.contains_key(&place.address);
-        let judged: Vec<_> =
-            places.iter().map(|place| (place.clone(), link(place).unwrap_or(Link::Down), is_claimed(place))).collect();
-        let report = judge(&judged, &present);
+        let is_claimed = |place: &VirtualIp| self.held.contains_key(&place.address);
+        let findings: Vec<_> = places
+            .iter()
+            .map(|place| (place.clone(), link(place).unwrap_or(LinkState::Down), is_claimed(place)))
+            .collect();
+        let report = check_addresses(&findings, &present);
         if report.is_stopped() && !self.starts.contains_key(service) {
             self.held.retain(|_, held| held.service != service);
         } else if report.is_good() {
@@ -246,22 +265,22 @@ impl Keeper {
     fn places(
         &self,
         service: &str,
-        parameters: &Parameters,
+        parameters: &VipParameters,
         interfaces: &[Interface],
-    ) -> Result<Vec<Place>, PlaceError> {
+    ) -> Result<Vec<VirtualIp>, AssignError> {
         let held = |(address, _): &(IpAddr, _)| self.held.get(address).filter(|held| held.service == service);
         let places = parameters.addresses.iter().map(|address| held(address).map(|held| held.place.clone()));
-        places.collect::<Option<Vec<Place>>>().map_or_else(|| parameters.places(interfaces), Ok)
+        places.collect::<Option<Vec<VirtualIp>>>().map_or_else(|| parameters.places(interfaces), Ok)
     }
 
-    fn on_time(&mut self) {
+    fn on_timer(&mut self) {
         let now = clock::now();
-        let is_due = |held: &Held| held.holder.next_deadline().is_some_and(|due| due <= now);
+        let is_due = |held: &HeldAddress| held.holder.next_deadline().is_some_and(|due| due <= now);
         let due: Vec<IpAddr> = self.held.iter().filter(|(_, held)| is_due(held)).map(|(address, _)| *address).collect();
-        due.into_iter().for_each(|address| self.tell(address, Event::Timer));
+        due.into_iter().for_each(|address| self.dispatch(address, Event::Timer));
     }
 
-    fn on_interfaces(&mut self) {
+    fn on_interface_change(&mut self) {
         let interfaces = match table::interfaces() {
             Ok(interfaces) => interfaces,
             Err(error) => return tracing::warn!("the state of the interfaces is unknown: {error}"),
@@ -269,16 +288,17 @@ impl Keeper {
         for address in self.held.keys().copied().collect::<Vec<_>>() {
             let Some(held) = self.held.get(&address) else { continue };
             let interface = interfaces.iter().find(|interface| interface.index == held.place.index);
-            let has_new_card = interface.is_some_and(|interface| {
-                let is_over = |own| held.neighbours.as_ref().is_some_and(|known| known.is_over(interface.index, own));
-                interface.hardware.is_some_and(|own| !is_over(own))
+            let has_new_mac = interface.is_some_and(|interface| {
+                let uses_interface =
+                    |own| held.neighbours.as_ref().is_some_and(|known| known.uses_interface(interface.index, own));
+                interface.hardware.is_some_and(|own| !uses_interface(own))
             });
-            if let Some(interface) = interface.filter(|_| has_new_card) {
-                let neighbours = self.meet(address, interface);
+            if let Some(interface) = interface.filter(|_| has_new_mac) {
+                let neighbours = self.open_neighbour_socket(address, interface);
                 self.held.entry(address).and_modify(|held| held.neighbours = neighbours);
-                self.tell(address, Event::Healed);
+                self.dispatch(address, Event::Healed);
             }
-            self.tell(address, Event::Link(interface.map_or(Link::Down, |interface| interface.link)));
+            self.dispatch(address, Event::Link(interface.map_or(LinkState::Down, |interface| interface.link)));
         }
     }
 
@@ -286,14 +306,14 @@ impl Keeper {
         self.held.iter().filter(|(_, held)| held.service == service).map(|(address, _)| *address).collect()
     }
 
-    fn tell_all(&mut self, service: Option<&str>, event: &Event) {
-        let is_meant = |held: &Held| service.is_none_or(|service| held.service == service);
-        let meant: Vec<IpAddr> =
-            self.held.iter().filter(|(_, held)| is_meant(held)).map(|(address, _)| *address).collect();
-        meant.into_iter().for_each(|address| self.tell(address, event.clone()));
+    fn dispatch_to_all(&mut self, service: Option<&str>, event: &Event) {
+        let matches = |held: &HeldAddress| service.is_none_or(|service| held.service == service);
+        let matching: Vec<IpAddr> =
+            self.held.iter().filter(|(_, held)| matches(held)).map(|(address, _)| *address).collect();
+        matching.into_iter().for_each(|address| self.dispatch(address, event.clone()));
     }
 
-    fn tell(&mut self, address: IpAddr, event: Event) {
+    fn dispatch(&mut self, address: IpAddr, event: Event) {
         let Some(held) = self.held.get_mut(&address) else { return };
         let mut actions = Vec::new();
         held.holder.handle(clock::now(), event, &mut actions);
@@ -303,15 +323,15 @@ impl Keeper {
     fn perform(&mut self, address: IpAddr, actions: Vec<Action>) {
         for action in actions {
             let Some(held) = self.held.get(&address) else { return };
-            let said = match action {
-                Action::Ask => held.neighbours.as_ref().map(Neighbours::ask),
+            let sent = match action {
+                Action::Ask => held.neighbours.as_ref().map(NeighbourSocket::probe),
                 Action::Announce => held.neighbours.as_ref().map(|neighbours| {
                     neighbours.announce(address.is_ipv6() && table::is_router(&held.place.interface))
                 }),
                 Action::Put { is_new, seconds } => {
                     let result = self.table.put(&held.place, is_new, seconds);
                     // The process may have been paused meanwhile, so the state machine gets a fresh time.
-                    self.tell(address, Event::Put(result.map_err(|error| error.to_string())));
+                    self.dispatch(address, Event::Put(result.map_err(|error| error.to_string())));
                     None
                 }
                 Action::Remove => {
@@ -322,12 +342,12 @@ impl Keeper {
                     self.on_started(address, result);
                     None
                 }
-                Action::Warn(words) => {
-                    tracing::warn!("{words}");
+                Action::Warn(message) => {
+                    tracing::warn!("{message}");
                     None
                 }
             };
-            if let Some(Err(error)) = said {
+            if let Some(Err(error)) = sent {
                 tracing::warn!("{address}: {error}");
             }
         }
@@ -341,27 +361,27 @@ impl Keeper {
             (Ok(()), start) => {
                 tracing::info!("added the address {address} for {service}");
                 match start {
-                    Some(Start { addresses_left: 1, answer }) => drop(answer.send(Report::good())),
-                    Some(Start { addresses_left, answer }) => {
-                        self.starts.insert(service, Start { addresses_left: addresses_left - 1, answer });
+                    Some(PendingStart { addresses_left: 1, reply }) => drop(reply.send(OcfResult::good())),
+                    Some(PendingStart { addresses_left, reply }) => {
+                        self.starts.insert(service, PendingStart { addresses_left: addresses_left - 1, reply });
                     }
                     None => {}
                 }
             }
-            (Err(words), start) => {
+            (Err(message), start) => {
                 for address in self.addresses_of(&service) {
                     let held = self.held.remove(&address);
                     self.remove(address, held.as_ref());
                 }
                 if let Some(start) = start {
-                    let _ = start.answer.send(Report::failed(words));
+                    let _ = start.reply.send(OcfResult::failed(message));
                 }
             }
         }
     }
 
-    fn remove(&mut self, address: IpAddr, held: Option<&Held>) {
-        if let Err(error) = self.table.remove(address, held.and_then(Held::own)) {
+    fn remove(&mut self, address: IpAddr, held: Option<&HeldAddress>) {
+        if let Err(error) = self.table.remove(address, held.and_then(HeldAddress::configured_place)) {
             tracing::warn!("{address} cannot be removed: {error}");
         }
     }
@@ -369,7 +389,7 @@ impl Keeper {
 
 /// Resets the connections to an address, so that clients reconnect at once. That is impossible once the address is
 /// removed.
-fn say_goodbye(address: IpAddr) {
+fn reset_connections(address: IpAddr) {
     match connections::reset(address) {
         Ok(0) => {}
         Ok(count) => tracing::info!("closed {count} connections to {address}"),

@@ -25,8 +25,8 @@ use std::io;
 use tokio::sync::{mpsc, oneshot};
 
 use shimai_cluster::address::Lease;
-use shimai_cluster::address::finding::Report;
-use shimai_cluster::address::parameters::Parameters;
+use shimai_cluster::address::finding::OcfResult;
+use shimai_cluster::address::parameters::VipParameters;
 use shimai_io::alarm::Alarm;
 use shimai_model::time::Instant;
 
@@ -38,17 +38,17 @@ const REQUESTS_MAX: usize = 1024;
 /// leased ones expire within about a second.
 #[derive(Clone, Debug)]
 pub struct Addresses {
-    requests: mpsc::Sender<Request>,
+    requests: mpsc::Sender<AddressRequest>,
 }
 
 /// A request to the virtual IP task.
 #[derive(Debug)]
-enum Request {
-    Start { service: String, parameters: Parameters, lease: Lease, answer: oneshot::Sender<Report> },
-    Stop { service: String, parameters: Parameters, answer: oneshot::Sender<Report> },
-    Monitor { service: String, parameters: Parameters, answer: oneshot::Sender<Report> },
+enum AddressRequest {
+    Start { service: String, parameters: VipParameters, lease: Lease, reply: oneshot::Sender<OcfResult> },
+    Stop { service: String, parameters: VipParameters, reply: oneshot::Sender<OcfResult> },
+    Monitor { service: String, parameters: VipParameters, reply: oneshot::Sender<OcfResult> },
     Extend { service: String, until: Instant },
-    Healed,
+    NodeReturned,
 }
 
 impl Addresses {
@@ -61,29 +61,29 @@ impl Addresses {
     /// Outside of a runtime with time and I/O.
     pub fn begin() -> io::Result<Self> {
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        tokio::spawn(keeper::Keeper::open()?.run(inbox, Alarm::new()?));
+        tokio::spawn(keeper::AddressTask::open()?.run(inbox, Alarm::new()?));
         Ok(Self { requests })
     }
 
     /// Adds the addresses of a service, all or none. Addresses from an earlier run are adopted without interruption.
     ///
     /// Dropping the future does not cancel the start; [`Addresses::stop`] does.
-    pub async fn start(&self, service: &str, parameters: &Parameters, lease: Lease) -> Report {
+    pub async fn start(&self, service: &str, parameters: &VipParameters, lease: Lease) -> OcfResult {
         let (service, parameters) = (service.to_owned(), parameters.clone());
-        self.ask(|answer| Request::Start { service, parameters, lease, answer }).await
+        self.send_request(|reply| AddressRequest::Start { service, parameters, lease, reply }).await
     }
 
     /// Removes the addresses of a service.
-    pub async fn stop(&self, service: &str, parameters: &Parameters) -> Report {
+    pub async fn stop(&self, service: &str, parameters: &VipParameters) -> OcfResult {
         let (service, parameters) = (service.to_owned(), parameters.clone());
-        self.ask(|answer| Request::Stop { service, parameters, answer }).await
+        self.send_request(|reply| AddressRequest::Stop { service, parameters, reply }).await
     }
 
     /// Checks that the addresses are on the right interfaces and reachable. After a report of "stopped" the task never
     /// restores them, so the caller may start them elsewhere.
-    pub async fn monitor(&self, service: &str, parameters: &Parameters) -> Report {
+    pub async fn monitor(&self, service: &str, parameters: &VipParameters) -> OcfResult {
         let (service, parameters) = (service.to_owned(), parameters.clone());
-        self.ask(|answer| Request::Monitor { service, parameters, answer }).await
+        self.send_request(|reply| AddressRequest::Monitor { service, parameters, reply }).await
     }
 
     /// Extends the service's lease to `until`. Call it after each renewal, while at least a second of the lease is
@@ -91,17 +91,17 @@ impl Addresses {
     /// calling it.
     pub fn extend(&self, service: &str, until: Instant) {
         // If the task has ended, there is nothing to renew. If its queue is full, the request would come too late.
-        let _ = self.requests.try_send(Request::Extend { service: service.to_owned(), until });
+        let _ = self.requests.try_send(AddressRequest::Extend { service: service.to_owned(), until });
     }
 
     /// Announces all addresses again, after a network partition has healed.
     pub async fn announce(&self) {
-        let _ = self.requests.send(Request::Healed).await;
+        let _ = self.requests.send(AddressRequest::NodeReturned).await;
     }
 
-    async fn ask(&self, request: impl FnOnce(oneshot::Sender<Report>) -> Request) -> Report {
-        let (answer, report) = oneshot::channel();
-        let _ = self.requests.send(request(answer)).await;
-        report.await.unwrap_or_else(|_| Report::failed("the virtual IP task on this node has stopped"))
+    async fn send_request(&self, request: impl FnOnce(oneshot::Sender<OcfResult>) -> AddressRequest) -> OcfResult {
+        let (reply, report) = oneshot::channel();
+        let _ = self.requests.send(request(reply)).await;
+        report.await.unwrap_or_else(|_| OcfResult::failed("the virtual IP task on this node has stopped"))
     }
 }

@@ -13,10 +13,10 @@ use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
 
-use super::Host;
-use super::disk::{Disk, PAUSE, is_free, point, unlink};
-use super::script::{answer, plain_environment};
-use shimai_cluster::agent::Answer;
+use super::AgentHost;
+use super::disk::{POLL_INTERVAL, VolumeDisk, create_link, is_free, unlink};
+use super::script::{plain_environment, run_for_result};
+use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
 
 const HAS_DRIVER: &str = "command -v nbd-client && { [ -d /sys/module/nbd ] || modprobe nbd; } && [ -b /dev/nbd0 ]";
@@ -27,7 +27,7 @@ const CONNECT: &str = r#"nbd-client -unix "$0" -name "$1" -block-size 512 >"$2" 
 
 /// The block device of one volume. Errors are OCF agent results.
 pub struct Device {
-    disk: Disk,
+    disk: VolumeDisk,
     limit: Duration,
 }
 
@@ -36,8 +36,8 @@ impl Device {
     ///
     /// # Errors
     /// If `resource` is not a valid resource name.
-    pub fn new(run_dir: &Path, resource: &str, volume: u16, limit: Duration) -> Result<Self, Answer> {
-        let host = Host { run: run_dir.join("devices"), daemon: run_dir.into(), ..Host::default() };
+    pub fn new(run_dir: &Path, resource: &str, volume: u16, limit: Duration) -> Result<Self, AgentResult> {
+        let host = AgentHost { run: run_dir.join("devices"), daemon: run_dir.into(), ..AgentHost::default() };
         Ok(Self { disk: host.disk(&format!("{resource}/{volume}"), None)?, limit })
     }
 
@@ -54,22 +54,23 @@ impl Device {
     ///
     /// # Errors
     /// `name` belongs to another program, or this node does not serve the volume.
-    pub async fn attach(&self, name: &Path) -> Result<(), Answer> {
+    pub async fn attach(&self, name: &Path) -> Result<(), AgentResult> {
         let may_be_ours = |to: PathBuf| ["/dev/nbd", "/dev/loop"].iter().any(|it| to.to_string_lossy().starts_with(it));
         if name.exists() && !fs::read_link(name).is_ok_and(may_be_ours) {
             // This error code limits the failure to this node.
-            let words = format!("{} already exists and was not created by shimai; name another device", name.display());
-            return Err(Answer::because(code::NOT_INSTALLED, words));
+            let text = format!("{} already exists and was not created by shimai; name another device", name.display());
+            return Err(AgentResult::because(code::NOT_INSTALLED, text));
         }
         if self.name().as_deref() == Some(name) && self.check().await.is_ok() {
             return Ok(());
         }
         self.detach().await?;
-        point(&self.note("name"), name)?;
+        create_link(&self.state_file("name"), name)?;
         let device = if self.shell(HAS_DRIVER, &[]).await.is_ok() {
-            let [said, pid] = ["nbd", "pid"].map(|ending| self.note(ending));
-            self.shell(CONNECT, &[&self.disk.socket, self.disk.export.as_ref(), &said, &pid]).await?;
-            self.of_kernel().ok_or_else(|| Answer::because(code::FAILED, "nbd-client did not print a device name"))?
+            let [device_record, pid] = ["nbd", "pid"].map(|extension| self.state_file(extension));
+            self.shell(CONNECT, &[&self.disk.socket, self.disk.export.as_ref(), &device_record, &pid]).await?;
+            self.kernel_device()
+                .ok_or_else(|| AgentResult::because(code::FAILED, "nbd-client did not print a device name"))?
         } else {
             let device = self.disk.attach(self.limit).await?;
             // With two Primaries the peer writes too. A buffered loop device would return old data from the page cache
@@ -77,37 +78,39 @@ impl Device {
             self.shell(r#"losetup --direct-io=on "$0""#, &[&device]).await?;
             device
         };
-        point(name, &device)
+        create_link(name, &device)
     }
 
     /// Removes the device and its name.
     ///
     /// # Errors
     /// The device is still in use.
-    pub async fn detach(&self) -> Result<(), Answer> {
-        if let Some(device) = self.of_kernel() {
+    pub async fn detach(&self) -> Result<(), AgentResult> {
+        if let Some(device) = self.kernel_device() {
             let freed = timeout(self.limit, async {
                 while !is_free(device.clone()).await {
-                    sleep(PAUSE).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             });
-            freed.await.map_err(|_| Answer::because(code::FAILED, format!("{} is still in use", device.display())))?;
+            freed
+                .await
+                .map_err(|_| AgentResult::because(code::FAILED, format!("{} is still in use", device.display())))?;
             // A process with a non-exclusive open may have dirty pages. Ignore a failed sync, since a dead device
             // cannot be synced.
             self.shell(r#"sync "$0"; nbd-client -d "$0""#, &[&device]).await?;
         }
         // The device number may now be reused.
-        let _ = ["nbd", "pid"].map(|ending| fs::remove_file(self.note(ending)));
+        let _ = ["nbd", "pid"].map(|extension| fs::remove_file(self.state_file(extension)));
         self.disk.detach(self.limit).await?;
-        self.name().iter().chain([&self.note("name")]).try_for_each(|link| unlink(link))
+        self.name().iter().chain([&self.state_file("name")]).try_for_each(|link| unlink(link))
     }
 
     /// Checks the device by reading a block.
     ///
     /// # Errors
     /// The device or its link is missing, or the volume cannot be read.
-    pub async fn check(&self) -> Result<(), Answer> {
-        let device = match self.of_kernel() {
+    pub async fn check(&self) -> Result<(), AgentResult> {
+        let device = match self.kernel_device() {
             Some(device) => self
                 .shell(r#"dd if="$0" of=/dev/null bs=4096 count=1 iflag=direct"#, &[&device])
                 .await
@@ -118,38 +121,38 @@ impl Device {
         if is_named {
             Ok(())
         } else {
-            Err(Answer::because(code::FAILED, format!("the device link {} is missing", device.display())))
+            Err(AgentResult::because(code::FAILED, format!("the device link {} is missing", device.display())))
         }
     }
 
     /// Gives the device, if there is one, the size of the volume.
     pub(super) async fn grow(&self) -> std::io::Result<()> {
-        match self.of_kernel() {
+        match self.kernel_device() {
             Some(device) => self.disk.grow_kernel_device(&device, self.limit).await,
             None => self.disk.grow(self.limit).await,
         }
     }
 
     fn name(&self) -> Option<PathBuf> {
-        fs::read_link(self.note("name")).ok()
+        fs::read_link(self.state_file("name")).ok()
     }
 
-    fn of_kernel(&self) -> Option<PathBuf> {
-        let said = fs::read_to_string(self.note("nbd")).ok()?;
-        let name = said.split_whitespace().find_map(|word| word.strip_prefix("/dev/"))?;
+    fn kernel_device(&self) -> Option<PathBuf> {
+        let device_record = fs::read_to_string(self.state_file("nbd")).ok()?;
+        let name = device_record.split_whitespace().find_map(|field| field.strip_prefix("/dev/"))?;
         let (pid, ours) =
-            (fs::read(format!("/sys/block/{name}/pid")).ok()?, fs::read(self.note("pid")).unwrap_or_default());
+            (fs::read(format!("/sys/block/{name}/pid")).ok()?, fs::read(self.state_file("pid")).unwrap_or_default());
         (ours.is_empty() || ours == pid).then(|| Path::new("/dev").join(name))
     }
 
-    fn note(&self, ending: &str) -> PathBuf {
-        format!("{}.{ending}", self.disk.file.display()).into()
+    fn state_file(&self, extension: &str) -> PathBuf {
+        format!("{}.{extension}", self.disk.file.display()).into()
     }
 
-    async fn shell(&self, line: &str, paths: &[&Path]) -> Result<(), Answer> {
+    async fn shell(&self, line: &str, paths: &[&Path]) -> Result<(), AgentResult> {
         let paths: Vec<_> = paths.iter().map(|path| path.to_string_lossy()).collect();
-        let words: Vec<&str> = ["-c", line].into_iter().chain(paths.iter().map(AsRef::as_ref)).collect();
-        let done = answer(Path::new("/bin/sh"), &words, plain_environment(), self.limit).await;
-        if done.code == Some(code::OK) { Ok(()) } else { Err(Answer::because(code::FAILED, done.reason)) }
+        let text: Vec<&str> = ["-c", line].into_iter().chain(paths.iter().map(AsRef::as_ref)).collect();
+        let done = run_for_result(Path::new("/bin/sh"), &text, plain_environment(), self.limit).await;
+        if done.code == Some(code::OK) { Ok(()) } else { Err(AgentResult::because(code::FAILED, done.reason)) }
     }
 }

@@ -20,23 +20,23 @@ use tokio::task::spawn_blocking;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use super::growth::GROWABLE;
-use super::script::{answer, heard, plain_environment};
-use super::{Host, TENURE, loop_device};
-use shimai_cluster::agent::{Answer, Call};
+use super::script::{plain_environment, run_for_output, run_for_result};
+use super::{AgentHost, TENURE, loop_device};
+use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 
 /// The polling interval for operations that take milliseconds.
-pub(super) const PAUSE: Duration = Duration::from_millis(50);
+pub(super) const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The default directory for device links.
-const FOLDER: &str = "/dev/shimai";
+const LINK_DIRECTORY: &str = "/dev/shimai";
 
 /// Starts nbdfuse in its own session, and prints its process id. `$0`: the file, `$1`: the volume's URI, `$2`: the log
 /// file.
-const SHOW: &str = r#"setsid nbdfuse "$0" "$1" </dev/null >/dev/null 2>"$2" & echo $!"#;
+const START_NBDFUSE: &str = r#"setsid nbdfuse "$0" "$1" </dev/null >/dev/null 2>"$2" & echo $!"#;
 
 /// A volume that can be attached as a loop device.
-pub(super) struct Disk {
+pub(super) struct VolumeDisk {
     /// The resource's NBD socket, on which `export` names the volume.
     pub(super) socket: PathBuf,
     pub(super) export: String,
@@ -44,41 +44,42 @@ pub(super) struct Disk {
     pub(super) file: PathBuf,
 }
 
-impl Host {
+impl AgentHost {
     /// Runs an operation of the built-in agent `disk`.
-    pub(super) async fn run_disk(&self, call: &Call) -> Answer {
-        let said = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
-        let Some(volume) = said("volume") else {
-            return Answer::because(code::NOT_CONFIGURED, "disk needs the parameter \"volume\"");
+    pub(super) async fn run_disk(&self, call: &AgentCall) -> AgentResult {
+        let parameter = |name: &str| call.parameters.get(name).map(String::as_str).filter(|value| !value.is_empty());
+        let Some(volume) = parameter("volume") else {
+            return AgentResult::because(code::NOT_CONFIGURED, "disk needs the parameter \"volume\"");
         };
-        let link = said("device").map_or_else(|| Path::new(FOLDER).join(volume.replace('/', ".")), PathBuf::from);
+        let link =
+            parameter("device").map_or_else(|| Path::new(LINK_DIRECTORY).join(volume.replace('/', ".")), PathBuf::from);
         let disk = match self.disk(volume, call.meta.get(TENURE)) {
             Ok(disk) => disk,
             Err(why) => return why,
         };
         let done = match call.operation.as_str() {
-            "start" => match claim(&link) {
-                Ok(()) => disk.attach(call.timeout).await.and_then(|device| point(&link, &device)),
+            "start" => match check_link_path(&link) {
+                Ok(()) => disk.attach(call.timeout).await.and_then(|device| create_link(&link, &device)),
                 Err(why) => Err(why),
             },
             "stop" => disk.detach(call.timeout).await.and_then(|()| unlink(&link)),
             "monitor" => disk.monitor(call.timeout).await.map(|_| ()),
-            other => Err(Answer::because(code::UNIMPLEMENTED, format!("the disk agent does not support {other}"))),
+            other => Err(AgentResult::because(code::UNIMPLEMENTED, format!("the disk agent does not support {other}"))),
         };
-        done.map_or_else(|why| why, |()| Answer::of(code::OK))
+        done.map_or_else(|why| why, |()| AgentResult::of(code::OK))
     }
 
-    /// The `Disk` for `RESOURCE` or `RESOURCE/VOLUME`. With `tenure`, it can only connect during that tenure.
-    pub(super) fn disk(&self, volume: &str, tenure: Option<&String>) -> Result<Disk, Answer> {
+    /// The `VolumeDisk` for `RESOURCE` or `RESOURCE/VOLUME`. With `tenure`, it can only connect during that tenure.
+    pub(super) fn disk(&self, volume: &str, tenure: Option<&String>) -> Result<VolumeDisk, AgentResult> {
         let (resource, number) = volume.split_once('/').unwrap_or((volume, "0"));
         let is_plain = |c: char| c.is_ascii_alphanumeric() || matches!(c, '_' | '-' | '.');
         if resource.is_empty() || !resource.chars().all(is_plain) || number.parse::<u16>().is_err() {
             let words = format!("invalid volume={volume:?}: expected RESOURCE or RESOURCE/NUMBER");
-            return Err(Answer::because(code::NOT_CONFIGURED, words));
+            return Err(AgentResult::because(code::NOT_CONFIGURED, words));
         }
         let socket = self.daemon.join(format!("{resource}.nbd"));
         let tenure = tenure.map(|tenure| format!("@{tenure}")).unwrap_or_default();
-        Ok(Disk {
+        Ok(VolumeDisk {
             socket,
             export: format!("{volume}{tenure}"),
             file: self.run.join("disks").join(format!("{resource}.{number}")),
@@ -86,44 +87,49 @@ impl Host {
     }
 }
 
-impl Disk {
+impl VolumeDisk {
     /// The loop device, if there is one.
     pub(super) fn device(&self) -> Option<PathBuf> {
         loop_device::find(&self.file)
     }
 
     /// Attaches the volume, and returns the loop device.
-    pub(super) async fn attach(&self, limit: Duration) -> Result<PathBuf, Answer> {
+    pub(super) async fn attach(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
         let deadline = Instant::now() + limit;
         match self.monitor(limit / 3).await {
             Ok(device) => return Ok(device),
             // Clean up anything left from a daemon that died.
             Err(_) => self.detach(limit / 3).await?,
         }
-        let made = self.file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&self.file, ""));
-        made.map_err(|error| Answer::because(code::FAILED, format!("{}: {error}", self.file.display())))?;
+        let created = self.file.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| fs::write(&self.file, ""));
+        created.map_err(|error| AgentResult::because(code::FAILED, format!("{}: {error}", self.file.display())))?;
         let log = self.file.with_extension("log");
         let (file, log_name) = (self.file.to_string_lossy(), log.to_string_lossy());
         let size_limit = self.size_limit(limit / 3).await;
         let suffix = if size_limit.is_some() { GROWABLE } else { "" };
         let uri = format!("nbd+unix:///{}{suffix}?socket={}", self.export, self.socket.display());
-        let (begun, process) =
-            heard(Path::new("/bin/sh"), &["-c", SHOW, &file, &uri, &log_name], plain_environment(), limit).await;
-        if begun.code != Some(code::OK) {
-            return Err(begun);
+        let (started_at, process) = run_for_output(
+            Path::new("/bin/sh"),
+            &["-c", START_NBDFUSE, &file, &uri, &log_name],
+            plain_environment(),
+            limit,
+        )
+        .await;
+        if started_at.code != Some(code::OK) {
+            return Err(started_at);
         }
         let process = Path::new("/proc").join(process.trim());
-        while !self.is_shown(deadline).await {
+        while !self.is_exposed(deadline).await {
             let why = || fs::read_to_string(&log).unwrap_or_default().trim().replace('\n', " ");
             let is_missing = || why().contains("not found");
             match () {
-                () if process.join("exe").exists() && Instant::now() < deadline => sleep(PAUSE).await,
+                () if process.join("exe").exists() && Instant::now() < deadline => sleep(POLL_INTERVAL).await,
                 () if is_missing() => {
                     let words = "nbdfuse is not installed on this node; install the package libnbd-bin or nbdfuse";
-                    return Err(Answer::because(code::NOT_INSTALLED, words));
+                    return Err(AgentResult::because(code::NOT_INSTALLED, words));
                 }
                 () => {
-                    return Err(Answer::because(
+                    return Err(AgentResult::because(
                         code::FAILED,
                         format!("cannot open the volume; this node must be its Primary: {}", why()),
                     ));
@@ -138,64 +144,64 @@ impl Disk {
             tracing::warn!("cannot compare the size of the new block device with its volume: {error}");
         }
         self.device()
-            .ok_or_else(|| Answer::because(code::FAILED, "losetup did not create a loop device for the volume"))
+            .ok_or_else(|| AgentResult::because(code::FAILED, "losetup did not create a loop device for the volume"))
     }
 
     /// Detaches the loop device and unmounts nbdfuse. Fails if the device stays in use, since the volume then cannot
     /// leave this node.
-    pub(super) async fn detach(&self, limit: Duration) -> Result<(), Answer> {
+    pub(super) async fn detach(&self, limit: Duration) -> Result<(), AgentResult> {
         let deadline = Instant::now() + limit;
         while let Some(device) = self.device() {
             let name = device.to_string_lossy().into_owned();
             if !is_free(device).await {
-                if Instant::now() + PAUSE >= deadline {
-                    return Err(Answer::because(code::FAILED, format!("{name} is still in use")));
+                if Instant::now() + POLL_INTERVAL >= deadline {
+                    return Err(AgentResult::because(code::FAILED, format!("{name} is still in use")));
                 }
-                sleep(PAUSE).await;
+                sleep(POLL_INTERVAL).await;
                 continue;
             }
             self.losetup(&["--detach", &name], deadline).await?;
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         if !self.is_mounted() {
             return Ok(());
         }
         let file = self.file.to_string_lossy();
-        let left = deadline.saturating_duration_since(Instant::now()).max(PAUSE);
-        let done = answer(Path::new("/usr/bin/env"), &["umount", "--", &file], plain_environment(), left).await;
-        if self.is_mounted() { Err(Answer { code: done.code.map(|_| code::FAILED), ..done }) } else { Ok(()) }
+        let left = deadline.saturating_duration_since(Instant::now()).max(POLL_INTERVAL);
+        let done = run_for_result(Path::new("/usr/bin/env"), &["umount", "--", &file], plain_environment(), left).await;
+        if self.is_mounted() { Err(AgentResult { code: done.code.map(|_| code::FAILED), ..done }) } else { Ok(()) }
     }
 
     /// Checks that the loop device exists and the volume can be read, and returns the device.
-    pub(super) async fn monitor(&self, limit: Duration) -> Result<PathBuf, Answer> {
-        let device = self.device().ok_or_else(|| Answer::of(code::NOT_RUNNING))?;
+    pub(super) async fn monitor(&self, limit: Duration) -> Result<PathBuf, AgentResult> {
+        let device = self.device().ok_or_else(|| AgentResult::of(code::NOT_RUNNING))?;
         // Read in a child process, which can be abandoned if the volume hangs.
         let file = self.file.to_string_lossy();
         let words = ["dd", "bs=4096", "count=1", "of=/dev/null", "status=none", &format!("if={file}")];
-        let read = answer(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
+        let read = run_for_result(Path::new("/usr/bin/env"), &words, plain_environment(), limit).await;
         match read.code {
             Some(code::OK) => Ok(device),
-            Some(_) => Err(Answer::because(code::FAILED, format!("the volume cannot be read: {}", read.reason))),
+            Some(_) => Err(AgentResult::because(code::FAILED, format!("the volume cannot be read: {}", read.reason))),
             None => Err(read),
         }
     }
 
-    async fn losetup(&self, words: &[&str], deadline: Instant) -> Result<String, Answer> {
+    async fn losetup(&self, words: &[&str], deadline: Instant) -> Result<String, AgentResult> {
         let words: Vec<&str> = ["losetup"].iter().chain(words).copied().collect();
-        let left = deadline.saturating_duration_since(Instant::now()).max(PAUSE);
-        let (done, output) = heard(Path::new("/usr/bin/env"), &words, plain_environment(), left).await;
+        let left = deadline.saturating_duration_since(Instant::now()).max(POLL_INTERVAL);
+        let (done, output) = run_for_output(Path::new("/usr/bin/env"), &words, plain_environment(), left).await;
         if done.code == Some(code::OK) {
             Ok(output)
         } else {
-            Err(Answer { code: done.code.map(|_| code::FAILED), ..done })
+            Err(AgentResult { code: done.code.map(|_| code::FAILED), ..done })
         }
     }
 
     /// Whether nbdfuse has mounted the volume on the file.
-    async fn is_shown(&self, deadline: Instant) -> bool {
+    async fn is_exposed(&self, deadline: Instant) -> bool {
         let file = self.file.clone();
-        let looked = timeout_at(deadline, spawn_blocking(move || fs::metadata(file).is_ok_and(|file| file.len() > 0)));
-        matches!(looked.await, Ok(Ok(true)))
+        let checked = timeout_at(deadline, spawn_blocking(move || fs::metadata(file).is_ok_and(|file| file.len() > 0)));
+        matches!(checked.await, Ok(Ok(true)))
     }
 
     fn is_mounted(&self) -> bool {
@@ -210,30 +216,30 @@ pub(super) async fn is_free(device: PathBuf) -> bool {
 }
 
 /// Points the symbolic link that services use at the device.
-pub(super) fn point(link: &Path, device: &Path) -> Result<(), Answer> {
-    let fault = |error: io::Error| Answer::because(code::FAILED, format!("{}: {error}", link.display()));
+pub(super) fn create_link(link: &Path, device: &Path) -> Result<(), AgentResult> {
+    let fault = |error: io::Error| AgentResult::because(code::FAILED, format!("{}: {error}", link.display()));
     unlink(link)?;
     link.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| symlink(device, link)).map_err(fault)
 }
 
 /// Removes a device link, if it exists.
-pub(super) fn unlink(link: &Path) -> Result<(), Answer> {
-    claim(link)?;
+pub(super) fn unlink(link: &Path) -> Result<(), AgentResult> {
+    check_link_path(link)?;
     match fs::remove_file(link) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => {
-            Err(Answer::because(code::FAILED, format!("{}: {error}", link.display())))
+            Err(AgentResult::because(code::FAILED, format!("{}: {error}", link.display())))
         }
         _ => Ok(()),
     }
 }
 
 /// Fails if the path exists and is not a symbolic link, because shimai then did not create it.
-fn claim(link: &Path) -> Result<(), Answer> {
+fn check_link_path(link: &Path) -> Result<(), AgentResult> {
     match fs::symlink_metadata(link) {
         Ok(found) if !found.is_symlink() => {
             let words =
                 format!("{} already exists and was not created by shimai; name another `device`", link.display());
-            Err(Answer::because(code::NOT_CONFIGURED, words))
+            Err(AgentResult::because(code::NOT_CONFIGURED, words))
         }
         _ => Ok(()),
     }

@@ -16,9 +16,9 @@ use tokio::process::Command;
 use tokio::time::timeout;
 
 use super::device::Device;
-use super::disk::Disk;
+use super::disk::VolumeDisk;
 use super::loop_device::attribute;
-use super::{Host, export_size};
+use super::{AgentHost, export_size};
 use shimai_io::{loop_device, nbd_device};
 
 /// The name under which the daemon's program is [`run_grow_devices`].
@@ -35,9 +35,9 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 /// # Errors
 /// Why a device still has its old size.
 pub async fn grow_devices(run_dir: &Path, resource: &str, volume: u16) -> Result<(), String> {
-    let has_record = |folder| {
+    let has_record = |dir| {
         run_dir
-            .join(folder)
+            .join(dir)
             .join("disks")
             .read_dir()
             .into_iter()
@@ -59,8 +59,8 @@ pub async fn grow_devices(run_dir: &Path, resource: &str, volume: u16) -> Result
 }
 
 /// `RUN_DIR RESOURCE VOLUME`: the child process of [`grow_devices`].
-pub fn run_grow_devices(mut words: impl Iterator<Item = OsString>) -> ExitCode {
-    let [Some(run_dir), Some(resource), Some(volume)] = [(); 3].map(|()| words.next()) else {
+pub fn run_grow_devices(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let [Some(run_dir), Some(resource), Some(volume)] = [(); 3].map(|()| arguments.next()) else {
         return ExitCode::FAILURE;
     };
     let Ok(volume) = volume.to_string_lossy().parse() else { return ExitCode::FAILURE };
@@ -75,14 +75,14 @@ pub fn run_grow_devices(mut words: impl Iterator<Item = OsString>) -> ExitCode {
 }
 
 async fn grow_all(run_dir: &Path, resource: &str, volume: u16) -> io::Result<()> {
-    let invalid = |why: shimai_cluster::agent::Answer| io::Error::other(why.reason);
-    let host = Host { run: run_dir.join("agents"), daemon: run_dir.into(), ..Host::default() };
+    let invalid = |why: shimai_cluster::agent::AgentResult| io::Error::other(why.reason);
+    let host = AgentHost { run: run_dir.join("agents"), daemon: run_dir.into(), ..AgentHost::default() };
     let managed = host.disk(&format!("{resource}/{volume}"), None).map_err(invalid)?;
     let attached = Device::new(run_dir, resource, volume, TIMEOUT).map_err(invalid)?;
     managed.grow(TIMEOUT).await.and(attached.grow().await)
 }
 
-impl Disk {
+impl VolumeDisk {
     /// Returns the size limit for a new loop device, or `None` if the device must use the plain export and cannot grow.
     pub(super) async fn size_limit(&self, limit: Duration) -> Option<u64> {
         // A daemon of release 0.1.0 does not have this export.

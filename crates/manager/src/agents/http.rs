@@ -15,19 +15,19 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
 
-use crate::identity::unjudged;
-use shimai_cluster::agent::Answer;
+use crate::identity::unverified_client_config;
+use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
 
 /// The most bytes to read from a response body. The expected text is near the beginning, or on a dedicated health page.
-const ANSWER_MAX: usize = 1 << 20;
+const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Header fields that a response may have; hyper's own limit is 100.
 const HEADERS_MAX: usize = 1000;
 
 /// The parts of a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct Target<'a> {
+struct ParsedUrl<'a> {
     is_secure: bool,
     host: &'a str,
     port: u16,
@@ -38,16 +38,16 @@ struct Target<'a> {
 
 /// Fetches a URL and checks the response. `status` is a number or a range, by default `200-399`. The body must include
 /// `contains`.
-pub(super) async fn check(url: &str, status: Option<&str>, contains: Option<&str>) -> Result<(), Answer> {
-    let wrong = |what: String| Answer::because(code::NOT_CONFIGURED, what);
+pub(super) async fn check(url: &str, status: Option<&str>, contains: Option<&str>) -> Result<(), AgentResult> {
+    let invalid = |what: String| AgentResult::because(code::NOT_CONFIGURED, what);
     let target = target(url)
-        .ok_or_else(|| wrong(format!("invalid url={url:?}: expected http://HOST[:PORT][/PATH] or https://…")))?;
+        .ok_or_else(|| invalid(format!("invalid url={url:?}: expected http://HOST[:PORT][/PATH] or https://…")))?;
     let range = status.unwrap_or("200-399");
-    let (first, last) = range_of(range)
-        .ok_or_else(|| wrong(format!("invalid status={range:?}: expected a number, or a range such as 200-399")))?;
-    let failed = |error: io::Error| Answer::because(code::FAILED, format!("{url}: {error}"));
+    let (first, last) = parse_status_range(range)
+        .ok_or_else(|| invalid(format!("invalid status={range:?}: expected a number, or a range such as 200-399")))?;
+    let failed = |error: io::Error| AgentResult::because(code::FAILED, format!("{url}: {error}"));
     let (found, body) = fetch(&target, contains).await.map_err(failed)?;
-    let no = |what: String| Err(Answer::because(code::FAILED, format!("{url}: {what}")));
+    let no = |what: String| Err(AgentResult::because(code::FAILED, format!("{url}: {what}")));
     if !(first..=last).contains(&found) {
         return no(format!("the status is {found}, not {range}"));
     }
@@ -60,17 +60,21 @@ pub(super) async fn check(url: &str, status: Option<&str>, contains: Option<&str
 }
 
 /// Returns the final status, and the body as far as it was needed to find `wanted`.
-async fn fetch(target: &Target<'_>, wanted: Option<&str>) -> io::Result<(u16, Vec<u8>)> {
+async fn fetch(target: &ParsedUrl<'_>, wanted: Option<&str>) -> io::Result<(u16, Vec<u8>)> {
     let stream = TcpStream::connect((target.host, target.port)).await?;
     if !target.is_secure {
         return exchange(Box::new(stream), target, wanted).await;
     }
     let name = ServerName::try_from(target.host.to_owned()).map_err(io::Error::other)?;
-    let connector = TlsConnector::from(unjudged().map_err(io::Error::other)?);
+    let connector = TlsConnector::from(unverified_client_config().map_err(io::Error::other)?);
     exchange(Box::new(connector.connect(name, stream).await?), target, wanted).await
 }
 
-async fn exchange(stream: Box<dyn Stream>, target: &Target<'_>, wanted: Option<&str>) -> io::Result<(u16, Vec<u8>)> {
+async fn exchange(
+    stream: Box<dyn HttpStream>,
+    target: &ParsedUrl<'_>,
+    wanted: Option<&str>,
+) -> io::Result<(u16, Vec<u8>)> {
     let request = Request::get(percent_encoded(target.path))
         .header(HOST, target.authority)
         .header(USER_AGENT, "shimai")
@@ -107,7 +111,7 @@ async fn read_until(mut body: Incoming, wanted: &[u8]) -> Vec<u8> {
     while let Some(Ok(frame)) = poll_fn(|context| Pin::new(&mut body).poll_frame(context)).await {
         let searched = read.len().saturating_sub(wanted.len());
         read.extend_from_slice(&frame.into_data().unwrap_or_default());
-        if read.len() >= ANSWER_MAX || read[searched..].windows(wanted.len().max(1)).any(|bytes| bytes == wanted) {
+        if read.len() >= BODY_BYTES_MAX || read[searched..].windows(wanted.len().max(1)).any(|bytes| bytes == wanted) {
             break;
         }
     }
@@ -123,15 +127,15 @@ fn percent_encoded(path: &str) -> String {
     path.bytes().map(encode).collect()
 }
 
-trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
+trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
 
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> HttpStream for T {}
 
 /// A stream that is read only after the first write.
 ///
 /// Minimal health responders send their response without waiting for the request, and hyper rejects such early data.
 struct WriteFirst {
-    stream: Box<dyn Stream>,
+    stream: Box<dyn HttpStream>,
     has_written: bool,
     reader: Option<Waker>,
 }
@@ -168,7 +172,7 @@ impl AsyncWrite for WriteFirst {
     }
 }
 
-fn target(url: &str) -> Option<Target<'_>> {
+fn target(url: &str) -> Option<ParsedUrl<'_>> {
     let (is_secure, rest) = match url.strip_prefix("https://") {
         Some(rest) => (true, rest),
         None => (false, url.strip_prefix("http://")?),
@@ -176,7 +180,7 @@ fn target(url: &str) -> Option<Target<'_>> {
     let at = rest.find(['/', '?']).unwrap_or(rest.len());
     let (authority, path) = rest.split_at(at);
     let (host, port) = match authority.strip_prefix('[') {
-        Some(six) => six.split_once(']')?,
+        Some(ipv6) => ipv6.split_once(']')?,
         None => authority.split_at(authority.find(':').unwrap_or(authority.len())),
     };
     let port = match port.strip_prefix(':') {
@@ -192,10 +196,10 @@ fn target(url: &str) -> Option<Target<'_>> {
     };
     let is_plain = !host.is_empty() && !url.contains(|c: char| c.is_whitespace() || c.is_control());
     let path = if path.is_empty() { "/" } else { path };
-    (is_plain && path.starts_with('/')).then_some(Target { is_secure, host, port, path, authority })
+    (is_plain && path.starts_with('/')).then_some(ParsedUrl { is_secure, host, port, path, authority })
 }
 
-fn range_of(text: &str) -> Option<(u16, u16)> {
+fn parse_status_range(text: &str) -> Option<(u16, u16)> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     Some((first.trim().parse().ok()?, last.trim().parse().ok()?)).filter(|(first, last)| first <= last)
 }
@@ -227,7 +231,7 @@ mod tests {
     fn https_check_accepts_any_certificate() {
         let own = rcgen::generate_simple_self_signed(vec!["somebody.else".to_owned()]).unwrap();
         let key = rustls::pki_types::PrivateKeyDer::try_from(own.signing_key.serialize_der()).unwrap();
-        let provider = std::sync::Arc::clone(unjudged().unwrap().crypto_provider());
+        let provider = std::sync::Arc::clone(unverified_client_config().unwrap().crypto_provider());
         let server = rustls::ServerConfig::builder_with_provider(provider);
         let server = server.with_protocol_versions(&[&rustls::version::TLS13]).unwrap().with_no_client_auth();
         let server = server.with_single_cert(vec![own.cert.der().clone()], key).unwrap();
@@ -239,14 +243,14 @@ mod tests {
                 let (socket, _) = listener.accept().await.unwrap();
                 let acceptor = tokio_rustls::TlsAcceptor::from(std::sync::Arc::new(server));
                 let mut stream = acceptor.accept(socket).await.unwrap();
-                let mut asked = vec![0; 4096];
-                let length = stream.read(&mut asked).await.unwrap();
-                assert!(asked[..length].starts_with(b"GET /health HTTP/1.1\r\n"));
+                let mut request_bytes = vec![0; 4096];
+                let length = stream.read(&mut request_bytes).await.unwrap();
+                assert!(request_bytes[..length].starts_with(b"GET /health HTTP/1.1\r\n"));
                 stream.write_all(b"HTTP/1.1 200 OK\r\n\r\nwell").await.unwrap();
                 stream.shutdown().await.unwrap();
             };
-            let (answer, ()) = tokio::join!(check(&url, None, Some("well")), serve);
-            assert_eq!(answer, Ok(()));
+            let (result, ()) = tokio::join!(check(&url, None, Some("well")), serve);
+            assert_eq!(result, Ok(()));
         });
     }
 

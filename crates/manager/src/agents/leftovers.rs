@@ -10,14 +10,14 @@ use std::path::Path;
 use nix::sys::signal::{Signal, killpg};
 use nix::unistd::{Pid, getpgid};
 
-use super::Host;
+use super::AgentHost;
 
 /// The environment variable that names an agent's daemon, by its run directory, and the agent's program.
-pub(super) const MARK: &str = "SHIMAI_AGENT";
+pub(super) const MARKER_VAR: &str = "SHIMAI_AGENT";
 
-impl Host {
-    /// The value of `MARK` for a program that this daemon runs.
-    pub(super) fn mark(&self, program: &Path) -> String {
+impl AgentHost {
+    /// The value of `MARKER_VAR` for a program that this daemon runs.
+    pub(super) fn marker(&self, program: &Path) -> String {
         format!("{}:{}", self.run.display(), program.display())
     }
 
@@ -33,10 +33,11 @@ impl Host {
     /// or the leadership of its process group.
     fn is_agent(&self, process: Pid) -> bool {
         let read = |name: &str| fs::read(format!("/proc/{process}/{name}")).unwrap_or_default();
-        let prefix = format!("{MARK}={}:", self.run.display());
+        let prefix = format!("{MARKER_VAR}={}:", self.run.display());
         let environment = read("environ");
-        let mark = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(prefix.as_bytes()));
-        let Some(program) = mark.filter(|program| !program.is_empty()) else { return false };
-        read("cmdline").split(|byte| *byte == 0).any(|word| word == program) && getpgid(Some(process)) == Ok(process)
+        let marker = environment.split(|byte| *byte == 0).find_map(|entry| entry.strip_prefix(prefix.as_bytes()));
+        let Some(program) = marker.filter(|program| !program.is_empty()) else { return false };
+        read("cmdline").split(|byte| *byte == 0).any(|argument| argument == program)
+            && getpgid(Some(process)) == Ok(process)
     }
 }

@@ -45,8 +45,8 @@ pub(super) fn mount_point(file: &Path) -> Option<PathBuf> {
 
 /// Reads an attribute of a block device from sysfs.
 pub(super) fn attribute(device: &Path, name: &str) -> io::Result<String> {
-    let folder = Path::new("/sys/block").join(device.file_name().ok_or(io::ErrorKind::NotFound)?);
-    Ok(fs::read_to_string(folder.join(name))?.trim_end().to_owned())
+    let dir = Path::new("/sys/block").join(device.file_name().ok_or(io::ErrorKind::NotFound)?);
+    Ok(fs::read_to_string(dir.join(name))?.trim_end().to_owned())
 }
 
 fn backing_path(device: &Path) -> Option<PathBuf> {

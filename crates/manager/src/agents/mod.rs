@@ -40,10 +40,10 @@ use thiserror::Error;
 
 pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
 pub use processes::{IN_CGROUP, run_in_cgroup};
-use shimai_cluster::agent::metadata::MetadataError;
-use shimai_cluster::agent::name::NameError;
+use shimai_cluster::agent::metadata::AgentMetadataError;
+use shimai_cluster::agent::name::AgentNameError;
 use shimai_cluster::agent::tools::Invocation;
-use shimai_cluster::agent::{Answer, Call, Class, Metadata, Name, Native, native};
+use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
 
 /// The timeout for an agent's `meta-data` action.
@@ -54,17 +54,17 @@ pub(super) const TENURE: &str = "tenure";
 
 /// The timeout for `meta-data` when a start waits for it. Without a result, a parameter change restarts the service,
 /// which is always safe.
-const METADATA_BESIDE: Duration = Duration::from_secs(5);
+const START_METADATA_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The local paths and settings for running agents.
 #[derive(Clone, Debug)]
-pub struct Host {
+pub struct AgentHost {
     /// `OCF_ROOT`, with `resource.d` and the shell library of the agents.
     pub ocf_root: PathBuf,
     /// shimai's own OCF agents, with a directory for each provider. Searched first.
     pub own_agents: PathBuf,
     /// The directory with stand-ins for Pacemaker's tools (`cluster::agent::tools`), which agents call. See
-    /// [`Host::provide_tools`].
+    /// [`AgentHost::provide_tools`].
     pub tools: PathBuf,
     /// The daemon's run directory, through which those tools reach it.
     pub daemon: PathBuf,
@@ -84,7 +84,10 @@ pub struct Host {
     pub self_fence: Option<PathBuf>,
 }
 
-impl Default for Host {
+#[doc(hidden)]
+pub use self::AgentHost as Host;
+
+impl Default for AgentHost {
     fn default() -> Self {
         Self {
             ocf_root: "/usr/lib/ocf".into(),
@@ -104,8 +107,8 @@ impl Default for Host {
 
 /// The component that executes an agent call.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Performer {
-    /// The agent runner, [`Host::run`].
+pub enum AgentBackend {
+    /// The agent runner, [`AgentHost::run`].
     Agents,
     /// The component that runs the replicated volumes.
     Volume,
@@ -115,43 +118,49 @@ pub enum Performer {
     Device,
 }
 
-/// The component that executes a call. An invalid agent name goes to [`Host::run`], which reports it.
+#[doc(hidden)]
+pub use self::AgentBackend as Performer;
+
+/// The component that executes a call. An invalid agent name goes to [`AgentHost::run`], which reports it.
 #[must_use]
-pub fn performer(call: &Call) -> Performer {
+pub fn agent_backend(call: &AgentCall) -> AgentBackend {
     match call.name().map(|name| name.class) {
-        Ok(Class::Native(Native::Volume)) => Performer::Volume,
-        Ok(Class::Native(Native::Vip)) => Performer::Address,
-        Ok(Class::Stonith) => Performer::Device,
-        _ => Performer::Agents,
+        Ok(AgentClass::Native(Native::Volume)) => AgentBackend::Volume,
+        Ok(AgentClass::Native(Native::Vip)) => AgentBackend::Address,
+        Ok(AgentClass::Stonith) => AgentBackend::Device,
+        _ => AgentBackend::Agents,
     }
 }
+
+#[doc(hidden)]
+pub use self::agent_backend as performer;
 
 /// The reason why an agent's metadata is unavailable.
 #[derive(Debug, Error)]
 pub enum DescribeError {
     /// The agent name is invalid.
     #[error(transparent)]
-    Name(#[from] NameError),
+    Name(#[from] AgentNameError),
     /// Agents of this class take no parameters, or are described elsewhere.
     #[error("{0} provides no meta-data")]
-    Silent(Name),
+    Silent(AgentName),
     /// The agent is not installed.
     #[error("{0} is not installed")]
-    Missing(Name),
+    Missing(AgentName),
     /// The `meta-data` action failed.
     #[error("{agent} meta-data: {reason}")]
     Failed {
         /// The agent.
-        agent: Name,
+        agent: AgentName,
         /// The cause of the failure.
         reason: String,
     },
     /// The agent printed invalid metadata.
     #[error(transparent)]
-    Metadata(#[from] MetadataError),
+    Metadata(#[from] AgentMetadataError),
 }
 
-impl Host {
+impl AgentHost {
     /// Links the names of Pacemaker's tools to `program`, in the directory where agents look for them. Call it once,
     /// when the daemon starts.
     ///
@@ -170,51 +179,53 @@ impl Host {
     }
 
     /// Runs one operation of an agent, and returns its result.
-    pub async fn run(&self, call: &Call) -> Answer {
-        let mut answer = self.dispatch(call).await;
+    pub async fn run(&self, call: &AgentCall) -> AgentResult {
+        let mut result = self.dispatch(call).await;
         // The reason becomes part of a line in the status and the timeline of every member.
-        answer.reason = shimai_model::text::single_line(&answer.reason);
-        self.tidy_cgroup(call);
-        let Call { service, operation, .. } = call;
-        tracing::debug!(service, operation, code = answer.code, reason = answer.reason, "agent");
-        answer
+        result.reason = shimai_model::text::single_line(&result.reason);
+        self.remove_empty_cgroup(call);
+        let AgentCall { service, operation, .. } = call;
+        tracing::debug!(service, operation, code = result.code, reason = result.reason, "agent");
+        result
     }
 
-    /// Like [`Host::run`], for a result that is recorded. It also lists the parameters that cannot change without a
+    /// Like [`AgentHost::run`], for a result that is recorded. It also lists the parameters that cannot change without a
     /// restart.
-    pub async fn run_recorded(&self, call: &Call) -> Answer {
-        let (answer, fixed) = tokio::join!(self.run(call), self.fixed(call));
-        Answer { fixed: fixed.filter(|_| answer.code == Some(code::OK)), ..answer }
+    pub async fn run_recorded(&self, call: &AgentCall) -> AgentResult {
+        let (result, non_reloadable_parameters) = tokio::join!(self.run(call), self.non_reloadable_parameters(call));
+        AgentResult { fixed: non_reloadable_parameters.filter(|_| result.code == Some(code::OK)), ..result }
     }
 
-    async fn fixed(&self, call: &Call) -> Option<BTreeSet<String>> {
-        let Name { class: Class::Ocf { provider }, kind } = call.name().ok()? else { return None };
+    async fn non_reloadable_parameters(&self, call: &AgentCall) -> Option<BTreeSet<String>> {
+        let AgentName { class: AgentClass::Ocf { provider }, kind } = call.name().ok()? else { return None };
         let is_compared = matches!(call.operation.as_str(), "start" | "monitor" | "migrate_from" | "reload-agent");
         // A reload is recorded as a start, which would lose an instance's Promoted role.
         if !is_compared || !call.interval.is_zero() || call.meta.contains_key("promoted_max") {
             return None;
         }
-        let text = self.ocf_metadata(&provider, &kind, call.timeout.min(METADATA_BESIDE)).await.ok()?;
-        Metadata::parse(&text).ok()?.fixed(&call.parameters)
+        let text = self.ocf_metadata(&provider, &kind, call.timeout.min(START_METADATA_TIMEOUT)).await.ok()?;
+        AgentMetadata::parse(&text).ok()?.fixed(&call.parameters)
     }
 
-    async fn dispatch(&self, call: &Call) -> Answer {
+    async fn dispatch(&self, call: &AgentCall) -> AgentResult {
         let name = match call.name() {
             Ok(name) => name,
-            Err(error) => return Answer::because(code::NOT_CONFIGURED, error.to_string()),
+            Err(error) => return AgentResult::because(code::NOT_CONFIGURED, error.to_string()),
         };
         match &name.class {
-            Class::Ocf { provider } => self.run_ocf(provider, &name.kind, call).await,
-            Class::Lsb => self.run_init_script(&name.kind, call).await,
-            Class::Systemd | Class::Service if self.has_systemd() => self.run_unit(&name.kind, call).await,
+            AgentClass::Ocf { provider } => self.run_ocf(provider, &name.kind, call).await,
+            AgentClass::Lsb => self.run_init_script(&name.kind, call).await,
+            AgentClass::Systemd | AgentClass::Service if self.has_systemd() => self.run_unit(&name.kind, call).await,
             // Without systemd, a distribution has either an init script with the unit's name, or nothing.
-            Class::Systemd | Class::Service => self.run_init_script(name.kind.trim_end_matches(".service"), call).await,
-            Class::Nagios | Class::Native(Native::Exec | Native::Http | Native::Tcp | Native::Sql) => {
+            AgentClass::Systemd | AgentClass::Service => {
+                self.run_init_script(name.kind.trim_end_matches(".service"), call).await
+            }
+            AgentClass::Nagios | AgentClass::Native(Native::Exec | Native::Http | Native::Tcp | Native::Sql) => {
                 self.run_checked(&name, call).await
             }
-            Class::Native(Native::Mount) => self.run_mount(call).await,
-            Class::Native(Native::Disk) => self.run_disk(call).await,
-            Class::Native(Native::Volume | Native::Vip) | Class::Stonith => Answer::because(
+            AgentClass::Native(Native::Mount) => self.run_mount(call).await,
+            AgentClass::Native(Native::Disk) => self.run_disk(call).await,
+            AgentClass::Native(Native::Volume | Native::Vip) | AgentClass::Stonith => AgentResult::because(
                 code::UNIMPLEMENTED,
                 format!("{name} is built into the daemon and cannot be run as a program"),
             ),
@@ -225,19 +236,19 @@ impl Host {
     ///
     /// # Errors
     /// The agent is missing, provides no metadata, or provides invalid metadata.
-    pub async fn describe(&self, agent: &str) -> Result<Metadata, DescribeError> {
-        let name: Name = agent.parse()?;
+    pub async fn describe(&self, agent: &str) -> Result<AgentMetadata, DescribeError> {
+        let name: AgentName = agent.parse()?;
         match &name.class {
-            Class::Native(kind) => native::describe(*kind).ok_or(DescribeError::Silent(name)),
-            Class::Ocf { provider } if self.find_ocf(provider, &name.kind).is_none() => {
+            AgentClass::Native(kind) => native::describe(*kind).ok_or(DescribeError::Silent(name)),
+            AgentClass::Ocf { provider } if self.find_ocf(provider, &name.kind).is_none() => {
                 Err(DescribeError::Missing(name))
             }
-            Class::Lsb if !self.init_scripts.join(&name.kind).is_file() => Err(DescribeError::Missing(name)),
-            Class::Nagios if !self.plugins.join(&name.kind).is_file() => Err(DescribeError::Missing(name)),
-            Class::Ocf { provider } => {
+            AgentClass::Lsb if !self.init_scripts.join(&name.kind).is_file() => Err(DescribeError::Missing(name)),
+            AgentClass::Nagios if !self.plugins.join(&name.kind).is_file() => Err(DescribeError::Missing(name)),
+            AgentClass::Ocf { provider } => {
                 let text = self.ocf_metadata(provider, &name.kind, METADATA_TIMEOUT).await;
                 let text = text.map_err(|reason| DescribeError::Failed { agent: name, reason })?;
-                Ok(Metadata::parse(&text)?)
+                Ok(AgentMetadata::parse(&text)?)
             }
             _ => Err(DescribeError::Silent(name)),
         }
@@ -246,14 +257,14 @@ impl Host {
     /// The names of all OCF agents that are installed.
     #[must_use]
     pub fn installed(&self) -> Vec<String> {
-        let files = |folder: PathBuf| std::fs::read_dir(folder).into_iter().flatten().flatten();
+        let files = |dir: PathBuf| std::fs::read_dir(dir).into_iter().flatten().flatten();
         let text = |entry: &std::fs::DirEntry| entry.file_name().to_string_lossy().into_owned();
         let mut found = Vec::new();
-        for providers in self.ocf_folders() {
+        for providers in self.ocf_directories() {
             for provider in files(providers) {
                 let agents = files(provider.path()).map(|agent| format!("ocf:{}:{}", text(&provider), text(&agent)));
                 // Skip dotfiles, which are the agents' helper files.
-                found.extend(agents.filter(|name| name.parse::<Name>().is_ok()));
+                found.extend(agents.filter(|name| name.parse::<AgentName>().is_ok()));
             }
         }
         found.sort();

@@ -9,19 +9,19 @@ use std::time::Duration;
 
 use tokio::time::{Instant, timeout_at};
 
-use super::mount_table::Mounted;
-use super::script::{answer, plain_environment};
-use shimai_cluster::agent::Answer;
+use super::mount_table::MountEntry;
+use super::script::{plain_environment, run_for_result};
+use shimai_cluster::agent::AgentResult;
 use shimai_cluster::status::code;
 
 /// The monitor depth from which the probe also writes, as in `ocf:heartbeat:Filesystem`.
 const WRITE_DEPTH: u32 = 20;
 
 /// Errors of a working file system: it has no `fsync` for directories, or does not let root in.
-const HARMLESS: [&str; 4] = ["Invalid argument", "not supported", "not implemented", "Permission denied"];
+const HARMLESS_ERRORS: [&str; 4] = ["Invalid argument", "not supported", "not implemented", "Permission denied"];
 
 /// Returns within `limit`, even if a program cannot be killed.
-pub(super) async fn probe(mounted: &Mounted, depth: Option<&str>, limit: Duration) -> Answer {
+pub(super) async fn probe(mounted: &MountEntry, depth: Option<&str>, limit: Duration) -> AgentResult {
     let deadline = Instant::now() + limit;
     let (directory, input) = (mounted.directory.to_string_lossy(), format!("if={}", mounted.source));
     let is_device = mounted.source.starts_with("/dev/")
@@ -37,17 +37,22 @@ pub(super) async fn probe(mounted: &Mounted, depth: Option<&str>, limit: Duratio
         // fsync fails after a shutdown or a journal error, and flushes the device.
         (!mounted.is_read_only, &["sync", "--", &directory]),
     ];
-    for (_, words) in steps.into_iter().filter(|(is_needed, _)| *is_needed) {
+    for (_, arguments) in steps.into_iter().filter(|(is_needed, _)| *is_needed) {
         // The program is killed when its future is dropped.
-        let run = answer(Path::new("/usr/bin/env"), words, plain_environment(), limit);
+        let run = run_for_result(Path::new("/usr/bin/env"), arguments, plain_environment(), limit);
         match timeout_at(deadline, run).await {
-            Ok(Answer { code: Some(code::OK), .. }) => {}
-            Ok(Answer { code: Some(_), reason, .. }) if HARMLESS.iter().any(|it| reason.ends_with(it)) => {}
-            Ok(Answer { code: Some(_), reason, .. }) => {
-                return Answer::because(code::FAILED, format!("the file system at {directory} has failed: {reason}"));
+            Ok(AgentResult { code: Some(code::OK), .. }) => {}
+            Ok(AgentResult { code: Some(_), reason, .. }) if HARMLESS_ERRORS.iter().any(|it| reason.ends_with(it)) => {}
+            Ok(AgentResult { code: Some(_), reason, .. }) => {
+                return AgentResult::because(
+                    code::FAILED,
+                    format!("the file system at {directory} has failed: {reason}"),
+                );
             }
-            _ => return Answer::none(format!("the file system at {directory} has not responded within {limit:?}")),
+            _ => {
+                return AgentResult::none(format!("the file system at {directory} has not responded within {limit:?}"));
+            }
         }
     }
-    Answer::of(code::OK)
+    AgentResult::of(code::OK)
 }

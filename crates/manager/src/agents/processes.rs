@@ -14,10 +14,10 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 
-use super::Host;
-use super::leftovers::MARK;
+use super::AgentHost;
+use super::leftovers::MARKER_VAR;
 use crate::program::Program;
-use shimai_cluster::agent::{Call, Class, Name};
+use shimai_cluster::agent::{AgentCall, AgentClass, AgentName};
 use shimai_cluster::status::code;
 use shimai_io::cgroup::Cgroup;
 
@@ -25,7 +25,7 @@ use shimai_io::cgroup::Cgroup;
 pub const IN_CGROUP: &str = "in-cgroup";
 
 /// Operations that may leave new processes running. Monitors skip the cgroup, because entering one takes milliseconds.
-const LEAVING_PROCESSES: [&str; 6] = ["start", "promote", "demote", "migrate_from", "reload", "reload-agent"];
+const SPAWNING_OPERATIONS: [&str; 6] = ["start", "promote", "demote", "migrate_from", "reload", "reload-agent"];
 
 /// The number of rounds of SIGKILL, to catch processes that fork meanwhile. With the pauses, they take one second.
 const KILLS_MAX: usize = 20;
@@ -33,35 +33,35 @@ const KILL_PAUSE: Duration = Duration::from_millis(50);
 
 /// Enters the service's cgroup if possible, and executes a program. The arguments are `RUN_DIR SERVICE PROGRAM
 /// ARGUMENT…`.
-pub fn run_in_cgroup(mut words: impl Iterator<Item = OsString>) -> ExitCode {
-    let [Some(owner), Some(name), Some(program)] = [(); 3].map(|()| words.next()) else {
+pub fn run_in_cgroup(mut arguments: impl Iterator<Item = OsString>) -> ExitCode {
+    let [Some(owner), Some(name), Some(program)] = [(); 3].map(|()| arguments.next()) else {
         return code::BAD_ARGUMENTS.into();
     };
     // A failure must not keep the service down. Its processes are then identified by their environment.
     let _ = Cgroup::of(owner.as_ref(), &name.to_string_lossy()).map(|group| group.enter());
-    let error = Command::new(&program).args(words).exec();
+    let error = Command::new(&program).args(arguments).exec();
     let _ = writeln!(std::io::stderr(), "{}: {error}", program.to_string_lossy());
     code::NOT_INSTALLED.into()
 }
 
 /// Whether the operation may start processes that outlive it.
-pub(super) fn may_leave_processes(call: &Call) -> bool {
-    LEAVING_PROCESSES.contains(&call.operation.as_str())
+pub(super) fn may_leave_processes(call: &AgentCall) -> bool {
+    SPAWNING_OPERATIONS.contains(&call.operation.as_str())
 }
 
-impl Host {
+impl AgentHost {
     /// Wraps a program so that it runs in the service's cgroup, if the operation may leave processes.
-    pub(super) fn enclosed(&self, call: &Call, mut program: Program) -> Program {
-        let door = self.tools.join(IN_CGROUP);
-        if may_leave_processes(call) && door.exists() {
-            let path = std::mem::replace(&mut program.path, door);
+    pub(super) fn wrap_in_cgroup(&self, call: &AgentCall, mut program: Program) -> Program {
+        let wrapper = self.tools.join(IN_CGROUP);
+        if may_leave_processes(call) && wrapper.exists() {
+            let path = std::mem::replace(&mut program.path, wrapper);
             program.arguments.splice(0..0, [self.daemon.clone().into(), call.service.clone().into(), path.into()]);
         }
         program
     }
 
     /// Removes the service's cgroup after a call, if it is empty.
-    pub(super) fn tidy_cgroup(&self, call: &Call) {
+    pub(super) fn remove_empty_cgroup(&self, call: &AgentCall) {
         if call.operation != "monitor" {
             self.cgroup(&call.service).inspect(Cgroup::remove_if_empty);
         }
@@ -71,8 +71,8 @@ impl Host {
     ///
     /// # Errors
     /// A description of what could not be killed.
-    pub async fn kill(&self, call: &Call) -> Result<(), String> {
-        if let Ok(Name { class: Class::Systemd | Class::Service, kind }) = call.name()
+    pub async fn kill(&self, call: &AgentCall) -> Result<(), String> {
+        if let Ok(AgentName { class: AgentClass::Systemd | AgentClass::Service, kind }) = call.name()
             && self.has_systemd()
         {
             return self.kill_unit(&kind).await;
@@ -84,7 +84,7 @@ impl Host {
             let (host, service) = (self.clone(), call.service.clone());
             left = tokio::task::spawn_blocking(move || host.processes(&service)).await.map_err(|it| it.to_string())?;
             if left.is_empty() {
-                self.tidy_cgroup(call);
+                self.remove_empty_cgroup(call);
                 return Ok(());
             }
             left.iter().for_each(|process| _ = kill(*process, Signal::SIGKILL));
@@ -95,18 +95,18 @@ impl Host {
 
     /// The processes of a service, by cgroup and by environment. Reads all of `/proc`, which may hang.
     pub(super) fn processes(&self, service: &str) -> BTreeSet<Pid> {
-        let mark = format!("{MARK}={}:", self.run.display());
+        let marker = format!("{MARKER_VAR}={}:", self.run.display());
         let names = [format!("OCF_RESOURCE_INSTANCE={service}"), format!("SERVICE={service}")];
         let marked = |entry: fs::DirEntry| {
             let process = Pid::from_raw(entry.file_name().to_str()?.parse().ok()?);
             let bytes = fs::read(entry.path().join("environ")).ok()?;
             let environment = String::from_utf8_lossy(&bytes);
-            let is_ours = environment.split('\0').any(|it| it.starts_with(&mark));
-            let is_its = environment.split('\0').any(|it| names.iter().any(|name| name == it));
-            (is_ours && is_its).then_some(process)
+            let is_ours = environment.split('\0').any(|it| it.starts_with(&marker));
+            let is_same_service = environment.split('\0').any(|it| names.iter().any(|name| name == it));
+            (is_ours && is_same_service).then_some(process)
         };
-        let enclosed = self.cgroup(service).into_iter().flat_map(|group| group.processes());
-        fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(marked).chain(enclosed).collect()
+        let in_cgroup = self.cgroup(service).into_iter().flat_map(|group| group.processes());
+        fs::read_dir("/proc").into_iter().flatten().flatten().filter_map(marked).chain(in_cgroup).collect()
     }
 
     fn cgroup(&self, service: &str) -> Option<Cgroup> {

@@ -5,34 +5,34 @@ use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::Host;
-use super::leftovers::MARK;
+use super::AgentHost;
+use super::leftovers::MARKER_VAR;
 use super::processes::may_leave_processes;
-use crate::program::{self, Ending, Label, Program};
+use crate::program::{self, LogLabel, Program, ProgramExit};
 use shimai_cluster::agent::answer::reason;
-use shimai_cluster::agent::{Answer, Call};
+use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 
 /// The standard search path. OCF agents get our tools directory before it.
 const PATH: &str = "/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
-impl Host {
-    pub(super) async fn run_ocf(&self, provider: &str, kind: &str, call: &Call) -> Answer {
+impl AgentHost {
+    pub(super) async fn run_ocf(&self, provider: &str, kind: &str, call: &AgentCall) -> AgentResult {
         let Some(path) = self.find_ocf(provider, kind) else {
-            return Answer::because(
+            return AgentResult::because(
                 code::NOT_INSTALLED,
                 format!("there is no agent ocf:{provider}:{kind} on this node"),
             );
         };
         let mut environment = self.ocf_environment(call.environment());
-        environment.insert(MARK.into(), self.mark(&path));
+        environment.insert(MARKER_VAR.into(), self.marker(&path));
         self.run_agent(call, program(&path, &[&call.operation], environment), call.timeout).await
     }
 
     /// Runs a program for a call. Processes that it leaves running belong to the service.
-    pub(super) async fn run_agent(&self, call: &Call, program: Program, limit: Duration) -> Answer {
-        let label = Label::new(&call.service, &call.operation, may_leave_processes(call));
-        hear(self.enclosed(call, program), limit, Some(label)).await.0
+    pub(super) async fn run_agent(&self, call: &AgentCall, program: Program, limit: Duration) -> AgentResult {
+        let label = LogLabel::new(&call.service, &call.operation, may_leave_processes(call));
+        run_captured(self.wrap_in_cgroup(call, program), limit, Some(label)).await.0
     }
 
     /// Returns the output of an OCF agent's `meta-data` action, which must work without parameters or the service
@@ -41,20 +41,20 @@ impl Host {
         let path = self.find_ocf(provider, kind).ok_or("it is not installed")?;
         let known = BTreeMap::from([("OCF_RESOURCE_TYPE".into(), kind.into())]);
         let program = program(&path, &["meta-data"], self.ocf_environment(known));
-        let answer = program::run(program, limit).await.map_err(|error| error.to_string())?;
-        match answer.ending {
-            Ending::Exited(0) => Ok(String::from_utf8_lossy(&answer.output).into_owned()),
-            _ => Err(judge(&answer, limit).reason),
+        let run_for_result = program::run(program, limit).await.map_err(|error| error.to_string())?;
+        match run_for_result.ending {
+            ProgramExit::Exited(0) => Ok(String::from_utf8_lossy(&run_for_result.output).into_owned()),
+            _ => Err(to_agent_result(&run_for_result, limit).reason),
         }
     }
 
     /// The directories that have a subdirectory for each OCF provider. shimai's own comes first.
-    pub(super) fn ocf_folders(&self) -> [PathBuf; 2] {
+    pub(super) fn ocf_directories(&self) -> [PathBuf; 2] {
         [self.own_agents.clone(), self.ocf_root.join("resource.d")]
     }
 
     pub(super) fn find_ocf(&self, provider: &str, kind: &str) -> Option<PathBuf> {
-        let paths = self.ocf_folders().map(|folder| folder.join(provider).join(kind));
+        let paths = self.ocf_directories().map(|dir| dir.join(provider).join(kind));
         paths.into_iter().find(|path| path.is_file())
     }
 
@@ -72,22 +72,22 @@ impl Host {
     }
 
     /// Runs an operation of an LSB init script, which takes no parameters and has its own status exit codes.
-    pub(super) async fn run_init_script(&self, name: &str, call: &Call) -> Answer {
+    pub(super) async fn run_init_script(&self, name: &str, call: &AgentCall) -> AgentResult {
         let path = self.init_scripts.join(name);
         if !path.is_file() {
-            return Answer::because(code::NOT_INSTALLED, format!("there is no {}", path.display()));
+            return AgentResult::because(code::NOT_INSTALLED, format!("there is no {}", path.display()));
         }
         let argument = match call.operation.as_str() {
             "start" | "stop" => call.operation.as_str(),
             "monitor" => "status",
-            other => return Answer::because(code::UNIMPLEMENTED, format!("init scripts do not support {other}")),
+            other => return AgentResult::because(code::UNIMPLEMENTED, format!("init scripts do not support {other}")),
         };
         let mut environment = plain_environment();
-        environment.insert(MARK.into(), self.mark(&path));
+        environment.insert(MARKER_VAR.into(), self.marker(&path));
         environment.insert("OCF_RESOURCE_INSTANCE".into(), call.service.clone());
-        let mut answer = self.run_agent(call, program(&path, &[argument], environment), call.timeout).await;
-        answer.code = answer.code.map(|exit| lsb_to_ocf(argument, exit));
-        answer
+        let mut run_for_result = self.run_agent(call, program(&path, &[argument], environment), call.timeout).await;
+        run_for_result.code = run_for_result.code.map(|exit| lsb_to_ocf(argument, exit));
+        run_for_result
     }
 }
 
@@ -120,50 +120,54 @@ pub(super) fn program(path: &Path, arguments: &[&str], environment: BTreeMap<Str
 }
 
 /// Runs a program, and returns its exit code as an agent result.
-pub(super) async fn answer(
+pub(super) async fn run_for_result(
     path: &Path,
     arguments: &[&str],
     environment: BTreeMap<String, String>,
     limit: Duration,
-) -> Answer {
-    heard(path, arguments, environment, limit).await.0
+) -> AgentResult {
+    run_for_output(path, arguments, environment, limit).await.0
 }
 
 /// Runs a program, and returns its result and its standard output.
-pub(super) async fn heard(
+pub(super) async fn run_for_output(
     path: &Path,
     arguments: &[&str],
     environment: BTreeMap<String, String>,
     limit: Duration,
-) -> (Answer, String) {
-    hear(program(path, arguments, environment), limit, None).await
+) -> (AgentResult, String) {
+    run_captured(program(path, arguments, environment), limit, None).await
 }
 
-async fn hear(program: Program, limit: Duration, label: Option<Label>) -> (Answer, String) {
+async fn run_captured(program: Program, limit: Duration, label: Option<LogLabel>) -> (AgentResult, String) {
     let path = program.path.clone();
     match program::run_labelled(program, limit, label).await {
-        Ok(answer) => (judge(&answer, limit), String::from_utf8_lossy(&answer.output).into_owned()),
-        Err(error) => (Answer::because(code::NOT_INSTALLED, format!("{}: {error}", path.display())), String::new()),
+        Ok(run_for_result) => {
+            (to_agent_result(&run_for_result, limit), String::from_utf8_lossy(&run_for_result.output).into_owned())
+        }
+        Err(error) => {
+            (AgentResult::because(code::NOT_INSTALLED, format!("{}: {error}", path.display())), String::new())
+        }
     }
 }
 
-fn judge(found: &program::Answer, limit: Duration) -> Answer {
-    let said = String::from_utf8_lossy(&found.errors);
+fn to_agent_result(outcome: &program::ProgramResult, limit: Duration) -> AgentResult {
+    let stderr = String::from_utf8_lossy(&outcome.errors);
     // Agents log many lines, so prefer one that mentions an error. Other programs print the problem first.
-    let mut lines = said.lines().map(str::trim).filter(|line| !line.is_empty());
+    let mut lines = stderr.lines().map(str::trim).filter(|line| !line.is_empty());
     let first = lines.clone().next();
     let worst = lines.find(|line| line.to_ascii_lowercase().contains("error")).or(first);
     let worst = worst.map(|line| line.chars().take(200).collect::<String>());
-    let why = reason(&found.errors).or(worst).unwrap_or_default();
-    match found.ending {
-        Ending::Exited(exit) => {
+    let why = reason(&outcome.errors).or(worst).unwrap_or_default();
+    match outcome.ending {
+        ProgramExit::Exited(exit) => {
             let exit = u8::try_from(exit).unwrap_or(code::FAILED);
             // Ignore the output of a successful operation.
             let is_good = matches!(exit, code::OK | code::NOT_RUNNING | code::PROMOTED);
-            Answer::because(exit, if is_good { String::new() } else { why })
+            AgentResult::because(exit, if is_good { String::new() } else { why })
         }
-        Ending::Signalled(signal) => Answer::none(format!("it was killed by signal {signal}")),
-        Ending::TimedOut if why.is_empty() => Answer::none(format!("it was killed after {limit:?}")),
-        Ending::TimedOut => Answer::none(format!("it was killed after {limit:?}; its last output: {why}")),
+        ProgramExit::Signalled(signal) => AgentResult::none(format!("it was killed by signal {signal}")),
+        ProgramExit::TimedOut if why.is_empty() => AgentResult::none(format!("it was killed after {limit:?}")),
+        ProgramExit::TimedOut => AgentResult::none(format!("it was killed after {limit:?}; its last output: {why}")),
     }
 }

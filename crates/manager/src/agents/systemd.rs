@@ -15,8 +15,8 @@ use serde::de::DeserializeOwned;
 use tokio::time::{sleep, timeout};
 use zbus::{Connection, DynamicType, OwnedObjectPath, OwnedVariant, Type};
 
-use super::Host;
-use shimai_cluster::agent::{Answer, Call};
+use super::AgentHost;
+use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 
 /// The bus name of systemd.
@@ -26,7 +26,7 @@ const MANAGER: &str = "org.freedesktop.systemd1.Manager";
 const UNIT: &str = "org.freedesktop.systemd1.Unit";
 
 /// The polling interval for jobs and unit states.
-const PAUSE: Duration = Duration::from_millis(200);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The unit type suffixes. A name without one is a service.
 const SUFFIXES: &[&str] =
@@ -39,17 +39,17 @@ const DAEMON: &str = "shimaid.service";
 const OVERRIDE: &str = "50-shimai.conf";
 
 /// The part of the drop-in that orders the unit before the daemon.
-const ORDER: &str = "[Unit]\nBefore=shimaid.service\n";
+const ORDERING: &str = "[Unit]\nBefore=shimaid.service\n";
 const NO_RESTART: &str = "[Service]\nRestart=no\n";
 
-impl Host {
+impl AgentHost {
     /// Whether systemd is running on this machine.
     pub(super) fn has_systemd(&self) -> bool {
         self.systemd.is_dir()
     }
 
-    pub(super) async fn run_unit(&self, unit: &str, call: &Call) -> Answer {
-        let unit = whole_name(unit);
+    pub(super) async fn run_unit(&self, unit: &str, call: &AgentCall) -> AgentResult {
+        let unit = full_unit_name(unit);
         let work = async {
             let connection = self.connect().await?;
             let systemd = Systemd { host: self, connection, unit: &unit };
@@ -57,24 +57,24 @@ impl Host {
                 "start" => systemd.start().await,
                 "stop" => systemd.stop().await,
                 "monitor" => systemd.monitor().await,
-                other => Ok(Answer::because(code::UNIMPLEMENTED, format!("systemd units do not support {other}"))),
+                other => Ok(AgentResult::because(code::UNIMPLEMENTED, format!("systemd units do not support {other}"))),
             }
         };
         match timeout(call.timeout, work).await {
-            Ok(Ok(answer)) => answer,
-            Ok(Err(error)) => refused(&unit, &error),
-            Err(_) => Answer::none(format!("systemd did not finish the {} of {unit} in time", call.operation)),
+            Ok(Ok(result)) => result,
+            Ok(Err(error)) => dbus_error_result(&unit, &error),
+            Err(_) => AgentResult::none(format!("systemd did not finish the {} of {unit} in time", call.operation)),
         }
     }
 
     /// Asks systemd to kill all processes of a unit.
     pub(super) async fn kill_unit(&self, unit: &str) -> Result<(), String> {
-        let unit = whole_name(unit);
+        let unit = full_unit_name(unit);
         let work = async {
             let systemd = Systemd { host: self, connection: self.connect().await?, unit: &unit };
             systemd.manager("KillUnit", &(unit.as_str(), "all", libc::SIGKILL)).await
         };
-        work.await.map_err(|error| refused(&unit, &error).reason)
+        work.await.map_err(|error| dbus_error_result(&unit, &error).reason)
     }
 
     async fn connect(&self) -> zbus::Result<Connection> {
@@ -87,14 +87,14 @@ impl Host {
 
 /// A unit, with a D-Bus connection to systemd.
 struct Systemd<'a> {
-    host: &'a Host,
+    host: &'a AgentHost,
     connection: Connection,
     unit: &'a str,
 }
 
 impl Systemd<'_> {
-    async fn start(&self) -> zbus::Result<Answer> {
-        self.write_override(ORDER).await?;
+    async fn start(&self) -> zbus::Result<AgentResult> {
+        self.write_override(ORDERING).await?;
         let job = self.queue("StartUnit").await?;
         let mut is_ordered = true;
         while self.is_pending(job).await {
@@ -102,41 +102,41 @@ impl Systemd<'_> {
                 self.write_override("").await?;
                 is_ordered = false;
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
         let state = self.settled().await?;
         Ok(match state.as_str() {
-            state if is_running(state) => Answer::of(code::OK),
-            state => Answer::because(code::FAILED, format!("{} is {state} after its start", self.unit)),
+            state if is_running(state) => AgentResult::of(code::OK),
+            state => AgentResult::because(code::FAILED, format!("{} is {state} after its start", self.unit)),
         })
     }
 
-    async fn stop(&self) -> zbus::Result<Answer> {
+    async fn stop(&self) -> zbus::Result<AgentResult> {
         self.remove_override().await?;
         match self.queue("StopUnit").await {
             Ok(job) => {
                 while self.is_pending(job).await {
-                    sleep(PAUSE).await;
+                    sleep(POLL_INTERVAL).await;
                 }
             }
             // A unit that does not exist is already stopped.
-            Err(error) if is_missing(&error) => return Ok(Answer::of(code::OK)),
+            Err(error) if is_missing(&error) => return Ok(AgentResult::of(code::OK)),
             Err(error) => return Err(error),
         }
         let state = self.settled().await?;
         if !matches!(state.as_str(), "inactive" | "failed") {
-            return Ok(Answer::because(code::FAILED, format!("{} is {state} after its stop", self.unit)));
+            return Ok(AgentResult::because(code::FAILED, format!("{} is {state} after its stop", self.unit)));
         }
-        Ok(Answer::of(code::OK))
+        Ok(AgentResult::of(code::OK))
     }
 
-    async fn monitor(&self) -> zbus::Result<Answer> {
+    async fn monitor(&self) -> zbus::Result<AgentResult> {
         let state = self.settled().await?;
         Ok(match state.as_str() {
-            state if is_running(state) => Answer::of(code::OK),
+            state if is_running(state) => AgentResult::of(code::OK),
             // As in Pacemaker. Otherwise a probe would count an old failure as a second instance of the service.
-            "failed" => Answer::because(code::NOT_RUNNING, format!("{} has failed", self.unit)),
-            _ => Answer::of(code::NOT_RUNNING),
+            "failed" => AgentResult::because(code::NOT_RUNNING, format!("{} has failed", self.unit)),
+            _ => AgentResult::of(code::NOT_RUNNING),
         })
     }
 
@@ -159,7 +159,7 @@ impl Systemd<'_> {
             if !matches!(state.as_str(), "activating" | "deactivating") {
                 return Ok(state);
             }
-            sleep(PAUSE).await;
+            sleep(POLL_INTERVAL).await;
         }
     }
 
@@ -182,19 +182,19 @@ impl Systemd<'_> {
     }
 
     async fn write_override(&self, order: &str) -> zbus::Result<()> {
-        let folder = self.host.systemd.join(format!("{}.d", self.unit));
+        let dir = self.host.systemd.join(format!("{}.d", self.unit));
         let is_service = self.unit.ends_with(".service");
         let text = if is_service { format!("{order}\n{NO_RESTART}") } else { order.into() };
-        std::fs::create_dir_all(&folder)?;
-        std::fs::write(folder.join(OVERRIDE), text)?;
+        std::fs::create_dir_all(&dir)?;
+        std::fs::write(dir.join(OVERRIDE), text)?;
         self.manager("Reload", &()).await
     }
 
     async fn remove_override(&self) -> zbus::Result<()> {
-        let folder = self.host.systemd.join(format!("{}.d", self.unit));
-        if std::fs::remove_file(folder.join(OVERRIDE)).is_ok() {
+        let dir = self.host.systemd.join(format!("{}.d", self.unit));
+        if std::fs::remove_file(dir.join(OVERRIDE)).is_ok() {
             // This fails if the directory has other drop-ins.
-            let _ = std::fs::remove_dir(&folder);
+            let _ = std::fs::remove_dir(&dir);
         }
         // Also without a file: an earlier stop may have removed it and then failed to reload.
         self.manager("Reload", &()).await
@@ -205,9 +205,9 @@ fn is_running(state: &str) -> bool {
     matches!(state, "active" | "reloading" | "refreshing")
 }
 
-fn whole_name(unit: &str) -> String {
-    let is_whole = unit.rsplit_once('.').is_some_and(|(_, suffix)| SUFFIXES.contains(&suffix));
-    if is_whole { unit.to_owned() } else { format!("{unit}.service") }
+fn full_unit_name(unit: &str) -> String {
+    let has_suffix = unit.rsplit_once('.').is_some_and(|(_, suffix)| SUFFIXES.contains(&suffix));
+    if has_suffix { unit.to_owned() } else { format!("{unit}.service") }
 }
 
 fn is_missing(error: &zbus::Error) -> bool {
@@ -215,10 +215,10 @@ fn is_missing(error: &zbus::Error) -> bool {
     matches!(name.as_str(), "org.freedesktop.systemd1.NoSuchUnit" | "org.freedesktop.systemd1.LoadFailed")
 }
 
-fn refused(unit: &str, error: &zbus::Error) -> Answer {
+fn dbus_error_result(unit: &str, error: &zbus::Error) -> AgentResult {
     match error {
-        error if is_missing(error) => Answer::because(code::NOT_INSTALLED, format!("there is no unit {unit}")),
-        zbus::Error::MethodError(_, Some(words), _) => Answer::because(code::FAILED, words.clone()),
-        error => Answer::because(code::FAILED, format!("cannot query systemd: {error}")),
+        error if is_missing(error) => AgentResult::because(code::NOT_INSTALLED, format!("there is no unit {unit}")),
+        zbus::Error::MethodError(_, Some(message), _) => AgentResult::because(code::FAILED, message.clone()),
+        error => AgentResult::because(code::FAILED, format!("cannot query systemd: {error}")),
     }
 }

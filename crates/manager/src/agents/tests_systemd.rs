@@ -10,8 +10,8 @@ use std::time::Duration;
 use zbus::export::futures_core::Stream;
 use zbus::{Connection, Message, MessageStream, OwnedObjectPath, Variant};
 
-use super::tests::{Bench, call, wait};
-use shimai_cluster::agent::Answer;
+use super::tests::{Fixture, call, wait};
+use shimai_cluster::agent::AgentResult;
 
 /// A message bus that ends with the test.
 struct Bus {
@@ -20,9 +20,9 @@ struct Bus {
 }
 
 impl Bus {
-    fn begin(bench: &Bench) -> Self {
-        let path = bench.folder.path().join("bus.conf");
-        let socket = bench.folder.path().join("bus").display().to_string();
+    fn start(fixture: &Fixture) -> Self {
+        let path = fixture.dir.path().join("bus.conf");
+        let socket = fixture.dir.path().join("bus").display().to_string();
         let text = format!(
             "<busconfig><listen>unix:path={socket}</listen><policy context=\"default\"><allow user=\"*\"/><allow own=\"*\"/>\
              <allow send_destination=\"*\"/><allow eavesdrop=\"true\"/></policy></busconfig>"
@@ -46,23 +46,23 @@ impl Drop for Bus {
 
 /// A fake systemd: the unit states, and for each job the number of polls until it ends.
 #[derive(Default)]
-struct Systemd {
+struct FakeSystemd {
     units: BTreeMap<String, &'static str>,
     jobs: BTreeMap<u32, u32>,
     reloads: usize,
 }
 
-impl Systemd {
+impl FakeSystemd {
     async fn serve(mut self, connection: Connection) {
         let mut messages = MessageStream::from(&connection);
         while let Some(Ok(message)) = poll_fn(|context| Pin::new(&mut messages).poll_next(context)).await {
             if message.message_type() == zbus::message::Type::MethodCall {
-                self.answer(&connection, &message).await.unwrap();
+                self.handle_call(&connection, &message).await.unwrap();
             }
         }
     }
 
-    async fn answer(&mut self, connection: &Connection, message: &Message) -> zbus::Result<()> {
+    async fn handle_call(&mut self, connection: &Connection, message: &Message) -> zbus::Result<()> {
         let (header, body) = (message.header(), message.body());
         let path = |text: String| OwnedObjectPath::try_from(text);
         match header.member().map(|member| member.as_str()).unwrap_or_default() {
@@ -82,8 +82,8 @@ impl Systemd {
                     _ => "active",
                 };
                 let Some(state) = self.units.get_mut(&unit.replace('.', "_")) else {
-                    let words = format!("Unit {unit} not found.");
-                    return connection.reply_error(&header, "org.freedesktop.systemd1.NoSuchUnit", &words).await;
+                    let error_text = format!("Unit {unit} not found.");
+                    return connection.reply_error(&header, "org.freedesktop.systemd1.NoSuchUnit", &error_text).await;
                 };
                 *state = next;
                 let number = u32::try_from(self.jobs.len()).unwrap() + 1;
@@ -91,8 +91,8 @@ impl Systemd {
                 connection.reply(&header, &path(format!("/org/freedesktop/systemd1/job/{number}"))?).await
             }
             "KillUnit" => {
-                let (unit, whom, signal): (&str, &str, i32) = body.deserialize()?;
-                assert_eq!((whom, signal), ("all", 9));
+                let (unit, target, signal): (&str, &str, i32) = body.deserialize()?;
+                assert_eq!((target, signal), ("all", 9));
                 self.units.insert(unit.replace('.', "_"), "failed");
                 connection.reply(&header, &()).await
             }
@@ -118,31 +118,37 @@ impl Systemd {
 
 #[test]
 fn units_are_started_watched_and_stopped() {
-    let mut bench = Bench::new();
-    let bus = Bus::begin(&bench);
-    bench.host.bus = Some(bus.address.clone());
-    std::fs::create_dir_all(&bench.host.systemd).unwrap();
+    let mut fixture = Fixture::new();
+    let bus = Bus::start(&fixture);
+    fixture.host.bus = Some(bus.address.clone());
+    std::fs::create_dir_all(&fixture.host.systemd).unwrap();
     wait(async {
         let connection = zbus::connection::Builder::address(bus.address.as_str()).build().await.unwrap();
         connection.request_name("org.freedesktop.systemd1").await.unwrap();
         let units = [("web_service".into(), "inactive"), ("bad_service".into(), "inactive")].into();
-        tokio::spawn(Systemd { units, ..Systemd::default() }.serve(connection));
-        let ask = async |agent: &str, operation: &str| {
-            bench.host.run(&call(agent, operation, &[], Duration::from_secs(20))).await
+        tokio::spawn(FakeSystemd { units, ..FakeSystemd::default() }.serve(connection));
+        let run_operation = async |agent: &str, operation: &str| {
+            fixture.host.run(&call(agent, operation, &[], Duration::from_secs(20))).await
         };
-        assert_eq!(ask("systemd:web", "monitor").await, Answer::of(7));
-        assert_eq!(ask("systemd:web", "start").await, Answer::of(0));
-        assert_eq!(ask("service:web.service", "monitor").await, Answer::of(0));
-        let order = bench.host.systemd.join("web.service.d/50-shimai.conf");
+        assert_eq!(run_operation("systemd:web", "monitor").await, AgentResult::of(7));
+        assert_eq!(run_operation("systemd:web", "start").await, AgentResult::of(0));
+        assert_eq!(run_operation("service:web.service", "monitor").await, AgentResult::of(0));
+        let order = fixture.host.systemd.join("web.service.d/50-shimai.conf");
         assert!(std::fs::read_to_string(&order).unwrap().contains("Before=shimaid.service"));
-        assert_eq!(bench.host.kill(&call("systemd:web", "stop", &[], Duration::ZERO)).await, Ok(()));
-        assert_eq!(ask("systemd:web", "monitor").await.code, Some(7));
-        assert_eq!(ask("systemd:web", "stop").await, Answer::of(0));
+        assert_eq!(fixture.host.kill(&call("systemd:web", "stop", &[], Duration::ZERO)).await, Ok(()));
+        assert_eq!(run_operation("systemd:web", "monitor").await.code, Some(7));
+        assert_eq!(run_operation("systemd:web", "stop").await, AgentResult::of(0));
         assert!(!order.exists());
-        assert_eq!(ask("systemd:bad", "start").await, Answer::because(1, "bad.service is failed after its start"));
-        assert_eq!(ask("systemd:bad", "monitor").await.code, Some(7));
-        assert_eq!(ask("systemd:none", "start").await, Answer::because(5, "there is no unit none.service"));
-        assert_eq!(ask("systemd:none", "stop").await, Answer::of(0));
-        assert_eq!(ask("systemd:web", "promote").await.code, Some(3));
+        assert_eq!(
+            run_operation("systemd:bad", "start").await,
+            AgentResult::because(1, "bad.service is failed after its start")
+        );
+        assert_eq!(run_operation("systemd:bad", "monitor").await.code, Some(7));
+        assert_eq!(
+            run_operation("systemd:none", "start").await,
+            AgentResult::because(5, "there is no unit none.service")
+        );
+        assert_eq!(run_operation("systemd:none", "stop").await, AgentResult::of(0));
+        assert_eq!(run_operation("systemd:web", "promote").await.code, Some(3));
     });
 }

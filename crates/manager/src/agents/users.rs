@@ -12,21 +12,21 @@ use std::path::{Path, PathBuf};
 use nix::sys::stat::{major, minor};
 use nix::unistd::Pid;
 
-use super::mount_table::{Mounted, mounts, mounts_of};
+use super::mount_table::{MountEntry, mounts, mounts_of};
 
 /// A process that uses the file system.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(super) struct User {
+pub(super) struct MountUser {
     pub(super) process: Pid,
     /// The process's name, from `comm`.
     pub(super) name: String,
 }
 
 /// All processes that use what is mounted at or below `directory`, except the daemon and init.
-pub(super) fn users(directory: &Path) -> Vec<User> {
+pub(super) fn users(directory: &Path) -> Vec<MountUser> {
     let mounts = mounts();
     let devices = mounts.iter().filter(|it| it.directory.starts_with(directory)).map(|it| it.device).collect();
-    let tree = Tree { directory, devices, mounts };
+    let tree = MountTree { directory, devices, mounts };
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let numbers = entries.filter_map(|entry| entry.file_name().to_str()?.parse::<i32>().ok());
     let others = numbers.filter(|number| *number > 1 && Pid::from_raw(*number) != Pid::this());
@@ -35,20 +35,20 @@ pub(super) fn users(directory: &Path) -> Vec<User> {
         .filter(|number| tree.is_used_by(&of_process(number)))
         .map(|number| {
             let name = fs::read_to_string(of_process(&number).join("comm")).unwrap_or_default();
-            User { process: Pid::from_raw(number), name: name.trim().into() }
+            MountUser { process: Pid::from_raw(number), name: name.trim().into() }
         })
         .collect()
 }
 
 /// The file systems at and below a directory.
-struct Tree<'a> {
+struct MountTree<'a> {
     directory: &'a Path,
     devices: BTreeSet<(u64, u64)>,
     /// The daemon's whole mount table.
-    mounts: Vec<Mounted>,
+    mounts: Vec<MountEntry>,
 }
 
-impl Tree<'_> {
+impl MountTree<'_> {
     fn is_used_by(&self, process: &Path) -> bool {
         let is_inside = |link: PathBuf| {
             fs::read_link(&link).is_ok_and(|target| target.starts_with(self.directory))
@@ -66,9 +66,10 @@ impl Tree<'_> {
     /// Returns the device of the file that a link in `/proc/PID` refers to.
     fn device_of(&self, process: &Path, link: &Path) -> Option<(u64, u64)> {
         let file = OpenOptions::new().read(true).custom_flags(libc::O_PATH).open(link).ok()?;
-        let facts = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
-        let id: u64 = facts.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()?;
-        let among = |mounts: &[Mounted]| mounts.iter().find(|mounted| mounted.id == id).map(|mounted| mounted.device);
+        let fields = fs::read_to_string(format!("/proc/self/fdinfo/{}", file.as_raw_fd())).ok()?;
+        let id: u64 = fields.lines().find_map(|line| line.strip_prefix("mnt_id:"))?.trim().parse().ok()?;
+        let among =
+            |mounts: &[MountEntry]| mounts.iter().find(|mounted| mounted.id == id).map(|mounted| mounted.device);
         // A process in a chroot does not list the mount that holds its root.
         let by_stat = || file.metadata().ok().map(|it| (major(it.dev()), minor(it.dev())));
         among(&self.mounts).or_else(|| among(&mounts_of(process))).or_else(by_stat)

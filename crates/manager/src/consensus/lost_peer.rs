@@ -12,11 +12,11 @@ use super::{Consensus, Inner};
 use shimai_io::clock;
 
 /// How long a report stays valid. The returning member repeats it until it is admitted.
-const REPORT_VALID: Duration = Duration::from_secs(1);
+const REPORT_LIFETIME: Duration = Duration::from_secs(1);
 
 impl Inner {
     /// Records that `node` has lost its store of the current epoch. Returns whether a majority needs that member's vote.
-    pub(crate) fn note_lost_store(&self, node: &str) -> bool {
+    pub(crate) fn record_lost_store(&self, node: &str) -> bool {
         *self.lost_store.lock().unwrap_or_else(PoisonError::into_inner) = Some((node.to_owned(), clock::now()));
         self.other_half().is_some_and(|other| other == node)
     }
@@ -28,7 +28,7 @@ impl Consensus {
     pub(crate) fn peer_without_store(&self) -> Option<String> {
         let inner = self.inner();
         let (node, at) = inner.lost_store.lock().unwrap_or_else(PoisonError::into_inner).clone()?;
-        let is_current = clock::now().since(at) < REPORT_VALID && !inner.reaches(&node);
-        inner.other_half().filter(|other| *other == node && is_current && !inner.is_aside.load(Ordering::Acquire))
+        let is_current = clock::now().since(at) < REPORT_LIFETIME && !inner.is_reachable(&node);
+        inner.other_half().filter(|other| *other == node && is_current && !inner.is_suspended.load(Ordering::Acquire))
     }
 }

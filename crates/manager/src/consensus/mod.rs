@@ -4,7 +4,7 @@
 //! propose ──> leader ──> log of a majority ──> ClusterState::apply on every member ──> state()
 //! ```
 //!
-//! openraft implements Raft. This module adds leader tracking (`reign`), election control (`election`), and the mapping
+//! openraft implements Raft. This module adds leader tracking (`leader_term`), election control (`election`), and the mapping
 //! from members to voters (`voters`). Membership is stored in the log, so the next leader resumes an interrupted
 //! change.
 //!
@@ -38,16 +38,22 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 
+#[doc(hidden)]
+pub use self::AppliedEntry as Followed;
+#[doc(hidden)]
+pub use self::LeaderTerm as Reign;
+#[doc(hidden)]
+pub use self::RejectedCaller as TurnedAway;
 use super::identity::{Identity, IdentityError, TlsSettings};
 use super::joining::Invitations;
-use super::pulse::Pulse;
-pub use super::store::Followed;
-use super::store::{LogStore, Machine, Store, StoreError, Types};
-pub use super::transport::{CallError, PathState, PathStatus, TurnedAway};
-use super::transport::{Lane, Myself, Transport};
+use super::pulse::HeartbeatSignal;
+pub use super::store::AppliedEntry;
+use super::store::{LogStore, StateMachine, Store, StoreError, Types};
+pub use super::transport::{CallError, PathState, PathStatus, RejectedCaller};
+use super::transport::{Lane, LocalIdentity, Transport};
 use crate::Boxed;
 use network::Network;
-pub use reign::{Leadership, Reign};
+pub use reign::{LeaderTerm, Leadership};
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
@@ -55,50 +61,53 @@ use shimai_io::tcp::SocketError;
 use shimai_model::time::Instant;
 
 /// The timeout for a proposal, after which its outcome is reported as unknown.
-const PROPOSAL_MAX: Duration = Duration::from_secs(10);
+const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The longest that a member waits to apply its own committed proposal.
-const FOLLOWING_MAX: Duration = Duration::from_secs(1);
+const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queue length for incoming calls to the manager.
 const CALLS_MAX: usize = 256;
 
 /// Calls with a longer timeout than this use the bulk lane.
-const URGENT_LIMIT: Duration = Duration::from_secs(2);
+const URGENT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// The largest message on the urgent lane, which carries votes and heartbeats.
-const URGENT_MAX: usize = 16 << 10;
+const URGENT_BYTES_MAX: usize = 16 << 10;
 
 /// The number of log entries between snapshots.
 const SNAPSHOT_EVERY: u64 = 1000;
 
 /// The chunk size for sending a snapshot.
-const SNAPSHOT_PIECE: u64 = 1 << 20;
+const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
 
 /// The timeout for sending one snapshot chunk.
-const SNAPSHOT_PIECE_MAX: Duration = Duration::from_secs(10);
+const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The heartbeat intervals and timeouts of the cluster log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Timing {
+pub struct RaftTiming {
     /// Raft's election timeout: the inclusive minimum and the exclusive maximum.
     pub election: (Duration, Duration),
     /// The leader's heartbeat interval.
     pub heartbeat: Duration,
     /// The heartbeat interval while a majority replies. Lease renewals count as heartbeats, so a value slightly above
     /// their interval makes most heartbeats unnecessary.
-    pub calm_heartbeat: Duration,
+    pub idle_heartbeat: Duration,
     /// The silence after which a follower considers its leader lost, and a leader its majority. Raft waits for the
     /// maximum election timeout plus another one anyway, so a value up to that sum does not delay an election.
     pub silence: Duration,
 }
 
-impl Timing {
+#[doc(hidden)]
+pub use self::RaftTiming as Timing;
+
+impl RaftTiming {
     /// Short timeouts, for networks without delays.
     pub const TIGHT: Self = Self {
         election: (Duration::from_millis(50), Duration::from_millis(100)),
         heartbeat: Duration::from_millis(20),
-        calm_heartbeat: Duration::from_millis(35),
+        idle_heartbeat: Duration::from_millis(35),
         silence: Duration::from_millis(100),
     };
 
@@ -114,22 +123,22 @@ impl Timing {
             election_timeout_min: milliseconds(shortest),
             election_timeout_max: milliseconds(longest),
             heartbeat_interval: milliseconds(heartbeat),
-            install_snapshot_timeout: milliseconds(SNAPSHOT_PIECE_MAX),
-            snapshot_max_chunk_size: SNAPSHOT_PIECE,
+            install_snapshot_timeout: milliseconds(SNAPSHOT_CHUNK_TIMEOUT),
+            snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
             snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
-            // `judge_elections` enables elections when appropriate.
+            // `control_elections` enables elections when appropriate.
             enable_elect: false,
             ..openraft::Config::default()
         })
     }
 }
 
-impl Default for Timing {
+impl Default for RaftTiming {
     fn default() -> Self {
         Self {
             election: (Duration::from_millis(150), Duration::from_millis(300)),
             heartbeat: Duration::from_millis(50),
-            calm_heartbeat: Duration::from_millis(400),
+            idle_heartbeat: Duration::from_millis(400),
             silence: Duration::from_millis(575),
         }
     }
@@ -139,11 +148,11 @@ impl Default for Timing {
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The member's directory, created by `joining::found` or `joining::join`.
-    pub folder: PathBuf,
+    pub dir: PathBuf,
     /// The addresses to listen on. Peers connect to the addresses in the member list.
     pub listen: Vec<SocketAddr>,
     /// The timeouts, which must be the same on all members.
-    pub timing: Timing,
+    pub timing: RaftTiming,
 }
 
 /// The reason why a member cannot start.
@@ -206,7 +215,7 @@ pub enum ConfirmError {
 
 /// An incoming request for the manager, from another member or from this one.
 #[derive(Debug)]
-pub struct Call {
+pub struct MemberCall {
     /// The name of the calling member.
     pub from: String,
     /// The request type, as given to [`Consensus::call`].
@@ -216,7 +225,10 @@ pub struct Call {
     reply: oneshot::Sender<Result<Vec<u8>, String>>,
 }
 
-impl Call {
+#[doc(hidden)]
+pub use self::MemberCall as Call;
+
+impl MemberCall {
     /// Sends the reply. If a call is dropped instead, the caller gets an error.
     pub fn answer(self, body: Vec<u8>) {
         // The caller may have timed out.
@@ -241,7 +253,7 @@ pub struct MemberStatus {
     /// Whether the member is leaving the cluster.
     pub is_leaving: bool,
     /// When the last message from the member arrived. For this member itself, now.
-    pub heard: Option<Instant>,
+    pub last_contact: Option<Instant>,
     /// The incarnation that sent that message. The log may not have it yet.
     pub start: Option<Incarnation>,
     /// The network paths to the member. Empty for this member itself.
@@ -251,28 +263,28 @@ pub struct MemberStatus {
 /// A handle to the running local member of the cluster log. The member stops when the last clone is dropped, or on
 /// [`stop`](Self::stop).
 #[derive(Clone)]
-pub struct Consensus(Arc<Life>);
+pub struct Consensus(Arc<Shared>);
 
 /// The state shared by all `Consensus` handles. Dropping it stops the member.
-struct Life {
+struct Shared {
     node: String,
     /// The current Raft instance. `go_alone` replaces it.
-    part: RwLock<Part>,
+    instance: RwLock<RaftInstance>,
     runtime: Handle,
 }
 
 /// The member's Raft instance and its tasks, for one membership epoch.
-struct Part {
+struct RaftInstance {
     inner: Arc<Inner>,
     tasks: JoinSet<()>,
 }
 
-impl Drop for Life {
+impl Drop for Shared {
     fn drop(&mut self) {
-        let part = self.part.get_mut().unwrap_or_else(PoisonError::into_inner);
-        part.tasks.abort_all();
-        let inner = Arc::clone(&part.inner);
-        self.runtime.spawn(async move { inner.end().await });
+        let instance = self.instance.get_mut().unwrap_or_else(PoisonError::into_inner);
+        instance.tasks.abort_all();
+        let inner = Arc::clone(&instance.inner);
+        self.runtime.spawn(async move { inner.stop().await });
     }
 }
 
@@ -281,43 +293,43 @@ pub(super) struct Inner {
     pub(super) settings: Settings,
     pub(super) node: String,
     number: u64,
-    pub(super) charter: Charter,
+    pub(super) epoch: Charter,
     incarnation: Incarnation,
     raft: Raft<Types>,
     log: LogStore,
-    machine: Machine,
+    machine: StateMachine,
     transport: Arc<Transport>,
     /// The signal that drives Raft's ticks.
-    ticks: Arc<Pulse>,
+    ticks: Arc<HeartbeatSignal>,
     pub(super) state: watch::Receiver<Arc<ClusterState>>,
     /// The index of the last applied entry.
     index: watch::Receiver<Option<u64>>,
     /// When a message from a leader with a majority was last accepted.
-    led: Mutex<Option<Instant>>,
+    leader_contact: Mutex<Option<Instant>>,
     /// The start of the last round, heartbeat or other, in which a majority confirmed this member as leader.
     confirmed: Mutex<Option<Instant>>,
     /// Signals each confirming round that was not a heartbeat, since it can replace one.
-    has_spoken: Notify,
+    round_confirmed: Notify,
     /// The start time to report for the first leader term, from which a successor's wait is counted. Set after
     /// `go_alone`.
     since: Option<Instant>,
     /// Whether the member has suspended sending and accepting Raft messages and proposals.
-    is_aside: Arc<AtomicBool>,
+    is_suspended: Arc<AtomicBool>,
     /// The member that last reported the loss of its store, and when.
     lost_store: Mutex<Option<(String, Instant)>>,
-    pub(super) ways: Ways,
+    pub(super) channels: Channels,
 }
 
 /// The channels from the member to the rest of the manager. They persist across membership epochs.
 #[derive(Clone)]
-pub(super) struct Ways {
+pub(super) struct Channels {
     leadership: watch::Sender<Leadership>,
     /// The number of times that this process has become leader.
-    reigns: Arc<AtomicU64>,
+    leader_terms: Arc<AtomicU64>,
     has_quorum: watch::Sender<bool>,
     is_superseded: watch::Sender<bool>,
     store_failure: watch::Sender<Option<String>>,
-    calls: mpsc::Sender<Call>,
+    calls: mpsc::Sender<MemberCall>,
     pub(super) invitations: Arc<Invitations>,
 }
 
@@ -332,36 +344,36 @@ impl Consensus {
     ///
     /// # Errors
     /// The directory or the listening addresses cannot be used.
-    pub async fn start(settings: Settings) -> Result<(Self, mpsc::Receiver<Call>), StartError> {
-        let identity = Identity::read(&settings.folder)?;
-        let store = Store::open(&settings.folder, &identity.cluster())?;
+    pub async fn start(settings: Settings) -> Result<(Self, mpsc::Receiver<MemberCall>), StartError> {
+        let identity = Identity::read(&settings.dir)?;
+        let store = Store::open(&settings.dir, &identity.cluster())?;
         let (calls, receiver) = mpsc::channel(CALLS_MAX);
-        let ways = Ways {
+        let channels = Channels {
             leadership: watch::Sender::default(),
-            reigns: Arc::default(),
+            leader_terms: Arc::default(),
             has_quorum: watch::Sender::new(false),
             is_superseded: watch::Sender::new(false),
             store_failure: watch::Sender::default(),
             calls,
             invitations: Arc::default(),
         };
-        let node = store.head.node.clone();
-        let part = RwLock::new(Part::begin(settings, store, ways, None).await?);
-        Ok((Self(Arc::new(Life { node, part, runtime: Handle::current() })), receiver))
+        let node = store.header.node.clone();
+        let instance = RwLock::new(RaftInstance::start(settings, store, channels, None).await?);
+        Ok((Self(Arc::new(Shared { node, instance, runtime: Handle::current() })), receiver))
     }
 
     /// Stops the member, and releases its directory.
     pub async fn stop(self) {
-        self.end().await.machine.close();
+        self.stop_instance().await.machine.close();
     }
 
-    async fn end(&self) -> Arc<Inner> {
+    async fn stop_instance(&self) -> Arc<Inner> {
         let inner = {
-            let mut part = self.0.part.write().unwrap_or_else(PoisonError::into_inner);
-            part.tasks.abort_all();
-            Arc::clone(&part.inner)
+            let mut instance = self.0.instance.write().unwrap_or_else(PoisonError::into_inner);
+            instance.tasks.abort_all();
+            Arc::clone(&instance.inner)
         };
-        inner.end().await;
+        inner.stop().await;
         inner
     }
 
@@ -375,28 +387,29 @@ impl Consensus {
     /// # Errors
     /// The store cannot be written, or the addresses cannot be bound again. The member then stays inactive until the
     /// call is repeated with the same `charter`.
-    pub async fn go_alone(&self, charter: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
+    pub async fn go_alone(&self, epoch: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
         let consensus = self.clone();
         // Spawn on the member's runtime, so that the work cannot be cancelled halfway and the new tasks run there.
-        let work = self.0.runtime.spawn(async move { consensus.begin_anew(charter, dead, since).await });
+        let work = self.0.runtime.spawn(async move { consensus.restart_in_epoch(epoch, dead, since).await });
         work.await.map_err(|error| StartError::Thread(error.into()))?
     }
 
-    async fn begin_anew(&self, charter: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
-        let former = self.end().await;
-        let store = Store::rewrite(&former.settings.folder, charter, dead, former.machine.clone())?;
-        let part = Part::begin(former.settings.clone(), store, former.ways.clone(), Some(since)).await?;
-        *self.0.part.write().unwrap_or_else(PoisonError::into_inner) = part;
+    async fn restart_in_epoch(&self, epoch: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
+        let former = self.stop_instance().await;
+        let store = Store::rewrite(&former.settings.dir, epoch, dead, former.machine.clone())?;
+        let instance =
+            RaftInstance::start(former.settings.clone(), store, former.channels.clone(), Some(since)).await?;
+        *self.0.instance.write().unwrap_or_else(PoisonError::into_inner) = instance;
         Ok(())
     }
 
     /// Whether this member takes no part in the log for now: it neither votes nor answers, and is still heard.
-    pub fn stand_aside(&self, is_aside: bool) {
-        self.inner().is_aside.store(is_aside, Ordering::Release);
+    pub fn stand_aside(&self, is_suspended: bool) {
+        self.inner().is_suspended.store(is_suspended, Ordering::Release);
     }
 
     pub(super) fn inner(&self) -> Arc<Inner> {
-        Arc::clone(&self.0.part.read().unwrap_or_else(PoisonError::into_inner).inner)
+        Arc::clone(&self.0.instance.read().unwrap_or_else(PoisonError::into_inner).inner)
     }
 
     /// This member's name.
@@ -414,7 +427,7 @@ impl Consensus {
     /// The membership epoch that this member belongs to.
     #[must_use]
     pub fn charter(&self) -> Charter {
-        self.inner().charter
+        self.inner().epoch
     }
 
     /// Watches the cluster state, which is published after each batch of applied entries.
@@ -432,34 +445,34 @@ impl Consensus {
     /// Subscribes to the entries that this member applies from now on. Each arrives after the state that it produced.
     /// Entries received as part of a snapshot are not delivered.
     #[must_use]
-    pub fn entries(&self) -> mpsc::UnboundedReceiver<Followed> {
-        self.inner().machine.listeners().listen()
+    pub fn entries(&self) -> mpsc::UnboundedReceiver<AppliedEntry> {
+        self.inner().machine.subscribers().subscribe()
     }
 
     /// Watches the leader as this member knows it. Its own leadership may already be over; see
     /// [`confirm`](Self::confirm).
     #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
-        self.inner().ways.leadership.subscribe()
+        self.inner().channels.leadership.subscribe()
     }
 
     /// Watches whether this member and a majority of the voters follow the same leader, within [`Timing::silence`].
     #[must_use]
     pub fn has_quorum(&self) -> watch::Receiver<bool> {
-        self.inner().ways.has_quorum.subscribe()
+        self.inner().channels.has_quorum.subscribe()
     }
 
     /// The last time at which this member is known to have had quorum.
     #[must_use]
     pub fn majority_heard(&self) -> Option<Instant> {
-        self.inner().majority_heard()
+        self.inner().last_majority_contact()
     }
 
     /// Watches whether the voters continued without this member (rule 35), or found that its store lost data (rule 36).
     /// The member must then stop, and `joining::rejoin`.
     #[must_use]
     pub fn is_superseded(&self) -> watch::Receiver<bool> {
-        self.inner().ways.is_superseded.subscribe()
+        self.inner().channels.is_superseded.subscribe()
     }
 
     /// Commits an entry through the current leader. Returns once this member has applied it too, or after a short wait
@@ -479,13 +492,13 @@ impl Consensus {
     }
 
     /// Commits an entry only if this member is the leader, and never forwards it. The entry names the leader that it
-    /// relies on: `Leadership::reign` has that id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
+    /// relies on: `Leadership::leader_term` has that id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
     /// There is no timeout: the call returns when the outcome is known or leadership is lost.
     ///
     /// # Errors
     /// This member is not the leader, or the outcome is unknown.
     pub async fn propose_here(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
-        self.inner().write(entry).await.map(|(_, answer)| answer)
+        self.inner().write(entry).await.map(|(_, response)| response)
     }
 
     /// Confirms this member's leadership: a majority acknowledges it in a round that starts now, and all earlier
@@ -522,16 +535,16 @@ impl Consensus {
     ) -> Boxed<'a, Result<Vec<u8>, CallError>> {
         Box::pin(async move {
             if node != self.0.node {
-                let lane = if limit <= URGENT_LIMIT { lane_for(&body) } else { Lane::Bulk };
-                return self.inner().transport.ask(node, lane, &format!("call {kind}"), body, limit).await;
+                let lane = if limit <= URGENT_TIMEOUT_MAX { lane_for(&body) } else { Lane::Bulk };
+                return self.inner().transport.request(node, lane, &format!("call {kind}"), body, limit).await;
             }
-            let (reply, answer) = oneshot::channel();
-            let call = Call { from: node.to_owned(), kind: kind.to_owned(), body, reply };
+            let (reply, response) = oneshot::channel();
+            let call = MemberCall { from: node.to_owned(), kind: kind.to_owned(), body, reply };
             let unreachable =
                 |_| CallError::Unreachable { node: node.to_owned(), why: "the member is busy or shutting down".into() };
-            self.inner().ways.calls.try_send(call).map_err(unreachable)?;
-            match timeout(limit, answer).await {
-                Ok(Ok(answer)) => answer.map_err(|why| CallError::Failed { node: node.to_owned(), why }),
+            self.inner().channels.calls.try_send(call).map_err(unreachable)?;
+            match timeout(limit, response).await {
+                Ok(Ok(response)) => response.map_err(|why| CallError::Failed { node: node.to_owned(), why }),
                 Ok(Err(_)) => Err(CallError::Failed {
                     node: node.to_owned(),
                     why: "the local request handler did not reply".into(),
@@ -564,16 +577,16 @@ impl Consensus {
     }
 
     /// Whether the local log has a matching entry that is not applied yet. Other members may have applied it.
-    pub fn is_pending(&self, is_meant: impl Fn(&Entry) -> bool) -> bool {
+    pub fn is_pending(&self, matches: impl Fn(&Entry) -> bool) -> bool {
         let inner = self.inner();
-        let next = inner.index.borrow().map_or(0, |followed| followed + 1);
-        inner.log.any_since(next, is_meant)
+        let next = inner.index.borrow().map_or(0, |applied| applied + 1);
+        inner.log.any_since(next, matches)
     }
 
     /// The peers whose connections were refused here, by name or address, with the reason.
     #[must_use]
-    pub fn turned_away(&self) -> BTreeMap<String, TurnedAway> {
-        self.inner().transport.turned_away()
+    pub fn turned_away(&self) -> BTreeMap<String, RejectedCaller> {
+        self.inner().transport.rejected_callers()
     }
 
     /// The reason why this member no longer applies entries, if so: a failed or full disk, or another incarnation of
@@ -581,7 +594,7 @@ impl Consensus {
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         let inner = self.inner();
-        let of_store = inner.ways.store_failure.borrow().clone();
+        let of_store = inner.channels.store_failure.borrow().clone();
         of_store.or_else(|| inner.raft.metrics().borrow().running_state.as_ref().err().map(ToString::to_string))
     }
 
@@ -589,50 +602,60 @@ impl Consensus {
     /// after it is stopped and started.
     #[must_use]
     pub fn store_failure(&self) -> watch::Receiver<Option<String>> {
-        self.inner().ways.store_failure.subscribe()
+        self.inner().channels.store_failure.subscribe()
     }
 }
 
-impl Part {
+impl RaftInstance {
     /// Starts Raft, the transport and the background tasks for the store's membership epoch.
-    async fn begin(settings: Settings, store: Store, ways: Ways, since: Option<Instant>) -> Result<Self, StartError> {
-        let identity = Identity::read(&settings.folder)?;
+    async fn start(
+        settings: Settings,
+        store: Store,
+        channels: Channels,
+        since: Option<Instant>,
+    ) -> Result<Self, StartError> {
+        let identity = Identity::read(&settings.dir)?;
         let tls = TlsSettings::new(&identity)?;
         let config = Arc::new(settings.timing.raft_config()?);
-        let Store { log, machine, head } = store;
+        let Store { log, machine, header: head } = store;
         let incarnation = *head.starts.last().expect("opening counts a start");
-        let myself =
-            Myself { node: head.node.clone(), number: head.number, charter: head.charter, starts: head.starts.clone() };
+        let local_identity = LocalIdentity {
+            node: head.node.clone(),
+            number: head.number,
+            epoch: head.epoch,
+            starts: head.starts.clone(),
+        };
         let heartbeat = settings.timing.heartbeat;
-        let superseded = ways.is_superseded.clone();
-        let (transport, questions) = Transport::start(tls, myself, &settings.listen, heartbeat, superseded)?;
+        let superseded = channels.is_superseded.clone();
+        let (transport, requests) = Transport::start(tls, local_identity, &settings.listen, heartbeat, superseded)?;
         let transport = Arc::new(transport);
         let (state, index) = (machine.state(), machine.index());
         let (members, directory) = watch::channel(BTreeMap::new());
-        let is_aside = Arc::<AtomicBool>::default();
+        let is_suspended = Arc::<AtomicBool>::default();
         let network = Network {
             transport: Arc::clone(&transport),
             members: directory,
             timing: settings.timing,
-            is_aside: Arc::clone(&is_aside),
-            has_majority: ways.has_quorum.subscribe(),
+            is_suspended: Arc::clone(&is_suspended),
+            has_majority: channels.has_quorum.subscribe(),
             number: head.number,
             log: log.clone(),
         };
         let alarm = Alarm::new().map_err(StartError::Thread)?;
-        let ticks = Arc::<Pulse>::default();
-        let raft = Arc::clone(&ticks).pace(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
+        let ticks = Arc::<HeartbeatSignal>::default();
+        let raft =
+            Arc::clone(&ticks).scope(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
         let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
         // No peer is accepted before this. Until the log has caught up, use the member list from the time of joining.
         let known = state.borrow().members.clone();
         let known = if has_reached(&known, head.number) { known } else { head.members };
-        transport.follow(&known);
+        transport.update_members(&known);
         members.send_replace(known);
         let inner = Arc::new(Inner {
             settings,
             node: head.node,
             number: head.number,
-            charter: head.charter,
+            epoch: head.epoch,
             incarnation,
             raft,
             log,
@@ -641,23 +664,23 @@ impl Part {
             ticks,
             state,
             index,
-            led: Mutex::default(),
+            leader_contact: Mutex::default(),
             confirmed: Mutex::default(),
-            has_spoken: Notify::new(),
+            round_confirmed: Notify::new(),
             since,
-            is_aside,
+            is_suspended,
             lost_store: Mutex::default(),
-            ways,
+            channels,
         });
         let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(&inner).receive(questions));
-        tasks.spawn(Arc::clone(&inner).follow_members(members));
-        tasks.spawn(Arc::clone(&inner).follow_leadership());
-        tasks.spawn(Arc::clone(&inner).judge_elections());
-        tasks.spawn(Arc::clone(&inner).beat_while_leading(alarm));
-        tasks.spawn(Arc::clone(&inner).keep_voters());
-        tasks.spawn(Arc::clone(&inner).announce());
-        tasks.spawn(Arc::clone(&inner).withdraw_on_failure());
+        tasks.spawn(Arc::clone(&inner).serve_requests(requests));
+        tasks.spawn(Arc::clone(&inner).track_members(members));
+        tasks.spawn(Arc::clone(&inner).track_leadership());
+        tasks.spawn(Arc::clone(&inner).control_elections());
+        tasks.spawn(Arc::clone(&inner).send_heartbeats(alarm));
+        tasks.spawn(Arc::clone(&inner).reconcile_voters());
+        tasks.spawn(Arc::clone(&inner).announce_incarnation());
+        tasks.spawn(Arc::clone(&inner).leave_on_failure());
         tasks.spawn(Arc::clone(&inner).trim_history());
         tasks.spawn(Arc::clone(&inner).compact_log());
         Ok(Self { inner, tasks })
@@ -665,22 +688,22 @@ impl Part {
 }
 
 impl Inner {
-    async fn end(&self) {
+    async fn stop(&self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!("Raft did not shut down cleanly: {error}");
         }
-        self.transport.hang_up().await;
+        self.transport.close().await;
         self.log.close();
     }
 
     async fn confirm(self: Arc<Self>, limit: Duration) -> Result<(), ConfirmError> {
         let deadline = Deadline::now() + limit;
         loop {
-            let begun = clock::now();
+            let started_at = clock::now();
             // A round times out after one heartbeat. A retry is equally valid, since it also starts after the call.
             match timeout_at(deadline, self.raft.ensure_linearizable()).await {
                 Ok(Ok(_)) => {
-                    self.hear_majority(begun);
+                    self.on_majority_confirmed(started_at);
                     return self.catch_up(deadline).await;
                 }
                 Ok(Err(RaftError::APIError(openraft::error::CheckIsLeaderError::QuorumNotEnough(_)))) => {}
@@ -697,28 +720,28 @@ impl Inner {
     /// Waits until the entries from the start of this leadership are applied. A leader that restarts and resumes in the
     /// same term may have an uncommitted entry, and openraft does not wait for that.
     async fn catch_up(&self, deadline: Deadline) -> Result<(), ConfirmError> {
-        let last_log = self.ways.leadership.borrow().reign.map(|reign| reign.last_log);
+        let last_log = self.channels.leadership.borrow().reign.map(|leader_term| leader_term.last_log);
         let rest = deadline.saturating_duration_since(Deadline::now());
         let wait = self.raft.wait(Some(rest));
-        let followed = wait.applied_index_at_least(last_log, "the log entries from before this leader's term").await;
-        followed.map(|_| ()).map_err(|_| ConfirmError::NoMajority)
+        let applied = wait.applied_index_at_least(last_log, "the log entries from before this leader's term").await;
+        applied.map(|_| ()).map_err(|_| ConfirmError::NoMajority)
     }
 
     pub(super) async fn propose(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
-        let deadline = Deadline::now() + PROPOSAL_MAX;
-        let mut leadership = self.ways.leadership.subscribe();
+        let deadline = Deadline::now() + PROPOSAL_TIMEOUT;
+        let mut leadership = self.channels.leadership.subscribe();
         loop {
             let leader = leadership.borrow_and_update().clone();
-            let answer = match &leader.leader {
+            let response = match &leader.leader {
                 _ if leader.reign.is_some() => self.propose_here(entry.clone()).await,
                 Some(node) => self.propose_to(node, &entry).await,
                 None => Err(ProposeError::NoLeader),
             };
-            match answer {
-                Ok((index, answer)) => {
-                    let mut followed = self.index.clone();
-                    let _ = timeout(FOLLOWING_MAX, followed.wait_for(|followed| *followed >= Some(index))).await;
-                    return Ok(answer);
+            match response {
+                Ok((index, response)) => {
+                    let mut applied = self.index.clone();
+                    let _ = timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= Some(index))).await;
+                    return Ok(response);
                 }
                 Err(error @ ProposeError::Unknown(_)) => return Err(error),
                 // The entry was not written, so a retry is safe. If this Raft instance has stopped, the caller must
@@ -733,8 +756,8 @@ impl Inner {
     async fn propose_to(&self, node: &str, entry: &Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
         let unknown = |error: &dyn std::fmt::Display| ProposeError::Unknown(error.to_string());
         let body = serde_json::to_vec(entry).map_err(|error| unknown(&error))?;
-        match self.transport.ask(node, lane_for(&body), "propose", body, PROPOSAL_MAX).await {
-            Ok(answer) => serde_json::from_slice(&answer).unwrap_or_else(|error| Err(unknown(&error))),
+        match self.transport.request(node, lane_for(&body), "propose", body, PROPOSAL_TIMEOUT).await {
+            Ok(response) => serde_json::from_slice(&response).unwrap_or_else(|error| Err(unknown(&error))),
             Err(CallError::Unreachable { .. }) => Err(ProposeError::NoLeader),
             Err(error) => Err(unknown(&error)),
         }
@@ -742,8 +765,8 @@ impl Inner {
 
     /// Commits an entry as the leader, with a timeout. Also returns its log index.
     async fn propose_here(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
-        let late = |_| ProposeError::Unknown(format!("a majority did not commit it within {PROPOSAL_MAX:?}"));
-        timeout(PROPOSAL_MAX, self.write(entry)).await.map_err(late)?
+        let late = |_| ProposeError::Unknown(format!("a majority did not commit it within {PROPOSAL_TIMEOUT:?}"));
+        timeout(PROPOSAL_TIMEOUT, self.write(entry)).await.map_err(late)?
     }
 
     async fn write(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
@@ -763,7 +786,7 @@ impl Inner {
     }
 
     /// Whether a member is reachable at one of its addresses.
-    pub(super) fn reaches(&self, node: &str) -> bool {
+    pub(super) fn is_reachable(&self, node: &str) -> bool {
         self.transport.peers().get(node).is_some_and(|peer| peer.is_up())
     }
 
@@ -785,19 +808,19 @@ impl Inner {
         let state = Arc::clone(&self.state.borrow());
         let status = |(name, member): (&String, &Member)| {
             let peer = peers.remove(name).unwrap_or_default();
-            let (heard, start) = match *name == self.node {
+            let (last_contact, start) = match *name == self.node {
                 true => (Some(clock::now()), Some(self.incarnation)),
-                false => (peer.heard, self.transport.start_of(member.number)),
+                false => (peer.last_contact, self.transport.incarnation_of(member.number)),
             };
             let (votes, is_leaving) = (voters.get(&member.number).copied().unwrap_or(0), state.leaving.contains(name));
             let (number, kind, paths) = (member.number, member.kind, peer.paths);
-            (name.clone(), MemberStatus { number, kind, votes, is_leaving, heard, start, paths })
+            (name.clone(), MemberStatus { number, kind, votes, is_leaving, last_contact, start, paths })
         };
         state.members.iter().map(status).collect()
     }
 
     /// Keeps the transport's member list in step with the log.
-    async fn follow_members(self: Arc<Self>, members: watch::Sender<BTreeMap<String, Member>>) {
+    async fn track_members(self: Arc<Self>, members: watch::Sender<BTreeMap<String, Member>>) {
         let mut state = self.state.clone();
         let mut has_caught_up = false;
         loop {
@@ -805,7 +828,7 @@ impl Inner {
             has_caught_up |= has_reached(&latest.members, self.number);
             if has_caught_up && !latest.members.is_empty() && *members.borrow() != latest.members {
                 members.send_replace(latest.members.clone());
-                self.transport.follow(&latest.members);
+                self.transport.update_members(&latest.members);
             }
             if state.changed().await.is_err() {
                 return;
@@ -815,7 +838,7 @@ impl Inner {
 
     /// Records this incarnation in the log. Shuts Raft down if the log has a later one, or one from a copy of this
     /// member.
-    async fn announce(self: Arc<Self>) {
+    async fn announce_incarnation(self: Arc<Self>) {
         let entry = Entry::Start { node: self.node.clone(), incarnation: self.incarnation };
         loop {
             match self.propose(entry.clone()).await {
@@ -840,7 +863,7 @@ fn leader_id(term: u64, member: u64) -> LeaderId {
 
 /// Chooses the urgent lane for a short message, so that long ones do not delay it.
 fn lane_for(body: &[u8]) -> Lane {
-    if body.len() <= URGENT_MAX { Lane::Urgent } else { Lane::Bulk }
+    if body.len() <= URGENT_BYTES_MAX { Lane::Urgent } else { Lane::Bulk }
 }
 
 /// Whether a log with these members has reached the admission of member `number`; numbers only grow. A new member

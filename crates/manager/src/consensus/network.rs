@@ -19,7 +19,7 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 
-use super::{Timing, ballots, lane_for};
+use super::{RaftTiming, ballots, lane_for};
 use crate::store::{LogStore, Types};
 use crate::transport::{CallError, Transport};
 use shimai_cluster::state::{Entry, Member};
@@ -31,9 +31,9 @@ pub(super) struct Network {
     pub(super) transport: Arc<Transport>,
     /// Members by name, as the transport knows them.
     pub(super) members: watch::Receiver<BTreeMap<String, Member>>,
-    pub(super) timing: Timing,
+    pub(super) timing: RaftTiming,
     /// Whether sending is suspended and replies are ignored.
-    pub(super) is_aside: Arc<AtomicBool>,
+    pub(super) is_suspended: Arc<AtomicBool>,
     /// Whether a majority replies to this member.
     pub(super) has_majority: watch::Receiver<bool>,
     /// This member's number. Its store, `log`, replies for its additional ballots.
@@ -51,75 +51,87 @@ pub(super) struct Append {
     /// Whether the leader has received nothing from the recipient for [`Timing::silence`]. The recipient is about to be
     /// declared lost, and could not tell otherwise.
     #[serde(default)]
-    pub(super) is_unheard: bool,
+    #[serde(rename = "is_unheard")]
+    pub(super) is_recipient_silent: bool,
 }
 
 /// The Raft client for one ballot.
 #[derive(Debug)]
-pub(super) struct Way {
+pub(super) struct BallotClient {
     network: Network,
     target: u64,
-    flight: Option<Flight>,
+    pending: Option<PendingAppend>,
 }
 
 /// An AppendEntries request in flight. Raft resends entries after one heartbeat interval, which large entries or a slow
 /// disk would always exceed. So a repeated request waits for the reply to the first.
 #[derive(Debug)]
-struct Flight {
+struct PendingAppend {
     vote: Vote<u64>,
     before: Option<LogId<u64>>,
     last: LogId<u64>,
-    answer: JoinHandle<Result<AppendEntriesResponse<u64>, Failure>>,
+    reply: JoinHandle<Result<AppendEntriesResponse<u64>, RaftRpcError>>,
 }
 
 /// The timeout after which entries are really sent again.
-const FLIGHT_MAX: Duration = Duration::from_secs(10);
+const RESEND_TIMEOUT: Duration = Duration::from_secs(10);
 
-type Failure<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
+type RaftRpcError<E = Infallible> = RPCError<u64, EmptyNode, RaftError<u64, E>>;
 
 impl RaftNetworkFactory<Types> for Network {
-    type Network = Way;
+    type Network = BallotClient;
 
-    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> Way {
-        Way { network: self.clone(), target, flight: None }
+    async fn new_client(&mut self, target: u64, _node: &EmptyNode) -> BallotClient {
+        BallotClient { network: self.clone(), target, pending: None }
     }
 }
 
-impl Clone for Way {
+impl Clone for BallotClient {
     fn clone(&self) -> Self {
-        Self { network: self.network.clone(), target: self.target, flight: None }
+        Self { network: self.network.clone(), target: self.target, pending: None }
     }
 }
 
-impl Way {
+impl BallotClient {
     fn is_own(&self) -> bool {
         ballots::member(self.target) == self.network.number
     }
 
     /// Replies for an additional ballot of this member: it acknowledges only a vote and entries that the local store
     /// has made durable.
-    fn ask_store<E: std::error::Error>(&self, vote: &Vote<u64>, last: Option<LogId<u64>>) -> Result<(), Failure<E>> {
-        let is_there = self.network.log.has(vote, last) && !self.network.is_aside.load(Ordering::Acquire);
-        if is_there { Ok(()) } else { Err(not_yet()) }
+    fn check_local_store<E: std::error::Error>(
+        &self,
+        vote: &Vote<u64>,
+        last: Option<LogId<u64>>,
+    ) -> Result<(), RaftRpcError<E>> {
+        let is_stored = self.network.log.has(vote, last) && !self.network.is_suspended.load(Ordering::Acquire);
+        if is_stored { Ok(()) } else { Err(not_ready_error()) }
     }
 
-    fn encode_append<E: std::error::Error>(&self, request: AppendEntriesRequest<Types>) -> Result<Vec<u8>, Failure<E>> {
-        let heard = self.node().and_then(|node| self.network.transport.heard(&node));
-        let is_unheard = heard.is_none_or(|heard| clock::now().since(heard) >= self.network.timing.silence);
-        encode(&Append { request, has_majority: *self.network.has_majority.borrow(), is_unheard })
+    fn encode_append<E: std::error::Error>(
+        &self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<Vec<u8>, RaftRpcError<E>> {
+        let last_contact = self.node().and_then(|node| self.network.transport.last_contact(&node));
+        let is_recipient_silent =
+            last_contact.is_none_or(|last_contact| clock::now().since(last_contact) >= self.network.timing.silence);
+        encode(&Append { request, has_majority: *self.network.has_majority.borrow(), is_recipient_silent })
     }
 
     /// Sends entries. A configuration is encoded on another thread, so that heartbeats and lease renewals do not wait for it.
-    async fn send_entries(self, request: AppendEntriesRequest<Types>) -> Result<AppendEntriesResponse<u64>, Failure> {
+    async fn send_entries(
+        self,
+        request: AppendEntriesRequest<Types>,
+    ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
         let mut payloads = request.entries.iter().map(|entry| &entry.payload);
         let body = if payloads.any(|it| matches!(it, EntryPayload::Normal(Entry::Configure { .. }))) {
-            let way = self.clone();
-            let encoded = tokio::task::spawn_blocking(move || way.encode_append::<Infallible>(request)).await;
+            let client = self.clone();
+            let encoded = tokio::task::spawn_blocking(move || client.encode_append::<Infallible>(request)).await;
             encoded.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))?
         } else {
             self.encode_append(request)?
         };
-        self.ask("append", body, FLIGHT_MAX).await
+        self.send_request("append", body, RESEND_TIMEOUT).await
     }
 
     /// The name of the member that owns the target ballot.
@@ -134,27 +146,27 @@ impl Way {
         &mut self,
         request: &InstallSnapshotRequest<Types>,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+    ) -> Result<InstallSnapshotResponse<u64>, RaftRpcError<InstallSnapshotError>> {
         let (vote, prev_log_id) = (request.vote, request.meta.last_log_id);
         if !request.done {
             return Ok(InstallSnapshotResponse { vote });
         }
-        let look = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
-        match self.append_entries(look, option).await {
+        let probe = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
+        match self.append_entries(probe, option).await {
             Ok(AppendEntriesResponse::Success) => Ok(InstallSnapshotResponse { vote }),
-            _ => Err(not_yet()),
+            _ => Err(not_ready_error()),
         }
     }
 
-    async fn ask<A: DeserializeOwned, E: std::error::Error>(
+    async fn send_request<A: DeserializeOwned, E: std::error::Error>(
         &self,
         topic: &str,
         body: Vec<u8>,
         limit: Duration,
-    ) -> Result<A, Failure<E>> {
+    ) -> Result<A, RaftRpcError<E>> {
         // Raft retries a failure immediately, unless it is reported as `Unreachable`.
         let unreachable = |error: &CallError| RPCError::Unreachable(Unreachable::new(error));
-        let stands_aside = |node: &str| match self.network.is_aside.load(Ordering::Acquire) {
+        let check_suspended = |node: &str| match self.network.is_suspended.load(Ordering::Acquire) {
             true => {
                 let why = "this member is deciding whether to continue alone".to_owned();
                 Err(unreachable(&CallError::Unreachable { node: node.to_owned(), why }))
@@ -166,69 +178,71 @@ impl Way {
                 (format!("member {}", self.target), "the target member is unknown on this node".to_owned());
             unreachable(&CallError::Unreachable { node, why })
         })?;
-        stands_aside(&node)?;
-        let answer = self.network.transport.ask(&node, lane_for(&body), topic, body, limit).await;
-        stands_aside(&node)?;
-        let answer = answer.map_err(|error| unreachable(&error))?;
-        serde_json::from_slice(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+        check_suspended(&node)?;
+        let reply = self.network.transport.request(&node, lane_for(&body), topic, body, limit).await;
+        check_suspended(&node)?;
+        let reply = reply.map_err(|error| unreachable(&error))?;
+        serde_json::from_slice(&reply).map_err(|error| RPCError::Network(NetworkError::new(&error)))
     }
 }
 
-fn not_yet<E: std::error::Error>() -> Failure<E> {
+fn not_ready_error<E: std::error::Error>() -> RaftRpcError<E> {
     RPCError::Unreachable(Unreachable::new(&AnyError::error("the member no longer holds this vote")))
 }
 
-fn encode<E: std::error::Error>(message: &impl Serialize) -> Result<Vec<u8>, Failure<E>> {
+fn encode<E: std::error::Error>(message: &impl Serialize) -> Result<Vec<u8>, RaftRpcError<E>> {
     serde_json::to_vec(message).map_err(|error| RPCError::Network(NetworkError::from(AnyError::new(&error))))
 }
 
-impl RaftNetwork<Types> for Way {
+impl RaftNetwork<Types> for BallotClient {
     async fn append_entries(
         &mut self,
         request: AppendEntriesRequest<Types>,
         option: RPCOption,
-    ) -> Result<AppendEntriesResponse<u64>, Failure> {
+    ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
         let last = request.entries.last().map(|entry| entry.log_id);
         if self.is_own() {
-            self.ask_store(&request.vote, last.or(request.prev_log_id))?;
+            self.check_local_store(&request.vote, last.or(request.prev_log_id))?;
             return Ok(AppendEntriesResponse::Success);
         }
         let Some(last) = last else {
-            return self.ask("append", self.encode_append(request)?, option.hard_ttl()).await;
+            return self.send_request("append", self.encode_append(request)?, option.hard_ttl()).await;
         };
         // The follower still needs heartbeats while entries are in flight.
-        let sign = AppendEntriesRequest { entries: Vec::new(), ..request };
+        let heartbeat = AppendEntriesRequest { entries: Vec::new(), ..request };
         let (vote, before) = (request.vote, request.prev_log_id);
-        let is_same = |flight: &Flight| (flight.vote, flight.before, flight.last) == (vote, before, last);
-        let is_repeated = self.flight.as_ref().is_some_and(is_same);
+        let is_same = |pending: &PendingAppend| (pending.vote, pending.before, pending.last) == (vote, before, last);
+        let is_repeated = self.pending.as_ref().is_some_and(is_same);
         if !is_repeated {
-            let answer = tokio::spawn(self.clone().send_entries(request));
-            self.flight = Some(Flight { vote, before, last, answer });
+            let reply = tokio::spawn(self.clone().send_entries(request));
+            self.pending = Some(PendingAppend { vote, before, last, reply });
         }
-        let (sign, way) = (self.encode_append(sign)?, self.clone());
-        let sign_of_life = async {
+        let (heartbeat, client) = (self.encode_append(heartbeat)?, self.clone());
+        let keepalive = async {
             if is_repeated {
-                let heard = way.ask::<AppendEntriesResponse<u64>, Infallible>("append", sign, option.hard_ttl()).await;
-                if let Ok(higher @ AppendEntriesResponse::HigherVote(_)) = heard {
+                let last_contact = client
+                    .send_request::<AppendEntriesResponse<u64>, Infallible>("append", heartbeat, option.hard_ttl())
+                    .await;
+                if let Ok(higher @ AppendEntriesResponse::HigherVote(_)) = last_contact {
                     return higher;
                 }
             }
             std::future::pending().await
         };
-        let flight = self.flight.as_mut().expect("it has just begun, or goes on");
-        let answer = tokio::select! {
-            answer = &mut flight.answer => answer,
-            higher = sign_of_life => Ok(Ok(higher)),
+        let pending = self.pending.as_mut().expect("it has just begun, or goes on");
+        let reply = tokio::select! {
+            reply = &mut pending.reply => reply,
+            higher = keepalive => Ok(Ok(higher)),
         };
-        self.flight = None;
-        answer.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))
+        self.pending = None;
+        reply.unwrap_or_else(|error| Err(RPCError::Network(NetworkError::new(&error))))
     }
 
     async fn install_snapshot(
         &mut self,
         mut request: InstallSnapshotRequest<Types>,
         option: RPCOption,
-    ) -> Result<InstallSnapshotResponse<u64>, Failure<InstallSnapshotError>> {
+    ) -> Result<InstallSnapshotResponse<u64>, RaftRpcError<InstallSnapshotError>> {
         if self.target != ballots::member(self.target) {
             return self.share_snapshot(&request, option).await;
         }
@@ -237,15 +251,15 @@ impl RaftNetwork<Types> for Way {
         let mut body = encode(&request)?;
         body.push(b'\n');
         body.extend(data);
-        self.ask("snapshot", body, option.hard_ttl()).await
+        self.send_request("snapshot", body, option.hard_ttl()).await
     }
 
-    async fn vote(&mut self, request: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, Failure> {
+    async fn vote(&mut self, request: VoteRequest<u64>, option: RPCOption) -> Result<VoteResponse<u64>, RaftRpcError> {
         if self.is_own() {
-            self.ask_store(&request.vote, request.last_log_id)?;
+            self.check_local_store(&request.vote, request.last_log_id)?;
             return Ok(VoteResponse { vote: request.vote, vote_granted: true, last_log_id: request.last_log_id });
         }
-        self.ask("vote", encode(&request)?, option.hard_ttl()).await
+        self.send_request("vote", encode(&request)?, option.hard_ttl()).await
     }
 
     fn backoff(&self) -> Backoff {

@@ -8,18 +8,18 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 
-use super::{Call, Inner, URGENT_MAX, network};
+use super::{Inner, MemberCall, URGENT_BYTES_MAX, network};
 use crate::store::from_json;
-use crate::transport::{Caller, Question};
+use crate::transport::{Caller, IncomingRequest};
 use shimai_io::clock;
 
 impl Inner {
     /// Handles incoming requests until the transport closes.
-    pub(super) async fn receive(self: Arc<Self>, mut questions: mpsc::Receiver<Question>) {
-        while let Some(Question { caller, topic, body, reply }) = questions.recv().await {
+    pub(super) async fn serve_requests(self: Arc<Self>, mut requests: mpsc::Receiver<IncomingRequest>) {
+        while let Some(IncomingRequest { caller, topic, body, reply }) = requests.recv().await {
             if let (Caller::Member(from), Some(kind)) = (&caller, topic.strip_prefix("call ")) {
-                let call = Call { from: from.clone(), kind: kind.to_owned(), body, reply };
-                if let Err(mpsc::error::TrySendError::Full(call)) = self.ways.calls.try_send(call) {
+                let call = MemberCall { from: from.clone(), kind: kind.to_owned(), body, reply };
+                if let Err(mpsc::error::TrySendError::Full(call)) = self.channels.calls.try_send(call) {
                     call.refuse("the member is overloaded");
                 }
                 continue;
@@ -27,34 +27,36 @@ impl Inner {
             let inner = Arc::clone(&self);
             tokio::spawn(async move {
                 // The caller may have timed out.
-                let _ = reply.send(inner.answer(&caller, &topic, &body).await);
+                let _ = reply.send(inner.handle_request(&caller, &topic, &body).await);
             });
         }
     }
 
-    async fn answer(&self, caller: &Caller, topic: &str, body: &[u8]) -> Result<Vec<u8>, String> {
-        if self.is_aside.load(Ordering::Acquire) && ["append", "vote", "snapshot", "propose"].contains(&topic) {
+    async fn handle_request(&self, caller: &Caller, topic: &str, body: &[u8]) -> Result<Vec<u8>, String> {
+        if self.is_suspended.load(Ordering::Acquire) && ["append", "vote", "snapshot", "propose"].contains(&topic) {
             return Err("this member is deciding whether to continue alone".into());
         }
         match (caller, topic) {
             (Caller::Member(node), "append") => {
                 // Take the time on arrival, so that a slow disk does not make the leader's message look newer.
-                let came = clock::now();
-                let network::Append { request, has_majority, is_unheard } = decode_large(body).await?;
-                let answer = self.raft.append_entries(request).await.map_err(words)?;
-                if !matches!(answer, AppendEntriesResponse::HigherVote(_)) && !is_unheard {
-                    self.hear_leader(node, has_majority, came);
+                let received_at = clock::now();
+                let network::Append { request, has_majority, is_recipient_silent } = decode_large(body).await?;
+                let reply = self.raft.append_entries(request).await.map_err(error_text)?;
+                if !matches!(reply, AppendEntriesResponse::HigherVote(_)) && !is_recipient_silent {
+                    self.on_leader_message(node, has_majority, received_at);
                 }
-                encode(&answer)
+                encode(&reply)
             }
-            (Caller::Member(_), "vote") => encode(&self.raft.vote(decode(body)?).await.map_err(words)?),
+            (Caller::Member(_), "vote") => encode(&self.raft.vote(decode(body)?).await.map_err(error_text)?),
             (Caller::Member(_), "snapshot") => {
-                let piece = network::decode_snapshot(body).ok_or("the request cannot be decoded")?;
-                encode(&self.raft.install_snapshot(piece).await.map_err(words)?)
+                let chunk = network::decode_snapshot(body).ok_or("the request cannot be decoded")?;
+                encode(&self.raft.install_snapshot(chunk).await.map_err(error_text)?)
             }
             (Caller::Member(_), "propose") => encode(&self.propose_here(decode_large(body).await?).await),
-            (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(words)?),
-            (Caller::Returning(node), "return") => encode(&self.readmit(node, &decode(body)?).await.map_err(words)?),
+            (Caller::Newcomer, "join") => encode(&self.admit(&decode(body)?).await.map_err(error_text)?),
+            (Caller::Returning(node), "return") => {
+                encode(&self.readmit(node, &decode(body)?).await.map_err(error_text)?)
+            }
             _ => Err(format!("{caller:?} is not allowed to call {topic:?}")),
         }
     }
@@ -68,17 +70,17 @@ fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {
 /// renewals do not wait for it.
 async fn decode_large<T: DeserializeOwned + Send + 'static>(body: &[u8]) -> Result<T, String> {
     let parse = |body: &[u8]| from_json(body).map_err(|error| format!("the request cannot be decoded: {error}"));
-    if body.len() <= URGENT_MAX {
+    if body.len() <= URGENT_BYTES_MAX {
         return parse(body);
     }
     let body = body.to_vec();
-    tokio::task::spawn_blocking(move || parse(&body)).await.map_err(words)?
+    tokio::task::spawn_blocking(move || parse(&body)).await.map_err(error_text)?
 }
 
-fn encode(answer: &impl Serialize) -> Result<Vec<u8>, String> {
-    serde_json::to_vec(answer).map_err(words)
+fn encode(reply: &impl Serialize) -> Result<Vec<u8>, String> {
+    serde_json::to_vec(reply).map_err(error_text)
 }
 
-fn words(error: impl std::fmt::Display) -> String {
+fn error_text(error: impl std::fmt::Display) -> String {
     error.to_string()
 }

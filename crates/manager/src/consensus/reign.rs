@@ -18,12 +18,12 @@ pub struct Leadership {
     /// This member's Raft term.
     pub term: u64,
     /// The current leader term, if this member is the leader.
-    pub reign: Option<Reign>,
+    pub reign: Option<LeaderTerm>,
 }
 
 /// One period in which this process is the leader. State from an earlier period is invalid.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Reign {
+pub struct LeaderTerm {
     /// The number of times that this process has become leader, including this one.
     pub number: u64,
     /// The leader id of the entries written in this period.
@@ -44,37 +44,37 @@ impl Leadership {
 }
 
 /// The term, its leader, and whether that is this member.
-fn lead_in(metrics: &RaftMetrics<u64, EmptyNode>) -> (u64, Option<u64>, bool) {
+fn leadership_in(metrics: &RaftMetrics<u64, EmptyNode>) -> (u64, Option<u64>, bool) {
     let is_ours = metrics.state == ServerState::Leader && metrics.running_state.is_ok();
     (metrics.vote.leader_id().term, metrics.current_leader, is_ours)
 }
 
 impl Inner {
     /// Publishes every change of leadership.
-    pub(super) async fn follow_leadership(self: Arc<Self>) {
+    pub(super) async fn track_leadership(self: Arc<Self>) {
         let mut metrics = self.raft.metrics();
         let mut state = self.state.clone();
         let mut earlier = self.since;
         loop {
             let (seen @ (term, leader, is_ours), last_log) = {
                 let metrics = metrics.borrow_and_update();
-                (lead_in(&metrics), metrics.last_log_index.unwrap_or_default())
+                (leadership_in(&metrics), metrics.last_log_index.unwrap_or_default())
             };
             let leader = leader.and_then(|number| {
                 let state = state.borrow_and_update();
                 state.members.iter().find(|(_, member)| member.number == number).map(|(name, _)| name.clone())
             });
             let id = leader_id(term, self.number);
-            self.ways.leadership.send_if_modified(|known| {
-                let reign = is_ours.then(|| match known.reign {
+            self.channels.leadership.send_if_modified(|known| {
+                let leader_term = is_ours.then(|| match known.reign {
                     // A term has only one leader, so this is the same period.
-                    Some(reign) if reign.id == id => reign,
+                    Some(leader_term) if leader_term.id == id => leader_term,
                     _ => {
-                        let number = self.ways.reigns.fetch_add(1, Ordering::Relaxed) + 1;
-                        Reign { number, id, since: earlier.take().unwrap_or_else(clock::now), last_log }
+                        let number = self.channels.leader_terms.fetch_add(1, Ordering::Relaxed) + 1;
+                        LeaderTerm { number, id, since: earlier.take().unwrap_or_else(clock::now), last_log }
                     }
                 });
-                let new = Leadership { leader, term, reign };
+                let new = Leadership { leader, term, reign: leader_term };
                 if new.leader != known.leader || new.reign != known.reign {
                     let leader = new.leader.as_deref().unwrap_or("none");
                     tracing::info!(term, "leader: {leader}");
@@ -84,7 +84,7 @@ impl Inner {
                 is_new
             });
             tokio::select! {
-                changed = metrics.wait_for(|metrics| lead_in(metrics) != seen) => if changed.is_err() { return },
+                changed = metrics.wait_for(|metrics| leadership_in(metrics) != seen) => if changed.is_err() { return },
                 _ = state.changed() => {}
             }
         }

@@ -14,42 +14,42 @@ use tokio_rustls::TlsConnector;
 
 use super::*;
 use crate::identity;
-use crate::joining::{self, Invitation, Newcomer};
-use crate::transport::{Frame, Kind};
+use crate::joining::{self, Invitation, NewMember};
+use crate::transport::{Frame, FrameKind};
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::history::Report;
 use shimai_cluster::state::Revision;
-use shimai_cluster::status::Moment;
+use shimai_cluster::status::Timestamp;
 
 /// A timeout that is reached only if the event never happens.
-const LONG: Duration = Duration::from_secs(120);
+const LONG_TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Node {
     name: &'static str,
     kind: MemberKind,
     address: SocketAddr,
     /// The proxies through which other members reach this one. With none, they connect directly.
-    cables: Vec<Cable>,
-    timing: Timing,
-    folder: TempDir,
+    proxies: Vec<Proxy>,
+    timing: RaftTiming,
+    dir: TempDir,
     running: Option<(Runtime, Consensus)>,
 }
 
 /// A TCP proxy to a member that can be cut. A cut stalls the connection without closing it.
-struct Cable {
+struct Proxy {
     address: SocketAddr,
-    is_whole: watch::Sender<bool>,
+    passes_requests: watch::Sender<bool>,
     /// Whether replies pass. Requests may pass regardless.
-    is_whole_back: watch::Sender<bool>,
+    passes_replies: watch::Sender<bool>,
     _threads: Runtime,
 }
 
-impl Cable {
+impl Proxy {
     fn to(target: SocketAddr) -> Self {
         let threads = Builder::new_multi_thread().worker_threads(1).enable_all().build().unwrap();
-        let is_whole = watch::Sender::new(true);
-        let is_whole_back = watch::Sender::new(true);
-        let (gate, back) = (is_whole.subscribe(), is_whole_back.subscribe());
+        let passes_requests = watch::Sender::new(true);
+        let passes_replies = watch::Sender::new(true);
+        let (gate, back) = (passes_requests.subscribe(), passes_replies.subscribe());
         let address = new_address();
         let listener = threads.block_on(TcpListener::bind(address)).unwrap();
         threads.spawn(async move {
@@ -59,21 +59,21 @@ impl Cable {
                     let Ok(far) = TcpStream::connect(target).await else { return };
                     let ((near_reader, near_writer), (far_reader, far_writer)) = (near.into_split(), far.into_split());
                     tokio::select! {
-                        () = carry(near_reader, far_writer, vec![gate.clone()]) => {}
-                        () = carry(far_reader, near_writer, vec![gate, back]) => {}
+                        () = forward(near_reader, far_writer, vec![gate.clone()]) => {}
+                        () = forward(far_reader, near_writer, vec![gate, back]) => {}
                     }
                 });
             }
         });
-        Self { address, is_whole, is_whole_back, _threads: threads }
+        Self { address, passes_requests, passes_replies, _threads: threads }
     }
 }
 
-async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gates: Vec<watch::Receiver<bool>>) {
+async fn forward(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, mut gates: Vec<watch::Receiver<bool>>) {
     let mut buffer = vec![0; 64 << 10];
     while let Ok(count @ 1..) = from.read(&mut buffer).await {
         for gate in &mut gates {
-            if gate.wait_for(|is_whole| *is_whole).await.is_err() {
+            if gate.wait_for(|passes_requests| *passes_requests).await.is_err() {
                 return;
             }
         }
@@ -92,27 +92,27 @@ fn new_address() -> SocketAddr {
 
 impl Node {
     fn new(name: &'static str, kind: MemberKind) -> Self {
-        let (cables, timing, folder) = (Vec::new(), Timing::default(), tempfile::tempdir().unwrap());
-        Self { name, kind, address: new_address(), cables, timing, folder, running: None }
+        let (proxies, timing, dir) = (Vec::new(), RaftTiming::default(), tempfile::tempdir().unwrap());
+        Self { name, kind, address: new_address(), proxies, timing, dir, running: None }
     }
 
-    fn newcomer(&self) -> Newcomer {
-        let mut addresses: Vec<SocketAddr> = self.cables.iter().map(|cable| cable.address).collect();
+    fn newcomer(&self) -> NewMember {
+        let mut addresses: Vec<SocketAddr> = self.proxies.iter().map(|proxy| proxy.address).collect();
         if addresses.is_empty() {
             addresses.push(self.address);
         }
-        Newcomer { node: self.name.into(), kind: self.kind, addresses }
+        NewMember { node: self.name.into(), kind: self.kind, addresses }
     }
 
     fn start(&mut self) {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
-        let (folder, listen) = (self.folder.path().to_owned(), vec![self.address]);
-        let settings = Settings { folder, listen, timing: self.timing };
+        let (dir, listen) = (self.dir.path().to_owned(), vec![self.address]);
+        let settings = Settings { dir, listen, timing: self.timing };
         let (consensus, mut calls) = runtime.block_on(Consensus::start(settings)).unwrap();
         runtime.spawn(async move {
             while let Some(call) = calls.recv().await {
-                let answer = format!("{} heard {} say {}", call.kind, call.from, String::from_utf8_lossy(&call.body));
-                call.answer(answer.into_bytes());
+                let reply = format!("{} heard {} say {}", call.kind, call.from, String::from_utf8_lossy(&call.body));
+                call.answer(reply.into_bytes());
             }
         });
         self.running = Some((runtime, consensus));
@@ -120,7 +120,7 @@ impl Node {
 
     fn kill(&mut self) {
         let (runtime, consensus) = self.running.take().expect("it runs");
-        runtime.shutdown_timeout(LONG);
+        runtime.shutdown_timeout(LONG_TIMEOUT);
         // Drop it last, or it would shut down gracefully.
         drop(consensus);
     }
@@ -130,47 +130,48 @@ impl Node {
         runtime.block_on(consensus.stop());
     }
 
-    fn run(&self) -> &Consensus {
+    fn consensus(&self) -> &Consensus {
         &self.running.as_ref().expect("it runs").1
     }
 
-    fn wait(&self, what: &str, is_so: impl Fn(&Consensus) -> bool) {
+    fn wait(&self, what: &str, condition: impl Fn(&Consensus) -> bool) {
         block_on(async {
-            let deadline = Deadline::now() + LONG;
-            while !is_so(self.run()) {
-                let (members, leadership) = (self.run().members(), self.run().leadership().borrow().clone());
+            let deadline = Deadline::now() + LONG_TIMEOUT;
+            while !condition(self.consensus()) {
+                let (members, leadership) =
+                    (self.consensus().members(), self.consensus().leadership().borrow().clone());
                 assert!(Deadline::now() < deadline, "{}: never {what}: {leadership:?} {members:#?}", self.name);
                 sleep(Duration::from_millis(20)).await;
             }
         });
     }
 
-    /// Commits an entry that is identified by `word`.
-    fn say(&self, word: &str) {
-        self.have_written(&attribute(word));
+    /// Commits an entry that is identified by `marker`.
+    fn commit_marker(&self, marker: &str) {
+        self.commit(&attribute(marker));
     }
 
-    fn have_written(&self, entry: &Entry) {
+    fn commit(&self, entry: &Entry) {
         block_on(async {
-            let deadline = Deadline::now() + LONG;
+            let deadline = Deadline::now() + LONG_TIMEOUT;
             // The entry is idempotent, so a retry is safe.
-            while let Err(error) = self.run().propose(entry.clone()).await.map(Result::unwrap) {
+            while let Err(error) = self.consensus().propose(entry.clone()).await.map(Result::unwrap) {
                 assert!(Deadline::now() < deadline, "{} is not heard: {error}", self.name);
                 sleep(Duration::from_millis(20)).await;
             }
         });
     }
 
-    fn wait_to_hear(&self, word: &str) {
-        self.wait(word, |consensus| {
+    fn wait_for_marker(&self, marker: &str) {
+        self.wait(marker, |consensus| {
             let state = consensus.state().borrow().clone();
-            state.status.nodes.get("words").is_some_and(|node| node.attributes.contains_key(word))
+            state.status.nodes.get("words").is_some_and(|node| node.attributes.contains_key(marker))
         });
     }
 }
 
-fn attribute(word: &str) -> Entry {
-    let (node, name, value) = ("words".into(), word.into(), Some("said".into()));
+fn attribute(marker: &str) -> Entry {
+    let (node, name, value) = ("words".into(), marker.into(), Some("said".into()));
     Entry::Report(Report::Attribute { node, name, value })
 }
 
@@ -189,13 +190,13 @@ fn cluster(kinds: &[(&'static str, MemberKind)]) -> Vec<Node> {
 
 fn cluster_of(mut nodes: Vec<Node>) -> Vec<Node> {
     let (first, others) = nodes.split_first_mut().expect("somebody founds it");
-    joining::found(first.folder.path(), "test", &first.newcomer()).unwrap();
+    joining::create_cluster(first.dir.path(), "test", &first.newcomer()).unwrap();
     first.start();
     first.wait("leads", |consensus| consensus.leadership().borrow().is_ours());
     for node in others {
-        let token = first.run().invite(Invitation { node: None, lasts: LONG }).unwrap();
+        let token = first.consensus().invite(Invitation { node: None, lasts: LONG_TIMEOUT }).unwrap();
         let token = token.to_string().parse().unwrap();
-        block_on(joining::join(node.folder.path(), &token, &node.newcomer())).unwrap();
+        block_on(joining::join(node.dir.path(), &token, &node.newcomer())).unwrap();
         node.start();
     }
     for node in &nodes {
@@ -215,13 +216,13 @@ fn wait_for_voters(node: &Node, count: usize) {
 }
 
 fn leader_of(nodes: &[Node]) -> usize {
-    let (living, _) = nodes.iter().enumerate().find(|(_, node)| node.running.is_some()).expect("somebody lives");
+    let (alive, _) = nodes.iter().enumerate().find(|(_, node)| node.running.is_some()).expect("somebody lives");
     let leads = |consensus: &Consensus| {
         let leader = consensus.leadership().borrow().leader.clone();
         nodes.iter().position(|node| Some(node.name) == leader.as_deref() && node.running.is_some())
     };
-    nodes[living].wait("has a leader that lives", |consensus| leads(consensus).is_some());
-    leads(nodes[living].run()).expect("it was there")
+    nodes[alive].wait("has a leader that lives", |consensus| leads(consensus).is_some());
+    leads(nodes[alive].consensus()).expect("it was there")
 }
 
 const TRIO: [(&str, MemberKind); 3] = [("a", MemberKind::Node), ("b", MemberKind::Node), ("c", MemberKind::Arbiter)];
@@ -230,47 +231,48 @@ const PAIR: [(&str, MemberKind); 2] = [("a", MemberKind::Node), ("b", MemberKind
 #[test]
 fn three_members_keep_one_log_when_the_leader_is_killed() {
     let mut nodes = cluster(&TRIO);
-    let mut entries = nodes[1].run().entries();
+    let mut entries = nodes[1].consensus().entries();
     for node in &nodes {
-        node.say(node.name);
-        nodes.iter().for_each(|other| other.wait_to_hear(node.name));
+        node.commit_marker(node.name);
+        nodes.iter().for_each(|other| other.wait_for_marker(node.name));
     }
-    let mut heard = Vec::new();
-    while let Ok(Followed { entry, is_news }) = entries.try_recv() {
-        assert!(is_news);
-        heard.push(entry);
+    let mut received = Vec::new();
+    while let Ok(AppliedEntry { entry, is_news: took_effect }) = entries.try_recv() {
+        assert!(took_effect);
+        received.push(entry);
     }
     // Ignore the automatic `Start` entries, and duplicates from retries.
-    heard.retain(|entry| matches!(entry, Entry::Report(_)));
-    heard.dedup();
-    assert_eq!(heard, TRIO.map(|(name, _)| attribute(name)));
-    let states: Vec<_> = nodes.iter().map(|node| node.run().state().borrow().clone()).collect();
+    received.retain(|entry| matches!(entry, Entry::Report(_)));
+    received.dedup();
+    assert_eq!(received, TRIO.map(|(name, _)| attribute(name)));
+    let states: Vec<_> = nodes.iter().map(|node| node.consensus().state().borrow().clone()).collect();
     assert!(states.iter().all(|state| *state == states[0]));
-    assert_eq!((states[0].name.as_str(), states[0].charter.number), ("test", 1));
+    assert_eq!((states[0].name.as_str(), states[0].epoch.number), ("test", 1));
 
     let leader = leader_of(&nodes);
-    let reign = nodes[leader].run().leadership().borrow().reign.expect("it leads");
-    block_on(nodes[leader].run().confirm(LONG)).unwrap();
+    let leader_term = nodes[leader].consensus().leadership().borrow().reign.expect("it leads");
+    block_on(nodes[leader].consensus().confirm(LONG_TIMEOUT)).unwrap();
     let follower = (leader + 1) % 3;
-    assert_eq!(block_on(nodes[follower].run().confirm(LONG)), Err(ConfirmError::NotLeader));
-    assert_eq!(block_on(nodes[follower].run().propose_here(attribute("x"))), Err(ProposeError::NotLeader));
+    assert_eq!(block_on(nodes[follower].consensus().confirm(LONG_TIMEOUT)), Err(ConfirmError::NotLeader));
+    assert_eq!(block_on(nodes[follower].consensus().propose_here(attribute("x"))), Err(ProposeError::NotLeader));
     for to in ["a", "b", "c"] {
-        let answer = block_on(nodes[follower].run().call(to, "greeting", b"hello".to_vec(), LONG)).unwrap();
+        let reply =
+            block_on(nodes[follower].consensus().call(to, "greeting", b"hello".to_vec(), LONG_TIMEOUT)).unwrap();
         let expected = format!("greeting heard {} say hello", nodes[follower].name);
-        assert_eq!(String::from_utf8(answer).unwrap(), expected);
+        assert_eq!(String::from_utf8(reply).unwrap(), expected);
     }
 
     nodes[leader].kill();
-    nodes[follower].say("alone");
+    nodes[follower].commit_marker("alone");
     let next = leader_of(&nodes);
     assert_ne!(next, leader);
-    assert!(nodes[next].run().leadership().borrow().reign.expect("it leads").id > reign.id);
-    let before = nodes[follower].run().state().borrow().members[nodes[leader].name].incarnation;
+    assert!(nodes[next].consensus().leadership().borrow().reign.expect("it leads").id > leader_term.id);
+    let before = nodes[follower].consensus().state().borrow().members[nodes[leader].name].incarnation;
     nodes[leader].start();
-    nodes[leader].wait_to_hear("alone");
+    nodes[leader].wait_for_marker("alone");
     nodes[follower].wait("knows of the new start", |consensus| {
         let start = consensus.state().borrow().members[nodes[leader].name].incarnation;
-        start > before && start == Some(nodes[leader].run().incarnation())
+        start > before && start == Some(nodes[leader].consensus().incarnation())
     });
 }
 
@@ -279,10 +281,10 @@ fn member_with_a_restored_store_is_refused_until_it_rejoins() {
     let mut nodes = cluster(&TRIO);
     leader_of(&nodes);
     nodes[2].stop();
-    let files = ["log", "log-end"].map(|name| nodes[2].folder.path().join(name));
+    let files = ["log", "log-end"].map(|name| nodes[2].dir.path().join(name));
     let backup = files.map(|path| (std::fs::read(&path).unwrap(), path));
     nodes[2].start();
-    let start = nodes[2].run().incarnation();
+    let start = nodes[2].consensus().incarnation();
     nodes[0].wait("knows of the start", |consensus| consensus.state().borrow().members["c"].incarnation == Some(start));
     nodes[2].stop();
     // Into the same files, so that only the others can tell.
@@ -294,43 +296,46 @@ fn member_with_a_restored_store_is_refused_until_it_rejoins() {
         });
     }
     nodes[2].wait("hears that its store is over", |consensus| *consensus.is_superseded().borrow());
-    nodes[0].say("two are enough");
+    nodes[0].commit_marker("two are enough");
     nodes[2].stop();
-    block_on(joining::rejoin(nodes[2].folder.path(), &[nodes[0].address], None)).unwrap();
+    block_on(joining::rejoin(nodes[2].dir.path(), &[nodes[0].address], None)).unwrap();
     nodes[2].start();
-    nodes[2].wait_to_hear("two are enough");
+    nodes[2].wait_for_marker("two are enough");
     nodes.iter().for_each(|node| wait_for_voters(node, 3));
-    assert_eq!(nodes[0].run().state().borrow().members["c"].number, 4);
+    assert_eq!(nodes[0].consensus().state().borrow().members["c"].number, 4);
 }
 
 #[test]
 fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     let mut nodes = cluster(&PAIR);
-    nodes[0].say("together");
-    nodes[1].wait_to_hear("together");
+    nodes[0].commit_marker("together");
+    nodes[1].wait_for_marker("together");
     nodes[1].kill();
     nodes[0].wait("misses the other", |consensus| !*consensus.has_quorum().borrow());
-    let (start, reign) = (nodes[0].run().incarnation(), nodes[0].run().leadership().borrow().reign);
-    let (mut entries, charter) = (nodes[0].run().entries(), Charter { number: 2, random: 5 });
+    let (start, leader_term) = (nodes[0].consensus().incarnation(), nodes[0].consensus().leadership().borrow().reign);
+    let (mut entries, epoch) = (nodes[0].consensus().entries(), Charter { number: 2, random: 5 });
     // Call it twice, as a caller would after an unknown outcome.
-    (0..2).for_each(|_| block_on(nodes[0].run().go_alone(charter, Some("b".into()), clock::now())).unwrap());
-    nodes[0].say("alone");
-    let consensus = nodes[0].run();
-    assert_eq!((consensus.charter(), consensus.latest().charter, consensus.incarnation()), (charter, charter, start));
+    (0..2).for_each(|_| block_on(nodes[0].consensus().go_alone(epoch, Some("b".into()), clock::now())).unwrap());
+    nodes[0].commit_marker("alone");
+    let consensus = nodes[0].consensus();
+    assert_eq!((consensus.charter(), consensus.latest().epoch, consensus.incarnation()), (epoch, epoch, start));
     let now = consensus.leadership().borrow().reign.expect("it leads itself");
-    assert!(reign.is_none_or(|before| before.number < now.number), "what was known in the old history does not count");
-    let heard: Vec<Entry> = std::iter::from_fn(|| entries.try_recv().ok()).map(|followed| followed.entry).collect();
+    assert!(
+        leader_term.is_none_or(|before| before.number < now.number),
+        "what was known in the old history does not count"
+    );
+    let received: Vec<Entry> = std::iter::from_fn(|| entries.try_recv().ok()).map(|applied| applied.entry).collect();
     let is_old = |entry: &Entry| matches!(entry, Entry::Found { .. } | Entry::Admit { .. });
-    assert!(!heard.iter().any(is_old), "nothing is told twice: {heard:?}");
+    assert!(!received.iter().any(is_old), "nothing is told twice: {received:?}");
 
     nodes[1].start();
     nodes[1].wait("hears that it is over", |consensus| *consensus.is_superseded().borrow());
-    assert!(nodes[1].run().leadership().borrow().reign.is_none());
-    assert!(!*nodes[0].run().is_superseded().borrow());
+    assert!(nodes[1].consensus().leadership().borrow().reign.is_none());
+    assert!(!*nodes[0].consensus().is_superseded().borrow());
     nodes[1].stop();
-    block_on(joining::rejoin(nodes[1].folder.path(), &[nodes[0].address], None)).unwrap();
+    block_on(joining::rejoin(nodes[1].dir.path(), &[nodes[0].address], None)).unwrap();
     nodes[1].start();
-    nodes[1].wait_to_hear("alone");
+    nodes[1].wait_for_marker("alone");
     nodes.iter().for_each(|node| wait_for_voters(node, 2));
 }
 
@@ -339,38 +344,38 @@ fn dismissed_member_is_refused() {
     let nodes = cluster(&TRIO);
     let leader = leader_of(&nodes);
     let (gone, stays) = (nodes[leader].name, &nodes[(leader + 1) % 3]);
-    block_on(stays.run().dismiss(gone)).unwrap().unwrap();
+    block_on(stays.consensus().dismiss(gone)).unwrap().unwrap();
     wait_for_voters(stays, 2);
     stays.wait("turns it away", |consensus| {
         consensus.turned_away().get(gone).is_some_and(|away| away.why.contains("is not a member"))
     });
-    stays.say("fewer");
+    stays.commit_marker("fewer");
 }
 
 #[test]
 fn join_refuses_a_foreign_authority_a_wrong_name_and_a_used_token() {
     let nodes = cluster(&PAIR[..1]);
-    let mut stranger = Node::new("b", MemberKind::Node);
-    joining::found(stranger.folder.path(), "test", &stranger.newcomer()).unwrap();
-    stranger.start();
-    let foreign = stranger.run().invite(Invitation { node: None, lasts: LONG }).unwrap();
-    let own = nodes[0].run().invite(Invitation { node: Some("c".into()), lasts: LONG }).unwrap();
-    let guest = Node::new("b", MemberKind::Node);
+    let mut non_member = Node::new("b", MemberKind::Node);
+    joining::create_cluster(non_member.dir.path(), "test", &non_member.newcomer()).unwrap();
+    non_member.start();
+    let foreign = non_member.consensus().invite(Invitation { node: None, lasts: LONG_TIMEOUT }).unwrap();
+    let own = nodes[0].consensus().invite(Invitation { node: Some("c".into()), lasts: LONG_TIMEOUT }).unwrap();
+    let joiner = Node::new("b", MemberKind::Node);
     let join =
-        |token: &joining::Token, newcomer: Newcomer| block_on(joining::join(guest.folder.path(), token, &newcomer));
+        |token: &joining::JoinToken, newcomer: NewMember| block_on(joining::join(joiner.dir.path(), token, &newcomer));
     // The right address, with another cluster's certificate authority.
     let (place, authority) = (own.to_string(), foreign.to_string());
     let (place, authority): (Vec<_>, Vec<_>) = (place.split('/').collect(), authority.split('/').collect());
     let mixed = [&place[..3], &authority[3..6]].concat().join("/");
     let mixed = format!("{mixed}/{:08x}", crc32c::crc32c(mixed.as_bytes())).parse().unwrap();
-    let error = join(&mixed, guest.newcomer()).unwrap_err();
+    let error = join(&mixed, joiner.newcomer()).unwrap_err();
     assert!(matches!(error, joining::JoinError::Unreachable(_)), "{error}");
-    let error = join(&own, guest.newcomer()).unwrap_err();
+    let error = join(&own, joiner.newcomer()).unwrap_err();
     assert!(error.to_string().contains("the token is for c, not for b"), "{error}");
-    let newcomer = Newcomer { node: "c".into(), ..guest.newcomer() };
+    let newcomer = NewMember { node: "c".into(), ..joiner.newcomer() };
     join(&own, newcomer).unwrap();
     let again = Node::new("c", MemberKind::Node);
-    let error = block_on(joining::join(again.folder.path(), &own, &again.newcomer())).unwrap_err();
+    let error = block_on(joining::join(again.dir.path(), &own, &again.newcomer())).unwrap_err();
     assert!(error.to_string().contains("already used"), "{error}");
 }
 
@@ -378,26 +383,29 @@ fn join_refuses_a_foreign_authority_a_wrong_name_and_a_used_token() {
 fn non_member_cannot_send_member_requests_or_downgrade_tls() {
     let nodes = cluster(&PAIR[..1]);
     let address = nodes[0].address;
-    let forged = Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Moment(0) });
+    let forged = Entry::Report(Report::Fenced { node: "a".into(), daemon: None, at: Timestamp(0) });
     let body = serde_json::to_vec(&forged).unwrap();
-    let question = |topic: &str| Frame { id: 0, kind: Kind::Question, topic: topic.into(), body: body.clone() };
+    let request_frame =
+        |topic: &str| Frame { id: 0, kind: FrameKind::Request, topic: topic.into(), body: body.clone() };
     let connect = async |client| {
         TlsConnector::from(client).connect(identity::any_member(), TcpStream::connect(address).await?).await
     };
     block_on(async {
         for topic in ["propose", "append", "vote", "snapshot", "return", "call demand", "call force"] {
-            let mut stream = connect(identity::unjudged().unwrap()).await.unwrap();
-            question(topic).write(&mut stream).await.unwrap();
-            let answer = Frame::read(&mut stream, 1 << 10).await.unwrap();
-            let said = (answer.kind, String::from_utf8(answer.body).unwrap());
-            assert_eq!(said, (Kind::Failure, format!("Newcomer is not allowed to call {topic:?}")));
+            let mut stream = connect(identity::unverified_client_config().unwrap()).await.unwrap();
+            request_frame(topic).write(&mut stream).await.unwrap();
+            let reply = Frame::read(&mut stream, 1 << 10).await.unwrap();
+            let actual = (reply.kind, String::from_utf8(reply.body).unwrap());
+            assert_eq!(actual, (FrameKind::Failure, format!("Newcomer is not allowed to call {topic:?}")));
         }
 
         let mut plain = TcpStream::connect(address).await.unwrap();
-        question("propose").write(&mut plain).await.unwrap();
+        request_frame("propose").write(&mut plain).await.unwrap();
         assert!(Frame::read(&mut plain, 1 << 10).await.is_err(), "plain text is answered");
 
-        let older = ClientConfig::builder_with_provider(Arc::clone(identity::unjudged().unwrap().crypto_provider()));
+        let older = ClientConfig::builder_with_provider(Arc::clone(
+            identity::unverified_client_config().unwrap().crypto_provider(),
+        ));
         let older = older.with_protocol_versions(&[&rustls::version::TLS12]).unwrap();
         let older = older.with_root_certificates(RootCertStore::empty()).with_no_client_auth();
         let error = connect(Arc::new(older)).await.unwrap_err();
@@ -415,7 +423,9 @@ fn idle_connections_do_not_block_other_hosts() {
         socket.connect(address).await
     };
     let greet = async |host| {
-        TlsConnector::from(identity::unjudged().unwrap()).connect(identity::any_member(), call(host).await?).await
+        TlsConnector::from(identity::unverified_client_config().unwrap())
+            .connect(identity::any_member(), call(host).await?)
+            .await
     };
     block_on(async {
         let mut silent = Vec::new();
@@ -436,61 +446,63 @@ fn a_vote_or_a_heartbeat_of_an_older_term_is_refused() {
 
     let mut nodes = cluster(&TRIO);
     let first = leader_of(&nodes);
-    let old = nodes[first].run().inner().raft.metrics().borrow().vote;
+    let old = nodes[first].consensus().inner().raft.metrics().borrow().vote;
     nodes[first].kill();
     let second = leader_of(&nodes);
-    nodes[second].say("later");
+    nodes[second].commit_marker("later");
     nodes[first].start();
-    nodes[first].wait_to_hear("later");
-    let former = nodes[first].run().inner();
-    let ask = |topic: &str, body: Vec<u8>| {
-        let once = || block_on(former.transport.ask(nodes[second].name, lane_for(&body), topic, body.clone(), LONG));
-        let deadline = Deadline::now() + LONG;
-        std::iter::repeat_with(once).find(|answer| answer.is_ok() || Deadline::now() > deadline).unwrap().unwrap()
+    nodes[first].wait_for_marker("later");
+    let former = nodes[first].consensus().inner();
+    let send_request = |topic: &str, body: Vec<u8>| {
+        let once = || {
+            block_on(former.transport.request(nodes[second].name, lane_for(&body), topic, body.clone(), LONG_TIMEOUT))
+        };
+        let deadline = Deadline::now() + LONG_TIMEOUT;
+        std::iter::repeat_with(once).find(|reply| reply.is_ok() || Deadline::now() > deadline).unwrap().unwrap()
     };
 
     let request = AppendEntriesRequest { vote: old, prev_log_id: None, entries: Vec::new(), leader_commit: None };
-    let heartbeat = network::Append { request, has_majority: true, is_unheard: false };
-    let answer: AppendEntriesResponse<u64> =
-        serde_json::from_slice(&ask("append", serde_json::to_vec(&heartbeat).unwrap())).unwrap();
-    assert!(matches!(answer, AppendEntriesResponse::HigherVote(vote) if vote > old), "{answer:?}");
+    let heartbeat = network::Append { request, has_majority: true, is_recipient_silent: false };
+    let reply: AppendEntriesResponse<u64> =
+        serde_json::from_slice(&send_request("append", serde_json::to_vec(&heartbeat).unwrap())).unwrap();
+    assert!(matches!(reply, AppendEntriesResponse::HigherVote(vote) if vote > old), "{reply:?}");
 
     let log = former.raft.metrics().borrow().last_applied;
     let request = VoteRequest::new(Vote { committed: false, ..old }, log);
-    let answer: VoteResponse<u64> =
-        serde_json::from_slice(&ask("vote", serde_json::to_vec(&request).unwrap())).unwrap();
-    assert!(!answer.vote_granted && answer.vote > old, "{answer:?}");
-    nodes[second].say("still");
+    let reply: VoteResponse<u64> =
+        serde_json::from_slice(&send_request("vote", serde_json::to_vec(&request).unwrap())).unwrap();
+    assert!(!reply.vote_granted && reply.vote > old, "{reply:?}");
+    nodes[second].commit_marker("still");
 }
 
 #[test]
 fn committed_entries_survive_killing_all_members() {
     let mut nodes = cluster(&TRIO);
-    let words: Vec<String> = (0..20).map(|number| format!("word {number}")).collect();
-    for (word, at) in words.iter().zip((0..3).cycle()) {
-        nodes[at].say(word);
+    let markers: Vec<String> = (0..20).map(|number| format!("word {number}")).collect();
+    for (marker, at) in markers.iter().zip((0..3).cycle()) {
+        nodes[at].commit_marker(marker);
     }
     nodes.iter_mut().for_each(Node::kill);
     nodes.iter_mut().for_each(Node::start);
     for node in &nodes {
-        words.iter().for_each(|word| node.wait_to_hear(word));
+        markers.iter().for_each(|marker| node.wait_for_marker(marker));
     }
-    nodes[0].say("again");
+    nodes[0].commit_marker("again");
 }
 
 /// Proposes a series of configuration changes. Returns the committed ones, and those with an unknown outcome.
 fn configure(consensus: &Consensus, round: usize) -> (Vec<String>, Vec<String>) {
     let (mut done, mut unknown) = (Vec::new(), Vec::new());
     for count in 0..12 {
-        let sentence = format!("{} {round} {count}", consensus.node());
+        let message = format!("{} {round} {count}", consensus.node());
         loop {
             let from = consensus.state().borrow().revision();
             let (by, configuration) = (String::new(), Configuration::default());
-            let revision = Revision { number: 0, at: Moment(0), by, sentence: sentence.clone(), configuration };
+            let revision = Revision { number: 0, at: Timestamp(0), by, description: message.clone(), configuration };
             match block_on(consensus.propose(Entry::Configure { from, revision })) {
-                Ok(Ok(())) => done.push(sentence),
+                Ok(Ok(())) => done.push(message),
                 Ok(Err(Refusal::Revision { .. })) | Err(ProposeError::NoLeader) => continue,
-                Err(ProposeError::Unknown(_)) => unknown.push(sentence),
+                Err(ProposeError::Unknown(_)) => unknown.push(message),
                 other => panic!("{other:?}"),
             }
             break;
@@ -506,29 +518,29 @@ fn proposal_results_match_the_log_while_leaders_are_killed() {
     for round in 0..3 {
         let leader = leader_of(&nodes);
         let others = nodes.iter().filter(|node| node.name != nodes[leader].name);
-        let others: Vec<Consensus> = others.map(|node| node.run().clone()).collect();
+        let others: Vec<Consensus> = others.map(|node| node.consensus().clone()).collect();
         std::thread::scope(|scope| {
             let work: Vec<_> =
                 others.iter().map(|consensus| scope.spawn(move || configure(consensus, round))).collect();
-            let begun = nodes[leader].run().state().borrow().revision();
-            nodes[leader].wait("is busy", |consensus| consensus.state().borrow().revision() > begun + 5);
+            let started_at = nodes[leader].consensus().state().borrow().revision();
+            nodes[leader].wait("is busy", |consensus| consensus.state().borrow().revision() > started_at + 5);
             nodes[leader].kill();
-            for (answered, open) in work.into_iter().map(|work| work.join().unwrap()) {
-                done.extend(answered);
+            for (acknowledged, open) in work.into_iter().map(|work| work.join().unwrap()) {
+                done.extend(acknowledged);
                 unknown.extend(open);
             }
         });
         nodes[leader].start();
     }
-    nodes[0].say("the end");
+    nodes[0].commit_marker("the end");
     for node in &nodes {
-        node.wait_to_hear("the end");
-        let state = node.run().state().borrow().clone();
-        let mut written: Vec<&String> = state.revisions.iter().map(|revision| &revision.sentence).collect();
-        let missing: Vec<_> = done.iter().filter(|sentence| !written.contains(sentence)).collect();
+        node.wait_for_marker("the end");
+        let state = node.consensus().state().borrow().clone();
+        let mut written: Vec<&String> = state.revisions.iter().map(|revision| &revision.description).collect();
+        let missing: Vec<_> = done.iter().filter(|message| !written.contains(message)).collect();
         assert!(missing.is_empty(), "answered and not there: {missing:?}");
-        written.retain(|sentence| !done.contains(sentence));
-        let surplus: Vec<_> = written.iter().filter(|sentence| !unknown.contains(sentence)).collect();
+        written.retain(|message| !done.contains(message));
+        let surplus: Vec<_> = written.iter().filter(|message| !unknown.contains(message)).collect();
         assert!(surplus.is_empty(), "there, and the answer was another: {surplus:?}");
         assert!(state.revisions.len() <= done.len() + unknown.len(), "something was written twice");
     }
@@ -537,10 +549,10 @@ fn proposal_results_match_the_log_while_leaders_are_killed() {
 #[test]
 fn new_member_gets_a_snapshot_after_the_log_is_purged() {
     let mut nodes = cluster(&PAIR);
-    nodes[0].say(&"long ".repeat(500_000));
-    nodes[0].say("early");
+    nodes[0].commit_marker(&"long ".repeat(500_000));
+    nodes[0].commit_marker("early");
     let leader = leader_of(&nodes);
-    let raft = nodes[leader].run().inner().raft.clone();
+    let raft = nodes[leader].consensus().inner().raft.clone();
     let last = raft.metrics().borrow().last_applied.unwrap().index;
     block_on(raft.trigger().snapshot()).unwrap();
     nodes[leader].wait("has a picture", |consensus| {
@@ -552,27 +564,27 @@ fn new_member_gets_a_snapshot_after_the_log_is_purged() {
     });
     drop(raft);
     let mut late = Node::new("c", MemberKind::Arbiter);
-    let token = nodes[leader].run().invite(Invitation { node: None, lasts: LONG }).unwrap();
-    block_on(joining::join(late.folder.path(), &token, &late.newcomer())).unwrap();
-    nodes[leader].have_written(&Entry::Votes { node: "c".into(), votes: 2 });
+    let token = nodes[leader].consensus().invite(Invitation { node: None, lasts: LONG_TIMEOUT }).unwrap();
+    block_on(joining::join(late.dir.path(), &token, &late.newcomer())).unwrap();
+    nodes[leader].commit(&Entry::Votes { node: "c".into(), votes: 2 });
     late.start();
-    late.wait_to_hear("early");
+    late.wait_for_marker("early");
     late.wait("has both its votes by one state", |consensus| {
         consensus.members().get("c").is_some_and(|it| it.votes == 2)
     });
     wait_for_voters(&late, 3);
     nodes[leader].kill();
     nodes[leader].start();
-    nodes[leader].say("late");
-    late.wait_to_hear("late");
-    assert!(!late.folder.path().join("authority.key").exists(), "an arbiter signs nothing");
+    nodes[leader].commit_marker("late");
+    late.wait_for_marker("late");
+    assert!(!late.dir.path().join("authority.key").exists(), "an arbiter signs nothing");
 }
 
-fn patient(shortest: Duration, longest: Duration) -> Timing {
-    Timing {
+fn timing_with(shortest: Duration, longest: Duration) -> RaftTiming {
+    RaftTiming {
         election: (shortest, longest),
         heartbeat: Duration::from_millis(100),
-        calm_heartbeat: Duration::from_millis(200),
+        idle_heartbeat: Duration::from_millis(200),
         silence: longest,
     }
 }
@@ -580,8 +592,10 @@ fn patient(shortest: Duration, longest: Duration) -> Timing {
 #[test]
 fn silence_timeout_fits_heartbeat_election_and_lease_timeouts() {
     use shimai_cluster::grants;
-    for (timing, lease) in [(Timing::default(), grants::Timing::ORDINARY), (Timing::TIGHT, grants::Timing::TIGHT)] {
-        assert!(timing.calm_heartbeat + timing.heartbeat * 3 <= timing.silence);
+    for (timing, lease) in
+        [(RaftTiming::default(), grants::LeaseTiming::ORDINARY), (RaftTiming::TIGHT, grants::LeaseTiming::TIGHT)]
+    {
+        assert!(timing.idle_heartbeat + timing.heartbeat * 3 <= timing.silence);
         assert!(timing.silence <= timing.election.1 * 2 && timing.silence * 5 / 4 <= lease.unheard());
     }
 }
@@ -589,15 +603,15 @@ fn silence_timeout_fits_heartbeat_election_and_lease_timeouts() {
 #[test]
 fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
     // Use long timeouts, because a vote is written to a disk that may be busy.
-    let timing = patient(seconds(1), seconds(3));
+    let timing = timing_with(seconds(1), seconds(3));
     let nodes = cluster_of(TRIO.map(|(name, kind)| Node { timing, ..Node::new(name, kind) }).into());
     let leader = leader_of(&nodes);
-    nodes[leader].run().inner().log.close();
-    let error = block_on(nodes[leader].run().propose_here(attribute("lost"))).unwrap_err();
+    nodes[leader].consensus().inner().log.close();
+    let error = block_on(nodes[leader].consensus().propose_here(attribute("lost"))).unwrap_err();
     // An earlier write of its own may already have ended its leadership.
     assert!(matches!(error, ProposeError::Unknown(_) | ProposeError::NotLeader), "{error}");
     nodes[leader].wait("has failed", |consensus| consensus.failure().is_some());
-    nodes[(leader + 1) % 3].say("on");
+    nodes[(leader + 1) % 3].commit_marker("on");
     nodes[leader].wait("leads no longer", |consensus| {
         !consensus.leadership().borrow().is_ours() && !*consensus.has_quorum().borrow()
     });
@@ -605,59 +619,61 @@ fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
 
 #[test]
 fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
-    let timing = patient(seconds(2), seconds(4));
+    let timing = timing_with(seconds(2), seconds(4));
     let nodes = TRIO.map(|(name, kind)| {
         let node = Node::new(name, kind);
-        Node { cables: vec![Cable::to(node.address), Cable::to(node.address)], timing, ..node }
+        Node { proxies: vec![Proxy::to(node.address), Proxy::to(node.address)], timing, ..node }
     });
     let nodes = cluster_of(nodes.into());
     let leader = leader_of(&nodes);
-    let (reign, other) = (nodes[leader].run().leadership().borrow().reign, &nodes[(leader + 1) % 3]);
-    let cut = |cable: usize, is_whole| other.cables[cable].is_whole.send(is_whole).expect("somebody uses it");
-    let is_up = |consensus: &Consensus, cable: usize| {
+    let (leader_term, other) = (nodes[leader].consensus().leadership().borrow().reign, &nodes[(leader + 1) % 3]);
+    let cut = |proxy: usize, passes_requests| {
+        other.proxies[proxy].passes_requests.send(passes_requests).expect("somebody uses it")
+    };
+    let is_up = |consensus: &Consensus, proxy: usize| {
         let paths = &consensus.members()[other.name].paths;
         paths
             .iter()
-            .any(|path| path.address == other.cables[cable].address && matches!(path.state, PathState::Up { .. }))
+            .any(|path| path.address == other.proxies[proxy].address && matches!(path.state, PathState::Up { .. }))
     };
     cut(0, false);
-    nodes[leader].say("by the other way");
-    other.wait_to_hear("by the other way");
+    nodes[leader].commit_marker("by the other way");
+    other.wait_for_marker("by the other way");
     nodes[leader].wait("sees which is cut", |consensus| !is_up(consensus, 0) && is_up(consensus, 1));
 
     // No member can connect to it now, but it can still connect to them.
     cut(1, false);
     other.wait("misses the leader", |consensus| !*consensus.has_quorum().borrow());
-    nodes[leader].say("without it");
+    nodes[leader].commit_marker("without it");
     block_on(async { sleep(3 * timing.election.1).await });
-    let voted = other.run().inner().raft.metrics().borrow().vote;
-    assert_ne!(voted.leader_id().node_id, other.run().inner().number, "it has stood for election: {voted}");
+    let voted = other.consensus().inner().raft.metrics().borrow().vote;
+    assert_ne!(voted.leader_id().node_id, other.consensus().inner().number, "it has stood for election: {voted}");
     cut(0, true);
     cut(1, true);
-    other.wait_to_hear("without it");
-    assert_eq!(nodes[leader].run().leadership().borrow().reign, reign);
+    other.wait_for_marker("without it");
+    assert_eq!(nodes[leader].consensus().leadership().borrow().reign, leader_term);
 }
 
 #[test]
 fn follower_whose_replies_are_lost_has_no_quorum() {
     let nodes = TRIO.map(|(name, kind)| {
         let node = Node::new(name, kind);
-        Node { cables: vec![Cable::to(node.address)], ..node }
+        Node { proxies: vec![Proxy::to(node.address)], ..node }
     });
     let nodes = cluster_of(nodes.into());
-    let believes_too_long = || {
+    let leads_too_long = || {
         let leader = leader_of(&nodes);
         let (leader, other) = (&nodes[leader], &nodes[(leader + 1) % 3]);
         other.wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
-        other.cables[0].is_whole_back.send_replace(false);
+        other.proxies[0].passes_replies.send_replace(false);
         other.wait("misses a leader that hears it", |consensus| !*consensus.has_quorum().borrow());
-        let heard = leader.run().members()[other.name].heard.expect("it was heard");
-        let believed = other.run().majority_heard();
-        other.cables[0].is_whole_back.send_replace(true);
-        believed.is_none_or(|believed| believed.since(heard) > other.timing.silence * 5 / 4)
+        let received = leader.consensus().members()[other.name].last_contact.expect("it was heard");
+        let led_for = other.consensus().majority_heard();
+        other.proxies[0].passes_replies.send_replace(true);
+        led_for.is_none_or(|led_for| led_for.since(received) > other.timing.silence * 5 / 4)
     };
     // On a busy machine, a delayed message sometimes looks newer than it is, so retry.
-    assert!(!(0..10).all(|_| believes_too_long()), "it believes until the connection is given up");
+    assert!(!(0..10).all(|_| leads_too_long()), "it believes until the connection is given up");
 }
 
 /// Until the outcome is known, the leader must not renew the lease of a grant that it has proposed.
@@ -667,7 +683,8 @@ fn propose_here_does_not_time_out_without_a_majority() {
     let leader = leader_of(&nodes);
     nodes.rotate_left(leader);
     nodes[1..].iter_mut().for_each(Node::kill);
-    let proposal = async { timeout(PROPOSAL_MAX + seconds(1), nodes[0].run().propose_here(attribute("late"))).await };
+    let proposal =
+        async { timeout(PROPOSAL_TIMEOUT + seconds(1), nodes[0].consensus().propose_here(attribute("late"))).await };
     // On a busy machine, leadership may have been lost just before.
     assert!(matches!(block_on(proposal), Err(_) | Ok(Err(ProposeError::NotLeader))), "it is given up");
 }
@@ -675,16 +692,16 @@ fn propose_here_does_not_time_out_without_a_majority() {
 #[test]
 fn inconsistent_timeouts_are_refused_with_their_values() {
     let mut node = Node::new("a", MemberKind::Node);
-    joining::found(node.folder.path(), "test", &node.newcomer()).unwrap();
+    joining::create_cluster(node.dir.path(), "test", &node.newcomer()).unwrap();
     node.timing.heartbeat = node.timing.election.0;
-    let settings = Settings { folder: node.folder.path().into(), listen: Vec::new(), timing: node.timing };
+    let settings = Settings { dir: node.dir.path().into(), listen: Vec::new(), timing: node.timing };
     let error = block_on(Consensus::start(settings)).unwrap_err().to_string();
     assert!(error.contains("the heartbeat 150ms and the election timeouts 150ms and 300ms"), "{error}");
 }
 
 /// Sets a member's votes, and waits until all running members have the change.
-fn weigh(nodes: &[Node], node: &str, votes: usize) {
-    nodes[0].have_written(&Entry::Votes { node: node.into(), votes });
+fn set_votes(nodes: &[Node], node: &str, votes: usize) {
+    nodes[0].commit(&Entry::Votes { node: node.into(), votes });
     for other in nodes.iter().filter(|other| other.running.is_some()) {
         other.wait("counts them", |consensus| consensus.members().get(node).is_some_and(|it| it.votes == votes));
         wait_for_voters(other, nodes.len());
@@ -694,18 +711,18 @@ fn weigh(nodes: &[Node], node: &str, votes: usize) {
 #[test]
 fn member_with_two_of_three_votes_has_quorum_and_its_peer_does_not() {
     let mut nodes = cluster(&PAIR);
-    assert_eq!(nodes[0].run().other_half().as_deref(), Some("b"));
-    weigh(&nodes, "b", 2);
+    assert_eq!(nodes[0].consensus().other_half().as_deref(), Some("b"));
+    set_votes(&nodes, "b", 2);
     nodes[0].kill();
-    nodes[1].say("elected by its own votes");
+    nodes[1].commit_marker("elected by its own votes");
     nodes[0].start();
-    nodes[0].wait_to_hear("elected by its own votes");
+    nodes[0].wait_for_marker("elected by its own votes");
     nodes[1].kill();
     nodes[0].wait("misses the other", |consensus| !*consensus.has_quorum().borrow());
-    assert_eq!(nodes[0].run().other_half(), None, "it may lack what the other has decided");
+    assert_eq!(nodes[0].consensus().other_half(), None, "it may lack what the other has decided");
     nodes[1].start();
-    weigh(&nodes, "b", 1);
-    assert_eq!(nodes[0].run().other_half().as_deref(), Some("b"));
+    set_votes(&nodes, "b", 1);
+    assert_eq!(nodes[0].consensus().other_half().as_deref(), Some("b"));
 }
 
 #[test]

@@ -15,7 +15,7 @@ use tokio::time::{sleep, timeout};
 
 use super::Inner;
 use shimai_cluster::limits;
-use shimai_io::urgent::run_unhurried;
+use shimai_io::urgent::run_at_normal_priority;
 
 /// How often the store's files are compared with what was written. The log is also checked before each write.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
@@ -31,15 +31,15 @@ const FOLLOWER_TIMEOUT: Duration = Duration::from_millis(500);
 
 impl Inner {
     /// Takes this member out of the cluster when its store or Raft fails.
-    pub(super) async fn withdraw_on_failure(self: Arc<Self>) {
+    pub(super) async fn leave_on_failure(self: Arc<Self>) {
         let Some(cause) = (tokio::select! {
             cause = self.raft_failure() => cause,
             error = self.repair_files() => Some(error.to_string()),
         }) else {
             return;
         };
-        self.transport.hang_up().await;
-        self.ways.store_failure.send_replace(Some(cause));
+        self.transport.close().await;
+        self.channels.store_failure.send_replace(Some(cause));
         let _ = self.raft.shutdown().await;
     }
 
@@ -80,7 +80,7 @@ impl Inner {
                 return;
             };
             trimmed = state.revision();
-            let measured = run_unhurried(move || (limits::surplus_revisions(&state, &mut sizes), sizes)).await;
+            let measured = run_at_normal_priority(move || (limits::surplus_revisions(&state, &mut sizes), sizes)).await;
             let (surplus, known) = measured.unwrap_or_default();
             sizes = known;
             if !surplus.is_empty() {

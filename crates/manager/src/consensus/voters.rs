@@ -18,45 +18,45 @@ use super::{Inner, Leadership, ballots};
 use shimai_cluster::state::{ClusterState, Entry};
 
 /// The timeout for one voter change, after which the state is examined again.
-const CHANGE_MAX: Duration = Duration::from_secs(5);
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// A learner that lags by at most this many entries counts as caught up.
 const LAG_MAX: u64 = 16;
 
 /// The next step towards the wanted voter set.
 #[derive(Debug, PartialEq, Eq)]
-enum Step {
+enum VoterStep {
     Change(ChangeMembers<u64, EmptyNode>),
     Dismiss(String),
 }
 
 impl Inner {
     /// Keeps the voter set in line with the member list, whenever this member is the leader.
-    pub(super) async fn keep_voters(self: Arc<Self>) {
+    pub(super) async fn reconcile_voters(self: Arc<Self>) {
         let metrics = self.raft.metrics();
-        let (mut leadership, mut states) = (self.ways.leadership.subscribe(), self.state.clone());
+        let (mut leadership, mut states) = (self.channels.leadership.subscribe(), self.state.clone());
         loop {
             sleep(self.settings.timing.election.1).await;
             let _ = leadership.wait_for(Leadership::is_ours).await;
             let step = next_step(&states.borrow_and_update(), &metrics.borrow());
             let has_learners = metrics.borrow().membership_config.membership().learner_ids().next().is_some();
             match step {
-                None if !has_learners => _ = timeout(CHANGE_MAX, states.changed()).await,
+                None if !has_learners => _ = timeout(CHANGE_TIMEOUT, states.changed()).await,
                 None => {}
-                Some(Step::Dismiss(node)) => {
+                Some(VoterStep::Dismiss(node)) => {
                     // If the outcome is unknown, the next iteration shows it.
                     let _ = self.propose_here(Entry::Dismiss { node }).await;
                 }
-                Some(Step::Change(change)) => {
+                Some(VoterStep::Change(change)) => {
                     tracing::info!("changing the voters: {change:?}");
                     // A member that only loses its vote stays a learner. A leader that is shutting down thus keeps
                     // leading, and finishes its plan.
                     let stays = self.stays_member(&change);
-                    match timeout(CHANGE_MAX, self.raft.change_membership(change, stays)).await {
+                    match timeout(CHANGE_TIMEOUT, self.raft.change_membership(change, stays)).await {
                         // A removed leader steps down at its next tick.
-                        Ok(Ok(_)) => self.beat(),
+                        Ok(Ok(_)) => self.tick(),
                         Ok(Err(error)) => tracing::warn!("cannot change the voters: {error}"),
-                        Err(_) => tracing::warn!("the voter change did not complete within {CHANGE_MAX:?}"),
+                        Err(_) => tracing::warn!("the voter change did not complete within {CHANGE_TIMEOUT:?}"),
                     }
                 }
             }
@@ -64,19 +64,19 @@ impl Inner {
     }
 
     fn stays_member(&self, change: &ChangeMembers<u64, EmptyNode>) -> bool {
-        matches!(change, ChangeMembers::RemoveVoters(voters) if voters.is_subset(&wanted(&self.state.borrow())))
+        matches!(change, ChangeMembers::RemoveVoters(voters) if voters.is_subset(&wanted_voters(&self.state.borrow())))
     }
 }
 
 /// The ballots of all members that are not leaving.
-fn wanted(state: &ClusterState) -> BTreeSet<u64> {
+fn wanted_voters(state: &ClusterState) -> BTreeSet<u64> {
     let staying = state.members.iter().filter(|(name, _)| !state.leaving.contains(*name));
     staying.flat_map(|(name, member)| ballots::of(member.number, state.votes_of(name))).collect()
 }
 
-fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Option<Step> {
+fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Option<VoterStep> {
     let membership = metrics.membership_config.membership();
-    let wanted = wanted(state);
+    let wanted_voters = wanted_voters(state);
     let known: BTreeSet<u64> = membership.nodes().map(|(number, _)| *number).collect();
     let voters = membership.get_joint_config().last()?;
     let are_few = ballots::count(voters.iter().copied()).len() <= 2;
@@ -87,34 +87,35 @@ fn next_step(state: &ClusterState, metrics: &RaftMetrics<u64, EmptyNode>) -> Opt
     };
     if membership.get_joint_config().len() > 1 {
         // A change was interrupted in the joint configuration, so finish it.
-        return Some(Step::Change(ChangeMembers::ReplaceAllVoters(voters.clone())));
+        return Some(VoterStep::Change(ChangeMembers::ReplaceAllVoters(voters.clone())));
     }
     let surplus: BTreeSet<u64> =
-        voters.iter().filter(|number| !wanted.contains(number) || has_gone(number)).copied().collect();
+        voters.iter().filter(|number| !wanted_voters.contains(number) || has_gone(number)).copied().collect();
     if !surplus.is_empty() && surplus.len() < voters.len() {
-        return Some(Step::Change(ChangeMembers::RemoveVoters(surplus)));
+        return Some(VoterStep::Change(ChangeMembers::RemoveVoters(surplus)));
     }
-    let strangers: BTreeSet<u64> =
-        known.difference(&wanted).filter(|number| !voters.contains(number)).copied().collect();
-    if !strangers.is_empty() {
-        return Some(Step::Change(ChangeMembers::RemoveNodes(strangers)));
+    let non_members: BTreeSet<u64> =
+        known.difference(&wanted_voters).filter(|number| !voters.contains(number)).copied().collect();
+    if !non_members.is_empty() {
+        return Some(VoterStep::Change(ChangeMembers::RemoveNodes(non_members)));
     }
     let newcomers: BTreeMap<u64, EmptyNode> =
-        wanted.difference(&known).map(|number| (*number, EmptyNode::default())).collect();
+        wanted_voters.difference(&known).map(|number| (*number, EmptyNode::default())).collect();
     if !newcomers.is_empty() {
-        return Some(Step::Change(ChangeMembers::AddNodes(newcomers)));
+        return Some(VoterStep::Change(ChangeMembers::AddNodes(newcomers)));
     }
     let has_log = |number: &&u64| {
         let matching = metrics.replication.as_ref().and_then(|progress| progress.get(number).copied().flatten());
         matching.is_some_and(|matching| matching.index + LAG_MAX >= metrics.last_log_index.unwrap_or(0))
     };
     // Add one member at a time, so that each is present when the next change needs it.
-    if let Some(first) = wanted.difference(voters).filter(|ballot| !has_gone(ballot)).find(has_log) {
-        let all = wanted.difference(voters).filter(|ballot| ballots::member(**ballot) == ballots::member(*first));
-        return Some(Step::Change(ChangeMembers::AddVoterIds(all.copied().collect())));
+    if let Some(first) = wanted_voters.difference(voters).filter(|ballot| !has_gone(ballot)).find(has_log) {
+        let all =
+            wanted_voters.difference(voters).filter(|ballot| ballots::member(**ballot) == ballots::member(*first));
+        return Some(VoterStep::Change(ChangeMembers::AddVoterIds(all.copied().collect())));
     }
     let is_out = |name: &&String| state.members.get(*name).is_some_and(|member| !known.contains(&member.number));
-    state.leaving.iter().find(is_out).map(|name| Step::Dismiss(name.clone()))
+    state.leaving.iter().find(is_out).map(|name| VoterStep::Dismiss(name.clone()))
 }
 
 #[cfg(test)]
@@ -127,12 +128,12 @@ mod tests {
 
     /// Asserts the next step. The members are numbered from 1 and named from `a`. `voters` has two sets during a
     /// change, and `logs` has each learner's progress in a log of 100 entries.
-    fn check(members: u64, leaving: &[&str], voters: &[&[u64]], logs: &[(u64, u64)], expected: Option<Step>) {
-        let (state, metrics) = scene(members, leaving, voters, logs);
+    fn check(members: u64, leaving: &[&str], voters: &[&[u64]], logs: &[(u64, u64)], expected: Option<VoterStep>) {
+        let (state, metrics) = fixture(members, leaving, voters, logs);
         assert_eq!(next_step(&state, &metrics), expected);
     }
 
-    fn scene(
+    fn fixture(
         members: u64,
         leaving: &[&str],
         voters: &[&[u64]],
@@ -161,7 +162,7 @@ mod tests {
 
     #[test]
     fn the_voters_follow_the_list_of_members_step_by_step() {
-        let change = |change| Some(Step::Change(change));
+        let change = |change| Some(VoterStep::Change(change));
         check(2, &[], &[&[1, 2]], &[], None);
         let newcomer = BTreeMap::from([(3, EmptyNode::default())]);
         check(3, &[], &[&[1, 2]], &[], change(ChangeMembers::AddNodes(newcomer)));
@@ -169,12 +170,12 @@ mod tests {
         check(3, &[], &[&[1, 2]], &[(3, 90)], change(ChangeMembers::AddVoterIds(set(&[3]))));
         check(3, &["c"], &[&[1, 2, 3]], &[], change(ChangeMembers::RemoveVoters(set(&[3]))));
         check(3, &["c"], &[&[1, 2]], &[(3, 90)], change(ChangeMembers::RemoveNodes(set(&[3]))));
-        check(3, &["c"], &[&[1, 2]], &[], Some(Step::Dismiss("c".into())));
+        check(3, &["c"], &[&[1, 2]], &[], Some(VoterStep::Dismiss("c".into())));
     }
 
     #[test]
     fn a_change_that_was_interrupted_is_finished_first() {
-        let finish = Some(Step::Change(ChangeMembers::ReplaceAllVoters(set(&[1, 2, 3]))));
+        let finish = Some(VoterStep::Change(ChangeMembers::ReplaceAllVoters(set(&[1, 2, 3]))));
         check(4, &["b"], &[&[1, 2], &[1, 2, 3]], &[], finish);
     }
 
@@ -186,15 +187,15 @@ mod tests {
     #[test]
     fn one_of_two_voters_gives_up_its_vote_after_a_graceful_shutdown() {
         let step = |members: u64, voters: &[u64], is_back: bool| {
-            let (mut state, metrics) = scene(members, &[], &[voters], &[(2, 99)]);
+            let (mut state, metrics) = fixture(members, &[], &[voters], &[(2, 99)]);
             let start = |counter| Some(Incarnation { counter, random: 0 });
             state.members.get_mut("b").unwrap().incarnation = start(if is_back { 2 } else { 1 });
             state.status.nodes.insert("b".into(), NodeStatus { ended: start(1), ..NodeStatus::default() });
             next_step(&state, &metrics)
         };
-        assert_eq!(step(2, &[1, 2], false), Some(Step::Change(ChangeMembers::RemoveVoters(set(&[2])))));
+        assert_eq!(step(2, &[1, 2], false), Some(VoterStep::Change(ChangeMembers::RemoveVoters(set(&[2])))));
         assert_eq!(step(2, &[1], false), None, "it gets the log, and no vote");
-        assert_eq!(step(2, &[1], true), Some(Step::Change(ChangeMembers::AddVoterIds(set(&[2])))));
+        assert_eq!(step(2, &[1], true), Some(VoterStep::Change(ChangeMembers::AddVoterIds(set(&[2])))));
         assert_eq!(step(3, &[1, 2, 3], false), None, "the others are a majority");
     }
 }

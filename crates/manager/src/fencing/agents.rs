@@ -12,24 +12,24 @@ use thiserror::Error;
 
 use super::{pill, watchdog};
 use crate::consensus::Consensus;
-use crate::program::{self, Ending, Program};
+use crate::program::{self, Program, ProgramExit};
 use shimai_cluster::fencing::built_in::{POISON_PILL, WATCHDOG};
-use shimai_cluster::fencing::call::{Answer, Call};
-use shimai_cluster::fencing::device::Device;
-use shimai_cluster::fencing::metadata::{Metadata, MetadataError};
-use shimai_cluster::fencing::parameters::{Parameters, is_secret, secret_file};
+use shimai_cluster::fencing::call::{FenceCall, FenceResult};
+use shimai_cluster::fencing::device::FenceDevice;
+use shimai_cluster::fencing::metadata::{FenceMetadata, FenceMetadataError};
+use shimai_cluster::fencing::parameters::{FenceParameters, is_secret, secret_file};
 
 /// The directories that are searched for fence agents.
-const FOLDERS: &[&str] = &["/usr/sbin", "/sbin", "/usr/local/sbin"];
+const DIRECTORIES: &[&str] = &["/usr/sbin", "/sbin", "/usr/local/sbin"];
 
 /// The environment variable that names an extra directory, searched first, for unpackaged agents.
-const OWN_FOLDER: &str = "SHIMAI_FENCE_AGENTS";
+const DIRECTORY_VAR: &str = "SHIMAI_FENCE_AGENTS";
 
 /// The `PATH` of fence agents.
 const PATH: &str = "/usr/sbin:/usr/bin:/sbin:/bin:/usr/local/sbin:/usr/local/bin";
 
 /// The timeout for an agent's `metadata` action.
-const INTRODUCTION: Duration = Duration::from_secs(20);
+const METADATA_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// The reason why a fence agent cannot be used.
 #[derive(Debug, Error)]
@@ -46,7 +46,7 @@ pub enum AgentError {
         /// The agent's name.
         agent: String,
         /// The result of the action.
-        answer: Answer,
+        answer: FenceResult,
     },
     /// The agent's metadata is invalid.
     #[error("{agent} returned invalid meta-data: {source}")]
@@ -54,32 +54,35 @@ pub enum AgentError {
         /// The agent's name.
         agent: String,
         /// The parse error.
-        source: MetadataError,
+        source: FenceMetadataError,
     },
 }
 
 /// The fence agents of this node. Clones share the metadata cache.
 #[derive(Clone, Debug)]
-pub struct Agents {
+pub struct FenceAgents {
     node: String,
-    folders: Vec<PathBuf>,
-    known: Arc<Mutex<BTreeMap<String, Metadata>>>,
+    directories: Vec<PathBuf>,
+    known: Arc<Mutex<BTreeMap<String, FenceMetadata>>>,
     /// The cluster log, which the watchdog agent uses to reach other nodes.
     cluster: Option<Consensus>,
 }
 
-impl Agents {
+#[doc(hidden)]
+pub use self::FenceAgents as Agents;
+
+impl FenceAgents {
     /// The agents in this node's standard directories.
     #[must_use]
     pub fn new(node: &str) -> Self {
-        let own = std::env::var_os(OWN_FOLDER).map(PathBuf::from);
-        Self::in_folders(node, own.into_iter().chain(FOLDERS.iter().map(PathBuf::from)).collect())
+        let own = std::env::var_os(DIRECTORY_VAR).map(PathBuf::from);
+        Self::in_folders(node, own.into_iter().chain(DIRECTORIES.iter().map(PathBuf::from)).collect())
     }
 
     /// The agents in the given directories.
     #[must_use]
-    pub fn in_folders(node: &str, folders: Vec<PathBuf>) -> Self {
-        Self { node: node.to_owned(), folders, known: Arc::default(), cluster: None }
+    pub fn in_folders(node: &str, dirs: Vec<PathBuf>) -> Self {
+        Self { node: node.to_owned(), directories: dirs, known: Arc::default(), cluster: None }
     }
 
     /// The agents in the standard directories, with access to the cluster for watchdog fencing.
@@ -96,7 +99,7 @@ impl Agents {
     /// The names of all agents, including the built-in ones.
     #[must_use]
     pub fn installed(&self) -> Vec<String> {
-        let entries = self.folders.iter().filter_map(|folder| std::fs::read_dir(folder).ok()).flatten().flatten();
+        let entries = self.directories.iter().filter_map(|dir| std::fs::read_dir(dir).ok()).flatten().flatten();
         let names = entries.filter_map(|entry| entry.file_name().into_string().ok()).filter(|name| is_agent(name));
         let mut names: Vec<String> = names.chain([POISON_PILL, WATCHDOG].map(str::to_owned)).collect();
         names.sort();
@@ -108,24 +111,24 @@ impl Agents {
     ///
     /// # Errors
     /// If the agent is missing, or returns no valid metadata.
-    pub async fn describe(&self, agent: &str) -> Result<Metadata, AgentError> {
+    pub async fn describe(&self, agent: &str) -> Result<FenceMetadata, AgentError> {
         let known = self.known.lock().unwrap_or_else(PoisonError::into_inner).get(agent).cloned();
-        if let Some(metadata) = known.or_else(|| Device::read("", agent, &BTreeMap::new()).ok()?.metadata) {
+        if let Some(metadata) = known.or_else(|| FenceDevice::read("", agent, &BTreeMap::new()).ok()?.metadata) {
             return Ok(metadata);
         }
         let path = self.find(agent)?;
         let name = || agent.to_owned();
-        let text = match talk(path, b"action=metadata\n".to_vec(), INTRODUCTION).await {
-            Answer::Ended { code: 0, output, .. } => output,
-            answer => return Err(AgentError::Silent { agent: name(), answer }),
+        let text = match run_program(path, b"action=metadata\n".to_vec(), METADATA_TIMEOUT).await {
+            FenceResult::Ended { code: 0, output, .. } => output,
+            result => return Err(AgentError::Silent { agent: name(), answer: result }),
         };
-        let metadata = Metadata::parse(&text).map_err(|source| AgentError::Metadata { agent: name(), source })?;
+        let metadata = FenceMetadata::parse(&text).map_err(|source| AgentError::Metadata { agent: name(), source })?;
         self.known.lock().unwrap_or_else(PoisonError::into_inner).insert(name(), metadata.clone());
         Ok(metadata)
     }
 
     /// Adds its agent's metadata to each device, and returns the errors of the agents that gave none.
-    pub async fn equip(&self, devices: &mut [Device]) -> Vec<AgentError> {
+    pub async fn equip(&self, devices: &mut [FenceDevice]) -> Vec<AgentError> {
         let mut errors = Vec::new();
         for device in devices {
             match self.describe(&device.agent).await {
@@ -137,14 +140,16 @@ impl Agents {
     }
 
     /// Runs one agent call that the fencing state machine requested.
-    pub async fn run(&self, call: &Call) -> Answer {
+    pub async fn run(&self, call: &FenceCall) -> FenceResult {
         match call.agent.as_str() {
             POISON_PILL => pill::run(&self.node, call).await,
             WATCHDOG => watchdog::run(self.cluster.as_ref(), call).await,
             agent => match (self.find(agent), input(&call.input)) {
-                (Err(error), _) => Answer::Failed(error.to_string()),
-                (_, Err(error)) => Answer::Failed(error),
-                (Ok(path), Ok((input, secrets))) => hide(talk(path, input, call.timeout).await, &secrets),
+                (Err(error), _) => FenceResult::Failed(error.to_string()),
+                (_, Err(error)) => FenceResult::Failed(error),
+                (Ok(path), Ok((input, secrets))) => {
+                    mask_secrets(run_program(path, input, call.timeout).await, &secrets)
+                }
             },
         }
     }
@@ -153,7 +158,7 @@ impl Agents {
         if !is_agent(agent) {
             return Err(AgentError::Name(agent.to_owned()));
         }
-        let mut paths = self.folders.iter().map(|folder| folder.join(agent));
+        let mut paths = self.directories.iter().map(|dir| dir.join(agent));
         paths.find(|path| path.is_file()).ok_or_else(|| AgentError::Missing(agent.to_owned()))
     }
 }
@@ -163,23 +168,25 @@ fn is_agent(name: &str) -> bool {
     name.strip_prefix("fence_").is_some_and(|rest| !rest.is_empty() && rest.chars().all(is_plain))
 }
 
-async fn talk(path: PathBuf, input: Vec<u8>, limit: Duration) -> Answer {
+async fn run_program(path: PathBuf, input: Vec<u8>, limit: Duration) -> FenceResult {
     let environment =
         [("PATH", PATH), ("LC_ALL", "C.UTF-8")].map(|(name, value)| (OsString::from(name), OsString::from(value)));
     let program = Program { path, arguments: Vec::new(), environment: environment.into(), input };
     let text = |bytes: Vec<u8>| String::from_utf8_lossy(&bytes).into_owned();
     match program::run(program, limit).await {
-        Err(error) => Answer::Failed(format!("it cannot be started: {error}")),
-        Ok(answer) => match answer.ending {
-            Ending::Exited(code) => Answer::Ended { code, output: text(answer.output), errors: text(answer.errors) },
-            Ending::Signalled(signal) => Answer::Failed(format!("it was killed by signal {signal}")),
-            Ending::TimedOut => Answer::TimedOut,
+        Err(error) => FenceResult::Failed(format!("it cannot be started: {error}")),
+        Ok(result) => match result.ending {
+            ProgramExit::Exited(code) => {
+                FenceResult::Ended { code, output: text(result.output), errors: text(result.errors) }
+            }
+            ProgramExit::Signalled(signal) => FenceResult::Failed(format!("it was killed by signal {signal}")),
+            ProgramExit::TimedOut => FenceResult::TimedOut,
         },
     }
 }
 
 /// Builds an agent's standard input, and also returns the secrets in it.
-fn input(parameters: &Parameters) -> Result<(Vec<u8>, Vec<String>), String> {
+fn input(parameters: &FenceParameters) -> Result<(Vec<u8>, Vec<String>), String> {
     let (mut input, mut secrets) = (Vec::new(), Vec::new());
     for (name, value) in &parameters.0 {
         let value = match secret_file(value) {
@@ -201,10 +208,12 @@ fn input(parameters: &Parameters) -> Result<(Vec<u8>, Vec<String>), String> {
 }
 
 /// Masks secrets in an agent's output, since error messages may echo its input.
-fn hide(answer: Answer, secrets: &[String]) -> Answer {
-    let hide = |text: String| secrets.iter().fold(text, |text, secret| text.replace(secret, "********"));
-    match answer {
-        Answer::Ended { code, output, errors } => Answer::Ended { code, output: hide(output), errors: hide(errors) },
+fn mask_secrets(result: FenceResult, secrets: &[String]) -> FenceResult {
+    let mask_secrets = |text: String| secrets.iter().fold(text, |text, secret| text.replace(secret, "********"));
+    match result {
+        FenceResult::Ended { code, output, errors } => {
+            FenceResult::Ended { code, output: mask_secrets(output), errors: mask_secrets(errors) }
+        }
         other => other,
     }
 }
@@ -212,49 +221,49 @@ fn hide(answer: Answer, secrets: &[String]) -> Answer {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use shimai_cluster::fencing::device::Verb;
+    use shimai_cluster::fencing::device::FenceVerb;
 
-    fn call(folder: &std::path::Path, script: &str, parameters: &[(&str, &str)]) -> Answer {
+    fn call(dir: &std::path::Path, script: &str, parameters: &[(&str, &str)]) -> FenceResult {
         use std::os::unix::fs::PermissionsExt;
-        let path = folder.join("fence_test");
+        let path = dir.join("fence_test");
         std::fs::write(&path, format!("#!/bin/sh\n{script}\n")).unwrap();
         std::fs::set_permissions(&path, std::fs::Permissions::from_mode(0o755)).unwrap();
         let pairs = parameters.iter().map(|(name, value)| ((*name).to_owned(), (*value).to_owned()));
-        let call = Call {
+        let call = FenceCall {
             ticket: 1,
             device: "test".into(),
             agent: "fence_test".into(),
-            verb: Verb::Off,
+            verb: FenceVerb::Off,
             target: None,
-            input: Parameters(pairs.collect()),
+            input: FenceParameters(pairs.collect()),
             timeout: Duration::from_secs(60),
         };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
-        runtime.block_on(Agents::in_folders("n1", vec![folder.to_owned()]).run(&call))
+        runtime.block_on(FenceAgents::in_folders("n1", vec![dir.to_owned()]).run(&call))
     }
 
     #[test]
     fn secret_is_read_from_its_file_and_masked_in_the_output() {
-        let folder = tempfile::tempdir().unwrap();
-        let secret = folder.path().join("secret");
+        let dir = tempfile::tempdir().unwrap();
+        let secret = dir.path().join("secret");
         std::fs::write(&secret, "hunter2\n").unwrap();
         let reference = format!("@{}", secret.display());
-        let answer = call(
-            folder.path(),
+        let result = call(
+            dir.path(),
             "cat; echo password was hunter2 >&2; exit 3",
             &[("action", "off"), ("passwd", &reference)],
         );
         let (output, errors) = ("action=off\npasswd=********\n".into(), "password was ********\n".into());
-        assert_eq!(answer, Answer::Ended { code: 3, output, errors });
-        let answer = call(folder.path(), "grep -q passwd=hunter2", &[("passwd", &reference)]);
-        assert!(answer.is_success(), "the agent itself is told: {answer:?}");
-        let answer = call(folder.path(), "true", &[("passwd", "@/nowhere/secret")]);
-        assert!(matches!(answer, Answer::Failed(words) if words.starts_with("passwd: /nowhere/secret: ")));
+        assert_eq!(result, FenceResult::Ended { code: 3, output, errors });
+        let result = call(dir.path(), "grep -q passwd=hunter2", &[("passwd", &reference)]);
+        assert!(result.is_success(), "the agent itself is told: {result:?}");
+        let result = call(dir.path(), "true", &[("passwd", "@/nowhere/secret")]);
+        assert!(matches!(result, FenceResult::Failed(message) if message.starts_with("passwd: /nowhere/secret: ")));
     }
 
     #[test]
     fn agent_name_cannot_refer_to_other_programs() {
-        let agents = Agents::in_folders("n1", vec!["/usr/sbin".into()]);
+        let agents = FenceAgents::in_folders("n1", vec!["/usr/sbin".into()]);
         for name in ["../bin/reboot", "fence_", "fence_../x", "reboot"] {
             assert!(matches!(agents.find(name), Err(AgentError::Name(_))), "{name}");
         }

@@ -6,21 +6,21 @@ use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 use std::time::Duration;
 
-use super::agents::Agents;
-use super::pill::Disk;
+use super::agents::FenceAgents;
+use super::pill::PillDisk;
 use shimai_cluster::fencing::built_in::POISON_PILL;
-use shimai_cluster::fencing::call::{Answer, Call, Power};
-use shimai_cluster::fencing::device::{Device, Verb};
-use shimai_cluster::fencing::hosts::{HostCheck, Listing};
-use shimai_cluster::fencing::machine::Fencing;
+use shimai_cluster::fencing::call::{FenceCall, FenceResult, PowerState};
+use shimai_cluster::fencing::device::{FenceDevice, FenceVerb};
+use shimai_cluster::fencing::hosts::{HostCheck, PlugList};
+use shimai_cluster::fencing::machine::Fencer;
 use shimai_cluster::fencing::parameters::secret_file;
 
 /// The default timeout for a device action.
-const PATIENCE: Duration = Duration::from_secs(20);
+const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// One result of the fencing check.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Finding {
+pub struct FencingFinding {
     /// The device or node that was checked.
     pub subject: String,
     /// Whether the check passed.
@@ -29,7 +29,10 @@ pub struct Finding {
     pub words: String,
 }
 
-impl fmt::Display for Finding {
+#[doc(hidden)]
+pub use self::FencingFinding as Finding;
+
+impl fmt::Display for FencingFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}{}", self.subject, if self.is_good { "" } else { "PROBLEM: " }, self.words)
     }
@@ -37,92 +40,99 @@ impl fmt::Display for Finding {
 
 /// Checks every device and every node. Devices are queried one at a time, because many allow only one session.
 pub(super) async fn check(
-    agents: &Agents,
-    fencing: &Fencing,
+    agents: &FenceAgents,
+    fencing: &Fencer,
     nodes: &BTreeMap<String, BTreeMap<String, String>>,
-) -> Vec<Finding> {
+) -> Vec<FencingFinding> {
     let mut findings = Vec::new();
     // The nodes that each device has recognized.
     let mut known: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for device in fencing.devices() {
-        let mut tell = |is_good, words| findings.push(Finding { subject: device.name.clone(), is_good, words });
-        device.faults().into_iter().chain(device.advice()).chain(secrets(device)).for_each(|fault| tell(false, fault));
+        let mut add_finding =
+            |is_good, message| findings.push(FencingFinding { subject: device.name.clone(), is_good, words: message });
+        device
+            .faults()
+            .into_iter()
+            .chain(device.advice())
+            .chain(check_secrets(device))
+            .for_each(|fault| add_finding(false, fault));
         if device.metadata.is_none() || device.lacks_unfencing() {
             continue;
         }
-        let answer = ask(agents, device, (Verb::Monitor, PATIENCE), None, None).await;
-        if !answer.is_success() {
-            tell(false, format!("the device does not respond: {answer}"));
+        let result = run_action(agents, device, (FenceVerb::Monitor, DEFAULT_TIMEOUT), None, None).await;
+        if !result.is_success() {
+            add_finding(false, format!("the device does not respond: {result}"));
             continue;
         }
-        tell(true, "the device responds".into());
-        let listing = match device.offers(Verb::List) {
-            true => match ask(agents, device, (Verb::List, PATIENCE), None, None).await {
-                Answer::Ended { code: 0, output, .. } => Some(Listing::read(&output)),
+        add_finding(true, "the device responds".into());
+        let listing = match device.offers(FenceVerb::List) {
+            true => match run_action(agents, device, (FenceVerb::List, DEFAULT_TIMEOUT), None, None).await {
+                FenceResult::Ended { code: 0, output, .. } => Some(PlugList::read(&output)),
                 _ => None,
             },
             false => None,
         };
         for node in nodes.keys() {
-            let is_meant = match device.host_check() {
+            let matches = match device.host_check() {
                 HostCheck::StaticList => device.hosts.names(node),
                 HostCheck::DynamicList => listing.as_ref().is_some_and(|listing| device.hosts.is_listed(node, listing)),
                 HostCheck::Status | HostCheck::None => true,
             };
-            if !is_meant {
+            if !matches {
                 continue;
             }
-            if !device.offers(Verb::Status) {
-                tell(true, format!("the device cannot report whether {node} is on"));
+            if !device.offers(FenceVerb::Status) {
+                add_finding(true, format!("the device cannot report whether {node} is on"));
                 known.entry(&device.name).or_default().insert(node);
                 continue;
             }
-            let answer = ask(agents, device, (Verb::Status, PATIENCE), Some(node), listing.as_ref()).await;
-            match answer.power() {
+            let result =
+                run_action(agents, device, (FenceVerb::Status, DEFAULT_TIMEOUT), Some(node), listing.as_ref()).await;
+            match result.power() {
                 Some(power) => {
-                    let word = if power == Power::On { "on" } else { "off" };
-                    tell(true, format!("{node} is {word}"));
+                    let power_state = if power == PowerState::On { "on" } else { "off" };
+                    add_finding(true, format!("{node} is {power_state}"));
                     known.entry(&device.name).or_default().insert(node);
                 }
                 // With `pcmk_host_check=status`, a device need not know every node.
                 None if device.host_check() == HostCheck::Status => {}
-                None => tell(false, format!("the device does not recognize {node}: {answer}")),
+                None => add_finding(false, format!("the device does not recognize {node}: {result}")),
             }
         }
     }
     for (node, attributes) in nodes {
-        findings.push(judge_node(fencing, node, attributes, &known));
+        findings.push(check_node(fencing, node, attributes, &known));
     }
     findings
 }
 
 /// Checks that one device responds. Configuration advice is left to [`check`].
-pub(super) async fn monitor(agents: &Agents, mut device: Device, limit: Duration) -> Result<(), String> {
+pub(super) async fn monitor(agents: &FenceAgents, mut device: FenceDevice, limit: Duration) -> Result<(), String> {
     device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| error.to_string())?);
     if device.lacks_unfencing() {
         return Err(device.faults().join("; "));
     }
-    if !device.offers(Verb::Monitor) {
+    if !device.offers(FenceVerb::Monitor) {
         return Ok(());
     }
-    let timeout = device.timeout(Verb::Monitor, limit).min(limit);
-    device.manners.entry(Verb::Monitor).or_default().timeout = Some(timeout);
-    let answer = ask(agents, &device, (Verb::Monitor, PATIENCE), None, None).await;
-    if answer.is_success() { Ok(()) } else { Err(format!("the device does not respond: {answer}")) }
+    let timeout = device.timeout(FenceVerb::Monitor, limit).min(limit);
+    device.manners.entry(FenceVerb::Monitor).or_default().timeout = Some(timeout);
+    let result = run_action(agents, &device, (FenceVerb::Monitor, DEFAULT_TIMEOUT), None, None).await;
+    if result.is_success() { Ok(()) } else { Err(format!("the device does not respond: {result}")) }
 }
 
 /// Reports whether a node can be fenced: a level works if all its devices have recognized the node.
-fn judge_node(
-    fencing: &Fencing,
+fn check_node(
+    fencing: &Fencer,
     node: &str,
     attributes: &BTreeMap<String, String>,
     known: &BTreeMap<&str, BTreeSet<&str>>,
-) -> Finding {
-    let answers = |name: &&String| known.get(name.as_str()).is_some_and(|nodes| nodes.contains(node));
-    let ways = fencing.levels_of(node, attributes);
-    let good: Vec<&Vec<String>> = ways.iter().filter(|devices| devices.iter().all(|name| answers(&name))).collect();
+) -> FencingFinding {
+    let results = |name: &&String| known.get(name.as_str()).is_some_and(|nodes| nodes.contains(node));
+    let levels = fencing.levels_of(node, attributes);
+    let good: Vec<&Vec<String>> = levels.iter().filter(|devices| devices.iter().all(|name| results(&name))).collect();
     let ends = good.iter().any(|devices| fencing.ends_the_run(devices));
-    let words = match (ways.len(), good.len()) {
+    let message = match (levels.len(), good.len()) {
         (0, _) => "no device can fence it".into(),
         (all, 0) => format!("it cannot be fenced now: none of its {all} levels works"),
         (all, some) if some < all => format!("{some} of its {all} levels work"),
@@ -131,18 +141,22 @@ fn judge_node(
             .into(),
         _ => "it can be fenced".into(),
     };
-    Finding { subject: node.to_owned(), is_good: good.len() == ways.len() && !ways.is_empty(), words }
+    FencingFinding {
+        subject: node.to_owned(),
+        is_good: good.len() == levels.len() && !levels.is_empty(),
+        words: message,
+    }
 }
 
 /// Runs one action on a device. `limit` is the timeout unless the device configures its own.
-pub(super) async fn ask(
-    agents: &Agents,
-    device: &Device,
-    (verb, limit): (Verb, Duration),
+pub(super) async fn run_action(
+    agents: &FenceAgents,
+    device: &FenceDevice,
+    (verb, limit): (FenceVerb, Duration),
     node: Option<&str>,
-    listing: Option<&Listing>,
-) -> Answer {
-    let call = Call {
+    listing: Option<&PlugList>,
+) -> FenceResult {
+    let call = FenceCall {
         ticket: 0,
         device: device.name.clone(),
         agent: device.agent.clone(),
@@ -155,7 +169,7 @@ pub(super) async fn ask(
 }
 
 /// Reports secret files that are missing or world-readable, and a poison-pill disk without direct I/O.
-fn secrets(device: &Device) -> Vec<String> {
+fn check_secrets(device: &FenceDevice) -> Vec<String> {
     let mut faults = Vec::new();
     for (name, path) in device.parameters.0.iter().filter_map(|(name, value)| Some((name, secret_file(value)?))) {
         match std::fs::metadata(path) {
@@ -167,7 +181,7 @@ fn secrets(device: &Device) -> Vec<String> {
         }
     }
     let disk = device.parameters.0.get("disk").filter(|_| device.agent == POISON_PILL);
-    if let Some(disk) = disk.and_then(|disk| Disk::open(Path::new(disk)).ok()).filter(|disk| !disk.is_direct()) {
+    if let Some(disk) = disk.and_then(|disk| PillDisk::open(Path::new(disk)).ok()).filter(|disk| !disk.is_direct()) {
         let names = disk.names().join(" ");
         faults.push(format!(
             "writes by {names} may stay in the page cache, because the file system does not support O_DIRECT"

@@ -3,7 +3,7 @@
 //! The main loop extends it while the lease is valid, a two-node cluster is frozen, or nothing runs here. If the loop
 //! hangs or stops extending, the deadline passes and the watchdog resets the machine.
 //!
-//! Invariant: only [`Keeper::stop`] disarms the watchdog. A daemon that dies leaves it armed.
+//! Invariant: only [`WatchdogFeeder::stop`] disarms the watchdog. A daemon that dies leaves it armed.
 
 use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread::{self, JoinHandle};
@@ -14,37 +14,41 @@ use shimai_io::watchdog::{Watchdog, WatchdogError};
 use shimai_model::time::Instant;
 
 /// The number of feeds per watchdog timeout, so that some may be late.
-const MEALS: u32 = 5;
+const FEEDS_PER_TIMEOUT: u32 = 5;
 
 /// A handle to the thread that feeds the watchdog.
 #[derive(Debug)]
-pub struct Keeper {
-    orders: Sender<Order>,
+pub struct WatchdogFeeder {
+    commands: Sender<FeederCommand>,
     thread: JoinHandle<Result<(), WatchdogError>>,
     timeout: Duration,
 }
 
-enum Order {
+#[doc(hidden)]
+pub use self::WatchdogFeeder as Keeper;
+
+enum FeederCommand {
     Until(Instant),
     Stop,
 }
 
-impl Keeper {
+impl WatchdogFeeder {
     /// Starts a thread that feeds `watchdog` until `until`, or until a later deadline is set.
     ///
     /// # Errors
     /// If the thread cannot be started.
     pub fn start(watchdog: Watchdog, until: Instant) -> std::io::Result<Self> {
-        let (orders, heard) = channel();
+        let (commands, receiver) = channel();
         let timeout = watchdog.timeout();
-        let thread = thread::Builder::new().name("watchdog".into()).spawn(move || keep(watchdog, &heard, until))?;
-        Ok(Self { orders, thread, timeout })
+        let thread =
+            thread::Builder::new().name("watchdog".into()).spawn(move || feed_loop(watchdog, &receiver, until))?;
+        Ok(Self { commands, thread, timeout })
     }
 
     /// Sets the deadline for feeding. The machine resets at most one watchdog timeout after it.
     pub fn feed_until(&self, until: Instant) {
         // The thread runs until it is told to stop.
-        let _ = self.orders.send(Order::Until(until));
+        let _ = self.commands.send(FeederCommand::Until(until));
     }
 
     /// The time without a feed after which the watchdog resets the machine.
@@ -58,20 +62,24 @@ impl Keeper {
     /// # Errors
     /// If the watchdog cannot be disarmed. It then resets the machine.
     pub fn stop(self) -> Result<(), WatchdogError> {
-        let _ = self.orders.send(Order::Stop);
+        let _ = self.commands.send(FeederCommand::Stop);
         self.thread.join().unwrap_or_else(|panic| std::panic::resume_unwind(panic))
     }
 }
 
-fn keep(mut watchdog: Watchdog, orders: &Receiver<Order>, mut until: Instant) -> Result<(), WatchdogError> {
-    let interval = watchdog.timeout() / MEALS;
+fn feed_loop(
+    mut watchdog: Watchdog,
+    commands: &Receiver<FeederCommand>,
+    mut until: Instant,
+) -> Result<(), WatchdogError> {
+    let interval = watchdog.timeout() / FEEDS_PER_TIMEOUT;
     let mut next = clock::now();
     loop {
-        match orders.recv_timeout(next.since(clock::now())) {
-            Ok(Order::Until(later)) => until = later,
-            Ok(Order::Stop) => return watchdog.stop(),
+        match commands.recv_timeout(next.since(clock::now())) {
+            Ok(FeederCommand::Until(later)) => until = later,
+            Ok(FeederCommand::Stop) => return watchdog.stop(),
             Err(RecvTimeoutError::Timeout) => {}
-            // The `Keeper` was dropped without `stop`, so the watchdog will reset the machine.
+            // The `WatchdogFeeder` was dropped without `stop`, so the watchdog will reset the machine.
             Err(RecvTimeoutError::Disconnected) => return Ok(()),
         }
         let now = clock::now();

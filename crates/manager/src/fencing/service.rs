@@ -7,11 +7,11 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot};
 
-use super::agents::{AgentError, Agents};
-use super::check::{Finding, check, monitor};
-use shimai_cluster::fencing::device::Device;
-use shimai_cluster::fencing::machine::{Action, Event, Fencing, Setup};
-use shimai_cluster::fencing::report::Report;
+use super::agents::{AgentError, FenceAgents};
+use super::check::{FencingFinding, check, monitor};
+use shimai_cluster::fencing::device::FenceDevice;
+use shimai_cluster::fencing::machine::{Action, Event, Fencer, FencingSettings};
+use shimai_cluster::fencing::report::FenceReport;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
@@ -20,48 +20,51 @@ const SLEEP_MAX: Duration = Duration::from_secs(60);
 
 /// A handle to this node's fencing task, which ends when the last clone is dropped.
 #[derive(Clone, Debug)]
-pub struct Service {
+pub struct FencingService {
     // Unbounded: there are only a few messages per lost node, and senders cannot wait.
-    orders: mpsc::UnboundedSender<Order>,
-    agents: Agents,
+    commands: mpsc::UnboundedSender<ServiceCommand>,
+    agents: FenceAgents,
     /// The number of configurations so far. An older one that becomes ready later is discarded.
     configurations: Arc<AtomicU64>,
 }
 
-type Look = Box<dyn FnOnce(&Fencing, Instant) + Send>;
+#[doc(hidden)]
+pub use self::FencingService as Service;
 
-enum Order {
+type Query = Box<dyn FnOnce(&Fencer, Instant) + Send>;
+
+enum ServiceCommand {
     Event(Event),
-    Look(Look),
+    Query(Query),
 }
 
-impl Service {
+impl FencingService {
     /// Starts the task on the current runtime. The receiver gets the results of fencing requests.
     #[must_use]
-    pub fn start(agents: Agents) -> (Self, mpsc::UnboundedReceiver<Report>) {
-        let (orders, heard) = mpsc::unbounded_channel();
+    pub fn start(agents: FenceAgents) -> (Self, mpsc::UnboundedReceiver<FenceReport>) {
+        let (commands, receiver) = mpsc::unbounded_channel();
         let (reports, received) = mpsc::unbounded_channel();
-        tokio::spawn(serve(agents.clone(), heard, reports));
-        (Self { orders, agents, configurations: Arc::default() }, received)
+        tokio::spawn(serve(agents.clone(), receiver, reports));
+        (Self { commands, agents, configurations: Arc::default() }, received)
     }
 
     /// Sends an event to the fencing state machine.
     pub fn tell(&self, event: Event) {
         // The task outlives all handles.
-        let _ = self.orders.send(Order::Event(event));
+        let _ = self.commands.send(ServiceCommand::Event(event));
     }
 
     /// Applies a new fencing configuration, after fetching the metadata of new agents. The old one stays in effect
     /// until then. Returns the errors of agents that gave no metadata; their devices are unused until a periodic retry
     /// succeeds.
-    pub async fn configure(&self, mut setup: Setup) -> Vec<AgentError> {
+    pub async fn configure(&self, mut setup: FencingSettings) -> Vec<AgentError> {
         let number = self.configurations.fetch_add(1, Ordering::AcqRel) + 1;
         let errors = self.agents.equip(&mut setup.devices).await;
         if self.configurations.load(Ordering::Acquire) == number {
             self.tell(Event::Configured(setup.clone()));
             if !errors.is_empty() {
                 let latest = Arc::clone(&self.configurations);
-                tokio::spawn(ask_again(self.agents.clone(), self.orders.downgrade(), setup, move || {
+                tokio::spawn(retry_metadata(self.agents.clone(), self.commands.downgrade(), setup, move || {
                     latest.load(Ordering::Acquire) == number
                 }));
             }
@@ -70,18 +73,18 @@ impl Service {
     }
 
     /// Runs a read-only query on the fencing state machine.
-    pub async fn look<T: Send + 'static>(&self, look: impl FnOnce(&Fencing, Instant) -> T + Send + 'static) -> T {
-        let (answer, answered) = oneshot::channel();
-        let look: Look = Box::new(move |fencing, now| {
-            let _ = answer.send(look(fencing, now));
+    pub async fn look<T: Send + 'static>(&self, query: impl FnOnce(&Fencer, Instant) -> T + Send + 'static) -> T {
+        let (reply, receiver) = oneshot::channel();
+        let query: Query = Box::new(move |fencing, now| {
+            let _ = reply.send(query(fencing, now));
         });
-        let _ = self.orders.send(Order::Look(look));
-        answered.await.expect("the task ends only after us")
+        let _ = self.commands.send(ServiceCommand::Query(query));
+        receiver.await.expect("the task ends only after us")
     }
 
     /// Checks that every device works and knows its nodes, without fencing any. `nodes` has all nodes with their
     /// attributes.
-    pub async fn check(&self, nodes: &BTreeMap<String, BTreeMap<String, String>>) -> Vec<Finding> {
+    pub async fn check(&self, nodes: &BTreeMap<String, BTreeMap<String, String>>) -> Vec<FencingFinding> {
         let fencing = self.look(|fencing, _| fencing.clone()).await;
         check(&self.agents, &fencing, nodes).await
     }
@@ -91,7 +94,7 @@ impl Service {
         let mut lines = Vec::new();
         for agent in self.agents.installed() {
             lines.push(match self.agents.describe(&agent).await {
-                Ok(metadata) => format!("{agent} - {}", metadata.words),
+                Ok(metadata) => format!("{agent} - {}", metadata.description),
                 Err(error) => error.to_string(),
             });
         }
@@ -102,32 +105,32 @@ impl Service {
     ///
     /// # Errors
     /// The reason why it does not.
-    pub async fn monitor(&self, device: Device, limit: Duration) -> Result<(), String> {
+    pub async fn monitor(&self, device: FenceDevice, limit: Duration) -> Result<(), String> {
         monitor(&self.agents, device, limit).await
     }
 
     /// The fence agents that this service runs.
     #[must_use]
-    pub const fn agents(&self) -> &Agents {
+    pub const fn agents(&self) -> &FenceAgents {
         &self.agents
     }
 }
 
 /// Retries fetching missing metadata, since an agent may be installed later or have been slow at boot.
-async fn ask_again(
-    agents: Agents,
-    orders: mpsc::WeakUnboundedSender<Order>,
-    mut setup: Setup,
+async fn retry_metadata(
+    agents: FenceAgents,
+    commands: mpsc::WeakUnboundedSender<ServiceCommand>,
+    mut setup: FencingSettings,
     is_latest: impl Fn() -> bool + Send,
 ) {
     loop {
         tokio::time::sleep(SLEEP_MAX).await;
-        let missing = |setup: &Setup| setup.devices.iter().filter(|device| device.metadata.is_none()).count();
+        let missing = |setup: &FencingSettings| setup.devices.iter().filter(|device| device.metadata.is_none()).count();
         let before = missing(&setup);
         agents.equip(&mut setup.devices).await;
-        let Some(orders) = orders.upgrade().filter(|_| is_latest()) else { return };
+        let Some(commands) = commands.upgrade().filter(|_| is_latest()) else { return };
         if missing(&setup) < before {
-            let _ = orders.send(Order::Event(Event::Configured(setup.clone())));
+            let _ = commands.send(ServiceCommand::Event(Event::Configured(setup.clone())));
         }
         if missing(&setup) == 0 {
             return;
@@ -135,21 +138,25 @@ async fn ask_again(
     }
 }
 
-async fn serve(agents: Agents, mut orders: mpsc::UnboundedReceiver<Order>, reports: mpsc::UnboundedSender<Report>) {
-    let mut fencing = Fencing::default();
-    let (answer, mut answers) = mpsc::unbounded_channel();
+async fn serve(
+    agents: FenceAgents,
+    mut commands: mpsc::UnboundedReceiver<ServiceCommand>,
+    reports: mpsc::UnboundedSender<FenceReport>,
+) {
+    let mut fencing = Fencer::default();
+    let (reply, mut results) = mpsc::unbounded_channel();
     loop {
         let left = fencing.next_deadline().map_or(SLEEP_MAX, |deadline| deadline.since(clock::now()).min(SLEEP_MAX));
         let event = tokio::select! {
-            order = orders.recv() => match order {
+            command = commands.recv() => match command {
                 None => return,
-                Some(Order::Event(event)) => event,
-                Some(Order::Look(look)) => {
-                    look(&fencing, clock::now());
+                Some(ServiceCommand::Event(event)) => event,
+                Some(ServiceCommand::Query(query)) => {
+                    query(&fencing, clock::now());
                     continue;
                 }
             },
-            Some((ticket, answer)) = answers.recv() => Event::Ended { ticket, answer },
+            Some((ticket, reply)) = results.recv() => Event::Ended { ticket, answer: reply },
             () = tokio::time::sleep(left) => Event::Timer,
         };
         let mut actions = Vec::new();
@@ -163,9 +170,9 @@ async fn serve(agents: Agents, mut orders: mpsc::UnboundedReceiver<Order>, repor
                 }
                 Action::Run(call) => {
                     tracing::debug!(device = call.device, verb = %call.verb, target = call.target, "an agent is run");
-                    let (agents, answer) = (agents.clone(), answer.clone());
+                    let (agents, reply) = (agents.clone(), reply.clone());
                     tokio::spawn(async move {
-                        let _ = answer.send((call.ticket, agents.run(&call).await));
+                        let _ = reply.send((call.ticket, agents.run(&call).await));
                     });
                 }
             }

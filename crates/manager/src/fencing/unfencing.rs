@@ -4,14 +4,14 @@ use std::collections::BTreeSet;
 use std::path::Path;
 use std::time::Duration;
 
-use super::agents::Agents;
-use super::check::ask;
-use shimai_cluster::fencing::call::Power;
-use shimai_cluster::fencing::device::{Device, Verb};
+use super::agents::FenceAgents;
+use super::check::run_action;
+use shimai_cluster::fencing::call::PowerState;
+use shimai_cluster::fencing::device::{FenceDevice, FenceVerb};
 
 /// The reason why this node is not unfenced.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub(crate) enum ShutOut {
+pub(crate) enum UnfenceError {
     /// A device failed, with this message.
     Failed(String),
     /// The node was unfenced, and has been fenced since. Its running services are unaware of that.
@@ -20,60 +20,66 @@ pub(crate) enum ShutOut {
 
 /// Unfences this node on every device. `limit` is the timeout for each action.
 ///
-/// The file `notes` lists the devices that have done so since boot. If the node `was_away`, those are only asked
+/// The file `record_path` lists the devices that have done so since boot. If the node `was_away`, those are only asked
 /// whether it is still unfenced. Otherwise it cannot have been fenced, and a different status only reflects changed
 /// parameters.
-pub(crate) async fn let_in(
-    agents: &Agents,
-    devices: Vec<Device>,
-    (notes, was_away): (&Path, bool),
+pub(crate) async fn unfence_all(
+    agents: &FenceAgents,
+    devices: Vec<FenceDevice>,
+    (record_path, was_away): (&Path, bool),
     limit: Duration,
-) -> Result<(), ShutOut> {
-    let known = std::fs::read_to_string(notes).unwrap_or_default();
+) -> Result<(), UnfenceError> {
+    let known = std::fs::read_to_string(record_path).unwrap_or_default();
     let mut known: BTreeSet<String> = known.lines().map(str::to_owned).collect();
     let count = known.len();
     known.retain(|name| devices.iter().any(|device| device.name == *name));
     if known.len() < count {
-        note(notes, &known)?;
+        record_devices(record_path, &known)?;
     }
     for device in devices {
         let name = device.name.clone();
-        enter(agents, device, was_away && known.contains(&name), limit).await?;
+        unfence_device(agents, device, was_away && known.contains(&name), limit).await?;
         if known.insert(name) {
-            note(notes, &known)?;
+            record_devices(record_path, &known)?;
         }
     }
     Ok(())
 }
 
-async fn enter(agents: &Agents, mut device: Device, may_be_fenced: bool, limit: Duration) -> Result<(), ShutOut> {
-    let failed = |why: String| ShutOut::Failed(format!("{}: {why}", device.name));
+async fn unfence_device(
+    agents: &FenceAgents,
+    mut device: FenceDevice,
+    may_be_fenced: bool,
+    limit: Duration,
+) -> Result<(), UnfenceError> {
+    let failed = |why: String| UnfenceError::Failed(format!("{}: {why}", device.name));
     device.metadata = Some(agents.describe(&device.agent).await.map_err(|error| failed(error.to_string()))?);
-    let tell = |verb| ask(agents, &device, (verb, limit), Some(agents.node()), None);
+    let run_verb = |verb| run_action(agents, &device, (verb, limit), Some(agents.node()), None);
     if !may_be_fenced {
-        let answer = tell(Verb::On).await;
-        if !answer.is_success() {
-            return Err(failed(format!("on: {answer}")));
+        let result = run_verb(FenceVerb::On).await;
+        if !result.is_success() {
+            return Err(failed(format!("on: {result}")));
         }
     }
-    if !device.offers(Verb::Status) {
+    if !device.offers(FenceVerb::Status) {
         return if may_be_fenced {
             Err(failed("the device cannot report whether this node is still unfenced; reboot this node".into()))
         } else {
             Ok(())
         };
     }
-    let answer = tell(Verb::Status).await;
-    match answer.power() {
-        Some(Power::On) => Ok(()),
-        Some(Power::Off) if may_be_fenced => Err(ShutOut::Fenced),
-        Some(Power::Off) => Err(failed("the device unfenced this node, but reports it as fenced".into())),
-        None => Err(failed(format!("status: {answer}"))),
+    let result = run_verb(FenceVerb::Status).await;
+    match result.power() {
+        Some(PowerState::On) => Ok(()),
+        Some(PowerState::Off) if may_be_fenced => Err(UnfenceError::Fenced),
+        Some(PowerState::Off) => Err(failed("the device unfenced this node, but reports it as fenced".into())),
+        None => Err(failed(format!("status: {result}"))),
     }
 }
 
-fn note(notes: &Path, devices: &BTreeSet<String>) -> Result<(), ShutOut> {
+fn record_devices(record_path: &Path, devices: &BTreeSet<String>) -> Result<(), UnfenceError> {
     let text: String = devices.iter().flat_map(|name| [name, "\n"]).collect();
-    let written = notes.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(notes, text));
-    written.map_err(|error| ShutOut::Failed(format!("{}: {error}", notes.display())))
+    let written =
+        record_path.parent().map_or(Ok(()), std::fs::create_dir_all).and_then(|()| std::fs::write(record_path, text));
+    written.map_err(|error| UnfenceError::Failed(format!("{}: {error}", record_path.display())))
 }

@@ -4,7 +4,7 @@
 //! not, because the others then cannot decide anything. Two threads are used, because the reader may hang on the disk
 //! forever. A machine that hangs entirely is left to its watchdog.
 //!
-//! Not here: the fencing node's side (`pill`), and resetting the machine (`io::watchdog::end_machine`; the caller
+//! Not here: the fencing node's side (`pill`), and resetting the machine (`io::watchdog::reboot_or_power_off`; the caller
 //! supplies the action).
 
 use std::path::PathBuf;
@@ -14,21 +14,24 @@ use std::sync::mpsc::{Receiver, RecvTimeoutError, Sender, channel};
 use std::thread;
 use std::time::Duration;
 
-use super::pill::{Disk, INTERVAL, PillError, SILENCE};
-use shimai_cluster::fencing::slot::{Ending, Life};
+use super::pill::{INTERVAL, PillDisk, PillError, SILENCE_TIMEOUT};
+use shimai_cluster::fencing::slot::{SelfFenceAction, SlotHeartbeat};
 use shimai_cluster::state::Incarnation;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
 /// How long a node without a lease may fail to reach its slot before it fences itself.
-pub const PATIENCE: Duration = Duration::from_secs(10);
+pub const SLOT_TIMEOUT: Duration = Duration::from_secs(10);
+
+#[doc(hidden)]
+pub use self::SLOT_TIMEOUT as PATIENCE;
 
 /// The interval for checking that timeout.
-const LOOK: Duration = Duration::from_millis(200);
+const CHECK_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The settings for polling a poison-pill slot.
 #[derive(Clone, Debug)]
-pub struct Listener {
+pub struct SlotSettings {
     /// The shared disk.
     pub disk: PathBuf,
     /// The name of this node.
@@ -39,86 +42,101 @@ pub struct Listener {
     pub watchdog: Duration,
 }
 
+#[doc(hidden)]
+pub use self::SlotSettings as Listener;
+
 /// A handle to the threads that poll this node's slot. Dropping it records on the disk that the polling has stopped.
 #[derive(Debug)]
-pub struct Watcher {
-    news: Sender<News>,
-    is_over: Arc<AtomicBool>,
+pub struct SlotWatcher {
+    events: Sender<SlotEvent>,
+    is_stopped: Arc<AtomicBool>,
 }
 
-enum News {
+#[doc(hidden)]
+pub use self::SlotWatcher as Watcher;
+
+enum SlotEvent {
     /// The slot was read and written at that time.
     Reached(Instant),
     /// The lease is valid until this time.
     Lease(Instant),
     /// A fencing request was found.
-    Order(Ending, String),
-    /// The `Watcher` was dropped.
-    Over,
+    FenceRequest(SelfFenceAction, String),
+    /// The `SlotWatcher` was dropped.
+    Stopped,
 }
 
-impl Watcher {
+impl SlotWatcher {
     /// Starts polling the slot. Other nodes can rely on it once this returns, and only then may the node take part.
     ///
     /// `end` fences the machine. If it returns, it has failed, and it is called again.
     ///
     /// # Errors
     /// If the disk fails or has no slot for the node.
-    pub fn start(listener: Listener, end: impl FnMut(Ending, &str) + Send + 'static) -> Result<Self, PillError> {
-        let disk = Disk::open(&listener.disk)?;
+    pub fn start(
+        settings: SlotSettings,
+        end: impl FnMut(SelfFenceAction, &str) + Send + 'static,
+    ) -> Result<Self, PillError> {
+        let disk = PillDisk::open(&settings.disk)?;
         let milliseconds = |time: Duration| u32::try_from(time.as_millis()).unwrap_or(u32::MAX);
-        let life = Life {
-            incarnation: listener.incarnation,
+        let heartbeat = SlotHeartbeat {
+            incarnation: settings.incarnation,
             beat: 0,
-            patience_ms: milliseconds(PATIENCE),
-            watchdog_ms: milliseconds(listener.watchdog),
+            patience_ms: milliseconds(SLOT_TIMEOUT),
+            watchdog_ms: milliseconds(settings.watchdog),
             taken: 0,
         };
-        disk.put_life(&listener.node, &life)?;
-        let (news, heard) = channel();
-        let is_over = Arc::new(AtomicBool::new(false));
-        let reader = Reader { disk, node: listener.node, life, news: news.clone(), is_over: Arc::clone(&is_over) };
+        disk.write_heartbeat(&settings.node, &heartbeat)?;
+        let (events, receiver) = channel();
+        let is_stopped = Arc::new(AtomicBool::new(false));
+        let reader = SlotReader {
+            disk,
+            node: settings.node,
+            heartbeat,
+            events: events.clone(),
+            is_stopped: Arc::clone(&is_stopped),
+        };
         thread::Builder::new().name("pill-slot".into()).spawn(move || reader.run())?;
-        thread::Builder::new().name("pill-judge".into()).spawn(move || judge(&heard, end))?;
-        Ok(Self { news, is_over })
+        thread::Builder::new().name("pill-judge".into()).spawn(move || self_fence_loop(&receiver, end))?;
+        Ok(Self { events, is_stopped })
     }
 
     /// Reports that this node's lease is valid until `until`.
     pub fn leased_until(&self, until: Instant) {
-        // The `judge` thread outlives this handle.
-        let _ = self.news.send(News::Lease(until));
+        // The `self_fence_loop` thread outlives this handle.
+        let _ = self.events.send(SlotEvent::Lease(until));
     }
 }
 
-impl Drop for Watcher {
+impl Drop for SlotWatcher {
     fn drop(&mut self) {
-        self.is_over.store(true, Ordering::Release);
-        let _ = self.news.send(News::Over);
+        self.is_stopped.store(true, Ordering::Release);
+        let _ = self.events.send(SlotEvent::Stopped);
     }
 }
 
 /// The thread that reads fencing requests and writes the heartbeat.
-struct Reader {
-    disk: Disk,
+struct SlotReader {
+    disk: PillDisk,
     node: String,
-    life: Life,
-    news: Sender<News>,
-    is_over: Arc<AtomicBool>,
+    heartbeat: SlotHeartbeat,
+    events: Sender<SlotEvent>,
+    is_stopped: Arc<AtomicBool>,
 }
 
-impl Reader {
+impl SlotReader {
     fn run(mut self) {
-        while !self.is_over.load(Ordering::Acquire) {
-            let begun = clock::now();
-            match self.beat() {
+        while !self.is_stopped.load(Ordering::Acquire) {
+            let started_at = clock::now();
+            match self.poll_slot() {
                 Ok(None) => {
-                    let _ = self.news.send(News::Reached(begun));
+                    let _ = self.events.send(SlotEvent::Reached(started_at));
                     clock::pause(INTERVAL);
                 }
-                Ok(Some(news)) => {
-                    let _ = self.news.send(news);
+                Ok(Some(events)) => {
+                    let _ = self.events.send(events);
                     // If self-fencing fails, write again before the sender takes the silence as proof.
-                    clock::pause(SILENCE - INTERVAL);
+                    clock::pause(SILENCE_TIMEOUT - INTERVAL);
                 }
                 Err(error) => {
                     tracing::warn!(%error, "cannot access this node's slot on the shared disk");
@@ -127,33 +145,36 @@ impl Reader {
             }
         }
         // Clear the watchdog and the acknowledgement, so that silence no longer proves anything.
-        self.life = Life { beat: self.life.beat + 1, watchdog_ms: 0, taken: 0, ..self.life };
-        let _ = self.disk.put_life(&self.node, &self.life);
+        self.heartbeat = SlotHeartbeat { beat: self.heartbeat.beat + 1, watchdog_ms: 0, taken: 0, ..self.heartbeat };
+        let _ = self.disk.write_heartbeat(&self.node, &self.heartbeat);
     }
 
-    fn beat(&mut self) -> Result<Option<News>, PillError> {
-        let order = self.disk.order(&self.node)?.filter(|order| order.incarnation == self.life.incarnation);
-        self.life.beat += 1;
-        self.life.taken = order.as_ref().map_or(0, |order| order.number);
-        self.disk.put_life(&self.node, &self.life)?;
-        Ok(order.map(|order| News::Order(order.ending, format!("{} requested it through the shared disk", order.by))))
+    fn poll_slot(&mut self) -> Result<Option<SlotEvent>, PillError> {
+        let request =
+            self.disk.read_request(&self.node)?.filter(|request| request.incarnation == self.heartbeat.incarnation);
+        self.heartbeat.beat += 1;
+        self.heartbeat.taken = request.as_ref().map_or(0, |request| request.number);
+        self.disk.write_heartbeat(&self.node, &self.heartbeat)?;
+        Ok(request.map(|request| {
+            SlotEvent::FenceRequest(request.action, format!("{} requested it through the shared disk", request.by))
+        }))
     }
 }
 
 /// Fences this machine on request, or when its slot is unreachable for too long and it has no lease.
-fn judge(news: &Receiver<News>, mut end: impl FnMut(Ending, &str)) {
+fn self_fence_loop(events: &Receiver<SlotEvent>, mut end: impl FnMut(SelfFenceAction, &str)) {
     let (mut reached, mut lease) = (clock::now(), clock::now());
     loop {
-        match news.recv_timeout(LOOK) {
-            Ok(News::Reached(at)) => reached = reached.max(at),
-            Ok(News::Lease(until)) => lease = until,
-            Ok(News::Order(ending, why)) => end(ending, &why),
-            Ok(News::Over) | Err(RecvTimeoutError::Disconnected) => return,
+        match events.recv_timeout(CHECK_INTERVAL) {
+            Ok(SlotEvent::Reached(at)) => reached = reached.max(at),
+            Ok(SlotEvent::Lease(until)) => lease = until,
+            Ok(SlotEvent::FenceRequest(ending, why)) => end(ending, &why),
+            Ok(SlotEvent::Stopped) | Err(RecvTimeoutError::Disconnected) => return,
             Err(RecvTimeoutError::Timeout) => {}
         }
         let now = clock::now();
-        if now.since(reached) > PATIENCE && now > lease {
-            end(Ending::Reboot, "it has no lease and cannot access its slot on the shared disk");
+        if now.since(reached) > SLOT_TIMEOUT && now > lease {
+            end(SelfFenceAction::Reboot, "it has no lease and cannot access its slot on the shared disk");
         }
     }
 }
@@ -162,28 +183,29 @@ fn judge(news: &Receiver<News>, mut end: impl FnMut(Ending, &str)) {
 mod tests {
     use super::*;
     use crate::fencing::pill;
-    use shimai_cluster::fencing::call::{Answer, Call};
-    use shimai_cluster::fencing::device::Verb;
-    use shimai_cluster::fencing::parameters::Parameters;
+    use shimai_cluster::fencing::call::{FenceCall, FenceResult};
+    use shimai_cluster::fencing::device::FenceVerb;
+    use shimai_cluster::fencing::parameters::FenceParameters;
 
-    fn ask(disk: &std::path::Path, verb: Verb) -> Answer {
-        let input = Parameters([("disk".to_owned(), disk.display().to_string())].into());
+    fn run_action(disk: &std::path::Path, verb: FenceVerb) -> FenceResult {
+        let input = FenceParameters([("disk".to_owned(), disk.display().to_string())].into());
         let (device, agent, target) = ("pill".into(), "poison-pill".into(), Some("n2".into()));
-        let call = Call { ticket: 1, device, agent, verb, target, input, timeout: Duration::from_secs(60) };
+        let call = FenceCall { ticket: 1, device, agent, verb, target, input, timeout: Duration::from_secs(60) };
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         runtime.block_on(pill::run("n1", &call))
     }
 
     #[test]
     fn node_obeys_only_a_poison_pill_for_its_own_incarnation() {
-        let folder = tempfile::tempdir().unwrap();
-        let disk = folder.path().join("disk");
+        let dir = tempfile::tempdir().unwrap();
+        let disk = dir.path().join("disk");
         pill::prepare(&disk, &["n1".into(), "n2".into()], false).unwrap();
-        assert_eq!(ask(&disk, Verb::Status).power(), None, "it has never listened");
+        assert_eq!(run_action(&disk, FenceVerb::Status).power(), None, "it has never listened");
         let start = |counter| {
             let incarnation = Incarnation { counter, random: 1 };
             let (ended, ends) = channel();
-            let listener = Listener { disk: disk.clone(), node: "n2".into(), incarnation, watchdog: Duration::ZERO };
+            let settings =
+                SlotSettings { disk: disk.clone(), node: "n2".into(), incarnation, watchdog: Duration::ZERO };
             let end = move |ending, why: &str| {
                 let _ = ended.send((ending, why.to_owned()));
                 // Simulate a dead machine by never returning.
@@ -191,19 +213,19 @@ mod tests {
                     thread::park();
                 }
             };
-            (Watcher::start(listener, end).unwrap(), ends)
+            (SlotWatcher::start(settings, end).unwrap(), ends)
         };
         let (watcher, ends) = start(1);
-        assert_eq!(ask(&disk, Verb::Status).power(), Some(shimai_cluster::fencing::call::Power::On));
-        let order = disk.clone();
-        let killer = thread::spawn(move || ask(&order, Verb::Reboot));
+        assert_eq!(run_action(&disk, FenceVerb::Status).power(), Some(shimai_cluster::fencing::call::PowerState::On));
+        let request = disk.clone();
+        let killer = thread::spawn(move || run_action(&request, FenceVerb::Reboot));
         let (ending, why) = ends.recv_timeout(Duration::from_secs(30)).unwrap();
-        assert_eq!((ending, why.as_str()), (Ending::Reboot, "n1 requested it through the shared disk"));
+        assert_eq!((ending, why.as_str()), (SelfFenceAction::Reboot, "n1 requested it through the shared disk"));
         // The node restarts, and ignores the old request.
         std::mem::forget(watcher);
         let (_watcher, ends) = start(2);
-        let answer = killer.join().unwrap();
-        assert!(answer.is_success(), "{answer:?}");
+        let result = killer.join().unwrap();
+        assert!(result.is_success(), "{result:?}");
         assert!(ends.recv_timeout(Duration::from_secs(3)).is_err());
     }
 }

@@ -19,8 +19,8 @@ pub(crate) struct Authority {
 
 impl Authority {
     /// Creates the certificate authority of a new cluster.
-    pub(crate) fn found(cluster: &str) -> Result<Self, IdentityError> {
-        let mut parameters = timeless(&format!("shimai cluster {cluster}"));
+    pub(crate) fn create(cluster: &str) -> Result<Self, IdentityError> {
+        let mut parameters = non_expiring_params(&format!("shimai cluster {cluster}"));
         parameters.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         parameters.key_usages = vec![KeyUsagePurpose::KeyCertSign];
         let key = KeyPair::generate().map_err(IdentityError::Request)?;
@@ -29,14 +29,14 @@ impl Authority {
     }
 
     /// Loads the certificate authority. Fails if this member lacks its key.
-    pub(crate) fn read(folder: &Path) -> Result<Self, IdentityError> {
-        let path = folder.join("authority.key");
+    pub(crate) fn read(dir: &Path) -> Result<Self, IdentityError> {
+        let path = dir.join("authority.key");
         if !path.exists() {
             return Err(IdentityError::NoAuthority);
         }
         let key = std::fs::read_to_string(&path).map_err(file_error(&path, "read"))?;
         let key = KeyPair::from_pem(&key).map_err(|_| content_error(&path, "key"))?;
-        let path = folder.join("authority.pem");
+        let path = dir.join("authority.pem");
         let certificate = std::fs::read_to_string(&path).map_err(file_error(&path, "read"))?;
         let issuer = Issuer::from_ca_cert_pem(&certificate, key).map_err(|_| content_error(&path, "certificate"))?;
         Ok(Self { certificate, issuer })
@@ -56,7 +56,7 @@ impl Authority {
     pub(crate) fn sign(&self, name: &str, request: &str) -> Result<String, IdentityError> {
         check_name(name)?;
         let request = CertificateSigningRequestParams::from_pem(request).map_err(IdentityError::Request)?;
-        let mut parameters = timeless(name);
+        let mut parameters = non_expiring_params(name);
         let names = CertificateParams::new([name.to_owned(), ANY_MEMBER.to_owned()]).map_err(IdentityError::Request)?;
         parameters.subject_alt_names = names.subject_alt_names;
         parameters.key_usages = vec![KeyUsagePurpose::DigitalSignature];
@@ -68,17 +68,17 @@ impl Authority {
 
 /// The key pair of a node that requests a certificate. The private key never leaves its directory.
 #[derive(Debug)]
-pub(crate) struct Applicant(KeyPair);
+pub(crate) struct NodeKey(KeyPair);
 
-impl Applicant {
-    /// Loads the key in `folder`, or creates it. The key identifies the node when it retries a join.
-    pub(crate) fn open(folder: &Path) -> Result<Self, IdentityError> {
-        let path = folder.join("member.key");
+impl NodeKey {
+    /// Loads the key in `dir`, or creates it. The key identifies the node when it retries a join.
+    pub(crate) fn open(dir: &Path) -> Result<Self, IdentityError> {
+        let path = dir.join("member.key");
         if path.exists() {
             let text = std::fs::read_to_string(&path).map_err(file_error(&path, "read"))?;
             return KeyPair::from_pem(&text).map(Self).map_err(|_| content_error(&path, "key"));
         }
-        create_folder(folder).map_err(file_error(folder, "make"))?;
+        create_folder(dir).map_err(file_error(dir, "make"))?;
         let key = KeyPair::generate().map_err(IdentityError::Request)?;
         replace(&path, key.serialize_pem().as_bytes()).map_err(file_error(&path, "write"))?;
         Ok(Self(key))
@@ -93,12 +93,12 @@ impl Applicant {
 }
 
 /// The fingerprint of a signing request's key, used to recognize a retry.
-pub(crate) fn key_of(request: &str) -> Result<String, IdentityError> {
+pub(crate) fn key_fingerprint(request: &str) -> Result<String, IdentityError> {
     let request = CertificateSigningRequestParams::from_pem(request).map_err(IdentityError::Request)?;
     Ok(super::fingerprint(request.public_key.der_bytes()))
 }
 
-fn timeless(name: &str) -> CertificateParams {
+fn non_expiring_params(name: &str) -> CertificateParams {
     let mut parameters = CertificateParams::default();
     (parameters.not_before, parameters.not_after) = (date_time_ymd(1970, 1, 1), date_time_ymd(9999, 12, 31));
     parameters.distinguished_name.push(DnType::CommonName, name);

@@ -19,8 +19,8 @@ use sha2::{Digest, Sha256};
 use thiserror::Error;
 
 use super::store::{create_folder, remove, replace};
-pub(super) use certificate::{Applicant, Authority, key_of};
-pub(super) use tls::{Pinned, TlsSettings, any_member, is_named, unjudged};
+pub(super) use certificate::{Authority, NodeKey, key_fingerprint};
+pub(super) use tls::{PinnedVerifier, TlsSettings, any_member, is_valid_for, unverified_client_config};
 
 /// An extra name in every member's certificate, for a joining node that knows no member names yet. No node may have
 /// this name.
@@ -74,9 +74,9 @@ pub(super) struct Identity {
 
 impl Identity {
     /// Reads what [`write`](Self::write) has written.
-    pub(super) fn read(folder: &Path) -> Result<Self, IdentityError> {
+    pub(super) fn read(dir: &Path) -> Result<Self, IdentityError> {
         let read = |name: &str| {
-            let path = folder.join(name);
+            let path = dir.join(name);
             std::fs::read(&path).map_err(|source| file_error(&path, "read")(source)).map(|bytes| (path, bytes))
         };
         let certificate = |name| {
@@ -88,18 +88,19 @@ impl Identity {
         Ok(Self { certificate: certificate("member.pem")?, authority: certificate("authority.pem")?, key })
     }
 
-    /// Stores the member's and the authority's certificates, and the authority's key if `signs` has it, all as PEM. The
+    /// Stores the member's and the authority's certificates, and the authority's key if `authority_key` has it, all as PEM. The
     /// member's key already exists.
     pub(super) fn write(
-        folder: &Path,
+        dir: &Path,
         member: &str,
         authority: &str,
-        signs: Option<&str>,
+        authority_key: Option<&str>,
     ) -> Result<(), IdentityError> {
-        create_folder(folder).map_err(file_error(folder, "make"))?;
-        let files = [("authority.key", signs), ("authority.pem", Some(authority)), ("member.pem", Some(member))];
+        create_folder(dir).map_err(file_error(dir, "make"))?;
+        let files =
+            [("authority.key", authority_key), ("authority.pem", Some(authority)), ("member.pem", Some(member))];
         for (name, text) in files {
-            let path = folder.join(name);
+            let path = dir.join(name);
             // A key left by an earlier attempt belongs to another authority, so remove it.
             let done = text.map_or_else(|| remove(&path), |text| replace(&path, text.as_bytes()));
             done.map_err(file_error(&path, "write"))?;
@@ -170,11 +171,11 @@ mod tests {
 
     #[test]
     fn identity_files_round_trip_and_are_private_to_the_owner() {
-        let folder = tempfile::tempdir().unwrap();
-        let home = folder.path().join("cluster");
-        let authority = Authority::found("c").unwrap();
-        let applicant = Applicant::open(&home).unwrap();
-        let certificate = authority.sign("a", &applicant.request().unwrap()).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let home = dir.path().join("cluster");
+        let authority = Authority::create("c").unwrap();
+        let node_key = NodeKey::open(&home).unwrap();
+        let certificate = authority.sign("a", &node_key.request().unwrap()).unwrap();
         Identity::write(&home, &certificate, authority.certificate(), Some(&authority.key())).unwrap();
         let identity = Identity::read(&home).unwrap();
         let again = Authority::read(&home).unwrap();
@@ -192,12 +193,16 @@ mod tests {
 
     #[test]
     fn a_certificate_has_the_name_that_the_authority_gave() {
-        let folder = tempfile::tempdir().unwrap();
-        let authority = Authority::found("c").unwrap();
-        let request = Applicant::open(folder.path()).unwrap().request().unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let authority = Authority::create("c").unwrap();
+        let request = NodeKey::open(dir.path()).unwrap().request().unwrap();
         let pem = authority.sign("a", &request).unwrap();
         let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).unwrap();
-        assert!(is_named(&certificate, "a") && is_named(&certificate, ANY_MEMBER) && !is_named(&certificate, "b"));
+        assert!(
+            is_valid_for(&certificate, "a")
+                && is_valid_for(&certificate, ANY_MEMBER)
+                && !is_valid_for(&certificate, "b")
+        );
         assert!(authority.sign("b", "-----BEGIN NOTHING-----").is_err());
     }
 }

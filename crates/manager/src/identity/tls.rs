@@ -18,15 +18,15 @@ use rustls::{
 use super::{ANY_MEMBER, Identity, IdentityError, fingerprint};
 
 /// The fixed time at which all certificates are validated.
-const ALWAYS: Duration = Duration::from_secs(2_000_000_000);
+const FIXED_TIME: Duration = Duration::from_secs(2_000_000_000);
 
-/// A time source that always returns `ALWAYS`, so that a wrong system clock has no effect.
+/// A time source that always returns `FIXED_TIME`, so that a wrong system clock has no effect.
 #[derive(Debug)]
-struct NoClock;
+struct FixedTime;
 
-impl TimeProvider for NoClock {
+impl TimeProvider for FixedTime {
     fn current_time(&self) -> Option<UnixTime> {
-        Some(UnixTime::since_unix_epoch(ALWAYS))
+        Some(UnixTime::since_unix_epoch(FIXED_TIME))
     }
 }
 
@@ -57,13 +57,13 @@ impl TlsSettings {
         let roots = Arc::new(roots);
         // A joining node pins the authority's certificate, so the chain must include it.
         let chain = vec![identity.certificate.clone(), identity.authority.clone()];
-        let client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(NoClock));
+        let client = ClientConfig::builder_with_details(Arc::clone(&provider), Arc::new(FixedTime));
         let client = client.with_protocol_versions(&[&TLS13])?.with_root_certificates(Arc::clone(&roots));
         let mut client = client.with_client_auth_cert(chain.clone(), identity.key.clone_key())?;
         client.resumption = Resumption::disabled();
         let verifier = WebPkiClientVerifier::builder_with_provider(roots, Arc::clone(&provider));
         let verifier = verifier.allow_unauthenticated().build().map_err(|error| Error::General(error.to_string()))?;
-        let server = ServerConfig::builder_with_details(provider, Arc::new(NoClock));
+        let server = ServerConfig::builder_with_details(provider, Arc::new(FixedTime));
         let server = server.with_protocol_versions(&[&TLS13])?.with_client_cert_verifier(verifier);
         let mut server = server.with_single_cert(chain, identity.key.clone_key())?;
         server.send_tls13_tickets = 0;
@@ -72,24 +72,24 @@ impl TlsSettings {
 }
 
 /// Whether an already verified certificate is valid for the member `name`.
-pub(crate) fn is_named(certificate: &CertificateDer<'_>, name: &str) -> bool {
+pub(crate) fn is_valid_for(certificate: &CertificateDer<'_>, name: &str) -> bool {
     let parsed = ParsedCertificate::try_from(certificate);
     parsed.is_ok_and(|parsed| ServerName::try_from(name).is_ok_and(|name| verify_server_name(&parsed, &name).is_ok()))
 }
 
 /// The certificate verifier of a joining node: it trusts members whose authority has the given fingerprint.
 #[derive(Debug)]
-pub(crate) struct Pinned {
+pub(crate) struct PinnedVerifier {
     authority: String,
     provider: Arc<CryptoProvider>,
 }
 
-impl Pinned {
+impl PinnedVerifier {
     /// A client configuration without a certificate, and the server name to use with it.
     pub(crate) fn client(authority: String) -> Result<(Arc<ClientConfig>, ServerName<'static>), IdentityError> {
         let provider = Arc::new(provider());
         let verifier = Arc::new(Self { authority, provider: Arc::clone(&provider) });
-        let client = ClientConfig::builder_with_details(provider, Arc::new(NoClock));
+        let client = ClientConfig::builder_with_details(provider, Arc::new(FixedTime));
         let client = client.with_protocol_versions(&[&TLS13])?.dangerous().with_custom_certificate_verifier(verifier);
         let mut client = client.with_no_client_auth();
         client.resumption = Resumption::disabled();
@@ -102,7 +102,7 @@ pub(crate) fn any_member() -> ServerName<'static> {
     ServerName::try_from(ANY_MEMBER).expect("it is a domain name")
 }
 
-impl ServerCertVerifier for Pinned {
+impl ServerCertVerifier for PinnedVerifier {
     fn verify_server_cert(
         &self,
         certificate: &CertificateDer<'_>,
@@ -147,18 +147,18 @@ impl ServerCertVerifier for Pinned {
 
 /// A verifier that accepts any certificate.
 #[derive(Debug)]
-struct Anybody(Arc<CryptoProvider>);
+struct AcceptAnyVerifier(Arc<CryptoProvider>);
 
 /// A client configuration that accepts any certificate, for health checks. Validating it is left to the server's real
 /// clients.
-pub(crate) fn unjudged() -> Result<Arc<ClientConfig>, Error> {
+pub(crate) fn unverified_client_config() -> Result<Arc<ClientConfig>, Error> {
     let provider = Arc::new(provider());
     let client = ClientConfig::builder_with_provider(Arc::clone(&provider)).with_protocol_versions(&[&TLS13])?;
-    let client = client.dangerous().with_custom_certificate_verifier(Arc::new(Anybody(provider)));
+    let client = client.dangerous().with_custom_certificate_verifier(Arc::new(AcceptAnyVerifier(provider)));
     Ok(Arc::new(client.with_no_client_auth()))
 }
 
-impl ServerCertVerifier for Anybody {
+impl ServerCertVerifier for AcceptAnyVerifier {
     fn verify_server_cert(
         &self,
         _certificate: &CertificateDer<'_>,

@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use thiserror::Error;
 
-use super::{Application, Comeback, Newcomer, Papers, Token, Welcome};
-use crate::consensus::{Consensus, Inner, ProposeError, Timing};
-use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, key_of};
+use super::{JoinReply, JoinRequest, JoinToken, MemberCertificates, NewMember, RejoinRequest};
+use crate::consensus::{Consensus, Inner, ProposeError, RaftTiming};
+use crate::identity::{Authority, IdentityError, fingerprint, fingerprint_of_pem, hexadecimal, key_fingerprint};
 use shimai_cluster::state::{Entry, Member, MemberKind, Refusal};
 use shimai_io::clock;
 use shimai_io::random::fill_random;
@@ -73,10 +73,10 @@ pub struct Invitation {
 /// The open invitations, keyed by the hash of their secret so that lookup timing reveals nothing. Only the issuing
 /// daemon knows them, and they end with it.
 #[derive(Debug, Default)]
-pub(crate) struct Invitations(Mutex<BTreeMap<String, Open>>);
+pub(crate) struct Invitations(Mutex<BTreeMap<String, OpenInvitation>>);
 
 #[derive(Debug)]
-struct Open {
+struct OpenInvitation {
     node: Option<String>,
     until: Instant,
     /// The key that used the token. That key may retry, because its reply may have been lost.
@@ -91,13 +91,13 @@ impl Invitations {
         if all.len() >= INVITATIONS_MAX {
             return Err(AdmissionError::TooMany);
         }
-        let open = Open { node: invitation.node, until: now + invitation.lasts, used_by: None };
+        let open = OpenInvitation { node: invitation.node, until: now + invitation.lasts, used_by: None };
         all.insert(fingerprint(secret.as_bytes()), open);
         Ok(())
     }
 
     /// Redeems an invitation. Returns whether the node may replace a member of the same name.
-    fn take(&self, secret: &str, node: &str, key: &str) -> Result<bool, AdmissionError> {
+    fn redeem(&self, secret: &str, node: &str, key: &str) -> Result<bool, AdmissionError> {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let open = all.get_mut(&fingerprint(secret.as_bytes())).filter(|open| open.until > clock::now());
         let open = open.filter(|open| open.used_by.as_deref().is_none_or(|used| used == key));
@@ -118,17 +118,17 @@ impl Consensus {
     ///
     /// # Errors
     /// This member cannot sign, or there are too many tokens.
-    pub fn invite(&self, invitation: Invitation) -> Result<Token, AdmissionError> {
+    pub fn invite(&self, invitation: Invitation) -> Result<JoinToken, AdmissionError> {
         let inner = self.inner();
-        let authority = Authority::read(&inner.settings.folder)?;
+        let authority = Authority::read(&inner.settings.dir)?;
         let mut secret = [0; 16];
         fill_random(&mut secret)?;
         let secret = hexadecimal(&secret);
         let state = inner.state.borrow().clone();
         let addresses = state.members.get(&inner.node).map(|member| member.addresses.clone()).unwrap_or_default();
-        inner.ways.invitations.open(&secret, invitation)?;
-        let is_tight = inner.settings.timing == Timing::TIGHT;
-        Ok(Token { addresses, authority: fingerprint_of_pem(authority.certificate())?, secret, is_tight })
+        inner.channels.invitations.open(&secret, invitation)?;
+        let is_tight = inner.settings.timing == RaftTiming::TIGHT;
+        Ok(JoinToken { addresses, authority: fingerprint_of_pem(authority.certificate())?, secret, is_tight })
     }
 
     /// Begins to remove a member permanently: first its vote, then its entry. It has left when the state's member list
@@ -143,43 +143,48 @@ impl Consensus {
 
 impl Inner {
     /// Admits a new node that presents a token, and issues its certificate.
-    pub(crate) async fn admit(&self, application: &Application) -> Result<Welcome, AdmissionError> {
-        let Application { newcomer, secret, request } = application;
-        let authority = Authority::read(&self.settings.folder)?;
-        let may_replace = self.ways.invitations.take(secret, &newcomer.node, &key_of(request)?)?;
+    pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<JoinReply, AdmissionError> {
+        let JoinRequest { newcomer, secret, request } = join_request;
+        let authority = Authority::read(&self.settings.dir)?;
+        let may_replace = self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?)?;
         if !may_replace && self.state.borrow().members.contains_key(&newcomer.node) {
             return Err(AdmissionError::Taken(newcomer.node.clone()));
         }
         let certificate = authority.sign(&newcomer.node, request)?;
-        let number = self.enlist(newcomer, fingerprint_of_pem(&certificate)?).await?;
+        let number = self.add_member(newcomer, fingerprint_of_pem(&certificate)?).await?;
         // An arbiter only votes and admits no nodes, so it does not get the authority's key.
-        let signs = (newcomer.kind == MemberKind::Node).then(|| authority.key());
-        let papers = Papers { member: certificate, authority: authority.certificate().to_owned(), signs };
-        Ok(self.welcome(number, Some(papers)))
+        let authority_key = (newcomer.kind == MemberKind::Node).then(|| authority.key());
+        let certificates =
+            MemberCertificates { member: certificate, authority: authority.certificate().to_owned(), authority_key };
+        Ok(self.join_reply(number, Some(certificates)))
     }
 
     /// Readmits a member that needs a new store. It keeps its certificate.
-    pub(crate) async fn readmit(&self, node: &str, comeback: &Comeback) -> Result<Welcome, AdmissionError> {
-        if let Some(known) = comeback.charter.filter(|known| known.number > self.charter.number) {
+    pub(crate) async fn readmit(
+        &self,
+        node: &str,
+        rejoin_request: &RejoinRequest,
+    ) -> Result<JoinReply, AdmissionError> {
+        if let Some(known) = rejoin_request.epoch.filter(|known| known.number > self.epoch.number) {
             return Err(AdmissionError::Behind(known.number));
         }
-        if node == self.node || self.reaches(node) {
+        if node == self.node || self.is_reachable(node) {
             return Err(AdmissionError::Alive(node.to_owned()));
         }
-        if comeback.lost_in == Some(self.charter) && self.note_lost_store(node) {
+        if rejoin_request.lost_in == Some(self.epoch) && self.record_lost_store(node) {
             // This member is about to become the only voter, and admits the other one at its next attempt.
             return Err(ProposeError::NoLeader.into());
         }
         let member = self.state.borrow().members.get(node).cloned();
         let member = member.ok_or_else(|| Refusal::Unknown(node.to_owned()))?;
-        let addresses: Vec<SocketAddr> = comeback.addresses.clone().unwrap_or(member.addresses);
-        let newcomer = Newcomer { node: node.to_owned(), kind: member.kind, addresses };
-        let number = self.enlist(&newcomer, member.fingerprint).await?;
-        Ok(self.welcome(number, None))
+        let addresses: Vec<SocketAddr> = rejoin_request.addresses.clone().unwrap_or(member.addresses);
+        let newcomer = NewMember { node: node.to_owned(), kind: member.kind, addresses };
+        let number = self.add_member(&newcomer, member.fingerprint).await?;
+        Ok(self.join_reply(number, None))
     }
 
     /// Commits a member under a number that was never used, and returns that number.
-    async fn enlist(&self, newcomer: &Newcomer, fingerprint: String) -> Result<u64, AdmissionError> {
+    async fn add_member(&self, newcomer: &NewMember, fingerprint: String) -> Result<u64, AdmissionError> {
         let (kind, addresses) = (newcomer.kind, newcomer.addresses.clone());
         let mut member = Member { number: 0, kind, addresses, fingerprint, incarnation: None };
         let mut attempt = 0;
@@ -194,9 +199,9 @@ impl Inner {
         }
     }
 
-    fn welcome(&self, number: u64, papers: Option<Papers>) -> Welcome {
+    fn join_reply(&self, number: u64, certificates: Option<MemberCertificates>) -> JoinReply {
         let members = self.state.borrow().members.clone();
-        Welcome { number, charter: self.charter, members, papers }
+        JoinReply { number, epoch: self.epoch, members, certificates }
     }
 }
 
@@ -204,28 +209,28 @@ impl Inner {
 mod tests {
     use super::*;
 
-    const LONG: Duration = Duration::from_secs(1000);
+    const LONG_LIFETIME: Duration = Duration::from_secs(1000);
 
-    fn open(node: Option<&str>, lasts: Duration) -> Invitations {
+    fn open(node: Option<&str>, lifetime: Duration) -> Invitations {
         let invitations = Invitations::default();
-        invitations.open("s", Invitation { node: node.map(str::to_owned), lasts }).unwrap();
+        invitations.open("s", Invitation { node: node.map(str::to_owned), lasts: lifetime }).unwrap();
         invitations
     }
 
     #[test]
     fn token_can_be_reused_only_by_the_same_key_and_node() {
-        let invitations = open(None, LONG);
-        assert!(matches!(invitations.take("t", "b", "key"), Err(AdmissionError::Uninvited)));
-        assert!(!invitations.take("s", "b", "key").unwrap(), "nobody is replaced by somebody new");
-        assert!(matches!(invitations.take("s", "b", "other"), Err(AdmissionError::Uninvited)));
-        assert!(matches!(invitations.take("s", "c", "key"), Err(AdmissionError::Name { .. })));
-        assert!(invitations.take("s", "b", "key").unwrap(), "the answer was lost");
+        let invitations = open(None, LONG_LIFETIME);
+        assert!(matches!(invitations.redeem("t", "b", "key"), Err(AdmissionError::Uninvited)));
+        assert!(!invitations.redeem("s", "b", "key").unwrap(), "nobody is replaced by somebody new");
+        assert!(matches!(invitations.redeem("s", "b", "other"), Err(AdmissionError::Uninvited)));
+        assert!(matches!(invitations.redeem("s", "c", "key"), Err(AdmissionError::Name { .. })));
+        assert!(invitations.redeem("s", "b", "key").unwrap(), "the answer was lost");
     }
 
     #[test]
     fn token_is_refused_for_another_name_or_after_expiry() {
-        assert!(matches!(open(Some("b"), LONG).take("s", "c", "key"), Err(AdmissionError::Name { .. })));
-        assert!(open(Some("b"), LONG).take("s", "b", "key").unwrap());
-        assert!(matches!(open(None, Duration::ZERO).take("s", "b", "key"), Err(AdmissionError::Uninvited)));
+        assert!(matches!(open(Some("b"), LONG_LIFETIME).redeem("s", "c", "key"), Err(AdmissionError::Name { .. })));
+        assert!(open(Some("b"), LONG_LIFETIME).redeem("s", "b", "key").unwrap());
+        assert!(matches!(open(None, Duration::ZERO).redeem("s", "b", "key"), Err(AdmissionError::Uninvited)));
     }
 }

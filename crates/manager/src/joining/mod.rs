@@ -29,27 +29,29 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
+#[doc(hidden)]
+pub use self::JoinToken as Token;
 pub use super::identity::IdentityError;
-use super::identity::{self, Applicant, Authority, Identity, Pinned, TlsSettings};
+use super::identity::{self, Authority, Identity, NodeKey, PinnedVerifier, TlsSettings};
 pub use super::store::StoreError;
-use super::store::{Head, Store};
-use super::transport::{Frame, HANDSHAKE_MAX, Kind};
+use super::store::{Store, StoreHeader};
+use super::transport::{Frame, FrameKind, HANDSHAKE_TIMEOUT};
 use crate::Boxed;
 pub(super) use host::Invitations;
 pub use host::{AdmissionError, Invitation};
 use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
 use shimai_io::random::random_u64;
-pub use token::{Token, TokenError};
+pub use token::{JoinToken, TokenError};
 
 /// The timeout for a member's reply, which needs a commit.
-const ANSWER_MAX: Duration = Duration::from_secs(60);
+const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// The maximum size of a reply, which contains the member list.
-const ANSWER_BYTES_MAX: usize = 1 << 20;
+const REPLY_BYTES_MAX: usize = 1 << 20;
 
 /// The description of a node that founds or joins a cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct Newcomer {
+pub struct NewMember {
     /// The node's name.
     pub node: String,
     /// Whether it becomes a full node or an arbiter.
@@ -57,6 +59,9 @@ pub struct Newcomer {
     /// The addresses at which other members reach it, in order of preference.
     pub addresses: Vec<SocketAddr>,
 }
+
+#[doc(hidden)]
+pub use self::NewMember as Newcomer;
 
 /// The reason why a node has not become a member. It may retry.
 #[derive(Debug, Error)]
@@ -86,8 +91,8 @@ pub enum JoinError {
 
 /// The join request of a new node.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Application {
-    pub(super) newcomer: Newcomer,
+pub(super) struct JoinRequest {
+    pub(super) newcomer: NewMember,
     pub(super) secret: String,
     /// The certificate signing request, as PEM.
     pub(super) request: String,
@@ -95,9 +100,10 @@ pub(super) struct Application {
 
 /// The rejoin request of a member that needs a new store.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Comeback {
+pub(super) struct RejoinRequest {
     pub(super) addresses: Option<Vec<SocketAddr>>,
-    pub(super) charter: Option<Charter>,
+    #[serde(rename = "charter")]
+    pub(super) epoch: Option<Charter>,
     /// The epoch in which the member last took part, if its store is lost or damaged and the epoch is certain.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) lost_in: Option<Charter>,
@@ -105,20 +111,23 @@ pub(super) struct Comeback {
 
 /// The reply to a successful join or rejoin.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Welcome {
+pub(super) struct JoinReply {
     pub(super) number: u64,
-    pub(super) charter: Charter,
+    #[serde(rename = "charter")]
+    pub(super) epoch: Charter,
     pub(super) members: BTreeMap<String, Member>,
-    pub(super) papers: Option<Papers>,
+    #[serde(rename = "papers")]
+    pub(super) certificates: Option<MemberCertificates>,
 }
 
 /// The certificates for a new member, as PEM.
 #[derive(Debug, Serialize, Deserialize)]
-pub(super) struct Papers {
+pub(super) struct MemberCertificates {
     pub(super) member: String,
     pub(super) authority: String,
     /// The authority's key, for full members.
-    pub(super) signs: Option<String>,
+    #[serde(rename = "signs")]
+    pub(super) authority_key: Option<String>,
 }
 
 /// Creates the files of a new cluster whose only member is this node. It uses no network and starts nothing; call
@@ -126,17 +135,17 @@ pub(super) struct Papers {
 ///
 /// # Errors
 /// The node belongs to a cluster, or its directory cannot be written.
-pub fn found(folder: &Path, cluster: &str, founder: &Newcomer) -> Result<(), JoinError> {
-    check(folder, founder)?;
-    let authority = Authority::found(cluster)?;
-    let request = Applicant::open(folder)?.request()?;
+pub fn create_cluster(dir: &Path, cluster: &str, founder: &NewMember) -> Result<(), JoinError> {
+    check(dir, founder)?;
+    let authority = Authority::create(cluster)?;
+    let request = NodeKey::open(dir)?.request()?;
     let member = authority.sign(&founder.node, &request)?;
-    Identity::write(folder, &member, authority.certificate(), Some(&authority.key()))?;
-    let identity = Identity::read(folder)?;
-    let random = random_u64().map_err(StoreError::at(folder, "get random bytes for"))?;
-    let charter = Charter { number: 1, random };
+    Identity::write(dir, &member, authority.certificate(), Some(&authority.key()))?;
+    let identity = Identity::read(dir)?;
+    let random = random_u64().map_err(StoreError::at(dir, "get random bytes for"))?;
+    let epoch = Charter { number: 1, random };
     let number = 1;
-    let itself = Member {
+    let own_member = Member {
         number,
         kind: founder.kind,
         addresses: founder.addresses.clone(),
@@ -144,31 +153,35 @@ pub fn found(folder: &Path, cluster: &str, founder: &Newcomer) -> Result<(), Joi
         incarnation: None,
     };
     let entries = vec![
-        Entry::Found { name: cluster.to_owned(), charter },
-        Entry::Admit { node: founder.node.clone(), member: itself },
+        Entry::Found { name: cluster.to_owned(), charter: epoch },
+        Entry::Admit { node: founder.node.clone(), member: own_member },
     ];
-    let head = Head::new(identity.cluster(), founder.node.clone(), number, charter);
-    Ok(Store::create(folder, head, entries)?)
+    let head = StoreHeader::new(identity.cluster(), founder.node.clone(), number, epoch);
+    Ok(Store::create(dir, head, entries)?)
 }
+
+#[doc(hidden)]
+pub use self::create_cluster as found;
 
 /// Joins this node to the cluster that issued the token. It receives the log after `Consensus::start`.
 ///
 /// # Errors
 /// The node belongs to a cluster, or the cluster does not admit it.
-pub async fn join(folder: &Path, token: &Token, newcomer: &Newcomer) -> Result<(), JoinError> {
-    join_boxed(folder, token, newcomer).await
+pub async fn join(dir: &Path, token: &JoinToken, newcomer: &NewMember) -> Result<(), JoinError> {
+    join_boxed(dir, token, newcomer).await
 }
 
-fn join_boxed<'a>(folder: &'a Path, token: &'a Token, newcomer: &'a Newcomer) -> Boxed<'a, Result<(), JoinError>> {
+fn join_boxed<'a>(dir: &'a Path, token: &'a JoinToken, newcomer: &'a NewMember) -> Boxed<'a, Result<(), JoinError>> {
     Box::pin(async move {
-        check(folder, newcomer)?;
-        let request = Applicant::open(folder)?.request()?;
-        let application = Application { newcomer: newcomer.clone(), secret: token.secret.clone(), request };
-        let caller = Pinned::client(token.authority.clone())?;
-        let welcome = ask(&token.addresses, &caller, "join", &application).await?;
-        let papers = welcome.papers.as_ref().ok_or_else(|| JoinError::Refused("there is no certificate".into()))?;
-        Identity::write(folder, &papers.member, &papers.authority, papers.signs.as_deref())?;
-        settle(folder, &newcomer.node, welcome, Vec::new())
+        check(dir, newcomer)?;
+        let request = NodeKey::open(dir)?.request()?;
+        let join_request = JoinRequest { newcomer: newcomer.clone(), secret: token.secret.clone(), request };
+        let caller = PinnedVerifier::client(token.authority.clone())?;
+        let join_reply = request_any_member(&token.addresses, &caller, "join", &join_request).await?;
+        let certificates =
+            join_reply.certificates.as_ref().ok_or_else(|| JoinError::Refused("there is no certificate".into()))?;
+        Identity::write(dir, &certificates.member, &certificates.authority, certificates.authority_key.as_deref())?;
+        create_store(dir, &newcomer.node, join_reply, Vec::new())
     })
 }
 
@@ -179,88 +192,89 @@ fn join_boxed<'a>(folder: &'a Path, token: &'a Token, newcomer: &'a Newcomer) ->
 ///
 /// # Errors
 /// The node is no longer a member, or no other member can be reached.
-pub async fn rejoin(
-    folder: &Path,
-    through: &[SocketAddr],
-    addresses: Option<Vec<SocketAddr>>,
-) -> Result<(), JoinError> {
-    rejoin_boxed(folder, through, addresses).await
+pub async fn rejoin(dir: &Path, through: &[SocketAddr], addresses: Option<Vec<SocketAddr>>) -> Result<(), JoinError> {
+    rejoin_boxed(dir, through, addresses).await
 }
 
 fn rejoin_boxed<'a>(
-    folder: &'a Path,
+    dir: &'a Path,
     through: &'a [SocketAddr],
     addresses: Option<Vec<SocketAddr>>,
 ) -> Boxed<'a, Result<(), JoinError>> {
     Box::pin(async move {
-        let identity = Identity::read(folder)?;
-        let old = match Store::head(folder) {
+        let identity = Identity::read(dir)?;
+        let old = match Store::header(dir) {
             Err(error @ StoreError::InUse { .. }) => return Err(error.into()),
             old => old.ok(),
         };
         let tls = TlsSettings::new(&identity)?;
-        let lost_in = Store::epoch_of_lost_store(folder);
-        let comeback = Comeback { addresses, charter: lost_in.or(old.as_ref().map(|head| head.charter)), lost_in };
-        let welcome = ask(through, &(tls.client, identity::any_member()), "return", &comeback).await?;
-        let own =
-            welcome.members.iter().find(|(_, member)| member.number == welcome.number).map(|(node, _)| node.clone());
+        let lost_in = Store::epoch_of_lost_store(dir);
+        let rejoin_request =
+            RejoinRequest { addresses, epoch: lost_in.or(old.as_ref().map(|head| head.epoch)), lost_in };
+        let join_reply =
+            request_any_member(through, &(tls.client, identity::any_member()), "return", &rejoin_request).await?;
+        let own = join_reply
+            .members
+            .iter()
+            .find(|(_, member)| member.number == join_reply.number)
+            .map(|(node, _)| node.clone());
         let node = own.ok_or_else(|| JoinError::Refused("this node is not in the list of members".into()))?;
-        settle(folder, &node, welcome, old.map(|head| head.starts).unwrap_or_default())
+        create_store(dir, &node, join_reply, old.map(|head| head.starts).unwrap_or_default())
     })
 }
 
-fn check(folder: &Path, newcomer: &Newcomer) -> Result<(), JoinError> {
+fn check(dir: &Path, newcomer: &NewMember) -> Result<(), JoinError> {
     identity::check_name(&newcomer.node)?;
     let is_callable = |address: &SocketAddr| !address.ip().is_unspecified() && address.port() != 0;
     if newcomer.addresses.is_empty() || !newcomer.addresses.iter().all(is_callable) {
         return Err(JoinError::NoAddress(newcomer.node.clone()));
     }
-    let log = folder.join("log");
+    let log = dir.join("log");
     if log.exists() { Err(JoinError::Member { path: log.display().to_string() }) } else { Ok(()) }
 }
 
 /// Creates the store, the last step that makes the node a member. Keeps the earlier incarnations, since other members
 /// may remember them.
-fn settle(folder: &Path, node: &str, welcome: Welcome, starts: Vec<Incarnation>) -> Result<(), JoinError> {
-    let cluster = Identity::read(folder)?.cluster();
-    let mut head = Head::new(cluster, node.to_owned(), welcome.number, welcome.charter);
-    (head.members, head.starts) = (welcome.members, starts);
-    Ok(Store::create(folder, head, Vec::new())?)
+fn create_store(dir: &Path, node: &str, join_reply: JoinReply, starts: Vec<Incarnation>) -> Result<(), JoinError> {
+    let cluster = Identity::read(dir)?.cluster();
+    let mut head = StoreHeader::new(cluster, node.to_owned(), join_reply.number, join_reply.epoch);
+    (head.members, head.starts) = (join_reply.members, starts);
+    Ok(Store::create(dir, head, Vec::new())?)
 }
 
 type Client = (Arc<ClientConfig>, ServerName<'static>);
 
 /// Sends a request to the first member that can be reached.
-async fn ask(
+async fn request_any_member(
     addresses: &[SocketAddr],
     client: &Client,
     topic: &str,
     what: &impl Serialize,
-) -> Result<Welcome, JoinError> {
+) -> Result<JoinReply, JoinError> {
     let body = serde_json::to_vec(what).map_err(|error| JoinError::Refused(error.to_string()))?;
-    let question = Frame { id: 0, kind: Kind::Question, topic: topic.to_owned(), body };
-    let mut whys = Vec::new();
+    let request = Frame { id: 0, kind: FrameKind::Request, topic: topic.to_owned(), body };
+    let mut errors = Vec::new();
     for address in addresses {
-        match call(*address, client, &question).await {
-            Ok(Frame { kind: Kind::Answer, body, .. }) => {
+        match call(*address, client, &request).await {
+            Ok(Frame { kind: FrameKind::Reply, body, .. }) => {
                 return serde_json::from_slice(&body).map_err(|error| JoinError::Refused(error.to_string()));
             }
-            Ok(answer) => return Err(JoinError::Refused(String::from_utf8_lossy(&answer.body).into_owned())),
-            Err(error) => whys.push(format!("{address}: {error}")),
+            Ok(reply) => return Err(JoinError::Refused(String::from_utf8_lossy(&reply.body).into_owned())),
+            Err(error) => errors.push(format!("{address}: {error}")),
         }
     }
-    Err(JoinError::Unreachable(whys.join("; ")))
+    Err(JoinError::Unreachable(errors.join("; ")))
 }
 
-async fn call(address: SocketAddr, (client, name): &Client, question: &Frame) -> std::io::Result<Frame> {
+async fn call(address: SocketAddr, (client, name): &Client, request: &Frame) -> std::io::Result<Frame> {
     let connect = async {
         let socket = TcpStream::connect(address).await?;
         TlsConnector::from(Arc::clone(client)).connect(name.clone(), socket).await
     };
-    let mut stream = timeout(HANDSHAKE_MAX, connect).await??;
-    timeout(ANSWER_MAX, async {
-        question.write(&mut stream).await?;
-        Frame::read(&mut stream, ANSWER_BYTES_MAX).await
+    let mut stream = timeout(HANDSHAKE_TIMEOUT, connect).await??;
+    timeout(REPLY_TIMEOUT, async {
+        request.write(&mut stream).await?;
+        Frame::read(&mut stream, REPLY_BYTES_MAX).await
     })
     .await?
 }
@@ -271,8 +285,8 @@ mod tests {
 
     #[test]
     fn released_join_messages_keep_every_field() {
-        crate::samples::assert_samples_survive::<Application>("members/application");
-        crate::samples::assert_samples_survive::<Comeback>("members/comeback");
-        crate::samples::assert_samples_survive::<Welcome>("members/welcome");
+        crate::samples::assert_samples_survive::<JoinRequest>("members/application");
+        crate::samples::assert_samples_survive::<RejoinRequest>("members/comeback");
+        crate::samples::assert_samples_survive::<JoinReply>("members/welcome");
     }
 }

@@ -20,7 +20,7 @@ const PREFIX: &str = "shimai-join/1/";
 
 /// A secret join token. `Display` formats it, and `FromStr` parses it.
 #[derive(Clone, PartialEq, Eq)]
-pub struct Token {
+pub struct JoinToken {
     pub(super) addresses: Vec<SocketAddr>,
     pub(super) authority: String,
     pub(super) secret: String,
@@ -30,7 +30,7 @@ pub struct Token {
 /// The values of PACE, indexed by `is_tight`.
 const PACES: [&str; 2] = ["ordinary", "tight"];
 
-impl Token {
+impl JoinToken {
     /// Whether the cluster uses the short timeouts of `--tight`.
     #[must_use]
     pub fn is_tight(&self) -> bool {
@@ -55,7 +55,7 @@ pub enum TokenError {
     Incomplete,
 }
 
-impl fmt::Display for Token {
+impl fmt::Display for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let addresses: Vec<String> = self.addresses.iter().map(ToString::to_string).collect();
         let pace = PACES[usize::from(self.is_tight)];
@@ -64,23 +64,23 @@ impl fmt::Display for Token {
     }
 }
 
-impl fmt::Debug for Token {
+impl fmt::Debug for JoinToken {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.debug_struct("Token").field("addresses", &self.addresses).finish_non_exhaustive()
     }
 }
 
-impl FromStr for Token {
+impl FromStr for JoinToken {
     type Err = TokenError;
 
     fn from_str(line: &str) -> Result<Self, TokenError> {
         let line = line.trim();
         let rest = line.strip_prefix(PREFIX).ok_or(TokenError::Foreign)?;
-        let (text, sum) = line.rsplit_once('/').ok_or(TokenError::Incomplete)?;
+        let (text, checksum) = line.rsplit_once('/').ok_or(TokenError::Incomplete)?;
         let parts: Vec<&str> = rest.split('/').collect();
         let &[addresses, authority, secret, pace, _] = &parts[..] else { return Err(TokenError::Incomplete) };
         let addresses = addresses.split(',').map(str::parse).collect::<Result<Vec<SocketAddr>, _>>();
-        if sum != format!("{:08x}", crc32c::crc32c(text.as_bytes())) {
+        if checksum != format!("{:08x}", crc32c::crc32c(text.as_bytes())) {
             return Err(TokenError::Incomplete);
         }
         let addresses = addresses.map_err(|_| TokenError::Incomplete)?;
@@ -96,22 +96,22 @@ mod tests {
     #[test]
     fn token_round_trips_and_any_truncation_is_refused() {
         let addresses = vec!["192.0.2.1:7790".parse().unwrap(), "[2001:db8::1]:7790".parse().unwrap()];
-        let token = Token { addresses, authority: "ab12".into(), secret: "cd34".into(), is_tight: true };
+        let token = JoinToken { addresses, authority: "ab12".into(), secret: "cd34".into(), is_tight: true };
         let line = token.to_string();
         assert!(line.starts_with("shimai-join/1/192.0.2.1:7790,[2001:db8::1]:7790/ab12/cd34/tight/"), "{line}");
         assert_eq!(format!(" {line}\n").parse(), Ok(token.clone()));
         assert!(!format!("{token:?}").contains("cd34"));
         for cut in PREFIX.len()..line.len() {
-            assert_eq!(line[..cut].parse::<Token>(), Err(TokenError::Incomplete), "{cut}");
+            assert_eq!(line[..cut].parse::<JoinToken>(), Err(TokenError::Incomplete), "{cut}");
         }
-        assert_eq!("shimai-join/2/x".parse::<Token>(), Err(TokenError::Foreign));
+        assert_eq!("shimai-join/2/x".parse::<JoinToken>(), Err(TokenError::Foreign));
     }
 
     proptest::proptest! {
         #[test]
         fn any_token_with_a_valid_checksum_is_refused_or_round_trips(rest in r"(192\.0\.2\.1:7|\PC{0,4})(/\PC{0,4}){1,3}/tight") {
             let text = format!("{PREFIX}{rest}");
-            if let Ok(token) = format!("{text}/{:08x}", crc32c::crc32c(text.as_bytes())).parse::<Token>() {
+            if let Ok(token) = format!("{text}/{:08x}", crc32c::crc32c(text.as_bytes())).parse::<JoinToken>() {
                 proptest::prop_assert_eq!(token.to_string().parse(), Ok(token));
             }
         }

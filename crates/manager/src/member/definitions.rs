@@ -2,25 +2,25 @@
 //!
 //! Every start follows a probe, so the probe of a volume waits until the log has that fact.
 
-use super::{Member, message};
-use crate::consensus::Call;
+use super::{MemberTask, message};
+use crate::consensus::MemberCall;
 use crate::volumes::{probed_resource, publish_definition, watch_undefined};
 use shimai_cluster::controller::Event;
-use shimai_cluster::execution::Demand;
+use shimai_cluster::execution::NodeRequest;
 
-impl Member {
+impl MemberTask {
     /// Passes a request of the leader to the controller.
-    pub(super) fn on_demand(&mut self, call: Call) {
-        let demand: Demand = match message::decode(&call.body) {
-            Ok(demand) => demand,
+    pub(super) fn on_node_request(&mut self, call: MemberCall) {
+        let request: NodeRequest = match message::decode(&call.body) {
+            Ok(request) => request,
             Err(why) => return call.refuse(why),
         };
         call.answer(Vec::new());
-        let Some(resource) = probed_resource(&demand) else { return self.tell_controller(Event::Demand(demand)) };
+        let Some(resource) = probed_resource(&request) else { return self.notify_controller(Event::Demand(request)) };
         let consensus = self.consensus.clone();
-        self.come_back_with(async move {
+        self.spawn_for_controller(async move {
             publish_definition(&consensus, &resource).await;
-            Some(Event::Demand(demand))
+            Some(Event::Demand(request))
         });
     }
 

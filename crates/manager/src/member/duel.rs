@@ -13,14 +13,16 @@ use std::time::Duration;
 
 use tokio::sync::oneshot;
 
-use super::{Event, Member};
-use crate::fencing::pill::Disk;
+use super::{MemberTask, TaskEvent};
+use crate::fencing::pill::PillDisk;
 use shimai_cluster::configuration::AbsolutePath;
 use shimai_cluster::effective;
 use shimai_cluster::fencing::machine::Event as FencingEvent;
-use shimai_cluster::fencing::report::Report;
-use shimai_cluster::grants::{Grantee, Mark, Means, Pair, PairAction, PairEvent, PairView, Vote};
-use shimai_cluster::quorum::Readiness;
+use shimai_cluster::fencing::report::FenceReport;
+use shimai_cluster::grants::{
+    FailoverMethod, Grantee, PairAction, PairEvent, PairView, QuorumMark, TwoNodeFailover, Vote,
+};
+use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::state::{Charter, Entry, MemberKind};
 use shimai_io::clock;
 use shimai_io::random::random_u64;
@@ -28,111 +30,115 @@ use shimai_model::time::Instant;
 
 /// How long the node with less to lose waits before it fences its peer. It exceeds what most power switches need;
 /// `priority-fencing-delay` overrides it.
-const HEAD_START: Duration = Duration::from_secs(5);
+const FENCE_DELAY: Duration = Duration::from_secs(5);
 
 /// The interval for checking that both nodes can be powered off, since an agent may be installed later.
-const LOOK_AGAIN: Duration = Duration::from_secs(10);
+const RECHECK_INTERVAL: Duration = Duration::from_secs(10);
 
 /// The delay before retrying the log rewrite, for example after a full disk.
-const AGAIN: Duration = Duration::from_secs(2);
+const RETRY_DELAY: Duration = Duration::from_secs(2);
 
 /// The error for an operator's confirmation when the peer has claimed the quorum disk.
-const OVERTAKEN: &str = "the quorum disk shows that the other node continued alone, so it has writes that this node lacks; bring it \
+const PEER_CLAIMED_DISK: &str = "the quorum disk shows that the other node continued alone, so it has writes that this node lacks; bring it \
      back, or discard them with `shimai cluster promote RESOURCE --alone NODE`";
 
 /// This node's state for two-node failover.
-pub(super) struct Duel {
-    pair: Pair,
-    /// Whether each node can power off the other. `looked` is the time of that check.
-    is_possible: bool,
-    looked: Option<Instant>,
+pub(super) struct TwoNode {
+    pair: TwoNodeFailover,
+    /// Whether each node can power off the other. `checked_at` is the time of that check.
+    can_power_off: bool,
+    checked_at: Option<Instant>,
     /// The node with the other half of the votes.
     other: Option<String>,
     /// The mechanism by which this node could continue without its peer.
-    means: Option<Means>,
+    tiebreaker: Option<FailoverMethod>,
     /// That mechanism, if this incarnation may use it now.
-    ready: Option<Means>,
+    ready_tiebreaker: Option<FailoverMethod>,
     /// The error from the last access to the quorum disk.
     disk_error: Option<String>,
     /// The end of the freeze, unless it is extended. It gives a node that has continued alone time to renew its lease.
     frozen_until: Option<Instant>,
     /// When the daemon last reported that it is shutting down, which it repeats meanwhile. Services that cannot move
     /// are then stopped.
-    ending: Option<Instant>,
-    /// When the peer's last message arrived. `is_told` is whether its loss was reported to `pair`.
-    heard: Option<Instant>,
-    is_told: bool,
+    shutdown_reported_at: Option<Instant>,
+    /// When the peer's last message arrived. `is_loss_reported` is whether its loss was reported to `pair`.
+    last_contact: Option<Instant>,
+    is_loss_reported: bool,
     /// The request number and the target of the fencing that `pair` has requested.
-    victim: Option<(u64, Grantee)>,
+    fence_target: Option<(u64, Grantee)>,
     /// Whether this node is becoming the only voter because the other one has lost its store.
     is_replacing_peer: bool,
     /// Reply channels of operators who confirmed that the peer is off, and wait for this node to continue alone.
-    mourners: Vec<oneshot::Sender<Result<(), String>>>,
+    confirm_replies: Vec<oneshot::Sender<Result<(), String>>>,
 }
 
-impl Duel {
+impl TwoNode {
     pub(super) fn new(own: Grantee) -> Self {
         Self {
-            pair: Pair::new(own.node, own.incarnation, HEAD_START),
-            is_possible: false,
-            looked: None,
+            pair: TwoNodeFailover::new(own.node, own.incarnation, FENCE_DELAY),
+            can_power_off: false,
+            checked_at: None,
             other: None,
-            means: None,
-            ready: None,
+            tiebreaker: None,
+            ready_tiebreaker: None,
             disk_error: None,
             frozen_until: None,
-            ending: None,
-            heard: None,
-            is_told: false,
-            victim: None,
+            shutdown_reported_at: None,
+            last_contact: None,
+            is_loss_reported: false,
+            fence_target: None,
             is_replacing_peer: false,
-            mourners: Vec::new(),
+            confirm_replies: Vec::new(),
         }
     }
 
-    pub(super) fn aims_at(&self, node: &str) -> bool {
-        self.victim.as_ref().is_some_and(|(_, victim)| victim.node == node)
+    pub(super) fn is_fencing(&self, node: &str) -> bool {
+        self.fence_target.as_ref().is_some_and(|(_, fence_target)| fence_target.node == node)
     }
 }
 
-impl Member {
+impl MemberTask {
     /// Whether this node is frozen: without quorum, and waiting until its peer is confirmed dead or returns.
     pub(super) fn is_frozen(&self) -> bool {
-        !self.has_quorum && self.freezes()
+        !self.has_quorum && self.freezes_without_quorum()
     }
 
     /// Whether this node freezes if it loses quorum.
-    pub(super) fn freezes(&self) -> bool {
-        self.duel.frozen_until.is_some()
+    pub(super) fn freezes_without_quorum(&self) -> bool {
+        self.two_node.frozen_until.is_some()
     }
 
     /// Ends the freeze because the daemon is shutting down, so that services that cannot move are stopped.
     pub(super) fn thaw(&mut self) {
-        self.duel.ending = Some(clock::now());
+        self.two_node.shutdown_reported_at = Some(clock::now());
     }
 
     /// Schedules a new check of the fence devices, which may have changed.
-    pub(super) fn look_at_switches(&mut self) {
-        self.duel.looked = None;
+    pub(super) fn recheck_fence_devices(&mut self) {
+        self.two_node.checked_at = None;
     }
 
-    pub(super) fn settle_duel(&mut self) {
+    pub(super) fn settle_two_node(&mut self) {
         let is_node = |name: &str| self.state.members.get(name).is_some_and(|member| member.kind == MemberKind::Node);
-        self.duel.other = self.consensus.other_half().filter(|other| is_node(other) && is_node(&self.node));
+        self.two_node.other = self.consensus.other_half().filter(|other| is_node(other) && is_node(&self.node));
         let now = clock::now();
-        if let Some(other) = &self.duel.other
-            && self.duel.looked.is_none_or(|at| now.since(at) >= LOOK_AGAIN)
+        if let Some(other) = &self.two_node.other
+            && self.two_node.checked_at.is_none_or(|at| now.since(at) >= RECHECK_INTERVAL)
         {
-            self.duel.looked = Some(now);
-            self.ask_for_switches(vec![self.node.clone(), other.clone()]);
+            self.two_node.checked_at = Some(now);
+            self.check_fence_devices(vec![self.node.clone(), other.clone()]);
         }
-        self.duel.ending.take_if(|at| now.since(*at) >= LOOK_AGAIN);
+        self.two_node.shutdown_reported_at.take_if(|at| now.since(*at) >= RECHECK_INTERVAL);
         self.replace_peer_without_store(now);
-        self.duel.means = self.means();
+        self.two_node.tiebreaker = self.tiebreaker();
         self.freeze_or_thaw(now);
-        self.watch_other(now);
-        self.tell_pair(PairEvent::Tick);
-        let found = Readiness { means: self.duel.ready, disk: self.disk_trouble(now), veto: self.veto.why.clone() };
+        self.watch_peer(now);
+        self.notify_pair(PairEvent::Tick);
+        let found = TiebreakerState {
+            method: self.two_node.ready_tiebreaker,
+            disk: self.quorum_disk_error(now),
+            veto: self.veto.why.clone(),
+        };
         self.readiness.send_replace(found);
     }
 
@@ -143,15 +149,15 @@ impl Member {
 
     /// Becomes the only voter if the other one has lost its store and no tie-breaker is about to decide.
     fn replace_peer_without_store(&mut self, now: Instant) {
-        if self.duel.ready.is_some() || self.is_vetoed() {
+        if self.two_node.ready_tiebreaker.is_some() || self.is_vetoed() {
             return;
         }
         let Some(peer) = self.consensus.peer_without_store() else { return };
         let Ok(random) = random_u64() else { return };
         tracing::warn!("{peer} has lost its cluster store; this node becomes the only voter so that {peer} can rejoin");
-        self.duel.is_replacing_peer = true;
+        self.two_node.is_replacing_peer = true;
         self.consensus.stand_aside(true);
-        self.go_alone(Charter { number: self.consensus.charter().number + 1, random }, None, now);
+        self.become_sole_voter(Charter { number: self.consensus.charter().number + 1, random }, None, now);
     }
 
     fn quorum_disk(&self) -> Option<&AbsolutePath> {
@@ -161,45 +167,46 @@ impl Member {
     /// The tie-breaker that this node may use, if any. Both nodes must use the same one: if one fenced while the other
     /// claimed a disk, or they claimed different disks, both could continue. A change that the peer has applied is in
     /// the local log, though perhaps not applied yet.
-    fn means(&self) -> Option<Means> {
-        self.duel
-            .other
-            .as_ref()
-            .filter(|_| self.duel.ending.is_none() && !self.duel.is_replacing_peer && !self.has_store_failed())?;
+    fn tiebreaker(&self) -> Option<FailoverMethod> {
+        self.two_node.other.as_ref().filter(|_| {
+            self.two_node.shutdown_reported_at.is_none() && !self.two_node.is_replacing_peer && !self.has_store_failed()
+        })?;
         let disk = self.quorum_disk();
         let changes_it = |entry: &Entry| matches!(entry, Entry::Configure { revision, .. } if revision.configuration.tiebreakers.disk.as_ref() != disk);
         match disk {
             _ if self.consensus.is_pending(changes_it) => None,
-            Some(_) => Some(Means::Register),
-            None => self.duel.is_possible.then_some(Means::Fencing),
+            Some(_) => Some(FailoverMethod::Register),
+            None => self.two_node.can_power_off.then_some(FailoverMethod::Fencing),
         }
     }
 
-    fn disk_trouble(&self, now: Instant) -> Option<String> {
-        let (disk, other) = self.quorum_disk().zip(self.duel.other.as_ref())?;
+    fn quorum_disk_error(&self, now: Instant) -> Option<String> {
+        let (disk, other) = self.quorum_disk().zip(self.two_node.other.as_ref())?;
         let unknown = || format!("{} does not respond, or {other} has not written to it", disk.0);
-        match self.duel.pair.vote(now, self.consensus.charter()) {
-            Vote::Free => {
-                self.duel.ready.is_none().then(|| format!("it has not connected to {other} since it started"))
-            }
+        match self.two_node.pair.vote(now, self.consensus.charter()) {
+            Vote::Free => self
+                .two_node
+                .ready_tiebreaker
+                .is_none()
+                .then(|| format!("it has not connected to {other} since it started")),
             Vote::Taken => Some(format!("{other} has claimed it")),
-            Vote::Unknown => Some(self.duel.disk_error.clone().unwrap_or_else(unknown)),
+            Vote::Unknown => Some(self.two_node.disk_error.clone().unwrap_or_else(unknown)),
         }
     }
 
-    fn watch_other(&mut self, now: Instant) {
-        let other = self.duel.other.as_ref().and_then(|other| self.consensus.members().remove(other));
-        if let Some((at, incarnation)) = other.and_then(|other| other.heard.zip(other.start))
-            && self.duel.heard.is_none_or(|before| before < at)
+    fn watch_peer(&mut self, now: Instant) {
+        let other = self.two_node.other.as_ref().and_then(|other| self.consensus.members().remove(other));
+        if let Some((at, incarnation)) = other.and_then(|other| other.last_contact.zip(other.start))
+            && self.two_node.last_contact.is_none_or(|before| before < at)
         {
-            (self.duel.heard, self.duel.is_told) = (Some(at), false);
-            self.tell_pair(PairEvent::Heard { incarnation });
+            (self.two_node.last_contact, self.two_node.is_loss_reported) = (Some(at), false);
+            self.notify_pair(PairEvent::Heard { incarnation });
         }
-        let is_silent = self.duel.heard.is_some_and(|at| now.since(at) >= self.timing.lease());
-        if self.duel.means.is_some() && is_silent && !self.duel.is_told {
-            self.duel.is_told = true;
-            self.veto.doubt(now);
-            self.tell_pair(PairEvent::Lost);
+        let is_silent = self.two_node.last_contact.is_some_and(|at| now.since(at) >= self.timing.lease());
+        if self.two_node.tiebreaker.is_some() && is_silent && !self.two_node.is_loss_reported {
+            self.two_node.is_loss_reported = true;
+            self.veto.invalidate(now);
+            self.notify_pair(PairEvent::Lost);
         }
     }
 
@@ -209,48 +216,49 @@ impl Member {
         // For a moment after the rewrite, no voters are known.
         let is_alone = || self.consensus.members().iter().all(|(name, it)| it.votes == 0 || *name == self.node);
         let longer = now + self.timing.lease();
-        self.duel.frozen_until = match self.duel.frozen_until {
-            _ if self.duel.means == Some(Means::Fencing) => Some(longer),
-            Some(until) if self.duel.ending.is_none() && is_alone() && !self.has_store_failed() => {
+        self.two_node.frozen_until = match self.two_node.frozen_until {
+            _ if self.two_node.tiebreaker == Some(FailoverMethod::Fencing) => Some(longer),
+            Some(until) if self.two_node.shutdown_reported_at.is_none() && is_alone() && !self.has_store_failed() => {
                 Some(if self.has_quorum { until } else { longer })
             }
             _ => None,
         };
-        self.duel.frozen_until.take_if(|until| *until <= now);
+        self.two_node.frozen_until.take_if(|until| *until <= now);
     }
 
-    fn ask_for_switches(&self, nodes: Vec<String>) {
+    fn check_fence_devices(&self, nodes: Vec<String>) {
         let written = effective::written(&self.state);
         let attributes =
             |node: &String| written.nodes.iter().find(|it| it.name == *node).map(|it| it.attributes.clone());
         let nodes: Vec<_> = nodes.iter().map(|node| (node.clone(), attributes(node).unwrap_or_default())).collect();
         let (fences, fencing, events) = (written.options.fences, self.fencing.clone(), self.events.clone());
         tokio::spawn(async move {
-            let can_end = fencing.look(move |fencing, _| nodes.iter().all(|(node, it)| fencing.can_end_run(node, it)));
-            let is_possible = fences && can_end.await;
-            let _ = events.send(Event::Switches { is_possible });
+            let can_fence =
+                fencing.look(move |fencing, _| nodes.iter().all(|(node, it)| fencing.can_end_run(node, it)));
+            let can_power_off = fences && can_fence.await;
+            let _ = events.send(TaskEvent::FenceDevicesChecked { can_power_off });
         });
     }
 
-    pub(super) fn on_switches(&mut self, is_possible: bool) {
-        if std::mem::replace(&mut self.duel.is_possible, is_possible) != is_possible {
-            let what = if is_possible { "can" } else { "cannot" };
+    pub(super) fn on_fence_devices_checked(&mut self, can_power_off: bool) {
+        if std::mem::replace(&mut self.two_node.can_power_off, can_power_off) != can_power_off {
+            let what = if can_power_off { "can" } else { "cannot" };
             tracing::info!("the cluster has two votes, and each node {what} fence the other");
         }
     }
 
-    fn tell_pair(&mut self, event: PairEvent) {
+    fn notify_pair(&mut self, event: PairEvent) {
         let view = PairView {
             state: &self.state,
-            voters: &self.duel.other.iter().chain([&self.node]).cloned().collect(),
+            voters: &self.two_node.other.iter().chain([&self.node]).cloned().collect(),
             is_leading: self.has_quorum && self.controller.is_leading(),
-            charter: self.consensus.charter(),
-            means: self.duel.means,
+            epoch: self.consensus.charter(),
+            means: self.two_node.tiebreaker,
             is_vetoed: self.is_vetoed() || self.has_store_failed(),
         };
         let (now, mut actions) = (clock::now(), Vec::new());
-        self.duel.pair.handle(now, view, event, &mut actions);
-        self.duel.ready = self.duel.pair.readiness(now, view);
+        self.two_node.pair.handle(now, view, event, &mut actions);
+        self.two_node.ready_tiebreaker = self.two_node.pair.readiness(now, view);
         for action in actions {
             match action {
                 PairAction::Arm { starts } => {
@@ -261,82 +269,90 @@ impl Member {
                 PairAction::StopConsensus => self.consensus.stand_aside(true),
                 PairAction::StartConsensus => {
                     self.consensus.stand_aside(false);
-                    if let Some((_, Grantee { node, .. })) = self.duel.victim.take() {
+                    if let Some((_, Grantee { node, .. })) = self.two_node.fence_target.take() {
                         self.fencing.tell(FencingEvent::Withdrawn { node });
                     }
                 }
-                PairAction::Fence { request, victim } => {
-                    tracing::warn!("{} is unreachable; fencing it before this node continues alone", victim.node);
+                PairAction::Fence { request, victim: fence_target } => {
+                    tracing::warn!("{} is unreachable; fencing it before this node continues alone", fence_target.node);
                     let how = effective::configuration(&self.state).options.fencing_action;
-                    self.shoot(&victim.node, Some(victim.incarnation), &how, Duration::ZERO, true);
-                    self.duel.victim = Some((request, victim));
+                    self.request_fencing(
+                        &fence_target.node,
+                        Some(fence_target.incarnation),
+                        &how,
+                        Duration::ZERO,
+                        true,
+                    );
+                    self.two_node.fence_target = Some((request, fence_target));
                 }
-                PairAction::Refuse => self.duel.mourners.drain(..).for_each(|it| _ = it.send(Err(OVERTAKEN.into()))),
-                PairAction::Mark(mark) => self.mark(mark),
-                PairAction::Rewrite { charter, dead, since } => self.go_alone(charter, dead, since),
+                PairAction::Refuse => {
+                    self.two_node.confirm_replies.drain(..).for_each(|it| _ = it.send(Err(PEER_CLAIMED_DISK.into())))
+                }
+                PairAction::Mark(mark) => self.exchange_marks(mark),
+                PairAction::Rewrite { charter: epoch, dead, since } => self.become_sole_voter(epoch, dead, since),
             }
         }
     }
 
     /// Writes this node's mark to the quorum disk and reads the peer's, on a blocking thread. If the disk hangs, no
     /// further mark is written until it responds.
-    fn mark(&self, mark: Mark) {
+    fn exchange_marks(&self, mark: QuorumMark) {
         let disk = self.quorum_disk().map(|disk| disk.0.clone()).unwrap_or_default();
         let (node, other, events) =
-            (self.node.clone(), self.duel.other.clone().unwrap_or_default(), self.events.clone());
+            (self.node.clone(), self.two_node.other.clone().unwrap_or_default(), self.events.clone());
         tokio::task::spawn_blocking(move || {
-            let found = Disk::open(Path::new(&disk)).and_then(|it| it.exchange(&node, mark, &other));
-            let _ = events.send(Event::Marked { disk, found: found.map_err(|error| error.to_string()) });
+            let found = PillDisk::open(Path::new(&disk)).and_then(|it| it.exchange(&node, mark, &other));
+            let _ = events.send(TaskEvent::MarksExchanged { disk, found: found.map_err(|error| error.to_string()) });
         });
     }
 
-    pub(super) fn on_marked(&mut self, disk: &str, found: Result<Option<Mark>, String>) {
+    pub(super) fn on_marks_exchanged(&mut self, disk: &str, found: Result<Option<QuorumMark>, String>) {
         let is_ours = self.quorum_disk().is_some_and(|ours| ours.0 == disk);
-        self.duel.disk_error = found.as_ref().err().cloned();
-        self.duel.means = self.means().filter(|_| self.consensus.other_half() == self.duel.other);
-        self.tell_pair(PairEvent::Marked { other: found.ok().flatten().filter(|_| is_ours) });
+        self.two_node.disk_error = found.as_ref().err().cloned();
+        self.two_node.tiebreaker = self.tiebreaker().filter(|_| self.consensus.other_half() == self.two_node.other);
+        self.notify_pair(PairEvent::Marked { other: found.ok().flatten().filter(|_| is_ours) });
     }
 
     /// Passes the result of fencing the peer to `pair`, and ignores other reports.
-    pub(super) fn tell_pair_of_fencing(&mut self, report: &Report) {
-        let Some((request, victim)) = &self.duel.victim else { return };
-        let (request, Grantee { node: wanted, incarnation }) = (*request, victim.clone());
+    pub(super) fn notify_pair_of_fencing(&mut self, report: &FenceReport) {
+        let Some((request, fence_target)) = &self.two_node.fence_target else { return };
+        let (request, Grantee { node: wanted, incarnation }) = (*request, fence_target.clone());
         let is_confirmed = match report {
-            Report::Confirmed(it) if it.node == wanted => it.ends_the_run && it.incarnation == Some(incarnation),
-            Report::Failed(it) if it.node == wanted && it.is_final => false,
-            Report::Void { node, .. } | Report::Refused { node, .. } if *node == wanted => false,
+            FenceReport::Confirmed(it) if it.node == wanted => it.is_powered_off && it.incarnation == Some(incarnation),
+            FenceReport::Failed(it) if it.node == wanted && it.is_final => false,
+            FenceReport::Void { node, .. } | FenceReport::Refused { node, .. } if *node == wanted => false,
             _ => return,
         };
-        self.duel.victim = None;
-        self.tell_pair(PairEvent::Fenced { request, is_confirmed });
+        self.two_node.fence_target = None;
+        self.notify_pair(PairEvent::Fenced { request, is_confirmed });
     }
 
     /// Handles an operator's confirmation that the peer is off.
-    pub(super) fn bury(&mut self, answer: oneshot::Sender<Result<(), String>>) {
-        self.duel.mourners.push(answer);
-        self.tell_pair(PairEvent::Buried);
+    pub(super) fn confirm_peer_off(&mut self, reply: oneshot::Sender<Result<(), String>>) {
+        self.two_node.confirm_replies.push(reply);
+        self.notify_pair(PairEvent::Buried);
     }
 
-    fn go_alone(&self, charter: Charter, dead: Option<String>, since: Instant) {
+    fn become_sole_voter(&self, epoch: Charter, dead: Option<String>, since: Instant) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         tokio::spawn(async move {
-            while let Err(error) = consensus.go_alone(charter, dead.clone(), since).await {
+            while let Err(error) = consensus.go_alone(epoch, dead.clone(), since).await {
                 tracing::error!("this node cannot continue alone yet: {error}");
-                if tokio::time::timeout(AGAIN, events.closed()).await.is_ok() {
+                if tokio::time::timeout(RETRY_DELAY, events.closed()).await.is_ok() {
                     return;
                 }
             }
-            let _ = events.send(Event::Alone);
+            let _ = events.send(TaskEvent::SoleVoter);
         });
     }
 
-    pub(super) fn on_alone(&mut self) {
+    pub(super) fn on_sole_voter(&mut self) {
         tracing::warn!("this node is now the only voter, in membership epoch {}", self.consensus.charter().number);
-        (self.duel.heard, self.duel.is_told) = (None, false);
-        (self.duel.other, self.duel.means, self.duel.is_replacing_peer) = (None, None, false);
-        self.tell_pair(PairEvent::Rewritten);
-        for mourner in self.duel.mourners.drain(..) {
-            let _ = mourner.send(Ok(()));
+        (self.two_node.last_contact, self.two_node.is_loss_reported) = (None, false);
+        (self.two_node.other, self.two_node.tiebreaker, self.two_node.is_replacing_peer) = (None, None, false);
+        self.notify_pair(PairEvent::Rewritten);
+        for waiter in self.two_node.confirm_replies.drain(..) {
+            let _ = waiter.send(Ok(()));
         }
     }
 }

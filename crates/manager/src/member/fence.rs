@@ -4,37 +4,38 @@
 
 use std::time::Duration;
 
-use super::hands::unsupervised;
-use super::{Member, message};
+use super::hands::unimplemented_result;
+use super::{MemberTask, message};
 use crate::consensus;
 use crate::outlook;
-use shimai_cluster::agent::{Answer, Call};
-use shimai_cluster::controller::{self, Declined};
+use shimai_cluster::agent::{AgentCall, AgentResult};
+use shimai_cluster::controller::{self, DeclinedStep};
 use shimai_cluster::effective;
-use shimai_cluster::execution::Ticket;
-use shimai_cluster::fencing::device::Device;
-use shimai_cluster::fencing::machine::{Event, Request, Setup};
-use shimai_cluster::fencing::report::Report;
-use shimai_cluster::fencing::steps::Wish;
+use shimai_cluster::execution::OperationId;
+use shimai_cluster::fencing::device::FenceDevice;
+use shimai_cluster::fencing::machine::{Event, FenceRequest, FencingSettings};
+use shimai_cluster::fencing::report::FenceReport;
+use shimai_cluster::fencing::steps::FenceAction;
 use shimai_cluster::history;
 use shimai_cluster::state::{Entry, Incarnation};
 use shimai_cluster::status::code;
-use shimai_cluster::timeline::{Fencing, Stage};
+use shimai_cluster::timeline::{FencingProgress, FencingStage};
 use shimai_io::clock;
 
-impl Member {
+impl MemberTask {
     /// Reloads the fence devices from the current configuration.
-    pub(super) fn equip(&mut self) {
-        self.guard.has_news();
-        self.look_at_switches();
+    pub(super) fn reload_fence_devices(&mut self) {
+        self.self_fence.recheck_now();
+        self.recheck_fence_devices();
         self.find_unfencing_devices();
         let configuration = effective::configuration(&self.state);
-        let (devices, errors) = Device::all_of(&configuration, &self.node);
+        let (devices, errors) = FenceDevice::all_of(&configuration, &self.node);
         for error in errors {
             tracing::warn!("{error}");
         }
         let rounds_max = u32::try_from(configuration.pace.fencing_attempts_max).unwrap_or(u32::MAX);
-        let setup = Setup { devices, levels: configuration.levels, timeout: configuration.pace.fencing, rounds_max };
+        let setup =
+            FencingSettings { devices, levels: configuration.levels, timeout: configuration.pace.fencing, rounds_max };
         let fencing = self.fencing.clone();
         tokio::spawn(async move {
             for error in fencing.configure(setup).await {
@@ -44,14 +45,14 @@ impl Member {
     }
 
     /// Fences a node for a plan that waits for it.
-    pub(super) fn fence(&mut self, node: String, how: &str, delay: Duration, ticket: Ticket) {
+    pub(super) fn fence(&mut self, node: String, how: &str, delay: Duration, ticket: OperationId) {
         let incarnation = self.state.start_of(&node);
-        self.shoot(&node, incarnation, how, delay, false);
+        self.request_fencing(&node, incarnation, how, delay, false);
         self.fenced.insert(node, ticket);
     }
 
     /// Requests the fencing of a node with any suitable device. With `is_persistent`, retries until it succeeds.
-    pub(super) fn shoot(
+    pub(super) fn request_fencing(
         &self,
         node: &str,
         incarnation: Option<Incarnation>,
@@ -60,53 +61,53 @@ impl Member {
         is_persistent: bool,
     ) {
         let known = effective::written(&self.state).nodes.into_iter().find(|known| known.name == node);
-        self.fencing.tell(Event::Requested(Request {
+        self.fencing.tell(Event::Requested(FenceRequest {
             node: node.to_owned(),
             incarnation,
-            wish: if how == "off" { Wish::Off } else { Wish::Reboot },
+            wish: if how == "off" { FenceAction::Off } else { FenceAction::Reboot },
             by: self.node.clone(),
             attributes: known.map(|node| node.attributes).unwrap_or_default(),
             wait,
             is_persistent,
             chance: self.consensus.incarnation().random ^ clock::now().as_nanos(),
         }));
-        self.tell_of_fencing(node.to_owned(), Stage::Begun);
+        self.record_fencing_stage(node.to_owned(), FencingStage::Begun);
     }
 
     /// Records a stage of fencing in the log, for operators.
-    fn tell_of_fencing(&self, node: String, stage: Stage) {
+    fn record_fencing_stage(&self, node: String, stage: FencingStage) {
         let (by, at) = (self.node.clone(), outlook::now());
-        self.insist(Entry::Fencing(Fencing { node, by, at, stage }), || None);
+        self.propose_until_committed(Entry::Fencing(FencingProgress { node, by, at, stage }), || None);
     }
 
     /// Replies to a call with this node's fencing history.
-    pub(super) fn tell_fenced(&self, call: consensus::Call) {
+    pub(super) fn send_fencing_history(&self, call: consensus::MemberCall) {
         let fencing = self.fencing.clone();
         tokio::spawn(async move {
             call.answer(message::encode(&fencing.look(|fencing, now| fencing.history_lines(now)).await));
         });
     }
 
-    pub(super) fn on_fencing(&mut self, report: Report) {
-        self.tell_pair_of_fencing(&report);
+    pub(super) fn on_fencing(&mut self, report: FenceReport) {
+        self.notify_pair_of_fencing(&report);
         match report {
-            Report::Confirmed(confirmation) => {
+            FenceReport::Confirmed(confirmation) => {
                 let report = history::Report::Fenced {
                     node: confirmation.node.clone(),
                     daemon: confirmation.incarnation,
                     at: outlook::now(),
                 };
-                self.insist(Entry::Report(report), || None);
-                self.tell_of_fencing(confirmation.node, Stage::Succeeded(confirmation.proof.to_string()));
+                self.propose_until_committed(Entry::Report(report), || None);
+                self.record_fencing_stage(confirmation.node, FencingStage::Succeeded(confirmation.source.to_string()));
             }
-            Report::Failed(failure) if failure.is_final => {
-                self.give_up(&failure.node, "every device has failed".to_owned());
-                let why = failure.tries.last().map_or("no device can fence it".to_owned(), ToString::to_string);
-                self.tell_of_fencing(failure.node, Stage::Failed(why));
+            FenceReport::Failed(failure) if failure.is_final => {
+                self.fail_fencing(&failure.node, "every device has failed".to_owned());
+                let why = failure.attempts.last().map_or("no device can fence it".to_owned(), ToString::to_string);
+                self.record_fencing_stage(failure.node, FencingStage::Failed(why));
             }
-            Report::Void { node, .. } => self.give_up(&node, "fencing is no longer needed".to_owned()),
-            Report::Refused { node, refusal } => self.give_up(&node, format!("{refusal:?}")),
-            Report::Failed(_) | Report::Lied { .. } => {}
+            FenceReport::Void { node, .. } => self.fail_fencing(&node, "fencing is no longer needed".to_owned()),
+            FenceReport::Refused { node, refusal } => self.fail_fencing(&node, format!("{refusal:?}")),
+            FenceReport::Failed(_) | FenceReport::Lied { .. } => {}
         }
     }
 
@@ -117,49 +118,49 @@ impl Member {
 
     /// Withdraws the fencing requests of this node's plans, which are obsolete.
     pub(super) fn withdraw_fencing(&self) {
-        for node in self.fenced.keys().filter(|node| !self.duel.aims_at(node)) {
+        for node in self.fenced.keys().filter(|node| !self.two_node.is_fencing(node)) {
             self.fencing.tell(Event::Withdrawn { node: node.clone() });
         }
     }
 
-    pub(super) fn give_up(&mut self, node: &str, reason: String) {
+    pub(super) fn fail_fencing(&mut self, node: &str, reason: String) {
         if let Some(ticket) = self.fenced.remove(node) {
-            self.tell_controller(controller::Event::Declined(Declined { ticket, reason }));
+            self.notify_controller(controller::Event::Declined(DeclinedStep { ticket, reason }));
         }
     }
 
     /// Runs an operation of a fence device resource. A device "runs" on the node that monitors it; no process is
     /// started.
-    pub(super) fn run_device(&mut self, number: i64, call: Call) {
+    pub(super) fn run_device(&mut self, number: i64, call: AgentCall) {
         let (operation, service) = (call.operation.clone(), call.service.clone());
-        let is_watched = self.watched.contains(&service);
-        let answer = match operation.as_str() {
+        let is_watched = self.monitored_devices.contains(&service);
+        let result = match operation.as_str() {
             "start" => {
-                self.watched.insert(service);
+                self.monitored_devices.insert(service);
                 // Test the device, or a broken one would start and be recovered forever.
-                return self.ask_device(number, &call);
+                return self.call_device(number, &call);
             }
             "stop" => {
-                self.watched.remove(&service);
-                Answer::of(code::OK)
+                self.monitored_devices.remove(&service);
+                AgentResult::of(code::OK)
             }
-            "monitor" if !is_watched => Answer::of(code::NOT_RUNNING),
-            "monitor" if call.interval.is_zero() => Answer::of(code::OK),
-            "monitor" => return self.ask_device(number, &call),
-            _ => unsupervised(&operation),
+            "monitor" if !is_watched => AgentResult::of(code::NOT_RUNNING),
+            "monitor" if call.interval.is_zero() => AgentResult::of(code::OK),
+            "monitor" => return self.call_device(number, &call),
+            _ => unimplemented_result(&operation),
         };
-        self.end_call(number, answer);
+        self.complete_call(number, result);
     }
 
-    fn ask_device(&self, number: i64, call: &Call) {
-        let device = Device::read(&call.service, call.agent.trim_start_matches("stonith:"), &call.parameters);
+    fn call_device(&self, number: i64, call: &AgentCall) {
+        let device = FenceDevice::read(&call.service, call.agent.trim_start_matches("stonith:"), &call.parameters);
         let (fencing, limit) = (self.fencing.clone(), call.timeout);
-        self.answer_with(number, async move {
+        self.spawn_call(number, async move {
             match device {
-                Err(error) => Answer::because(code::NOT_CONFIGURED, error.to_string()),
+                Err(error) => AgentResult::because(code::NOT_CONFIGURED, error.to_string()),
                 Ok(device) => match fencing.monitor(device, limit).await {
-                    Ok(()) => Answer::of(code::OK),
-                    Err(why) => Answer::because(code::FAILED, why),
+                    Ok(()) => AgentResult::of(code::OK),
+                    Err(why) => AgentResult::because(code::FAILED, why),
                 },
             }
         });

@@ -6,12 +6,12 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 
 /// The timeout for a reply that needs no disk access and no agent.
-pub(crate) const PROMPT: Duration = Duration::from_secs(1);
+pub(crate) const QUICK_REPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// A grant holder asks the leader to renew its leases. The reply is a `grants::Answer`, or there is none.
 pub(super) const RENEW: &str = "renew";
 /// The leader sends a request to a node's executor.
-pub(super) const DEMAND: &str = "demand";
+pub(super) const NODE_REQUEST: &str = "demand";
 /// A new leader asks which operations are in flight.
 pub(super) const IN_FLIGHT: &str = "in-flight";
 /// A node tells the leader that it declines a request.
@@ -22,10 +22,10 @@ pub(super) const FORCE: &str = "force";
 pub(crate) const WORK: &str = "work";
 
 /// Asks a node for its fencing history. The reply is a list of lines.
-pub(crate) const FENCED: &str = "fenced";
+pub(crate) const FENCING_HISTORY: &str = "fenced";
 
 /// Asks a node about its machine; see `manager::survey`.
-pub(crate) const SURVEY: &str = "survey";
+pub(crate) const NODE_QUERY: &str = "survey";
 
 /// The kind of call with which daemons adjust a resource together. The manager only forwards it.
 pub const ROLLOUT: &str = "rollout";
@@ -45,6 +45,9 @@ mod tests {
     #[test]
     fn released_call_kinds_keep_their_names() {
         let released = ["renew", "demand", "in-flight", "decline", "force", "work", "fenced", "survey", "rollout"];
-        assert_eq!([RENEW, DEMAND, IN_FLIGHT, DECLINE, FORCE, WORK, FENCED, SURVEY, ROLLOUT], released);
+        assert_eq!(
+            [RENEW, NODE_REQUEST, IN_FLIGHT, DECLINE, FORCE, WORK, FENCING_HISTORY, NODE_QUERY, ROLLOUT],
+            released
+        );
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //!   consensus: state, entries, leader, incoming calls ──────▶ Controller ─▶ perform ─┬─▶ consensus
-//!   replicas: events (`Word`) ──────────────────────────────▶                        ├─▶ replicas: requests (`Errand`)
+//!   replicas: events (`Word`) ──────────────────────────────▶                        ├─▶ replicas: requests (`VolumeRequest`)
 //!   duel, veto, guard: two voters, tie-breakers, watchdog ──▶                        └─▶ hands (agents, addresses), fence, news
 //! ```
 //!
@@ -30,19 +30,21 @@ use std::sync::Arc;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 
-use super::Errand;
+use super::VolumeRequest;
 use super::address::Addresses;
-use super::agents::Host;
-use super::consensus::{Call, Consensus, Followed, Leadership};
-use super::fencing::service::Service;
-use super::fencing::watcher::Watcher;
-use shimai_cluster::controller::volumes::Word;
-use shimai_cluster::controller::{self, ComputedPlan, Contact, Controller, LOOK, Reign, Rest, Sight};
+use super::agents::AgentHost;
+use super::consensus::{AppliedEntry, Consensus, Leadership, MemberCall};
+use super::fencing::service::FencingService;
+use super::fencing::watcher::SlotWatcher;
+use shimai_cluster::controller::volumes::ReplicaEvent;
+use shimai_cluster::controller::{
+    self, ComputedPlan, Contact, Controller, LeaderTerm, MembershipView, POLL_INTERVAL, SelfStopOutcome,
+};
 use shimai_cluster::execution;
 use shimai_cluster::fencing::report as fencing;
-use shimai_cluster::grants::{Grantee, Mark, Renewal, Timing};
+use shimai_cluster::grants::{Grantee, LeaseTiming, QuorumMark, Renewal};
 use shimai_cluster::history::Report;
-use shimai_cluster::quorum::Readiness;
+use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
@@ -55,83 +57,83 @@ const RESULTS_IN_FLIGHT_MAX: usize = 4;
 
 /// The result of a background task.
 #[derive(Debug)]
-enum Event {
+enum TaskEvent {
     /// An action that the controller requested has finished.
     Controller(Box<controller::Event<'static>>),
     /// The scheduler has finished.
     Planned(Box<ComputedPlan>),
-    /// An entry proposed with `insist` is in the log.
+    /// An entry proposed with `propose_until_committed` is in the log.
     Written(Box<Entry>),
     /// Whether each of two voters can power off the other.
-    Switches { is_possible: bool },
+    FenceDevicesChecked { can_power_off: bool },
     /// The result of writing this node's mark to the quorum disk, and then reading the peer's.
-    Marked { disk: String, found: Result<Option<Mark>, String> },
-    /// The result of a `quorum-ping` and `quorum-exec` check that started at `begun`. `why` is the failure, if any.
-    Looked { begun: Instant, why: Option<String> },
+    MarksExchanged { disk: String, found: Result<Option<QuorumMark>, String> },
+    /// The result of a `quorum-ping` and `quorum-exec` check that started at `started_at`. `why` is the failure, if any.
+    VetoChecked { started_at: Instant, why: Option<String> },
     /// This node has applied everything that was committed while it had no contact with a majority.
     CaughtUp,
     /// An unfencing attempt has finished.
-    Admission(admission::Attempt),
+    UnfenceFinished(admission::UnfenceAttempt),
     /// This node is now the only voter.
-    Alone,
+    SoleVoter,
     /// The result of starting to poll this node's slot on a shared disk.
-    Listens { disk: PathBuf, watcher: Result<Watcher, String> },
+    SlotWatcherStarted { disk: PathBuf, watcher: Result<SlotWatcher, String> },
 }
 
 /// A request from the admin API or the shutdown code to the member task.
 #[derive(Debug)]
-pub(super) enum Ask {
+pub(super) enum MemberRequest {
     /// Force the grant to this node, and discard the other copies.
-    Force { resource: String, answer: oneshot::Sender<Result<(), String>> },
+    Force { resource: String, reply: oneshot::Sender<Result<(), String>> },
     /// The manager is about to exit. The reply says what is left on this node, once it has no quorum and has finished
     /// reacting to that.
-    Rest { answer: oneshot::Sender<Option<Rest>> },
+    PrepareToExit { reply: oneshot::Sender<Option<SelfStopOutcome>> },
     /// An operator confirms that the other of two voters is off.
-    Bury { answer: oneshot::Sender<Result<(), String>> },
+    ConfirmPeerOff { reply: oneshot::Sender<Result<(), String>> },
     /// The daemon is exiting, and nothing that would need fencing runs here.
-    StandDown { answer: oneshot::Sender<()> },
+    StopSelfFencing { reply: oneshot::Sender<()> },
 }
 
 /// The settings and channels of the member task, other than the log.
-pub(super) struct Surroundings {
-    pub(super) timing: Timing,
-    pub(super) host: Host,
+pub(super) struct MemberContext {
+    pub(super) timing: LeaseTiming,
+    pub(super) host: AgentHost,
     /// Sends requests to the component that runs the replicas.
-    pub(super) errands: mpsc::UnboundedSender<Errand>,
+    pub(super) volume_requests: mpsc::UnboundedSender<VolumeRequest>,
     /// Forwards other daemons' rollout calls to that component.
-    pub(super) rollouts: mpsc::UnboundedSender<Call>,
+    pub(super) rollouts: mpsc::UnboundedSender<MemberCall>,
     /// The fencing service, and the receiver of its reports.
-    pub(super) fencing: (Service, mpsc::UnboundedReceiver<fencing::Report>),
+    pub(super) fencing: (FencingService, mpsc::UnboundedReceiver<fencing::FenceReport>),
     /// Receives operators' requests.
-    pub(super) asks: mpsc::UnboundedReceiver<Ask>,
+    pub(super) requests: mpsc::UnboundedReceiver<MemberRequest>,
     /// Publishes the state of the tie-breakers.
-    pub(super) readiness: watch::Sender<Readiness>,
+    pub(super) readiness: watch::Sender<TiebreakerState>,
     /// Where they read what runs on this node while it has no quorum.
     pub(super) results: watch::Sender<shimai_cluster::isolation::LocalResults>,
 }
 
 /// The state of the member task.
-pub(super) struct Member {
+pub(super) struct MemberTask {
     consensus: Consensus,
     node: String,
     state: Arc<ClusterState>,
-    events: mpsc::UnboundedSender<Event>,
+    events: mpsc::UnboundedSender<TaskEvent>,
     /// Steps of lease renewals, which must not queue behind other events.
     lease_events: mpsc::UnboundedSender<controller::Event<'static>>,
     /// Limits the results of operations that are proposed at the same time.
     result_slots: Arc<Semaphore>,
-    errands: mpsc::UnboundedSender<Errand>,
-    rollouts: mpsc::UnboundedSender<Call>,
-    host: Arc<Host>,
+    volume_requests: mpsc::UnboundedSender<VolumeRequest>,
+    rollouts: mpsc::UnboundedSender<MemberCall>,
+    host: Arc<AgentHost>,
     controller: Controller,
-    fencing: Service,
+    fencing: FencingService,
     /// The nodes being fenced for a plan, each with the id of the plan's operation.
-    fenced: BTreeMap<String, execution::Ticket>,
+    fenced: BTreeMap<String, execution::OperationId>,
     /// The fence devices that this node monitors.
-    watched: BTreeSet<String>,
+    monitored_devices: BTreeSet<String>,
     addresses: Option<Addresses>,
     /// The address leases on this node, by service.
-    held: BTreeMap<String, hands::Loan>,
+    address_leases: BTreeMap<String, hands::AddressLease>,
     /// The number of lease lapses after which this node has not yet caught up with the log.
     lapses: usize,
     /// The configuration revision from which the fence devices were loaded.
@@ -139,80 +141,80 @@ pub(super) struct Member {
     /// Until when this node may keep running, based on its last contact with a majority.
     quorate_until: Instant,
     /// The pending lease renewal calls, by holder.
-    renewing: BTreeMap<String, Call>,
-    timing: Timing,
+    renewing: BTreeMap<String, MemberCall>,
+    timing: LeaseTiming,
     has_quorum: bool,
-    admission: admission::Admission,
-    duel: duel::Duel,
+    unfencing: admission::Unfencing,
+    two_node: duel::TwoNode,
     veto: veto::Veto,
-    readiness: watch::Sender<Readiness>,
-    guard: guard::Guard,
-    news: news::Herald,
+    readiness: watch::Sender<TiebreakerState>,
+    self_fence: guard::SelfFence,
+    alerting: news::Alerting,
 }
 
-impl Member {
+impl MemberTask {
     /// Runs the member task until the consensus layer stops.
     pub(super) async fn run(
         consensus: Consensus,
-        mut calls: mpsc::Receiver<Call>,
-        mut entries: mpsc::UnboundedReceiver<Followed>,
-        mut words: mpsc::UnboundedReceiver<Word>,
-        surroundings: Surroundings,
+        mut calls: mpsc::Receiver<MemberCall>,
+        mut entries: mpsc::UnboundedReceiver<AppliedEntry>,
+        mut replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
+        context: MemberContext,
         mut alarm: Alarm,
     ) {
-        let Surroundings {
+        let MemberContext {
             timing,
             host,
-            errands,
+            volume_requests,
             rollouts,
             fencing: (fencing, mut reports),
-            mut asks,
+            mut requests,
             readiness,
             results,
-        } = surroundings;
+        } = context;
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (lease_events, mut lease_inbox) = mpsc::unbounded_channel();
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
-        let is_untouched = !host.run.join(hands::TOUCHED).exists();
-        let news = news::Herald::begin(&states.borrow(), results);
+        let is_untouched = !host.run.join(hands::CALLED_MARKER).exists();
+        let alerting = news::Alerting::start(&states.borrow(), results);
         let own = Grantee { node: node.clone(), incarnation };
         let mut member = Self {
-            state: seen(&mut states),
+            state: clone_watched(&mut states),
             controller: Controller::new(node.clone(), incarnation, timing, is_untouched).with_background_planning(),
             consensus,
             node,
             events,
             lease_events,
             result_slots: Arc::new(Semaphore::new(RESULTS_IN_FLIGHT_MAX)),
-            errands,
+            volume_requests,
             rollouts,
             host: Arc::new(host),
             fencing,
             fenced: BTreeMap::new(),
-            watched: BTreeSet::new(),
+            monitored_devices: BTreeSet::new(),
             addresses: Addresses::begin()
                 .map_err(|error| tracing::warn!("virtual IP addresses are unavailable: {error}"))
                 .ok(),
-            held: BTreeMap::new(),
+            address_leases: BTreeMap::new(),
             lapses: 0,
             revision: None,
             quorate_until: clock::now(),
             renewing: BTreeMap::new(),
             timing,
             has_quorum: false,
-            admission: admission::Admission::default(),
-            duel: duel::Duel::new(own),
+            unfencing: admission::Unfencing::default(),
+            two_node: duel::TwoNode::new(own),
             veto: veto::Veto::default(),
             readiness,
-            guard: guard::Guard::default(),
-            news,
+            self_fence: guard::SelfFence::default(),
+            alerting,
         };
-        member.follow_configuration();
+        member.apply_configuration();
         member.watch_definitions();
-        member.on_quorum(seen(&mut quorum));
-        member.on_leader(&seen(&mut leaders));
-        let mut overtaken = VecDeque::<Call>::new();
+        member.on_quorum(clone_watched(&mut quorum));
+        member.on_leader(&clone_watched(&mut leaders));
+        let mut overtaken = VecDeque::<MemberCall>::new();
         loop {
             let deadline = member.controller.next_deadline();
             tokio::select! {
@@ -223,13 +225,13 @@ impl Member {
                 }
                 Some(event) = lease_inbox.recv() => {
                     member.state = Arc::clone(&states.borrow_and_update());
-                    member.tell_controller(event);
+                    member.notify_controller(event);
                 }
-                followed = entries.recv() => match followed {
-                    Some(followed) => {
+                applied = entries.recv() => match applied {
+                    Some(applied) => {
                         // Handle an entry with a state that already includes it.
                         member.state = member.consensus.latest();
-                        member.on_entry(&followed);
+                        member.on_entry(&applied);
                     }
                     None => return,
                 },
@@ -237,12 +239,12 @@ impl Member {
                 () = std::future::ready(()), if !overtaken.is_empty() => {
                     overtaken.pop_front().into_iter().for_each(|call| member.on_call(call));
                 }
-                Some(word) = words.recv() => member.tell_controller(controller::Event::Word(word)),
-                Some(ask) = asks.recv() => member.on_ask(ask),
+                Some(replica_event) = replica_events.recv() => member.notify_controller(controller::Event::Word(replica_event)),
+                Some(request) = requests.recv() => member.on_request(request),
                 Some(report) = reports.recv() => member.on_fencing(report),
                 Ok(()) = states.changed() => {}
-                Ok(()) = leaders.changed() => member.on_leader(&seen(&mut leaders)),
-                Ok(()) = quorum.changed() => member.on_quorum(seen(&mut quorum)),
+                Ok(()) = leaders.changed() => member.on_leader(&clone_watched(&mut leaders)),
+                Ok(()) = quorum.changed() => member.on_quorum(clone_watched(&mut quorum)),
                 () = alarm.at(deadline) => {}
             }
             // Lease renewals overtake all other work, so a backlog delays each of their steps by one turn at most.
@@ -254,7 +256,7 @@ impl Member {
             }
             while let Ok(event) = lease_inbox.try_recv() {
                 member.state = member.consensus.latest();
-                member.tell_controller(event);
+                member.notify_controller(event);
             }
             member.state = member.consensus.latest();
             member.settle();
@@ -263,25 +265,26 @@ impl Member {
 
     /// Runs all work that has become possible or due, after each event.
     fn settle(&mut self) {
-        self.follow_configuration();
-        self.settle_duel();
+        self.apply_configuration();
+        self.settle_two_node();
         self.settle_veto();
-        self.settle_admission();
-        self.prolong();
-        self.tell_controller(controller::Event::Look(self.sight()));
+        self.settle_unfencing();
+        self.extend_leases();
+        self.notify_controller(controller::Event::Look(self.membership_view()));
         self.start_planning();
-        self.stand_guard();
-        self.tell_guard();
-        self.tell_of_happenings();
+        self.start_self_fencing();
+        self.update_self_fence_deadlines();
+        self.alert_on_timeline();
     }
 
-    fn sight(&self) -> Sight {
+    fn membership_view(&self) -> MembershipView {
         let members = self.controller.is_leading().then(|| self.consensus.members()).into_iter().flatten();
-        let contacts = members.filter_map(|(name, it)| Some((name, Contact { heard: it.heard?, start: it.start })));
-        Sight {
+        let contacts =
+            members.filter_map(|(name, it)| Some((name, Contact { heard: it.last_contact?, start: it.start })));
+        MembershipView {
             charter: self.consensus.charter(),
             has_quorum: self.has_quorum,
-            freezes: self.freezes(),
+            freezes: self.freezes_without_quorum(),
             is_vetoed: self.is_vetoed(),
             contacts: contacts.collect(),
         }
@@ -289,54 +292,54 @@ impl Member {
 
     /// Reloads the devices when the revision changes. It uses the state, because a member that installs a snapshot
     /// receives no entries.
-    fn follow_configuration(&mut self) {
+    fn apply_configuration(&mut self) {
         if self.revision.replace(self.state.revision()) != self.revision {
-            self.equip();
+            self.reload_fence_devices();
         }
     }
 
-    fn on_event(&mut self, event: Event) {
+    fn on_event(&mut self, event: TaskEvent) {
         match event {
-            Event::Controller(event) => self.tell_controller(*event),
-            Event::Written(entry) => self.tell_controller(controller::Event::Written(&entry)),
-            Event::Planned(plan) => self.controller.on_plan_computed(*plan),
-            Event::CaughtUp => self.on_caught_up(),
-            Event::Switches { is_possible } => self.on_switches(is_possible),
-            Event::Marked { disk, found } => self.on_marked(&disk, found),
-            Event::Looked { begun, why } => self.on_looked(begun, why),
-            Event::Admission(attempt) => self.on_admission(attempt),
-            Event::Alone => self.on_alone(),
-            Event::Listens { disk, watcher } => self.on_listens(disk, watcher),
+            TaskEvent::Controller(event) => self.notify_controller(*event),
+            TaskEvent::Written(entry) => self.notify_controller(controller::Event::Written(&entry)),
+            TaskEvent::Planned(plan) => self.controller.on_plan_computed(*plan),
+            TaskEvent::CaughtUp => self.on_caught_up(),
+            TaskEvent::FenceDevicesChecked { can_power_off } => self.on_fence_devices_checked(can_power_off),
+            TaskEvent::MarksExchanged { disk, found } => self.on_marks_exchanged(&disk, found),
+            TaskEvent::VetoChecked { started_at, why } => self.on_veto_checked(started_at, why),
+            TaskEvent::UnfenceFinished(attempt) => self.on_unfence_finished(attempt),
+            TaskEvent::SoleVoter => self.on_sole_voter(),
+            TaskEvent::SlotWatcherStarted { disk, watcher } => self.on_slot_watcher_started(disk, watcher),
         }
     }
 
-    fn on_entry(&mut self, Followed { entry, is_news, .. }: &Followed) {
-        self.tell_controller(controller::Event::Followed { entry, is_news: *is_news });
+    fn on_entry(&mut self, AppliedEntry { entry, is_news, .. }: &AppliedEntry) {
+        self.notify_controller(controller::Event::Followed { entry, is_news: *is_news });
         match entry {
             // If the report has satisfied the plan, the plan ignores this.
             Entry::Report(Report::Fenced { node, .. }) => {
-                self.give_up(node, "the node has restarted in the meantime".to_owned())
+                self.fail_fencing(node, "the node has restarted in the meantime".to_owned())
             }
             _ if !is_news => {}
-            Entry::Report(Report::Joined { .. }) => self.on_healed(),
-            Entry::Report(report) => self.tell_of_attribute(report),
+            Entry::Report(Report::Joined { .. }) => self.on_node_returned(),
+            Entry::Report(report) => self.alert_on_attribute(report),
             Entry::Start { node, incarnation } => self.on_started(node, *incarnation),
             _ => {}
         }
     }
 
-    fn on_call(&mut self, call: Call) {
+    fn on_call(&mut self, call: MemberCall) {
         match call.kind.as_str() {
             message::RENEW | message::FORCE if !self.controller.is_leading() => {
                 call.refuse("this node is not the leader")
             }
             message::RENEW => self.on_renewal(call),
-            message::FORCE => self.pass_on(call, controller::Event::Force),
-            message::DEMAND => self.on_demand(call),
-            message::DECLINE => self.pass_on(call, controller::Event::Declined),
+            message::FORCE => self.forward_call(call, controller::Event::Force),
+            message::NODE_REQUEST => self.on_node_request(call),
+            message::DECLINE => self.forward_call(call, controller::Event::Declined),
             message::IN_FLIGHT => call.answer(message::encode(&self.controller.in_flight(clock::now()))),
-            message::FENCED => self.tell_fenced(call),
-            message::SURVEY => super::survey::answer(call, &self.host, self.fencing.agents()),
+            message::FENCING_HISTORY => self.send_fencing_history(call),
+            message::NODE_QUERY => super::survey::handle_query(call, &self.host, self.fencing.agents()),
             message::ROLLOUT => drop(self.rollouts.send(call)),
             message::WORK => call.answer(message::encode(&self.controller.work())),
             kind => {
@@ -347,52 +350,56 @@ impl Member {
     }
 
     /// Decodes a call, acknowledges it with an empty reply, and passes it to the controller.
-    fn pass_on<T: DeserializeOwned>(&mut self, call: Call, event: fn(T) -> controller::Event<'static>) {
+    fn forward_call<T: DeserializeOwned>(&mut self, call: MemberCall, event: fn(T) -> controller::Event<'static>) {
         match message::decode(&call.body) {
-            Ok(said) => {
+            Ok(decoded) => {
                 call.answer(Vec::new());
-                self.tell_controller(event(said));
+                self.notify_controller(event(decoded));
             }
             Err(why) => call.refuse(why),
         }
     }
 
-    fn on_renewal(&mut self, call: Call) {
+    fn on_renewal(&mut self, call: MemberCall) {
         match message::decode::<Renewal>(&call.body) {
             Ok(renewal) => {
                 self.renewing.insert(renewal.node.clone(), call);
-                self.tell_controller(controller::Event::Renewal(renewal));
+                self.notify_controller(controller::Event::Renewal(renewal));
             }
             Err(why) => call.refuse(why),
         }
     }
 
-    fn on_ask(&mut self, ask: Ask) {
-        match ask {
-            Ask::Force { resource, answer } => self.force(&resource, answer),
-            Ask::Bury { answer } => self.bury(answer),
-            Ask::StandDown { answer } => {
-                self.stand_down();
-                let _ = answer.send(());
+    fn on_request(&mut self, request: MemberRequest) {
+        match request {
+            MemberRequest::Force { resource, reply } => self.force(&resource, reply),
+            MemberRequest::ConfirmPeerOff { reply } => self.confirm_peer_off(reply),
+            MemberRequest::StopSelfFencing { reply } => {
+                self.stop_self_fencing();
+                let _ = reply.send(());
             }
-            Ask::Rest { answer } => {
+            MemberRequest::PrepareToExit { reply } => {
                 self.thaw();
-                let _ = answer.send(self.controller.rest());
+                let _ = reply.send(self.controller.rest());
             }
         }
     }
 
     fn on_leader(&mut self, leadership: &Leadership) {
-        let reign = leadership.reign.map(|reign| Reign { number: reign.number, id: reign.id, since: reign.since });
-        if reign.is_none() {
+        let leader_term = leadership.reign.map(|leader_term| LeaderTerm {
+            number: leader_term.number,
+            id: leader_term.id,
+            since: leader_term.since,
+        });
+        if leader_term.is_none() {
             self.renewing.clear();
         }
-        self.tell_controller(controller::Event::Reign(reign));
+        self.notify_controller(controller::Event::Reign(leader_term));
     }
 
     fn on_quorum(&mut self, has_quorum: bool) {
         // First extend the leases under the previous quorum state, however long ago they were last extended.
-        self.prolong();
+        self.extend_leases();
         self.has_quorum = has_quorum;
     }
 
@@ -402,12 +409,12 @@ impl Member {
     }
 
     fn announce(&mut self, name: &str, value: Option<String>) {
-        self.tell_controller(controller::Event::Attribute { name, value });
+        self.notify_controller(controller::Event::Attribute { name, value });
     }
 
     /// Proposes an entry repeatedly until it is committed, then sends the event from `after`. The entry must be safe to
     /// apply twice.
-    fn insist(&self, entry: Entry, after: impl FnOnce() -> Option<Event> + Send + 'static) {
+    fn propose_until_committed(&self, entry: Entry, after: impl FnOnce() -> Option<TaskEvent> + Send + 'static) {
         let (consensus, events) = (self.consensus.clone(), self.events.clone());
         let slots = matches!(entry, Entry::Report(Report::Operation { .. })).then(|| Arc::clone(&self.result_slots));
         tokio::spawn(async move {
@@ -417,7 +424,7 @@ impl Member {
             };
             while let Err(error) = consensus.propose(entry.clone()).await {
                 tracing::debug!("not followed yet: {error}");
-                if tokio::time::timeout(LOOK, events.closed()).await.is_ok() {
+                if tokio::time::timeout(POLL_INTERVAL, events.closed()).await.is_ok() {
                     return;
                 }
             }
@@ -429,6 +436,6 @@ impl Member {
 }
 
 /// Clones a watched value, so that no read lock is held. A second read lock would deadlock behind a waiting writer.
-fn seen<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
+fn clone_watched<T: Clone>(watched: &mut watch::Receiver<T>) -> T {
     watched.borrow_and_update().clone()
 }

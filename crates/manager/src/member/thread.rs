@@ -15,7 +15,7 @@ use shimai_io::alarm::Alarm;
 /// The thread. It ends when this is dropped.
 #[derive(Debug)]
 pub(crate) struct ControllerThread {
-    shall_stop: watch::Sender<bool>,
+    should_stop: watch::Sender<bool>,
 }
 
 impl ControllerThread {
@@ -33,7 +33,7 @@ impl ControllerThread {
                 return Err(error);
             }
         };
-        let (shall_stop, mut stopped) = watch::channel(false);
+        let (should_stop, mut stopped) = watch::channel(false);
         std::thread::Builder::new().name("controller".to_owned()).stack_size(STACK_BYTES).spawn(move || {
             let mut work = Box::pin(async move {
                 tokio::select! {
@@ -47,11 +47,11 @@ impl ControllerThread {
                 work.as_mut().poll(context)
             }));
         })?;
-        Ok(Self { shall_stop })
+        Ok(Self { should_stop })
     }
 
     pub(crate) fn stop(&self) {
-        self.shall_stop.send_replace(true);
+        self.should_stop.send_replace(true);
     }
 }
 

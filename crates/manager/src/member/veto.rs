@@ -7,10 +7,10 @@ use std::time::Duration;
 
 use tokio::task::JoinSet;
 
-use super::{Event, Member};
+use super::{MemberTask, TaskEvent};
 use crate::program;
 use shimai_cluster::configuration::Tiebreakers;
-use shimai_cluster::effective::VETO;
+use shimai_cluster::effective::VETO_ATTRIBUTE;
 use shimai_cluster::state::MemberKind;
 use shimai_io::clock;
 use shimai_model::time::Instant;
@@ -19,28 +19,28 @@ use shimai_model::time::Instant;
 const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The timeout for a check's program. It is shorter than the fencing delay of a two-node cluster.
-const PATIENCE: Duration = Duration::from_secs(2);
+const CHECK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The state of the `quorum-ping` and `quorum-exec` checks.
 #[derive(Debug, Default)]
 pub(super) struct Veto {
-    is_looking: bool,
+    is_checking: bool,
     /// When the last completed check started.
-    looked: Option<Instant>,
+    checked_at: Option<Instant>,
     /// Checks that started before this time are stale, because the network has changed.
-    doubted: Instant,
+    stale_before: Instant,
     /// The reason why the last check failed, if it did.
     pub(super) why: Option<String>,
 }
 
 impl Veto {
     /// Invalidates earlier results, so that the node acts only after a new check.
-    pub(super) fn doubt(&mut self, now: Instant) {
-        self.doubted = now;
+    pub(super) fn invalidate(&mut self, now: Instant) {
+        self.stale_before = now;
     }
 }
 
-impl Member {
+impl MemberTask {
     /// The tie-breaker settings, if a check applies to this member. An arbiter is exempt: it has no clients, and may be
     /// unable to reach them.
     fn heuristics(&self) -> Option<&Tiebreakers> {
@@ -51,53 +51,54 @@ impl Member {
 
     /// Whether a check has failed, or its result is stale, so that this node must not fence or take over.
     pub(super) fn is_vetoed(&self) -> bool {
-        self.heuristics().is_some() && (self.veto.why.is_some() || self.veto.looked < Some(self.veto.doubted))
+        self.heuristics().is_some() && (self.veto.why.is_some() || self.veto.checked_at < Some(self.veto.stale_before))
     }
 
     pub(super) fn settle_veto(&mut self) {
-        let begun = clock::now();
-        let is_fresh = self.veto.looked.is_some_and(|at| at >= self.veto.doubted && begun.since(at) < INTERVAL);
+        let started_at = clock::now();
+        let is_fresh =
+            self.veto.checked_at.is_some_and(|at| at >= self.veto.stale_before && started_at.since(at) < INTERVAL);
         match self.heuristics() {
             None => self.veto.why = None,
-            Some(_) if is_fresh || self.veto.is_looking => {}
+            Some(_) if is_fresh || self.veto.is_checking => {}
             Some(wanted) => {
                 let (wanted, events) = (wanted.clone(), self.events.clone());
-                self.veto.is_looking = true;
+                self.veto.is_checking = true;
                 tokio::spawn(async move {
                     let (ping, exec) = tokio::join!(ping(&wanted), exec(&wanted));
-                    let _ = events.send(Event::Looked { begun, why: ping.or(exec) });
+                    let _ = events.send(TaskEvent::VetoChecked { started_at, why: ping.or(exec) });
                 });
             }
         }
-        self.announce(VETO, self.veto.why.clone());
+        self.announce(VETO_ATTRIBUTE, self.veto.why.clone());
     }
 
-    pub(super) fn on_looked(&mut self, begun: Instant, why: Option<String>) {
+    pub(super) fn on_veto_checked(&mut self, started_at: Instant, why: Option<String>) {
         match &why {
             same if *same == self.veto.why => {}
             Some(why) => tracing::warn!("this node will not fence or take over a volume: {why}"),
             None => tracing::info!("this node may fence and take over again"),
         }
-        (self.veto.is_looking, self.veto.looked, self.veto.why) = (false, Some(begun), why);
+        (self.veto.is_checking, self.veto.checked_at, self.veto.why) = (false, Some(started_at), why);
     }
 }
 
 /// Pings all addresses concurrently. Returns `None` on the first reply, or else the failures.
 async fn ping(wanted: &Tiebreakers) -> Option<String> {
     let lines = wanted.ping.iter().map(|address| format!("ping -n -q -c 1 -i 0.3 -w 1 {address}"));
-    let (mut asked, mut whys): (JoinSet<_>, _) = (lines.map(failure).collect(), Vec::new());
-    while let Some(answer) = asked.join_next().await {
-        whys.push(answer.unwrap_or_else(|error| Some(error.to_string()))?);
+    let (mut checks, mut failures): (JoinSet<_>, _) = (lines.map(run_check).collect(), Vec::new());
+    while let Some(result) = checks.join_next().await {
+        failures.push(result.unwrap_or_else(|error| Some(error.to_string()))?);
     }
-    whys.sort();
-    (!whys.is_empty()).then(|| format!("quorum-ping: {}", whys.join("; ")))
+    failures.sort();
+    (!failures.is_empty()).then(|| format!("quorum-ping: {}", failures.join("; ")))
 }
 
 async fn exec(wanted: &Tiebreakers) -> Option<String> {
-    Some(format!("quorum-exec: {}", failure(wanted.exec.clone()?.0).await?))
+    Some(format!("quorum-exec: {}", run_check(wanted.exec.clone()?.0).await?))
 }
 
 /// Runs a shell command, and returns its failure unless it exits with 0.
-async fn failure(line: String) -> Option<String> {
-    program::run_line(&line, Vec::new(), PATIENCE).await.err()
+async fn run_check(line: String) -> Option<String> {
+    program::run_line(&line, Vec::new(), CHECK_TIMEOUT).await.err()
 }

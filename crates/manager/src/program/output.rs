@@ -34,13 +34,13 @@ const FLOOD_PAUSE: Duration = Duration::from_millis(1);
 
 /// Names the operation whose output is logged.
 #[derive(Clone, Debug)]
-pub(crate) struct Label {
+pub(crate) struct LogLabel {
     service: String,
     operation: String,
     may_leave_processes: bool,
 }
 
-impl Label {
+impl LogLabel {
     pub(crate) fn new(service: &str, operation: &str, may_leave_processes: bool) -> Self {
         Self { service: service.to_owned(), operation: operation.to_owned(), may_leave_processes }
     }
@@ -48,9 +48,9 @@ impl Label {
 
 /// The bytes of one stream, or `None` after the caller has taken them.
 #[derive(Clone)]
-struct Kept(Arc<Mutex<Option<Vec<u8>>>>);
+struct CapturedBytes(Arc<Mutex<Option<Vec<u8>>>>);
 
-impl Kept {
+impl CapturedBytes {
     /// Returns false if the caller has taken the bytes already.
     fn append(&self, bytes: &[u8]) -> bool {
         let mut kept = self.lock();
@@ -66,7 +66,7 @@ impl Kept {
 
 /// Both streams of one program.
 pub(super) struct Capture {
-    kept: [Kept; 2],
+    kept: [CapturedBytes; 2],
     reader: JoinHandle<()>,
     /// Dropping it tells the reader that the pipes have outlived the program.
     is_running: oneshot::Sender<()>,
@@ -74,7 +74,7 @@ pub(super) struct Capture {
 
 impl Capture {
     /// Starts reading, and returns the pipes for standard output and standard error.
-    pub(super) fn start(label: Option<Label>) -> io::Result<(Self, [PipeWriter; 2])> {
+    pub(super) fn start(label: Option<LogLabel>) -> io::Result<(Self, [PipeWriter; 2])> {
         let ((output, output_writer), (errors, errors_writer)) = (io::pipe()?, io::pipe()?);
         let mut output = Receiver::from_owned_fd(OwnedFd::from(output))?;
         let mut errors = Receiver::from_owned_fd(OwnedFd::from(errors))?;
@@ -88,12 +88,12 @@ impl Capture {
         };
         // The daemon may crash in the middle of a start, so that drain comes first. Most programs never need one.
         let mut drain = label.as_ref().filter(|label| label.may_leave_processes).and_then(|_| start_drain());
-        let kept = [(); 2].map(|()| Kept(Arc::new(Mutex::new(Some(Vec::new())))));
+        let kept = [(); 2].map(|()| CapturedBytes(Arc::new(Mutex::new(Some(Vec::new())))));
         let [kept_output, kept_errors] = kept.clone();
         let (is_running, has_ended) = oneshot::channel();
         let reader = tokio::spawn(async move {
             let [output_log, errors_log] =
-                [false, true].map(|is_errors| label.clone().map(|it| Log::new(it, is_errors)));
+                [false, true].map(|is_stderr| label.clone().map(|it| LineLogger::new(it, is_stderr)));
             let mut both = std::pin::pin!(async {
                 tokio::join!(read(&mut output, &kept_output, output_log), read(&mut errors, &kept_errors, errors_log));
             });
@@ -124,7 +124,7 @@ impl Capture {
     }
 }
 
-async fn read(pipe: &mut Receiver, kept: &Kept, mut log: Option<Log>) {
+async fn read(pipe: &mut Receiver, kept: &CapturedBytes, mut log: Option<LineLogger>) {
     let mut buffer = Vec::new();
     // An idle server must not cost a buffer.
     while pipe.readable().await.is_ok() {
@@ -149,17 +149,17 @@ async fn read(pipe: &mut Receiver, kept: &Kept, mut log: Option<Log>) {
 }
 
 /// Splits one stream into lines and logs them.
-struct Log {
-    label: Label,
-    is_errors: bool,
+struct LineLogger {
+    label: LogLabel,
+    is_stderr: bool,
     line: Vec<u8>,
     period_start: Instant,
     lines: usize,
 }
 
-impl Log {
-    fn new(label: Label, is_errors: bool) -> Self {
-        Self { label, is_errors, line: Vec::new(), period_start: Instant::now(), lines: 0 }
+impl LineLogger {
+    fn new(label: LogLabel, is_stderr: bool) -> Self {
+        Self { label, is_stderr, line: Vec::new(), period_start: Instant::now(), lines: 0 }
     }
 
     /// Returns false if the stream is over its limit.
@@ -188,7 +188,7 @@ impl Log {
             return tracing::warn!(service, operation, "too much output; the rest is not logged for up to {PERIOD:?}");
         }
         // A monitor often prints its finding to standard output, every few seconds.
-        let usual = if self.is_errors || operation != "monitor" { Level::INFO } else { Level::DEBUG };
+        let usual = if self.is_stderr || operation != "monitor" { Level::INFO } else { Level::DEBUG };
         match classify(line.trim_end(), usual) {
             (_, "") => {}
             (Level::ERROR, text) => tracing::error!(service, operation, "{text}"),
@@ -199,7 +199,7 @@ impl Log {
     }
 }
 
-impl Drop for Log {
+impl Drop for LineLogger {
     fn drop(&mut self) {
         if !self.line.is_empty() {
             self.flush();
@@ -240,7 +240,7 @@ mod tests {
 
     #[test]
     fn flood_is_dropped_until_the_next_period() {
-        let mut log = Log::new(Label::new("web", "start", true), true);
+        let mut log = LineLogger::new(LogLabel::new("web", "start", true), true);
         let start = log.period_start;
         assert!(log.push(&b"line\n".repeat(LINES_MAX), start));
         assert!(!log.push(&vec![b'x'; 10 * LINE_BYTES_MAX], start));

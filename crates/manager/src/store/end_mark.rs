@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::folder::{self, Binding, Stamp};
+use super::folder::{self, FileIdentity, FileStamp};
 use super::record;
 use shimai_cluster::state::Charter;
 
@@ -27,19 +27,20 @@ pub(super) struct Position {
     /// The length of the log in bytes.
     pub(super) end: u64,
     /// The member's voter-set epoch, which stays known here if the log is lost.
-    pub(super) charter: Charter,
+    #[serde(rename = "charter")]
+    pub(super) epoch: Charter,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
-struct Stored {
+struct StoredMark {
     #[serde(flatten)]
     position: Position,
-    binding: Binding,
+    binding: FileIdentity,
 }
 
 /// The result of reading the mark.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Found {
+pub(super) enum MarkState {
     /// There is no mark, as in a store of release 0.1.0, or the mark is a copy.
     Absent,
     Damaged,
@@ -51,37 +52,37 @@ pub(super) enum Found {
 pub(super) struct EndMark {
     path: PathBuf,
     file: File,
-    stored: Stored,
-    stamp: Option<Stamp>,
+    stored: StoredMark,
+    stamp: Option<FileStamp>,
 }
 
 impl EndMark {
     /// Reads the mark that belongs to the log file at `log`.
-    pub(super) fn read(log: &Path) -> io::Result<Found> {
+    pub(super) fn read(log: &Path) -> io::Result<MarkState> {
         let file = match File::open(log.with_file_name(FILE)) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Found::Absent),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(MarkState::Absent),
             file => file?,
         };
         let mut bytes = Vec::new();
         (&file).take(2 * record::SECTOR_SIZE as u64).read_to_end(&mut bytes)?;
         let payload = record::decode(&bytes).ok().and_then(|records| records.payloads.first().copied());
-        Ok(match payload.and_then(|payload| serde_json::from_slice::<Stored>(payload).ok()) {
-            None => Found::Damaged,
-            Some(stored) if stored.binding.difference(&Binding::of(&file)?).is_some() => Found::Absent,
-            Some(stored) => Found::Valid(stored.position),
+        Ok(match payload.and_then(|payload| serde_json::from_slice::<StoredMark>(payload).ok()) {
+            None => MarkState::Damaged,
+            Some(stored) if stored.binding.difference(&FileIdentity::of(&file)?).is_some() => MarkState::Absent,
+            Some(stored) => MarkState::Valid(stored.position),
         })
     }
 
     /// Opens or creates the mark and sets it. The log must be durable up to that position.
     pub(super) fn open(log: &Path, position: Position) -> io::Result<Self> {
-        let (path, exists) = (log.with_file_name(FILE), matches!(Self::read(log), Ok(Found::Valid(_))));
-        let file = if exists { File::options().write(true).open(&path)? } else { folder::begin(&path)? };
-        let stored = Stored { position, binding: Binding::of(&file)? };
+        let (path, exists) = (log.with_file_name(FILE), matches!(Self::read(log), Ok(MarkState::Valid(_))));
+        let file = if exists { File::options().write(true).open(&path)? } else { folder::create_temporary(&path)? };
+        let stored = StoredMark { position, binding: FileIdentity::of(&file)? };
         let mut mark = Self { path, file, stored, stamp: None };
         mark.set(position)?;
         if !exists {
-            folder::put_in_place(&mark.file, &mark.path)?;
-            mark.stamp = Stamp::of(&mark.path);
+            folder::commit_temporary(&mark.file, &mark.path)?;
+            mark.stamp = FileStamp::of(&mark.path);
         }
         Ok(mark)
     }
@@ -97,13 +98,13 @@ impl EndMark {
         bytes.resize(bytes.len().next_multiple_of(record::SECTOR_SIZE), 0);
         self.file.write_all_at(&bytes, 0)?;
         self.file.sync_data()?;
-        self.stamp = Stamp::of(&self.path);
+        self.stamp = FileStamp::of(&self.path);
         Ok(())
     }
 
     /// False if another process has removed or changed the file.
     pub(super) fn is_intact(&self) -> bool {
-        self.stamp.is_some() && self.stamp == Stamp::of(&self.path)
+        self.stamp.is_some() && self.stamp == FileStamp::of(&self.path)
     }
 }
 
@@ -111,6 +112,6 @@ impl EndMark {
 mod tests {
     #[test]
     fn stored_end_marks_keep_every_field() {
-        crate::samples::assert_samples_survive::<super::Stored>("members/log-end");
+        crate::samples::assert_samples_survive::<super::StoredMark>("members/log-end");
     }
 }

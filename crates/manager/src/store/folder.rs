@@ -14,19 +14,24 @@ use serde::{Deserialize, Serialize};
 /// Identifies one file on one machine, so that a copy can be recognized. The creation time stands in for the file system,
 /// whose device number can change at the next boot.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Binding {
+pub(super) struct FileIdentity {
     machine: String,
     inode: u64,
-    born: Option<(u64, u32)>,
+    #[serde(rename = "born")]
+    birth_time: Option<(u64, u32)>,
 }
 
-impl Binding {
+impl FileIdentity {
     pub(super) fn of(file: &File) -> io::Result<Self> {
         let metadata = file.metadata()?;
-        let born = metadata.created().ok().and_then(|born| born.duration_since(UNIX_EPOCH).ok());
+        let birth_time = metadata.created().ok().and_then(|birth_time| birth_time.duration_since(UNIX_EPOCH).ok());
         // Many containers have no machine ID. The inode and the creation time still identify the file.
         let machine = fs::read_to_string("/etc/machine-id").unwrap_or_default().trim().to_owned();
-        Ok(Self { machine, inode: metadata.ino(), born: born.map(|born| (born.as_secs(), born.subsec_nanos())) })
+        Ok(Self {
+            machine,
+            inode: metadata.ino(),
+            birth_time: birth_time.map(|birth_time| (birth_time.as_secs(), birth_time.subsec_nanos())),
+        })
     }
 
     /// Explains why `found` is not the file that this binding was made for.
@@ -37,16 +42,17 @@ impl Binding {
                 self.machine, found.machine
             ));
         }
-        let is_another = self.inode != found.inode || self.born.zip(found.born).is_some_and(|(old, new)| old != new);
+        let is_another =
+            self.inode != found.inode || self.birth_time.zip(found.birth_time).is_some_and(|(old, new)| old != new);
         is_another.then(|| "it is a copy of the original file".to_owned())
     }
 }
 
 /// The inode, size and modification time of a file. It changes when another process removes, replaces or writes the file.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Stamp(u64, u64, i64, i64);
+pub(super) struct FileStamp(u64, u64, i64, i64);
 
-impl Stamp {
+impl FileStamp {
     /// `None` if the file is missing or cannot be examined.
     pub(super) fn of(path: &Path) -> Option<Self> {
         let found = fs::metadata(path).ok()?;
@@ -56,31 +62,31 @@ impl Stamp {
 
 /// An exclusive lock on a directory, held until it is dropped or the process exits.
 #[derive(Debug)]
-pub(crate) struct FolderLock(#[expect(dead_code, reason = "to hold it is all")] Flock<File>);
+pub(crate) struct DirectoryLock(#[expect(dead_code, reason = "to hold it is all")] Flock<File>);
 
 /// Creates the directory with mode 0700, if it does not exist.
 ///
 /// # Errors
 /// Any I/O error.
-pub(crate) fn create(folder: &Path) -> io::Result<()> {
-    fs::DirBuilder::new().recursive(true).mode(0o700).create(folder)
+pub(crate) fn create(dir: &Path) -> io::Result<()> {
+    fs::DirBuilder::new().recursive(true).mode(0o700).create(dir)
 }
 
 /// Locks the directory exclusively, without waiting.
 ///
 /// # Errors
 /// [`io::ErrorKind::WouldBlock`]: another daemon uses it.
-pub(crate) fn lock(folder: &Path) -> io::Result<FolderLock> {
-    let lock = Flock::lock(File::open(folder)?, FlockArg::LockExclusiveNonblock);
-    lock.map(FolderLock).map_err(|(_, error)| error.into())
+pub(crate) fn lock(dir: &Path) -> io::Result<DirectoryLock> {
+    let lock = Flock::lock(File::open(dir)?, FlockArg::LockExclusiveNonblock);
+    lock.map(DirectoryLock).map_err(|(_, error)| error.into())
 }
 
-/// Creates a temporary file that [`put_in_place`] later renames to `path`.
+/// Creates a temporary file that [`commit_temporary`] later renames to `path`.
 ///
 /// # Errors
 /// Any I/O error.
-pub(crate) fn begin(path: &Path) -> io::Result<File> {
-    let new = beside(path);
+pub(crate) fn create_temporary(path: &Path) -> io::Result<File> {
+    let new = temporary_path(path);
     match fs::remove_file(&new) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
         _ => {}
@@ -88,14 +94,14 @@ pub(crate) fn begin(path: &Path) -> io::Result<File> {
     OpenOptions::new().read(true).write(true).create_new(true).mode(0o600).open(new)
 }
 
-/// Syncs the file from [`begin`], and durably renames it to `path`.
+/// Syncs the file from [`create_temporary`], and durably renames it to `path`.
 ///
 /// # Errors
 /// Any I/O error. `path` is then either the old file or the new one.
-pub(crate) fn put_in_place(file: &File, path: &Path) -> io::Result<()> {
+pub(crate) fn commit_temporary(file: &File, path: &Path) -> io::Result<()> {
     file.sync_all()?;
-    fs::rename(beside(path), path)?;
-    sync_folder_of(path)
+    fs::rename(temporary_path(path), path)?;
+    sync_parent(path)
 }
 
 /// Replaces the file at `path` with `bytes`, atomically and durably.
@@ -103,13 +109,13 @@ pub(crate) fn put_in_place(file: &File, path: &Path) -> io::Result<()> {
 /// # Errors
 /// Any I/O error.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> io::Result<()> {
-    let mut file = begin(path)?;
-    file.write_all(bytes).and_then(|()| put_in_place(&file, path)).inspect_err(|_| abandon(path))
+    let mut file = create_temporary(path)?;
+    file.write_all(bytes).and_then(|()| commit_temporary(&file, path)).inspect_err(|_| remove_temporary(path))
 }
 
-/// Removes the file that [`begin`] created, so that a failed attempt does not keep a disk full.
-pub(super) fn abandon(path: &Path) {
-    let _ = fs::remove_file(beside(path));
+/// Removes the file that [`create_temporary`] created, so that a failed attempt does not keep a disk full.
+pub(super) fn remove_temporary(path: &Path) {
+    let _ = fs::remove_file(temporary_path(path));
 }
 
 /// Removes a file durably. A missing file is not an error.
@@ -118,16 +124,16 @@ pub(super) fn abandon(path: &Path) {
 /// Any other I/O error.
 pub(crate) fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
-        Ok(()) => sync_folder_of(path),
+        Ok(()) => sync_parent(path),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
     }
 }
 
-fn sync_folder_of(path: &Path) -> io::Result<()> {
+fn sync_parent(path: &Path) -> io::Result<()> {
     File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all()
 }
 
-fn beside(path: &Path) -> std::path::PathBuf {
+fn temporary_path(path: &Path) -> std::path::PathBuf {
     path.with_extension("new")
 }

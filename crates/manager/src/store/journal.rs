@@ -1,6 +1,6 @@
 //! The Raft log on disk, with the member's vote.
 //!
-//! The first record is the [`Head`]. Each further record is a list of changes that became durable together. The
+//! The first record is the [`StoreHeader`]. Each further record is a list of changes that became durable together. The
 //! resulting log is also kept in memory, since it is short. When most of the file is obsolete, a new one replaces it.
 //!
 //! Invariants: a change is in memory only after it is durable. After a failed write nothing more is written, because
@@ -16,8 +16,8 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 
-use super::end_mark::{EndMark, Found, Position};
-use super::folder::{Binding, Stamp};
+use super::end_mark::{EndMark, MarkState, Position};
+use super::folder::{FileIdentity, FileStamp};
 use super::{StoreError, Types, folder, from_json, record};
 use shimai_cluster::state::{Charter, Incarnation, Member};
 
@@ -25,7 +25,7 @@ use shimai_cluster::state::{Charter, Incarnation, Member};
 const VERSION: u32 = 1;
 
 /// The minimum file size for compaction.
-const RENEWED_AT: u64 = 1 << 20;
+const REWRITE_BYTES_MIN: u64 = 1 << 20;
 
 /// Space that is kept allocated past the end of the file: over a thousand ordinary entries, so that a member keeps voting while
 /// its disk is full. It is not part of the file's length.
@@ -33,7 +33,7 @@ const RESERVE_BYTES: u64 = 1 << 20;
 
 /// A log of this length is compacted however few entries it has. Each change of the configuration is an entry with the whole
 /// configuration, and all entries are in memory.
-const LARGE_AT: u64 = 8 << 20;
+const COMPACT_AT_BYTES: u64 = 8 << 20;
 
 /// The maximum size of a log file, which is read into memory at once.
 const LOG_BYTES_MAX: u64 = 4 << 30;
@@ -46,7 +46,7 @@ pub(super) type LogEntry = openraft::Entry<Types>;
 
 /// The header of a store, which identifies its cluster and member.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Head {
+pub(crate) struct StoreHeader {
     version: u32,
     /// The SHA-256 of the certificate of the cluster's authority.
     pub(crate) cluster: String,
@@ -55,18 +55,19 @@ pub(crate) struct Head {
     /// The member's number.
     pub(crate) number: u64,
     /// The membership epoch that the member belongs to.
-    pub(crate) charter: Charter,
+    #[serde(rename = "charter")]
+    pub(crate) epoch: Charter,
     /// The member's recent incarnations, oldest first.
     pub(crate) starts: Vec<Incarnation>,
     /// The member list at the time of joining, used until the log has caught up.
     pub(crate) members: BTreeMap<String, Member>,
-    binding: Option<Binding>,
+    binding: Option<FileIdentity>,
 }
 
 /// One change to the log, as stored in a record.
 #[expect(clippy::large_enum_variant, reason = "nearly all of them are entries")]
 #[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) enum Change {
+pub(super) enum LogChange {
     Start(Incarnation),
     Charter(Charter),
     Vote(Vote<u64>),
@@ -80,25 +81,25 @@ pub(super) enum Change {
 
 /// The log in memory: the result of applying all changes.
 #[derive(Clone, Debug)]
-pub(super) struct Log {
-    pub(super) head: Head,
+pub(super) struct MemoryLog {
+    pub(super) header: StoreHeader,
     pub(super) vote: Option<Vote<u64>>,
     pub(super) committed: Option<LogId<u64>>,
     pub(super) purged: Option<LogId<u64>>,
     pub(super) entries: BTreeMap<u64, LogEntry>,
 }
 
-impl Head {
+impl StoreHeader {
     /// The header for a member's new store.
-    pub(crate) fn new(cluster: String, node: String, number: u64, charter: Charter) -> Self {
+    pub(crate) fn new(cluster: String, node: String, number: u64, epoch: Charter) -> Self {
         let (starts, members) = (Vec::new(), BTreeMap::new());
-        Self { version: VERSION, cluster, node, number, charter, starts, members, binding: None }
+        Self { version: VERSION, cluster, node, number, epoch, starts, members, binding: None }
     }
 }
 
-impl Log {
-    fn new(head: Head) -> Self {
-        Self { head, vote: None, committed: None, purged: None, entries: BTreeMap::new() }
+impl MemoryLog {
+    fn new(header: StoreHeader) -> Self {
+        Self { header, vote: None, committed: None, purged: None, entries: BTreeMap::new() }
     }
 
     /// The id of the last entry, even if it was purged.
@@ -106,19 +107,19 @@ impl Log {
         self.entries.last_key_value().map(|(_, entry)| entry.log_id).or(self.purged)
     }
 
-    pub(super) fn follow(&mut self, change: Change) {
+    pub(super) fn apply(&mut self, change: LogChange) {
         match change {
-            Change::Start(incarnation) => {
-                self.head.starts.push(incarnation);
-                let surplus = self.head.starts.len().saturating_sub(STARTS_MAX);
-                self.head.starts.drain(..surplus);
+            LogChange::Start(incarnation) => {
+                self.header.starts.push(incarnation);
+                let surplus = self.header.starts.len().saturating_sub(STARTS_MAX);
+                self.header.starts.drain(..surplus);
             }
-            Change::Charter(charter) => self.head.charter = charter,
-            Change::Vote(vote) => self.vote = Some(vote),
-            Change::Committed(committed) => self.committed = committed,
-            Change::Append(entry) => drop(self.entries.insert(entry.log_id.index, entry)),
-            Change::Truncate(since) => drop(self.entries.split_off(&since)),
-            Change::Purge(upto) => {
+            LogChange::Charter(epoch) => self.header.epoch = epoch,
+            LogChange::Vote(vote) => self.vote = Some(vote),
+            LogChange::Committed(committed) => self.committed = committed,
+            LogChange::Append(entry) => drop(self.entries.insert(entry.log_id.index, entry)),
+            LogChange::Truncate(since) => drop(self.entries.split_off(&since)),
+            LogChange::Purge(upto) => {
                 self.entries = self.entries.split_off(&(upto.index + 1));
                 self.purged = self.purged.max(Some(upto));
             }
@@ -126,11 +127,11 @@ impl Log {
     }
 
     /// The shortest list of changes that rebuilds this log from its header.
-    fn changes(&self) -> Vec<Change> {
-        let mut changes = vec![Change::Committed(self.committed)];
-        changes.extend(self.vote.map(Change::Vote));
-        changes.extend(self.purged.map(Change::Purge));
-        changes.extend(self.entries.values().cloned().map(Change::Append));
+    fn changes(&self) -> Vec<LogChange> {
+        let mut changes = vec![LogChange::Committed(self.committed)];
+        changes.extend(self.vote.map(LogChange::Vote));
+        changes.extend(self.purged.map(LogChange::Purge));
+        changes.extend(self.entries.values().cloned().map(LogChange::Append));
         changes
     }
 }
@@ -150,22 +151,26 @@ pub(super) struct Journal {
     has_torn_tail: bool,
     /// `None` before [`Journal::activate`].
     mark: Option<EndMark>,
-    stamp: Option<Stamp>,
+    stamp: Option<FileStamp>,
     is_broken: bool,
 }
 
 impl Journal {
     /// Creates a new log file, replacing any existing one.
-    pub(super) fn create(path: &Path, head: Head, changes: Vec<Change>) -> Result<(Self, Log), StoreError> {
-        let mut log = Log::new(head);
-        changes.into_iter().for_each(|change| log.follow(change));
-        let journal = Self::write_beside(path, &mut log).map_err(StoreError::at(path, "write"))?;
-        folder::put_in_place(&journal.file, path).map_err(StoreError::at(path, "write"))?;
+    pub(super) fn create(
+        path: &Path,
+        header: StoreHeader,
+        changes: Vec<LogChange>,
+    ) -> Result<(Self, MemoryLog), StoreError> {
+        let mut log = MemoryLog::new(header);
+        changes.into_iter().for_each(|change| log.apply(change));
+        let journal = Self::write_temporary(path, &mut log).map_err(StoreError::at(path, "write"))?;
+        folder::commit_temporary(&journal.file, path).map_err(StoreError::at(path, "write"))?;
         Ok((journal, log))
     }
 
     /// Reads all complete records. The file is not changed.
-    pub(super) fn open(path: &Path) -> Result<(Self, Log), StoreError> {
+    pub(super) fn open(path: &Path) -> Result<(Self, MemoryLog), StoreError> {
         let fail = |action| StoreError::at(path, action);
         let file = match File::options().read(true).write(true).open(path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
@@ -181,47 +186,47 @@ impl Journal {
         file.read_exact_at(&mut bytes, 0).map_err(fail("read"))?;
         let damaged = |what: String| StoreError::Damaged { path: path.display().to_string(), what };
         let records = record::decode(&bytes).map_err(|damage| damaged(damage.to_string()))?;
-        let (head, changes) = records.payloads.split_first().ok_or_else(|| damaged("it is empty".into()))?;
+        let (header, changes) = records.payloads.split_first().ok_or_else(|| damaged("it is empty".into()))?;
         let unreadable = |error: serde_json::Error| damaged(format!("it contains an unknown record: {error}"));
-        let mut log = Log::new(serde_json::from_slice(head).map_err(unreadable)?);
-        if log.head.version != VERSION {
+        let mut log = MemoryLog::new(serde_json::from_slice(header).map_err(unreadable)?);
+        if log.header.version != VERSION {
             return Err(damaged(format!(
                 "its format version is {}, but this program supports {VERSION}",
-                log.head.version
+                log.header.version
             )));
         }
-        let found = Binding::of(&file).map_err(fail("read"))?;
-        if let Some(what) = log.head.binding.as_ref().and_then(|binding| binding.difference(&found)) {
+        let found = FileIdentity::of(&file).map_err(fail("read"))?;
+        if let Some(what) = log.header.binding.as_ref().and_then(|binding| binding.difference(&found)) {
             return Err(StoreError::Copied { path: path.display().to_string(), what });
         }
         for payload in changes {
-            let changes: Vec<Change> = from_json(payload).map_err(unreadable)?;
-            changes.into_iter().for_each(|change| log.follow(change));
+            let changes: Vec<LogChange> = from_json(payload).map_err(unreadable)?;
+            changes.into_iter().for_each(|change| log.apply(change));
         }
         let end = records.end as u64;
-        Ok((Self { has_torn_tail: end != size, ..Self::new(path, file, crc32c::crc32c(head), end) }, log))
+        Ok((Self { has_torn_tail: end != size, ..Self::new(path, file, crc32c::crc32c(header), end) }, log))
     }
 
     /// Fails if records are missing that were durable once.
     pub(super) fn check_length(&self) -> Result<(), StoreError> {
         let damaged = |what: String| Err(StoreError::Damaged { path: self.path.display().to_string(), what });
         match EndMark::read(&self.path).map_err(StoreError::at(&self.path, "check the length of"))? {
-            Found::Valid(Position { log, end, .. }) if log == self.id && end > self.end => {
+            MarkState::Valid(Position { log, end, .. }) if log == self.id && end > self.end => {
                 damaged(format!("it ends at byte {}, but {end} bytes were written", self.end))
             }
-            Found::Damaged if self.has_torn_tail => {
+            MarkState::Damaged if self.has_torn_tail => {
                 damaged("its last record is incomplete, and the file that records its length is damaged".into())
             }
-            Found::Valid(_) | Found::Damaged | Found::Absent => Ok(()),
+            MarkState::Valid(_) | MarkState::Damaged | MarkState::Absent => Ok(()),
         }
     }
 
     /// Prepares the file for appending: removes a torn record, sets the end mark and reserves space.
-    pub(super) fn activate(&mut self, charter: Charter) -> io::Result<()> {
+    pub(super) fn activate(&mut self, epoch: Charter) -> io::Result<()> {
         if self.has_torn_tail {
             self.file.set_len(self.end)?;
         }
-        if let Ok(Found::Valid(Position { log, end, .. })) = EndMark::read(&self.path)
+        if let Ok(MarkState::Valid(Position { log, end, .. })) = EndMark::read(&self.path)
             && log == self.id
             && end < self.end
         {
@@ -231,14 +236,14 @@ impl Journal {
             self.file.write_all_at(&unmarked, end)?;
         }
         self.file.sync_all()?;
-        self.mark = Some(EndMark::open(&self.path, Position { log: self.id, end: self.end, charter })?);
+        self.mark = Some(EndMark::open(&self.path, Position { log: self.id, end: self.end, epoch })?);
         self.reserve();
-        self.stamp = Stamp::of(&self.path);
+        self.stamp = FileStamp::of(&self.path);
         Ok(())
     }
 
     /// Appends changes as one record, and makes them durable.
-    pub(super) fn append(&mut self, changes: &[Change]) -> io::Result<()> {
+    pub(super) fn append(&mut self, changes: &[LogChange]) -> io::Result<()> {
         if self.is_broken {
             return Err(io::Error::other("an earlier write failed, so the store must be reopened"));
         }
@@ -248,33 +253,33 @@ impl Journal {
         self.file.sync_data()?;
         self.end += bytes.len() as u64;
         if let Some(mark) = &mut self.mark {
-            let newest = |old, change: &Change| if let Change::Charter(new) = change { *new } else { old };
-            let charter = changes.iter().fold(mark.position().charter, newest);
-            mark.set(Position { log: self.id, end: self.end, charter })?;
+            let newest = |old, change: &LogChange| if let LogChange::Charter(new) = change { *new } else { old };
+            let epoch = changes.iter().fold(mark.position().epoch, newest);
+            mark.set(Position { log: self.id, end: self.end, epoch })?;
         }
         self.is_broken = false;
         self.reserve();
-        self.stamp = Stamp::of(&self.path);
+        self.stamp = FileStamp::of(&self.path);
         Ok(())
     }
 
     /// Whether the log should be compacted because of its size.
     pub(super) fn is_large(&self) -> bool {
-        self.end >= LARGE_AT.max(2 * self.base)
+        self.end >= COMPACT_AT_BYTES.max(2 * self.base)
     }
 
     /// Whether most of the file may be obsolete.
-    pub(super) fn is_renewal_due(&self) -> bool {
-        !self.is_broken && self.end >= RENEWED_AT.max(2 * self.base)
+    pub(super) fn is_rewrite_due(&self) -> bool {
+        !self.is_broken && self.end >= REWRITE_BYTES_MIN.max(2 * self.base)
     }
 
     /// Begins a new file if most of this one is obsolete. If there is no room for it, this one stays in use.
-    pub(super) fn renew(&mut self, log: &mut Log) -> io::Result<()> {
-        if !self.is_renewal_due() {
+    pub(super) fn rewrite_if_due(&mut self, log: &mut MemoryLog) -> io::Result<()> {
+        if !self.is_rewrite_due() {
             return Ok(());
         }
-        match Self::write_beside(&self.path, log) {
-            Ok(new) => self.switch_to(new, log.head.charter),
+        match Self::write_temporary(&self.path, log) {
+            Ok(new) => self.switch_to(new, log.header.epoch),
             Err(error) => {
                 tracing::warn!("cannot compact {}: {error}", self.path.display());
                 self.base = self.end;
@@ -286,15 +291,15 @@ impl Journal {
     /// Whether another process has removed or changed the log or its end mark.
     pub(super) fn needs_repair(&self) -> bool {
         let is_intact =
-            |mark: &EndMark| mark.is_intact() && self.stamp.is_some() && self.stamp == Stamp::of(&self.path);
+            |mark: &EndMark| mark.is_intact() && self.stamp.is_some() && self.stamp == FileStamp::of(&self.path);
         !self.is_broken && self.mark.as_ref().is_some_and(|mark| !is_intact(mark))
     }
 
     /// Replaces the file with the log in memory, which has everything that was acknowledged.
-    pub(super) fn repair(&mut self, log: &mut Log) -> io::Result<()> {
+    pub(super) fn repair(&mut self, log: &mut MemoryLog) -> io::Result<()> {
         self.is_broken = true;
-        let new = Self::write_beside(&self.path, log)?;
-        self.switch_to(new, log.head.charter)
+        let new = Self::write_temporary(&self.path, log)?;
+        self.switch_to(new, log.header.epoch)
     }
 
     /// Refuses all further writes.
@@ -308,23 +313,23 @@ impl Journal {
     }
 
     /// Writes the whole log durably under a temporary name.
-    fn write_beside(path: &Path, log: &mut Log) -> io::Result<Self> {
-        let file = folder::begin(path)?;
-        log.head.binding = Some(Binding::of(&file)?);
-        let head = serde_json::to_vec(&log.head)?;
-        let mut bytes = record::encode(&head);
+    fn write_temporary(path: &Path, log: &mut MemoryLog) -> io::Result<Self> {
+        let file = folder::create_temporary(path)?;
+        log.header.binding = Some(FileIdentity::of(&file)?);
+        let header = serde_json::to_vec(&log.header)?;
+        let mut bytes = record::encode(&header);
         bytes.extend(record::encode(&serde_json::to_vec(&log.changes())?));
-        file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()).inspect_err(|_| folder::abandon(path))?;
+        file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()).inspect_err(|_| folder::remove_temporary(path))?;
         let end = bytes.len() as u64;
-        Ok(Self { base: end, ..Self::new(path, file, crc32c::crc32c(&head), end) })
+        Ok(Self { base: end, ..Self::new(path, file, crc32c::crc32c(&header), end) })
     }
 
-    fn switch_to(&mut self, new: Self, charter: Charter) -> io::Result<()> {
+    fn switch_to(&mut self, new: Self, epoch: Charter) -> io::Result<()> {
         self.is_broken = true;
-        folder::put_in_place(&new.file, &self.path)?;
+        folder::commit_temporary(&new.file, &self.path)?;
         // Closing the old file frees its space for the reserve of the new one.
         *self = new;
-        self.activate(charter).inspect_err(|_| self.is_broken = true)
+        self.activate(epoch).inspect_err(|_| self.is_broken = true)
     }
 
     /// Allocates space past the end once half of the reserve is used. A file system that is full, or cannot preallocate, is no
@@ -344,44 +349,44 @@ impl Journal {
 mod tests {
     use super::*;
 
-    fn journal(folder: &Path) -> (Journal, Log) {
-        let head = Head::new("cluster".into(), "a".into(), 1, Charter::default());
-        Journal::create(&folder.join("log"), head, Vec::new()).unwrap()
+    fn journal(dir: &Path) -> (Journal, MemoryLog) {
+        let header = StoreHeader::new("cluster".into(), "a".into(), 1, Charter::default());
+        Journal::create(&dir.join("log"), header, Vec::new()).unwrap()
     }
 
     #[test]
     fn append_fails_on_a_full_disk_and_refuses_later_writes() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut journal, _) = journal(folder.path());
-        journal.append(&[Change::Truncate(5)]).unwrap();
+        let dir = tempfile::tempdir().unwrap();
+        let (mut journal, _) = journal(dir.path());
+        journal.append(&[LogChange::Truncate(5)]).unwrap();
         let full = File::options().write(true).open("/dev/full").unwrap();
         let file = std::mem::replace(&mut journal.file, full);
-        assert_eq!(journal.append(&[Change::Truncate(5)]).unwrap_err().kind(), io::ErrorKind::StorageFull);
+        assert_eq!(journal.append(&[LogChange::Truncate(5)]).unwrap_err().kind(), io::ErrorKind::StorageFull);
         journal.file = file;
-        let error = journal.append(&[Change::Truncate(5)]).unwrap_err();
+        let error = journal.append(&[LogChange::Truncate(5)]).unwrap_err();
         assert!(error.to_string().contains("an earlier write failed"), "{error}");
     }
 
     #[test]
     fn mostly_obsolete_log_is_compacted_with_the_same_contents() {
-        let folder = tempfile::tempdir().unwrap();
-        let (mut journal, mut log) = journal(folder.path());
+        let dir = tempfile::tempdir().unwrap();
+        let (mut journal, mut log) = journal(dir.path());
         let path = journal.path.clone();
         let mut longest = 0;
         for term in 0..40 {
-            let changes = vec![Change::Vote(Vote::new(term, 1)); 1000];
+            let changes = vec![LogChange::Vote(Vote::new(term, 1)); 1000];
             journal.append(&changes).unwrap();
-            changes.into_iter().for_each(|change| log.follow(change));
-            journal.renew(&mut log).unwrap();
+            changes.into_iter().for_each(|change| log.apply(change));
+            journal.rewrite_if_due(&mut log).unwrap();
             longest = longest.max(journal.end);
         }
-        assert!(longest > RENEWED_AT / 2 && longest < 2 * RENEWED_AT, "{longest}");
+        assert!(longest > REWRITE_BYTES_MIN / 2 && longest < 2 * REWRITE_BYTES_MIN, "{longest}");
         let (again, found) = Journal::open(&path).unwrap();
-        assert_eq!((found.vote, found.head, again.end), (log.vote, log.head, journal.end));
+        assert_eq!((found.vote, found.header, again.end), (log.vote, log.header, journal.end));
     }
 
     #[test]
     fn released_log_changes_keep_every_field() {
-        crate::samples::assert_samples_survive::<Change>("members/log-change");
+        crate::samples::assert_samples_survive::<LogChange>("members/log-change");
     }
 }

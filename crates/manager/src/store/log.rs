@@ -11,8 +11,8 @@ use openraft::{
     EntryPayload, ErrorSubject, ErrorVerb, LogId, LogState, OptionalSend, RaftLogReader, StorageError, Vote,
 };
 
-use super::journal::{Change, Journal, LogEntry};
-use super::{Shared, Types, create_folder, held, lock_folder};
+use super::journal::{Journal, LogChange, LogEntry};
+use super::{Shared, Types, create_folder, lock_folder, lock_ignoring_poison};
 use shimai_cluster::limits::element_count;
 use shimai_cluster::state::Entry;
 
@@ -33,38 +33,38 @@ impl LogStore {
 
     /// Waits for a write in progress, refuses further ones, and unlocks the directory.
     pub(crate) fn close(&self) {
-        held(&self.0.journal).close();
-        held(&self.0.lock).take();
+        lock_ignoring_poison(&self.0.journal).close();
+        lock_ignoring_poison(&self.0.lock).take();
     }
 
     /// Whether the stored vote is for the leader in `vote`, and `entry` is durable here.
     pub(crate) fn has(&self, vote: &Vote<u64>, entry: Option<LogId<u64>>) -> bool {
-        let log = held(&self.0.log);
-        let is_here =
+        let log = lock_ignoring_poison(&self.0.log);
+        let is_durable =
             |id: LogId<u64>| Some(id) <= log.purged || log.entries.get(&id.index).is_some_and(|it| it.log_id == id);
-        log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_here)
+        log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_durable)
     }
 
-    /// Whether any entry from `index` on matches `is_meant`.
-    pub(crate) fn any_since(&self, index: u64, is_meant: impl Fn(&Entry) -> bool) -> bool {
-        let log = held(&self.0.log);
-        log.entries.range(index..).any(|(_, it)| matches!(&it.payload, EntryPayload::Normal(entry) if is_meant(entry)))
+    /// Whether any entry from `index` on matches `matches`.
+    pub(crate) fn any_since(&self, index: u64, matches: impl Fn(&Entry) -> bool) -> bool {
+        let log = lock_ignoring_poison(&self.0.log);
+        log.entries.range(index..).any(|(_, it)| matches!(&it.payload, EntryPayload::Normal(entry) if matches(entry)))
     }
 
     /// Makes changes durable on a blocking thread, and then applies them in memory.
-    async fn write(&self, changes: Vec<Change>) -> io::Result<()> {
+    async fn write(&self, changes: Vec<LogChange>) -> io::Result<()> {
         let shared = Arc::clone(&self.0);
         let written = tokio::task::spawn_blocking(move || {
-            let is_purge = matches!(changes[..], [Change::Purge(_)]);
-            let mut journal = held(&shared.journal);
+            let is_purge = matches!(changes[..], [LogChange::Purge(_)]);
+            let mut journal = lock_ignoring_poison(&shared.journal);
             shared.repair(&mut journal)?;
             journal.append(&changes)?;
-            let mut log = held(&shared.log);
-            changes.into_iter().for_each(|change| log.follow(change));
+            let mut log = lock_ignoring_poison(&shared.log);
+            changes.into_iter().for_each(|change| log.apply(change));
             // Readers on Raft's thread must not wait while the file is rewritten.
-            let copy = (is_purge && journal.is_renewal_due()).then(|| log.clone());
+            let copy = (is_purge && journal.is_rewrite_due()).then(|| log.clone());
             drop(log);
-            copy.map_or(Ok(()), |mut copy| journal.renew(&mut copy))?;
+            copy.map_or(Ok(()), |mut copy| journal.rewrite_if_due(&mut copy))?;
             shared.is_large.store(journal.is_large(), Ordering::Relaxed);
             Ok(())
         });
@@ -78,7 +78,7 @@ impl LogStore {
 
     /// Rewrites the log from memory if another process has removed or changed it. Blocks.
     pub(crate) fn repair(&self) -> io::Result<()> {
-        self.0.repair(&mut held(&self.0.journal))
+        self.0.repair(&mut lock_ignoring_poison(&self.0.journal))
     }
 }
 
@@ -87,14 +87,14 @@ impl Shared {
         if !journal.needs_repair() {
             return Ok(());
         }
-        let path = self.folder.join("log");
+        let path = self.dir.join("log");
         tracing::error!("{} or its end mark was removed or changed; rewriting both from memory", path.display());
-        create_folder(&self.folder)?;
+        create_folder(&self.dir)?;
         // The lock may be on a directory that was removed.
-        let mut lock = held(&self.lock);
+        let mut lock = lock_ignoring_poison(&self.lock);
         *lock = None;
-        *lock = Some(lock_folder(&self.folder)?);
-        let mut copy = held(&self.log).clone();
+        *lock = Some(lock_folder(&self.dir)?);
+        let mut copy = lock_ignoring_poison(&self.log).clone();
         journal.repair(&mut copy)
     }
 }
@@ -111,7 +111,7 @@ fn batch_bytes(entry: &LogEntry) -> usize {
     }
 }
 
-fn failed(subject: ErrorSubject<u64>) -> impl Fn(io::Error) -> StorageError<u64> {
+fn storage_error(subject: ErrorSubject<u64>) -> impl Fn(io::Error) -> StorageError<u64> {
     move |error| {
         tracing::error!("cannot write the cluster log: {error}");
         StorageError::from_io_error(subject.clone(), ErrorVerb::Write, error)
@@ -123,14 +123,14 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<LogEntry>, StorageError<u64>> {
-        let log = held(&self.0.log);
+        let log = lock_ignoring_poison(&self.0.log);
         // Filter instead of using `BTreeMap::range`, which can panic on an empty range.
         let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
         Ok(log.entries.iter().filter(|(index, _)| bounds.contains(*index)).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError<u64>> {
-        let log = held(&self.0.log);
+        let log = lock_ignoring_poison(&self.0.log);
         let (mut batch, mut bytes) = (Vec::new(), 0);
         for (_, entry) in log.entries.range(start..end.max(start)) {
             // The first entry is always sent, so sizes matter only if there are more.
@@ -150,7 +150,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
-        let log = held(&self.0.log);
+        let log = lock_ignoring_poison(&self.0.log);
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
     }
 
@@ -159,19 +159,19 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn save_vote(&mut self, vote: &Vote<u64>) -> Result<(), StorageError<u64>> {
-        self.write(vec![Change::Vote(*vote)]).await.map_err(failed(ErrorSubject::Vote))
+        self.write(vec![LogChange::Vote(*vote)]).await.map_err(storage_error(ErrorSubject::Vote))
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(held(&self.0.log).vote)
+        Ok(lock_ignoring_poison(&self.0.log).vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError<u64>> {
-        self.write(vec![Change::Committed(committed)]).await.map_err(failed(ErrorSubject::Logs))
+        self.write(vec![LogChange::Committed(committed)]).await.map_err(storage_error(ErrorSubject::Logs))
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
-        Ok(held(&self.0.log).committed)
+        Ok(lock_ignoring_poison(&self.0.log).committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError<u64>>
@@ -179,18 +179,18 @@ impl RaftLogStorage<Types> for LogStore {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let changes = entries.into_iter().map(Change::Append).collect();
+        let changes = entries.into_iter().map(LogChange::Append).collect();
         let written = self.write(changes).await;
-        let told = written.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string()));
-        callback.log_io_completed(told);
-        written.map_err(failed(ErrorSubject::Logs))
+        let result = written.as_ref().copied().map_err(|error| io::Error::new(error.kind(), error.to_string()));
+        callback.log_io_completed(result);
+        written.map_err(storage_error(ErrorSubject::Logs))
     }
 
     async fn truncate(&mut self, since: LogId<u64>) -> Result<(), StorageError<u64>> {
-        self.write(vec![Change::Truncate(since.index)]).await.map_err(failed(ErrorSubject::Logs))
+        self.write(vec![LogChange::Truncate(since.index)]).await.map_err(storage_error(ErrorSubject::Logs))
     }
 
     async fn purge(&mut self, upto: LogId<u64>) -> Result<(), StorageError<u64>> {
-        self.write(vec![Change::Purge(upto)]).await.map_err(failed(ErrorSubject::Logs))
+        self.write(vec![LogChange::Purge(upto)]).await.map_err(storage_error(ErrorSubject::Logs))
     }
 }

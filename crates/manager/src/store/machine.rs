@@ -17,17 +17,17 @@ use openraft::{
 use tokio::sync::{mpsc, watch};
 
 use super::journal::LogEntry;
-use super::snapshot::{Image, SnapshotFile};
-use super::{StoreError, Types, from_json, held};
+use super::snapshot::{SnapshotFile, SnapshotImage};
+use super::{StoreError, Types, from_json, lock_ignoring_poison};
 use shimai_cluster::state::{ClusterState, Entry, LeaderId, Refusal};
-use shimai_io::urgent::run_unhurried;
+use shimai_io::urgent::run_at_normal_priority;
 
 /// The pause before a snapshot that could not be written is tried again.
 const SAVE_RETRY: Duration = Duration::from_secs(2);
 
 /// An applied log entry, and whether it took effect.
 #[derive(Clone, Debug)]
-pub struct Followed {
+pub struct AppliedEntry {
     /// The entry.
     pub entry: Entry,
     /// True unless the cluster state refused the entry.
@@ -36,52 +36,52 @@ pub struct Followed {
 
 /// The subscribers to applied entries.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Listeners(Arc<Mutex<Vec<mpsc::UnboundedSender<Followed>>>>);
+pub(crate) struct Subscribers(Arc<Mutex<Vec<mpsc::UnboundedSender<AppliedEntry>>>>);
 
-impl Listeners {
+impl Subscribers {
     /// Subscribes to all entries applied from now on. Each is delivered after its resulting state is visible.
-    pub(crate) fn listen(&self) -> mpsc::UnboundedReceiver<Followed> {
+    pub(crate) fn subscribe(&self) -> mpsc::UnboundedReceiver<AppliedEntry> {
         let (sender, receiver) = mpsc::unbounded_channel();
-        held(&self.0).push(sender);
+        lock_ignoring_poison(&self.0).push(sender);
         receiver
     }
 
-    fn tell(&self, all: Vec<Followed>) {
-        let mut listeners = held(&self.0);
-        for followed in all {
-            listeners.retain(|listener| listener.send(followed.clone()).is_ok());
+    fn notify(&self, all: Vec<AppliedEntry>) {
+        let mut subscribers = lock_ignoring_poison(&self.0);
+        for applied in all {
+            subscribers.retain(|subscriber| subscriber.send(applied.clone()).is_ok());
         }
     }
 }
 
 /// The last applied log id, and the Raft membership at that point.
 #[derive(Clone, Debug, Default)]
-struct Place {
+struct AppliedPosition {
     last: Option<LogId<u64>>,
     membership: StoredMembership<u64, EmptyNode>,
 }
 
 /// The Raft state machine. Clones share it, so it continues under a new Raft instance in a new membership epoch.
 #[derive(Clone, Debug)]
-pub(crate) struct Machine {
-    place: Arc<Mutex<Place>>,
+pub(crate) struct StateMachine {
+    position: Arc<Mutex<AppliedPosition>>,
     state: watch::Sender<Arc<ClusterState>>,
     /// The index of the last applied entry, published after the state.
     index: watch::Sender<Option<u64>>,
-    listeners: Listeners,
+    subscribers: Subscribers,
     file: Arc<SnapshotFile>,
 }
 
-impl Machine {
+impl StateMachine {
     /// Loads the state from the last snapshot. The log begins after `purged`, so the snapshot must reach at least that
     /// far.
-    pub(super) fn open(folder: &Path, number: u64, purged: Option<LogId<u64>>) -> Result<Self, StoreError> {
-        let file = Arc::new(SnapshotFile::new(folder, number));
+    pub(super) fn open(dir: &Path, number: u64, purged: Option<LogId<u64>>) -> Result<Self, StoreError> {
+        let file = Arc::new(SnapshotFile::new(dir, number));
         let machine = Self {
-            place: Arc::default(),
+            position: Arc::default(),
             state: watch::Sender::default(),
             index: watch::Sender::default(),
-            listeners: Listeners::default(),
+            subscribers: Subscribers::default(),
             file: Arc::clone(&file),
         };
         let damaged = |what: String| StoreError::Damaged { path: file.path.display().to_string(), what };
@@ -95,17 +95,17 @@ impl Machine {
             Err(error) => return Err(damaged(error.to_string())),
         };
         if let Some((meta, data)) = image.as_deref() {
-            machine.show(meta, from_json(data).map_err(|error| damaged(error.to_string()))?);
+            machine.publish_snapshot(meta, from_json(data).map_err(|error| damaged(error.to_string()))?);
         }
-        if machine.place().last < purged {
+        if machine.position().last < purged {
             return Err(damaged("the log starts after the last snapshot, so entries are missing".into()));
         }
         Ok(machine)
     }
 
     /// The subscribers to applied entries.
-    pub(crate) fn listeners(&self) -> Listeners {
-        self.listeners.clone()
+    pub(crate) fn subscribers(&self) -> Subscribers {
+        self.subscribers.clone()
     }
 
     /// Watches the cluster state.
@@ -133,24 +133,24 @@ impl Machine {
         self.file.close();
     }
 
-    fn place(&self) -> Place {
-        held(&self.place).clone()
+    fn position(&self) -> AppliedPosition {
+        lock_ignoring_poison(&self.position).clone()
     }
 
-    fn tell(&self, place: Place, state: Arc<ClusterState>) {
-        let index = place.last.map(|last| last.index);
-        *held(&self.place) = place;
+    fn publish(&self, position: AppliedPosition, state: Arc<ClusterState>) {
+        let index = position.last.map(|last| last.index);
+        *lock_ignoring_poison(&self.position) = position;
         self.state.send_replace(state);
         self.index.send_replace(index);
     }
 
-    fn show(&self, meta: &SnapshotMeta<u64, EmptyNode>, state: ClusterState) {
-        let place = Place { last: meta.last_log_id, membership: meta.last_membership.clone() };
-        self.tell(place, Arc::new(state));
+    fn publish_snapshot(&self, meta: &SnapshotMeta<u64, EmptyNode>, state: ClusterState) {
+        let position = AppliedPosition { last: meta.last_log_id, membership: meta.last_membership.clone() };
+        self.publish(position, Arc::new(state));
     }
 }
 
-fn failed(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError<u64> {
+fn storage_error(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError<u64> {
     move |error| {
         tracing::error!("cannot save the cluster state: {error}");
         StorageError::from_io_error(ErrorSubject::Snapshot(None), verb, error)
@@ -158,30 +158,30 @@ fn failed(verb: ErrorVerb) -> impl Fn(io::Error) -> StorageError<u64> {
 }
 
 /// Runs disk I/O on a blocking thread.
-async fn aside<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
+async fn run_blocking<T: Send + 'static>(work: impl FnOnce() -> io::Result<T> + Send + 'static) -> io::Result<T> {
     tokio::task::spawn_blocking(work).await.unwrap_or_else(|error| Err(io::Error::other(error)))
 }
 
 /// Builds a snapshot of the state as it was when this builder was created.
 #[derive(Debug)]
-pub(crate) struct Painter {
+pub(crate) struct SnapshotBuilder {
     meta: SnapshotMeta<u64, EmptyNode>,
     state: Arc<ClusterState>,
     file: Arc<SnapshotFile>,
 }
 
-impl RaftSnapshotBuilder<Types> for Painter {
+impl RaftSnapshotBuilder<Types> for SnapshotBuilder {
     async fn build_snapshot(&mut self) -> Result<Snapshot<Types>, StorageError<u64>> {
         let state = Arc::clone(&self.state);
-        let encoded = run_unhurried(move || serde_json::to_vec(&*state)).await;
-        let data = encoded.and_then(|data| Ok(data?)).map_err(failed(ErrorVerb::Write))?;
+        let encoded = run_at_normal_priority(move || serde_json::to_vec(&*state)).await;
+        let data = encoded.and_then(|data| Ok(data?)).map_err(storage_error(ErrorVerb::Write))?;
         let image = Arc::new((self.meta.clone(), data));
         // An error would stop Raft. The log is not purged before this returns, so waiting for free space loses nothing.
         for attempt in 0_u64.. {
             let (file, image) = (Arc::clone(&self.file), Arc::clone(&image));
-            match aside(move || file.save(&image)).await {
+            match run_blocking(move || file.save(&image)).await {
                 Ok(()) => break,
-                Err(error) if self.file.is_closed() => return Err(failed(ErrorVerb::Write)(error)),
+                Err(error) if self.file.is_closed() => return Err(storage_error(ErrorVerb::Write)(error)),
                 Err(error) if attempt == 0 => {
                     tracing::warn!("cannot write {}, and will keep trying: {error}", self.file.path.display());
                 }
@@ -193,17 +193,17 @@ impl RaftSnapshotBuilder<Types> for Painter {
     }
 }
 
-fn snapshot_of((meta, data): &Image) -> Snapshot<Types> {
+fn snapshot_of((meta, data): &SnapshotImage) -> Snapshot<Types> {
     Snapshot { meta: meta.clone(), snapshot: Box::new(Cursor::new(data.clone())) }
 }
 
-impl RaftStateMachine<Types> for Machine {
-    type SnapshotBuilder = Painter;
+impl RaftStateMachine<Types> for StateMachine {
+    type SnapshotBuilder = SnapshotBuilder;
 
     async fn applied_state(
         &mut self,
     ) -> Result<(Option<LogId<u64>>, StoredMembership<u64, EmptyNode>), StorageError<u64>> {
-        let Place { last, membership } = self.place();
+        let AppliedPosition { last, membership } = self.position();
         Ok((last, membership))
     }
 
@@ -212,35 +212,35 @@ impl RaftStateMachine<Types> for Machine {
         I: IntoIterator<Item = LogEntry> + OptionalSend,
         I::IntoIter: OptionalSend,
     {
-        let (mut place, mut state) = (self.place(), Arc::clone(&self.state.borrow()));
-        let (mut answers, mut followed) = (Vec::new(), Vec::new());
+        let (mut position, mut state) = (self.position(), Arc::clone(&self.state.borrow()));
+        let (mut replies, mut applied) = (Vec::new(), Vec::new());
         for entry in entries {
-            place.last = Some(entry.log_id);
-            answers.push(match entry.payload {
+            position.last = Some(entry.log_id);
+            replies.push(match entry.payload {
                 EntryPayload::Blank => Ok(()),
                 EntryPayload::Normal(change) => {
                     let leader = entry.log_id.leader_id;
                     let by = LeaderId { term: leader.term, member: leader.node_id };
-                    let answer = Arc::make_mut(&mut state).apply(by, &change);
-                    followed.push(Followed { entry: change, is_news: answer.is_ok() });
-                    answer
+                    let reply = Arc::make_mut(&mut state).apply(by, &change);
+                    applied.push(AppliedEntry { entry: change, is_news: reply.is_ok() });
+                    reply
                 }
                 EntryPayload::Membership(membership) => {
-                    place.membership = StoredMembership::new(Some(entry.log_id), membership);
+                    position.membership = StoredMembership::new(Some(entry.log_id), membership);
                     Ok(())
                 }
             });
         }
-        self.tell(place, state);
-        self.listeners.tell(followed);
-        Ok(answers)
+        self.publish(position, state);
+        self.subscribers.notify(applied);
+        Ok(replies)
     }
 
-    async fn get_snapshot_builder(&mut self) -> Painter {
-        let Place { last, membership } = self.place();
+    async fn get_snapshot_builder(&mut self) -> SnapshotBuilder {
+        let AppliedPosition { last, membership } = self.position();
         let snapshot_id = last.map_or_else(|| "0".to_owned(), |last| last.to_string());
         let meta = SnapshotMeta { last_log_id: last, last_membership: membership, snapshot_id };
-        Painter { meta, state: Arc::clone(&self.state.borrow()), file: Arc::clone(&self.file) }
+        SnapshotBuilder { meta, state: Arc::clone(&self.state.borrow()), file: Arc::clone(&self.file) }
     }
 
     async fn begin_receiving_snapshot(&mut self) -> Result<Box<Cursor<Vec<u8>>>, StorageError<u64>> {
@@ -258,8 +258,8 @@ impl RaftStateMachine<Types> for Machine {
             file.save(&image)?;
             Ok(state)
         };
-        let state = aside(work).await.map_err(failed(ErrorVerb::Write))?;
-        self.show(meta, state);
+        let state = run_blocking(work).await.map_err(storage_error(ErrorVerb::Write))?;
+        self.publish_snapshot(meta, state);
         Ok(())
     }
 

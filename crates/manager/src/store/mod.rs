@@ -25,13 +25,13 @@ use openraft::{CommittedLeaderId, EmptyNode, EntryPayload, LogId, Membership, Vo
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
-use end_mark::{EndMark, Found as Mark};
-pub(crate) use folder::{FolderLock, create as create_folder, lock as lock_folder, remove, replace};
-pub(crate) use journal::Head;
-use journal::{Change, Journal, Log, LogEntry};
+use end_mark::{EndMark, MarkState as Mark};
+pub(crate) use folder::{DirectoryLock, create as create_folder, lock as lock_folder, remove, replace};
+pub(crate) use journal::StoreHeader;
+use journal::{Journal, LogChange, LogEntry, MemoryLog};
 pub(crate) use log::LogStore;
-pub use machine::Followed;
-pub(crate) use machine::Machine;
+pub use machine::AppliedEntry;
+pub(crate) use machine::StateMachine;
 use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
 use shimai_io::random::random_u64;
 
@@ -43,7 +43,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = EmptyNode,
         SnapshotData = io::Cursor<Vec<u8>>,
-        AsyncRuntime = super::pulse::Paced,
+        AsyncRuntime = super::pulse::HeartbeatRuntime,
 );
 
 /// The reason why a cluster store cannot be used.
@@ -109,21 +109,21 @@ pub(crate) struct Store {
     /// The log storage for Raft.
     pub(crate) log: LogStore,
     /// The state machine for Raft.
-    pub(crate) machine: Machine,
+    pub(crate) machine: StateMachine,
     /// The header, which identifies the cluster and member.
-    pub(crate) head: Head,
+    pub(crate) header: StoreHeader,
 }
 
 /// The state shared by all `LogStore` handles.
 #[derive(Debug)]
 struct Shared {
-    folder: PathBuf,
+    dir: PathBuf,
     /// [`Journal::is_large`], for readers that must not wait for a write.
     is_large: AtomicBool,
     /// Locked before `log`, and held for the whole of a write.
     journal: Mutex<Journal>,
-    log: Mutex<Log>,
-    lock: Mutex<Option<FolderLock>>,
+    log: Mutex<MemoryLog>,
+    lock: Mutex<Option<DirectoryLock>>,
 }
 
 impl Store {
@@ -132,16 +132,16 @@ impl Store {
     ///
     /// # Errors
     /// An I/O error, or a daemon uses the directory.
-    pub(crate) fn create(folder: &Path, head: Head, entries: Vec<Entry>) -> Result<(), StoreError> {
-        let _lock = claim(folder)?;
+    pub(crate) fn create(dir: &Path, header: StoreHeader, entries: Vec<Entry>) -> Result<(), StoreError> {
+        let _lock = lock_directory(dir)?;
         let mut changes = Vec::new();
         if !entries.is_empty() {
-            changes = alone(head.number, 0, 0, entries);
+            changes = sole_voter_changes(header.number, 0, 0, entries);
         }
         // Keep this order: an old snapshot next to a new log is recognized by its member number, but a log without its
         // snapshot is damaged.
-        Journal::create(&folder.join("log"), head, changes)?;
-        let snapshot = folder.join("snapshot");
+        Journal::create(&dir.join("log"), header, changes)?;
+        let snapshot = dir.join("snapshot");
         remove(&snapshot).map_err(StoreError::at(&snapshot, "remove"))
     }
 
@@ -149,17 +149,17 @@ impl Store {
     ///
     /// # Errors
     /// There is no store, or it cannot be read.
-    pub(crate) fn head(folder: &Path) -> Result<Head, StoreError> {
-        let _lock = claim(folder)?;
-        Ok(read_log(folder)?.1.head)
+    pub(crate) fn header(dir: &Path) -> Result<StoreHeader, StoreError> {
+        let _lock = lock_directory(dir)?;
+        Ok(read_log(dir)?.1.header)
     }
 
     /// The voter-set epoch in which this member last took part, if its store is lost or damaged and the epoch is certain.
-    pub(crate) fn epoch_of_lost_store(folder: &Path) -> Option<Charter> {
-        let _lock = claim(folder).ok()?;
-        let opened = read_log(folder).and_then(|(_, log)| Machine::open(folder, log.head.number, log.purged));
-        match (opened, EndMark::read(&folder.join("log"))) {
-            (Err(StoreError::Damaged { .. } | StoreError::Missing { .. }), Ok(Mark::Valid(mark))) => Some(mark.charter),
+    pub(crate) fn epoch_of_lost_store(dir: &Path) -> Option<Charter> {
+        let _lock = lock_directory(dir).ok()?;
+        let opened = read_log(dir).and_then(|(_, log)| StateMachine::open(dir, log.header.number, log.purged));
+        match (opened, EndMark::read(&dir.join("log"))) {
+            (Err(StoreError::Damaged { .. } | StoreError::Missing { .. }), Ok(Mark::Valid(mark))) => Some(mark.epoch),
             _ => None,
         }
     }
@@ -168,27 +168,27 @@ impl Store {
     ///
     /// # Errors
     /// The store is missing, locked, damaged, copied or from another cluster, or it cannot be written.
-    pub(crate) fn open(folder: &Path, cluster: &str) -> Result<Self, StoreError> {
-        let (lock, path) = (claim(folder)?, folder.join("log"));
-        let (mut journal, mut log) = read_log(folder)?;
-        if log.head.cluster != cluster {
+    pub(crate) fn open(dir: &Path, cluster: &str) -> Result<Self, StoreError> {
+        let (lock, path) = (lock_directory(dir)?, dir.join("log"));
+        let (mut journal, mut log) = read_log(dir)?;
+        if log.header.cluster != cluster {
             return Err(StoreError::Foreign { path: path.display().to_string() });
         }
-        let machine = Machine::open(folder, log.head.number, log.purged)?;
-        journal.activate(log.head.charter).map_err(StoreError::at(&path, "write"))?;
-        let counter = log.head.starts.last().map_or(0, |start| start.counter) + 1;
+        let machine = StateMachine::open(dir, log.header.number, log.purged)?;
+        journal.activate(log.header.epoch).map_err(StoreError::at(&path, "write"))?;
+        let counter = log.header.starts.last().map_or(0, |start| start.counter) + 1;
         let random = random_u64().map_err(StoreError::at(&path, "get random bytes for"))?;
-        let start = vec![Change::Start(Incarnation { counter, random })];
+        let start = vec![LogChange::Start(Incarnation { counter, random })];
         journal.append(&start).map_err(StoreError::at(&path, "write"))?;
-        start.into_iter().for_each(|change| log.follow(change));
+        start.into_iter().for_each(|change| log.apply(change));
         // Force a new election instead of resuming this leader's term. Others may have applied entries that it does not
         // know to be committed, and a new term starts with an entry after them. The uncommitted vote is equally
         // binding.
-        log.vote = log.vote.map(|vote| match vote.leader_id().voted_for() == Some(log.head.number) {
+        log.vote = log.vote.map(|vote| match vote.leader_id().voted_for() == Some(log.header.number) {
             true => Vote { committed: false, ..vote },
             false => vote,
         });
-        Ok(Self::new(folder, lock, journal, log, machine))
+        Ok(Self::new(dir, lock, journal, log, machine))
     }
 
     /// Reopens the store of a running daemon with its current state, and makes its member the only voter of a new
@@ -198,55 +198,60 @@ impl Store {
     /// # Errors
     /// The store cannot be used, or written.
     pub(crate) fn rewrite(
-        folder: &Path,
-        charter: Charter,
+        dir: &Path,
+        epoch: Charter,
         dead: Option<String>,
-        machine: Machine,
+        machine: StateMachine,
     ) -> Result<Self, StoreError> {
-        let (lock, path) = (claim(folder)?, folder.join("log"));
-        let (mut journal, mut log) = read_log(folder)?;
-        journal.activate(log.head.charter).map_err(StoreError::at(&path, "write"))?;
-        if log.head.charter != charter {
+        let (lock, path) = (lock_directory(dir)?, dir.join("log"));
+        let (mut journal, mut log) = read_log(dir)?;
+        journal.activate(log.header.epoch).map_err(StoreError::at(&path, "write"))?;
+        if log.header.epoch != epoch {
             let last = log.last();
             let voted = log.vote.map_or(0, |vote| vote.leader_id().term);
             let term = voted.max(last.map_or(0, |last| last.leader_id.term));
             let next = last.map_or(0, |last| last.index + 1);
-            let mut changes = vec![Change::Charter(charter)];
-            changes.extend(alone(log.head.number, term, next, vec![Entry::Rewrite { charter, dead }]));
+            let mut changes = vec![LogChange::Charter(epoch)];
+            changes.extend(sole_voter_changes(
+                log.header.number,
+                term,
+                next,
+                vec![Entry::Rewrite { charter: epoch, dead }],
+            ));
             journal.append(&changes).map_err(StoreError::at(&path, "write"))?;
-            changes.into_iter().for_each(|change| log.follow(change));
+            changes.into_iter().for_each(|change| log.apply(change));
         }
-        Ok(Self::new(folder, lock, journal, log, machine))
+        Ok(Self::new(dir, lock, journal, log, machine))
     }
 
-    fn new(folder: &Path, lock: FolderLock, journal: Journal, log: Log, machine: Machine) -> Self {
-        let head = log.head.clone();
+    fn new(dir: &Path, lock: DirectoryLock, journal: Journal, log: MemoryLog, machine: StateMachine) -> Self {
+        let header = log.header.clone();
         let shared = Shared {
-            folder: folder.to_owned(),
+            dir: dir.to_owned(),
             is_large: journal.is_large().into(),
             journal: Mutex::new(journal),
             log: Mutex::new(log),
             lock: Mutex::new(Some(lock)),
         };
-        Self { log: LogStore::new(Arc::new(shared)), machine, head }
+        Self { log: LogStore::new(Arc::new(shared)), machine, header }
     }
 }
 
 /// The changes that make member `number` the only voter in the term after `term`, and append `entries` after that
 /// membership entry at `index`.
-fn alone(number: u64, term: u64, index: u64, entries: Vec<Entry>) -> Vec<Change> {
+fn sole_voter_changes(number: u64, term: u64, index: u64, entries: Vec<Entry>) -> Vec<LogChange> {
     let leader = CommittedLeaderId::new(term + 1, number);
     let membership = Membership::new(vec![BTreeSet::from([number])], None);
     let payloads = std::iter::once(EntryPayload::Membership(membership));
     let payloads = payloads.chain(entries.into_iter().map(EntryPayload::Normal));
-    let append = |(index, payload)| Change::Append(LogEntry { log_id: LogId::new(leader, index), payload });
-    let vote = Change::Vote(Vote::new(term + 1, number));
+    let append = |(index, payload)| LogChange::Append(LogEntry { log_id: LogId::new(leader, index), payload });
+    let vote = LogChange::Vote(Vote::new(term + 1, number));
     std::iter::once(vote).chain((index..).zip(payloads).map(append)).collect()
 }
 
 /// Reads a log that has every record that was ever durable.
-fn read_log(folder: &Path) -> Result<(Journal, Log), StoreError> {
-    let (journal, log) = Journal::open(&folder.join("log"))?;
+fn read_log(dir: &Path) -> Result<(Journal, MemoryLog), StoreError> {
+    let (journal, log) = Journal::open(&dir.join("log"))?;
     journal.check_length()?;
     Ok((journal, log))
 }
@@ -260,15 +265,15 @@ pub(crate) fn from_json<T: DeserializeOwned>(bytes: &[u8]) -> serde_json::Result
     parser.end().map(|()| value)
 }
 
-fn claim(folder: &Path) -> Result<FolderLock, StoreError> {
-    lock_folder(folder).map_err(|error| match error.kind() {
-        io::ErrorKind::WouldBlock => StoreError::InUse { path: folder.display().to_string() },
-        io::ErrorKind::NotFound => StoreError::Missing { path: folder.display().to_string() },
-        _ => StoreError::at(folder, "lock")(error),
+fn lock_directory(dir: &Path) -> Result<DirectoryLock, StoreError> {
+    lock_folder(dir).map_err(|error| match error.kind() {
+        io::ErrorKind::WouldBlock => StoreError::InUse { path: dir.display().to_string() },
+        io::ErrorKind::NotFound => StoreError::Missing { path: dir.display().to_string() },
+        _ => StoreError::at(dir, "lock")(error),
     })
 }
 
 /// Locks a mutex, ignoring poisoning. The protected data changes in one step, so it stays consistent.
-fn held<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -25,7 +25,7 @@ pub(super) const SECTOR_SIZE: usize = 512;
 /// A record that was completely written, and has been corrupted since.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 #[error("the record at byte {offset} is damaged")]
-pub(super) struct Damage {
+pub(super) struct CorruptRecord {
     /// The record's offset in the file.
     pub(super) offset: usize,
 }
@@ -58,13 +58,13 @@ pub(super) fn write(to: &mut impl io::Write, payload: &[u8]) -> io::Result<()> {
 }
 
 /// Splits a file into records. Drops a torn last record, and fails on any other damage.
-pub(super) fn decode(bytes: &[u8]) -> Result<Records<'_>, Damage> {
+pub(super) fn decode(bytes: &[u8]) -> Result<Records<'_>, CorruptRecord> {
     let (mut payloads, mut end) = (Vec::new(), 0);
     while end < bytes.len() {
-        let Some(payload) = whole_record(&bytes[end..]) else {
-            let is_last = !(end..bytes.len()).step_by(HEADER_SIZE).any(|at| whole_record(&bytes[at..]).is_some());
+        let Some(payload) = intact_payload(&bytes[end..]) else {
+            let is_last = !(end..bytes.len()).step_by(HEADER_SIZE).any(|at| intact_payload(&bytes[at..]).is_some());
             let is_torn = is_last && is_torn(&bytes[end..], end);
-            return if is_torn { Ok(Records { payloads, end }) } else { Err(Damage { offset: end }) };
+            return if is_torn { Ok(Records { payloads, end }) } else { Err(CorruptRecord { offset: end }) };
         };
         payloads.push(payload);
         end += (HEADER_SIZE + payload.len()).next_multiple_of(HEADER_SIZE);
@@ -73,17 +73,17 @@ pub(super) fn decode(bytes: &[u8]) -> Result<Records<'_>, Damage> {
 }
 
 /// The payload of the record at the start of `bytes`, if it is intact.
-fn whole_record(bytes: &[u8]) -> Option<&[u8]> {
-    let (length, sum) = header(bytes)?;
+fn intact_payload(bytes: &[u8]) -> Option<&[u8]> {
+    let (length, checksum) = header(bytes)?;
     let payload = bytes.get(HEADER_SIZE..HEADER_SIZE.checked_add(length)?)?;
-    (crc32c::crc32c(payload) == sum).then_some(payload)
+    (crc32c::crc32c(payload) == checksum).then_some(payload)
 }
 
 /// The payload's length and checksum from a header, if the header is intact.
 fn header(bytes: &[u8]) -> Option<(usize, u32)> {
     let number = |at: usize| Some(u32::from_le_bytes(bytes.get(at..at + 4)?.try_into().ok()?));
-    let is_whole = number(0)? == MAGIC && number(12)? == crc32c::crc32c(&bytes[..12]);
-    is_whole.then_some((usize::try_from(number(4)?).ok()?, number(8)?))
+    let is_intact = number(0)? == MAGIC && number(12)? == crc32c::crc32c(&bytes[..12]);
+    is_intact.then_some((usize::try_from(number(4)?).ok()?, number(8)?))
 }
 
 /// Whether part of the record at the start of `bytes`, at `offset` in its file, never reached the disk.
@@ -104,7 +104,7 @@ mod tests {
         payloads.iter().flat_map(|payload| encode(payload.as_bytes())).collect()
     }
 
-    fn texts(bytes: &[u8]) -> Result<Vec<String>, Damage> {
+    fn texts(bytes: &[u8]) -> Result<Vec<String>, CorruptRecord> {
         Ok(decode(bytes)?.payloads.iter().map(|payload| String::from_utf8(payload.to_vec()).unwrap()).collect())
     }
 
@@ -130,7 +130,7 @@ mod tests {
             torn[from..to].fill(0);
             assert_eq!(texts(&torn), Ok(vec!["one".to_owned()]), "{sector}");
             torn.extend(encode(b"three"));
-            assert_eq!(texts(&torn), Err(Damage { offset: file(&["one"]).len() }), "{sector}");
+            assert_eq!(texts(&torn), Err(CorruptRecord { offset: file(&["one"]).len() }), "{sector}");
         }
     }
 

@@ -10,11 +10,11 @@ use std::sync::{Arc, Mutex};
 use openraft::{EmptyNode, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 
-use super::folder::{self, Stamp};
-use super::{held, record};
+use super::folder::{self, FileStamp};
+use super::{lock_ignoring_poison, record};
 
 /// A serialized state, and the log position that it belongs to.
-pub(super) type Image = (SnapshotMeta<u64, EmptyNode>, Vec<u8>);
+pub(super) type SnapshotImage = (SnapshotMeta<u64, EmptyNode>, Vec<u8>);
 
 /// The first record of the file.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -31,23 +31,23 @@ pub(super) struct SnapshotFile {
     number: u64,
     /// Taken before `latest`, and for as long as a write takes.
     writer: Mutex<Writer>,
-    latest: Mutex<Option<Arc<Image>>>,
+    latest: Mutex<Option<Arc<SnapshotImage>>>,
 }
 
 #[derive(Debug, Default)]
 struct Writer {
-    stamp: Option<Stamp>,
+    stamp: Option<FileStamp>,
     is_closed: bool,
 }
 
 impl SnapshotFile {
-    pub(super) fn new(folder: &Path, number: u64) -> Self {
-        Self { path: folder.join("snapshot"), number, writer: Mutex::default(), latest: Mutex::default() }
+    pub(super) fn new(dir: &Path, number: u64) -> Self {
+        Self { path: dir.join("snapshot"), number, writer: Mutex::default(), latest: Mutex::default() }
     }
 
     /// Reads the file. Damage is reported as [`io::ErrorKind::InvalidData`].
-    pub(super) fn load(&self) -> io::Result<Option<Arc<Image>>> {
-        held(&self.writer).stamp = Stamp::of(&self.path);
+    pub(super) fn load(&self) -> io::Result<Option<Arc<SnapshotImage>>> {
+        lock_ignoring_poison(&self.writer).stamp = FileStamp::of(&self.path);
         let bytes = match std::fs::read(&self.path) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
             bytes => bytes?,
@@ -57,51 +57,54 @@ impl SnapshotFile {
         // The file was complete before it was renamed, so a missing record is damage.
         let [header, data] = records.payloads[..] else { return Err(invalid("it is incomplete")) };
         let header: Header = serde_json::from_slice(header)?;
-        *held(&self.latest) = (header.number == self.number).then(|| Arc::new((header.meta, data.to_vec())));
+        *lock_ignoring_poison(&self.latest) =
+            (header.number == self.number).then(|| Arc::new((header.meta, data.to_vec())));
         Ok(self.latest())
     }
 
-    pub(super) fn latest(&self) -> Option<Arc<Image>> {
-        held(&self.latest).clone()
+    pub(super) fn latest(&self) -> Option<Arc<SnapshotImage>> {
+        lock_ignoring_poison(&self.latest).clone()
     }
 
     /// Stores a snapshot, unless a later one has arrived from the leader meanwhile.
-    pub(super) fn save(&self, image: &Arc<Image>) -> io::Result<()> {
-        let mut writer = held(&self.writer);
+    pub(super) fn save(&self, image: &Arc<SnapshotImage>) -> io::Result<()> {
+        let mut writer = lock_ignoring_poison(&self.writer);
         if self.latest().is_some_and(|latest| latest.0.last_log_id > image.0.last_log_id) {
             return Ok(());
         }
         self.write(&mut writer, image)?;
-        *held(&self.latest) = Some(Arc::clone(image));
+        *lock_ignoring_poison(&self.latest) = Some(Arc::clone(image));
         Ok(())
     }
 
     /// Rewrites the file if another process has removed or changed it.
     pub(super) fn repair(&self) -> io::Result<()> {
-        let mut writer = held(&self.writer);
-        let Some(latest) = self.latest().filter(|_| writer.stamp != Stamp::of(&self.path)) else { return Ok(()) };
+        let mut writer = lock_ignoring_poison(&self.writer);
+        let Some(latest) = self.latest().filter(|_| writer.stamp != FileStamp::of(&self.path)) else { return Ok(()) };
         tracing::error!("{} was removed or changed; rewriting it from memory", self.path.display());
         self.write(&mut writer, &latest)
     }
 
     /// Waits for a write in progress and refuses later ones, which could overwrite the snapshot of the next store.
     pub(super) fn close(&self) {
-        held(&self.writer).is_closed = true;
+        lock_ignoring_poison(&self.writer).is_closed = true;
     }
 
     pub(super) fn is_closed(&self) -> bool {
-        held(&self.writer).is_closed
+        lock_ignoring_poison(&self.writer).is_closed
     }
 
-    fn write(&self, writer: &mut Writer, (meta, data): &Image) -> io::Result<()> {
+    fn write(&self, writer: &mut Writer, (meta, data): &SnapshotImage) -> io::Result<()> {
         if writer.is_closed {
             return Err(io::Error::other("the cluster store is closed"));
         }
         let header = serde_json::to_vec(&Header { number: self.number, meta: meta.clone() })?;
-        let mut file = folder::begin(&self.path)?;
+        let mut file = folder::create_temporary(&self.path)?;
         let written = [&header, data].into_iter().try_for_each(|payload| record::write(&mut file, payload));
-        written.and_then(|()| folder::put_in_place(&file, &self.path)).inspect_err(|_| folder::abandon(&self.path))?;
-        writer.stamp = Stamp::of(&self.path);
+        written
+            .and_then(|()| folder::commit_temporary(&file, &self.path))
+            .inspect_err(|_| folder::remove_temporary(&self.path))?;
+        writer.stamp = FileStamp::of(&self.path);
         Ok(())
     }
 }

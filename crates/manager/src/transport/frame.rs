@@ -12,18 +12,18 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 
 /// The maximum size of a message between members: enough for a state with a hundred large configurations, or a chunk of
 /// one.
-pub(super) const MESSAGE_MAX: usize = 64 << 20;
+pub(super) const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
 /// The maximum size of a message from a peer that is not yet identified.
-pub(super) const FIRST_MESSAGE_MAX: usize = 64 << 10;
+pub(super) const FIRST_MESSAGE_BYTES_MAX: usize = 64 << 10;
 
 const HEADER_SIZE: usize = 10;
 
 /// The type of a frame.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(crate) enum Kind {
-    Question,
-    Answer,
+pub(crate) enum FrameKind {
+    Request,
+    Reply,
     /// An error reply. The body has the message.
     Failure,
 }
@@ -32,7 +32,7 @@ pub(crate) enum Kind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Frame {
     pub(crate) id: u64,
-    pub(crate) kind: Kind,
+    pub(crate) kind: FrameKind,
     /// The type of a request. Empty in replies.
     pub(crate) topic: String,
     pub(crate) body: Vec<u8>,
@@ -43,13 +43,13 @@ impl Frame {
     pub(crate) async fn write(&self, to: &mut (impl AsyncWrite + Unpin)) -> io::Result<()> {
         let topic = u8::try_from(self.topic.len()).map_err(|_| invalid("a topic is too long"))?;
         let length = HEADER_SIZE + self.topic.len() + self.body.len();
-        if length > MESSAGE_MAX {
+        if length > MESSAGE_BYTES_MAX {
             return Err(invalid("a message is too long"));
         }
         let kind = match self.kind {
-            Kind::Question => 1,
-            Kind::Answer => 2,
-            Kind::Failure => 3,
+            FrameKind::Request => 1,
+            FrameKind::Reply => 2,
+            FrameKind::Failure => 3,
         };
         let mut bytes = Vec::with_capacity(4 + length);
         bytes.extend_from_slice(&u32::try_from(length).unwrap_or(u32::MAX).to_be_bytes());
@@ -69,9 +69,9 @@ impl Frame {
         }
         let id = from.read_u64().await?;
         let kind = match from.read_u8().await? {
-            1 => Kind::Question,
-            2 => Kind::Answer,
-            3 => Kind::Failure,
+            1 => FrameKind::Request,
+            2 => FrameKind::Reply,
+            3 => FrameKind::Failure,
             _ => return Err(invalid("a message is of an unknown kind")),
         };
         let topic = usize::from(from.read_u8().await?);
@@ -111,7 +111,7 @@ mod tests {
 
     #[test]
     fn frame_round_trips_and_any_truncation_is_an_error() {
-        let frame = Frame { id: 7, kind: Kind::Question, topic: "vote".into(), body: b"{}".to_vec() };
+        let frame = Frame { id: 7, kind: FrameKind::Request, topic: "vote".into(), body: b"{}".to_vec() };
         let bytes = bytes_of(&frame);
         assert_eq!(bytes, b"\0\0\0\x10\0\0\0\0\0\0\0\x07\x01\x04vote{}");
         assert_eq!(run(Frame::read(&mut &bytes[..], 100)).unwrap(), frame);
@@ -122,12 +122,12 @@ mod tests {
 
     #[test]
     fn impossible_messages_are_refused() {
-        let good = bytes_of(&Frame { id: 7, kind: Kind::Answer, topic: "vote".into(), body: b"{}".to_vec() });
+        let good = bytes_of(&Frame { id: 7, kind: FrameKind::Reply, topic: "vote".into(), body: b"{}".to_vec() });
         assert!(run(Frame::read(&mut &good[..], 15)).is_err(), "longer than allowed");
         for (at, byte) in [(0, 0xff), (3, 9), (12, 0), (12, 4), (13, 7), (14, 0xff)] {
             let mut bad = good.clone();
             bad[at] = byte;
-            assert!(run(Frame::read(&mut &bad[..], MESSAGE_MAX)).is_err(), "byte {at}: {byte}");
+            assert!(run(Frame::read(&mut &bad[..], MESSAGE_BYTES_MAX)).is_err(), "byte {at}: {byte}");
         }
     }
 }

@@ -19,7 +19,8 @@ pub(super) struct Hello {
     pub(super) version: u32,
     pub(super) node: String,
     pub(super) number: u64,
-    pub(super) charter: Charter,
+    #[serde(rename = "charter")]
+    pub(super) epoch: Charter,
     /// The incarnations in the sender's store, oldest first.
     pub(super) starts: Vec<Incarnation>,
 }
@@ -39,7 +40,8 @@ pub(super) enum Rejection {
     },
     /// The peer is not in the member list.
     #[error("{0} is not a member of this cluster")]
-    Stranger(String),
+    #[serde(rename = "Stranger")]
+    UnknownMember(String),
     /// The peer's certificate differs from the one in the member list.
     #[error("the certificate does not match the one recorded for {0}")]
     Certificate(String),
@@ -55,7 +57,8 @@ pub(super) enum Rejection {
     },
     /// The peer is in another membership epoch.
     #[error("{node} is in membership epoch {found}, but this member is in {expected}")]
-    Charter {
+    #[serde(rename = "Charter")]
+    Epoch {
         /// The refused peer.
         node: String,
         /// This member's epoch.
@@ -65,7 +68,8 @@ pub(super) enum Rejection {
     },
     /// The peer's store lacks a known incarnation, so it was restored or copied.
     #[error("the store of {node} lacks its incarnation {start}: it was copied or restored")]
-    Forgetful {
+    #[serde(rename = "Forgetful")]
+    MissingIncarnation {
         /// The refused peer.
         node: String,
         /// The missing incarnation.
@@ -75,28 +79,28 @@ pub(super) enum Rejection {
 
 /// The membership that handshakes are checked against.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(crate) struct Directory {
+pub(crate) struct MemberDirectory {
     /// This member's membership epoch.
-    pub(crate) charter: Charter,
+    pub(crate) epoch: Charter,
     /// The members by name.
     pub(crate) members: BTreeMap<String, Member>,
 }
 
 impl Rejection {
     /// Whether a member that receives this rejection has a store that is permanently obsolete.
-    pub(super) fn ends_the_store(&self) -> bool {
+    pub(super) fn makes_store_obsolete(&self) -> bool {
         match self {
-            Self::Charter { expected, found, .. } => expected.number > found.number,
+            Self::Epoch { expected, found, .. } => expected.number > found.number,
             Self::Number { expected, found, .. } => expected > found,
-            Self::Forgetful { .. } => true,
-            Self::Version { .. } | Self::Stranger(_) | Self::Certificate(_) => false,
+            Self::MissingIncarnation { .. } => true,
+            Self::Version { .. } | Self::UnknownMember(_) | Self::Certificate(_) => false,
         }
     }
 }
 
 impl Hello {
-    pub(super) fn new(node: &str, number: u64, charter: Charter, starts: Vec<Incarnation>) -> Self {
-        Self { version: VERSION, node: node.to_owned(), number, charter, starts }
+    pub(super) fn new(node: &str, number: u64, epoch: Charter, starts: Vec<Incarnation>) -> Self {
+        Self { version: VERSION, node: node.to_owned(), number, epoch, starts }
     }
 
     /// The sender's current incarnation.
@@ -105,21 +109,26 @@ impl Hello {
     }
 }
 
-impl Directory {
+impl MemberDirectory {
     /// Validates a peer's handshake. `seen` is the latest incarnation of that member that this one has seen.
-    pub(super) fn judge(&self, hello: &Hello, fingerprint: &str, seen: Option<Incarnation>) -> Result<(), Rejection> {
+    pub(super) fn validate(
+        &self,
+        hello: &Hello,
+        fingerprint: &str,
+        seen: Option<Incarnation>,
+    ) -> Result<(), Rejection> {
         let node = hello.node.clone();
         if hello.version != VERSION {
             return Err(Rejection::Version { node, expected: VERSION, found: hello.version });
         }
-        let Some(member) = self.members.get(&node) else { return Err(Rejection::Stranger(node)) };
+        let Some(member) = self.members.get(&node) else { return Err(Rejection::UnknownMember(node)) };
         if member.fingerprint != fingerprint {
             return Err(Rejection::Certificate(node));
         }
         // Check the epoch first, since a peer from an old epoch also has another number.
-        if hello.charter != self.charter {
-            let (expected, found) = (self.charter, hello.charter);
-            return Err(Rejection::Charter { node, expected, found });
+        if hello.epoch != self.epoch {
+            let (expected, found) = (self.epoch, hello.epoch);
+            return Err(Rejection::Epoch { node, expected, found });
         }
         if member.number != hello.number {
             return Err(Rejection::Number { node, expected: member.number, found: hello.number });
@@ -128,7 +137,7 @@ impl Directory {
             // A store cannot be expected to have incarnations older than its oldest one.
             let is_too_old = hello.starts.first().is_some_and(|oldest| start.counter < oldest.counter);
             if !hello.starts.contains(&start) && !is_too_old {
-                return Err(Rejection::Forgetful { node, start });
+                return Err(Rejection::MissingIncarnation { node, start });
             }
         }
         Ok(())
@@ -146,7 +155,7 @@ mod tests {
 
     #[test]
     fn handshake_is_refused_on_any_mismatch_with_the_member_list() {
-        let charter = Charter { number: 2, random: 9 };
+        let epoch = Charter { number: 2, random: 9 };
         let member = Member {
             number: 3,
             kind: MemberKind::Node,
@@ -154,27 +163,39 @@ mod tests {
             fingerprint: "f".into(),
             incarnation: starts(&[5, 6]).pop(),
         };
-        let directory = Directory { charter, members: BTreeMap::from([("b".to_owned(), member)]) };
-        let hello = Hello::new("b", 3, charter, starts(&[5, 6, 7]));
-        let judge = |change: &dyn Fn(&mut Hello), seen| {
+        let directory = MemberDirectory { epoch, members: BTreeMap::from([("b".to_owned(), member)]) };
+        let hello = Hello::new("b", 3, epoch, starts(&[5, 6, 7]));
+        let validate = |change: &dyn Fn(&mut Hello), seen| {
             let mut hello = hello.clone();
             change(&mut hello);
-            directory.judge(&hello, "f", seen)
+            directory.validate(&hello, "f", seen)
         };
-        assert_eq!(judge(&|_| (), None), Ok(()));
-        let older = judge(&|hello| hello.version = 1, None).unwrap_err();
+        assert_eq!(validate(&|_| (), None), Ok(()));
+        let older = validate(&|hello| hello.version = 1, None).unwrap_err();
         assert_eq!(older.to_string(), "b uses protocol version 1, but this member uses 3");
-        assert!(!older.ends_the_store(), "another program makes it a member again");
-        assert_eq!(directory.judge(&hello, "g", None), Err(Rejection::Certificate("b".into())));
-        assert!(matches!(judge(&|hello| hello.node = "c".into(), None), Err(Rejection::Stranger(_))));
-        assert!(matches!(judge(&|hello| hello.number = 2, None), Err(Rejection::Number { expected: 3, found: 2, .. })));
-        assert!(matches!(judge(&|hello| hello.charter.number = 1, None), Err(Rejection::Charter { .. })));
-        assert!(matches!(judge(&|hello| hello.charter.random = 1, None), Err(Rejection::Charter { .. })));
+        assert!(!older.makes_store_obsolete(), "another program makes it a member again");
+        assert_eq!(directory.validate(&hello, "g", None), Err(Rejection::Certificate("b".into())));
+        assert!(matches!(validate(&|hello| hello.node = "c".into(), None), Err(Rejection::UnknownMember(_))));
+        assert!(matches!(
+            validate(&|hello| hello.number = 2, None),
+            Err(Rejection::Number { expected: 3, found: 2, .. })
+        ));
+        assert!(matches!(validate(&|hello| hello.epoch.number = 1, None), Err(Rejection::Epoch { .. })));
+        assert!(matches!(validate(&|hello| hello.epoch.random = 1, None), Err(Rejection::Epoch { .. })));
         // A backup from before the second start, and a copy that was started next to the original.
-        assert!(matches!(judge(&|hello| hello.starts = starts(&[5]), None), Err(Rejection::Forgetful { .. })));
-        assert!(matches!(judge(&|hello| hello.starts = starts(&[5, 8]), None), Err(Rejection::Forgetful { .. })));
+        assert!(matches!(
+            validate(&|hello| hello.starts = starts(&[5]), None),
+            Err(Rejection::MissingIncarnation { .. })
+        ));
+        assert!(matches!(
+            validate(&|hello| hello.starts = starts(&[5, 8]), None),
+            Err(Rejection::MissingIncarnation { .. })
+        ));
         let seen = starts(&[5, 6, 8]).pop();
-        assert!(matches!(judge(&|_| (), seen), Err(Rejection::Forgetful { .. })), "seen, though not in the log yet");
+        assert!(
+            matches!(validate(&|_| (), seen), Err(Rejection::MissingIncarnation { .. })),
+            "seen, though not in the log yet"
+        );
     }
 
     #[test]

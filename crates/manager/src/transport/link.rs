@@ -16,7 +16,10 @@ use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use super::hello::{Hello, Rejection};
-use super::{Frame, HANDSHAKE_MAX, Kind, Lane, PathState, PathStatus, PeerStatus, Shared, frame, held};
+use super::{
+    Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, PathState, PathStatus, PeerLinkStatus, Shared, frame,
+    lock_ignoring_poison,
+};
 use crate::identity::fingerprint;
 use shimai_io::clock;
 use shimai_io::tcp::{self, StreamOptions};
@@ -26,23 +29,23 @@ use shimai_model::time::Instant;
 const QUEUE_MAX: usize = 64;
 
 /// The initial and the maximum delay before reconnecting.
-const PAUSES: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const RECONNECT_DELAYS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 /// The ping timeout after which an urgent connection is closed.
-const SILENCE_MAX: Duration = Duration::from_secs(1);
+const PING_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The ping timeout for a bulk connection.
-const BULK_SILENCE_MAX: Duration = Duration::from_secs(10);
+const BULK_PING_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// While there is a leader, a ping is due after this many heartbeat intervals, and is sent at the next idle heartbeat.
 /// That is before the leader declares a member lost, at two thirds of a lease.
-const CALM_PAUSE_BEATS: u32 = 10;
+const IDLE_PING_HEARTBEATS: u32 = 10;
 
 /// The maximum age of the round-trip time in the status. Every connection is pinged at least this often.
 const ROUND_TRIP_AGE_MAX: Duration = Duration::from_secs(5);
 
 /// The number of pending requests at which abandoned ones are removed.
-const PENDING_SWEPT_AT: usize = 256;
+const PENDING_SWEEP_THRESHOLD: usize = 256;
 
 /// The socket buffer size of an urgent connection. It is small, because a heartbeat waits behind buffered bytes.
 const URGENT_BUFFER: usize = 64 << 10;
@@ -52,139 +55,150 @@ const URGENT_BUFFER: usize = 64 << 10;
 pub(super) struct Outgoing {
     pub(super) topic: String,
     pub(super) body: Vec<u8>,
-    pub(super) reply: Reply,
+    pub(super) reply: ReplySender,
 }
 
-type Reply = oneshot::Sender<Result<Vec<u8>, String>>;
+type ReplySender = oneshot::Sender<Result<Vec<u8>, String>>;
 
 /// The reason why a connection ended, or could not be established.
 #[derive(Debug, Error)]
-pub(super) enum Break {
+pub(super) enum LinkError {
     #[error("no reply for {0:?}")]
-    Silent(Duration),
+    TimedOut(Duration),
     #[error("{0}")]
     Network(#[from] io::Error),
     #[error("{0}")]
     Socket(#[from] tcp::SocketError),
     #[error("rejected by the other member: {0}")]
-    TurnedAway(Rejection),
+    RejectedByPeer(Rejection),
     #[error("a different member answered: {0}")]
-    Wrong(Rejection),
+    PeerRejected(Rejection),
     #[error("the member sent an invalid message")]
-    Nonsense,
+    Malformed,
 }
 
 /// The outgoing connection to one address of a member, for one lane.
 #[derive(Debug)]
-pub(super) struct Link {
+pub(super) struct MemberLink {
     pub(super) address: SocketAddr,
     pub(super) lane: Lane,
-    view: Mutex<View>,
+    link_state: Mutex<LinkState>,
 }
 
 #[derive(Debug)]
-struct View {
+struct LinkState {
     state: PathState,
     since: Instant,
     queue: Option<mpsc::Sender<Outgoing>>,
     /// When the first request since the last reply was queued.
-    asked: Option<Instant>,
-    heard: Option<Instant>,
+    requested_at: Option<Instant>,
+    last_contact: Option<Instant>,
     has_leader: bool,
 }
 
-impl Link {
+impl MemberLink {
     pub(super) fn new(address: SocketAddr, lane: Lane) -> Self {
         let state = PathState::Down { why: "no connection was attempted yet".into() };
-        let (since, queue, asked, heard) = (clock::now(), None, None, None);
-        Self { address, lane, view: Mutex::new(View { state, since, queue, asked, heard, has_leader: false }) }
+        let (since, queue, requested_at, last_contact) = (clock::now(), None, None, None);
+        Self {
+            address,
+            lane,
+            link_state: Mutex::new(LinkState { state, since, queue, requested_at, last_contact, has_leader: false }),
+        }
     }
 
-    /// Whether a request has gone unanswered for longer than `patience`, so that another path is preferable.
-    pub(super) fn is_stalled(&self, patience: Duration) -> bool {
-        held(&self.view).asked.is_some_and(|asked| clock::now().since(asked) > patience)
+    /// Whether a request has gone unanswered for longer than `reply_timeout`, so that another path is preferable.
+    pub(super) fn is_stalled(&self, reply_timeout: Duration) -> bool {
+        lock_ignoring_poison(&self.link_state)
+            .requested_at
+            .is_some_and(|requested_at| clock::now().since(requested_at) > reply_timeout)
     }
 
     /// Notes that the peer sent a message on its own connection. That proves nothing about this one, which is still
     /// pinged if a request is unanswered or its round-trip time is stale.
-    pub(super) fn overhear(&self) {
-        let mut view = held(&self.view);
-        if view.queue.is_some() && view.asked.is_none() {
-            view.heard = Some(clock::now());
+    pub(super) fn on_peer_message(&self) {
+        let mut link_state = lock_ignoring_poison(&self.link_state);
+        if link_state.queue.is_some() && link_state.requested_at.is_none() {
+            link_state.last_contact = Some(clock::now());
         }
     }
 
     /// Queues a request, or returns it if the link is down or its queue is full.
-    pub(super) fn send(&self, question: Outgoing) -> Result<(), Outgoing> {
-        let mut view = held(&self.view);
-        let Some(queue) = &view.queue else { return Err(question) };
-        queue.try_send(question).map_err(mpsc::error::TrySendError::into_inner)?;
-        view.asked.get_or_insert_with(clock::now);
+    pub(super) fn send(&self, request: Outgoing) -> Result<(), Outgoing> {
+        let mut link_state = lock_ignoring_poison(&self.link_state);
+        let Some(queue) = &link_state.queue else { return Err(request) };
+        queue.try_send(request).map_err(mpsc::error::TrySendError::into_inner)?;
+        link_state.requested_at.get_or_insert_with(clock::now);
         Ok(())
     }
 
-    pub(super) fn add_to(&self, status: &mut PeerStatus) {
-        let view = held(&self.view);
-        status.paths.push(PathStatus { address: self.address, state: view.state.clone(), since: view.since });
-        status.heard = status.heard.max(view.heard);
-        status.has_leader |= view.has_leader;
+    pub(super) fn add_to(&self, status: &mut PeerLinkStatus) {
+        let link_state = lock_ignoring_poison(&self.link_state);
+        status.paths.push(PathStatus {
+            address: self.address,
+            state: link_state.state.clone(),
+            since: link_state.since,
+        });
+        status.last_contact = status.last_contact.max(link_state.last_contact);
+        status.has_leader |= link_state.has_leader;
     }
 
     /// Keeps the link connected, reconnecting with exponential backoff.
-    pub(super) async fn keep_up(self: Arc<Self>, shared: Arc<Shared>, node: String) {
-        let mut pause = PAUSES.0;
+    pub(super) async fn stay_connected(self: Arc<Self>, shared: Arc<Shared>, node: String) {
+        let mut pause = RECONNECT_DELAYS.0;
         loop {
-            let Err(reason) = self.talk(&shared, &node).await;
-            if let Break::TurnedAway(rejection) = &reason {
-                shared.supersede(rejection.ends_the_store());
+            let Err(reason) = self.run_connection(&shared, &node).await;
+            if let LinkError::RejectedByPeer(rejection) = &reason {
+                shared.supersede(rejection.makes_store_obsolete());
             }
-            let was_up = self.go_down(&node, reason.to_string());
-            pause = if was_up { PAUSES.0 } else { (2 * pause).min(PAUSES.1) };
+            let was_up = self.set_down(&node, reason.to_string());
+            pause = if was_up { RECONNECT_DELAYS.0 } else { (2 * pause).min(RECONNECT_DELAYS.1) };
             sleep(pause).await;
         }
     }
 
-    fn go_down(&self, node: &str, why: String) -> bool {
-        let mut view = held(&self.view);
-        let was_up = matches!(view.state, PathState::Up { .. });
+    fn set_down(&self, node: &str, why: String) -> bool {
+        let mut link_state = lock_ignoring_poison(&self.link_state);
+        let was_up = matches!(link_state.state, PathState::Up { .. });
         let state = PathState::Down { why };
-        if view.state != state {
+        if link_state.state != state {
             if let (Lane::Urgent, PathState::Down { why }) = (self.lane, &state) {
                 tracing::info!(node, address = %self.address, "path: down ({why})");
             }
-            view.since = if was_up { clock::now() } else { view.since };
-            view.state = state;
+            link_state.since = if was_up { clock::now() } else { link_state.since };
+            link_state.state = state;
         }
-        (view.queue, view.asked, view.has_leader) = (None, None, false);
+        (link_state.queue, link_state.requested_at, link_state.has_leader) = (None, None, false);
         was_up
     }
 
-    fn go_up(&self, node: &str, queue: mpsc::Sender<Outgoing>, round_trip: Duration) {
-        let mut view = held(&self.view);
+    fn set_up(&self, node: &str, queue: mpsc::Sender<Outgoing>, round_trip: Duration) {
+        let mut link_state = lock_ignoring_poison(&self.link_state);
         if self.lane == Lane::Urgent {
             tracing::info!(node, address = %self.address, "path: up");
         }
-        (view.state, view.since, view.queue) = (PathState::Up { round_trip }, clock::now(), Some(queue));
-        view.heard = Some(view.since);
+        (link_state.state, link_state.since, link_state.queue) =
+            (PathState::Up { round_trip }, clock::now(), Some(queue));
+        link_state.last_contact = Some(link_state.since);
     }
 
     /// Connects, and exchanges requests and replies until the connection fails.
-    async fn talk(&self, shared: &Arc<Shared>, node: &str) -> Result<Infallible, Break> {
-        let connected = timeout(HANDSHAKE_MAX, self.connect(shared, node)).await;
-        let (stream, round_trip) = connected.map_err(|_| Break::Silent(HANDSHAKE_MAX))??;
+    async fn run_connection(&self, shared: &Arc<Shared>, node: &str) -> Result<Infallible, LinkError> {
+        let connected = timeout(HANDSHAKE_TIMEOUT, self.connect(shared, node)).await;
+        let (stream, round_trip) = connected.map_err(|_| LinkError::TimedOut(HANDSHAKE_TIMEOUT))??;
         let (mut reader, mut writer) = tokio::io::split(stream);
-        let pending: Mutex<BTreeMap<u64, Reply>> = Mutex::default();
-        let (queue, mut questions) = mpsc::channel(QUEUE_MAX);
-        self.go_up(node, queue.clone(), round_trip);
+        let pending: Mutex<BTreeMap<u64, ReplySender>> = Mutex::default();
+        let (queue, mut requests) = mpsc::channel(QUEUE_MAX);
+        self.set_up(node, queue.clone(), round_trip);
         let reading = async {
             loop {
-                let answer = Frame::read(&mut reader, frame::MESSAGE_MAX).await?;
-                self.hear();
-                let reply = held(&pending).remove(&answer.id);
-                let body = match answer.kind {
-                    Kind::Answer => Ok(answer.body),
-                    Kind::Failure => Err(String::from_utf8_lossy(&answer.body).into_owned()),
-                    Kind::Question => return Err(Break::Nonsense),
+                let response = Frame::read(&mut reader, frame::MESSAGE_BYTES_MAX).await?;
+                self.on_reply();
+                let reply = lock_ignoring_poison(&pending).remove(&response.id);
+                let body = match response.kind {
+                    FrameKind::Reply => Ok(response.body),
+                    FrameKind::Failure => Err(String::from_utf8_lossy(&response.body).into_owned()),
+                    FrameKind::Request => return Err(LinkError::Malformed),
                 };
                 // The caller may have timed out.
                 reply.map(|reply| reply.send(body));
@@ -193,7 +207,7 @@ impl Link {
         let writing = async {
             let mut id = 0;
             loop {
-                let Some(Outgoing { topic, body, reply }) = questions.recv().await else {
+                let Some(Outgoing { topic, body, reply }) = requests.recv().await else {
                     return std::future::pending().await;
                 };
                 // Skip abandoned requests, such as a late heartbeat or a repeated long message.
@@ -202,96 +216,96 @@ impl Link {
                 }
                 id += 1;
                 {
-                    let mut pending = held(&pending);
-                    if pending.len() >= PENDING_SWEPT_AT {
+                    let mut pending = lock_ignoring_poison(&pending);
+                    if pending.len() >= PENDING_SWEEP_THRESHOLD {
                         pending.retain(|_, reply| !reply.is_closed());
                     }
                     pending.insert(id, reply);
                 }
-                Frame { id, kind: Kind::Question, topic, body }.write(&mut writer).await?;
+                Frame { id, kind: FrameKind::Request, topic, body }.write(&mut writer).await?;
             }
         };
         tokio::select! {
-            broken = reading => broken,
-            broken = writing => broken,
-            silence = self.ask_for_words(&queue, shared) => Err(silence),
+            error = reading => error,
+            error = writing => error,
+            silence = self.ping_loop(&queue, shared) => Err(silence),
         }
     }
 
-    async fn connect(&self, shared: &Shared, node: &str) -> Result<(TlsStream<TcpStream>, Duration), Break> {
+    async fn connect(&self, shared: &Shared, node: &str) -> Result<(TlsStream<TcpStream>, Duration), LinkError> {
         let socket = TcpStream::connect(self.address).await?;
         let buffer = (self.lane == Lane::Urgent).then_some(URGENT_BUFFER);
         let options = StreamOptions {
             send_buffer: buffer,
             receive_buffer: buffer,
-            user_timeout: Some(BULK_SILENCE_MAX),
+            user_timeout: Some(BULK_PING_TIMEOUT),
             keepalive: None,
         };
         tcp::configure(&socket, &options)?;
-        let name = ServerName::try_from(node.to_owned()).map_err(|_| Break::Nonsense)?;
+        let name = ServerName::try_from(node.to_owned()).map_err(|_| LinkError::Malformed)?;
         let mut stream = TlsConnector::from(Arc::clone(&shared.tls.client)).connect(name, socket).await?;
-        let asked = clock::now();
+        let requested_at = clock::now();
         let body = serde_json::to_vec(&shared.hello()).map_err(io::Error::from)?;
-        Frame { id: 0, kind: Kind::Question, topic: "hello".into(), body }.write(&mut stream).await?;
-        let answer = Frame::read(&mut stream, frame::FIRST_MESSAGE_MAX).await?;
-        if answer.kind == Kind::Failure {
-            return Err(serde_json::from_slice(&answer.body).map_or(Break::Nonsense, Break::TurnedAway));
+        Frame { id: 0, kind: FrameKind::Request, topic: "hello".into(), body }.write(&mut stream).await?;
+        let response = Frame::read(&mut stream, frame::FIRST_MESSAGE_BYTES_MAX).await?;
+        if response.kind == FrameKind::Failure {
+            return Err(serde_json::from_slice(&response.body).map_or(LinkError::Malformed, LinkError::RejectedByPeer));
         }
-        let hello: Hello = serde_json::from_slice(&answer.body).map_err(|_| Break::Nonsense)?;
+        let hello: Hello = serde_json::from_slice(&response.body).map_err(|_| LinkError::Malformed)?;
         let certificate = stream.get_ref().1.peer_certificates().and_then(|chain| chain.first());
         let certificate = certificate.map(|certificate| fingerprint(certificate)).unwrap_or_default();
         if hello.node != node {
-            return Err(Break::Wrong(Rejection::Stranger(hello.node)));
+            return Err(LinkError::PeerRejected(Rejection::UnknownMember(hello.node)));
         }
-        shared.judge(&hello, &certificate).map_err(Break::Wrong)?;
-        Ok((stream, clock::now().since(asked)))
+        shared.validate_hello(&hello, &certificate).map_err(LinkError::PeerRejected)?;
+        Ok((stream, clock::now().since(requested_at)))
     }
 
-    fn hear(&self) {
-        let mut view = held(&self.view);
-        (view.asked, view.heard) = (None, Some(clock::now()));
+    fn on_reply(&self) {
+        let mut link_state = lock_ignoring_poison(&self.link_state);
+        (link_state.requested_at, link_state.last_contact) = (None, Some(clock::now()));
     }
 
     /// Pings the peer periodically, and returns when a ping times out. The reply says whether the peer has a leader,
     /// which is urgent only while this member has none.
-    async fn ask_for_words(&self, queue: &mpsc::Sender<Outgoing>, shared: &Shared) -> Break {
-        let (interval, patience) = match self.lane {
-            Lane::Urgent => (shared.heartbeat, SILENCE_MAX),
-            Lane::Bulk => (ROUND_TRIP_AGE_MAX, BULK_SILENCE_MAX),
+    async fn ping_loop(&self, queue: &mpsc::Sender<Outgoing>, shared: &Shared) -> LinkError {
+        let (interval, reply_timeout) = match self.lane {
+            Lane::Urgent => (shared.heartbeat, PING_TIMEOUT),
+            Lane::Bulk => (ROUND_TRIP_AGE_MAX, BULK_PING_TIMEOUT),
         };
         let mut has_leader = shared.has_leader.subscribe();
         loop {
-            let (reply, answer) = oneshot::channel();
-            let asked = clock::now();
-            let answered = timeout(patience, async {
+            let (reply, response) = oneshot::channel();
+            let requested_at = clock::now();
+            let replied = timeout(reply_timeout, async {
                 queue.send(Outgoing { topic: "ping".into(), body: Vec::new(), reply }).await.ok();
-                answer.await
+                response.await
             });
-            let Ok(Ok(Ok(body))) = answered.await else { return Break::Silent(patience) };
+            let Ok(Ok(Ok(body))) = replied.await else { return LinkError::TimedOut(reply_timeout) };
             {
-                let mut view = held(&self.view);
-                view.state = PathState::Up { round_trip: clock::now().since(asked) };
-                view.has_leader = body == [1];
+                let mut link_state = lock_ignoring_poison(&self.link_state);
+                link_state.state = PathState::Up { round_trip: clock::now().since(requested_at) };
+                link_state.has_leader = body == [1];
             }
-            let is_calm = *has_leader.borrow_and_update();
-            let calm = (shared.heartbeat * CALM_PAUSE_BEATS).min(SILENCE_MAX / 2);
-            let pause = if is_calm { interval.max(calm) } else { interval };
+            let is_idle = *has_leader.borrow_and_update();
+            let idle_interval = (shared.heartbeat * IDLE_PING_HEARTBEATS).min(PING_TIMEOUT / 2);
+            let pause = if is_idle { interval.max(idle_interval) } else { interval };
             let mut rest = Some(pause);
             while let Some(length) = rest {
                 tokio::select! {
-                    () = shared.pulse.rest_until(Deadline::now() + length) => {}
+                    () = shared.heartbeat_signal.sleep_until(Deadline::now() + length) => {}
                     _ = has_leader.changed() => {}
                 }
-                rest = self.rest(asked, pause).filter(|_| *has_leader.borrow_and_update());
+                rest = self.ping_delay(requested_at, pause).filter(|_| *has_leader.borrow_and_update());
             }
         }
     }
 
-    /// How much longer the next ping can wait, given the last one at `asked`. Replies to other requests also count as
+    /// How much longer the next ping can wait, given the last one at `requested_at`. Replies to other requests also count as
     /// signs of life.
-    fn rest(&self, asked: Instant, pause: Duration) -> Option<Duration> {
-        let view = held(&self.view);
-        let due = (view.heard? + pause).min(asked + ROUND_TRIP_AGE_MAX);
-        Some(due.since(clock::now())).filter(|rest| view.has_leader && !rest.is_zero())
+    fn ping_delay(&self, requested_at: Instant, pause: Duration) -> Option<Duration> {
+        let link_state = lock_ignoring_poison(&self.link_state);
+        let due = (link_state.last_contact? + pause).min(requested_at + ROUND_TRIP_AGE_MAX);
+        Some(due.since(clock::now())).filter(|rest| link_state.has_leader && !rest.is_zero())
     }
 }

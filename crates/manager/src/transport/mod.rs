@@ -21,11 +21,11 @@ use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
 use super::identity::TlsSettings;
-use super::pulse::Pulse;
-pub(super) use frame::{Frame, Kind};
-pub(super) use hello::Directory;
+use super::pulse::HeartbeatSignal;
+pub(super) use frame::{Frame, FrameKind};
+pub(super) use hello::MemberDirectory;
 use hello::{Hello, Rejection};
-use link::{Link, Outgoing};
+use link::{MemberLink, Outgoing};
 use shimai_cluster::state::{Charter, Incarnation, Member};
 use shimai_io::clock;
 use shimai_io::tcp::{self, SocketError, StreamOptions};
@@ -35,10 +35,10 @@ use shimai_model::time::Instant;
 const INBOX_MAX: usize = 256;
 
 /// The number of refused callers that are remembered.
-const TURNED_AWAY_MAX: usize = 32;
+const REJECTED_CALLERS_MAX: usize = 32;
 
 /// The timeout for the TLS and cluster handshakes.
-pub(super) const HANDSHAKE_MAX: Duration = Duration::from_secs(5);
+pub(super) const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The class of connection that a request uses.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -62,7 +62,7 @@ pub(super) enum Caller {
 
 /// An incoming request.
 #[derive(Debug)]
-pub(super) struct Question {
+pub(super) struct IncomingRequest {
     pub(super) caller: Caller,
     pub(super) topic: String,
     pub(super) body: Vec<u8>,
@@ -130,15 +130,15 @@ pub enum PathState {
 
 /// The state of another member, as seen through its connections.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct PeerStatus {
+pub(super) struct PeerLinkStatus {
     pub(super) paths: Vec<PathStatus>,
     /// When the last message from the member arrived.
-    pub(super) heard: Option<Instant>,
+    pub(super) last_contact: Option<Instant>,
     /// Whether the member reports that it is, or follows, a healthy leader.
     pub(super) has_leader: bool,
 }
 
-impl PeerStatus {
+impl PeerLinkStatus {
     pub(super) fn is_up(&self) -> bool {
         self.paths.iter().any(|path| matches!(path.state, PathState::Up { .. }))
     }
@@ -146,7 +146,7 @@ impl PeerStatus {
 
 /// The record of a refused caller.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct TurnedAway {
+pub struct RejectedCaller {
     /// The reason for the refusal.
     pub why: String,
     /// When the caller was last refused.
@@ -155,10 +155,10 @@ pub struct TurnedAway {
 
 /// The identity that this member presents in handshakes.
 #[derive(Clone, Debug)]
-pub(super) struct Myself {
+pub(super) struct LocalIdentity {
     pub(super) node: String,
     pub(super) number: u64,
-    pub(super) charter: Charter,
+    pub(super) epoch: Charter,
     pub(super) starts: Vec<Incarnation>,
 }
 
@@ -174,49 +174,49 @@ pub(super) struct Transport {
 #[derive(Debug)]
 struct Shared {
     tls: TlsSettings,
-    myself: Myself,
+    local_identity: LocalIdentity,
     heartbeat: Duration,
-    directory: watch::Sender<Directory>,
+    directory: watch::Sender<MemberDirectory>,
     /// The latest incarnation seen of each member, by number. A member may connect before the log has its incarnation.
-    seen: Mutex<BTreeMap<u64, Incarnation>>,
-    turned_away: Mutex<BTreeMap<String, TurnedAway>>,
+    incarnations: Mutex<BTreeMap<u64, Incarnation>>,
+    rejected_callers: Mutex<BTreeMap<String, RejectedCaller>>,
     /// Whether the voters have continued in a membership epoch that excludes this member.
     is_superseded: watch::Sender<bool>,
     has_leader: watch::Sender<bool>,
-    pulse: Arc<Pulse>,
-    inbox: mpsc::Sender<Question>,
+    heartbeat_signal: Arc<HeartbeatSignal>,
+    inbox: mpsc::Sender<IncomingRequest>,
 }
 
 /// The outgoing connections to another member.
 #[derive(Debug)]
 struct Peer {
     member: Member,
-    links: Vec<Arc<Link>>,
+    links: Vec<Arc<MemberLink>>,
     _tasks: JoinSet<()>,
 }
 
 impl Transport {
-    /// Starts listening. Outgoing connections begin once [`follow`](Self::follow) supplies the members. `is_superseded`
+    /// Starts listening. Outgoing connections begin once [`update_members`](Self::update_members) supplies the members. `is_superseded`
     /// is set when a peer shows a later membership epoch.
     pub(super) fn start(
         tls: TlsSettings,
-        myself: Myself,
+        local_identity: LocalIdentity,
         listen: &[SocketAddr],
         heartbeat: Duration,
         is_superseded: watch::Sender<bool>,
-    ) -> Result<(Self, mpsc::Receiver<Question>), SocketError> {
-        let (inbox, questions) = mpsc::channel(INBOX_MAX);
-        let directory = Directory { charter: myself.charter, members: BTreeMap::new() };
+    ) -> Result<(Self, mpsc::Receiver<IncomingRequest>), SocketError> {
+        let (inbox, requests) = mpsc::channel(INBOX_MAX);
+        let directory = MemberDirectory { epoch: local_identity.epoch, members: BTreeMap::new() };
         let shared = Arc::new(Shared {
             tls,
-            myself,
+            local_identity,
             heartbeat,
             directory: watch::Sender::new(directory),
-            seen: Mutex::default(),
-            turned_away: Mutex::default(),
+            incarnations: Mutex::default(),
+            rejected_callers: Mutex::default(),
             is_superseded,
             has_leader: watch::Sender::new(false),
-            pulse: Arc::default(),
+            heartbeat_signal: Arc::default(),
             inbox,
         });
         let mut listening = JoinSet::new();
@@ -227,18 +227,18 @@ impl Transport {
             let listener = listener.map_err(|source| SocketError::System { action: "listen for members", source })?;
             listening.spawn(door::listen(Arc::clone(&shared), listener));
         }
-        Ok((Self { shared, peers: Mutex::default(), listening: Mutex::new(listening) }, questions))
+        Ok((Self { shared, peers: Mutex::default(), listening: Mutex::new(listening) }, requests))
     }
 
     /// Closes all connections, and releases the listening addresses.
-    pub(super) async fn hang_up(&self) {
-        held(&self.peers).clear();
-        let mut listening = std::mem::take(&mut *held(&self.listening));
+    pub(super) async fn close(&self) {
+        lock_ignoring_poison(&self.peers).clear();
+        let mut listening = std::mem::take(&mut *lock_ignoring_poison(&self.listening));
         listening.shutdown().await;
     }
 
     /// Updates the member list: connects to new members, and disconnects from removed ones.
-    pub(super) fn follow(&self, members: &BTreeMap<String, Member>) {
+    pub(super) fn update_members(&self, members: &BTreeMap<String, Member>) {
         self.shared.directory.send_if_modified(|directory| {
             let is_new = directory.members != *members;
             if is_new {
@@ -249,10 +249,10 @@ impl Transport {
         let is_same = |old: &Member, new: &Member| {
             (old.number, &old.addresses, &old.fingerprint) == (new.number, &new.addresses, &new.fingerprint)
         };
-        let mut peers = held(&self.peers);
+        let mut peers = lock_ignoring_poison(&self.peers);
         peers.retain(|name, peer| members.get(name).is_some_and(|member| is_same(&peer.member, member)));
-        for (name, member) in members.iter().filter(|(name, _)| **name != self.shared.myself.node) {
-            peers.entry(name.clone()).or_insert_with(|| Peer::call(&self.shared, name, member));
+        for (name, member) in members.iter().filter(|(name, _)| **name != self.shared.local_identity.node) {
+            peers.entry(name.clone()).or_insert_with(|| Peer::connect(&self.shared, name, member));
         }
     }
 
@@ -260,7 +260,7 @@ impl Transport {
     ///
     /// # Errors
     /// There is no reply. Only [`CallError::Unreachable`] guarantees that the request was not sent.
-    pub(super) async fn ask(
+    pub(super) async fn request(
         &self,
         node: &str,
         lane: Lane,
@@ -268,9 +268,9 @@ impl Transport {
         body: Vec<u8>,
         limit: Duration,
     ) -> Result<Vec<u8>, CallError> {
-        let (reply, answer) = oneshot::channel();
+        let (reply, response) = oneshot::channel();
         self.send(node, lane, Outgoing { topic: topic.to_owned(), body, reply })?;
-        match tokio::time::timeout(limit, answer).await {
+        match tokio::time::timeout(limit, response).await {
             Ok(Ok(Ok(body))) => Ok(body),
             Ok(Ok(Err(why))) => Err(CallError::Failed { node: node.to_owned(), why }),
             Ok(Err(_)) => Err(CallError::Lost(node.to_owned())),
@@ -279,80 +279,81 @@ impl Transport {
     }
 
     /// Queues a request on the first connection that accepts it. Stalled connections are tried last.
-    fn send(&self, node: &str, lane: Lane, mut question: Outgoing) -> Result<(), CallError> {
-        let peers = held(&self.peers);
+    fn send(&self, node: &str, lane: Lane, mut request: Outgoing) -> Result<(), CallError> {
+        let peers = lock_ignoring_poison(&self.peers);
         let unreachable = |why: String| CallError::Unreachable { node: node.to_owned(), why };
         let peer = peers.get(node).ok_or_else(|| unreachable("it is not a member".into()))?;
-        let patience = 2 * self.shared.heartbeat;
-        let mut links: Vec<&Arc<Link>> = peer.links.iter().filter(|link| link.lane == lane).collect();
-        links.sort_by_key(|link| link.is_stalled(patience));
+        let stall_timeout = 2 * self.shared.heartbeat;
+        let mut links: Vec<&Arc<MemberLink>> = peer.links.iter().filter(|link| link.lane == lane).collect();
+        links.sort_by_key(|link| link.is_stalled(stall_timeout));
         for link in links {
-            match link.send(question) {
+            match link.send(request) {
                 Ok(()) => return Ok(()),
-                Err(back) => question = back,
+                Err(back) => request = back,
             }
         }
-        let whys = peer.status().paths.into_iter().map(|path| match path.state {
+        let reasons = peer.status().paths.into_iter().map(|path| match path.state {
             PathState::Down { why } => format!("{}: {why}", path.address),
             PathState::Up { .. } => format!("{}: the send queue is full", path.address),
         });
-        Err(unreachable(whys.collect::<Vec<_>>().join("; ")))
+        Err(unreachable(reasons.collect::<Vec<_>>().join("; ")))
     }
 
     /// The status of all other members, by name.
-    pub(super) fn peers(&self) -> BTreeMap<String, PeerStatus> {
-        held(&self.peers).iter().map(|(name, peer)| (name.clone(), peer.status())).collect()
+    pub(super) fn peers(&self) -> BTreeMap<String, PeerLinkStatus> {
+        lock_ignoring_poison(&self.peers).iter().map(|(name, peer)| (name.clone(), peer.status())).collect()
     }
 
     /// When a member last replied, on any path.
-    pub(super) fn heard(&self, node: &str) -> Option<Instant> {
-        held(&self.peers).get(node)?.status().heard
+    pub(super) fn last_contact(&self, node: &str) -> Option<Instant> {
+        lock_ignoring_poison(&self.peers).get(node)?.status().last_contact
     }
 
     /// The incarnation in a member's most recent handshake.
-    pub(super) fn start_of(&self, number: u64) -> Option<Incarnation> {
-        held(&self.shared.seen).get(&number).copied()
+    pub(super) fn incarnation_of(&self, number: u64) -> Option<Incarnation> {
+        lock_ignoring_poison(&self.shared.incarnations).get(&number).copied()
     }
 
     /// The recently refused callers, by name or address.
-    pub(super) fn turned_away(&self) -> BTreeMap<String, TurnedAway> {
-        held(&self.shared.turned_away).clone()
+    pub(super) fn rejected_callers(&self) -> BTreeMap<String, RejectedCaller> {
+        lock_ignoring_poison(&self.shared.rejected_callers).clone()
     }
 
     /// Sets whether this member is, or follows, a healthy leader. Ping replies report that to the peers.
-    pub(super) fn tell_leader(&self, has_leader: bool) {
+    pub(super) fn set_has_leader(&self, has_leader: bool) {
         self.shared.has_leader.send_if_modified(|known| std::mem::replace(known, has_leader) != has_leader);
-        self.shared.pulse.set_calm(has_leader);
+        self.shared.heartbeat_signal.set_idle(has_leader);
     }
 
     /// Counts a healthy leader's message as a sign of life, which saves pinging it. If it has several addresses, each
     /// is still pinged.
-    pub(super) fn hear_leader(&self, node: &str) {
-        let peers = held(&self.peers);
+    pub(super) fn on_leader_message(&self, node: &str) {
+        let peers = lock_ignoring_poison(&self.peers);
         let peer = peers.get(node).filter(|peer| peer.member.addresses.len() == 1);
         let links = peer.into_iter().flat_map(|peer| &peer.links);
-        links.filter(|link| link.lane == Lane::Urgent).for_each(|link| link.overhear());
+        links.filter(|link| link.lane == Lane::Urgent).for_each(|link| link.on_peer_message());
     }
 
     /// The heartbeat signal that paces the pings while there is a healthy leader.
-    pub(super) fn pulse(&self) -> &Pulse {
-        &self.shared.pulse
+    pub(super) fn heartbeat_signal(&self) -> &HeartbeatSignal {
+        &self.shared.heartbeat_signal
     }
 }
 
 impl Peer {
-    fn call(shared: &Arc<Shared>, name: &str, member: &Member) -> Self {
+    fn connect(shared: &Arc<Shared>, name: &str, member: &Member) -> Self {
         let lanes = member.addresses.iter().flat_map(|address| [(*address, Lane::Urgent), (*address, Lane::Bulk)]);
-        let links: Vec<Arc<Link>> = lanes.map(|(address, lane)| Arc::new(Link::new(address, lane))).collect();
+        let links: Vec<Arc<MemberLink>> =
+            lanes.map(|(address, lane)| Arc::new(MemberLink::new(address, lane))).collect();
         let mut tasks = JoinSet::new();
         for link in &links {
-            tasks.spawn(Arc::clone(link).keep_up(Arc::clone(shared), name.to_owned()));
+            tasks.spawn(Arc::clone(link).stay_connected(Arc::clone(shared), name.to_owned()));
         }
         Self { member: member.clone(), links, _tasks: tasks }
     }
 
-    fn status(&self) -> PeerStatus {
-        let mut status = PeerStatus::default();
+    fn status(&self) -> PeerLinkStatus {
+        let mut status = PeerLinkStatus::default();
         for link in self.links.iter().filter(|link| link.lane == Lane::Urgent) {
             link.add_to(&mut status);
         }
@@ -362,19 +363,24 @@ impl Peer {
 
 impl Shared {
     fn hello(&self) -> Hello {
-        Hello::new(&self.myself.node, self.myself.number, self.myself.charter, self.myself.starts.clone())
+        Hello::new(
+            &self.local_identity.node,
+            self.local_identity.number,
+            self.local_identity.epoch,
+            self.local_identity.starts.clone(),
+        )
     }
 
     /// Validates a peer's handshake, and records its incarnation.
-    fn judge(&self, hello: &Hello, fingerprint: &str) -> Result<(), Rejection> {
-        let seen = held(&self.seen).get(&hello.number).copied();
-        let verdict = self.directory.borrow().judge(hello, fingerprint, seen);
-        if let Err(Rejection::Charter { expected, found, .. }) = verdict {
+    fn validate_hello(&self, hello: &Hello, fingerprint: &str) -> Result<(), Rejection> {
+        let seen = lock_ignoring_poison(&self.incarnations).get(&hello.number).copied();
+        let verdict = self.directory.borrow().validate(hello, fingerprint, seen);
+        if let Err(Rejection::Epoch { expected, found, .. }) = verdict {
             self.supersede(found.number > expected.number);
         }
         verdict?;
         if let Some(latest) = hello.latest() {
-            held(&self.seen).insert(hello.number, latest);
+            lock_ignoring_poison(&self.incarnations).insert(hello.number, latest);
         }
         Ok(())
     }
@@ -383,20 +389,20 @@ impl Shared {
         self.is_superseded.send_if_modified(|known| is_superseded && !std::mem::replace(known, true));
     }
 
-    fn note_turned_away(&self, who: String, why: String) {
-        let mut all = held(&self.turned_away);
-        if all.get(&who).is_none_or(|known| known.why != why) {
-            tracing::warn!(caller = who, "rejected a connection: {why}");
+    fn record_rejection(&self, caller_name: String, why: String) {
+        let mut all = lock_ignoring_poison(&self.rejected_callers);
+        if all.get(&caller_name).is_none_or(|known| known.why != why) {
+            tracing::warn!(caller = caller_name, "rejected a connection: {why}");
         }
-        all.insert(who, TurnedAway { why, at: clock::now() });
-        if all.len() > TURNED_AWAY_MAX {
-            let oldest = all.iter().min_by_key(|(_, away)| away.at).map(|(who, _)| who.clone());
-            oldest.map(|who| all.remove(&who));
+        all.insert(caller_name, RejectedCaller { why, at: clock::now() });
+        if all.len() > REJECTED_CALLERS_MAX {
+            let oldest = all.iter().min_by_key(|(_, rejected)| rejected.at).map(|(caller_name, _)| caller_name.clone());
+            oldest.map(|caller_name| all.remove(&caller_name));
         }
     }
 }
 
 /// Locks a mutex, ignoring poisoning. The protected data changes in one step, so it stays consistent.
-fn held<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
+fn lock_ignoring_poison<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -12,7 +12,7 @@ use anyhow::Context;
 use super::trio::NODES;
 use crate::io::namespace::Namespace;
 use crate::io::netlink::{Address, Netlink};
-use crate::io::wires::End;
+use crate::io::wires::NewInterface;
 
 /// Nodes have the addresses 10.77.0.1 to 10.77.0.3.
 const NET: [u8; 3] = [10, 77, 0];
@@ -22,7 +22,7 @@ const CLIENTS: u8 = 254;
 const LOOPBACK: u32 = 1;
 /// The first of our interface indexes. It is high because the kernel may add its own interfaces to a new namespace.
 const SWITCH: u32 = 100;
-const WIRE: u32 = 101;
+const VETH: u32 = 101;
 const FIRST_PORT: u32 = 102;
 
 /// The network namespaces of the nodes and clients, and the switch between them.
@@ -50,29 +50,30 @@ fn port(node: usize) -> u32 {
 impl Network {
     /// Creates the network, and moves the calling thread into the clients' namespace.
     pub(super) fn new() -> anyhow::Result<Self> {
-        let home = Namespace::current()?;
+        let original = Namespace::current()?;
         // After a partial failure, the thread must not stay in a namespace without interfaces.
-        let made = Self::made().or_else(|error| home.enter().and(Err(error)));
-        made.context("cannot create network namespaces")
+        let result = Self::create().or_else(|error| original.enter().and(Err(error)));
+        result.context("cannot create network namespaces")
     }
 
-    fn made() -> io::Result<Self> {
+    fn create() -> io::Result<Self> {
         let node = |_| -> io::Result<_> { Ok((Namespace::begin()?, Netlink::open()?)) };
         let nodes = (0..NODES.len()).map(node).collect::<io::Result<Vec<_>>>()?;
         let mut network = Self { clients: Namespace::begin()?, switch: Netlink::open()?, nodes };
-        network.switch.add_switch(End { index: SWITCH, name: "switch" })?;
-        network.switch.put(&on(SWITCH, address(CLIENTS)), true)?;
+        network.switch.add_switch(NewInterface { index: SWITCH, name: "switch" })?;
+        network.switch.put(&interface_address(SWITCH, address(CLIENTS)), true)?;
         network.switch.turn(LOOPBACK, true)?;
         network.switch.turn(SWITCH, true)?;
-        for (node, (namespace, there)) in network.nodes.iter_mut().enumerate() {
+        for (node, (namespace, netlink)) in network.nodes.iter_mut().enumerate() {
             let name = format!("port{node}");
-            let [near, far] = [End { index: port(node), name: &name }, End { index: WIRE, name: "wire0" }];
+            let [near, far] =
+                [NewInterface { index: port(node), name: &name }, NewInterface { index: VETH, name: "wire0" }];
             network.switch.add_cable(near, far, namespace)?;
             network.switch.plug(port(node), SWITCH)?;
             network.switch.turn(port(node), true)?;
-            there.put(&on(WIRE, address_of(node)), true)?;
-            there.turn(LOOPBACK, true)?;
-            there.turn(WIRE, true)?;
+            netlink.put(&interface_address(VETH, address_of(node)), true)?;
+            netlink.turn(LOOPBACK, true)?;
+            netlink.turn(VETH, true)?;
         }
         Ok(network)
     }
@@ -88,8 +89,8 @@ impl Network {
     }
 
     /// Adds a permanent address to a node.
-    pub(super) fn give(&mut self, node: usize, more: Ipv4Addr) -> io::Result<()> {
-        self.nodes.get_mut(node).map_or(Ok(()), |(_, link)| link.put(&on(WIRE, more), true))
+    pub(super) fn add_address(&mut self, node: usize, more: Ipv4Addr) -> io::Result<()> {
+        self.nodes.get_mut(node).map_or(Ok(()), |(_, link)| link.put(&interface_address(VETH, more), true))
     }
 
     /// Unplugs a node by taking its switch port down.
@@ -98,22 +99,22 @@ impl Network {
     }
 
     /// Drops all further packets from node `from` to node `to`.
-    pub(super) fn lose(&mut self, from: usize, to: usize) -> io::Result<()> {
-        self.nodes.get_mut(from).map_or(Ok(()), |(_, link)| link.misdirect(WIRE, address_of(to)))
+    pub(super) fn drop_packets(&mut self, from: usize, to: usize) -> io::Result<()> {
+        self.nodes.get_mut(from).map_or(Ok(()), |(_, link)| link.misdirect(VETH, address_of(to)))
     }
 
     /// Restores all links.
-    pub(super) fn heal(&mut self) -> io::Result<()> {
+    pub(super) fn restore_links(&mut self) -> io::Result<()> {
         for (from, (_, link)) in self.nodes.iter_mut().enumerate() {
             self.switch.turn(port(from), true)?;
             for to in (0..NODES.len()).filter(|to| *to != from) {
-                link.redirect(WIRE, address_of(to))?;
+                link.redirect(VETH, address_of(to))?;
             }
         }
         Ok(())
     }
 }
 
-fn on(index: u32, address: Ipv4Addr) -> Address {
+fn interface_address(index: u32, address: Ipv4Addr) -> Address {
     Address::lasting(IpAddr::V4(address), 24, index)
 }

@@ -9,7 +9,7 @@ use anyhow::Context;
 use super::Flaw;
 
 /// Shell helpers for all the scripts. `alive` treats a zombie process as not running.
-const ALIVE: &str = r#"alive() {
+const SHELL_HELPERS: &str = r#"alive() {
     [ -n "$1" ] && read -r _ _ state _ 2>/dev/null <"/proc/$1/stat" && [ "$state" != Z ] && [ "$state" != X ]
 }
 ended() {
@@ -21,7 +21,7 @@ number() {
 "#;
 
 /// The OCF agent for the web server, which writes its process ID to the daemon's run directory.
-const PAGE: &str = r#"
+const WEB_AGENT: &str = r#"
 page=$(number "$SHIMAI_RUN_DIR/page.process")
 case $1 in
     start)
@@ -38,7 +38,7 @@ esac
 "#;
 
 /// A faulty virtual IP agent that reports success but configures no address.
-const IDLE: &str = r#"
+const FAULTY_ADDRESS_AGENT: &str = r#"
 case $1 in
     start) : >"$SHIMAI_RUN_DIR/idle" ;;
     stop) rm -f "$SHIMAI_RUN_DIR/idle" ;;
@@ -49,7 +49,7 @@ esac
 "#;
 
 /// The fence agent, a simulated power switch: it kills the node's daemon and web server.
-const POWER: &str = r#"
+const FENCE_AGENT: &str = r#"
 while IFS== read -r name value; do
     case $name in
         action) action=$value ;;
@@ -81,24 +81,27 @@ exit 0
 "#;
 
 /// Makes the fence agent faulty: it reports that the node is off without doing anything.
-const LIE: &str = r#"[ "$action" = off ] && exit 0; exit 2"#;
+const FAULTY_FENCE_CODE: &str = r#"[ "$action" = off ] && exit 0; exit 2"#;
 
-/// Writes the scripts into `folder`: the resource agents under `agents` (the daemons' `OCF_ROOT`), and the fence agent
+/// Writes the scripts into `dir`: the resource agents under `agents` (the daemons' `OCF_ROOT`), and the fence agent
 /// under `power`.
-pub(super) fn write(folder: &Path, flaw: Option<Flaw>) -> anyhow::Result<()> {
+pub(super) fn write(dir: &Path, flaw: Option<Flaw>) -> anyhow::Result<()> {
     let program = std::env::current_exe().context("cannot find this program")?;
-    let agents = folder.join("agents/resource.d/demo");
-    let page = PAGE.replace("PROGRAM", &program.to_string_lossy());
-    place(&agents.join("page"), &page)?;
-    place(&agents.join("idle"), IDLE)?;
-    let lie = if flaw == Some(Flaw::Fence) { LIE } else { ":" };
-    place(&folder.join("power/fence_demo"), &POWER.replace("FOLDER", &folder.to_string_lossy()).replace("LIE", lie))
+    let agents = dir.join("agents/resource.d/demo");
+    let page = WEB_AGENT.replace("PROGRAM", &program.to_string_lossy());
+    write_script(&agents.join("page"), &page)?;
+    write_script(&agents.join("idle"), FAULTY_ADDRESS_AGENT)?;
+    let faulty_code = if flaw == Some(Flaw::Fence) { FAULTY_FENCE_CODE } else { ":" };
+    write_script(
+        &dir.join("power/fence_demo"),
+        &FENCE_AGENT.replace("FOLDER", &dir.to_string_lossy()).replace("LIE", faulty_code),
+    )
 }
 
-fn place(path: &Path, text: &str) -> anyhow::Result<()> {
-    let made = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| {
-        fs::write(path, format!("#!/bin/sh\n{ALIVE}{text}"))?;
+fn write_script(path: &Path, text: &str) -> anyhow::Result<()> {
+    let created = path.parent().map_or(Ok(()), fs::create_dir_all).and_then(|()| {
+        fs::write(path, format!("#!/bin/sh\n{SHELL_HELPERS}{text}"))?;
         fs::set_permissions(path, fs::Permissions::from_mode(0o755))
     });
-    made.with_context(|| format!("cannot write {}", path.display()))
+    created.with_context(|| format!("cannot write {}", path.display()))
 }

@@ -4,13 +4,13 @@ use uppsala::XPathEvaluator;
 use uppsala::xpath::XPathValue;
 
 use super::{failure, success};
-use crate::cluster::agent::tools::Output;
+use crate::cluster::agent::tools::ToolOutput;
 
 /// Pacemaker's exit code for an expression that is invalid or matches nothing.
 const EXIT_NO_SUCH: u8 = 105;
 
 /// Prints the matching elements as Pacemaker does: a single match alone, and several inside `<xpath-query>`.
-pub(super) fn select(cib: &str, xpath: &str, has_children: bool) -> Output {
+pub(super) fn select(cib: &str, xpath: &str, has_children: bool) -> ToolOutput {
     match matches(cib, xpath, has_children).as_deref() {
         Err(error) => failure(format!("cannot evaluate {xpath:?}: {error}"), EXIT_NO_SUCH),
         Ok([]) => failure(format!("no element matches {xpath:?}"), EXIT_NO_SUCH),

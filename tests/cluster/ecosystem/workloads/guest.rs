@@ -2,7 +2,7 @@
 
 use super::super::image::Image;
 use super::super::machine::{Hardware, Machine, Place, SYSTEM};
-use super::super::room::Room;
+use super::super::room::Testbed;
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::run;
@@ -25,12 +25,12 @@ const DISK_BYTES: u64 = 160 << 20;
 
 pub(super) struct Guest {
     pub(super) machine: Machine,
-    pub(super) folder: PathBuf,
+    pub(super) dir: PathBuf,
 }
 
 /// What a guest boots from, and where it is connected.
 pub(super) struct Template<'a> {
-    room: &'a Room,
+    testbed: &'a Testbed,
     side: usize,
     modules: &'static [&'static str],
     image: Image,
@@ -38,29 +38,29 @@ pub(super) struct Template<'a> {
 
 impl<'a> Template<'a> {
     /// Guests get the files of the room's machine `side`, and load these kernel modules.
-    pub(super) fn of(room: &'a Room, side: usize, modules: &'static [&'static str]) -> Self {
+    pub(super) fn new(testbed: &'a Testbed, side: usize, modules: &'static [&'static str]) -> Self {
         // Without this directory, a guest keeps its journal in memory and does not show the other machine's.
-        room.sh(side, "rm -rf /var/log/journal");
-        Self { room, side, modules, image: Image::with_modules(modules) }
+        testbed.sh(side, "rm -rf /var/log/journal");
+        Self { testbed, side, modules, image: Image::with_modules(modules) }
     }
 
     /// Boots a guest with the address 10.77.0.`number`. A guest that has run before keeps its disks.
     pub(super) fn boot(&self, name: &'static str, number: usize) -> Guest {
-        let folder = self.room.folder.path().join(format!("guest-{name}"));
-        let (namespace, interface) = (self.room.network.hub.clone(), format!("tap{number}"));
-        if fs::create_dir(&folder).is_ok() {
+        let dir = self.testbed.dir.path().join(format!("guest-{name}"));
+        let (namespace, interface) = (self.testbed.network.hub.clone(), format!("tap{number}"));
+        if fs::create_dir(&dir).is_ok() {
             let tap = format!("ip tuntap add {interface} mode tap && ip link set {interface} master switch up");
             run(inside(&namespace, "sh").args(["-c", &tap]));
-            make_sparse(&folder.join("vda.img"), DISK_BYTES);
-            make_sparse(&folder.join("vdb.img"), 256 << 20);
-            std::os::unix::fs::symlink(self.room.path(self.side, "/"), folder.join(SYSTEM)).unwrap();
+            make_sparse(&dir.join("vda.img"), DISK_BYTES);
+            make_sparse(&dir.join("vdb.img"), 256 << 20);
+            std::os::unix::fs::symlink(self.testbed.path(self.side, "/"), dir.join(SYSTEM)).unwrap();
         }
-        let place = Place { namespace, interface, address: format!("10.77.0.{number}/24") };
-        let machine = Machine::switched_on_with(HARDWARE, name, &self.image, &folder, place);
+        let attachment = Place { namespace, interface, address: format!("10.77.0.{number}/24") };
+        let machine = Machine::power_on_with(HARDWARE, name, &self.image, &dir, attachment);
         machine.wait_until_ready();
         machine.sh(&format!("echo /bin/modprobe >/proc/sys/kernel/modprobe && modprobe -a {}", self.modules.join(" ")));
         machine.sh("system boot && cp -a /lib/modules /system/usr/lib/");
-        let guest = Guest { machine, folder };
+        let guest = Guest { machine, dir };
         guest.wait("systemctl is-active basic.target");
         guest
     }
@@ -71,23 +71,23 @@ impl Guest {
     pub(super) fn sh(&self, line: &str) -> String {
         println!("{}: {line}", self.machine.name);
         let run = |line: &str| self.machine.try_sh(&format!("system run <<'END'\n{{ {line}\n}} </dev/null\nEND"));
-        let ran = run(line);
-        assert_eq!(ran.exit, 0, "{}: {line}: {}\n{}", self.machine.name, ran.out, run("journalctl -n 80").out);
-        ran.out.trim().into()
+        let result = run(line);
+        assert_eq!(result.exit, 0, "{}: {line}: {}\n{}", self.machine.name, result.out, run("journalctl -n 80").out);
+        result.out.trim().into()
     }
 
     /// Repeats a command until it succeeds.
     pub(super) fn wait(&self, line: &str) -> String {
-        self.sh(&repeated(line))
+        self.sh(&retry_command(line))
     }
 
-    pub(super) fn put(&self, path: &str, text: &str) {
+    pub(super) fn write_file(&self, path: &str, text: &str) {
         self.sh(&format!("install -D /dev/stdin {path} <<'FILE'\n{}\nFILE", text.trim_end()));
     }
 }
 
 /// A command that repeats `line` until it succeeds, for about five minutes of the guest's clock.
-pub(super) fn repeated(line: &str) -> String {
+pub(super) fn retry_command(line: &str) -> String {
     format!(
         "n=0; until out=$({{ {line}; }} 2>&1); do [ $((n += 1)) -lt 100 ] || {{ echo \"$out\"; exit 1; }}; sleep 3; done; echo \"$out\""
     )

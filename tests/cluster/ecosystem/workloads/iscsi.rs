@@ -4,40 +4,40 @@ use super::super::INSTALL;
 use super::super::room::{CHARLIE, NAMES};
 use super::guest::Template;
 use super::writer::{Writer, has_records};
-use super::{block_of, follow, install, room};
+use super::{block_of, boot_testbed, for_each_command, install};
 
 const DISK: &str = "/dev/disk/by-path/ip-10.77.0.100:3260-iscsi-iqn.2026-01.org.example:data-lun-1";
 
 /// The writer never flushes, so a write cache in the target would lose records.
 #[test]
 fn iscsi_initiator_loses_no_write_through_a_move_and_a_failover() {
-    let room = room(3);
-    (0..2).for_each(|side| install(&room, side, "tgt"));
-    install(&room, CHARLIE, "open-iscsi");
-    let initiator = Template::of(&room, CHARLIE, &["iscsi_tcp", "sd_mod"]).boot("delta", 4);
-    let mut room = room.clustered();
-    room.follow(INSTALL, "Privileges");
-    room.serving();
+    let testbed = boot_testbed(3);
+    (0..2).for_each(|side| install(&testbed, side, "tgt"));
+    install(&testbed, CHARLIE, "open-iscsi");
+    let initiator = Template::new(&testbed, CHARLIE, &["iscsi_tcp", "sd_mod"]).boot("delta", 4);
+    let mut testbed = testbed.clustered();
+    testbed.run_section(INSTALL, "Privileges");
+    testbed.wait_until_serving();
     // The agents are shell scripts, which are slow on a busy host.
-    room.sh(0, "shimai resource op defaults timeout=2min");
-    room.follow(block_of("iSCSI", 0), "");
-    room.wait(0, "shimai status address | grep Started");
-    follow("iSCSI", 1, |_, line| drop(initiator.sh(line)));
+    testbed.sh(0, "shimai resource op defaults timeout=2min");
+    testbed.run_section(block_of("iSCSI", 0), "");
+    testbed.wait(0, "shimai status address | grep Started");
+    for_each_command("iSCSI", 1, |_, line| drop(initiator.sh(line)));
     initiator.wait(&format!("test -b {DISK}"));
     let writer = Writer::start(&initiator, "direct", DISK);
 
-    let next = 1 - room.serving();
-    room.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
-    room.wait(next, "ip address | grep -F 10.77.0.100");
+    let next = 1 - testbed.wait_until_serving();
+    testbed.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
+    testbed.wait(next, "ip address | grep -F 10.77.0.100");
     writer.wait_for_progress();
 
-    let lost = room.serving();
-    room.pull_plug(lost);
-    room.wait(1 - lost, "ip address | grep -F 10.77.0.100");
+    let lost = testbed.wait_until_serving();
+    testbed.power_off(lost);
+    testbed.wait(1 - lost, "ip address | grep -F 10.77.0.100");
     writer.wait_for_progress();
 
     let count = writer.stop(&initiator);
     initiator.sh(&has_records(DISK, count));
-    room.sh(1 - lost, &has_records("/dev/shimai/data", count));
+    testbed.sh(1 - lost, &has_records("/dev/shimai/data", count));
     initiator.sh("! dmesg | grep 'I/O error'");
 }

@@ -10,15 +10,16 @@ mod ocfs2;
 mod pair;
 mod writer;
 
-use super::own;
-use super::room::{PACKAGE, Room};
+use super::repo_path;
+use super::room::{PACKAGE, Testbed};
 use crate::harness::tools::{run, tool};
-use crate::site::{commands, further, section};
+use crate::site::{after_first_block, commands, section};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;
 
-static PAGE: LazyLock<String> = LazyLock::new(|| fs::read_to_string(own("docs/guide/shared-storage.md")).unwrap());
+static PAGE: LazyLock<String> =
+    LazyLock::new(|| fs::read_to_string(repo_path("docs/guide/shared-storage.md")).unwrap());
 
 /// Where a machine has the scripts of `tests/tools/workloads`, and `tests/tools/boot`.
 const TOOLS: &str = "/opt/workloads";
@@ -36,31 +37,31 @@ const RESOURCE: &str = "resource data {
 }";
 
 /// Machines on the host's kernel, each with a copy of the package under test.
-fn room(count: usize) -> Room {
+fn boot_testbed(count: usize) -> Testbed {
     let package = std::env::var_os("SHIMAI_WORKLOADS_PACKAGE").map_or_else(|| PACKAGE.clone(), PathBuf::from);
-    Room::with(count, 64, Path::new("/"), &package)
+    Testbed::with_system(count, 64, Path::new("/"), &package)
 }
 
 /// Installs Debian packages and the test scripts on a machine. No service is started.
-fn install(room: &Room, side: usize, packages: &str) {
+fn install(testbed: &Testbed, side: usize, packages: &str) {
     let archives = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/workloads");
     assert!(archives.is_dir(), "{} is missing; `cargo xtask full workloads` fetches it", archives.display());
-    run(tool("cp").arg("-rT").arg(archives).arg(room.path(side, "/var/cache/apt/archives")));
-    run(tool("cp").arg("-rT").arg(own("tests/tools/workloads")).arg(room.path(side, TOOLS)));
-    run(tool("cp").arg(own("tests/tools/boot")).arg(room.path(side, TOOLS)));
-    room.sh(side, "printf '#!/bin/sh\\nexit 101\\n' | install /dev/stdin /usr/sbin/policy-rc.d");
+    run(tool("cp").arg("-rT").arg(archives).arg(testbed.path(side, "/var/cache/apt/archives")));
+    run(tool("cp").arg("-rT").arg(repo_path("tests/tools/workloads")).arg(testbed.path(side, TOOLS)));
+    run(tool("cp").arg(repo_path("tests/tools/boot")).arg(testbed.path(side, TOOLS)));
+    testbed.sh(side, "printf '#!/bin/sh\\nexit 101\\n' | install /dev/stdin /usr/sbin/policy-rc.d");
     let apt = "DEBIAN_FRONTEND=noninteractive apt-get install -qq --no-download --no-install-recommends";
-    room.sh(side, &format!("{apt} {packages} && dpkg -i /shimai.deb && rm /usr/sbin/policy-rc.d"));
+    testbed.sh(side, &format!("{apt} {packages} && dpkg -i /shimai.deb && rm /usr/sbin/policy-rc.d"));
 }
 
 /// The text of a section from its command block with this index on.
 fn block_of(title: &str, index: usize) -> &'static str {
-    (0..index).fold(section(&PAGE, title), |rest, _| further(rest))
+    (0..index).fold(section(&PAGE, title), |rest, _| after_first_block(rest))
 }
 
 /// Calls `run` with a machine's name and a command, for each command of a block and each machine that its comment names.
 /// Commands without a comment run on alpha.
-fn follow(title: &str, index: usize, mut run: impl FnMut(&str, &str)) {
+fn for_each_command(title: &str, index: usize, mut run: impl FnMut(&str, &str)) {
     for line in commands(block_of(title, index)) {
         let (command, machines) = line.split_once(" # ").unwrap_or((&line, "alpha"));
         machines.split(", ").for_each(|machine| run(machine, command));

@@ -3,9 +3,9 @@
 //! Everything runs in one guest, so that all leases use one clock. The servers alpha and bravo are containers, each with
 //! its own instance of the kernel's NFS server. The guest itself is charlie, the arbiter and the client.
 
-use super::guest::{Guest, Template, repeated};
+use super::guest::{Guest, Template, retry_command};
 use super::writer::{Writer, has_records};
-use super::{RESOURCE, START_AS_ROOT, TOOLS, follow, install, room};
+use super::{RESOURCE, START_AS_ROOT, TOOLS, boot_testbed, for_each_command, install};
 
 const MODULES: &[&str] = &["bridge", "veth", "fuse", "loop", "tcp_diag", "nfsd", "nfsv4"];
 const SERVERS: [&str; 2] = ["alpha", "bravo"];
@@ -54,7 +54,7 @@ impl Cluster {
     }
 
     fn wait(&self, name: &str, line: &str) -> String {
-        self.sh(name, &repeated(line))
+        self.sh(name, &retry_command(line))
     }
 
     fn primary(&self) -> &'static str {
@@ -77,14 +77,14 @@ fn try_lock() -> String {
 
 #[test]
 fn nfs_client_keeps_its_open_file_and_lock_through_a_move_and_a_failover() {
-    let room = room(1);
-    install(&room, 0, "udev nfs-kernel-server");
-    let cluster = Cluster::start(Template::of(&room, 0, MODULES).boot("charlie", 3));
+    let testbed = boot_testbed(1);
+    install(&testbed, 0, "udev nfs-kernel-server");
+    let cluster = Cluster::start(Template::new(&testbed, 0, MODULES).boot("charlie", 3));
     // Debian starts the server when it is installed.
     for name in SERVERS {
         cluster.sh(name, "systemctl enable --now nfs-server");
     }
-    (0..3).for_each(|index| follow("NFS", index, |name, line| drop(cluster.sh(name, line))));
+    (0..3).for_each(|index| for_each_command("NFS", index, |name, line| drop(cluster.sh(name, line))));
     let writer = Writer::start(&cluster.0, "fsync", "/mnt/records");
     let first = cluster.primary();
     let second = SERVERS[usize::from(first == SERVERS[0])];

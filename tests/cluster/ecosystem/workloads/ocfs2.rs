@@ -2,7 +2,7 @@
 
 use super::guest::Guest;
 use super::pair::{Pair, with_cipher};
-use super::{PAGE, follow, install, room};
+use super::{PAGE, boot_testbed, for_each_command, install};
 use crate::site::{block, section};
 
 const MODULES: &[&str] = &["ocfs2", "ocfs2_stack_o2cb", "ocfs2_dlmfs"];
@@ -16,23 +16,23 @@ fn add_heartbeat_helper(node: &Guest) {
 
 #[test]
 fn ocfs2_survivor_fences_a_hung_node_replays_its_journal_and_continues() {
-    let room = room(1);
-    install(&room, 0, "udev ocfs2-tools");
-    let mut pair = Pair::boot(&room, MODULES, "in the resource, for OCFS2");
+    let testbed = boot_testbed(1);
+    install(&testbed, 0, "udev ocfs2-tools");
+    let mut pair = Pair::boot(&testbed, MODULES, "in the resource, for OCFS2");
     let handler = with_cipher(block(section(&PAGE, "OCFS2"), "bash").expect("the page has the handler"));
     for node in &pair.nodes {
-        node.put("/usr/local/sbin/power-off-peer", &handler);
+        node.write_file("/usr/local/sbin/power-off-peer", &handler);
         add_heartbeat_helper(node);
     }
-    (0..2).for_each(|index| pair.follow("OCFS2", index));
+    (0..2).for_each(|index| pair.run_block("OCFS2", index));
     pair.wait_mounted();
 
-    pair.lose_bravo("Begin replay journal", |bravo| {
+    pair.fail_bravo("Begin replay journal", |bravo| {
         add_heartbeat_helper(bravo);
-        follow("OCFS2", 2, |_, line| drop(bravo.sh(line)));
+        for_each_command("OCFS2", 2, |_, line| drop(bravo.sh(line)));
     });
 
-    pair.both("umount /srv/shared");
+    pair.sh_on_both("umount /srv/shared");
     let report = pair.nodes[1].sh("fsck.ocfs2 -fn /dev/drbd0");
     // With -n, each fault is printed as a question with its code in brackets, and the exit code can still be 0.
     assert!(report.contains("All passes succeeded") && !report.lines().any(|it| it.starts_with('[')), "{report}");

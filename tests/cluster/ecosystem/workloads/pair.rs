@@ -1,16 +1,16 @@
 //! Two guests that replicate a volume and can power each other off, and the failure that a cluster file system must survive.
 
-use super::super::file;
-use super::super::machine::PROCESS;
-use super::super::room::{NAMES, Room};
+use super::super::doc_file;
+use super::super::machine::PID_FILE;
+use super::super::room::{NAMES, Testbed};
 use super::guest::{Guest, TIMEOUT, Template};
 use super::writer::{Writer, has_records};
-use super::{PAGE, RESOURCE, START_AS_ROOT, follow};
+use super::{PAGE, RESOURCE, START_AS_ROOT, for_each_command};
 use crate::harness::network::inside;
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;
 use crate::ipmi::bmc;
-use crate::operations::Beside;
+use crate::operations::BackgroundProcess;
 use nix::sys::signal::Signal;
 use std::fs;
 use std::time::Duration;
@@ -30,28 +30,28 @@ esac
 pub(super) struct Pair<'a> {
     pub(super) nodes: Vec<Guest>,
     template: Template<'a>,
-    _bmcs: [Beside; 2],
+    _bmcs: [BackgroundProcess; 2],
 }
 
 impl<'a> Pair<'a> {
     /// Boots both nodes from the room's first machine. The resource gets the page's settings that start with `comment`.
     /// It is left up, Secondary and UpToDate on both nodes.
-    pub(super) fn boot(room: &'a Room, modules: &'static [&'static str], comment: &str) -> Self {
+    pub(super) fn boot(testbed: &'a Testbed, modules: &'static [&'static str], comment: &str) -> Self {
         // alpha takes over this machine's address.
-        room.network.unplug(0);
-        let template = Template::of(room, 0, modules);
+        testbed.network.unplug(0);
+        let template = Template::new(testbed, 0, modules);
         let nodes: Vec<Guest> = (0..2).map(|side| boot_node(&template, side)).collect();
         let bmcs = [0, 1].map(|side| {
-            let (address, folder) = (format!("192.0.2.{}", 11 + side), &nodes[side].folder);
-            run(inside(&room.network.hub, "ip").args(["address", "add", &address, "dev", "switch"]));
-            bmc(&room.network.hub, &address, folder, CHASSIS, folder.join(PROCESS).display())
+            let (address, dir) = (format!("192.0.2.{}", 11 + side), &nodes[side].dir);
+            run(inside(&testbed.network.hub, "ip").args(["address", "add", &address, "dev", "switch"]));
+            bmc(&testbed.network.hub, &address, dir, CHASSIS, dir.join(PID_FILE).display())
         });
         // A guest on a busy host can be silent for many seconds.
-        let settings = file(&PAGE, comment).replace("net {", "net { ping-timeout 300; ko-count 0;");
+        let settings = doc_file(&PAGE, comment).replace("net {", "net { ping-timeout 300; ko-count 0;");
         let resource = RESOURCE.replace("data {", &format!("data {{\n{settings}"));
         for node in &nodes {
-            node.put("/etc/shimai/bmc", "sesame");
-            node.put("/etc/drbd.d/data.res", &resource);
+            node.write_file("/etc/shimai/bmc", "sesame");
+            node.write_file("/etc/drbd.d/data.res", &resource);
             node.sh("shimai create-md data && shimai up data");
         }
         // Both disks are blank, so they need no initial sync.
@@ -61,12 +61,12 @@ impl<'a> Pair<'a> {
         pair
     }
 
-    pub(super) fn both(&self, line: &str) {
+    pub(super) fn sh_on_both(&self, line: &str) {
         self.nodes.iter().for_each(|node| drop(node.sh(line)));
     }
 
-    pub(super) fn follow(&self, title: &str, index: usize) {
-        follow(title, index, |name, line| drop(self.nodes[usize::from(name == NAMES[1])].sh(line)));
+    pub(super) fn run_block(&self, title: &str, index: usize) {
+        for_each_command(title, index, |name, line| drop(self.nodes[usize::from(name == NAMES[1])].sh(line)));
     }
 
     pub(super) fn wait_in_sync(&self) {
@@ -79,7 +79,7 @@ impl<'a> Pair<'a> {
 
     /// Both nodes write, and then bravo hangs. alpha must power it off, log `replay_message` and continue.
     /// bravo then boots again, and `rejoin` must make it mount the file system. No acknowledged record may be lost.
-    pub(super) fn lose_bravo(&mut self, replay_message: &str, rejoin: impl FnOnce(&Guest)) {
+    pub(super) fn fail_bravo(&mut self, replay_message: &str, rejoin: impl FnOnce(&Guest)) {
         let paths = [0, 1].map(|side| format!("{SHARED}/{}", NAMES[side]));
         // The configuration must survive the power cut.
         self.nodes[1].sh("sync -f /etc");
@@ -88,7 +88,7 @@ impl<'a> Pair<'a> {
         self.nodes[1].sh(&has_records(&paths[0], survivor.acknowledged()));
         victim.wait_for_progress();
 
-        let is_fenced = |node: &Guest| node.folder.join(format!("{PROCESS}.fenced")).exists();
+        let is_fenced = |node: &Guest| node.dir.join(format!("{PID_FILE}.fenced")).exists();
         assert!(!self.nodes.iter().any(is_fenced), "a healthy node was fenced");
         self.nodes[1].machine.signal(Signal::SIGSTOP);
         let before = survivor.acknowledged();
@@ -108,17 +108,17 @@ impl<'a> Pair<'a> {
         self.nodes[0].sh(&has_records(&paths[1], of_victim));
         let of_survivor = survivor.stop(&self.nodes[0]);
 
-        let folder = self.nodes.remove(1).folder;
+        let dir = self.nodes.remove(1).dir;
         for ending in ["off", "fenced"] {
-            let _ = fs::remove_file(folder.join(format!("{PROCESS}.{ending}")));
+            let _ = fs::remove_file(dir.join(format!("{PID_FILE}.{ending}")));
         }
         self.nodes.push(boot_node(&self.template, 1));
         rejoin(&self.nodes[1]);
         self.wait_mounted();
         self.wait_in_sync();
-        self.both(&has_records(&paths[0], of_survivor));
-        self.both(&has_records(&paths[1], of_victim));
-        self.both("! dmesg | grep 'I/O error'");
+        self.sh_on_both(&has_records(&paths[0], of_survivor));
+        self.sh_on_both(&has_records(&paths[1], of_victim));
+        self.sh_on_both("! dmesg | grep 'I/O error'");
     }
 
     /// Compares the data areas of the two backing disks. The file system must be unmounted.

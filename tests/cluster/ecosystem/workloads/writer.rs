@@ -18,7 +18,7 @@ impl Writer {
     pub(super) fn start(guest: &Guest, mode: &str, path: &str) -> Self {
         guest
             .sh(&format!("python3 {TOOLS}/write_records.py {mode} {path} >/dev/ttyS0 2>&1 & echo $! >/run/writer.pid"));
-        let writer = Self { console: guest.folder.join("console") };
+        let writer = Self { console: guest.dir.join("console") };
         writer.wait_for_progress();
         writer
     }

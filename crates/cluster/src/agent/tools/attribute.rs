@@ -1,7 +1,7 @@
 //! `crm_attribute`, `crm_master` and `attrd_updater`.
 
-use super::options::{self, Row, Value};
-use super::{Asked, Invocation, Query, Request, Style, Subject};
+use super::options::{self, TakesValue, ToolOption};
+use super::{AttributeScope, BasicInvocation, Invocation, OutputStyle, Query, ToolRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flag {
@@ -19,73 +19,73 @@ enum Flag {
     Resource,
     All,
     /// An ignored option, such as one that selects a place in Pacemaker's CIB or a write delay.
-    Nothing,
+    Ignored,
     Utilization,
     Pattern,
 }
 
-const ATTRIBUTE: &[Row<Flag>] = &[
-    (Flag::Name, 'n', &["name", "attr-name"], Value::Yes),
-    (Flag::Node, 'N', &["node"], Value::Yes),
-    (Flag::Node, 'U', &["uname"], Value::Yes),
-    (Flag::Lifetime, 'l', &["lifetime"], Value::Yes),
-    (Flag::Section, 't', &["type"], Value::Yes),
-    (Flag::Update, 'v', &["update", "attr-value"], Value::Yes),
-    (Flag::Delete, 'D', &["delete", "delete-attr"], Value::No),
-    (Flag::Query, 'G', &["query", "get-value"], Value::No),
-    (Flag::Quiet, 'q', &["quiet"], Value::No),
-    (Flag::Quiet, 'Q', &[], Value::No),
-    (Flag::Default, 'd', &["default"], Value::Yes),
-    (Flag::Promotion, 'p', &["promotion"], Value::Perhaps),
-    (Flag::Nothing, 'V', &["verbose"], Value::No),
-    (Flag::Nothing, 'i', &["id", "attr-id"], Value::Yes),
-    (Flag::Nothing, 's', &["set-name"], Value::Yes),
-    (Flag::Utilization, 'z', &["utilization"], Value::No),
-    (Flag::Pattern, 'P', &["pattern"], Value::Yes),
+const ATTRIBUTE_OPTIONS: &[ToolOption<Flag>] = &[
+    (Flag::Name, 'n', &["name", "attr-name"], TakesValue::Yes),
+    (Flag::Node, 'N', &["node"], TakesValue::Yes),
+    (Flag::Node, 'U', &["uname"], TakesValue::Yes),
+    (Flag::Lifetime, 'l', &["lifetime"], TakesValue::Yes),
+    (Flag::Section, 't', &["type"], TakesValue::Yes),
+    (Flag::Update, 'v', &["update", "attr-value"], TakesValue::Yes),
+    (Flag::Delete, 'D', &["delete", "delete-attr"], TakesValue::No),
+    (Flag::Query, 'G', &["query", "get-value"], TakesValue::No),
+    (Flag::Quiet, 'q', &["quiet"], TakesValue::No),
+    (Flag::Quiet, 'Q', &[], TakesValue::No),
+    (Flag::Default, 'd', &["default"], TakesValue::Yes),
+    (Flag::Promotion, 'p', &["promotion"], TakesValue::Optional),
+    (Flag::Ignored, 'V', &["verbose"], TakesValue::No),
+    (Flag::Ignored, 'i', &["id", "attr-id"], TakesValue::Yes),
+    (Flag::Ignored, 's', &["set-name"], TakesValue::Yes),
+    (Flag::Utilization, 'z', &["utilization"], TakesValue::No),
+    (Flag::Pattern, 'P', &["pattern"], TakesValue::Yes),
 ];
 
-const MASTER: &[Row<Flag>] = &[
-    (Flag::Node, 'N', &["node"], Value::Yes),
-    (Flag::Node, 'U', &["uname"], Value::Yes),
-    (Flag::Lifetime, 'l', &["lifetime"], Value::Yes),
-    (Flag::Update, 'v', &["update", "attr-value"], Value::Yes),
-    (Flag::Delete, 'D', &["delete", "delete-attr"], Value::No),
-    (Flag::Query, 'G', &["query", "get-value"], Value::No),
-    (Flag::Quiet, 'q', &["quiet"], Value::No),
-    (Flag::Quiet, 'Q', &[], Value::No),
-    (Flag::Resource, 'r', &["resource"], Value::Yes),
-    (Flag::Nothing, 'V', &["verbose"], Value::No),
-    (Flag::Nothing, 'i', &["id", "attr-id"], Value::Yes),
+const MASTER_OPTIONS: &[ToolOption<Flag>] = &[
+    (Flag::Node, 'N', &["node"], TakesValue::Yes),
+    (Flag::Node, 'U', &["uname"], TakesValue::Yes),
+    (Flag::Lifetime, 'l', &["lifetime"], TakesValue::Yes),
+    (Flag::Update, 'v', &["update", "attr-value"], TakesValue::Yes),
+    (Flag::Delete, 'D', &["delete", "delete-attr"], TakesValue::No),
+    (Flag::Query, 'G', &["query", "get-value"], TakesValue::No),
+    (Flag::Quiet, 'q', &["quiet"], TakesValue::No),
+    (Flag::Quiet, 'Q', &[], TakesValue::No),
+    (Flag::Resource, 'r', &["resource"], TakesValue::Yes),
+    (Flag::Ignored, 'V', &["verbose"], TakesValue::No),
+    (Flag::Ignored, 'i', &["id", "attr-id"], TakesValue::Yes),
 ];
 
-const UPDATER: &[Row<Flag>] = &[
-    (Flag::Name, 'n', &["name"], Value::Yes),
-    (Flag::Node, 'N', &["node"], Value::Yes),
-    (Flag::Update, 'U', &["update"], Value::Yes),
-    (Flag::Update, 'v', &[], Value::Yes),
-    (Flag::UpdateBoth, 'B', &["update-both"], Value::Yes),
-    (Flag::Nothing, 'Y', &["update-delay"], Value::No),
-    (Flag::Query, 'Q', &["query"], Value::No),
-    (Flag::Delete, 'D', &["delete"], Value::No),
-    (Flag::All, 'A', &["all"], Value::No),
-    (Flag::Nothing, 'R', &["refresh"], Value::No),
-    (Flag::Nothing, 'd', &["delay"], Value::Yes),
-    (Flag::Nothing, 's', &["set"], Value::Yes),
-    (Flag::Nothing, 'S', &["section"], Value::Yes),
-    (Flag::Nothing, 'l', &["lifetime"], Value::Yes),
-    (Flag::Nothing, 'p', &["private"], Value::No),
-    (Flag::Nothing, 'V', &["verbose"], Value::No),
-    (Flag::Quiet, 'q', &["quiet"], Value::No),
+const UPDATER_OPTIONS: &[ToolOption<Flag>] = &[
+    (Flag::Name, 'n', &["name"], TakesValue::Yes),
+    (Flag::Node, 'N', &["node"], TakesValue::Yes),
+    (Flag::Update, 'U', &["update"], TakesValue::Yes),
+    (Flag::Update, 'v', &[], TakesValue::Yes),
+    (Flag::UpdateBoth, 'B', &["update-both"], TakesValue::Yes),
+    (Flag::Ignored, 'Y', &["update-delay"], TakesValue::No),
+    (Flag::Query, 'Q', &["query"], TakesValue::No),
+    (Flag::Delete, 'D', &["delete"], TakesValue::No),
+    (Flag::All, 'A', &["all"], TakesValue::No),
+    (Flag::Ignored, 'R', &["refresh"], TakesValue::No),
+    (Flag::Ignored, 'd', &["delay"], TakesValue::Yes),
+    (Flag::Ignored, 's', &["set"], TakesValue::Yes),
+    (Flag::Ignored, 'S', &["section"], TakesValue::Yes),
+    (Flag::Ignored, 'l', &["lifetime"], TakesValue::Yes),
+    (Flag::Ignored, 'p', &["private"], TakesValue::No),
+    (Flag::Ignored, 'V', &["verbose"], TakesValue::No),
+    (Flag::Quiet, 'q', &["quiet"], TakesValue::No),
 ];
 
-type Given = options::Given<Flag>;
+type AttributeOptions = options::ParsedOptions<Flag>;
 
-impl Given {
+impl AttributeOptions {
     fn node(&self) -> Option<String> {
         self.value(Flag::Node)
     }
 
-    fn is_for_good(&self, default: bool) -> Result<bool, String> {
+    fn is_permanent(&self, default: bool) -> Result<bool, String> {
         match self.value(Flag::Lifetime).as_deref() {
             None => Ok(default),
             Some("reboot") => Ok(false),
@@ -96,87 +96,90 @@ impl Given {
 }
 
 /// Parses a `crm_attribute` command line. The default command is a query.
-pub(super) fn attribute(words: &[String], instance: Option<&str>) -> Result<Invocation, String> {
-    let given = Given::read(words, ATTRIBUTE)?;
-    if given.has(Flag::Pattern) {
+pub(super) fn parse_crm_attribute(arguments: &[String], instance: Option<&str>) -> Result<Invocation, String> {
+    let options = AttributeOptions::parse(arguments, ATTRIBUTE_OPTIONS)?;
+    if options.has(Flag::Pattern) {
         return Err("--pattern is not supported; name one attribute with --name".into());
     }
-    if given.has(Flag::Utilization) {
-        return utilization(&given);
+    if options.has(Flag::Utilization) {
+        return parse_utilization(&options);
     }
-    let promotion = match (given.has(Flag::Promotion), given.value(Flag::Promotion).as_deref().or(instance)) {
+    let promotion = match (options.has(Flag::Promotion), options.value(Flag::Promotion).as_deref().or(instance)) {
         (false, _) => None,
         (true, Some(service)) => Some(format!("master-{service}")),
         (true, None) => return Err("--promotion needs a resource name unless an agent calls it".into()),
     };
-    let section = given.value(Flag::Section);
-    let is_about_node = promotion.is_some() || given.has(Flag::Node) || given.has(Flag::Lifetime);
+    let section = options.value(Flag::Section);
+    let is_node_attribute = promotion.is_some() || options.has(Flag::Node) || options.has(Flag::Lifetime);
     let subject = match section.as_deref() {
-        Some("nodes") => Subject::Node { name: given.node(), is_for_good: true },
-        Some("status") => Subject::Node { name: given.node(), is_for_good: false },
-        None if is_about_node => {
-            Subject::Node { name: given.node(), is_for_good: given.is_for_good(promotion.is_none())? }
+        Some("nodes") => AttributeScope::Node { name: options.node(), is_for_good: true },
+        Some("status") => AttributeScope::Node { name: options.node(), is_for_good: false },
+        None if is_node_attribute => {
+            AttributeScope::Node { name: options.node(), is_for_good: options.is_permanent(promotion.is_none())? }
         }
-        None | Some("crm_config") => Subject::Cluster,
+        None | Some("crm_config") => AttributeScope::Cluster,
         Some(other) => return Err(format!("--type is nodes, status or crm_config, not {other:?}")),
     };
-    let name = promotion.or_else(|| given.value(Flag::Name)).ok_or("--name is missing")?;
-    Ok(Invocation::Basic(asked(&given, subject, name)))
+    let name = promotion.or_else(|| options.value(Flag::Name)).ok_or("--name is missing")?;
+    Ok(Invocation::Basic(build_request(&options, subject, name)))
 }
 
 /// `crm_attribute --utilization`.
-fn utilization(given: &Given) -> Result<Invocation, String> {
-    let (node, name) = (given.node(), given.value(Flag::Name).ok_or("--name is missing")?);
-    if given.has(Flag::Delete) || given.has(Flag::Update) {
-        let value = given.value(Flag::Update).filter(|_| !given.has(Flag::Delete));
-        return Ok(Invocation::Query(Query::SetCapacity { node, name, value }, Style::Silent));
+fn parse_utilization(options: &AttributeOptions) -> Result<Invocation, String> {
+    let (node, name) = (options.node(), options.value(Flag::Name).ok_or("--name is missing")?);
+    if options.has(Flag::Delete) || options.has(Flag::Update) {
+        let value = options.value(Flag::Update).filter(|_| !options.has(Flag::Delete));
+        return Ok(Invocation::Query(Query::SetCapacity { node, name, value }, OutputStyle::Silent));
     }
-    let (scope, default) = (Some("nodes").filter(|_| !given.has(Flag::Quiet)), given.value(Flag::Default));
-    Ok(Invocation::Query(Query::Capacity { node, name: name.clone() }, Style::Value { scope, name, default }))
+    let (scope, default) = (Some("nodes").filter(|_| !options.has(Flag::Quiet)), options.value(Flag::Default));
+    Ok(Invocation::Query(Query::Capacity { node, name: name.clone() }, OutputStyle::Value { scope, name, default }))
 }
 
 /// Parses a `crm_master` command line. The default lifetime is `forever`.
-pub(super) fn master(words: &[String], instance: Option<&str>) -> Result<Asked, String> {
-    let given = Given::read(words, MASTER)?;
-    let service = given
+pub(super) fn parse_crm_master(arguments: &[String], instance: Option<&str>) -> Result<BasicInvocation, String> {
+    let options = AttributeOptions::parse(arguments, MASTER_OPTIONS)?;
+    let service = options
         .value(Flag::Resource)
         .or_else(|| instance.map(str::to_owned))
         .ok_or("no resource was named; use --resource")?;
-    let subject = Subject::Node { name: given.node(), is_for_good: given.is_for_good(true)? };
-    Ok(asked(&given, subject, format!("master-{service}")))
+    let subject = AttributeScope::Node { name: options.node(), is_for_good: options.is_permanent(true)? };
+    Ok(build_request(&options, subject, format!("master-{service}")))
 }
 
-fn asked(given: &Given, subject: Subject, name: String) -> Asked {
-    if given.has(Flag::Delete) {
-        return Asked::Request(Request::Write { subject, name, value: None }, Style::Silent);
+fn build_request(options: &AttributeOptions, subject: AttributeScope, name: String) -> BasicInvocation {
+    if options.has(Flag::Delete) {
+        return BasicInvocation::Request(ToolRequest::Write { subject, name, value: None }, OutputStyle::Silent);
     }
-    if let Some(value) = given.value(Flag::Update) {
-        return Asked::Request(Request::Write { subject, name, value: Some(value) }, Style::Silent);
+    if let Some(value) = options.value(Flag::Update) {
+        return BasicInvocation::Request(ToolRequest::Write { subject, name, value: Some(value) }, OutputStyle::Silent);
     }
     let scope = match &subject {
-        Subject::Node { is_for_good: true, .. } => "nodes",
-        Subject::Node { is_for_good: false, .. } | Subject::AllNodes => "status",
-        Subject::Cluster => "crm_config",
+        AttributeScope::Node { is_for_good: true, .. } => "nodes",
+        AttributeScope::Node { is_for_good: false, .. } | AttributeScope::AllNodes => "status",
+        AttributeScope::Cluster => "crm_config",
     };
-    let (scope, default) = (Some(scope).filter(|_| !given.has(Flag::Quiet)), given.value(Flag::Default));
-    let style = Style::Value { scope, name: name.clone(), default };
-    Asked::Request(Request::Read { subject, name }, style)
+    let (scope, default) = (Some(scope).filter(|_| !options.has(Flag::Quiet)), options.value(Flag::Default));
+    let style = OutputStyle::Value { scope, name: name.clone(), default };
+    BasicInvocation::Request(ToolRequest::Read { subject, name }, style)
 }
 
 /// Parses an `attrd_updater` command line. The dampening delay is ignored: each change goes to the cluster log
 /// immediately.
-pub(super) fn updater(words: &[String]) -> Result<Asked, String> {
-    let given = Given::read(words, UPDATER)?;
-    let name = given.value(Flag::Name).ok_or("command requires --name argument")?;
-    let subject = Subject::Node { name: given.node(), is_for_good: false };
-    let value = given.value(Flag::Update).or_else(|| given.value(Flag::UpdateBoth));
-    if given.has(Flag::Query) {
-        let subject = if given.has(Flag::All) { Subject::AllNodes } else { subject };
-        return Ok(Asked::Request(Request::Read { subject, name: name.clone() }, Style::NodeValues(name)));
+pub(super) fn parse_attrd_updater(arguments: &[String]) -> Result<BasicInvocation, String> {
+    let options = AttributeOptions::parse(arguments, UPDATER_OPTIONS)?;
+    let name = options.value(Flag::Name).ok_or("command requires --name argument")?;
+    let subject = AttributeScope::Node { name: options.node(), is_for_good: false };
+    let value = options.value(Flag::Update).or_else(|| options.value(Flag::UpdateBoth));
+    if options.has(Flag::Query) {
+        let subject = if options.has(Flag::All) { AttributeScope::AllNodes } else { subject };
+        return Ok(BasicInvocation::Request(
+            ToolRequest::Read { subject, name: name.clone() },
+            OutputStyle::NodeValues(name),
+        ));
     }
-    if value.is_none() && !given.has(Flag::Delete) {
+    if value.is_none() && !options.has(Flag::Delete) {
         // The command only changes the delay, which is ignored.
-        return Ok(Asked::Text(String::new()));
+        return Ok(BasicInvocation::Text(String::new()));
     }
-    Ok(Asked::Request(Request::Write { subject, name, value }, Style::Silent))
+    Ok(BasicInvocation::Request(ToolRequest::Write { subject, name, value }, OutputStyle::Silent))
 }

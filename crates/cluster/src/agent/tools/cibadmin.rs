@@ -1,7 +1,7 @@
 //! The command line of `cibadmin`. Only queries are supported.
 
-use super::options::{Given, Row, Value};
-use super::{Asked, Invocation, Request, Style};
+use super::options::{ParsedOptions, TakesValue, ToolOption};
+use super::{BasicInvocation, Invocation, OutputStyle, ToolRequest};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Flag {
@@ -12,14 +12,14 @@ enum Flag {
     Ignored,
 }
 
-const OPTIONS: &[Row<Flag>] = &[
-    (Flag::Query, 'Q', &["query"], Value::No),
-    (Flag::XPath, 'A', &["xpath"], Value::Yes),
-    (Flag::Scope, 'o', &["scope", "obj_type"], Value::Yes),
-    (Flag::NoChildren, 'n', &["no-children"], Value::No),
-    (Flag::Ignored, 'l', &["local"], Value::No),
-    (Flag::Ignored, 't', &["timeout"], Value::Yes),
-    (Flag::Ignored, 'V', &["verbose"], Value::No),
+const OPTIONS: &[ToolOption<Flag>] = &[
+    (Flag::Query, 'Q', &["query"], TakesValue::No),
+    (Flag::XPath, 'A', &["xpath"], TakesValue::Yes),
+    (Flag::Scope, 'o', &["scope", "obj_type"], TakesValue::Yes),
+    (Flag::NoChildren, 'n', &["no-children"], TakesValue::No),
+    (Flag::Ignored, 'l', &["local"], TakesValue::No),
+    (Flag::Ignored, 't', &["timeout"], TakesValue::Yes),
+    (Flag::Ignored, 'V', &["verbose"], TakesValue::No),
 ];
 
 /// The scopes that are children of `<configuration>`.
@@ -46,15 +46,17 @@ pub struct CibSelection {
     pub has_children: bool,
 }
 
-pub(super) fn parse(words: &[String]) -> Result<Invocation, String> {
-    let given = Given::read(words, OPTIONS)?;
-    if !given.has(Flag::Query) {
+pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
+    let options = ParsedOptions::parse(arguments, OPTIONS)?;
+    if !options.has(Flag::Query) {
         return Err("only --query is supported; see shimai resource and shimai config".into());
     }
-    let has_children = !given.has(Flag::NoChildren);
-    let xpath = match (given.value(Flag::XPath), given.value(Flag::Scope).as_deref()) {
+    let has_children = !options.has(Flag::NoChildren);
+    let xpath = match (options.value(Flag::XPath), options.value(Flag::Scope).as_deref()) {
         (Some(xpath), _) => xpath,
-        (None, None) if has_children => return Ok(Invocation::Basic(Asked::Request(Request::Cib, Style::Whole))),
+        (None, None) if has_children => {
+            return Ok(Invocation::Basic(BasicInvocation::Request(ToolRequest::Cib, OutputStyle::Whole)));
+        }
         (None, None) => "/cib".into(),
         (None, Some(scope @ ("configuration" | "status"))) => format!("/cib/{scope}"),
         (None, Some(scope)) if SECTIONS.contains(&scope) => format!("/cib/configuration/{scope}"),

@@ -2,7 +2,10 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::{Asked, CibSelection, Output, StatusFile, Style, Tool, attribute, cibadmin, exit, monitor, node, resource};
+use super::{
+    BasicInvocation, CibSelection, OutputStyle, StatusFile, Tool, ToolOutput, attribute, cibadmin, exit, monitor, node,
+    resource,
+};
 
 /// The one tool that [`Tool`] has no variant for.
 const SIMULATE: &str = "crm_simulate";
@@ -12,9 +15,9 @@ const SIMULATE: &str = "crm_simulate";
 #[non_exhaustive]
 pub enum Invocation {
     /// Fixed text, or a [`super::Request`] to the daemon.
-    Basic(Asked),
+    Basic(BasicInvocation),
     /// A [`Query`] to the daemon, and the format of its reply.
-    Query(Query, Style),
+    Query(Query, OutputStyle),
     /// A part of the CIB. The tool selects it, so that an expensive expression cannot slow the daemon.
     CibSelection(CibSelection),
     /// The status, written to a file.
@@ -83,23 +86,23 @@ impl Invocation {
     ///
     /// # Errors
     /// The usage error to print.
-    pub fn parse(program: &str, words: &[String], instance: Option<&str>) -> Result<Self, Output> {
-        if let Some(version) = node::version(words) {
+    pub fn parse(program: &str, arguments: &[String], instance: Option<&str>) -> Result<Self, ToolOutput> {
+        if let Some(version) = node::version(arguments) {
             return Ok(Self::Basic(version));
         }
         let instance = instance.filter(|name| !name.is_empty());
         let parsed = match Tool::named(program) {
-            Some(Tool::Attribute) => attribute::attribute(words, instance),
-            Some(Tool::Master) => attribute::master(words, instance).map(Self::Basic),
-            Some(Tool::Updater) => attribute::updater(words).map(Self::Basic),
-            Some(Tool::Node) => node::node(words).map(Self::Basic),
-            Some(Tool::Resource) => resource::parse(words, instance),
-            Some(Tool::Monitor) => monitor::parse(words),
-            Some(Tool::Cib) => cibadmin::parse(words),
-            Some(Tool::Daemon) => node::daemon(words).map(Self::Basic),
-            None if program == SIMULATE => monitor::simulate(words),
+            Some(Tool::Attribute) => attribute::parse_crm_attribute(arguments, instance),
+            Some(Tool::Master) => attribute::parse_crm_master(arguments, instance).map(Self::Basic),
+            Some(Tool::Updater) => attribute::parse_attrd_updater(arguments).map(Self::Basic),
+            Some(Tool::Node) => node::parse_crm_node(arguments).map(Self::Basic),
+            Some(Tool::Resource) => resource::parse(arguments, instance),
+            Some(Tool::Monitor) => monitor::parse(arguments),
+            Some(Tool::Cib) => cibadmin::parse(arguments),
+            Some(Tool::Daemon) => node::parse_pacemakerd(arguments).map(Self::Basic),
+            None if program == SIMULATE => monitor::parse_simulate(arguments),
             None => Err(format!("shimai does not provide {program}")),
         };
-        parsed.map_err(|message| Output::failed(message, exit::USAGE))
+        parsed.map_err(|message| ToolOutput::failed(message, exit::USAGE))
     }
 }

@@ -2,7 +2,7 @@
 //!
 //! Agents set promotion scores (`crm_attribute --promotion -v 100`), set node attributes (`attrd_updater`) and query
 //! the membership (`crm_node`). This module parses such a command line into a [`Request`] to the daemon. It formats the
-//! [`Reply`] as the original tool would, because agents parse the output.
+//! [`ToolReply`] as the original tool would, because agents parse the output.
 //!
 //! The socket to the daemon is handled elsewhere.
 
@@ -60,26 +60,26 @@ const TOOLS: &[(Tool, &str)] = &[
 
 /// A request from one of the tools to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Request {
-    /// Reads an attribute. The reply is [`Reply::Values`], which omits an unset attribute.
+pub enum ToolRequest {
+    /// Reads an attribute. The reply is [`ToolReply::Values`], which omits an unset attribute.
     Read {
         /// The node, nodes or cluster to read from.
-        subject: Subject,
+        subject: AttributeScope,
         /// The attribute's name.
         name: String,
     },
-    /// Sets or removes an attribute. The reply is [`Reply::Done`], once the change is in the cluster log.
+    /// Sets or removes an attribute. The reply is [`ToolReply::Done`], once the change is in the cluster log.
     Write {
         /// The node or cluster to change.
-        subject: Subject,
+        subject: AttributeScope,
         /// The attribute's name.
         name: String,
         /// The new value; `None` removes the attribute.
         value: Option<String>,
     },
-    /// Lists the cluster members. The reply is [`Reply::Members`].
+    /// Lists the cluster members. The reply is [`ToolReply::Members`].
     Members,
-    /// Finds the nodes where a service runs. The reply is [`Reply::Places`] or [`Reply::Unknown`].
+    /// Finds the nodes where a service runs. The reply is [`ToolReply::Places`] or [`ToolReply::Unknown`].
     Locate {
         /// The service to locate.
         service: String,
@@ -98,14 +98,14 @@ pub enum Request {
         /// The node to ban it from; `None` means its current node.
         node: Option<String>,
     },
-    /// Gets the cluster status as `crm_mon` prints it. The reply is [`Reply::Text`].
+    /// Gets the cluster status as `crm_mon` prints it. The reply is [`ToolReply::Text`].
     Status {
         /// Whether to format the status as XML.
         is_xml: bool,
     },
-    /// Gets the configuration and status as Pacemaker's CIB XML. The reply is [`Reply::Text`].
+    /// Gets the configuration and status as Pacemaker's CIB XML. The reply is [`ToolReply::Text`].
     Cib,
-    /// Reads a parameter of a service. The reply is [`Reply::Values`] or [`Reply::Unknown`].
+    /// Reads a parameter of a service. The reply is [`ToolReply::Values`] or [`ToolReply::Unknown`].
     Parameter {
         /// The service's name.
         service: String,
@@ -114,9 +114,12 @@ pub enum Request {
     },
 }
 
+#[doc(hidden)]
+pub use self::ToolRequest as Request;
+
 /// The scope of an attribute: one node, all nodes, or the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Subject {
+pub enum AttributeScope {
     /// A node.
     Node {
         /// The node's name; `None` is the local node.
@@ -130,9 +133,12 @@ pub enum Subject {
     Cluster,
 }
 
+#[doc(hidden)]
+pub use self::AttributeScope as Subject;
+
 /// The daemon's reply to one of the tools.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub enum Reply {
+pub enum ToolReply {
     /// The request succeeded.
     Done,
     /// Pairs of node name and value. Values of the cluster or of a service have no node name.
@@ -144,7 +150,7 @@ pub enum Reply {
         /// Whether the local node has quorum.
         has_quorum: bool,
         /// All members, online or not.
-        all: Vec<MemberLine>,
+        all: Vec<MemberInfo>,
     },
     /// Nodes where a service runs, and whether it is promoted there.
     Places(Vec<(String, bool)>),
@@ -156,9 +162,12 @@ pub enum Reply {
     Refused(String),
 }
 
+#[doc(hidden)]
+pub use self::ToolReply as Reply;
+
 /// A member, for `crm_node`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub struct MemberLine {
+pub struct MemberInfo {
     /// The member's name.
     pub name: String,
     /// The member's node id.
@@ -167,18 +176,24 @@ pub struct MemberLine {
     pub is_member: bool,
 }
 
+#[doc(hidden)]
+pub use self::MemberInfo as MemberLine;
+
 /// A parsed command line: either fixed output or a request to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Asked {
+pub enum BasicInvocation {
     /// Text to print without contacting the daemon.
     Text(String),
     /// A request to the daemon, and the format of its reply.
-    Request(Request, Style),
+    Request(ToolRequest, OutputStyle),
 }
+
+#[doc(hidden)]
+pub use self::BasicInvocation as Asked;
 
 /// The output format for the daemon's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Style {
+pub enum OutputStyle {
     /// Print nothing; only the exit code matters.
     Silent,
     /// Print the reply's text unchanged.
@@ -195,7 +210,7 @@ pub enum Style {
     /// Print each node's value of the named attribute, as `attrd_updater` does.
     NodeValues(String),
     /// Print membership information, as `crm_node` does.
-    Members(Members),
+    Members(NodeQuery),
     /// Print the nodes where a service runs.
     Places {
         /// The service's name.
@@ -205,9 +220,12 @@ pub enum Style {
     },
 }
 
+#[doc(hidden)]
+pub use self::OutputStyle as Style;
+
 /// The information that a `crm_node` command prints.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Members {
+pub enum NodeQuery {
     /// The name of this node.
     OwnName,
     /// The id of this node.
@@ -222,9 +240,12 @@ pub enum Members {
     NameOf(u64),
 }
 
+#[doc(hidden)]
+pub use self::NodeQuery as Members;
+
 /// The output and exit code of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Output {
+pub struct ToolOutput {
     /// The text for standard output.
     pub text: String,
     /// The text for standard error.
@@ -233,21 +254,24 @@ pub struct Output {
     pub exit: u8,
 }
 
+#[doc(hidden)]
+pub use self::ToolOutput as Output;
+
 /// Exit codes of Pacemaker's tools that agents look at.
 mod exit {
     pub(super) const OK: u8 = 0;
     pub(super) const FAILED: u8 = 1;
     pub(super) const USAGE: u8 = 64;
-    pub(super) const NO_SUCH: u8 = 105;
+    pub(super) const NOT_FOUND: u8 = 105;
 }
 
-impl Output {
+impl ToolOutput {
     fn text(text: impl Into<String>) -> Self {
         Self { text: text.into(), complaint: String::new(), exit: exit::OK }
     }
 
-    fn failed(complaint: impl Into<String>, exit: u8) -> Self {
-        Self { text: String::new(), complaint: complaint.into(), exit }
+    fn failed(error: impl Into<String>, exit: u8) -> Self {
+        Self { text: String::new(), complaint: error.into(), exit }
     }
 }
 
@@ -269,49 +293,55 @@ impl Tool {
         TOOLS.iter().find(|(tool, _)| *tool == self).expect("every tool has a row").1
     }
 
-    /// Like [`Invocation::parse`], for the command lines that [`Asked`] can express.
+    /// Like [`Invocation::parse`], for the command lines that [`BasicInvocation`] can express.
     ///
     /// # Errors
     /// The usage error to print.
-    pub fn understand(self, words: &[String], instance: Option<&str>) -> Result<Asked, Output> {
-        match Invocation::parse(self.name(), words, instance)? {
-            Invocation::Basic(asked) => Ok(asked),
+    pub fn understand(self, arguments: &[String], instance: Option<&str>) -> Result<BasicInvocation, ToolOutput> {
+        match Invocation::parse(self.name(), arguments, instance)? {
+            Invocation::Basic(invocation) => Ok(invocation),
             Invocation::Query(Query::LegacyStatusXml, style) => {
-                Ok(Asked::Request(Request::Status { is_xml: true }, style))
+                Ok(BasicInvocation::Request(ToolRequest::Status { is_xml: true }, style))
             }
-            _ => Err(Output::failed("not supported by Tool::understand; use Invocation::parse", exit::USAGE)),
+            _ => Err(ToolOutput::failed("not supported by Tool::understand; use Invocation::parse", exit::USAGE)),
         }
     }
 }
 
-impl Style {
+impl OutputStyle {
     /// Formats the daemon's reply as the tool's output and exit code.
     #[must_use]
-    pub fn print(&self, reply: &Reply) -> Output {
+    pub fn print(&self, reply: &ToolReply) -> ToolOutput {
         match (self, reply) {
-            (_, Reply::Unknown(what)) => Output::failed(format!("there is no {what}"), exit::NO_SUCH),
-            (_, Reply::Refused(why)) => Output::failed(why, exit::FAILED),
-            (Self::Silent, _) | (_, Reply::Done) => Output::text(""),
-            (Self::Whole, Reply::Text(text)) => Output::text(text),
-            (Self::Value { scope, name, default }, Reply::Values(values)) => {
+            (_, ToolReply::Unknown(what)) => ToolOutput::failed(format!("there is no {what}"), exit::NOT_FOUND),
+            (_, ToolReply::Refused(why)) => ToolOutput::failed(why, exit::FAILED),
+            (Self::Silent, _) | (_, ToolReply::Done) => ToolOutput::text(""),
+            (Self::Whole, ToolReply::Text(text)) => ToolOutput::text(text),
+            (Self::Value { scope, name, default }, ToolReply::Values(values)) => {
                 let value = values.first().map(|(_, value)| value).or(default.as_ref());
                 match (value, scope) {
-                    (None, _) => Output::failed(format!("{name} is not set"), exit::NO_SUCH),
-                    (Some(value), None) => Output::text(format!("{value}\n")),
-                    (Some(value), Some(scope)) => Output::text(format!("scope={scope}  name={name} value={value}\n")),
+                    (None, _) => ToolOutput::failed(format!("{name} is not set"), exit::NOT_FOUND),
+                    (Some(value), None) => ToolOutput::text(format!("{value}\n")),
+                    (Some(value), Some(scope)) => {
+                        ToolOutput::text(format!("scope={scope}  name={name} value={value}\n"))
+                    }
                 }
             }
-            (Self::NodeValues(name), Reply::Values(values)) if values.is_empty() => {
-                Output::failed(format!("{name} is not set"), exit::NO_SUCH)
+            (Self::NodeValues(name), ToolReply::Values(values)) if values.is_empty() => {
+                ToolOutput::failed(format!("{name} is not set"), exit::NOT_FOUND)
             }
-            (Self::NodeValues(name), Reply::Values(values)) => {
+            (Self::NodeValues(name), ToolReply::Values(values)) => {
                 let line =
                     |(node, value): &(String, String)| format!("name=\"{name}\" host=\"{node}\" value=\"{value}\"\n");
-                Output::text(values.iter().map(line).collect::<String>())
+                ToolOutput::text(values.iter().map(line).collect::<String>())
             }
-            (Self::Members(members), Reply::Members { own, has_quorum, all }) => members.print(own, *has_quorum, all),
-            (Self::Places { service, is_plain }, Reply::Places(places)) => resource::places(service, *is_plain, places),
-            (_, reply) => Output::failed(format!("unexpected reply from the daemon: {reply:?}"), exit::FAILED),
+            (Self::Members(members), ToolReply::Members { own, has_quorum, all }) => {
+                members.print(own, *has_quorum, all)
+            }
+            (Self::Places { service, is_plain }, ToolReply::Places(locations)) => {
+                resource::format_locations(service, *is_plain, locations)
+            }
+            (_, reply) => ToolOutput::failed(format!("unexpected reply from the daemon: {reply:?}"), exit::FAILED),
         }
     }
 }

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use super::options::{Given, Row, Value};
-use super::{Asked, Invocation, Query, Request, Style};
-use crate::words::spelling::Spelled;
+use super::options::{ParsedOptions, TakesValue, ToolOption};
+use super::{BasicInvocation, Invocation, OutputStyle, Query, ToolRequest};
+use crate::words::spelling::OptionValue;
 
 /// How often `crm_mon --daemonize` rewrites its file unless `--interval` is given.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);
@@ -22,30 +22,30 @@ enum Flag {
     Ignored,
 }
 
-const MONITOR: &[Row<Flag>] = &[
-    (Flag::LegacyXml, 'X', &["as-xml"], Value::No),
-    (Flag::Format, '-', &["output-as"], Value::Yes),
-    (Flag::HtmlFile, 'h', &["as-html"], Value::Yes),
-    (Flag::OutputFile, '-', &["output-to"], Value::Yes),
-    (Flag::Daemonize, 'd', &["daemonize"], Value::No),
-    (Flag::PidFile, 'p', &["pid-file"], Value::Yes),
-    (Flag::Interval, 'i', &["interval"], Value::Yes),
+const MONITOR_OPTIONS: &[ToolOption<Flag>] = &[
+    (Flag::LegacyXml, 'X', &["as-xml"], TakesValue::No),
+    (Flag::Format, '-', &["output-as"], TakesValue::Yes),
+    (Flag::HtmlFile, 'h', &["as-html"], TakesValue::Yes),
+    (Flag::OutputFile, '-', &["output-to"], TakesValue::Yes),
+    (Flag::Daemonize, 'd', &["daemonize"], TakesValue::No),
+    (Flag::PidFile, 'p', &["pid-file"], TakesValue::Yes),
+    (Flag::Interval, 'i', &["interval"], TakesValue::Yes),
     // These choose sections. The output always has all of them.
-    (Flag::Ignored, '1', &["one-shot"], Value::No),
-    (Flag::Ignored, 'r', &["inactive"], Value::No),
-    (Flag::Ignored, 'n', &["group-by-node"], Value::No),
-    (Flag::Ignored, 'A', &["show-node-attributes"], Value::No),
-    (Flag::Ignored, 'R', &["show-detail"], Value::No),
-    (Flag::Ignored, 'f', &["failcounts"], Value::No),
-    (Flag::Ignored, '-', &["include", "exclude"], Value::Yes),
-    (Flag::Ignored, 'V', &["verbose"], Value::No),
+    (Flag::Ignored, '1', &["one-shot"], TakesValue::No),
+    (Flag::Ignored, 'r', &["inactive"], TakesValue::No),
+    (Flag::Ignored, 'n', &["group-by-node"], TakesValue::No),
+    (Flag::Ignored, 'A', &["show-node-attributes"], TakesValue::No),
+    (Flag::Ignored, 'R', &["show-detail"], TakesValue::No),
+    (Flag::Ignored, 'f', &["failcounts"], TakesValue::No),
+    (Flag::Ignored, '-', &["include", "exclude"], TakesValue::Yes),
+    (Flag::Ignored, 'V', &["verbose"], TakesValue::No),
 ];
 
-const SIMULATE: &[Row<Flag>] = &[
-    (Flag::Live, 'L', &["live-check"], Value::No),
-    (Flag::Ignored, 's', &["show-scores"], Value::No),
-    (Flag::Ignored, 'R', &["run"], Value::No),
-    (Flag::Ignored, 'V', &["verbose"], Value::No),
+const SIMULATE_OPTIONS: &[ToolOption<Flag>] = &[
+    (Flag::Live, 'L', &["live-check"], TakesValue::No),
+    (Flag::Ignored, 's', &["show-scores"], TakesValue::No),
+    (Flag::Ignored, 'R', &["run"], TakesValue::No),
+    (Flag::Ignored, 'V', &["verbose"], TakesValue::No),
 ];
 
 /// `crm_mon` that writes the status as HTML to a file, as the `ClusterMon` agent calls it.
@@ -61,36 +61,38 @@ pub struct StatusFile {
 }
 
 /// `crm_mon`.
-pub(super) fn parse(words: &[String]) -> Result<Invocation, String> {
-    let given = Given::read(words, MONITOR)?;
-    let format = given.value(Flag::Format);
-    let html_file = given.value(Flag::OutputFile).filter(|_| format.as_deref() == Some("html"));
-    if let Some(path) = html_file.or_else(|| given.value(Flag::HtmlFile)) {
-        let interval = if given.has(Flag::Daemonize) { Some(interval(&given)?) } else { None };
-        return Ok(Invocation::StatusFile(StatusFile { path, interval, pid_file: given.value(Flag::PidFile) }));
+pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
+    let options = ParsedOptions::parse(arguments, MONITOR_OPTIONS)?;
+    let format = options.value(Flag::Format);
+    let html_file = options.value(Flag::OutputFile).filter(|_| format.as_deref() == Some("html"));
+    if let Some(path) = html_file.or_else(|| options.value(Flag::HtmlFile)) {
+        let interval = if options.has(Flag::Daemonize) { Some(interval(&options)?) } else { None };
+        return Ok(Invocation::StatusFile(StatusFile { path, interval, pid_file: options.value(Flag::PidFile) }));
     }
-    if given.has(Flag::Daemonize) || given.value(Flag::OutputFile).is_some_and(|path| path != "-") {
+    if options.has(Flag::Daemonize) || options.value(Flag::OutputFile).is_some_and(|path| path != "-") {
         return Err("--daemonize and --output-to need --output-as=html and a file".into());
     }
     let is_xml = match format.as_deref() {
-        None if given.has(Flag::LegacyXml) => return Ok(Invocation::Query(Query::LegacyStatusXml, Style::Whole)),
+        None if options.has(Flag::LegacyXml) => {
+            return Ok(Invocation::Query(Query::LegacyStatusXml, OutputStyle::Whole));
+        }
         None | Some("text") => false,
         Some("xml") => true,
         Some(other) => return Err(format!("--output-as is text or xml, or html with --output-to, not {other:?}")),
     };
-    Ok(Invocation::Basic(Asked::Request(Request::Status { is_xml }, Style::Whole)))
+    Ok(Invocation::Basic(BasicInvocation::Request(ToolRequest::Status { is_xml }, OutputStyle::Whole)))
 }
 
-fn interval(given: &Given<Flag>) -> Result<Duration, String> {
-    let Some(text) = given.value(Flag::Interval) else { return Ok(DEFAULT_INTERVAL) };
+fn interval(options: &ParsedOptions<Flag>) -> Result<Duration, String> {
+    let Some(text) = options.value(Flag::Interval) else { return Ok(DEFAULT_INTERVAL) };
     let interval = Duration::read(&text).ok_or_else(|| format!("--interval needs a duration, not {text:?}"))?;
     Ok(interval.max(Duration::from_secs(1)))
 }
 
 /// `crm_simulate`, which agents call to learn whether actions are pending.
-pub(super) fn simulate(words: &[String]) -> Result<Invocation, String> {
-    match Given::read(words, SIMULATE)?.has(Flag::Live) {
-        true => Ok(Invocation::Query(Query::Transition, Style::Whole)),
+pub(super) fn parse_simulate(arguments: &[String]) -> Result<Invocation, String> {
+    match ParsedOptions::parse(arguments, SIMULATE_OPTIONS)?.has(Flag::Live) {
+        true => Ok(Invocation::Query(Query::Transition, OutputStyle::Whole)),
         false => Err("only --live-check is supported; see shimai simulate".into()),
     }
 }

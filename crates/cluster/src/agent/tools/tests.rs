@@ -2,20 +2,20 @@
 
 use super::*;
 
-fn understood(line: &str) -> Result<Asked, Output> {
-    let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    Tool::named(&words[0]).unwrap().understand(&words[1..], Some("db"))
+fn parse_basic(line: &str) -> Result<BasicInvocation, ToolOutput> {
+    let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+    Tool::named(&arguments[0]).unwrap().understand(&arguments[1..], Some("db"))
 }
 
 /// The output and exit code of the command `line` if the daemon sends `reply`.
-fn answered(line: &str, reply: &Reply) -> (String, u8) {
-    let Ok(Asked::Request(_, style)) = understood(line) else { panic!("{line}") };
+fn output_for_reply(line: &str, reply: &ToolReply) -> (String, u8) {
+    let Ok(BasicInvocation::Request(_, style)) = parse_basic(line) else { panic!("{line}") };
     let output = style.print(reply);
     (output.text, output.exit)
 }
 
-fn node(name: Option<&str>, is_for_good: bool) -> Subject {
-    Subject::Node { name: name.map(str::to_owned), is_for_good }
+fn node(name: Option<&str>, is_permanent: bool) -> AttributeScope {
+    AttributeScope::Node { name: name.map(str::to_owned), is_for_good: is_permanent }
 }
 
 #[test]
@@ -34,7 +34,7 @@ fn attributes_are_written_as_agents_do_it() {
         ),
         (
             "crm_attribute --type crm_config --name db_REPL -s redis_replication -v a -q",
-            Subject::Cluster,
+            AttributeScope::Cluster,
             "db_REPL",
             Some("a"),
         ),
@@ -50,15 +50,15 @@ fn attributes_are_written_as_agents_do_it() {
         ("attrd_updater -n db-wal -D", node(None, false), "db-wal", None),
     ];
     for (line, subject, name, value) in cases {
-        let request = Request::Write { subject, name: name.into(), value: value.map(str::to_owned) };
-        assert_eq!(understood(line), Ok(Asked::Request(request, Style::Silent)), "{line}");
+        let request = ToolRequest::Write { subject, name: name.into(), value: value.map(str::to_owned) };
+        assert_eq!(parse_basic(line), Ok(BasicInvocation::Request(request, OutputStyle::Silent)), "{line}");
     }
 }
 
 #[test]
 fn values_are_printed_as_agents_read_them() {
-    let some = Reply::Values(vec![("alpha".into(), "100".into())]);
-    let none = Reply::Values(vec![]);
+    let some = ToolReply::Values(vec![("alpha".into(), "100".into())]);
+    let none = ToolReply::Values(vec![]);
     let cases = [
         ("crm_attribute -p -G -q", &some, "100\n", 0),
         ("crm_master -q -l reboot -G", &some, "100\n", 0),
@@ -71,16 +71,16 @@ fn values_are_printed_as_agents_read_them() {
         ("attrd_updater -n x -Q", &none, "", 105),
     ];
     for (line, reply, text, exit) in cases {
-        assert_eq!(answered(line, reply), (text.into(), exit), "{line}");
+        assert_eq!(output_for_reply(line, reply), (text.into(), exit), "{line}");
     }
 }
 
 #[test]
 fn membership_and_locations_are_printed_in_pacemakers_format() {
-    let member = |name: &str, number, is_member| MemberLine { name: name.into(), number, is_member };
+    let member = |name: &str, number, is_member| MemberInfo { name: name.into(), number, is_member };
     let all = vec![member("alpha", 1, true), member("bravo", 2, true), member("carol", 4, false)];
-    let members = Reply::Members { own: "bravo".into(), has_quorum: true, all };
-    let places = Reply::Places(vec![("alpha".into(), true), ("bravo".into(), false)]);
+    let members = ToolReply::Members { own: "bravo".into(), has_quorum: true, all };
+    let locations = ToolReply::Places(vec![("alpha".into(), true), ("bravo".into(), false)]);
     let cases = [
         ("crm_node -n", &members, "bravo\n", 0),
         ("crm_node -i", &members, "2\n", 0),
@@ -92,32 +92,32 @@ fn membership_and_locations_are_printed_in_pacemakers_format() {
         ("crm_node -N 3", &members, "", 105),
         (
             "crm_resource --resource db --locate",
-            &places,
+            &locations,
             "resource db is running on: alpha Promoted\nresource db is running on: bravo\n",
             0,
         ),
-        ("crm_resource -W -r db -Q", &places, "alpha\nbravo\n", 0),
-        ("crm_resource -W -r db", &Reply::Places(vec![]), "resource db is NOT running\n", 0),
-        ("crm_resource -W -r db", &Reply::Unknown("service db".into()), "", 105),
-        ("crm_resource -B -r db -N alpha -Q", &Reply::Refused("no quorum".into()), "", 1),
+        ("crm_resource -W -r db -Q", &locations, "alpha\nbravo\n", 0),
+        ("crm_resource -W -r db", &ToolReply::Places(vec![]), "resource db is NOT running\n", 0),
+        ("crm_resource -W -r db", &ToolReply::Unknown("service db".into()), "", 105),
+        ("crm_resource -B -r db -N alpha -Q", &ToolReply::Refused("no quorum".into()), "", 1),
     ];
     for (line, reply, text, exit) in cases {
-        assert_eq!(answered(line, reply), (text.into(), exit), "{line}");
+        assert_eq!(output_for_reply(line, reply), (text.into(), exit), "{line}");
     }
 }
 
 #[test]
 fn status_and_cib_are_printed_unchanged() {
-    let asked = |line: &str| match understood(line) {
-        Ok(Asked::Request(request, Style::Whole)) => request,
+    let parse_request = |line: &str| match parse_basic(line) {
+        Ok(BasicInvocation::Request(request, OutputStyle::Whole)) => request,
         other => panic!("{line}: {other:?}"),
     };
     for line in ["crm_mon -1X", "crm_mon -1 --output-as=xml", "crm_mon -1 --as-xml", "crm_mon -r --output-as xml"] {
-        assert_eq!(asked(line), Request::Status { is_xml: true }, "{line}");
+        assert_eq!(parse_request(line), ToolRequest::Status { is_xml: true }, "{line}");
     }
-    assert_eq!(asked("crm_mon -1"), Request::Status { is_xml: false });
-    assert_eq!(asked("cibadmin -Q"), Request::Cib);
-    assert_eq!(answered("cibadmin -Q", &Reply::Text("<cib/>\n".into())), ("<cib/>\n".into(), 0));
+    assert_eq!(parse_request("crm_mon -1"), ToolRequest::Status { is_xml: false });
+    assert_eq!(parse_request("cibadmin -Q"), ToolRequest::Cib);
+    assert_eq!(output_for_reply("cibadmin -Q", &ToolReply::Text("<cib/>\n".into())), ("<cib/>\n".into(), 0));
 }
 
 #[test]
@@ -138,25 +138,25 @@ fn invalid_command_lines_give_usage_errors() {
         ("pacemakerd -f", "only --version"),
         ("crm_attribute x", "unexpected argument"),
     ];
-    for (line, words) in cases {
-        let output = understood(line).expect_err(line);
-        assert!(output.complaint.contains(words), "{line}: {}", output.complaint);
+    for (line, arguments) in cases {
+        let output = parse_basic(line).expect_err(line);
+        assert!(output.complaint.contains(arguments), "{line}: {}", output.complaint);
         assert_eq!(output.exit, 64);
     }
-    let nobody = Tool::Attribute.understand(&["-p".into(), "-G".into()], None);
-    assert_eq!(nobody.map_err(|output| output.exit), Err(64));
+    let no_instance = Tool::Attribute.understand(&["-p".into(), "-G".into()], None);
+    assert_eq!(no_instance.map_err(|output| output.exit), Err(64));
 }
 
 /// The OCF shell library takes the second word of the line that starts with `Pacemaker`.
 #[test]
 fn the_version_is_the_second_word() {
-    let Ok(Asked::Text(text)) = understood("pacemakerd -$") else { panic!() };
+    let Ok(BasicInvocation::Text(text)) = parse_basic("pacemakerd -$") else { panic!() };
     assert_eq!(text.split_whitespace().take(2).collect::<Vec<_>>(), ["Pacemaker", "2.1.5"]);
 }
 
-fn parsed(line: &str) -> Result<Invocation, Output> {
-    let words: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
-    Invocation::parse(&words[0], &words[1..], Some("db"))
+fn parsed(line: &str) -> Result<Invocation, ToolOutput> {
+    let arguments: Vec<String> = line.split_whitespace().map(str::to_owned).collect();
+    Invocation::parse(&arguments[0], &arguments[1..], Some("db"))
 }
 
 #[test]
@@ -170,8 +170,12 @@ fn changes_to_a_resource_become_configuration_commands() {
         ("crm_resource -U -r vm", "resource clear vm"),
     ];
     for (line, command) in cases {
-        let words = command.split(' ').map(str::to_owned).collect();
-        assert_eq!(parsed(line), Ok(Invocation::Query(Query::Command { words }, Style::Silent)), "{line}");
+        let arguments = command.split(' ').map(str::to_owned).collect();
+        assert_eq!(
+            parsed(line),
+            Ok(Invocation::Query(Query::Command { words: arguments }, OutputStyle::Silent)),
+            "{line}"
+        );
     }
 }
 
@@ -192,10 +196,10 @@ proptest::proptest! {
 
     #[test]
     fn any_command_line_is_parsed_or_refused_as_a_usage_error(
-        words in proptest::collection::vec("-[a-zA-Z1$-]{0,3}|--(xpath|scope|output-as|interval)(=.{0,4})?|.{0,5}", 0..6),
+        arguments in proptest::collection::vec("-[a-zA-Z1$-]{0,3}|--(xpath|scope|output-as|interval)(=.{0,4})?|.{0,5}", 0..6),
     ) {
         for program in Invocation::programs() {
-            if let Err(output) = Invocation::parse(program, &words, None) {
+            if let Err(output) = Invocation::parse(program, &arguments, None) {
                 proptest::prop_assert!(output.exit == exit::USAGE && !output.complaint.is_empty());
             }
         }

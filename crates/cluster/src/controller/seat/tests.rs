@@ -4,40 +4,46 @@ use std::collections::{BTreeSet, VecDeque};
 use std::sync::Arc;
 
 use super::*;
-use crate::controller::volumes::Volume;
-use crate::controller::{Event, LOOK, Sight};
-use crate::grants::Timing;
+use crate::controller::volumes::VolumeStatus;
+use crate::controller::{Event, MembershipView, POLL_INTERVAL};
+use crate::grants::LeaseTiming;
 use crate::state::{ClusterState, Incarnation, LeaderId, Member, MemberKind};
-use crate::status::Moment;
+use crate::status::Timestamp;
 
 const LEADER: LeaderId = LeaderId { term: 1, member: 3 };
-const START: Incarnation = Incarnation { counter: 1, random: 1 };
+const INCARNATION: Incarnation = Incarnation { counter: 1, random: 1 };
 
-struct Table {
+struct Fixture {
     controller: Controller,
     state: Arc<ClusterState>,
     now: Instant,
-    facts: Facts,
+    status: ReplicaStatus,
     /// An order that the replica starts but never completes.
-    sticks_at: Option<Order>,
+    hangs_at: Option<Order>,
     orders: VecDeque<(Option<Ticket>, Order)>,
 }
 
-impl Table {
+impl Fixture {
     /// Node `a` holds the grant and the only in-sync copy of `data`, and is promoted as far as the replica allows.
-    fn granted(sticks_at: Option<Order>) -> Self {
+    fn granted(hangs_at: Option<Order>) -> Self {
         let mut state = ClusterState::default();
         let (addresses, fingerprint) = (Vec::new(), String::new());
-        let member = Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(START) };
+        let member =
+            Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(INCARNATION) };
         state.members.insert("a".into(), member);
         let (found, generations) = ([(0, 4)].into(), [(0, 8)].into());
-        let grantee = Grantee { node: "a".into(), incarnation: START };
+        let grantee = Grantee { node: "a".into(), incarnation: INCARNATION };
         let entry =
-            grants::Entry::Force { grantee, lost: BTreeSet::new(), version: 0, found, generations, judged: None };
+            grants::GrantEntry::Force { grantee, lost: BTreeSet::new(), version: 0, found, generations, judged: None };
         state.apply(LEADER, &Entry::Grant { resource: "data".into(), entry }).unwrap();
-        let disk =
-            Volume { has_disk: true, is_consistent: true, is_current: true, generation: Some(4), ..Volume::default() };
-        Self::started(state, disk, sticks_at)
+        let disk = VolumeStatus {
+            has_disk: true,
+            is_consistent: true,
+            is_current: true,
+            generation: Some(4),
+            ..VolumeStatus::default()
+        };
+        Self::started(state, disk, hangs_at)
     }
 
     /// Node `a` has restarted. Its earlier daemon held `data`, with both copies in sync. With `is_regranted`, that daemon
@@ -45,52 +51,60 @@ impl Table {
     fn restarted(is_regranted: bool) -> Self {
         let earlier = Incarnation { counter: 0, random: 7 };
         let grantee = |node: &str, incarnation| Grantee { node: node.into(), incarnation };
-        let claim = |version| grants::Claim { epoch: 1, incarnation: earlier, version };
+        let claim = |version| grants::HolderClaim { epoch: 1, incarnation: earlier, version };
         let mut state = ClusterState::default();
         let apply = |state: &mut ClusterState, entry, start| {
             state.grants.apply(LEADER, "data", &entry, |_| Some(start)).unwrap();
         };
         let (lost, found, generations) = (BTreeSet::new(), [(0, 2)].into(), [(0, 4)].into());
-        let force =
-            grants::Entry::Force { grantee: grantee("a", earlier), lost, version: 0, found, generations, judged: None };
+        let force = grants::GrantEntry::Force {
+            grantee: grantee("a", earlier),
+            lost,
+            version: 0,
+            found,
+            generations,
+            judged: None,
+        };
         apply(&mut state, force, earlier);
-        apply(&mut state, grants::Entry::Count { claim: claim(1), replica: grantee("b", earlier) }, earlier);
+        apply(&mut state, grants::GrantEntry::Count { claim: claim(1), replica: grantee("b", earlier) }, earlier);
         if is_regranted {
-            apply(&mut state, grants::Entry::Release { claim: claim(2), is_unfit: false }, earlier);
+            apply(&mut state, grants::GrantEntry::Release { claim: claim(2), is_unfit: false }, earlier);
             let generations = [(0, 6)].into();
-            let grant = grants::Entry::Grant { grantee: grantee("a", START), after: 1, generations, judged: None };
-            apply(&mut state, grant, START);
+            let grant =
+                grants::GrantEntry::Grant { grantee: grantee("a", INCARNATION), after: 1, generations, judged: None };
+            apply(&mut state, grant, INCARNATION);
         }
         let (addresses, fingerprint) = (Vec::new(), String::new());
-        let member = Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(START) };
+        let member =
+            Member { number: 1, kind: MemberKind::Node, addresses, fingerprint, incarnation: Some(INCARNATION) };
         state.members.insert("a".into(), member);
-        let disk = Volume { has_disk: true, is_consistent: true, generation: Some(4), ..Volume::default() };
+        let disk = VolumeStatus { has_disk: true, is_consistent: true, generation: Some(4), ..VolumeStatus::default() };
         Self::started(state, disk, None)
     }
 
     /// The replica reports a change of its disk.
-    fn change_disk(&mut self, change: impl FnOnce(&mut Volume)) {
-        change(self.facts.volumes.get_mut(&0).unwrap());
-        self.handle(Event::Word(Word::Facts { resource: "data".into(), facts: self.facts.clone() }));
-        self.pass(Duration::from_secs(1));
+    fn change_disk(&mut self, change: impl FnOnce(&mut VolumeStatus)) {
+        change(self.status.volumes.get_mut(&0).unwrap());
+        self.handle(Event::Word(ReplicaEvent::Facts { resource: "data".into(), facts: self.status.clone() }));
+        self.advance(Duration::from_secs(1));
     }
 
-    fn started(state: ClusterState, disk: Volume, sticks_at: Option<Order>) -> Self {
-        let mut table = Self {
-            controller: Controller::new("a".into(), START, Timing::ORDINARY, true),
+    fn started(state: ClusterState, disk: VolumeStatus, hangs_at: Option<Order>) -> Self {
+        let mut fixture = Self {
+            controller: Controller::new("a".into(), INCARNATION, LeaseTiming::ORDINARY, true),
             state: Arc::new(state),
             now: Instant::default(),
-            facts: Facts { volumes: [(0, disk)].into(), ..Facts::default() },
-            sticks_at,
+            status: ReplicaStatus { volumes: [(0, disk)].into(), ..ReplicaStatus::default() },
+            hangs_at,
             orders: VecDeque::new(),
         };
-        table.call(1, "start");
-        table.pass(Duration::from_secs(1));
-        table
+        fixture.call(1, "start");
+        fixture.advance(Duration::from_secs(1));
+        fixture
     }
 
     fn call(&mut self, number: i64, operation: &str) {
-        let call = Call {
+        let call = AgentCall {
             service: "data".into(),
             agent: String::new(),
             operation: operation.into(),
@@ -100,34 +114,34 @@ impl Table {
             meta: BTreeMap::new(),
             check_level: None,
         };
-        self.controller.changing.insert(number);
-        self.controller.run_volume(number, call);
+        self.controller.running_changes.insert(number);
+        self.controller.run_volume_agent(number, call);
     }
 
-    fn is_answered(&self, number: i64) -> bool {
-        !self.controller.changing.contains(&number)
+    fn is_call_done(&self, number: i64) -> bool {
+        !self.controller.running_changes.contains(&number)
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance(&mut self, time: Duration) {
         let end = self.now + time;
         while self.now < end {
-            self.now = self.now + LOOK;
-            self.handle(Event::Look(Sight { has_quorum: true, ..Sight::default() }));
-            while self.orders.front().is_some_and(|(_, order)| Some(order) != self.sticks_at.as_ref()) {
+            self.now = self.now + POLL_INTERVAL;
+            self.handle(Event::Look(MembershipView { has_quorum: true, ..MembershipView::default() }));
+            while self.orders.front().is_some_and(|(_, order)| Some(order) != self.hangs_at.as_ref()) {
                 let (ticket, order) = self.orders.pop_front().unwrap();
-                self.obey(ticket, &order);
+                self.execute_order(ticket, &order);
             }
         }
     }
 
-    fn obey(&mut self, ticket: Option<Ticket>, order: &Order) {
+    fn execute_order(&mut self, ticket: Option<Ticket>, order: &Order) {
         match order {
-            Order::Advance(to) => self.facts.volumes.get_mut(&0).unwrap().generation = Some(to[&0]),
-            Order::Serve => self.facts.is_serving = true,
-            Order::StepDown | Order::Abdicate => self.facts.is_serving = false,
+            Order::Advance(to) => self.status.volumes.get_mut(&0).unwrap().generation = Some(to[&0]),
+            Order::Serve => self.status.is_serving = true,
+            Order::StepDown | Order::Abdicate => self.status.is_serving = false,
             _ => {}
         }
-        self.handle(Event::Word(Word::Facts { resource: "data".into(), facts: self.facts.clone() }));
+        self.handle(Event::Word(ReplicaEvent::Facts { resource: "data".into(), facts: self.status.clone() }));
         if let Some(ticket) = ticket {
             self.handle(Event::Done { ticket, result: Ok(()) });
         }
@@ -135,12 +149,12 @@ impl Table {
 
     fn handle(&mut self, event: Event<'_>) {
         let mut actions = Vec::new();
-        self.controller.handle((self.now, Moment(0)), &self.state, event, &mut actions);
+        self.controller.handle((self.now, Timestamp(0)), &self.state, event, &mut actions);
         self.controller.check();
         for action in actions {
             match action {
                 Action::Renew(renewal) => {
-                    self.handle(Event::Renewed(grants::Answer { nonce: renewal.nonce, grants: renewal.grants }));
+                    self.handle(Event::Renewed(grants::RenewalReply { nonce: renewal.nonce, grants: renewal.grants }));
                 }
                 // The state rejects invalid entries, such as dropping the last copy.
                 Action::Propose(entry) | Action::Insist(entry) => {
@@ -155,65 +169,66 @@ impl Table {
 
 #[test]
 fn a_demotion_is_not_answered_while_a_promotion_goes_on() {
-    let mut table = Table::granted(Some(Order::Serve));
-    assert!(matches!(table.orders.front(), Some((_, Order::Serve))));
-    table.call(2, "demote");
-    table.pass(Duration::from_secs(1));
-    assert!(!table.is_answered(2));
-    table.sticks_at = None;
-    table.pass(Duration::from_secs(1));
-    assert!(table.is_answered(2) && !table.facts.is_serving);
+    let mut fixture = Fixture::granted(Some(Order::Serve));
+    assert!(matches!(fixture.orders.front(), Some((_, Order::Serve))));
+    fixture.call(2, "demote");
+    fixture.advance(Duration::from_secs(1));
+    assert!(!fixture.is_call_done(2));
+    fixture.hangs_at = None;
+    fixture.advance(Duration::from_secs(1));
+    assert!(fixture.is_call_done(2) && !fixture.status.is_serving);
 }
 
 #[test]
 fn holder_releases_the_grant_without_a_plan_when_the_last_copy_loses_its_disk() {
-    let mut table = Table::granted(None);
-    assert!(table.facts.is_serving);
-    table.facts.volumes.insert(0, Volume::default());
-    table.handle(Event::Word(Word::Lost { resource: "data".into(), node: "a".into() }));
-    table.pass(Timing::ORDINARY.lease());
-    assert!(table.controller.holds("data"), "a plan would stop what uses the volume first");
-    table.pass(Timing::ORDINARY.lease() * 2);
-    assert!(!table.controller.holds("data") && !table.facts.is_serving);
+    let mut fixture = Fixture::granted(None);
+    assert!(fixture.status.is_serving);
+    fixture.status.volumes.insert(0, VolumeStatus::default());
+    fixture.handle(Event::Word(ReplicaEvent::Lost { resource: "data".into(), node: "a".into() }));
+    fixture.advance(LeaseTiming::ORDINARY.lease());
+    assert!(fixture.controller.holds_grant("data"), "a plan would stop what uses the volume first");
+    fixture.advance(LeaseTiming::ORDINARY.lease() * 2);
+    assert!(!fixture.controller.holds_grant("data") && !fixture.status.is_serving);
 }
 
 #[test]
 fn a_primary_that_was_forced_and_is_not_granted_steps_down() {
-    let mut table = Table::granted(None);
-    table.call(2, "demote");
-    table.pass(Duration::from_secs(1));
-    assert!(!table.controller.holds("data"));
-    table.obey(None, &Order::Serve);
-    table.pass(FORCE_PATIENCE / 2);
-    assert!(table.facts.is_serving, "the grant may still come");
-    table.pass(FORCE_PATIENCE);
-    assert!(!table.facts.is_serving);
+    let mut fixture = Fixture::granted(None);
+    fixture.call(2, "demote");
+    fixture.advance(Duration::from_secs(1));
+    assert!(!fixture.controller.holds_grant("data"));
+    fixture.execute_order(None, &Order::Serve);
+    fixture.advance(FORCE_TIMEOUT / 2);
+    assert!(fixture.status.is_serving, "the grant may still come");
+    fixture.advance(FORCE_TIMEOUT);
+    assert!(!fixture.status.is_serving);
 }
 
 #[test]
 fn restarted_copy_does_not_take_over_before_it_is_compared() {
-    let mut table = Table::restarted(false);
-    assert!(table.controller.must_not_take_over("data"));
-    table.change_disk(|disk| disk.is_current = true);
-    assert!(!table.controller.must_not_take_over("data"));
+    let mut fixture = Fixture::restarted(false);
+    assert!(fixture.controller.must_delay_promotion("data"));
+    fixture.change_disk(|disk| disk.is_current = true);
+    assert!(!fixture.controller.must_delay_promotion("data"));
 }
 
 #[test]
 fn granted_copy_serves_only_after_the_comparison_or_its_timeout() {
-    let [mut compared, mut alone] = [(); 2].map(|()| Table::restarted(true));
-    assert!(!compared.facts.is_serving);
+    let [mut compared, mut alone] = [(); 2].map(|()| Fixture::restarted(true));
+    assert!(!compared.status.is_serving);
     compared.change_disk(|disk| disk.is_current = true);
-    assert!(compared.facts.is_serving);
-    alone.pass(comparison::COMPARISON_TIMEOUT / 2);
-    assert!(!alone.facts.is_serving);
-    alone.pass(comparison::COMPARISON_TIMEOUT / 2);
-    assert!(alone.facts.is_serving);
+    assert!(compared.status.is_serving);
+    alone.advance(comparison::COMPARISON_TIMEOUT / 2);
+    assert!(!alone.status.is_serving);
+    alone.advance(comparison::COMPARISON_TIMEOUT / 2);
+    assert!(alone.status.is_serving);
 }
 
 #[test]
 fn granted_copy_that_was_reverted_releases_the_grant_and_leaves_the_peer_in_sync() {
-    let mut table = Table::restarted(true);
-    table.change_disk(|disk| *disk = Volume { has_disk: true, is_inconsistent: true, ..Volume::default() });
-    let record = table.state.grants.record("data").unwrap();
-    assert!(!table.facts.is_serving && record.holder.is_none() && record.counted.contains_key("b"));
+    let mut fixture = Fixture::restarted(true);
+    fixture
+        .change_disk(|disk| *disk = VolumeStatus { has_disk: true, is_inconsistent: true, ..VolumeStatus::default() });
+    let record = fixture.state.grants.record("data").unwrap();
+    assert!(!fixture.status.is_serving && record.holder.is_none() && record.in_sync.contains_key("b"));
 }

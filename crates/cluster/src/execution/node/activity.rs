@@ -11,8 +11,8 @@
 
 use std::time::Duration;
 
-use crate::agent::answer::{is_expected, words};
-use crate::agent::{Answer, Call};
+use crate::agent::answer::{describe_code, is_expected};
+use crate::agent::{AgentCall, AgentResult};
 use crate::misconfiguration::{SHELL_CANNOT_RUN, is_rejection};
 use crate::status::code;
 
@@ -33,13 +33,13 @@ pub(super) enum Activity {
     Confirmed,
 }
 
-fn is_probe(call: &Call) -> bool {
+fn is_probe(call: &AgentCall) -> bool {
     call.operation == "monitor" && call.interval.is_zero()
 }
 
 impl Activity {
     /// The activity after an operation has ended with this exit code.
-    pub(super) fn after(self, call: &Call, exit: Option<u8>) -> Self {
+    pub(super) fn after(self, call: &AgentCall, exit: Option<u8>) -> Self {
         let is_running = |exit| is_expected(exit, code::OK) || is_expected(exit, code::PROMOTED);
         match (call.operation.as_str(), exit) {
             ("start" | "migrate_from" | "promote", Some(code::OK)) => Self::Confirmed,
@@ -58,39 +58,42 @@ impl Activity {
     }
 
     /// The result to report for an agent's answer.
-    pub(super) fn interpret(self, call: &Call, answer: Answer) -> Answer {
-        let is_unavailable = matches!(answer.code, Some(code::NOT_INSTALLED | code::BAD_ARGUMENTS));
+    pub(super) fn interpret(self, call: &AgentCall, reply: AgentResult) -> AgentResult {
+        let is_unavailable = matches!(reply.code, Some(code::NOT_INSTALLED | code::BAD_ARGUMENTS));
         if is_probe(call) && is_unavailable && self == Self::Confirmed {
             // The scheduler would take it for stopped, and start it a second time.
-            return Answer::because(code::FAILED, may_still_run(&answer));
+            return AgentResult::because(code::FAILED, may_still_run_message(&reply));
         }
-        if call.operation != "stop" || answer.code == Some(code::OK) {
-            return answer;
+        if call.operation != "stop" || reply.code == Some(code::OK) {
+            return reply;
         }
-        let is_rejected = answer.code.is_some_and(is_rejection);
+        let is_rejected = reply.code.is_some_and(is_rejection);
         match self {
-            Self::Absent if is_rejected || answer.code == Some(code::NOT_RUNNING) => Answer::of(code::OK),
-            _ if is_rejected => Answer { reason: may_still_run(&answer), ..answer },
+            Self::Absent if is_rejected || reply.code == Some(code::NOT_RUNNING) => AgentResult::of(code::OK),
+            _ if is_rejected => AgentResult { reason: may_still_run_message(&reply), ..reply },
             Self::Absent | Self::Unconfirmed => {
-                let cause = described(&answer);
+                let cause = reason_of(&reply);
                 let reason = format!("the stop failed ({cause}), and the resource has never worked on this node");
-                Answer::because(code::BAD_ARGUMENTS, reason)
+                AgentResult::because(code::BAD_ARGUMENTS, reason)
             }
             _ if call.timeout < PLAUSIBLE_TIMEOUT_MIN => {
-                let cause = described(&answer);
-                Answer::because(code::BAD_ARGUMENTS, format!("the stop failed ({cause}), and its timeout is below 1 s"))
+                let cause = reason_of(&reply);
+                AgentResult::because(
+                    code::BAD_ARGUMENTS,
+                    format!("the stop failed ({cause}), and its timeout is below 1 s"),
+                )
             }
-            Self::Unknown | Self::Confirmed => answer,
+            Self::Unknown | Self::Confirmed => reply,
         }
     }
 }
 
-fn described(answer: &Answer) -> &str {
-    if answer.reason.is_empty() { answer.code.map_or("no exit code", words) } else { &answer.reason }
+fn reason_of(reply: &AgentResult) -> &str {
+    if reply.reason.is_empty() { reply.code.map_or("no exit code", describe_code) } else { &reply.reason }
 }
 
-fn may_still_run(answer: &Answer) -> String {
-    let cause = described(answer);
+fn may_still_run_message(reply: &AgentResult) -> String {
+    let cause = reason_of(reply);
     format!("{cause}; the resource may still be running on this node")
 }
 
@@ -98,8 +101,8 @@ fn may_still_run(answer: &Answer) -> String {
 mod tests {
     use super::*;
 
-    fn call(operation: &str) -> Call {
-        Call {
+    fn call(operation: &str) -> AgentCall {
+        AgentCall {
             service: "web".into(),
             agent: "ocf:test:web".into(),
             operation: operation.into(),
@@ -115,7 +118,7 @@ mod tests {
     fn rejected_stop_succeeds_only_if_the_start_cannot_have_launched_the_service() {
         for (exit, expected) in [(code::NOT_INSTALLED, code::OK), (code::NOT_CONFIGURED, code::OK), (127, 127)] {
             let activity = Activity::Unknown.after(&call("start"), Some(exit));
-            assert_eq!(activity.interpret(&call("stop"), Answer::of(exit)).code, Some(expected), "{exit}");
+            assert_eq!(activity.interpret(&call("stop"), AgentResult::of(exit)).code, Some(expected), "{exit}");
         }
     }
 }

@@ -4,99 +4,104 @@ use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
 use super::super::inquiry::InFlight;
-use super::super::{Care, Key, Terms, Ticket};
+use super::super::{ManagementMode, OperationId, OperationKey, ResultContext};
 use super::activity::Activity;
-use super::{Action, Host, key, may};
+use super::{Action, NodeContext, is_allowed, key};
 use crate::agent::answer::is_expected;
-use crate::agent::{Answer, Call};
+use crate::agent::{AgentCall, AgentResult};
 use crate::digest;
 use crate::history::Report;
-use crate::status::{Record, Told, code};
+use crate::status::{OperationRecord, ParameterDigests, code};
 use shimai_model::time::Instant;
 
 /// How long to wait for a call beyond its timeout. The agent runner kills it at the timeout, which takes a moment.
 const GRACE: Duration = Duration::from_secs(5);
 
 /// How long to wait for the log before a result is proposed again.
-const REPORT_AGAIN: Duration = Duration::from_secs(5);
+const REPORT_RETRY_INTERVAL: Duration = Duration::from_secs(5);
 
 /// A queued one-off operation.
 #[derive(Clone, Debug)]
-pub(super) struct Once {
+pub(super) struct QueuedOperation {
     pub(super) number: i64,
-    pub(super) ticket: Ticket,
-    pub(super) call: Call,
-    pub(super) terms: Terms,
+    pub(super) operation_id: OperationId,
+    pub(super) call: AgentCall,
+    pub(super) result_context: ResultContext,
     /// When the operation was requested.
     pub(super) since: Instant,
 }
 
 /// A recurring operation, usually a monitor.
 #[derive(Clone, Debug)]
-pub(super) struct Watch {
+pub(super) struct RecurringOperation {
     /// The request that waits for the first result.
-    ticket: Option<Ticket>,
-    call: Call,
-    terms: Terms,
+    operation_id: Option<OperationId>,
+    call: AgentCall,
+    result_context: ResultContext,
     /// When the next run is due.
     due: Instant,
     /// The last reported result. Only a different exit code is reported again.
-    said: Option<Answer>,
+    last_result: Option<AgentResult>,
     /// The number of the running call, if any.
     run: Option<i64>,
 }
 
 #[derive(Clone, Debug)]
 enum Cause {
-    Once(Ticket),
-    Watch,
+    Queued(OperationId),
+    Recurring,
 }
 
 /// A call that has not ended.
 #[derive(Clone, Debug)]
-struct Running {
+struct RunningCall {
     number: i64,
     cause: Cause,
-    call: Call,
-    terms: Terms,
+    call: AgentCall,
+    result_context: ResultContext,
     since: Instant,
     /// The deadline: the call's timeout plus `GRACE`.
-    until: Instant,
+    deadline: Instant,
     /// Whether the deadline has passed. The failure is then reported, and the service is stuck.
-    is_given_up: bool,
+    has_timed_out: bool,
 }
 
 /// The executor's state for one service.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Service {
-    running: Option<Running>,
-    queue: VecDeque<Once>,
-    watches: BTreeMap<Key, Watch>,
+pub(super) struct ServiceState {
+    running: Option<RunningCall>,
+    queue: VecDeque<QueuedOperation>,
+    recurring: BTreeMap<OperationKey, RecurringOperation>,
     /// Reports that are not in the log yet. Only the first is being proposed.
     unrecorded: VecDeque<Report>,
     /// When the first one was proposed.
-    proposed: Option<Instant>,
+    proposed_at: Option<Instant>,
     /// The agent and parameters of the start. The stop uses them too, even if the configuration has changed.
     started: Option<(String, BTreeMap<String, String>)>,
     activity: Activity,
 }
 
 /// The operation name under which a result is recorded. A successful reload counts as a start with the new parameters.
-fn recorded_as<'a>(call: &'a Call, answer: &Answer) -> &'a str {
-    match (call.operation.as_str(), answer.code) {
+fn recorded_operation<'a>(call: &'a AgentCall, reply: &AgentResult) -> &'a str {
+    match (call.operation.as_str(), reply.code) {
         ("reload-agent", Some(code::OK)) => "start",
         ("reload-agent", _) => "monitor",
         (other, _) => other,
     }
 }
 
-impl Watch {
-    pub(super) const fn new(ticket: Ticket, call: Call, terms: Terms, due: Instant) -> Self {
-        Self { ticket: Some(ticket), call, terms, due, said: None, run: None }
+impl RecurringOperation {
+    pub(super) const fn new(
+        operation_id: OperationId,
+        call: AgentCall,
+        result_context: ResultContext,
+        due: Instant,
+    ) -> Self {
+        Self { operation_id: Some(operation_id), call, result_context, due, last_result: None, run: None }
     }
 }
 
-impl Service {
+impl ServiceState {
     /// What is known about the start, without the calls and reports.
     pub(super) fn successor(&self) -> Self {
         Self { started: self.started.clone(), activity: self.activity, ..Self::default() }
@@ -107,23 +112,23 @@ impl Service {
     }
 
     /// Starts the next due call, fails an overdue one, and proposes the next unrecorded result.
-    pub(super) fn go_on(&mut self, host: &mut Host<'_>, actions: &mut Vec<Action>) {
-        self.give_up(host);
+    pub(super) fn advance(&mut self, context: &mut NodeContext<'_>, actions: &mut Vec<Action>) {
+        self.fail_overdue(context);
         if self.running.is_none() {
             match self.queue.pop_front() {
-                Some(once) => self.begin_once(host, once, actions),
-                None => self.begin_watch(host, actions),
+                Some(queued) => self.begin_queued(context, queued, actions),
+                None => self.begin_recurring(context, actions),
             }
         }
-        let is_due = self.proposed.is_none_or(|proposed| proposed + REPORT_AGAIN <= host.now);
+        let is_due = self.proposed_at.is_none_or(|proposed| proposed + REPORT_RETRY_INTERVAL <= context.now);
         if let Some(report) = self.unrecorded.front().filter(|_| is_due) {
             actions.push(Action::Report(report.clone()));
-            self.proposed = Some(host.now);
+            self.proposed_at = Some(context.now);
         }
     }
 
-    fn begin_once(&mut self, host: &Host<'_>, once: Once, actions: &mut Vec<Action>) {
-        let Once { number, ticket, mut call, terms, .. } = once;
+    fn begin_queued(&mut self, context: &NodeContext<'_>, queued: QueuedOperation, actions: &mut Vec<Action>) {
+        let QueuedOperation { number, operation_id, mut call, result_context, .. } = queued;
         match (call.operation.as_str(), &self.started) {
             ("start" | "migrate_from", _) => {
                 self.started = Some((call.agent.clone(), call.parameters.clone()));
@@ -135,65 +140,74 @@ impl Service {
             }
             _ => {}
         }
-        self.begin(host, number, Cause::Once(ticket), call, terms, actions);
+        self.begin(context, number, Cause::Queued(operation_id), call, result_context, actions);
     }
 
-    fn begin_watch(&mut self, host: &mut Host<'_>, actions: &mut Vec<Action>) {
-        let due = self.watches.values_mut().filter(|watch| watch.due <= host.now).min_by_key(|watch| watch.due);
-        if let Some(watch) = due {
-            let number = host.next_call();
-            watch.run = Some(number);
-            let (call, terms) = (watch.call.clone(), watch.terms.clone());
-            self.begin(host, number, Cause::Watch, call, terms, actions);
+    fn begin_recurring(&mut self, context: &mut NodeContext<'_>, actions: &mut Vec<Action>) {
+        let due =
+            self.recurring.values_mut().filter(|monitor| monitor.due <= context.now).min_by_key(|monitor| monitor.due);
+        if let Some(monitor) = due {
+            let number = context.next_call();
+            monitor.run = Some(number);
+            let (call, result_context) = (monitor.call.clone(), monitor.result_context.clone());
+            self.begin(context, number, Cause::Recurring, call, result_context, actions);
         }
     }
 
     fn begin(
         &mut self,
-        host: &Host<'_>,
+        context: &NodeContext<'_>,
         number: i64,
         cause: Cause,
-        call: Call,
-        terms: Terms,
+        call: AgentCall,
+        result_context: ResultContext,
         actions: &mut Vec<Action>,
     ) {
         actions.push(Action::Run { number, call: call.clone() });
-        let until = host.now + call.timeout + GRACE;
-        self.running = Some(Running { number, cause, call, terms, since: host.now, until, is_given_up: false });
+        let until = context.now + call.timeout + GRACE;
+        self.running = Some(RunningCall {
+            number,
+            cause,
+            call,
+            result_context,
+            since: context.now,
+            deadline: until,
+            has_timed_out: false,
+        });
     }
 
     /// Fails a call that is past its deadline and cannot be killed, and all operations queued behind it.
-    fn give_up(&mut self, host: &Host<'_>) {
-        let Some(running) = self.running.as_mut().filter(|running| running.until <= host.now) else { return };
-        if !running.is_given_up {
-            running.is_given_up = true;
+    fn fail_overdue(&mut self, context: &NodeContext<'_>) {
+        let Some(running) = self.running.as_mut().filter(|running| running.deadline <= context.now) else { return };
+        if !running.has_timed_out {
+            running.has_timed_out = true;
             let running = running.clone();
-            self.note(host, &running, Answer::none("it timed out and cannot be killed"));
+            self.report_if_changed(context, &running, AgentResult::none("it timed out and cannot be killed"));
         }
         let stuck = self.running.as_ref().map(|running| running.call.operation.clone()).unwrap_or_default();
-        for once in std::mem::take(&mut self.queue) {
+        for queued in std::mem::take(&mut self.queue) {
             let reason = format!("the preceding {stuck} cannot be killed");
-            let answer = (Answer::none(reason), Duration::ZERO);
-            self.report(host, Some(once.ticket), once.number, &once.call, &once.terms, answer);
+            let reply = (AgentResult::none(reason), Duration::ZERO);
+            self.report(context, Some(queued.operation_id), queued.number, &queued.call, &queued.result_context, reply);
         }
     }
 
-    pub(super) fn on_ended(&mut self, host: &mut Host<'_>, answer: Answer) {
+    pub(super) fn on_call_ended(&mut self, context: &mut NodeContext<'_>, reply: AgentResult) {
         let Some(running) = self.running.take() else { return };
-        if !running.is_given_up {
-            let answer = self.activity.interpret(&running.call, answer);
-            self.learn(&running.call, answer.code);
-            self.activity = self.activity.after(&running.call, answer.code);
-            self.note(host, &running, answer);
+        if !running.has_timed_out {
+            let reply = self.activity.interpret(&running.call, reply);
+            self.update_start_parameters(&running.call, reply.code);
+            self.activity = self.activity.after(&running.call, reply.code);
+            self.report_if_changed(context, &running, reply);
         }
         // The interval counts from the end.
-        if let Some(watch) = self.watches.values_mut().find(|watch| watch.run == Some(running.number)) {
-            (watch.run, watch.due) = (None, host.now + watch.call.interval);
+        if let Some(monitor) = self.recurring.values_mut().find(|monitor| monitor.run == Some(running.number)) {
+            (monitor.run, monitor.due) = (None, context.now + monitor.call.interval);
         }
     }
 
     /// Updates the remembered start parameters from a call's result.
-    fn learn(&mut self, call: &Call, found: Option<u8>) {
+    fn update_start_parameters(&mut self, call: &AgentCall, found: Option<u8>) {
         let is_up = |found: u8| is_expected(found, code::OK) || is_expected(found, code::PROMOTED);
         match (call.operation.as_str(), found) {
             ("stop", Some(code::OK)) => self.started = None,
@@ -208,58 +222,59 @@ impl Service {
     }
 
     /// Reports a call's result, unless it is an unchanged result of a recurring operation.
-    fn note(&mut self, host: &Host<'_>, running: &Running, answer: Answer) {
-        let ticket = match running.cause {
-            Cause::Once(ticket) => Some(ticket),
-            Cause::Watch => {
+    fn report_if_changed(&mut self, context: &NodeContext<'_>, running: &RunningCall, reply: AgentResult) {
+        let operation_id = match running.cause {
+            Cause::Queued(operation_id) => Some(operation_id),
+            Cause::Recurring => {
                 // Drop the result of a monitor that was cancelled meanwhile.
-                let watch = self.watches.get_mut(&key(&running.call)).filter(|watch| watch.run == Some(running.number));
-                let Some(watch) = watch else { return };
-                let is_news = watch.said.as_ref().is_none_or(|said| said.code != answer.code);
-                if !is_news && watch.ticket.is_none() {
+                let monitor =
+                    self.recurring.get_mut(&key(&running.call)).filter(|monitor| monitor.run == Some(running.number));
+                let Some(monitor) = monitor else { return };
+                let is_changed = monitor.last_result.as_ref().is_none_or(|last| last.code != reply.code);
+                if !is_changed && monitor.operation_id.is_none() {
                     return;
                 }
-                watch.said = Some(answer.clone());
-                watch.ticket.take()
+                monitor.last_result = Some(reply.clone());
+                monitor.operation_id.take()
             }
         };
-        let took = host.now.since(running.since);
-        self.report(host, ticket, running.number, &running.call, &running.terms, (answer, took));
+        let took = context.now.since(running.since);
+        self.report(context, operation_id, running.number, &running.call, &running.result_context, (reply, took));
     }
 
     fn report(
         &mut self,
-        host: &Host<'_>,
-        ticket: Option<Ticket>,
+        context: &NodeContext<'_>,
+        operation_id: Option<OperationId>,
         number: i64,
-        call: &Call,
-        terms: &Terms,
-        (answer, took): (Answer, Duration),
+        call: &AgentCall,
+        result_context: &ResultContext,
+        (reply, took): (AgentResult, Duration),
     ) {
-        let fixed = answer.fixed.clone().map(|names| {
+        let fixed = reply.fixed.clone().map(|names| {
             let mut parameters = call.parameters.clone();
             parameters.retain(|name, _| names.contains(name));
             (names, digest::of(&parameters, None))
         });
-        let record = Record {
+        let record = OperationRecord {
             call: number,
-            operation: recorded_as(call, &answer).into(),
+            operation: recorded_operation(call, &reply).into(),
             interval: call.interval,
-            is_answered: answer.code.is_some(),
-            code: answer.code.unwrap_or(code::FAILED),
-            expected: terms.expected,
-            told: terms.told.clone().map(|told| Told { fixed, ..told }),
-            peer: terms.peer.clone(),
-            at: Some(host.date),
+            is_answered: reply.code.is_some(),
+            code: reply.code.unwrap_or(code::FAILED),
+            expected: result_context.expected,
+            told: result_context.told.clone().map(|digests| ParameterDigests { fixed, ..digests }),
+            peer: result_context.peer.clone(),
+            at: Some(context.date),
         };
-        let (node, service) = (host.node.to_owned(), call.service.clone());
-        let (incarnation, reason, joins) = (host.incarnation, answer.reason, terms.joins);
+        let (node, service) = (context.node.to_owned(), call.service.clone());
+        let (incarnation, reason, joins) = (context.incarnation, reply.reason, result_context.joins);
         self.unrecorded.push_back(Report::Operation {
             node,
             service,
             incarnation,
             joins,
-            ticket,
+            ticket: operation_id,
             record,
             reason,
             took,
@@ -269,54 +284,61 @@ impl Service {
     pub(super) fn on_recorded(&mut self, report: &Report) {
         if self.unrecorded.front() == Some(report) {
             self.unrecorded.pop_front();
-            self.proposed = None;
+            self.proposed_at = None;
         }
     }
 
     pub(super) const fn report_again(&mut self) {
-        self.proposed = None;
+        self.proposed_at = None;
     }
 
     /// Queues a one-off operation. A role change cancels the monitors, which expect the old role; the plan starts new
     /// ones.
-    pub(super) fn queue(&mut self, node: &str, once: Once) {
-        if matches!(once.call.operation.as_str(), "start" | "stop" | "promote" | "demote") {
+    pub(super) fn queue(&mut self, node: &str, queued: QueuedOperation) {
+        if matches!(queued.call.operation.as_str(), "start" | "stop" | "promote" | "demote") {
             self.cancel_all(node);
         }
-        self.queue.push_back(once);
+        self.queue.push_back(queued);
     }
 
     /// Starts a recurring operation. If it already exists, the log has lost its result, so it reports again
     /// immediately.
-    pub(super) fn watch(&mut self, watch: Watch) {
-        match self.watches.get_mut(&key(&watch.call)) {
+    pub(super) fn add_recurring(&mut self, monitor: RecurringOperation) {
+        match self.recurring.get_mut(&key(&monitor.call)) {
             // One that has not reported yet keeps its due time, or frequent plans would postpone it forever.
-            Some(known) if known.call == watch.call && known.said.is_none() => known.ticket = watch.ticket,
+            Some(known) if known.call == monitor.call && known.last_result.is_none() => {
+                known.operation_id = monitor.operation_id
+            }
             _ => {
-                self.watches.insert(key(&watch.call), watch);
+                self.recurring.insert(key(&monitor.call), monitor);
             }
         }
     }
 
-    pub(super) fn cancel(&mut self, node: &str, key: &Key) {
-        self.watches.remove(key);
-        let Key { service, operation, interval } = key.clone();
+    pub(super) fn cancel(&mut self, node: &str, key: &OperationKey) {
+        self.recurring.remove(key);
+        let OperationKey { service, operation, interval } = key.clone();
         self.unrecorded.push_back(Report::Cancelled { node: node.into(), service, operation, interval });
     }
 
     pub(super) fn cancel_all(&mut self, node: &str) {
-        for key in self.watches.keys().cloned().collect::<Vec<_>>() {
+        for key in self.recurring.keys().cloned().collect::<Vec<_>>() {
             self.cancel(node, &key);
         }
     }
 
     /// Drops the operations that `care` forbids, and returns the ids of the dropped requests.
-    pub(super) fn care(&mut self, node: &str, care: Care) -> Vec<Ticket> {
-        if care == Care::None {
+    pub(super) fn apply_mode(&mut self, node: &str, mode: ManagementMode) -> Vec<OperationId> {
+        if mode == ManagementMode::None {
             self.cancel_all(node);
         }
-        let dropped = self.queue.iter().filter(|once| !may(care, &once.call)).map(|once| once.ticket).collect();
-        self.queue.retain(|once| may(care, &once.call));
+        let dropped = self
+            .queue
+            .iter()
+            .filter(|queued| !is_allowed(mode, &queued.call))
+            .map(|queued| queued.operation_id)
+            .collect();
+        self.queue.retain(|queued| is_allowed(mode, &queued.call));
         dropped
     }
 
@@ -324,27 +346,27 @@ impl Service {
         self.running.as_ref().is_some_and(|running| running.number == number)
     }
 
-    pub(super) fn is_forgotten(&self) -> bool {
-        let is_idle = self.running.is_none() && self.queue.is_empty() && self.watches.is_empty();
+    pub(super) fn is_empty(&self) -> bool {
+        let is_idle = self.running.is_none() && self.queue.is_empty() && self.recurring.is_empty();
         is_idle && self.unrecorded.is_empty() && self.started.is_none() && self.activity == Activity::Unknown
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
         let running = self.running.as_ref();
-        let end = running.filter(|running| !running.is_given_up).map(|running| running.until);
-        let watch = self.watches.values().map(|watch| watch.due).min().filter(|_| running.is_none());
-        let report = self.proposed.map(|proposed| proposed + REPORT_AGAIN);
-        [end, watch, report].into_iter().flatten().min()
+        let end = running.filter(|running| !running.has_timed_out).map(|running| running.deadline);
+        let monitor = self.recurring.values().map(|monitor| monitor.due).min().filter(|_| running.is_none());
+        let report = self.proposed_at.map(|proposed| proposed + REPORT_RETRY_INTERVAL);
+        [end, monitor, report].into_iter().flatten().min()
     }
 
     pub(super) fn in_flight(&self, now: Instant) -> Vec<InFlight> {
-        let running = self.running.iter().filter(|running| matches!(running.cause, Cause::Once(_)));
-        let running = running.filter(|running| !running.is_given_up).map(|it| (key(&it.call), now.since(it.since)));
-        let queue = self.queue.iter().map(|once| (key(&once.call), now.since(once.since)));
+        let running = self.running.iter().filter(|running| matches!(running.cause, Cause::Queued(_)));
+        let running = running.filter(|running| !running.has_timed_out).map(|it| (key(&it.call), now.since(it.since)));
+        let queue = self.queue.iter().map(|queued| (key(&queued.call), now.since(queued.since)));
         let ended = self.unrecorded.iter().filter_map(|report| match report {
-            Report::Operation { service, record: Record { operation, interval, .. }, .. } => {
+            Report::Operation { service, record: OperationRecord { operation, interval, .. }, .. } => {
                 let (service, operation) = (service.clone(), operation.clone());
-                Some((Key { service, operation, interval: *interval }, Duration::ZERO))
+                Some((OperationKey { service, operation, interval: *interval }, Duration::ZERO))
             }
             _ => None,
         });
@@ -357,17 +379,17 @@ impl Service {
             Report::Operation { record, .. } => Some(record.call),
             _ => None,
         });
-        let running = self.running.iter().filter(|running| !running.is_given_up).map(|running| running.number);
-        ended.chain(running).chain(self.queue.iter().map(|once| once.number)).collect()
+        let running = self.running.iter().filter(|running| !running.has_timed_out).map(|running| running.number);
+        ended.chain(running).chain(self.queue.iter().map(|queued| queued.number)).collect()
     }
 
     pub(super) fn check(&self, name: &str) {
-        let runs = self.watches.values().filter_map(|watch| watch.run);
+        let runs = self.recurring.values().filter_map(|monitor| monitor.run);
         for run in runs {
             assert!(self.runs(run), "{name}: a monitor waits for a call that does not run");
         }
         let is_busy = self.running.is_some() || self.queue.is_empty();
         assert!(is_busy, "{name}: something waits for nothing");
-        assert!(self.unrecorded.is_empty() || self.proposed.is_some(), "{name}: a result is kept back");
+        assert!(self.unrecorded.is_empty() || self.proposed_at.is_some(), "{name}: a result is kept back");
     }
 }

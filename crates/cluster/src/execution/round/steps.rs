@@ -10,99 +10,99 @@
 use std::collections::BTreeSet;
 use std::fmt;
 
-use super::super::errand::{Errand, Errands};
+use super::super::errand::{RequestBuilder, StepRequest};
 use super::stop_order::stop_order;
-use crate::agent::notification::{Phase, verb};
+use crate::agent::notification::{NotifyPhase, action_name};
 use crate::plan::{Action, Plan, Task};
 use crate::state::ClusterState;
 
 /// Describes a step: a plan action, or a clone notification about one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Doing {
+pub struct StepDescription {
     /// The action. For a notification, the task that it is about, with the service and node that receive it.
     pub action: Action,
     /// For a notification, whether it comes before or after the action; otherwise `None`.
-    pub notice: Option<Phase>,
+    pub notice: Option<NotifyPhase>,
 }
 
-impl fmt::Display for Doing {
+impl fmt::Display for StepDescription {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let Action { service, node, task } = &self.action;
-        let what = verb(*task).unwrap_or_default();
+        let what = action_name(*task).unwrap_or_default();
         match self.notice {
             None => self.action.fmt(f),
-            Some(Phase::Pre) => write!(f, "notify {service} on {node} before the {what}"),
-            Some(Phase::Post) => write!(f, "notify {service} on {node} after the {what}"),
+            Some(NotifyPhase::Pre) => write!(f, "notify {service} on {node} before the {what}"),
+            Some(NotifyPhase::Post) => write!(f, "notify {service} on {node} after the {what}"),
         }
     }
 }
 
 /// A step while the transition is being built.
 #[derive(Clone, Debug)]
-pub(super) struct Draft {
-    pub(super) doing: Doing,
-    pub(super) errand: Errand,
+pub(super) struct DraftStep {
+    pub(super) description: StepDescription,
+    pub(super) request: StepRequest,
     /// Steps that must be over before it begins.
-    pub(super) needs: BTreeSet<usize>,
+    pub(super) prerequisites: BTreeSet<usize>,
 }
 
 /// The order of the actions on a clone's instances.
 const PHASES: [Task; 4] = [Task::Demote, Task::Stop, Task::Start, Task::Promote];
 
 /// Builds all steps of a plan, with their dependencies.
-pub(super) fn draft(plan: &Plan, state: &ClusterState, errands: &Errands<'_>) -> Vec<Draft> {
-    let mut steps: Vec<Draft> = Vec::new();
+pub(super) fn build_steps(plan: &Plan, state: &ClusterState, builder: &RequestBuilder<'_>) -> Vec<DraftStep> {
+    let mut steps: Vec<DraftStep> = Vec::new();
     for action in &plan.actions {
-        let doing = Doing { action: action.clone(), notice: None };
-        steps.push(Draft { doing, errand: errands.of_action(action), needs: BTreeSet::new() });
+        let description = StepDescription { action: action.clone(), notice: None };
+        steps.push(DraftStep { description, request: builder.of_action(action), prerequisites: BTreeSet::new() });
     }
     let is_fence = |index: usize| plan.actions[index].task == Task::Fence;
     for (first, then) in &plan.order {
         // A fencing step waits only for other fencing steps.
         let counts = is_fence(*first) || !is_fence(*then);
         if first < then && counts {
-            steps[*then].needs.insert(*first);
+            steps[*then].prerequisites.insert(*first);
         }
     }
     for fence in (0..steps.len()).filter(|index| is_fence(*index)) {
         let node = &plan.actions[fence].node;
-        let done_by_it = steps.iter_mut().filter(|step| step.errand == Errand::ByFencing);
-        done_by_it.filter(|step| step.doing.action.node == *node).for_each(|step| {
-            step.needs.insert(fence);
+        let implied = steps.iter_mut().filter(|step| step.request == StepRequest::ByFencing);
+        implied.filter(|step| step.description.action.node == *node).for_each(|step| {
+            step.prerequisites.insert(fence);
         });
     }
     for (firsts, thens) in stop_order(plan, state) {
-        tie(&mut steps, &firsts, &thens);
+        add_ordering(&mut steps, &firsts, &thens);
     }
-    add_notices(plan, errands, &mut steps);
+    add_notifications(plan, builder, &mut steps);
     steps
 }
 
 /// A service on a node.
 type Instance = (String, String);
 
-fn add_notices(plan: &Plan, errands: &Errands<'_>, steps: &mut Vec<Draft>) {
-    for (clone, lists) in errands.talkative() {
+fn add_notifications(plan: &Plan, builder: &RequestBuilder<'_>, steps: &mut Vec<DraftStep>) {
+    for (clone, lists) in builder.notifying_clones() {
         let mut active: BTreeSet<Instance> = lists.active().cloned().collect();
-        active.retain(|(_, node)| !errands.is_fenced(node));
+        active.retain(|(_, node)| !builder.is_fenced(node));
         let mut last: Vec<usize> = Vec::new();
         for task in PHASES {
-            let is_meant = |action: &Action| action.task == task && lists.has(&action.service);
-            let changes: Vec<usize> = (0..plan.actions.len()).filter(|index| is_meant(&plan.actions[*index])).collect();
+            let matches = |action: &Action| action.task == task && lists.has(&action.service);
+            let changes: Vec<usize> = (0..plan.actions.len()).filter(|index| matches(&plan.actions[*index])).collect();
             if changes.is_empty() {
                 continue;
             }
-            let mut tell = |listeners: &BTreeSet<Instance>, phase| {
+            let mut notify = |recipients: &BTreeSet<Instance>, phase| {
                 let first = steps.len();
-                for (service, node) in listeners {
+                for (service, node) in recipients {
                     let action = Action { service: service.clone(), task, node: node.clone() };
-                    let errand = errands.of_notice(clone, service, node, phase, task);
-                    let doing = Doing { action, notice: Some(phase) };
-                    steps.push(Draft { doing, errand, needs: BTreeSet::new() });
+                    let request = builder.of_notification(clone, service, node, phase, task);
+                    let description = StepDescription { action, notice: Some(phase) };
+                    steps.push(DraftStep { description, request, prerequisites: BTreeSet::new() });
                 }
                 (first..steps.len()).collect::<Vec<usize>>()
             };
-            let before = tell(&active, Phase::Pre);
+            let before = notify(&active, NotifyPhase::Pre);
             for Action { service, node, .. } in changes.iter().map(|index| &plan.actions[*index]) {
                 let instance = (service.clone(), node.clone());
                 match task {
@@ -111,35 +111,35 @@ fn add_notices(plan: &Plan, errands: &Errands<'_>, steps: &mut Vec<Draft>) {
                     _ => true,
                 };
             }
-            let after = tell(&active, Phase::Post);
-            tie(steps, &last, &before);
-            tie(steps, &before, &changes);
-            tie(steps, &changes, &after);
+            let after = notify(&active, NotifyPhase::Post);
+            add_ordering(steps, &last, &before);
+            add_ordering(steps, &before, &changes);
+            add_ordering(steps, &changes, &after);
             last = if after.is_empty() { changes } else { after };
         }
         // Recurring monitors start after the last notification.
         let is_monitor = |action: &Action| matches!(action.task, Task::Monitor(_)) && lists.has(&action.service);
         let monitors: Vec<usize> = (0..plan.actions.len()).filter(|index| is_monitor(&plan.actions[*index])).collect();
-        tie(steps, &last, &monitors);
+        add_ordering(steps, &last, &monitors);
     }
 }
 
 /// Orders each of `firsts` before each of `thens`, except where that would create a cycle.
-fn tie(steps: &mut [Draft], firsts: &[usize], thens: &[usize]) {
+fn add_ordering(steps: &mut [DraftStep], firsts: &[usize], thens: &[usize]) {
     for first in firsts {
-        let needed = all_needs(steps, *first);
+        let needed = all_prerequisites(steps, *first);
         for then in thens.iter().filter(|then| *then != first && !needed.contains(then)) {
-            steps[*then].needs.insert(*first);
+            steps[*then].prerequisites.insert(*first);
         }
     }
 }
 
 /// The direct and indirect prerequisites of a step.
-fn all_needs(steps: &[Draft], step: usize) -> BTreeSet<usize> {
+fn all_prerequisites(steps: &[DraftStep], step: usize) -> BTreeSet<usize> {
     let mut found = BTreeSet::new();
     let mut left = vec![step];
     while let Some(next) = left.pop() {
-        left.extend(steps[next].needs.iter().filter(|need| found.insert(**need)));
+        left.extend(steps[next].prerequisites.iter().filter(|need| found.insert(**need)));
     }
     found
 }

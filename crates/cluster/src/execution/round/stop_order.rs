@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::dependencies::{Dependencies, Resources};
+use crate::dependencies::{Dependencies, ResourceIndex};
 use crate::plan::{Plan, Task};
 use crate::state::ClusterState;
 use crate::{effective, volume_users};
@@ -24,7 +24,7 @@ pub(super) fn stop_order(plan: &Plan, state: &ClusterState) -> Vec<(Vec<usize>, 
         let found = stops.get(dependent).zip(stops.get(needed)).filter(|_| dependent != needed);
         pairs.extend(found.map(|(first, then)| (first.clone(), then.clone())));
     };
-    let resources = Resources::of(current);
+    let resources = ResourceIndex::of(current);
     // A volume that is taken out of its promotable clone is demoted, and no constraint refers to that any more.
     let providers = volume_users::providers(current);
     for it in volume_users::uses(current) {
@@ -36,18 +36,18 @@ pub(super) fn stop_order(plan: &Plan, state: &ClusterState) -> Vec<(Vec<usize>, 
         if deleted.is_empty() {
             break;
         }
-        let known = Resources::of(&revision.configuration);
-        let last_here: BTreeSet<&str> = deleted.iter().copied().filter(|id| known.root(id).is_some()).collect();
-        if last_here.is_empty() {
+        let known = ResourceIndex::of(&revision.configuration);
+        let last_defined: BTreeSet<&str> = deleted.iter().copied().filter(|id| known.root(id).is_some()).collect();
+        if last_defined.is_empty() {
             continue;
         }
         let former = effective::compiled(&revision.configuration);
-        let dependencies = Dependencies::of_orders(&former, &Resources::of(&former));
+        let dependencies = Dependencies::of_orders(&former, &ResourceIndex::of(&former));
         for id in stops.keys() {
             let needed = dependencies.needed_by(&[id]).into_iter();
-            needed.filter(|it| last_here.contains(id) || last_here.contains(it)).for_each(|it| order(id, it));
+            needed.filter(|it| last_defined.contains(id) || last_defined.contains(it)).for_each(|it| order(id, it));
         }
-        deleted.retain(|id| !last_here.contains(id));
+        deleted.retain(|id| !last_defined.contains(id));
     }
     pairs
 }

@@ -5,7 +5,7 @@ use super::*;
 const LEADER: LeaderId = LeaderId { term: 3, member: 1 };
 const OTHER: LeaderId = LeaderId { term: 4, member: 2 };
 
-fn start(counter: u64) -> Incarnation {
+fn incarnation_of(counter: u64) -> Incarnation {
     Incarnation { counter, random: counter }
 }
 
@@ -14,34 +14,34 @@ fn nodes(names: &[&str]) -> BTreeSet<String> {
 }
 
 /// A ledger, the latest incarnation of each node, and the next generation number.
-struct Table {
-    ledger: Ledger,
-    starts: BTreeMap<String, Incarnation>,
+struct Fixture {
+    ledger: GrantLedger,
+    incarnations: BTreeMap<String, Incarnation>,
     next: u64,
 }
 
-impl Table {
+impl Fixture {
     /// `a` holds the grant, and `a` and `b` are in sync.
     fn new() -> Self {
-        let starts = ["a", "b", "c"].map(|node| (node.to_owned(), start(1)));
-        let mut table = Self { ledger: Ledger::default(), starts: starts.into(), next: 100 };
-        let force = table.force("a", &[], None);
-        table.apply(force).unwrap();
-        let entry = Entry::Bumped { claim: table.claim() };
-        table.apply(entry).unwrap();
-        let entry = table.count("b");
-        table.apply(entry).unwrap();
-        table
+        let incarnations = ["a", "b", "c"].map(|node| (node.to_owned(), incarnation_of(1)));
+        let mut fixture = Self { ledger: GrantLedger::default(), incarnations: incarnations.into(), next: 100 };
+        let force = fixture.force("a", &[], None);
+        fixture.apply(force).unwrap();
+        let entry = GrantEntry::Bumped { claim: fixture.claim() };
+        fixture.apply(entry).unwrap();
+        let entry = fixture.count("b");
+        fixture.apply(entry).unwrap();
+        fixture
     }
 
-    fn apply_by(&mut self, by: LeaderId, entry: Entry) -> Result<(), Refusal> {
+    fn apply_by(&mut self, by: LeaderId, entry: GrantEntry) -> Result<(), GrantRefusal> {
         let before = self.ledger.clone();
-        let result = self.ledger.apply(by, "data", &entry, |node| self.starts.get(node).copied());
+        let result = self.ledger.apply(by, "data", &entry, |node| self.incarnations.get(node).copied());
         assert!(result.is_ok() || self.ledger == before, "a refused entry has changed something: {entry:?}");
         result
     }
 
-    fn apply(&mut self, entry: Entry) -> Result<(), Refusal> {
+    fn apply(&mut self, entry: GrantEntry) -> Result<(), GrantRefusal> {
         self.apply_by(LEADER, entry)
     }
 
@@ -49,10 +49,10 @@ impl Table {
         self.ledger.record("data").cloned().unwrap_or_default()
     }
 
-    fn claim(&self) -> Claim {
+    fn claim(&self) -> HolderClaim {
         let record = self.record();
-        let incarnation = record.holder.map_or(start(1), |holder| holder.incarnation);
-        Claim { epoch: record.epoch, incarnation, version: record.version }
+        let incarnation = record.holder.map_or(incarnation_of(1), |holder| holder.incarnation);
+        HolderClaim { epoch: record.epoch, incarnation, version: record.version }
     }
 
     fn generations(&mut self) -> BTreeMap<u16, u64> {
@@ -61,196 +61,210 @@ impl Table {
     }
 
     fn grantee(&self, node: &str) -> Grantee {
-        Grantee { node: node.into(), incarnation: self.starts[node] }
+        Grantee { node: node.into(), incarnation: self.incarnations[node] }
     }
 
-    fn grant(&mut self, node: &str, judged: Option<LeaderId>) -> Entry {
+    fn grant(&mut self, node: &str, expiry_checked_by: Option<LeaderId>) -> GrantEntry {
         let (grantee, after, generations) = (self.grantee(node), self.record().epoch, self.generations());
-        Entry::Grant { grantee, after, generations, judged }
+        GrantEntry::Grant { grantee, after, generations, judged: expiry_checked_by }
     }
 
-    fn force(&mut self, node: &str, lost: &[&str], judged: Option<LeaderId>) -> Entry {
+    fn force(&mut self, node: &str, lost: &[&str], expiry_checked_by: Option<LeaderId>) -> GrantEntry {
         let (grantee, version, generations) = (self.grantee(node), self.record().version, self.generations());
-        Entry::Force { grantee, lost: nodes(lost), version, found: BTreeMap::from([(0, 50)]), generations, judged }
+        GrantEntry::Force {
+            grantee,
+            lost: nodes(lost),
+            version,
+            found: BTreeMap::from([(0, 50)]),
+            generations,
+            judged: expiry_checked_by,
+        }
     }
 
-    fn drop(&mut self, node: &str) -> Entry {
-        Entry::Drop { claim: self.claim(), node: node.into(), generations: self.generations() }
+    fn drop(&mut self, node: &str) -> GrantEntry {
+        GrantEntry::Drop { claim: self.claim(), node: node.into(), generations: self.generations() }
     }
 
-    fn count(&self, node: &str) -> Entry {
-        Entry::Count { claim: self.claim(), replica: self.grantee(node) }
+    fn count(&self, node: &str) -> GrantEntry {
+        GrantEntry::Count { claim: self.claim(), replica: self.grantee(node) }
     }
 
-    fn counted(&self) -> BTreeSet<String> {
-        self.record().counted.into_keys().collect()
+    fn in_sync(&self) -> BTreeSet<String> {
+        self.record().in_sync.into_keys().collect()
     }
 }
 
 #[test]
 fn new_resource_has_no_in_sync_replica_until_forced() {
-    let mut table = Table::new();
-    table.ledger = Ledger::default();
-    let grant = table.grant("a", None);
-    assert_eq!(table.apply(grant), Err(Refusal::NotCounted("a".into())));
-    let force = table.force("a", &[], None);
-    table.apply(force).unwrap();
-    assert_eq!((table.record().epoch, table.counted()), (1, nodes(&["a"])));
-    assert_eq!(table.record().forced, [Forced { epoch: 1, node: "a".into(), lost: nodes(&[]) }]);
+    let mut fixture = Fixture::new();
+    fixture.ledger = GrantLedger::default();
+    let grant = fixture.grant("a", None);
+    assert_eq!(fixture.apply(grant), Err(GrantRefusal::NotCounted("a".into())));
+    let force = fixture.force("a", &[], None);
+    fixture.apply(force).unwrap();
+    assert_eq!((fixture.record().epoch, fixture.in_sync()), (1, nodes(&["a"])));
+    assert_eq!(fixture.record().forced, [ForcedGrant { epoch: 1, node: "a".into(), lost: nodes(&[]) }]);
 }
 
 #[test]
 fn a_takeover_leaves_the_successor_alone_with_a_new_generation() {
-    let mut table = Table::new();
-    let former = table.record().generations[&0].current;
-    let grant = table.grant("b", Some(LEADER));
-    table.apply(grant).unwrap();
-    let record = table.record();
-    assert_eq!((record.epoch, table.counted()), (2, nodes(&["b"])));
-    assert_eq!(record.generations[&0], Fork { current: table.next, parents: vec![former] });
+    let mut fixture = Fixture::new();
+    let former = fixture.record().generations[&0].current;
+    let grant = fixture.grant("b", Some(LEADER));
+    fixture.apply(grant).unwrap();
+    let record = fixture.record();
+    assert_eq!((record.epoch, fixture.in_sync()), (2, nodes(&["b"])));
+    assert_eq!(record.generations[&0], GenerationChain { current: fixture.next, parents: vec![former] });
     assert!(record.fits(&BTreeMap::from([(0, former | 1)])), "the flag of a Primary says nothing about the data");
     assert!(!record.fits(&BTreeMap::from([(0, 50)])) && !record.fits(&BTreeMap::new()), "an older disk, or none");
 }
 
 #[test]
 fn grant_after_a_release_keeps_the_in_sync_set() {
-    let mut table = Table::new();
-    let generations = table.record().generations;
-    let claim = table.claim();
-    table.apply(Entry::Release { claim, is_unfit: false }).unwrap();
-    let grant = table.grant("b", None);
-    table.apply(grant).unwrap();
-    assert_eq!((table.counted(), table.record().generations), (nodes(&["a", "b"]), generations));
+    let mut fixture = Fixture::new();
+    let generations = fixture.record().generations;
+    let claim = fixture.claim();
+    fixture.apply(GrantEntry::Release { claim, is_unfit: false }).unwrap();
+    let grant = fixture.grant("b", None);
+    fixture.apply(grant).unwrap();
+    assert_eq!((fixture.in_sync(), fixture.record().generations), (nodes(&["a", "b"]), generations));
 }
 
 #[test]
 fn takeover_is_refused_unless_the_writing_leader_saw_the_lease_expire() {
-    let mut table = Table::new();
-    for judged in [None, Some(OTHER)] {
-        let grant = table.grant("b", judged);
-        assert_eq!(table.apply(grant), Err(Refusal::Judgement));
-        let force = table.force("b", &["a"], judged);
-        assert_eq!(table.apply(force), Err(Refusal::Judgement));
+    let mut fixture = Fixture::new();
+    for expiry_checked_by in [None, Some(OTHER)] {
+        let grant = fixture.grant("b", expiry_checked_by);
+        assert_eq!(fixture.apply(grant), Err(GrantRefusal::Judgement));
+        let force = fixture.force("b", &["a"], expiry_checked_by);
+        assert_eq!(fixture.apply(force), Err(GrantRefusal::Judgement));
     }
-    let grant = table.grant("b", Some(OTHER));
-    table.apply_by(OTHER, grant).unwrap();
+    let grant = fixture.grant("b", Some(OTHER));
+    fixture.apply_by(OTHER, grant).unwrap();
 }
 
 #[test]
 fn late_grant_is_refused_after_another_grant() {
-    let mut table = Table::new();
-    let (late, prompt) = (table.grant("b", Some(LEADER)), table.grant("a", Some(LEADER)));
-    table.apply(prompt).unwrap();
-    assert_eq!(table.apply(late), Err(Refusal::Epoch { expected: 1, found: 2 }));
+    let mut fixture = Fixture::new();
+    let (late, prompt) = (fixture.grant("b", Some(LEADER)), fixture.grant("a", Some(LEADER)));
+    fixture.apply(prompt).unwrap();
+    assert_eq!(fixture.apply(late), Err(GrantRefusal::Epoch { expected: 1, found: 2 }));
 }
 
 #[test]
 fn only_the_latest_incarnation_of_an_in_sync_node_is_granted() {
-    let mut table = Table::new();
-    let grant = table.grant("c", Some(LEADER));
-    assert_eq!(table.apply(grant), Err(Refusal::NotCounted("c".into())));
-    let grant = table.grant("b", Some(LEADER));
-    table.starts.insert("b".into(), start(2));
-    assert_eq!(table.apply(grant), Err(Refusal::OldStart("b".into())));
+    let mut fixture = Fixture::new();
+    let grant = fixture.grant("c", Some(LEADER));
+    assert_eq!(fixture.apply(grant), Err(GrantRefusal::NotCounted("c".into())));
+    let grant = fixture.grant("b", Some(LEADER));
+    fixture.incarnations.insert("b".into(), incarnation_of(2));
+    assert_eq!(fixture.apply(grant), Err(GrantRefusal::OldStart("b".into())));
 }
 
 #[test]
 fn holder_proposal_that_commits_late_is_refused() {
-    let mut table = Table::new();
-    let (late_drop, drop) = (table.drop("b"), table.drop("b"));
-    table.apply(drop).unwrap();
-    let record = table.record();
-    assert_eq!(table.apply(late_drop), Err(Refusal::Version { expected: record.version - 1, found: record.version }));
-    let late_count = table.count("b");
-    let drop = table.drop("b");
-    table.apply(drop).unwrap();
-    assert!(matches!(table.apply(late_count), Err(Refusal::Version { .. })), "a drop ends an open count");
-    let late_drop = table.drop("a");
-    let count = table.count("b");
-    table.apply(count).unwrap();
-    let grant = table.grant("b", Some(LEADER));
-    table.apply(grant).unwrap();
-    assert_eq!(table.apply(late_drop), Err(Refusal::NotHolder), "another one holds it now");
+    let mut fixture = Fixture::new();
+    let (late_drop, drop) = (fixture.drop("b"), fixture.drop("b"));
+    fixture.apply(drop).unwrap();
+    let record = fixture.record();
+    assert_eq!(
+        fixture.apply(late_drop),
+        Err(GrantRefusal::Version { expected: record.version - 1, found: record.version })
+    );
+    let late_count = fixture.count("b");
+    let drop = fixture.drop("b");
+    fixture.apply(drop).unwrap();
+    assert!(matches!(fixture.apply(late_count), Err(GrantRefusal::Version { .. })), "a drop ends an open count");
+    let late_drop = fixture.drop("a");
+    let count = fixture.count("b");
+    fixture.apply(count).unwrap();
+    let grant = fixture.grant("b", Some(LEADER));
+    fixture.apply(grant).unwrap();
+    assert_eq!(fixture.apply(late_drop), Err(GrantRefusal::NotHolder), "another one holds it now");
 }
 
 #[test]
 fn the_last_replica_stays() {
-    let mut table = Table::new();
-    let drop = table.drop("a");
-    table.apply(drop).unwrap();
-    let drop = table.drop("b");
-    assert_eq!(table.apply(drop), Err(Refusal::LastReplica("b".into())), "the holder's own disk has failed before");
+    let mut fixture = Fixture::new();
+    let drop = fixture.drop("a");
+    fixture.apply(drop).unwrap();
+    let drop = fixture.drop("b");
+    assert_eq!(
+        fixture.apply(drop),
+        Err(GrantRefusal::LastReplica("b".into())),
+        "the holder's own disk has failed before"
+    );
 }
 
 #[test]
 fn parents_are_kept_until_the_new_generation_is_durable() {
-    let mut table = Table::new();
-    let first = table.record().generations[&0].current;
-    let drop = table.drop("c");
-    table.apply(drop).unwrap();
-    let second = table.record().generations[&0].current;
+    let mut fixture = Fixture::new();
+    let first = fixture.record().generations[&0].current;
+    let drop = fixture.drop("c");
+    fixture.apply(drop).unwrap();
+    let second = fixture.record().generations[&0].current;
     // The holder is lost before it writes that generation, and so is the next holder.
-    let grant = table.grant("b", Some(LEADER));
-    table.apply(grant).unwrap();
-    assert_eq!(table.record().generations[&0].parents, [second, first]);
-    table.starts.insert("b".into(), start(2));
-    let grant = table.grant("b", Some(LEADER));
-    table.apply(grant).unwrap();
-    assert_eq!(table.record().generations[&0].parents, [second, first], "a lone replica needs no new one");
-    let claim = table.claim();
-    table.apply(Entry::Bumped { claim }).unwrap();
-    assert!(table.record().generations[&0].parents.is_empty());
-    let claim = table.claim();
-    assert_eq!(table.apply(Entry::Bumped { claim }), Err(Refusal::Nothing));
+    let grant = fixture.grant("b", Some(LEADER));
+    fixture.apply(grant).unwrap();
+    assert_eq!(fixture.record().generations[&0].parents, [second, first]);
+    fixture.incarnations.insert("b".into(), incarnation_of(2));
+    let grant = fixture.grant("b", Some(LEADER));
+    fixture.apply(grant).unwrap();
+    assert_eq!(fixture.record().generations[&0].parents, [second, first], "a lone replica needs no new one");
+    let claim = fixture.claim();
+    fixture.apply(GrantEntry::Bumped { claim }).unwrap();
+    assert!(fixture.record().generations[&0].parents.is_empty());
+    let claim = fixture.claim();
+    assert_eq!(fixture.apply(GrantEntry::Bumped { claim }), Err(GrantRefusal::Nothing));
 }
 
 #[test]
 fn a_node_with_another_disk_is_not_granted_again() {
-    let mut table = Table::new();
-    let grant = table.grant("b", Some(LEADER));
-    table.apply(grant).unwrap();
-    let claim = table.claim();
-    table.apply(Entry::Release { claim, is_unfit: true }).unwrap();
-    let grant = table.grant("b", None);
-    assert_eq!(table.apply(grant), Err(Refusal::Unfit("b".into())));
-    let force = table.force("a", &[], None);
-    assert_eq!(table.apply(force), Err(Refusal::NotNamed("b".into())));
-    let force = table.force("a", &["b"], None);
-    table.apply(force).unwrap();
-    assert!(table.record().fits(&BTreeMap::from([(0, 50)])), "what the operator was shown is what counts now");
+    let mut fixture = Fixture::new();
+    let grant = fixture.grant("b", Some(LEADER));
+    fixture.apply(grant).unwrap();
+    let claim = fixture.claim();
+    fixture.apply(GrantEntry::Release { claim, is_unfit: true }).unwrap();
+    let grant = fixture.grant("b", None);
+    assert_eq!(fixture.apply(grant), Err(GrantRefusal::Unfit("b".into())));
+    let force = fixture.force("a", &[], None);
+    assert_eq!(fixture.apply(force), Err(GrantRefusal::NotNamed("b".into())));
+    let force = fixture.force("a", &["b"], None);
+    fixture.apply(force).unwrap();
+    assert!(fixture.record().fits(&BTreeMap::from([(0, 50)])), "what the operator was shown is what counts now");
 }
 
 #[test]
 fn forced_grant_accepts_any_generation_until_the_new_one_is_durable() {
-    let mut table = Table::new();
-    let force = table.force("b", &["a"], Some(LEADER));
-    table.apply(force).unwrap();
+    let mut fixture = Fixture::new();
+    let force = fixture.force("b", &["a"], Some(LEADER));
+    fixture.apply(force).unwrap();
     let other = BTreeMap::from([(0, 70)]);
-    assert!(table.record().fits(&other), "the word was about the replica, not about a number");
-    assert!(!table.record().fits(&BTreeMap::new()), "it has to have all volumes");
-    let claim = table.claim();
-    table.apply(Entry::Bumped { claim }).unwrap();
-    assert!(!table.record().fits(&other));
+    assert!(fixture.record().fits(&other), "the word was about the replica, not about a number");
+    assert!(!fixture.record().fits(&BTreeMap::new()), "it has to have all volumes");
+    let claim = fixture.claim();
+    fixture.apply(GrantEntry::Bumped { claim }).unwrap();
+    assert!(!fixture.record().fits(&other));
 }
 
 #[test]
 fn a_daemon_that_has_not_restarted_is_the_better_candidate() {
-    let mut table = Table::new();
-    table.starts.insert("a".into(), start(2));
-    let latest = |node: &str| table.starts.get(node).copied();
-    assert_eq!(table.record().candidates(latest), ["b", "a"]);
+    let mut fixture = Fixture::new();
+    fixture.incarnations.insert("a".into(), incarnation_of(2));
+    let latest = |node: &str| fixture.incarnations.get(node).copied();
+    assert_eq!(fixture.record().candidates(latest), ["b", "a"]);
 }
 
 #[test]
 fn forced_grant_is_undone_if_the_disk_is_unusable() {
-    let mut table = Table::new();
-    let before = table.record();
-    let force = table.force("b", &["a"], Some(LEADER));
-    table.apply(force).unwrap();
-    assert_eq!(table.counted(), nodes(&["b"]));
-    let claim = table.claim();
-    table.apply(Entry::Release { claim, is_unfit: true }).unwrap();
-    let after = table.record();
-    assert_eq!((after.counted, after.generations, after.forced), (before.counted, before.generations, before.forced));
+    let mut fixture = Fixture::new();
+    let before = fixture.record();
+    let force = fixture.force("b", &["a"], Some(LEADER));
+    fixture.apply(force).unwrap();
+    assert_eq!(fixture.in_sync(), nodes(&["b"]));
+    let claim = fixture.claim();
+    fixture.apply(GrantEntry::Release { claim, is_unfit: true }).unwrap();
+    let after = fixture.record();
+    assert_eq!((after.in_sync, after.generations, after.forced), (before.in_sync, before.generations, before.forced));
     assert!(after.unfit.contains_key("b") && after.before_force.is_none());
 }

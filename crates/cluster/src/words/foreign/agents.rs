@@ -3,9 +3,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::super::spelling::Spelled;
-use super::step::{Operation, Pairs, Step, pair};
-use crate::agent::{Metadata, Name};
+use super::super::spelling::OptionValue;
+use super::step::{ImportStep, OperationDefinition, Pairs, pair};
+use crate::agent::{AgentMetadata, AgentName};
 
 /// Agents that only Pacemaker provides. They are recognized where they are not installed.
 const PACEMAKER_AGENTS: [&str; 12] = [
@@ -27,12 +27,13 @@ const PACEMAKER_AGENTS: [&str; 12] = [
 pub(super) const DRBD_AGENTS: [&str; 2] = ["ocf:linbit:drbd", "ocf:heartbeat:drbd"];
 
 /// An operation that an agent recommends: name, timeout and interval in seconds, and role.
-type Recommended = (&'static str, u64, u64, Option<&'static str>);
+type RecommendedOperation = (&'static str, u64, u64, Option<&'static str>);
 
 /// What Pacemaker reports for classes without metadata of their own, and what DRBD's agent recommends.
-const UNIT: &[Recommended] = &[("start", 100, 0, None), ("stop", 100, 0, None), ("monitor", 100, 60, None)];
-const INIT_SCRIPT: &[Recommended] = &[("start", 15, 0, None), ("stop", 15, 0, None), ("monitor", 15, 15, None)];
-const DRBD: &[Recommended] = &[
+const UNIT: &[RecommendedOperation] = &[("start", 100, 0, None), ("stop", 100, 0, None), ("monitor", 100, 60, None)];
+const INIT_SCRIPT: &[RecommendedOperation] =
+    &[("start", 15, 0, None), ("stop", 15, 0, None), ("monitor", 15, 15, None)];
+const DRBD: &[RecommendedOperation] = &[
     ("start", 240, 0, None),
     ("promote", 90, 0, None),
     ("demote", 90, 0, None),
@@ -46,10 +47,10 @@ const DRBD: &[Recommended] = &[
 pub(super) const PCS_MONITOR_INTERVAL: &str = "60s";
 
 /// Parameter names: the old one and the new one.
-pub(super) type Renamed = &'static [(&'static str, &'static str)];
+pub(super) type ParameterRenames = &'static [(&'static str, &'static str)];
 
 /// Linux-HA's fencing plugins, the fence agents for the same hardware, and their parameters.
-const PLUGINS: [(&str, &str, Renamed); 3] = [
+const PLUGINS: [(&str, &str, ParameterRenames); 3] = [
     (
         "external/ipmi",
         "fence_ipmilan",
@@ -77,23 +78,23 @@ const PLUGINS: [(&str, &str, Renamed); 3] = [
 ];
 
 /// The agents of this machine.
-pub(super) struct Agents<'a> {
+pub(super) struct InstalledAgents<'a> {
     installed: &'a [String],
-    describe: &'a mut dyn FnMut(&str) -> Option<Metadata>,
-    described: BTreeMap<String, Option<Metadata>>,
+    describe: &'a mut dyn FnMut(&str) -> Option<AgentMetadata>,
+    metadata_cache: BTreeMap<String, Option<AgentMetadata>>,
 }
 
-impl<'a> Agents<'a> {
-    pub(super) fn new(installed: &'a [String], describe: &'a mut dyn FnMut(&str) -> Option<Metadata>) -> Self {
-        Self { installed, describe, described: BTreeMap::new() }
+impl<'a> InstalledAgents<'a> {
+    pub(super) fn new(installed: &'a [String], describe: &'a mut dyn FnMut(&str) -> Option<AgentMetadata>) -> Self {
+        Self { installed, describe, metadata_cache: BTreeMap::new() }
     }
 
-    pub(super) fn metadata(&mut self, agent: &str) -> Option<&Metadata> {
-        if !self.described.contains_key(agent) {
+    pub(super) fn metadata(&mut self, agent: &str) -> Option<&AgentMetadata> {
+        if !self.metadata_cache.contains_key(agent) {
             let metadata = self.installed.iter().any(|it| it == agent).then(|| (self.describe)(agent)).flatten();
-            self.described.insert(agent.to_owned(), metadata);
+            self.metadata_cache.insert(agent.to_owned(), metadata);
         }
-        self.described.get(agent)?.as_ref()
+        self.metadata_cache.get(agent)?.as_ref()
     }
 
     /// Whether the agent is known to be missing on this machine.
@@ -106,7 +107,7 @@ impl<'a> Agents<'a> {
         // Status output prints two colons after the class.
         let written = written.replacen("ocf::", "ocf:", 1);
         let kind = written.strip_prefix("ocf:").unwrap_or(&written);
-        if kind.contains(':') || kind.starts_with('@') || kind.parse::<Name>().is_ok() {
+        if kind.contains(':') || kind.starts_with('@') || kind.parse::<AgentName>().is_ok() {
             return written;
         }
         if kind.starts_with("fence_") {
@@ -124,8 +125,8 @@ impl<'a> Agents<'a> {
     }
 
     /// The operations that `pcs resource create` adds by default, or `None` if the agent's metadata is not available.
-    pub(super) fn recommended(&mut self, agent: &str) -> Option<Vec<Operation>> {
-        let seconds = |(name, timeout, interval, role): &Recommended| {
+    pub(super) fn recommended(&mut self, agent: &str) -> Option<Vec<OperationDefinition>> {
+        let seconds = |(name, timeout, interval, role): &RecommendedOperation| {
             let [timeout, interval] = [timeout, interval].map(|it| Duration::from_secs(*it));
             (*name, Some(timeout), Some(interval), *role, None, None)
         };
@@ -158,7 +159,7 @@ impl<'a> Agents<'a> {
                 ("start-delay", delay.map(|it| it.show())),
             ];
             let options = options.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect();
-            operations.push(Operation { name: name.to_owned(), options });
+            operations.push(OperationDefinition { name: name.to_owned(), options });
         }
         Some(operations)
     }
@@ -166,7 +167,7 @@ impl<'a> Agents<'a> {
 
 /// Replaces a Linux-HA fencing plugin by the fence agent for the same hardware. Returns a warning if it did.
 /// The error is a plugin that has no such agent.
-pub(super) fn replace_plugin(kind: &mut String, parameters: &mut Pairs) -> Result<Option<Step>, String> {
+pub(super) fn replace_plugin(kind: &mut String, parameters: &mut Pairs) -> Result<Option<ImportStep>, String> {
     let Some((plugin, agent, renamed)) = PLUGINS.iter().find(|(plugin, ..)| plugin == kind) else {
         let why = format!("shimai cannot run the Linux-HA plugin {kind}; choose an agent from `shimai stonith agents`");
         return if kind.contains('/') { Err(why) } else { Ok(None) };
@@ -180,7 +181,7 @@ pub(super) fn replace_plugin(kind: &mut String, parameters: &mut Pairs) -> Resul
     }
     (*agent).clone_into(kind);
 
-    Ok(Some(Step::Warning(format!(
+    Ok(Some(ImportStep::Warning(format!(
         "the plugin {plugin} is replaced by {agent}; check its parameters with `shimai stonith describe {agent}`"
     ))))
 }

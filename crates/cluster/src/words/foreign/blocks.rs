@@ -1,7 +1,7 @@
 //! The syntax of corosync.conf(5) and keepalived.conf(5): lines of words, in blocks with braces.
 
 use super::keepalived;
-use super::step::{Member, Step, Steps, at, membership};
+use super::step::{ImportStep, ImportSteps, MemberDefinition, at, membership};
 
 /// Either format has four levels at most.
 const DEPTH_MAX: usize = 16;
@@ -12,10 +12,10 @@ const KNOWN: [&str; 7] =
 
 /// A line, with the lines in the braces after it.
 #[derive(Default)]
-pub(super) struct Block<'a> {
+pub(super) struct ConfigBlock<'a> {
     pub(super) line: usize,
     pub(super) words: Vec<&'a str>,
-    pub(super) inner: Vec<Block<'a>>,
+    pub(super) children: Vec<ConfigBlock<'a>>,
 }
 
 /// Splits a line into words and braces. A quoted string is one word, and `#` or `!` starts a comment.
@@ -36,7 +36,7 @@ fn tokens(line: &str) -> Vec<&str> {
     found
 }
 
-impl<'a> Block<'a> {
+impl<'a> ConfigBlock<'a> {
     /// With `is_embedded`, the lines outside the known blocks are skipped.
     fn parse(text: &'a str, is_embedded: bool) -> Result<Self, (usize, &'static str)> {
         let (mut outer, mut open) = (Vec::<Self>::new(), Self::default());
@@ -47,16 +47,16 @@ impl<'a> Block<'a> {
             for piece in tokens(text).split_inclusive(|token| ["{", "}"].contains(token)) {
                 let words: Vec<&str> =
                     piece.iter().filter(|it| !["{", "}"].contains(it)).map(|it| it.trim_matches('"')).collect();
-                open.inner.extend((!words.is_empty()).then_some(Self { line, words, inner: Vec::new() }));
+                open.children.extend((!words.is_empty()).then_some(Self { line, words, children: Vec::new() }));
                 if piece.ends_with(&["{"]) {
-                    let named = open.inner.pop().filter(|_| outer.len() < DEPTH_MAX);
+                    let named = open.children.pop().filter(|_| outer.len() < DEPTH_MAX);
                     outer.push(std::mem::replace(
                         &mut open,
                         named.ok_or((line, "this block has no name, or is nested too deeply"))?,
                     ));
                 } else if piece.ends_with(&["}"]) {
                     let closed = std::mem::replace(&mut open, outer.pop().ok_or((line, "unmatched closing brace"))?);
-                    open.inner.push(closed);
+                    open.children.push(closed);
                 }
             }
         }
@@ -68,7 +68,7 @@ impl<'a> Block<'a> {
     }
 
     pub(super) fn all(&self, name: &str) -> impl Iterator<Item = &Self> {
-        self.inner.iter().filter(move |block| block.name() == name)
+        self.children.iter().filter(move |block| block.name() == name)
     }
 
     /// The word after the name. corosync.conf needs no blank after its colon.
@@ -93,27 +93,27 @@ pub(super) fn is_present(text: &str) -> bool {
 }
 
 /// With `is_embedded`, the blocks stand among commands and their output.
-pub(super) fn steps(text: &str, is_embedded: bool) -> Steps {
-    let file = match Block::parse(text, is_embedded) {
+pub(super) fn steps(text: &str, is_embedded: bool) -> ImportSteps {
+    let file = match ConfigBlock::parse(text, is_embedded) {
         Ok(file) => file,
-        Err((line, why)) => return vec![(line, Step::LeftOut(why.into()))],
+        Err((line, why)) => return vec![(line, ImportStep::LeftOut(why.into()))],
     };
     let mut steps = corosync(&file);
     steps.extend(keepalived::steps(&file));
     steps
 }
 
-fn corosync(file: &Block<'_>) -> Steps {
+fn corosync(file: &ConfigBlock<'_>) -> ImportSteps {
     let cluster = file.all("totem").find_map(|it| it.value("cluster_name")).unwrap_or("NAME");
-    let mut steps = Steps::new();
+    let mut steps = ImportSteps::new();
     for list in file.all("nodelist") {
-        let members = list.all("node").map(|node| Member {
+        let members = list.all("node").map(|node| MemberDefinition {
             name: node.value("name").or(node.value("ring0_addr")).unwrap_or_default(),
             addresses: node
-                .inner
+                .children
                 .iter()
                 .filter(|it| it.name().ends_with("_addr"))
-                .filter_map(Block::argument)
+                .filter_map(ConfigBlock::argument)
                 .collect(),
             votes: node.value("quorum_votes").unwrap_or("1"),
         });
@@ -123,11 +123,11 @@ fn corosync(file: &Block<'_>) -> Steps {
     if let Some(totem) = file.all("totem").next().filter(|_| steps.is_empty()) {
         let warning =
             "corosync.conf has no nodelist: create the cluster with `shimai cluster init` and `shimai cluster join`";
-        steps.push((totem.line, Step::Warning(warning.into())));
+        steps.push((totem.line, ImportStep::Warning(warning.into())));
     }
     for device in file.all("quorum").flat_map(|quorum| quorum.all("device")) {
         let warning = "for a quorum device, add a third member: shimai cluster join --arbiter";
-        steps.push((device.line, Step::Warning(warning.into())));
+        steps.push((device.line, ImportStep::Warning(warning.into())));
     }
     steps
 }

@@ -1,14 +1,14 @@
-//! Replaces DRBD's agent by the built-in `volume`, and adds the `disk` resources that create the block devices.
+//! Replaces DRBD's agent by the built-in `volume`, and adds the `disk_steps` resources that create the block devices.
 //!
-//! Kernel DRBD has its devices wherever it runs. A shimai volume has one only where a `disk` resource runs, so each
+//! Kernel DRBD has its devices wherever it runs. A shimai volume has one only where a `disk_steps` resource runs, so each
 //! volume that anything depends on gets one, before its first user.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::super::draft::{all, constraints, for_each_primitive, parts, root, unused_name};
+use super::super::draft::{all, children, constraints, for_each_primitive, root, unused_name};
 use super::agents::DRBD_AGENTS;
-use super::builder::{Builder, Placed};
-use super::step::{Step, command, identifier};
+use super::builder::{Builder, LocatedStep};
+use super::step::{ImportStep, command, identifier};
 use crate::configuration::{Configuration, OrderedAction, Primitive, Role, Service, ServiceKind};
 use crate::effective::volumes;
 use crate::score::Score;
@@ -18,14 +18,14 @@ const STORAGE_AGENTS: [&str; 9] =
     ["LVM", "LVM-activate", "Filesystem", "mount", "iSCSILogicalUnit", "VirtualDomain", "Xen", "Raid1", "ZFS"];
 
 /// Maps a device path to its `RESOURCE/VOLUME`.
-pub(super) type Devices = BTreeMap<String, String>;
+pub(super) type DevicePaths = BTreeMap<String, String>;
 
 /// Finds the devices of the DRBD resources that a transcript shows.
-pub(super) fn devices_in(text: &str) -> Devices {
+pub(super) fn devices_in(text: &str) -> DevicePaths {
     let text = text.replace('{', " { ").replace(';', " ");
     let lines = text.lines().map(|line| line.split('#').next().unwrap_or_default());
     let words: Vec<&str> = lines.flat_map(str::split_whitespace).map(|word| word.trim_matches('"')).collect();
-    let (mut devices, mut resource, mut volume) = (Devices::new(), None, "0");
+    let (mut devices, mut resource, mut volume) = (DevicePaths::new(), None, "0");
     for window in words.windows(3) {
         let device = match *window {
             ["resource", name, "{"] => {
@@ -68,7 +68,7 @@ fn paths(value: &str) -> impl Iterator<Item = &str> {
     })
 }
 
-pub(super) fn adopt(builder: &mut Builder<'_>, devices: &Devices) {
+pub(super) fn convert_drbd_resources(builder: &mut Builder<'_>, devices: &DevicePaths) {
     let replaced = replace_agents(builder);
     warn_about_handler_constraints(builder);
     let mut users = direct_users(builder, devices);
@@ -79,7 +79,7 @@ pub(super) fn adopt(builder: &mut Builder<'_>, devices: &Devices) {
         let id = unused_name(builder.configuration(), &identifier(&resource));
         let warning = format!("no cluster resource runs the DRBD resource {resource}, so the volume {id} is added");
         let create = command("resource create", [&id, "volume", &format!("drbd_resource={resource}"), "promotable"]);
-        builder.run(&[(id.clone(), create), (id, Step::Warning(warning))]);
+        builder.run(&[(id.clone(), create), (id, ImportStep::Warning(warning))]);
     }
     for (holder, resource) in volumes(builder.configuration()) {
         let mut own: BTreeMap<String, String> = BTreeMap::new();
@@ -88,7 +88,7 @@ pub(super) fn adopt(builder: &mut Builder<'_>, devices: &Devices) {
         let used: Vec<String> = users.keys().filter(|volume| resource_of(volume) == resource).cloned().collect();
         for (volume, (device, users)) in used.iter().filter_map(|volume| users.remove_entry(volume)) {
             own.remove(&volume);
-            let steps = disk(builder.configuration(), &holder, &volume, &device, &users);
+            let steps = disk_steps(builder.configuration(), &holder, &volume, &device, &users);
             builder.run(&steps);
         }
         if !replaced.contains(&holder) {
@@ -100,22 +100,22 @@ pub(super) fn adopt(builder: &mut Builder<'_>, devices: &Devices) {
             let warning = format!(
                 "the devices of {resource} are not known, so only its volume 0 gets a disk; import its .res file too"
             );
-            builder.run(&[(holder.clone(), Step::Warning(warning))]);
+            builder.run(&[(holder.clone(), ImportStep::Warning(warning))]);
         }
         for (volume, device) in own.iter().filter(|_| !users.is_empty()) {
-            let mut steps = disk(builder.configuration(), &holder, volume, device, &users);
+            let mut steps = disk_steps(builder.configuration(), &holder, volume, device, &users);
             let warning = format!(
                 "{} may use {device} without naming it, so it starts after a disk for {volume}; that is a loop device, which an LVM filter must accept",
                 users.join(", ")
             );
             steps.extend(
-                steps.iter().any(|(_, step)| step.is_change()).then(|| (holder.clone(), Step::Warning(warning))),
+                steps.iter().any(|(_, step)| step.is_change()).then(|| (holder.clone(), ImportStep::Warning(warning))),
             );
             builder.run(&steps);
         }
         if users.is_empty() && used.is_empty() {
             let warning = format!("no resource depends on {holder}, so it gets no disk and has no block device");
-            builder.run(&[(holder, Step::Warning(warning))]);
+            builder.run(&[(holder, ImportStep::Warning(warning))]);
         }
     }
 }
@@ -127,9 +127,9 @@ fn warn_about_handler_constraints(builder: &mut Builder<'_>) {
         let text = format!(
             "this constraint of DRBD's fence-peer handler prevents a failover; when both disks are UpToDate: shimai constraint remove {id}"
         );
-        (id.clone(), Step::Warning(text))
+        (id.clone(), ImportStep::Warning(text))
     };
-    let warnings: Vec<Placed> = ids.map(warning).collect();
+    let warnings: Vec<LocatedStep> = ids.map(warning).collect();
     builder.messages.extend(warnings);
 }
 
@@ -150,14 +150,15 @@ fn replace_agents(builder: &mut Builder<'_>) -> BTreeSet<String> {
     let configuration = builder.configuration_mut();
     for_each_primitive(&mut configuration.services, &mut replace);
     configuration.templates.iter_mut().for_each(|template| replace(&mut template.primitive));
-    let warning =
-        |name| ("volume".to_owned(), Step::Warning(format!("{name} is not imported: shimai has no such setting")));
+    let warning = |name| {
+        ("volume".to_owned(), ImportStep::Warning(format!("{name} is not imported: shimai has no such setting")))
+    };
     builder.messages.extend(dropped.into_iter().map(warning));
     replaced
 }
 
 /// By volume: its device, and the resources whose parameters name that device.
-fn direct_users(builder: &mut Builder<'_>, devices: &Devices) -> BTreeMap<String, (String, Vec<String>)> {
+fn direct_users(builder: &mut Builder<'_>, devices: &DevicePaths) -> BTreeMap<String, (String, Vec<String>)> {
     let (mut users, mut provided, mut messages) =
         (BTreeMap::<_, (String, Vec<String>)>::new(), BTreeSet::new(), Vec::new());
     let configuration = builder.configuration().written_out();
@@ -174,7 +175,7 @@ fn direct_users(builder: &mut Builder<'_>, devices: &Devices) -> BTreeMap<String
                 .map(|it| if it.contains('/') { it.to_owned() } else { format!("{it}/0") });
             let Some(volume) = devices.get(device).cloned().or(by_name) else {
                 let why = format!("no resource provides {device}; also pass the .res file that defines it");
-                messages.push(((*id).clone(), Step::LeftOut(why)));
+                messages.push(((*id).clone(), ImportStep::LeftOut(why)));
                 continue;
             };
             match users.entry(volume).or_insert_with(|| (device.to_owned(), Vec::new())) {
@@ -182,7 +183,7 @@ fn direct_users(builder: &mut Builder<'_>, devices: &Devices) -> BTreeMap<String
                 (known, _) => {
                     let why =
                         format!("a disk has one path, but {device} is also named {known}; use one of them everywhere");
-                    messages.push(((*id).clone(), Step::LeftOut(why)));
+                    messages.push(((*id).clone(), ImportStep::LeftOut(why)));
                 }
             }
         }
@@ -193,8 +194,8 @@ fn direct_users(builder: &mut Builder<'_>, devices: &Devices) -> BTreeMap<String
 
 /// The resources that must run with the promoted volume or after it. Where some of them are storage, only those.
 fn indirect_users(configuration: &Configuration, holder: &str) -> Vec<String> {
-    let outermost = |id: &str| root(&configuration.services, id).map(|it| it.id.as_str());
-    let own = outermost(holder);
+    let top_level = |id: &str| root(&configuration.services, id).map(|it| it.id.as_str());
+    let own = top_level(holder);
     // Each pair: a resource, and one that depends on it.
     let mut edges: Vec<(&str, &str)> = Vec::new();
     let together = configuration
@@ -206,12 +207,12 @@ fn indirect_users(configuration: &Configuration, holder: &str) -> Vec<String> {
             [(it.primary.as_str(), it.dependent.as_str()), (it.dependent.as_str(), it.primary.as_str())]
         }),
     );
-    let is_up = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
-    let orders = configuration.orders.iter().filter(|it| is_up(it.first_action) && is_up(it.then_action));
+    let is_start = |action| matches!(action, OrderedAction::Start | OrderedAction::Promote);
+    let orders = configuration.orders.iter().filter(|it| is_start(it.first_action) && is_start(it.then_action));
     let mut ordered: Vec<(&str, &str)> = orders.map(|it| (it.first.as_str(), it.then.as_str())).collect();
     for order in &configuration.order_sets {
         let members: Vec<&String> =
-            order.sets.iter().filter(|it| is_up(it.action)).flat_map(|it| &it.set.services).collect();
+            order.sets.iter().filter(|it| is_start(it.action)).flat_map(|it| &it.set.services).collect();
         ordered.extend(members.windows(2).map(|pair| (pair[0].as_str(), pair[1].as_str())));
     }
     for colocation in configuration.colocation_sets.iter().filter(|it| it.score == Score::ALWAYS) {
@@ -222,7 +223,7 @@ fn indirect_users(configuration: &Configuration, holder: &str) -> Vec<String> {
     }
     let reachable = |edges: &mut dyn Iterator<Item = (&str, &str)>| {
         let mut next = BTreeMap::<_, Vec<_>>::new();
-        edges.for_each(|(from, to)| next.entry(outermost(from)).or_default().push(outermost(to)));
+        edges.for_each(|(from, to)| next.entry(top_level(from)).or_default().push(top_level(to)));
         let (mut found, mut left) = (BTreeSet::new(), vec![own]);
         while let Some(id) = left.pop() {
             left.extend(next.get(&id).into_iter().flatten().filter(|it| found.insert(**it)));
@@ -250,7 +251,13 @@ fn indirect_users(configuration: &Configuration, holder: &str) -> Vec<String> {
 }
 
 /// The steps that add a disk before `users`: in their group if they share one, and otherwise with constraints.
-fn disk(configuration: &Configuration, holder: &str, volume: &str, device: &str, users: &[String]) -> Vec<Placed> {
+fn disk_steps(
+    configuration: &Configuration,
+    holder: &str,
+    volume: &str,
+    device: &str,
+    users: &[String],
+) -> Vec<LocatedStep> {
     let mut roots: Vec<&Service> = users.iter().filter_map(|user| root(&configuration.services, user)).collect();
     roots.dedup_by_key(|it| &it.id);
     let Some(first) = users.first() else { return Vec::new() };
@@ -262,17 +269,20 @@ fn disk(configuration: &Configuration, holder: &str, volume: &str, device: &str,
     let is_clone = |it: &&Service| matches!(it.kind, ServiceKind::Clone(_));
     let steps = match roots[..] {
         _ if roots.iter().any(is_clone) => {
-            vec![Step::LeftOut(format!("cannot provide {device} on several nodes: only one node serves a volume"))]
+            vec![ImportStep::LeftOut(format!(
+                "cannot provide {device} on several nodes: only one node serves a volume"
+            ))]
         }
-        [group] if !parts(group).is_empty() => {
+        [group] if !children(group).is_empty() => {
             let mut steps = vec![create(&["--group", &group.id, "--before", first])];
             let outer = root(&configuration.services, holder).map_or(holder, |it| &it.id);
             // With DRBD's auto-promote, nothing ties the group to the volume yet.
             let in_set =
                 configuration.colocation_sets.iter().flat_map(|it| &it.sets).flat_map(|(set, _)| &set.services);
-            let mut tied = configuration.colocations.iter().flat_map(|it| [&it.primary, &it.dependent]).chain(in_set);
-            if outer != holder && !tied.any(|it| it == outer || it == holder) {
-                steps.push(Step::Warning(format!(
+            let mut colocated =
+                configuration.colocations.iter().flat_map(|it| [&it.primary, &it.dependent]).chain(in_set);
+            if outer != holder && !colocated.any(|it| it == outer || it == holder) {
+                steps.push(ImportStep::Warning(format!(
                     "{} uses {device}, so constraints are added that start it where {outer} is promoted",
                     group.id
                 )));
@@ -282,13 +292,13 @@ fn disk(configuration: &Configuration, holder: &str, volume: &str, device: &str,
             steps
         }
         _ => {
-            let tie = |it: &&Service| {
+            let colocate = |it: &&Service| {
                 [
                     command("constraint colocation add", [&it.id, "with", &id]),
                     command("constraint order", [&id, "then", &it.id]),
                 ]
             };
-            [create(&["--with", holder])].into_iter().chain(roots.iter().flat_map(tie)).collect()
+            [create(&["--with", holder])].into_iter().chain(roots.iter().flat_map(colocate)).collect()
         }
     };
     steps.into_iter().map(|step| (first.clone(), step)).collect()

@@ -1,7 +1,9 @@
 //! Heartbeat's haresources. Each line is a preferred node and the resources that start on it, from left to right.
 
 use super::super::spelling::is_name;
-use super::step::{Definition, Origin, Pairs, Step, Steps, Words, at, command, identifier, no_equivalent, pair};
+use super::step::{
+    ImportStep, ImportSteps, Origin, Pairs, ResourceDefinition, Words, at, command, identifier, no_equivalent, pair,
+};
 
 /// Heartbeat's scripts, the agents that replace them, and the parameters that their arguments become.
 const SCRIPTS: [(&str, &str, &[&str]); 5] = [
@@ -41,8 +43,8 @@ pub(super) fn is_haresources(text: &str) -> bool {
     !lines.is_empty() && lines.iter().all(|(_, words)| is_line(words))
 }
 
-pub(super) fn steps(text: &str) -> Steps {
-    let mut steps = Steps::new();
+pub(super) fn steps(text: &str) -> ImportSteps {
+    let mut steps = ImportSteps::new();
     for (number, (line, words)) in (1..).zip(lines(text)) {
         let (group, mut found, mut members, mut volumes) =
             (format!("group-{number}"), Vec::new(), Words::new(), Words::new());
@@ -56,22 +58,22 @@ pub(super) fn steps(text: &str) -> Steps {
                     volumes.push(id);
                 }
                 (.., Some((agent, parameters))) => {
-                    found.push(Step::Create(Box::new(Definition {
+                    found.push(ImportStep::Create(Box::new(ResourceDefinition {
                         id: id.clone(),
                         agent,
                         parameters,
-                        ..Definition::default()
+                        ..ResourceDefinition::default()
                     })));
                     members.push(id);
                 }
-                _ => found.push(Step::LeftOut(no_equivalent(word))),
+                _ => found.push(ImportStep::LeftOut(no_equivalent(word))),
             }
         }
         if !members.is_empty() {
-            found.push(Step::Group { id: group.clone(), members, position: Vec::new(), origin: Origin::Other });
+            found.push(ImportStep::Group { id: group.clone(), members, position: Vec::new(), origin: Origin::Other });
             found.extend(volumes.iter().flat_map(|volume| super::rgmanager::on_volume(&group, volume)));
             found.push(command("constraint location", [&group, "prefers", &format!("{}=100", words[0])]));
-            found.push(Step::Warning(format!(
+            found.push(ImportStep::Warning(format!(
                 "{group} returns to its preferred node; for `auto_failback off`: shimai resource meta {group} resource-stickiness=INFINITY"
             )));
         }

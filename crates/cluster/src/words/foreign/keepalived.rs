@@ -2,18 +2,18 @@
 
 use std::collections::BTreeMap;
 
-use super::blocks::Block;
-use super::step::{Definition, Origin, Pairs, Step, Steps, at, identifier, no_equivalent, pair};
-use crate::address::parameters::Parameters;
+use super::blocks::ConfigBlock;
+use super::step::{ImportStep, ImportSteps, Origin, Pairs, ResourceDefinition, at, identifier, no_equivalent, pair};
+use crate::address::parameters::VipParameters;
 
-pub(super) fn steps(file: &Block<'_>) -> Steps {
-    let mut steps = Steps::new();
+pub(super) fn steps(file: &ConfigBlock<'_>) -> ImportSteps {
+    let mut steps = ImportSteps::new();
     let mut sync_groups = BTreeMap::new();
     for group in file.all("vrrp_sync_group") {
-        let members = group.all("group").flat_map(|list| &list.inner).flat_map(|line| &line.words);
+        let members = group.all("group").flat_map(|list| &list.children).flat_map(|line| &line.words);
         sync_groups.extend(members.map(|member| (*member, group.argument().unwrap_or_default())));
     }
-    for block in &file.inner {
+    for block in &file.children {
         let name = block.argument().unwrap_or_default();
         match block.name() {
             "vrrp_instance" => instance(block, &identifier(sync_groups.get(name).unwrap_or(&name)), &mut steps),
@@ -21,12 +21,15 @@ pub(super) fn steps(file: &Block<'_>) -> Steps {
             "virtual_server" => {
                 steps.push((
                     block.line,
-                    Step::Note("keep keepalived for load balancing; its HTTP_GET check can use /health".into()),
+                    ImportStep::Note("keep keepalived for load balancing; its HTTP_GET check can use /health".into()),
                 ));
             }
-            "include" => steps.push((block.line, Step::Include(name.into()))),
-            name @ ("static_ipaddress" | "static_routes" | "static_rules") if !block.inner.is_empty() => {
-                steps.push((block.line, Step::Warning(format!("{name} is not imported: shimai has no such setting"))));
+            "include" => steps.push((block.line, ImportStep::Include(name.into()))),
+            name @ ("static_ipaddress" | "static_routes" | "static_rules") if !block.children.is_empty() => {
+                steps.push((
+                    block.line,
+                    ImportStep::Warning(format!("{name} is not imported: shimai has no such setting")),
+                ));
             }
             _ => {}
         }
@@ -34,10 +37,10 @@ pub(super) fn steps(file: &Block<'_>) -> Steps {
     steps
 }
 
-fn instance(block: &Block<'_>, group: &str, steps: &mut Steps) {
+fn instance(block: &ConfigBlock<'_>, group: &str, steps: &mut ImportSteps) {
     let name = identifier(block.argument().unwrap_or_default());
     let entries = |prefix: &'static str| {
-        block.inner.iter().filter(move |it| it.name().starts_with(prefix)).flat_map(|it| &it.inner)
+        block.children.iter().filter(move |it| it.name().starts_with(prefix)).flat_map(|it| &it.children)
     };
     let addresses = entries("virtual_ipaddress").map(|entry| (entry.line, "vip", address(entry, block)));
     let routes = entries("virtual_routes").map(|entry| (entry.line, "ocf:heartbeat:Route", route(entry)));
@@ -45,43 +48,51 @@ fn instance(block: &Block<'_>, group: &str, steps: &mut Steps) {
         let id = format!("{name}-{number}");
         match parameters {
             Ok(parameters) => {
-                let definition =
-                    Definition { id: id.clone(), agent: agent.into(), parameters, ..Definition::default() };
-                let join =
-                    Step::Group { id: group.into(), members: vec![id], position: Vec::new(), origin: Origin::Other };
-                steps.extend(at(line, [Step::Create(Box::new(definition)), join]));
+                let definition = ResourceDefinition {
+                    id: id.clone(),
+                    agent: agent.into(),
+                    parameters,
+                    ..ResourceDefinition::default()
+                };
+                let join = ImportStep::Group {
+                    id: group.into(),
+                    members: vec![id],
+                    position: Vec::new(),
+                    origin: Origin::Other,
+                };
+                steps.extend(at(line, [ImportStep::Create(Box::new(definition)), join]));
             }
-            Err(why) => steps.push((line, Step::LeftOut(why))),
+            Err(why) => steps.push((line, ImportStep::LeftOut(why))),
         }
     }
-    for inner in &block.inner {
+    for inner in &block.children {
         let step = match inner.name() {
-            "virtual_rules" => Step::LeftOut(no_equivalent("virtual_rules")),
-            "include" => Step::LeftOut(no_equivalent("include")),
+            "virtual_rules" => ImportStep::LeftOut(no_equivalent("virtual_rules")),
+            "include" => ImportStep::LeftOut(no_equivalent("include")),
             "use_vmac" | "use_ipvlan" => {
-                Step::Warning(format!("{} is not imported: shimai has no such setting", inner.name()))
+                ImportStep::Warning(format!("{} is not imported: shimai has no such setting", inner.name()))
             }
             _ => continue,
         };
         steps.push((inner.line, step));
     }
     let priorities = format!("for the priorities of {group}: shimai constraint location {group} prefers NODE=100");
-    steps.extend(at(block.line, scripts(block, group).into_iter().chain([Step::Note(priorities)])));
+    steps.extend(at(block.line, scripts(block, group).into_iter().chain([ImportStep::Note(priorities)])));
 }
 
 /// Scripts run on every node, whichever has the address, so no resource has the same meaning.
-fn scripts(block: &Block<'_>, group: &str) -> Option<Step> {
-    let mut names: Vec<&str> = block.inner.iter().map(Block::name).collect();
+fn scripts(block: &ConfigBlock<'_>, group: &str) -> Option<ImportStep> {
+    let mut names: Vec<&str> = block.children.iter().map(ConfigBlock::name).collect();
     names.retain(|name| name.starts_with("notify") || name.starts_with("track_"));
     (!names.is_empty()).then(|| {
-        Step::Warning(format!(
+        ImportStep::Warning(format!(
             "{} of {group} is not imported; add what the scripts start and check: shimai resource create ID AGENT --group {group}",
             names.join(", ")
         ))
     })
 }
 
-fn after<'a>(entry: &Block<'a>, names: &[&str]) -> Option<&'a str> {
+fn after<'a>(entry: &ConfigBlock<'a>, names: &[&str]) -> Option<&'a str> {
     entry.words.iter().copied().skip_while(|word| !names.contains(word)).nth(1)
 }
 
@@ -89,7 +100,7 @@ fn present(values: [(&str, Option<&str>); 4]) -> Pairs {
     values.into_iter().filter_map(|(name, value)| Some(pair(name, value?))).collect()
 }
 
-fn address(entry: &Block<'_>, instance: &Block<'_>) -> Result<Pairs, String> {
+fn address(entry: &ConfigBlock<'_>, instance: &ConfigBlock<'_>) -> Result<Pairs, String> {
     let parameters = present([
         ("address", Some(entry.words[0])),
         ("interface", after(entry, &["dev"]).or(instance.value("interface"))),
@@ -99,12 +110,12 @@ fn address(entry: &Block<'_>, instance: &Block<'_>) -> Result<Pairs, String> {
     if let Some(second) = entry.words.get(1).filter(|word| word.starts_with(|it: char| it.is_ascii_digit())) {
         return Err(format!("{second} is a second address in one line; put it on a line of its own"));
     }
-    Parameters::parse(&parameters.iter().cloned().collect()).map_err(|error| error.to_string())?;
+    VipParameters::parse(&parameters.iter().cloned().collect()).map_err(|error| error.to_string())?;
     Ok(parameters)
 }
 
 /// `[src ADDRESS] [to] NETWORK [via GATEWAY] [dev INTERFACE] [table TABLE]`
-fn route(entry: &Block<'_>) -> Result<Pairs, String> {
+fn route(entry: &ConfigBlock<'_>) -> Result<Pairs, String> {
     let names = [
         ("src", "source"),
         ("to", "destination"),

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 use super::crm;
 use super::paste::{after_crm_prompt, after_prompt, is_cluster_command};
 use super::shell::{self, Operator, Statement};
-use super::step::{Step, Steps};
+use super::step::{ImportStep, ImportSteps};
 
 /// The most lines that one quoted string may span.
 const QUOTED_LINES_MAX: usize = 200;
@@ -17,25 +17,25 @@ const KEYWORDS: [&str; 8] = ["if", "elif", "then", "else", "while", "until", "do
 /// Words that continue a pcs or crm command whose backslash was lost.
 const SECTIONS: [&str; 8] = ["op", "meta", "params", "rule", "attributes", "utilization", "operations", "promotable"];
 
-pub(super) struct Entry {
+pub(super) struct ScriptEntry {
     pub(super) line: usize,
-    pub(super) kind: Kind,
+    pub(super) kind: EntryKind,
     /// Whether the transcript shows an error message as the command's output.
     pub(super) has_failed: bool,
 }
 
-pub(super) enum Kind {
-    Shell(Statement, Option<Document>),
+pub(super) enum EntryKind {
+    Shell(Statement, Option<HereDocument>),
     /// A line after a crmsh prompt, with the prompt's level.
-    Typed(String, String),
+    CrmPrompt(String, String),
     /// A crmsh statement without a prompt.
-    Listed(String),
+    CrmListing(String),
     /// A line with a quote that is not closed.
     Unclosed(String, char),
 }
 
 /// A here-document.
-pub(super) struct Document {
+pub(super) struct HereDocument {
     pub(super) first_line: usize,
     pub(super) text: String,
     /// Whether the delimiter is quoted, so that variables are not expanded.
@@ -43,7 +43,7 @@ pub(super) struct Document {
 }
 
 #[derive(Default)]
-struct Reader<'a> {
+struct LineReader<'a> {
     lines: Vec<&'a str>,
     next: usize,
     is_script: bool,
@@ -57,7 +57,7 @@ struct Reader<'a> {
 }
 
 /// Returns the commands, and warnings about how `#` was read.
-pub(super) fn entries(text: &str, is_script: bool) -> (Vec<Entry>, Steps) {
+pub(super) fn entries(text: &str, is_script: bool) -> (Vec<ScriptEntry>, ImportSteps) {
     let lines: Vec<&str> = text.lines().map(str::trim).collect();
     let commented = (1..).zip(&lines).filter_map(|(number, line)| Some((number, after_hash(line)?)));
     let commented: Vec<(usize, &str)> = commented.filter(|_| !is_script).collect();
@@ -71,7 +71,7 @@ pub(super) fn entries(text: &str, is_script: bool) -> (Vec<Entry>, Steps) {
             }
             false => "`#` before a command is read as a comment, here and below; remove it where it is root's prompt",
         };
-        (*line, Step::Warning(warning.into()))
+        (*line, ImportStep::Warning(warning.into()))
     });
     let has_crm =
         lines.iter().any(|line| line.starts_with("crm(") || line.contains("crm configure") || crm::is_listing(line));
@@ -80,7 +80,7 @@ pub(super) fn entries(text: &str, is_script: bool) -> (Vec<Entry>, Steps) {
     let words: Vec<&str> = text.split_whitespace().collect();
     let defines = |keyword: &str| ["primitive", "create", "group", "clone", "ms"].contains(&keyword);
     let ids = words.windows(2).filter(|pair| defines(pair[0])).map(|pair| pair[1]).collect();
-    let mut reader = Reader { lines, next: 0, is_script, has_root_prompts, has_crm, variables, ids };
+    let mut reader = LineReader { lines, next: 0, is_script, has_root_prompts, has_crm, variables, ids };
     let mut entries = Vec::new();
     while reader.next < reader.lines.len() {
         reader.read(&mut entries);
@@ -91,7 +91,7 @@ pub(super) fn entries(text: &str, is_script: bool) -> (Vec<Entry>, Steps) {
 /// Joins the continued lines of crmsh's input. Returns each statement with its line, counted from 0.
 pub(super) fn crm_statements(text: &str) -> Vec<(usize, String)> {
     let lines = text.lines().map(str::trim).collect();
-    let mut reader = Reader { lines, ..Reader::default() };
+    let mut reader = LineReader { lines, ..LineReader::default() };
     let mut found = Vec::new();
     while let Some(line) = reader.take() {
         if !line.starts_with('#') {
@@ -105,32 +105,32 @@ fn after_hash(line: &str) -> Option<&str> {
     line.strip_prefix('#').filter(|rest| is_cluster_command(rest)).map(str::trim_start)
 }
 
-impl<'a> Reader<'a> {
+impl<'a> LineReader<'a> {
     fn take(&mut self) -> Option<&'a str> {
         let line = self.lines.get(self.next)?;
         self.next += 1;
         Some(line)
     }
 
-    fn read(&mut self, entries: &mut Vec<Entry>) {
+    fn read(&mut self, entries: &mut Vec<ScriptEntry>) {
         let whole = self.take().unwrap_or_default();
         let line = self.next;
         let prompted = after_prompt(whole).filter(|_| !self.is_script);
         let prompted = prompted.or(after_hash(whole).filter(|_| self.has_root_prompts));
         let text = prompted.unwrap_or(whole);
         let kinds = if let Some((level, typed)) = after_crm_prompt(whole) {
-            vec![Kind::Typed(level.to_owned(), self.joined(typed, true))]
+            vec![EntryKind::CrmPrompt(level.to_owned(), self.joined(typed, true))]
         } else if text.starts_with('#') || text.is_empty() {
             return;
         } else if prompted.is_none() && self.has_crm && crm::is_statement(text) && !self.is_prose(text) {
-            vec![Kind::Listed(self.joined(text, true))]
+            vec![EntryKind::CrmListing(self.joined(text, true))]
         } else {
             self.shell(text)
         };
         let mut output = self.lines[self.next..].iter().take(4).skip_while(|it| it.starts_with("Warning:"));
         let is_error = |it: &&str| it.starts_with("Error: ") || it.starts_with("ERROR: ") && !is_advisory(it);
         let has_failed = !self.is_script && output.next().is_some_and(is_error);
-        entries.extend(kinds.into_iter().map(|kind| Entry { line, kind, has_failed }));
+        entries.extend(kinds.into_iter().map(|kind| ScriptEntry { line, kind, has_failed }));
     }
 
     /// Joins the lines of one command. With `is_wrapped`, also those that continue it without a backslash.
@@ -182,7 +182,7 @@ impl<'a> Reader<'a> {
             || first.strip_prefix("--").is_some_and(is_option)
     }
 
-    fn shell(&mut self, first: &str) -> Vec<Kind> {
+    fn shell(&mut self, first: &str) -> Vec<EntryKind> {
         let is_command = is_cluster_command(first);
         // These commands take parameters. After others, a line with `=` is output.
         let takes_pairs = [
@@ -220,7 +220,7 @@ impl<'a> Reader<'a> {
                 (Err(quote), None) => {
                     self.next = start;
                     whole.truncate(length);
-                    return vec![Kind::Unclosed(whole, quote)];
+                    return vec![EntryKind::Unclosed(whole, quote)];
                 }
             }
         };
@@ -230,32 +230,33 @@ impl<'a> Reader<'a> {
             let brace = statement.words.iter().take(4).position(|word| word == "{" || word.ends_with("(){"));
             if let Some(brace) = brace.filter(|at| function_name(&statement.words[..=*at]).is_some()) {
                 let header = Statement { words: statement.words.drain(..=brace).collect(), ..Statement::default() };
-                kinds.push(Kind::Shell(header, None));
+                kinds.push(EntryKind::Shell(header, None));
             }
             let count = statement.words.iter().take_while(|word| KEYWORDS.contains(&word.as_str())).count();
             for keyword in statement.words.drain(..count) {
                 let keyword = Statement { operator: statement.operator, words: vec![keyword], ..Statement::default() };
-                kinds.push(Kind::Shell(keyword, None));
+                kinds.push(EntryKind::Shell(keyword, None));
                 statement.operator = Operator::Sequence;
             }
             if !statement.words.is_empty() {
-                let document = statement.redirection(&["<<", "<<-"]).and_then(|delimiter| self.document(delimiter));
-                kinds.push(Kind::Shell(statement, document));
+                let here_document =
+                    statement.redirection(&["<<", "<<-"]).and_then(|delimiter| self.here_document(delimiter));
+                kinds.push(EntryKind::Shell(statement, here_document));
             }
         }
         kinds
     }
 
-    fn document(&mut self, delimiter: &str) -> Option<Document> {
+    fn here_document(&mut self, delimiter: &str) -> Option<HereDocument> {
         let end = shell::unquoted(delimiter);
         let is_script = self.is_script;
         let typed = |line: &'a str| if is_script { line } else { line.strip_prefix("> ").unwrap_or(line) };
         let rest = &self.lines[self.next..];
         let length = rest.iter().position(|line| typed(line) == end).filter(|_| !end.is_empty())?;
         let text = rest[..length].iter().flat_map(|line| [typed(line), "\n"]).collect();
-        let document = Document { first_line: self.next + 1, text, is_literal: end != delimiter };
+        let here_document = HereDocument { first_line: self.next + 1, text, is_literal: end != delimiter };
         self.next += length + 1;
-        Some(document)
+        Some(here_document)
     }
 }
 

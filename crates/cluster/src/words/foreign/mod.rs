@@ -36,26 +36,26 @@ use std::collections::BTreeSet;
 
 use super::draft::{all, for_each_primitive};
 use super::{hazards, render};
-use crate::agent::Metadata;
+use crate::agent::AgentMetadata;
 use crate::configuration::{Configuration, ServiceKind};
-use agents::Agents;
-use builder::{Builder, Placed};
-use step::{Step, Steps, command};
+use agents::InstalledAgents;
+use builder::{Builder, LocatedStep};
+use step::{ImportStep, ImportSteps, command};
 
 /// The most changes in one file. That is more than the daemon accepts in one `config load`.
 const STEPS_MAX: usize = 5000;
 
 /// The one hazard that import fixes, and how. The fix changes nothing while the cluster has quorum.
-const FIXED_HAZARD: (&str, &str) = ("UNSAFE-2NODE", "property unset no-quorum-policy");
+const AUTO_FIXED_HAZARD: (&str, &str) = ("UNSAFE-2NODE", "property unset no-quorum-policy");
 
 /// Collects input files, and converts them together.
 #[derive(Debug, Default)]
 pub struct Importer {
-    devices: disks::Devices,
+    devices: disks::DevicePaths,
     /// The names of the files, without their directories.
     files: BTreeSet<String>,
-    steps: Vec<Placed>,
-    remarks: Vec<String>,
+    steps: Vec<LocatedStep>,
+    warnings: Vec<String>,
 }
 
 /// The result of an import.
@@ -83,11 +83,11 @@ impl Importer {
         }
         self.files.insert(paste::program(file).to_owned());
         let mut steps = steps(&text);
-        let count = steps.iter().filter(|(_, step)| step.is_change() && !matches!(step, Step::Remove(_))).count();
+        let count = steps.iter().filter(|(_, step)| step.is_change() && !matches!(step, ImportStep::Remove(_))).count();
         if count > STEPS_MAX {
-            steps = vec![(0, Step::LeftOut(format!("{count} commands exceed the limit of {STEPS_MAX}")))];
-        } else if count == 0 && !steps.iter().any(|(_, step)| matches!(step, Step::LeftOut(_))) {
-            self.remarks.push(format!("{file}: it contains no cluster configuration"));
+            steps = vec![(0, ImportStep::LeftOut(format!("{count} commands exceed the limit of {STEPS_MAX}")))];
+        } else if count == 0 && !steps.iter().any(|(_, step)| matches!(step, ImportStep::LeftOut(_))) {
+            self.warnings.push(format!("{file}: it contains no cluster configuration"));
         }
         let place = |line| if line == 0 { file.to_owned() } else { format!("{file}:{line}") };
         self.steps.extend(steps.into_iter().map(|(line, step)| (place(line), step)));
@@ -105,27 +105,27 @@ impl Importer {
     pub fn finish_with_agents(
         self,
         installed: &[String],
-        describe: &mut dyn FnMut(&str) -> Option<Metadata>,
+        describe: &mut dyn FnMut(&str) -> Option<AgentMetadata>,
     ) -> Imported {
-        let Self { devices, files, mut steps, mut remarks } = self;
-        steps.retain(|(_, step)| !matches!(step, Step::Include(file) if files.contains(paste::program(file))));
+        let Self { devices, files, mut steps, warnings: mut remarks } = self;
+        steps.retain(|(_, step)| !matches!(step, ImportStep::Include(file) if files.contains(paste::program(file))));
         // An operation stores its timeout, so the default must be known before the first resource.
         let is_default = |words: &[String]| words.iter().take(3).eq(["resource", "op", "defaults"]);
         steps.sort_by_key(|(_, step)| match step {
-            Step::Fallback(_) => 0,
-            Step::Command(words) if is_default(words) => 1,
+            ImportStep::Fallback(_) => 0,
+            ImportStep::Command(words) if is_default(words) => 1,
             _ => 2,
         });
-        let mut builder = Builder::new(Agents::new(installed, describe));
+        let mut builder = Builder::new(InstalledAgents::new(installed, describe));
         builder.run(&steps);
-        let (id, fix) = FIXED_HAZARD;
+        let (id, fix) = AUTO_FIXED_HAZARD;
         if let Some(hazard) = hazards(builder.configuration()).into_iter().find(|hazard| hazard.id == id) {
             remarks.push(format!("{id}: {}\n  cured by: shimai {fix}", hazard.sentence));
             builder.run(&[(id.into(), command(fix, [""; 0]))]);
         }
         remarks.extend(hazards(builder.configuration()).iter().map(ToString::to_string));
         convert_fence_actions(builder.configuration_mut());
-        disks::adopt(&mut builder, &devices);
+        disks::convert_drbd_resources(&mut builder, &devices);
         check_agents(&mut builder);
         report(&builder, remarks)
     }
@@ -135,9 +135,9 @@ fn report(builder: &Builder<'_>, mut remarks: Vec<String>) -> Imported {
     let (mut comments, mut left_out, mut seen) = (Vec::new(), Vec::new(), BTreeSet::new());
     for (place, message) in &builder.messages {
         let (text, list) = match message {
-            Step::Warning(warning) => (format!("{place}: warning: {warning}"), Some(&mut remarks)),
-            Step::LeftOut(why) => (format!("{place}: LEFT-OUT: {why}"), Some(&mut left_out)),
-            Step::Note(note) => (note.clone(), None),
+            ImportStep::Warning(warning) => (format!("{place}: warning: {warning}"), Some(&mut remarks)),
+            ImportStep::LeftOut(why) => (format!("{place}: LEFT-OUT: {why}"), Some(&mut left_out)),
+            ImportStep::Note(note) => (note.clone(), None),
             _ => continue,
         };
         if seen.insert(text.clone()) {
@@ -173,12 +173,12 @@ fn check_agents(builder: &mut Builder<'_>) {
         faults.extend(
             builder.agents.is_missing(&primitive.agent).then(|| format!("{} is not installed", primitive.agent)),
         );
-        let warning = |fault| Step::Warning(format!("`config load` will need --force: {fault}"));
+        let warning = |fault| ImportStep::Warning(format!("`config load` will need --force: {fault}"));
         builder.messages.extend(faults.into_iter().map(|fault| (service.id.clone(), warning(fault))));
     }
 }
 
-fn steps(text: &str) -> Steps {
+fn steps(text: &str) -> ImportSteps {
     let is_command = |line: &str| {
         let line = paste::after_prompt(line).unwrap_or(line);
         paste::is_cluster_command(line) || crm::is_listing(line)
@@ -198,7 +198,7 @@ fn steps(text: &str) -> Steps {
     }
     if !has_commands && text.contains("(class=") {
         let hint = "the output of `pcs config` is not read; import the output of `pcs cluster cib` instead";
-        steps.push((0, Step::LeftOut(hint.into())));
+        steps.push((0, ImportStep::LeftOut(hint.into())));
     }
     match xml::embedded(text) {
         Some(_) if !has_commands => steps.extend(xml::steps(text)),
@@ -206,7 +206,9 @@ fn steps(text: &str) -> Steps {
         Some((document, _)) if document.trim_start().starts_with("<cluster") => {
             drop(steps.splice(0..0, xml::steps(text)))
         }
-        Some(_) => steps.push((0, Step::Warning("only the commands are imported, not the XML between them".into()))),
+        Some(_) => {
+            steps.push((0, ImportStep::Warning("only the commands are imported, not the XML between them".into())))
+        }
         None => {}
     }
     steps

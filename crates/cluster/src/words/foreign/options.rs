@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use super::super::create::{self, Timeouts};
 use super::super::options::{META, PROPERTIES, find};
-use super::super::phrase::Phrase;
-use super::super::spelling::Spelled;
-use super::step::{Operation, Pairs, Step, command, joined, no_equivalent, pair, words};
+use super::super::phrase::ArgumentCursor;
+use super::super::spelling::OptionValue;
+use super::step::{ImportStep, OperationDefinition, Pairs, command, joined, no_equivalent, pair, words};
 use crate::cib::values::boolean;
 use crate::configuration::Meta;
 
@@ -73,20 +73,20 @@ fn is_same(value: &str, neutral: &str) -> bool {
     value.is_empty() || value == neutral || boolean(value).is_some_and(|value| Some(value) == boolean(neutral))
 }
 
-fn ignored(name: &str) -> Step {
-    Step::Warning(format!("{name} is not imported: Pacemaker does not use an option of that name here"))
+fn ignored(name: &str) -> ImportStep {
+    ImportStep::Warning(format!("{name} is not imported: Pacemaker does not use an option of that name here"))
 }
 
-fn without_effect(name: &str) -> Step {
-    Step::Warning(format!("{name} is not imported: shimai has no such setting"))
+fn without_effect(name: &str) -> ImportStep {
+    ImportStep::Warning(format!("{name} is not imported: shimai has no such setting"))
 }
 
-fn invalid(name: &str, value: &str, allowed: &str) -> Step {
-    Step::LeftOut(format!("{name} cannot be {value:?}; expected {allowed}"))
+fn invalid(name: &str, value: &str, allowed: &str) -> ImportStep {
+    ImportStep::LeftOut(format!("{name} cannot be {value:?}; expected {allowed}"))
 }
 
 /// Normalizes a value. Pacemaker ignores case, reads only the first letters of a unit, and accepts `inf` through crmsh.
-fn normal(value: &str) -> String {
+fn normalize(value: &str) -> String {
     let lower = value.trim().to_ascii_lowercase();
     let digits = lower.bytes().take_while(u8::is_ascii_digit).count();
     let unit =
@@ -100,14 +100,14 @@ fn normal(value: &str) -> String {
     }
 }
 
-pub(super) fn properties(pairs: &[(String, String)]) -> Vec<Step> {
+pub(super) fn properties(pairs: &[(String, String)]) -> Vec<ImportStep> {
     pairs.iter().flat_map(|(name, value)| property(name, value)).collect()
 }
 
-fn property(written: &str, value: &str) -> Vec<Step> {
+fn property(written: &str, value: &str) -> Vec<ImportStep> {
     // Pacemaker 1 also accepts the names with underscores.
     let name = if written.contains('-') { written.to_owned() } else { written.replace('_', "-") };
-    let value = normal(value);
+    let value = normalize(value);
     let step = match name.as_str() {
         "default-resource-stickiness" => return fallback(meta_command(None, &[pair("resource-stickiness", &value)])),
         "default-migration-threshold" => return fallback(meta_command(None, &[pair("migration-threshold", &value)])),
@@ -117,32 +117,35 @@ fn property(written: &str, value: &str) -> Vec<Step> {
         name if INTERNAL_PROPERTIES.contains(&name) => return Vec::new(),
         name if find(PROPERTIES, name).is_some() => command("property set", [format!("{name}={value}")]),
         "stonith-watchdog-timeout" if Duration::read(&value).is_some_and(|it| it.is_zero()) => return Vec::new(),
-        "stonith-watchdog-timeout" => Step::Warning(
+        "stonith-watchdog-timeout" => ImportStep::Warning(
             "SBD is not imported: create a `watchdog` or `poison-pill` device with `shimai stonith create`".into(),
         ),
         name if UNUSED_PROPERTIES.contains(&name) => without_effect(name),
         name => match FIXED_PROPERTIES.iter().find(|(fixed, _)| *fixed == name) {
             Some((_, neutral)) if is_same(&value, neutral) => return Vec::new(),
-            Some(_) => Step::LeftOut(no_equivalent(&format!("{name}={value}"))),
+            Some(_) => ImportStep::LeftOut(no_equivalent(&format!("{name}={value}"))),
             None => ignored(written),
         },
     };
     vec![step]
 }
 
-fn fallback(steps: Vec<Step>) -> Vec<Step> {
-    steps.into_iter().map(|step| if let Step::Command(words) = step { Step::Fallback(words) } else { step }).collect()
+fn fallback(steps: Vec<ImportStep>) -> Vec<ImportStep> {
+    steps
+        .into_iter()
+        .map(|step| if let ImportStep::Command(words) = step { ImportStep::Fallback(words) } else { step })
+        .collect()
 }
 
 /// Returns the meta attributes that shimai has, and adds a message for each of the others that matters.
-pub(super) fn meta(pairs: &[(String, String)], messages: &mut Vec<Step>) -> Pairs {
+pub(super) fn meta(pairs: &[(String, String)], messages: &mut Vec<ImportStep>) -> Pairs {
     let mut kept = Vec::new();
     for (name, written) in pairs {
-        let value = normal(written);
+        let value = normalize(written);
         let fixed = FIXED_META.iter().find(|(fixed, _)| fixed == name);
         match (find(META, name), fixed) {
             (_, Some((_, neutral))) if !is_same(&value, neutral) => {
-                messages.push(Step::LeftOut(no_equivalent(&format!("{name}={written}"))));
+                messages.push(ImportStep::LeftOut(no_equivalent(&format!("{name}={written}"))));
             }
             _ if value == "default" || value == "#default" || name == "description" => {}
             (Some(row), _) if value.is_empty() || (row.set)(&mut Meta::default(), &value).is_some() => {
@@ -162,20 +165,22 @@ pub(super) fn meta(pairs: &[(String, String)], messages: &mut Vec<Step>) -> Pair
 }
 
 /// Sets the meta attributes of a resource, or the defaults of all resources.
-pub(super) fn meta_command(id: Option<&str>, pairs: &[(String, String)]) -> Vec<Step> {
+pub(super) fn meta_command(id: Option<&str>, pairs: &[(String, String)]) -> Vec<ImportStep> {
     let mut steps = Vec::new();
     let kept = meta(pairs, &mut steps);
     let head = id.map_or_else(|| words("resource defaults", [""; 0]), |id| words("resource meta", [id]));
-    steps.extend((!kept.is_empty()).then(|| Step::Command(head.into_iter().chain(joined(&kept)).collect())));
+    steps.extend((!kept.is_empty()).then(|| ImportStep::Command(head.into_iter().chain(joined(&kept)).collect())));
     steps
 }
 
-pub(super) fn operation_defaults(pairs: &[(String, String)]) -> Vec<Step> {
+pub(super) fn operation_defaults(pairs: &[(String, String)]) -> Vec<ImportStep> {
     let step = |(name, value): &(String, String)| match name.as_str() {
-        "timeout" | "on-fail" => Some(command("resource op defaults", [format!("{name}={}", normal(value))])),
+        "timeout" | "on-fail" => Some(command("resource op defaults", [format!("{name}={}", normalize(value))])),
         "record-pending" | "description" => None,
         "enabled" if is_same(value, "true") => None,
-        "enabled" | "role" | "requires" => Some(Step::LeftOut(no_equivalent(&format!("op_defaults {name}={value}")))),
+        "enabled" | "role" | "requires" => {
+            Some(ImportStep::LeftOut(no_equivalent(&format!("op_defaults {name}={value}"))))
+        }
         "interval" | "start-delay" | "interval-origin" => Some(without_effect(name)),
         _ => Some(ignored(name)),
     };
@@ -183,20 +188,24 @@ pub(super) fn operation_defaults(pairs: &[(String, String)]) -> Vec<Step> {
 }
 
 /// Returns the operation as shimai accepts it, or `None` if shimai never runs it. `requires` moves to `meta`.
-pub(super) fn operation(written: &Operation, meta: &mut Pairs, messages: &mut Vec<Step>) -> Option<Operation> {
+pub(super) fn operation(
+    written: &OperationDefinition,
+    meta: &mut Pairs,
+    messages: &mut Vec<ImportStep>,
+) -> Option<OperationDefinition> {
     let interval = interval(written);
     let name = match written.name.as_str() {
         name if OPERATIONS.contains(&name) => name,
         "status" if !interval.is_zero() => "monitor",
         _ if interval.is_zero() => return None,
         name => {
-            messages.push(Step::LeftOut(no_equivalent(&format!("op {name} interval={}", interval.show()))));
+            messages.push(ImportStep::LeftOut(no_equivalent(&format!("op {name} interval={}", interval.show()))));
             return None;
         }
     };
     let mut options = Pairs::new();
     for (option, written) in &written.options {
-        let value = normal(written);
+        let value = normalize(written);
         match option.as_str() {
             "id" | "$id" | "name" | "description" | "record-pending" => {}
             _ if value.is_empty() => {}
@@ -205,18 +214,18 @@ pub(super) fn operation(written: &Operation, meta: &mut Pairs, messages: &mut Ve
             "interval-origin" => messages.push(without_effect(option)),
             "interval" | "timeout" | "on-fail" | "role" | "enabled" | "depth" | "OCF_CHECK_LEVEL" | "start-delay" => {
                 let words = [name.to_owned(), format!("{option}={value}")];
-                match create::operations(&mut Phrase::new(&words, 0, String::new()), &Timeouts::default()) {
+                match create::operations(&mut ArgumentCursor::new(&words, 0, String::new()), &Timeouts::default()) {
                     Ok(_) => options.push((option.clone(), value)),
-                    Err(error) => messages.push(Step::LeftOut(format!("op {name}: {error}"))),
+                    Err(error) => messages.push(ImportStep::LeftOut(format!("op {name}: {error}"))),
                 }
             }
             _ => messages.push(without_effect(&format!("op {name} {option}"))),
         }
     }
-    Some(Operation { name: name.to_owned(), options })
+    Some(OperationDefinition { name: name.to_owned(), options })
 }
 
-pub(super) fn interval(operation: &Operation) -> Duration {
+pub(super) fn interval(operation: &OperationDefinition) -> Duration {
     let written = operation.options.iter().rfind(|(name, _)| name == "interval");
-    written.and_then(|(_, value)| Duration::read(&normal(value))).unwrap_or_default()
+    written.and_then(|(_, value)| Duration::read(&normalize(value))).unwrap_or_default()
 }

@@ -49,7 +49,7 @@ pub(super) fn clean(text: &str) -> String {
     for line in text.split(separator) {
         // A terminal prints what follows a carriage return over what precedes it.
         let visible = line.split('\r').map(without_controls).rfind(|part| !part.is_empty()).unwrap_or_default();
-        straighten(&visible, &mut cleaned);
+        normalize_typography(&visible, &mut cleaned);
         cleaned.push('\n');
     }
     cleaned
@@ -84,7 +84,7 @@ fn without_controls(line: &str) -> Vec<char> {
 }
 
 /// Replaces typographic spaces, quotes and dashes. Between plain quotes they are data, and stay.
-fn straighten(line: &[char], into: &mut String) {
+fn normalize_typography(line: &[char], into: &mut String) {
     let mut at = 0;
     while let Some(&character) = line.get(at) {
         let rest = &line[at + 1..];

@@ -4,18 +4,19 @@
 use std::collections::BTreeSet;
 
 use super::super::spelling::quoted;
-use super::agents::Renamed;
+use super::agents::ParameterRenames;
 use super::step::{
-    Definition, Member, Operation, Origin, Pairs, Step, Steps, Words, at, command, identifier, joined, membership, pair,
+    ImportStep, ImportSteps, MemberDefinition, OperationDefinition, Origin, Pairs, ResourceDefinition, Words, at,
+    command, identifier, joined, membership, pair,
 };
 use crate::cib::Element;
 use crate::cib::values::boolean;
 
-const MOUNT: Renamed =
+const MOUNT: ParameterRenames =
     &[("device", "device"), ("mountpoint", "directory"), ("fstype", "fstype"), ("options", "options")];
 
 /// rgmanager's agent, the agent that replaces it, and their parameters.
-const AGENTS: &[(&str, &str, Renamed)] = &[
+const AGENTS: &[(&str, &str, ParameterRenames)] = &[
     ("fs", "mount", MOUNT),
     ("clusterfs", "mount", MOUNT),
     ("netfs", "mount", MOUNT),
@@ -64,14 +65,15 @@ const STRUCTURAL: [&str; 9] =
 /// rgmanager lets an operation take any time. shimai needs a limit, and its default is too short for many scripts.
 const TIMEOUT: &str = "5min";
 
-pub(super) fn steps(root: &Element) -> Steps {
+pub(super) fn steps(root: &Element) -> ImportSteps {
     let nodes = root.descendants("clusternode");
-    let members =
-        nodes.iter().map(|it| Member { votes: it.attribute("votes").unwrap_or("1"), ..Member::new(name(it)) });
-    let mut steps: Steps = at(root.line, membership(name(root), &members.collect::<Vec<_>>())).collect();
+    let members = nodes
+        .iter()
+        .map(|it| MemberDefinition { votes: it.attribute("votes").unwrap_or("1"), ..MemberDefinition::new(name(it)) });
+    let mut steps: ImportSteps = at(root.line, membership(name(root), &members.collect::<Vec<_>>())).collect();
     nodes.iter().for_each(|node| fencing(root, node, &mut steps));
     let disk = "for the quorum disk: shimai quorum prepare DISK NODE NODE, and property set quorum-disk=DISK";
-    steps.extend(root.child("quorumd").map(|it| (it.line, Step::Note(disk.into()))));
+    steps.extend(root.child("quorumd").map(|it| (it.line, ImportStep::Note(disk.into()))));
     let Some(manager) = root.child("rm") else { return steps };
     let is_service = |element: &&Element| ["service", "vm"].contains(&element.name.as_str());
     let services: Vec<&Element> = manager.children.iter().filter(is_service).collect();
@@ -82,10 +84,10 @@ pub(super) fn steps(root: &Element) -> Steps {
         manager.descendants("failoverdomain").into_iter().filter(|it| !it.children.is_empty()).collect();
     steps.extend(domains.iter().map(|it| (it.line, domain(&domain_id(name(it)), it))));
     let shared = manager.child("resources").map_or(&[][..], |it| &it.children);
-    let mut dependencies = Steps::new();
+    let mut dependencies = ImportSteps::new();
     for service in &services {
         let group = identifier(name(service));
-        let mut tree = Tree { group: &group, shared, ..Tree::default() };
+        let mut tree = ServiceTree { group: &group, shared, ..ServiceTree::default() };
         if !tree.build(service, &mut steps) {
             continue;
         }
@@ -113,10 +115,10 @@ fn name(element: &Element) -> &str {
     element.attribute("name").or(element.attribute("address")).unwrap_or_default()
 }
 
-fn unknown(element: &Element) -> (usize, Step) {
+fn unknown(element: &Element) -> (usize, ImportStep) {
     (
         element.line,
-        Step::LeftOut(format!(
+        ImportStep::LeftOut(format!(
             "<{}> has no equivalent; `shimai resource agents` lists the available agents",
             element.name
         )),
@@ -124,12 +126,12 @@ fn unknown(element: &Element) -> (usize, Step) {
 }
 
 /// The step that defines the promotable clone `ID-clone` for a DRBD resource.
-pub(super) fn volume(id: &str, resource: &str) -> Step {
+pub(super) fn volume(id: &str, resource: &str) -> ImportStep {
     command("resource create", [id, "ocf:linbit:drbd", &format!("drbd_resource={resource}"), "promotable"])
 }
 
 /// The constraints that start a group where such a volume is promoted.
-pub(super) fn on_volume(group: &str, id: &str) -> [Step; 2] {
+pub(super) fn on_volume(group: &str, id: &str) -> [ImportStep; 2] {
     [
         command("constraint colocation add", [group, "with", "Promoted", id]),
         command("constraint order promote", [id, "then", "start", group]),
@@ -138,7 +140,7 @@ pub(super) fn on_volume(group: &str, id: &str) -> [Step; 2] {
 
 /// A method is a level. shimai switches all its devices off before it switches any on, so the `on` actions are not
 /// needed.
-fn fencing(root: &Element, node: &Element, steps: &mut Steps) {
+fn fencing(root: &Element, node: &Element, steps: &mut ImportSteps) {
     let defined = root.child("fencedevices").map_or(&[][..], |it| &it.children);
     let mut level = 0;
     for method in node.descendants("method") {
@@ -147,7 +149,8 @@ fn fencing(root: &Element, node: &Element, steps: &mut Steps) {
         for (place, used) in (1..).zip(method.children.iter().filter(is_off)) {
             let Some(device) = defined.iter().find(|it| name(it) == name(used)) else {
                 // Half of a level would report success without switching the node off.
-                return steps.push((used.line, Step::LeftOut(format!("there is no fencedevice {:?}", name(used)))));
+                return steps
+                    .push((used.line, ImportStep::LeftOut(format!("there is no fencedevice {:?}", name(used)))));
             };
             let agent = super::paste::program(device.attribute("agent").unwrap_or_default());
             if ["fence_manual", "fence_ack_manual", "fence_pcmk"].contains(&agent) {
@@ -155,7 +158,7 @@ fn fencing(root: &Element, node: &Element, steps: &mut Steps) {
                     "{agent} is not imported; to confirm that the node is off: shimai stonith confirm {}",
                     name(node)
                 );
-                steps.push((used.line, Step::Warning(warning)));
+                steps.push((used.line, ImportStep::Warning(warning)));
                 continue;
             }
             let id = identifier(&format!("{}-{}-{}-{place}", name(device), name(node), level + 1));
@@ -192,7 +195,7 @@ fn fencing(root: &Element, node: &Element, steps: &mut Steps) {
     }
 }
 
-fn domain(id: &str, element: &Element) -> Step {
+fn domain(id: &str, element: &Element) -> ImportStep {
     let is_set = |flag: &&str| element.attribute(flag).and_then(boolean) == Some(true);
     // In rgmanager, failback is the default.
     let flags = ["failback"].into_iter().chain(["ordered", "restricted", "nofailback"].into_iter().filter(is_set));
@@ -205,10 +208,10 @@ fn domain(id: &str, element: &Element) -> Step {
 }
 
 /// One command for each policy, so that an invalid one does not drop the others.
-fn policies(group: &str, service: &Element, domain: Option<String>) -> Vec<Step> {
+fn policies(group: &str, service: &Element, domain: Option<String>) -> Vec<ImportStep> {
     let mut steps = Vec::new();
     let update = |pairs: &[String]| command("service update", [&[group.to_owned()], pairs].concat());
-    let dropped = |name: &str| Step::Warning(format!("{name} of {group} is not imported"));
+    let dropped = |name: &str| ImportStep::Warning(format!("{name} of {group} is not imported"));
     for (name, value) in service.attributes.iter().filter(|(_, value)| !value.is_empty()) {
         match (name.as_str(), &domain) {
             ("domain", Some(domain)) => steps.push(update(&[format!("domain={domain}")])),
@@ -241,20 +244,20 @@ fn policies(group: &str, service: &Element, domain: Option<String>) -> Vec<Step>
 }
 
 #[derive(Default)]
-struct Tree<'a> {
+struct ServiceTree<'a> {
     group: &'a str,
     /// The resources that `ref` may name.
     shared: &'a [Element],
-    steps: Steps,
+    steps: ImportSteps,
     members: Words,
     /// The arguments of `service tree`.
     branches: Words,
     volumes: Words,
 }
 
-impl Tree<'_> {
+impl ServiceTree<'_> {
     /// Returns whether the service has any resource.
-    fn build(&mut self, service: &Element, steps: &mut Steps) -> bool {
+    fn build(&mut self, service: &Element, steps: &mut ImportSteps) -> bool {
         match service.name.as_str() {
             "vm" => self.add(service, "", None),
             _ => service.children.iter().for_each(|child| self.add(child, "", None)),
@@ -263,11 +266,11 @@ impl Tree<'_> {
         if self.members.is_empty() {
             steps.push((
                 service.line,
-                Step::Warning(format!("the service {} has no resources, and is not imported", self.group)),
+                ImportStep::Warning(format!("the service {} has no resources, and is not imported", self.group)),
             ));
             return false;
         }
-        let group = Step::Group {
+        let group = ImportStep::Group {
             id: self.group.into(),
             members: self.members.clone(),
             position: Vec::new(),
@@ -282,10 +285,10 @@ impl Tree<'_> {
     /// `parent` is empty, or ends with a slash. `mount` is the file system that the resource is below.
     fn add(&mut self, used: &Element, parent: &str, mount: Option<&Element>) {
         let reference = used.attribute("ref");
-        let is_meant = |it: &&Element| {
+        let matches = |it: &&Element| {
             it.name == used.name && reference.is_some_and(|to| to == name(it) || Some(to) == name(it).split('/').next())
         };
-        let element = self.shared.iter().find(is_meant).unwrap_or(used);
+        let element = self.shared.iter().find(matches).unwrap_or(used);
         let base = format!(
             "{}-{}",
             self.group,
@@ -300,8 +303,10 @@ impl Tree<'_> {
         match (element.name.as_str(), element.attribute("ref"), element.attribute("resource")) {
             ("action", ..) => return,
             (_, Some(missing), _) => {
-                self.steps
-                    .push((used.line, Step::LeftOut(format!("<resources> has no <{}> named {missing:?}", used.name))));
+                self.steps.push((
+                    used.line,
+                    ImportStep::LeftOut(format!("<resources> has no <{}> named {missing:?}", used.name)),
+                ));
             }
             ("drbd", _, Some(resource)) => {
                 let id = format!("{id}-volume");
@@ -314,13 +319,13 @@ impl Tree<'_> {
                 None => self.steps.push(unknown(used)),
                 Some(mut definition) => {
                     definition.operations = operations(used, element);
-                    self.steps.push((used.line, Step::Create(Box::new(definition))));
-                    let bond = match used.attribute("__independent_subtree") {
+                    self.steps.push((used.line, ImportStep::Create(Box::new(definition))));
+                    let failure_policy = match used.attribute("__independent_subtree") {
                         Some("1") => ":independent",
                         Some("2") => ":non-critical",
                         _ => "",
                     };
-                    self.branches.push(format!("{parent}{id}{bond}"));
+                    self.branches.push(format!("{parent}{id}{failure_policy}"));
                     parent = format!("{id}/");
                     self.members.push(id);
                 }
@@ -330,9 +335,9 @@ impl Tree<'_> {
         used.children.iter().for_each(|child| self.add(child, &parent, mount));
     }
 
-    fn definition(&mut self, element: &Element, id: &str, mount: Option<&Element>) -> Option<Definition> {
-        let mut definition = Definition { id: id.into(), ..Definition::default() };
-        let (agent, renamed): (String, Renamed) = match (element.name.as_str(), element.attribute("file")) {
+    fn definition(&mut self, element: &Element, id: &str, mount: Option<&Element>) -> Option<ResourceDefinition> {
+        let mut definition = ResourceDefinition { id: id.into(), ..ResourceDefinition::default() };
+        let (agent, renamed): (String, ParameterRenames) = match (element.name.as_str(), element.attribute("file")) {
             ("script", Some(file)) => {
                 match file.strip_prefix("/etc/init.d/").or(file.strip_prefix("/etc/rc.d/init.d/")) {
                     Some(script) => (format!("lsb:{script}"), &[]),
@@ -346,31 +351,33 @@ impl Tree<'_> {
                     }
                 }
             }
-            (kind, _) => AGENTS.iter().find(|(theirs, ..)| *theirs == kind).map(|it| (it.1.to_owned(), it.2))?,
+            (kind, _) => {
+                AGENTS.iter().find(|(rgmanager_name, ..)| *rgmanager_name == kind).map(|it| (it.1.to_owned(), it.2))?
+            }
         };
         definition.parameters.extend(implied(element, mount, self.steps.len()));
         definition.meta.extend((element.name == "vm").then(|| pair("allow-migrate", "true")));
         let mut dropped = Vec::new();
         for (name, value) in element.attributes.iter().filter(|(_, value)| !value.is_empty()) {
             let is_policy = element.name == "vm" && (POLICIES.contains(&name.as_str()) || name.contains("restart"));
-            match renamed.iter().find(|(theirs, _)| theirs == name) {
-                Some(("config_file", ours)) if element.name == "apache" && !value.starts_with('/') => {
+            match renamed.iter().find(|(rgmanager_name, _)| rgmanager_name == name) {
+                Some(("config_file", shimai_name)) if element.name == "apache" && !value.starts_with('/') => {
                     let root = element.attribute("server_root").unwrap_or("/etc/httpd");
-                    definition.parameters.push(pair(ours, &format!("{root}/{value}")));
+                    definition.parameters.push(pair(shimai_name, &format!("{root}/{value}")));
                 }
-                Some((_, ours)) => definition.parameters.push(pair(ours, value)),
+                Some((_, shimai_name)) => definition.parameters.push(pair(shimai_name, value)),
                 None if STRUCTURAL.contains(&name.as_str()) || is_policy => {}
                 None => dropped.push(name.as_str()),
             }
         }
         let warning = format!("{} of {id} is not imported", dropped.join(", "));
-        self.steps.extend((!dropped.is_empty()).then_some((element.line, Step::Warning(warning))));
+        self.steps.extend((!dropped.is_empty()).then_some((element.line, ImportStep::Warning(warning))));
         // rgmanager's own agents rewrite the server's configuration to listen on the service's addresses.
         if agent.contains(':') && !["script", "lvm", "nfsclient"].contains(&element.name.as_str()) {
             let warning = format!("<{}> is replaced by {agent}; check the parameters of {id}", element.name);
-            self.steps.push((element.line, Step::Warning(warning)));
+            self.steps.push((element.line, ImportStep::Warning(warning)));
         }
-        Some(Definition { agent, ..definition })
+        Some(ResourceDefinition { agent, ..definition })
     }
 }
 
@@ -403,15 +410,17 @@ fn implied(element: &Element, mount: Option<&Element>, number: usize) -> Pairs {
 }
 
 /// `<action name="status">` sets the monitor. Addresses and mounts keep shimai's timeouts.
-fn operations(used: &Element, defined: &Element) -> Vec<Operation> {
+fn operations(used: &Element, defined: &Element) -> Vec<OperationDefinition> {
     let actions = || used.children.iter().chain(&defined.children).filter(|it| it.name == "action");
     let value =
         |names: &[&str], option| actions().filter(|it| names.contains(&name(it))).find_map(|it| it.attribute(option));
     let is_slow = !["ip", "fs", "clusterfs", "netfs", "nfsclient"].contains(&defined.name.as_str());
     let limited = ["start", "stop"].into_iter().filter_map(|name| {
         let timeout = value(&[name], "timeout").or(is_slow.then_some(TIMEOUT))?;
-        Some(Operation { name: name.into(), options: vec![pair("timeout", timeout)] })
+        Some(OperationDefinition { name: name.into(), options: vec![pair("timeout", timeout)] })
     });
     let monitor = value(&["status", "monitor"], "interval");
-    limited.chain(monitor.map(|it| Operation { name: "monitor".into(), options: vec![pair("interval", it)] })).collect()
+    limited
+        .chain(monitor.map(|it| OperationDefinition { name: "monitor".into(), options: vec![pair("interval", it)] }))
+        .collect()
 }

@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::Range;
 
-use super::lines::{Entry, Kind, function_name};
+use super::lines::{EntryKind, ScriptEntry, function_name};
 
 /// The commands of one text, and its block structure.
 pub(super) struct Script {
-    pub(super) entries: Vec<Entry>,
+    pub(super) entries: Vec<ScriptEntry>,
     /// For the first entry of each block, the entry that closes it.
     pub(super) ends: BTreeMap<usize, usize>,
     pub(super) functions: BTreeMap<String, Range<usize>>,
@@ -17,7 +17,7 @@ pub(super) struct Script {
 }
 
 impl Script {
-    pub(super) fn new(entries: Vec<Entry>, offset: usize, is_script: bool) -> Self {
+    pub(super) fn new(entries: Vec<ScriptEntry>, offset: usize, is_script: bool) -> Self {
         let mut script = Self { entries, ends: BTreeMap::new(), functions: BTreeMap::new(), offset, is_script };
         // `if` or `for` opens a block only once `then` or `do` follows; prose has these words too.
         let (mut open, mut pending) = (Vec::<(usize, &str)>::new(), None);
@@ -45,7 +45,7 @@ impl Script {
 
     pub(super) fn words(&self, index: usize) -> &[String] {
         match &self.entries[index].kind {
-            Kind::Shell(statement, _) => &statement.words,
+            EntryKind::Shell(statement, _) => &statement.words,
             _ => &[],
         }
     }
@@ -66,7 +66,7 @@ impl Script {
     }
 
     /// Whether a loop with this body may skip some of its commands.
-    pub(super) fn jumps(&self, mut body: Range<usize>) -> bool {
+    pub(super) fn may_skip_commands(&self, mut body: Range<usize>) -> bool {
         body.any(|index| self.words(index).first().is_some_and(|word| word == "continue" || word == "break"))
     }
 

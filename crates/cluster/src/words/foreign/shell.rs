@@ -156,7 +156,7 @@ pub(super) fn unquoted(word: &str) -> String {
 
 /// Expands a word into the arguments that a program would get. The error is the part whose value is not known.
 pub(super) fn expand(word: &str, variables: &Variables) -> Result<Words, String> {
-    let expanded = alternatives(word).into_iter().map(|word| fields(&word, Some(variables), true));
+    let expanded = expand_braces(word).into_iter().map(|word| fields(&word, Some(variables), true));
     Ok(expanded.collect::<Result<Vec<_>, _>>()?.concat())
 }
 
@@ -200,7 +200,7 @@ pub(super) fn name_length(text: &str) -> usize {
 }
 
 /// Expands one `{a,b}` or `{1..3}` in a word without quotes.
-fn alternatives(word: &str) -> Words {
+fn expand_braces(word: &str) -> Words {
     let parts = word.split_once('{').and_then(|(before, rest)| Some((before, rest.split_once('}')?)));
     let Some((before, (list, after))) = parts.filter(|it| !it.0.ends_with('$') && !word.contains(['"', '\'', '\\']))
     else {

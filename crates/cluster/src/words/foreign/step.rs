@@ -6,7 +6,7 @@ pub(super) type Words = Vec<String>;
 pub(super) type Pairs = Vec<(String, String)>;
 
 /// Steps with their line numbers; 0 where the line is not known.
-pub(super) type Steps = Vec<(usize, Step)>;
+pub(super) type ImportSteps = Vec<(usize, ImportStep)>;
 
 /// Where a definition comes from. The tools differ in their defaults, and in what a second definition means.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -24,18 +24,18 @@ pub(super) enum Origin {
 
 /// An operation as it is written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Operation {
+pub(super) struct OperationDefinition {
     pub(super) name: String,
     pub(super) options: Pairs,
 }
 
 /// A primitive or a template as it is written.
 #[derive(Clone, Debug, Default)]
-pub(super) struct Definition {
+pub(super) struct ResourceDefinition {
     pub(super) id: String,
     pub(super) agent: String,
     pub(super) parameters: Pairs,
-    pub(super) operations: Vec<Operation>,
+    pub(super) operations: Vec<OperationDefinition>,
     pub(super) meta: Pairs,
     pub(super) origin: Origin,
     pub(super) is_template: bool,
@@ -60,15 +60,15 @@ pub(super) enum Removal {
 
 /// What one part of an input file means.
 #[derive(Clone, Debug)]
-pub(super) enum Step {
+pub(super) enum ImportStep {
     /// A shimai command.
     Command(Words),
     /// A command that sets a default through a property of Pacemaker 1. `rsc_defaults` and `op_defaults` override it.
     Fallback(Words),
-    Create(Box<Definition>),
+    Create(Box<ResourceDefinition>),
     /// `pcs resource update`. The agent is empty.
-    Update(Box<Definition>),
-    AddOperation(String, Operation),
+    Update(Box<ResourceDefinition>),
+    AddOperation(String, OperationDefinition),
     /// Adds members to a group. `position` is empty, or `--before` or `--after` with a member.
     Group {
         id: String,
@@ -100,7 +100,7 @@ pub(super) enum Step {
     LeftOut(String),
 }
 
-impl Step {
+impl ImportStep {
     /// Whether the step is more than a message.
     pub(super) const fn is_change(&self) -> bool {
         !matches!(self, Self::Note(_) | Self::Warning(_) | Self::LeftOut(_))
@@ -112,8 +112,8 @@ pub(super) fn words<T: Into<String>>(head: &str, rest: impl IntoIterator<Item = 
     head.split(' ').map(str::to_owned).chain(rest.into_iter().map(Into::into)).collect()
 }
 
-pub(super) fn command<T: Into<String>>(head: &str, rest: impl IntoIterator<Item = T>) -> Step {
-    Step::Command(words(head, rest))
+pub(super) fn command<T: Into<String>>(head: &str, rest: impl IntoIterator<Item = T>) -> ImportStep {
+    ImportStep::Command(words(head, rest))
 }
 
 pub(super) fn owned(words: &[&str]) -> Words {
@@ -148,9 +148,11 @@ pub(super) fn no_equivalent(feature: &str) -> String {
 }
 
 /// The step for a variable or placeholder in a command that changes something.
-pub(super) fn unknown_value(part: &str) -> Step {
+pub(super) fn unknown_value(part: &str) -> ImportStep {
     let part = part.replace(super::shell::UNKNOWN, "$");
-    Step::LeftOut(format!("the value of {part} is not known, because no shell is run; write the value in its place"))
+    ImportStep::LeftOut(format!(
+        "the value of {part} is not known, because no shell is run; write the value in its place"
+    ))
 }
 
 /// Turns any name into a valid resource ID.
@@ -160,35 +162,40 @@ pub(super) fn identifier(name: &str) -> String {
 }
 
 /// A cluster member.
-pub(super) struct Member<'a> {
+pub(super) struct MemberDefinition<'a> {
     pub(super) name: &'a str,
     pub(super) addresses: Vec<&'a str>,
     pub(super) votes: &'a str,
 }
 
-impl<'a> Member<'a> {
+impl<'a> MemberDefinition<'a> {
     pub(super) fn new(name: &'a str) -> Self {
         Self { name, addresses: vec![name], votes: "1" }
     }
 }
 
 /// Declares the nodes. A configuration cannot add members, so notes give the commands to run on each machine.
-pub(super) fn membership(cluster: &str, members: &[Member<'_>]) -> Vec<Step> {
+pub(super) fn membership(cluster: &str, members: &[MemberDefinition<'_>]) -> Vec<ImportStep> {
     let mut steps = Vec::new();
-    for (place, Member { name, addresses, votes }) in members.iter().enumerate() {
+    for (place, MemberDefinition { name, addresses, votes }) in members.iter().enumerate() {
         let verb = if place == 0 { format!("init {cluster}") } else { "join".into() };
         let addresses = addresses.iter().filter(|it| it.parse::<core::net::IpAddr>().is_ok());
         let addresses: String = addresses.flat_map(|address| [" --address ", address]).collect();
-        steps
-            .extend([command("node add", [*name]), Step::Note(format!("on {name}: shimai cluster {verb}{addresses}"))]);
-        steps.extend((*votes != "1").then(|| Step::Note(format!("then: shimai quorum votes {name} {votes}"))));
+        steps.extend([
+            command("node add", [*name]),
+            ImportStep::Note(format!("on {name}: shimai cluster {verb}{addresses}")),
+        ]);
+        steps.extend((*votes != "1").then(|| ImportStep::Note(format!("then: shimai quorum votes {name} {votes}"))));
     }
     let third = "a two-node cluster fails over only with power fencing or a third vote: shimai cluster join --arbiter";
-    steps.extend((members.len() == 2).then(|| Step::Note(third.into())));
+    steps.extend((members.len() == 2).then(|| ImportStep::Note(third.into())));
     steps
 }
 
 /// Gives all steps the same line number.
-pub(super) fn at(line: usize, steps: impl IntoIterator<Item = Step>) -> impl Iterator<Item = (usize, Step)> {
+pub(super) fn at(
+    line: usize,
+    steps: impl IntoIterator<Item = ImportStep>,
+) -> impl Iterator<Item = (usize, ImportStep)> {
     steps.into_iter().map(move |step| (line, step))
 }

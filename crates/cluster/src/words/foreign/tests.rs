@@ -21,7 +21,7 @@ fn import(text: &str) -> Imported {
     let mut importer = Importer::default();
     importer.name_device("/dev/drbd0".into(), "data/0".into());
     importer.read("f", text);
-    importer.finish_with_agents(&["ocf:site:db".into()], &mut |_| Metadata::parse(AGENT).ok())
+    importer.finish_with_agents(&["ocf:site:db".into()], &mut |_| AgentMetadata::parse(AGENT).ok())
 }
 
 fn commands(imported: &Imported) -> String {
@@ -372,10 +372,10 @@ proptest! {
         seed in select(&[PCS, CRM, RGMANAGER, KEEPALIVED, HARESOURCES][..]),
         at: Index,
         cut in 0..12usize,
-        splinter in select(&["", " ", "\n", "'", "\"", "\\\n", "=", ":", "$", "{", "}", "(", ";", "<<", "\u{2013}", " op "][..]),
+        fragment in select(&["", " ", "\n", "'", "\"", "\\\n", "=", ":", "$", "{", "}", "(", ";", "<<", "\u{2013}", " op "][..]),
     ) {
         let at = at.index(seed.len() - cut);
-        let imported = import(&[&seed[..at], splinter, &seed[at + cut..]].concat());
+        let imported = import(&[&seed[..at], fragment, &seed[at + cut..]].concat());
         prop_assert!(load(&Configuration::default(), &imported.text).is_ok(), "{}", imported.text);
     }
 

@@ -3,13 +3,13 @@
 use std::collections::BTreeMap;
 
 use super::paste::program;
-use super::step::{Origin, Removal, Step, command, pair, unsupported};
+use super::step::{ImportStep, Origin, Removal, command, pair, unsupported};
 use super::{crm, options};
 
 /// The options of a command, in the syntax of `getopt_long`.
-struct Options<'a>(&'a [&'a str]);
+struct GetoptOptions<'a>(&'a [&'a str]);
 
-impl<'a> Options<'a> {
+impl<'a> GetoptOptions<'a> {
     fn has(&self, names: &[&str]) -> bool {
         self.0.iter().any(|word| names.contains(&word.split('=').next().unwrap_or(word)))
     }
@@ -26,8 +26,13 @@ impl<'a> Options<'a> {
 }
 
 /// `input` is the standard input, and `files` has the files that the script wrote.
-pub(super) fn steps(name: &str, words: &[&str], input: Option<String>, files: &BTreeMap<String, String>) -> Vec<Step> {
-    let options = Options(words);
+pub(super) fn steps(
+    name: &str,
+    words: &[&str],
+    input: Option<String>,
+    files: &BTreeMap<String, String>,
+) -> Vec<ImportStep> {
+    let options = GetoptOptions(words);
     let is_changing = |prefixes: &[&str]| words.iter().any(|word| prefixes.iter().any(|it| word.starts_with(it)));
     let steps = match name {
         "crm_attribute" => attribute(&options, None),
@@ -37,20 +42,22 @@ pub(super) fn steps(name: &str, words: &[&str], input: Option<String>, files: &B
         "stonith_admin" if is_changing(&["-R", "-D", "-r", "-d", "--register", "--deregister"]) => None,
         "crm_ticket" if is_changing(&["-g", "-r", "--grant", "--revoke"]) => None,
         "ccs" if is_changing(&["--add", "--set", "--rm", "--create"]) => {
-            Some(vec![Step::LeftOut("ccs is not supported; import the cluster.conf that it writes".into())])
+            Some(vec![ImportStep::LeftOut("ccs is not supported; import the cluster.conf that it writes".into())])
         }
         _ => Some(Vec::new()),
     };
-    steps.unwrap_or_else(|| vec![Step::LeftOut(unsupported(name))])
+    steps.unwrap_or_else(|| vec![ImportStep::LeftOut(unsupported(name))])
 }
 
 /// `None` if the command changes something that cannot be translated.
-fn attribute(options: &Options<'_>, fixed_name: Option<&str>) -> Option<Vec<Step>> {
+fn attribute(options: &GetoptOptions<'_>, fixed_name: Option<&str>) -> Option<Vec<ImportStep>> {
     let deleted = options.has(&["-D", "--delete", "--delete-attr"]).then_some("");
     let Some(value) = options.value(&["-v", "--update", "--attr-value"]).or(deleted) else { return Some(Vec::new()) };
     let (lifetime, section) = (options.value(&["-l", "--lifetime"]), options.value(&["-t", "--type"]));
     if lifetime == Some("reboot") || section == Some("status") {
-        return Some(vec![Step::Warning("an attribute that lasts until the node restarts is not imported".into())]);
+        return Some(vec![ImportStep::Warning(
+            "an attribute that lasts until the node restarts is not imported".into(),
+        )]);
     }
     let name = fixed_name.or(options.value(&["-n", "--name", "--attr-name"]))?;
     let pairs = [pair(name, value)];
@@ -67,7 +74,7 @@ fn attribute(options: &Options<'_>, fixed_name: Option<&str>) -> Option<Vec<Step
     })
 }
 
-fn resource(options: &Options<'_>) -> Option<Vec<Step>> {
+fn resource(options: &GetoptOptions<'_>) -> Option<Vec<ImportStep>> {
     let id = options.value(&["-r", "--resource"]);
     let node = options.value(&["-N", "--node", "-H", "--host", "--host-uname"]);
     let set = options.value(&["-p", "--set-parameter"]).map(|name| (name, options.value(&["-v", "--parameter-value"])));
@@ -83,7 +90,7 @@ fn resource(options: &Options<'_>) -> Option<Vec<Step>> {
             vec![command("resource", [verb, id?, &format!("{name}={}", value?)])]
         }
         _ if (moves || bans) && options.has(&["-u", "--lifetime"]) => {
-            vec![Step::Warning(format!("the move of {} expires, and is not imported", id?))]
+            vec![ImportStep::Warning(format!("the move of {} expires, and is not imported", id?))]
         }
         (_, Some(node)) if moves => crm::pin(id?, node, is_promoted),
         _ if moves || bans => {
@@ -92,15 +99,19 @@ fn resource(options: &Options<'_>) -> Option<Vec<Step>> {
         _ if options.has(&["-U", "--clear", "--un-move", "--un-migrate"]) => {
             vec![command("resource clear", [id?].into_iter().chain(node))]
         }
-        _ if options.has(&["-D", "--delete"]) => vec![Step::Remove(Removal::Id(id?.into(), Origin::Pcs))],
+        _ if options.has(&["-D", "--delete"]) => vec![ImportStep::Remove(Removal::Id(id?.into(), Origin::Pcs))],
         _ if options.has(&["-S", "--set-property"]) => return None,
         _ => Vec::new(),
     })
 }
 
-fn cibadmin(options: &Options<'_>, input: Option<String>, files: &BTreeMap<String, String>) -> Option<Vec<Step>> {
+fn cibadmin(
+    options: &GetoptOptions<'_>,
+    input: Option<String>,
+    files: &BTreeMap<String, String>,
+) -> Option<Vec<ImportStep>> {
     if options.has(&["-E", "--erase"]) {
-        return Some(vec![Step::Remove(Removal::All)]);
+        return Some(vec![ImportStep::Remove(Removal::All)]);
     }
     let letters = options.0.iter().filter(|word| !word.starts_with("--")).filter_map(|word| word.strip_prefix('-'));
     let letters: String = letters.filter(|letters| letters.len() <= 3).collect();
@@ -114,6 +125,6 @@ fn cibadmin(options: &Options<'_>, input: Option<String>, files: &BTreeMap<Strin
     let text = options.value(&["-X", "--xml-text"]).map(str::to_owned).or(input);
     match text.or_else(|| files.get(program(file?)).cloned()) {
         Some(text) => Some(super::xml::fragment(&text)?.into_iter().map(|(_, step)| step).collect()),
-        None => Some(vec![Step::Include(file?.into())]),
+        None => Some(vec![ImportStep::Include(file?.into())]),
     }
 }

@@ -6,11 +6,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 
-use super::lines::{self, Document, Kind, function_name};
+use super::lines::{self, EntryKind, HereDocument, function_name};
 use super::paste::{self, PROGRAMS, program};
 use super::script::Script;
 use super::shell::{self, Operator, Statement, UNKNOWN, Variables};
-use super::step::{Origin, Step, Steps, Words, at, unknown_value};
+use super::step::{ImportStep, ImportSteps, Origin, Words, at, unknown_value};
 use super::{crm, pcs, tools};
 
 /// Limits for nested blocks and calls, and for the statements that loops and functions expand to.
@@ -24,25 +24,25 @@ const WRAPPERS: [&str; 13] =
 /// Programs that run a string or their standard input as a script.
 const SHELLS: [&str; 6] = ["ssh", "sh", "bash", "su", "vagrant", "pdsh"];
 
-pub(super) fn steps(text: &str) -> Steps {
+pub(super) fn steps(text: &str) -> ImportSteps {
     let is_script = text.trim_start().starts_with("#!");
     let mut interpreter = Interpreter { is_script, ..Interpreter::default() };
     interpreter.text(&if is_script { text.to_owned() } else { paste::without_markup(text) }, 0, is_script);
     let Interpreter { mut steps, pcs, statements, .. } = interpreter;
     steps.extend(pcs.finish());
     if statements > STATEMENTS_MAX {
-        steps = vec![(0, Step::LeftOut(format!("the script runs more than {STATEMENTS_MAX} commands")))];
+        steps = vec![(0, ImportStep::LeftOut(format!("the script runs more than {STATEMENTS_MAX} commands")))];
     }
     crm::definitions_first(steps)
 }
 
 #[derive(Default)]
 struct Interpreter {
-    steps: Steps,
+    steps: ImportSteps,
     variables: Variables,
     /// The text of files that the script writes, by name without directory.
     files: BTreeMap<String, String>,
-    pcs: pcs::Session,
+    pcs: pcs::PcsSession,
     /// Whether the file starts with `#!`, and so has no prose.
     is_script: bool,
     depth: usize,
@@ -50,15 +50,17 @@ struct Interpreter {
 }
 
 /// Nodes join by hand in any case, so unknown node names do not stop the import.
-fn unknown_argument(part: &str, words: &[String]) -> Step {
+fn unknown_argument(part: &str, words: &[String]) -> ImportStep {
     match unknown_value(part) {
-        Step::LeftOut(why) if words.windows(2).any(|pair| pair == ["cluster", "setup"]) => Step::Warning(why),
+        ImportStep::LeftOut(why) if words.windows(2).any(|pair| pair == ["cluster", "setup"]) => {
+            ImportStep::Warning(why)
+        }
         step => step,
     }
 }
 
-fn unknown_condition() -> Step {
-    Step::LeftOut(
+fn unknown_condition() -> ImportStep {
+    ImportStep::LeftOut(
         "this condition or loop cannot be evaluated, because no shell is run; keep only the commands that apply".into(),
     )
 }
@@ -76,7 +78,7 @@ impl Interpreter {
         for (name, body) in script.functions.iter().filter(|(name, _)| !used.contains(name)) {
             if !self.branch(&script, body.clone()).is_empty() {
                 let why = format!("the function {name} is never called; add the call, or delete the function");
-                self.steps.push((script.line(body.start - 1), Step::LeftOut(why)));
+                self.steps.push((script.line(body.start - 1), ImportStep::LeftOut(why)));
             }
         }
     }
@@ -91,7 +93,7 @@ impl Interpreter {
             self.statements += 1;
             let end = script.ends.get(&index).copied().unwrap_or(index);
             let operator = match &script.entries[index].kind {
-                Kind::Shell(statement, _) => statement.operator,
+                EntryKind::Shell(statement, _) => statement.operator,
                 _ => Operator::Sequence,
             };
             chain = if operator == Operator::Sequence { index } else { chain };
@@ -100,7 +102,7 @@ impl Interpreter {
             if operator == Operator::Or || operator == Operator::And && is_test {
                 let variables = self.variables.clone();
                 let steps = self.collect(|this| this.entry(script, index, end));
-                self.forget_changes(&variables);
+                self.invalidate_changed_variables(&variables);
                 self.conditional(
                     script.line(index),
                     vec![steps],
@@ -113,7 +115,7 @@ impl Interpreter {
             {
                 if !self.branch(script, index + 1..range.end).is_empty() {
                     let warning = "the script exits here, so the commands below are not imported";
-                    self.steps.push((script.line(index), Step::Warning(warning.into())));
+                    self.steps.push((script.line(index), ImportStep::Warning(warning.into())));
                 }
                 break;
             } else {
@@ -124,21 +126,21 @@ impl Interpreter {
         self.depth -= 1;
     }
 
-    fn collect(&mut self, run: impl FnOnce(&mut Self)) -> Steps {
+    fn collect(&mut self, run: impl FnOnce(&mut Self)) -> ImportSteps {
         let start = self.steps.len();
         run(self);
         self.steps.split_off(start)
     }
 
     /// Returns the steps of commands that may or may not run. The variables that they change become unknown.
-    fn branch(&mut self, script: &Script, range: Range<usize>) -> Steps {
+    fn branch(&mut self, script: &Script, range: Range<usize>) -> ImportSteps {
         let variables = self.variables.clone();
         let steps = self.collect(|this| this.run(script, range));
-        self.forget_changes(&variables);
+        self.invalidate_changed_variables(&variables);
         steps
     }
 
-    fn forget_changes(&mut self, before: &Variables) {
+    fn invalidate_changed_variables(&mut self, before: &Variables) {
         let changed = self.variables.iter_mut().filter(|(name, value)| before.get(*name) != Some(&**value));
         changed.for_each(|(_, value)| UNKNOWN.clone_into(value));
     }
@@ -175,17 +177,18 @@ impl Interpreter {
     }
 
     /// Keeps the first branch that has steps, so that `--partial` drops only the condition.
-    fn conditional(&mut self, line: usize, mut branches: Vec<Steps>, is_guard: bool) {
+    fn conditional(&mut self, line: usize, mut branches: Vec<ImportSteps>, is_guard: bool) {
         branches.retain(|steps| !steps.is_empty());
         let Some(first) = branches.first() else { return };
-        let removes = first.iter().any(|(_, step)| matches!(step, Step::Remove(_)));
+        let removes = first.iter().any(|(_, step)| matches!(step, ImportStep::Remove(_)));
         if is_guard && branches.len() == 1 && !removes {
             let warning = "this condition is not evaluated; the commands that depend on it are imported";
-            self.steps.push((line, Step::Warning(warning.into())));
+            self.steps.push((line, ImportStep::Warning(warning.into())));
         } else {
             self.steps.push((line, unknown_condition()));
         }
-        self.steps.extend(branches.swap_remove(0).into_iter().filter(|(_, step)| !matches!(step, Step::Remove(_))));
+        self.steps
+            .extend(branches.swap_remove(0).into_iter().filter(|(_, step)| !matches!(step, ImportStep::Remove(_))));
     }
 
     fn entry(&mut self, script: &Script, index: usize, end: usize) {
@@ -194,17 +197,21 @@ impl Interpreter {
         }
         let (entry, line) = (&script.entries[index], script.line(index));
         let steps = self.collect(|this| match &entry.kind {
-            Kind::Shell(statement, _) => this.statement(script, index, statement),
-            Kind::Typed(level, text) => this.steps.extend(at(line, crm::Session::at(level, Origin::Crm).line(text))),
-            Kind::Listed(text) => this.steps.extend(at(line, crm::Session::at("", Origin::Listing).line(text))),
-            Kind::Unclosed(text, quote) if paste::is_cluster_command(text) => {
-                this.steps.push((line, Step::LeftOut(format!("the quote {quote} is not closed"))));
+            EntryKind::Shell(statement, _) => this.statement(script, index, statement),
+            EntryKind::CrmPrompt(level, text) => {
+                this.steps.extend(at(line, crm::CrmSession::at(level, Origin::Crm).line(text)))
             }
-            Kind::Unclosed(text, _) => this.mention(line, text),
+            EntryKind::CrmListing(text) => {
+                this.steps.extend(at(line, crm::CrmSession::at("", Origin::Listing).line(text)))
+            }
+            EntryKind::Unclosed(text, quote) if paste::is_cluster_command(text) => {
+                this.steps.push((line, ImportStep::LeftOut(format!("the quote {quote} is not closed"))));
+            }
+            EntryKind::Unclosed(text, _) => this.report_embedded_command(line, text),
         });
-        if entry.has_failed && steps.iter().any(|(_, step)| !matches!(step, Step::Warning(_))) {
+        if entry.has_failed && steps.iter().any(|(_, step)| !matches!(step, ImportStep::Warning(_))) {
             let warning = "the next line shows that this command failed, so it is not imported";
-            return self.steps.push((line, Step::Warning(warning.into())));
+            return self.steps.push((line, ImportStep::Warning(warning.into())));
         }
         self.steps.extend(steps);
     }
@@ -222,7 +229,9 @@ impl Interpreter {
         }
         match (words[0].as_str(), list) {
             ("{", _) => self.run(script, start + 1..end),
-            (_, Some(list)) if !list.iter().any(|word| word.contains(['*', '?'])) && !script.jumps(body..end) => {
+            (_, Some(list))
+                if !list.iter().any(|word| word.contains(['*', '?'])) && !script.may_skip_commands(body..end) =>
+            {
                 for value in list {
                     self.statements += 1;
                     self.variables.insert(words[1].clone(), value);
@@ -290,7 +299,7 @@ impl Interpreter {
             last.pop();
         }
         if self.assign(&raw) {
-            return self.mention(line, text.split_once("$(").map_or("", |(_, inner)| inner));
+            return self.report_embedded_command(line, text.split_once("$(").map_or("", |(_, inner)| inner));
         }
         // A word with an unknown value stays as it is written. That matters only in a command that changes something.
         let mut unknown = None;
@@ -313,7 +322,9 @@ impl Interpreter {
             Some(start) => this.cluster_command(line, &words[start..], statement, input),
             None => this.other_command(script, index, &words, input),
         });
-        match unknown.filter(|_| start.is_some() && steps.iter().any(|(_, step)| !matches!(step, Step::Warning(_)))) {
+        match unknown
+            .filter(|_| start.is_some() && steps.iter().any(|(_, step)| !matches!(step, ImportStep::Warning(_))))
+        {
             Some(part) => self.steps.push((line, unknown_argument(&part, &words))),
             None => self.steps.extend(steps),
         }
@@ -334,7 +345,7 @@ impl Interpreter {
         if are_known {
             self.set_arguments(words);
         } else if words.iter().any(|word| PROGRAMS.contains(&program(word))) {
-            self.mention(script.line(body.start), &words.join(" "));
+            self.report_embedded_command(script.line(body.start), &words.join(" "));
         }
         self.run(script, body);
         self.variables.retain(|name, _| !is_argument(name));
@@ -343,7 +354,7 @@ impl Interpreter {
 
     /// The standard input of a statement, with the number of its first line.
     fn input(&self, script: &Script, index: usize) -> Option<(usize, String)> {
-        let Kind::Shell(statement, document) = &script.entries[index].kind else { return None };
+        let EntryKind::Shell(statement, document) = &script.entries[index].kind else { return None };
         if let Some(document) = document {
             return Some(self.document(script, document));
         }
@@ -352,13 +363,17 @@ impl Interpreter {
             return shell::value(word, &self.variables).map(|text| (line, text));
         }
         match &script.entries[index.checked_sub(1).filter(|_| statement.operator == Operator::Pipe)?].kind {
-            Kind::Shell(_, Some(document)) => Some(self.document(script, document)),
-            Kind::Shell(before, None) => self.printed(&before.words).map(|text| (line, text)),
+            EntryKind::Shell(_, Some(document)) => Some(self.document(script, document)),
+            EntryKind::Shell(before, None) => self.printed(&before.words).map(|text| (line, text)),
             _ => None,
         }
     }
 
-    fn document(&self, script: &Script, Document { first_line, text, is_literal }: &Document) -> (usize, String) {
+    fn document(
+        &self,
+        script: &Script,
+        HereDocument { first_line, text, is_literal }: &HereDocument,
+    ) -> (usize, String) {
         (first_line + script.offset, if *is_literal { text.clone() } else { shell::expand_text(text, &self.variables) })
     }
 
@@ -380,33 +395,34 @@ impl Interpreter {
         let arguments: Vec<&str> = words[1..].iter().map(String::as_str).collect();
         let file = |operator| statement.redirection(&[operator]).and_then(|word| shell::value(word, &self.variables));
         let steps = match program(&words[0]) {
-            "shimai" => vec![Step::Command(words[1..].to_vec())],
+            "shimai" => vec![ImportStep::Command(words[1..].to_vec())],
             "pcs" => self.pcs.command(line, &arguments, file(">")),
             "crm" => {
-                let mut session = crm::Session::at("", Origin::Crm);
+                let mut session = crm::CrmSession::at("", Origin::Crm);
                 let steps = session.invocation(&arguments);
                 let is_piped = statement.operator == Operator::Pipe && input.is_none();
                 let source = file("<").or(is_piped.then(|| "-".to_owned())).filter(|_| session.reads_input());
                 if let Some((first_line, text)) = input.filter(|_| session.reads_input()) {
                     return self.steps.extend(session.text(&text, first_line));
                 }
-                steps.into_iter().chain(source.map(Step::Include)).collect()
+                steps.into_iter().chain(source.map(ImportStep::Include)).collect()
             }
             name => tools::steps(name, &arguments, input.map(|(_, text)| text), &self.files),
         };
         // The statements of a file that the script writes were imported there.
-        let is_written = |step: &Step| matches!(step, Step::Include(file) if self.files.contains_key(program(file)));
-        let steps: Vec<Step> = steps.into_iter().filter(|step| !is_written(step)).collect();
-        match shell::placeholder(words)
-            .filter(|_| steps.iter().any(|step| !matches!(step, Step::Warning(_))) && !words[0].ends_with("cibadmin"))
-        {
+        let is_written =
+            |step: &ImportStep| matches!(step, ImportStep::Include(file) if self.files.contains_key(program(file)));
+        let steps: Vec<ImportStep> = steps.into_iter().filter(|step| !is_written(step)).collect();
+        match shell::placeholder(words).filter(|_| {
+            steps.iter().any(|step| !matches!(step, ImportStep::Warning(_))) && !words[0].ends_with("cibadmin")
+        }) {
             Some(word) => self.steps.push((line, unknown_argument(word, words))),
             None => self.steps.extend(at(line, steps)),
         }
     }
 
     fn other_command(&mut self, script: &Script, index: usize, words: &[String], input: Option<(usize, String)>) {
-        let (line, Kind::Shell(statement, _)) = (script.line(index), &script.entries[index].kind) else { return };
+        let (line, EntryKind::Shell(statement, _)) = (script.line(index), &script.entries[index].kind) else { return };
         let name = words.iter().map(|word| program(word)).find(|word| *word != "sudo" && !word.starts_with('-'));
         let name = name.unwrap_or_default();
         let is_wrapped =
@@ -424,9 +440,9 @@ impl Interpreter {
         match (target, content) {
             (Some(target), Some((first_line, text))) => {
                 if text.lines().any(crm::is_listing) {
-                    self.steps.extend(crm::Session::at("", Origin::Listing).text(&text, first_line));
+                    self.steps.extend(crm::CrmSession::at("", Origin::Listing).text(&text, first_line));
                 } else {
-                    (first_line..).zip(text.lines()).for_each(|(line, text)| self.mention(line, text));
+                    (first_line..).zip(text.lines()).for_each(|(line, text)| self.report_embedded_command(line, text));
                 }
                 if text.lines().any(crm::is_listing) || text.trim_start().starts_with('<') {
                     self.files.insert(program(&target).to_owned(), text);
@@ -435,29 +451,31 @@ impl Interpreter {
             _ if ["echo", "printf", "logger", "man", "Usage:", "usage:"].contains(&name) => {}
             _ if ["op", "meta", "params"].contains(&name) && words.iter().any(|word| word.contains('=')) => {
                 let why = "this line seems to continue a command; join it to that command with a backslash";
-                self.steps.push((line, Step::LeftOut(why.into())));
+                self.steps.push((line, ImportStep::LeftOut(why.into())));
             }
             _ if words[0].starts_with('$')
                 && script.is_script
-                && words.get(1).is_some_and(|it| pcs::is_noun(it) || it == "configure") =>
+                && words.get(1).is_some_and(|it| pcs::is_subcommand(it) || it == "configure") =>
             {
                 self.steps.push((line, unknown_value(&words[0])));
             }
-            _ => self.mention(line, &words.join(" ")),
+            _ => self.report_embedded_command(line, &words.join(" ")),
         }
     }
 
     /// Reports a command that stands inside other text, where it may or may not have run.
-    fn mention(&mut self, line: usize, text: &str) {
-        let found =
-            text.split('`').filter(|_| !text.trim_start().starts_with('#')).find_map(|part| self.mentioned(part));
+    fn report_embedded_command(&mut self, line: usize, text: &str) {
+        let found = text
+            .split('`')
+            .filter(|_| !text.trim_start().starts_with('#'))
+            .find_map(|part| self.embedded_command(part));
         let Some((name, is_certain)) = found else { return };
         let why = format!("a {name} command stands inside other text; put it on a line of its own, or delete it");
-        self.steps.push((line, if is_certain { Step::LeftOut(why) } else { Step::Warning(why) }));
+        self.steps.push((line, if is_certain { ImportStep::LeftOut(why) } else { ImportStep::Warning(why) }));
     }
 
     /// The program that the text calls to change something, and whether the text can be anything but prose.
-    fn mentioned(&self, text: &str) -> Option<(&'static str, bool)> {
+    fn embedded_command(&self, text: &str) -> Option<(&'static str, bool)> {
         if crm::is_listing(text) {
             return Some(("crm", true));
         }
@@ -469,15 +487,17 @@ impl Interpreter {
         let (start, name) = words.iter().enumerate().find_map(|(at, word)| Some((at, tool(word)?)))?;
         let arguments = &words[start + 1..];
         let steps = match name {
-            "pcs" => pcs::Session::default().command(0, arguments, None),
-            "crm" => crm::Session::at("", Origin::Crm).invocation(arguments),
+            "pcs" => pcs::PcsSession::default().command(0, arguments, None),
+            "crm" => crm::CrmSession::at("", Origin::Crm).invocation(arguments),
             "shimai" => Vec::new(),
             name => tools::steps(name, arguments, None, &self.files),
         };
         let has_syntax =
             arguments.iter().any(|word| word.contains(['=', ':']) || ["then", "with", "prefers"].contains(word));
         let is_certain = self.is_script || has_syntax;
-        let matters = |step: &Step| step.is_change() || is_certain && name == "pcs" && matches!(step, Step::LeftOut(_));
+        let matters = |step: &ImportStep| {
+            step.is_change() || is_certain && name == "pcs" && matches!(step, ImportStep::LeftOut(_))
+        };
         (arguments.len() > 2 && steps.iter().any(matters)).then_some((name, is_certain))
     }
 }

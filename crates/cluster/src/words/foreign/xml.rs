@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use super::super::spelling::is_name;
-use super::step::{Step, Steps};
+use super::step::{ImportStep, ImportSteps};
 use super::{cib, rgmanager};
 use crate::cib::Element;
 
@@ -19,7 +19,7 @@ const SECTIONS: [(&str, &[&str]); 8] = [
     ("op_defaults", &[]),
 ];
 
-pub(super) fn steps(text: &str) -> Steps {
+pub(super) fn steps(text: &str) -> ImportSteps {
     let (document, rest) = embedded(text).unwrap_or_else(|| (text.to_owned(), ""));
     let mut steps = match Element::parse(&document) {
         Ok(root) if root.name == "cluster" => rgmanager::steps(&root),
@@ -28,7 +28,7 @@ pub(super) fn steps(text: &str) -> Steps {
     };
     if embedded(rest).is_some() {
         let why = "only the first XML document is read; put each into a file of its own";
-        steps.push((0, Step::LeftOut(why.into())));
+        steps.push((0, ImportStep::LeftOut(why.into())));
     }
     steps
 }
@@ -55,7 +55,7 @@ pub(super) fn embedded(text: &str) -> Option<(String, &str)> {
 }
 
 /// Reads a CIB, or sections or elements of one, as `cibadmin` takes them. `None` if the text is something else.
-pub(super) fn fragment(text: &str) -> Option<Steps> {
+pub(super) fn fragment(text: &str) -> Option<ImportSteps> {
     let body = text.split_once("?>").map_or(text, |(_, body)| body);
     let roots = Element::parse(&format!("<configuration>{body}</configuration>")).ok()?.children;
     let are_all = |names: &[&str]| !roots.is_empty() && roots.iter().all(|root| names.contains(&root.name.as_str()));
@@ -72,7 +72,7 @@ pub(super) fn fragment(text: &str) -> Option<Steps> {
 }
 
 /// Reads constraints whose resources are defined elsewhere. The CIB reader needs those, so it gets stand-ins.
-fn constraints(roots: &[Element], body: &str) -> Steps {
+fn constraints(roots: &[Element], body: &str) -> ImportSteps {
     let section = Element { children: roots.to_vec(), ..Element::default() };
     let all = SECTIONS[1].1.iter().flat_map(|name| section.descendants(name));
     let sides = all.flat_map(|it| ["rsc", "with-rsc", "first", "then"].map(|side| it.attribute(side)));
@@ -82,6 +82,6 @@ fn constraints(roots: &[Element], body: &str) -> Steps {
     let body =
         if roots[0].name == "constraints" { body.to_owned() } else { format!("<constraints>{body}</constraints>") };
     let mut steps = cib::steps(&format!("<configuration><resources>{resources}</resources>{body}</configuration>"));
-    steps.retain(|(_, step)| !matches!(step, Step::Command(words) if words[0] != "constraint"));
+    steps.retain(|(_, step)| !matches!(step, ImportStep::Command(words) if words[0] != "constraint"));
     steps
 }

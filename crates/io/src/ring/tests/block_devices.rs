@@ -9,22 +9,22 @@ struct LoopDevice(String);
 impl LoopDevice {
     fn new(file: &Path, sector_bytes: u32) -> Option<Self> {
         let sector_bytes = sector_bytes.to_string();
-        let words = ["losetup", "--find", "--show", "--sector-size", &sector_bytes].map(AsRef::as_ref);
-        let command = Command::new(words.into_iter().chain([file.as_os_str()]), PATIENCE);
-        let report = process::run(&command).ok().filter(process::Report::is_success)?;
+        let arguments = ["losetup", "--find", "--show", "--sector-size", &sector_bytes].map(AsRef::as_ref);
+        let command = Command::new(arguments.into_iter().chain([file.as_os_str()]), TIMEOUT);
+        let report = process::run(&command).ok().filter(process::ProcessOutput::is_success)?;
         Some(Self(String::from_utf8(report.output).ok()?.trim().to_owned()))
     }
 }
 
 impl Drop for LoopDevice {
     fn drop(&mut self) {
-        let _ = process::run(&Command::new(["losetup", "--detach", &self.0], PATIENCE));
+        let _ = process::run(&Command::new(["losetup", "--detach", &self.0], TIMEOUT));
     }
 }
 
 #[test]
 fn a_block_device_is_exclusive_and_discards_and_zeroes() {
-    on_each_backend(|subject| {
+    on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
         drop(store(&directory, false));
         let device = LoopDevice::new(&directory.path().join("disk"), 512).expect("this test needs root and losetup");
@@ -35,57 +35,59 @@ fn a_block_device_is_exclusive_and_discards_and_zeroes() {
         assert!(matches!(BlockFile::open(&device.0, mode), Err(crate::block_file::BlockFileError::Locked { .. })));
         BlockFile::open(&device.0, Mode { read_only: true, ..mode }).unwrap();
         assert_eq!(crate::mapped::MappedFile::open(&device.0).unwrap().len() as u64, SIZE);
-        let mut bench = Bench::new(subject);
+        let mut fixture = Fixture::new(backend);
         let (offset, len) = (1 << 20, 2 << 20);
         for kind in 0..5 {
-            let bytes = bench.pattern(2 << 20, 5);
-            bench.write(&file, offset, bytes, true).result.unwrap();
+            let bytes = fixture.pattern(2 << 20, 5);
+            fixture.write(&file, offset, bytes, true).result.unwrap();
             let file_of = file.descriptor().clone();
             match kind {
-                0 => drop(bench.perform(Operation::Discard { file: file_of, offset, len }).result.unwrap()),
+                0 => drop(fixture.perform(Operation::Discard { file: file_of, offset, len }).result.unwrap()),
                 1 => {
                     let operation = Operation::Discard { file: file_of.clone(), offset, len };
-                    let index = bench.ring.flights.insert(Flight::new(operation, 0, 1000)) as u32;
-                    bench.ring.help(OpKey { index, generation: 1000 }, Job::Discard { file: file_of, offset, len });
-                    bench.wait(1).remove(0).result.unwrap();
+                    let index = fixture.ring.in_flight.insert(InFlight::new(operation, 0, 1000)) as u32;
+                    fixture
+                        .ring
+                        .offload(OpKey { index, generation: 1000 }, Job::Discard { file: file_of, offset, len });
+                    fixture.wait(1).remove(0).result.unwrap();
                 }
                 2 | 3 => {
                     let operation = Operation::WriteZeroes { file: file_of, offset, len, may_unmap: kind == 2 };
-                    bench.perform(operation).result.unwrap();
+                    fixture.perform(operation).result.unwrap();
                 }
                 _ => {
                     let mode = FallocateMode::ZeroRange;
-                    bench.perform(Operation::Fallocate { file: file_of, offset, len, mode }).result.unwrap();
+                    fixture.perform(Operation::Fallocate { file: file_of, offset, len, mode }).result.unwrap();
                 }
             }
             // (A loop device over a file gives zeroes after a discard as well.)
-            assert!(bench.read(&file, offset, 2 << 20).unwrap().iter().all(|byte| *byte == 0), "kind {kind}");
+            assert!(fixture.read(&file, offset, 2 << 20).unwrap().iter().all(|byte| *byte == 0), "kind {kind}");
         }
     });
 }
 
 #[test]
 fn sectors_of_a_device_with_larger_blocks_are_zeroed_one_by_one_too() {
-    on_each_backend(|subject| {
+    on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
         drop(store(&directory, false));
         let device = LoopDevice::new(&directory.path().join("disk"), 4096).expect("this test needs root and losetup");
         let file = BlockFile::open(&device.0, Mode::default()).unwrap();
         assert_eq!((file.logical_block(), file.offset_alignment()), (4096, 1));
-        let mut bench = Bench::new(subject);
+        let mut fixture = Fixture::new(backend);
         for may_unmap in [true, false] {
             for (offset, len) in
                 [(512, 512), (4096, 4096), (4096 - 512, 1024), (8192 + 1024, 40_960), (65_536, 1 << 20)]
             {
-                let bytes = bench.pattern(2 << 20, 5);
-                bench.write(&file, 0, bytes.clone(), true).result.unwrap();
+                let bytes = fixture.pattern(2 << 20, 5);
+                fixture.write(&file, 0, bytes.clone(), true).result.unwrap();
                 let file_of = file.descriptor().clone();
                 let operation =
                     Operation::WriteZeroes { file: file_of, offset: offset as u64, len: len as u64, may_unmap };
-                bench.perform(operation).result.unwrap();
+                fixture.perform(operation).result.unwrap();
                 let mut expected = bytes.to_vec();
                 expected[offset..offset + len].fill(0);
-                assert!(bench.read(&file, 0, 2 << 20).unwrap()[..] == expected, "{len} bytes at {offset}");
+                assert!(fixture.read(&file, 0, 2 << 20).unwrap()[..] == expected, "{len} bytes at {offset}");
             }
         }
     });

@@ -8,19 +8,19 @@ use nix::sys::socket::{MsgFlags, send};
 
 use super::*;
 
-fn receive(bench: &Bench, socket: &Descriptor) -> Operation {
-    Operation::Recv { socket: socket.clone(), chunk: bench.pool.chunk(), len: 100 }
+fn receive(fixture: &Fixture, socket: &Descriptor) -> Operation {
+    Operation::Recv { socket: socket.clone(), chunk: fixture.pool.chunk(), len: 100 }
 }
 
 /// Starts an operation that has to wait.
-fn start(bench: &mut Bench, operation: Operation) {
-    bench.ring.push(operation).unwrap();
-    bench.ring.submit_and_wait(Some(Duration::ZERO)).unwrap();
+fn start(fixture: &mut Fixture, operation: Operation) {
+    fixture.ring.push(operation).unwrap();
+    fixture.ring.submit_and_wait(Some(Duration::ZERO)).unwrap();
 }
 
-fn start_receive(bench: &mut Bench, socket: &Descriptor) {
-    let operation = receive(bench, socket);
-    start(bench, operation);
+fn start_receive(fixture: &mut Fixture, socket: &Descriptor) {
+    let operation = receive(fixture, socket);
+    start(fixture, operation);
 }
 
 fn tcp_pair() -> (Descriptor, TcpStream) {
@@ -32,29 +32,29 @@ fn tcp_pair() -> (Descriptor, TcpStream) {
 
 #[test]
 fn end_of_stream_that_arrives_with_the_last_bytes_is_reported() {
-    on_each_backend(|subject| {
-        let (mut bench, (socket, mut peer)) = (Bench::new(subject), tcp_pair());
-        start_receive(&mut bench, &socket);
+    on_each_backend(|backend| {
+        let (mut fixture, (socket, mut peer)) = (Fixture::new(backend), tcp_pair());
+        start_receive(&mut fixture, &socket);
         peer.write_all(b"last").unwrap();
         drop(peer);
-        assert_eq!(transferred(&bench.wait(1)[0]), 4);
+        assert_eq!(transferred(&fixture.wait(1)[0]), 4);
         for _ in 0..2 {
-            assert_eq!(transferred(&bench.perform(receive(&bench, &socket))), 0);
+            assert_eq!(transferred(&fixture.perform(receive(&fixture, &socket))), 0);
         }
     });
 }
 
 #[test]
 fn bytes_behind_an_urgent_mark_are_received() {
-    on_each_backend(|subject| {
-        let (mut bench, (socket, mut peer)) = (Bench::new(subject), tcp_pair());
-        start_receive(&mut bench, &socket);
+    on_each_backend(|backend| {
+        let (mut fixture, (socket, mut peer)) = (Fixture::new(backend), tcp_pair());
+        start_receive(&mut fixture, &socket);
         peer.write_all(b"one").unwrap();
         send(peer.as_raw_fd(), b"!", MsgFlags::MSG_OOB).unwrap();
         peer.write_all(b"two").unwrap();
-        let mut total = transferred(&bench.wait(1)[0]);
+        let mut total = transferred(&fixture.wait(1)[0]);
         while total < 6 {
-            total += transferred(&bench.perform(receive(&bench, &socket)));
+            total += transferred(&fixture.perform(receive(&fixture, &socket)));
         }
         assert_eq!(total, 6);
     });
@@ -62,25 +62,25 @@ fn bytes_behind_an_urgent_mark_are_received() {
 
 #[test]
 fn bytes_that_arrive_while_no_receive_waits_are_received_later() {
-    on_each_backend(|subject| {
-        let (mut bench, (socket, mut peer)) = (Bench::new(subject), pair());
-        start_receive(&mut bench, &socket);
+    on_each_backend(|backend| {
+        let (mut fixture, (socket, mut peer)) = (Fixture::new(backend), pair());
+        start_receive(&mut fixture, &socket);
         peer.write_all(b"a").unwrap();
-        assert_eq!(transferred(&bench.wait(1)[0]), 1);
+        assert_eq!(transferred(&fixture.wait(1)[0]), 1);
         peer.write_all(b"bc").unwrap();
-        bench.perform(Operation::Timeout { after: Duration::from_millis(1) }).result.unwrap();
-        assert_eq!(transferred(&bench.perform(receive(&bench, &socket))), 2);
+        fixture.perform(Operation::Timeout { after: Duration::from_millis(1) }).result.unwrap();
+        assert_eq!(transferred(&fixture.perform(receive(&fixture, &socket))), 2);
     });
 }
 
 #[test]
 fn new_socket_with_the_number_of_a_closed_one_is_watched() {
-    on_each_backend(|subject| {
-        let (mut bench, (mut socket, mut peer)) = (Bench::new(subject), pair());
+    on_each_backend(|backend| {
+        let (mut fixture, (mut socket, mut peer)) = (Fixture::new(backend), pair());
         for _ in 0..3 {
-            start_receive(&mut bench, &socket);
+            start_receive(&mut fixture, &socket);
             peer.write_all(b"x").unwrap();
-            assert_eq!(transferred(&bench.wait(1)[0]), 1);
+            assert_eq!(transferred(&fixture.wait(1)[0]), 1);
             let (next, next_peer) = pair();
             let mut number = socket.try_into_owned().expect("the ring has let go of it");
             nix::unistd::dup2(&next, &mut number).unwrap();
@@ -91,30 +91,30 @@ fn new_socket_with_the_number_of_a_closed_one_is_watched() {
 
 #[test]
 fn accept_fails_when_its_listener_stops_and_works_after_it_listens_again() {
-    on_each_backend(|subject| {
-        let mut bench = Bench::new(subject);
+    on_each_backend(|backend| {
+        let mut fixture = Fixture::new(backend);
         let listener = tcp::listener("127.0.0.1:0".parse().unwrap(), &tcp::StreamOptions::default()).unwrap();
         let listener = Descriptor::from(listener);
-        start(&mut bench, Operation::Accept { listener: listener.clone() });
+        start(&mut fixture, Operation::Accept { listener: listener.clone() });
         tcp::stop_listening(&listener).unwrap();
-        assert_eq!(bench.wait(1).remove(0).result.unwrap_err().errno(), Some(libc::EINVAL));
+        assert_eq!(fixture.wait(1).remove(0).result.unwrap_err().errno(), Some(libc::EINVAL));
 
         tcp::begin_listening(&listener).unwrap();
-        start(&mut bench, Operation::Accept { listener: listener.clone() });
+        start(&mut fixture, Operation::Accept { listener: listener.clone() });
         let _clients = [0, 1].map(|_| TcpStream::connect(tcp::local_address(&listener).unwrap()).unwrap());
-        assert!(matches!(bench.wait(1)[0].result, Ok(Outcome::Accepted(_))));
-        assert!(matches!(bench.perform(Operation::Accept { listener }).result, Ok(Outcome::Accepted(_))));
+        assert!(matches!(fixture.wait(1)[0].result, Ok(Outcome::Accepted(_))));
+        assert!(matches!(fixture.perform(Operation::Accept { listener }).result, Ok(Outcome::Accepted(_))));
     });
 }
 
 #[test]
 fn earlier_timeout_expires_first_although_it_started_later() {
-    on_each_backend(|subject| {
-        let mut bench = Bench::new(subject);
-        start(&mut bench, Operation::Timeout { after: PATIENCE * 100 });
+    on_each_backend(|backend| {
+        let mut fixture = Fixture::new(backend);
+        start(&mut fixture, Operation::Timeout { after: TIMEOUT * 100 });
         for after in [20, 5, 10].map(Duration::from_millis) {
             let started = crate::clock::now();
-            assert!(matches!(bench.perform(Operation::Timeout { after }).result, Ok(Outcome::Expired)));
+            assert!(matches!(fixture.perform(Operation::Timeout { after }).result, Ok(Outcome::Expired)));
             assert!(crate::clock::now().since(started) >= after);
         }
     });
@@ -122,25 +122,25 @@ fn earlier_timeout_expires_first_although_it_started_later() {
 
 #[test]
 fn read_that_is_partly_in_the_page_cache_returns_all_bytes() {
-    on_each_backend(|subject| {
+    on_each_backend(|backend| {
         let directory = tempfile::tempdir().unwrap();
-        let (mut bench, file) = (Bench::new(subject), store(&directory, false));
-        let bytes = bench.pattern(SIZE as usize, 7);
-        bench.write(&file, 0, bytes.clone(), true).result.unwrap();
+        let (mut fixture, file) = (Fixture::new(backend), store(&directory, false));
+        let bytes = fixture.pattern(SIZE as usize, 7);
+        fixture.write(&file, 0, bytes.clone(), true).result.unwrap();
         let advice = nix::fcntl::PosixFadviseAdvice::POSIX_FADV_DONTNEED;
         nix::fcntl::posix_fadvise(file.descriptor(), (SIZE / 2).cast_signed(), 0, advice).unwrap();
-        assert!(bench.read(&file, 0, bytes.len()).unwrap()[..] == bytes[..]);
+        assert!(fixture.read(&file, 0, bytes.len()).unwrap()[..] == bytes[..]);
         let hint = Operation::ReadAhead { file: file.descriptor().clone(), offset: 0, len: 4096 };
-        bench.perform(hint).result.unwrap();
+        fixture.perform(hint).result.unwrap();
     });
 }
 
 #[test]
 fn failed_durable_write_reports_the_error_of_the_write() {
-    on_each_backend(|subject| {
+    on_each_backend(|backend| {
         let file = Descriptor::from(std::fs::File::options().write(true).open("/dev/full").unwrap());
         let write = Operation::WriteAt { file, offset: 0, pieces: Bytes::from_static(b"x").into(), durable: true };
-        let error = Bench::new(subject).perform(write).result.unwrap_err();
+        let error = Fixture::new(backend).perform(write).result.unwrap_err();
         assert!(matches!(error, RingError::System { .. }) && error.errno() == Some(libc::ENOSPC), "{error}");
     });
 }
@@ -148,23 +148,23 @@ fn failed_durable_write_reports_the_error_of_the_write() {
 /// `/dev/null` takes every write and rejects every sync.
 #[test]
 fn durable_write_fails_if_its_sync_fails() {
-    on_each_backend(|subject| {
+    on_each_backend(|backend| {
         let file = Descriptor::from(std::fs::File::options().write(true).open("/dev/null").unwrap());
         let write = Operation::WriteAt { file, offset: 0, pieces: Bytes::from_static(b"x").into(), durable: true };
-        let result = Bench::new(subject).perform(write).result;
+        let result = Fixture::new(backend).perform(write).result;
         assert!(matches!(result, Err(RingError::NotDurable(_))), "{result:?}");
     });
 }
 
 #[test]
 fn dropped_ring_cancels_more_waiting_operations_than_its_queue_holds() {
-    on_each_backend(|subject| {
-        let (mut bench, (socket, _peer)) = (Bench::new(subject), pair());
+    on_each_backend(|backend| {
+        let (mut fixture, (socket, _peer)) = (Fixture::new(backend), pair());
         for _ in 0..200 {
-            start_receive(&mut bench, &socket);
-            start(&mut bench, Operation::Timeout { after: PATIENCE * 100 });
+            start_receive(&mut fixture, &socket);
+            start(&mut fixture, Operation::Timeout { after: TIMEOUT * 100 });
         }
-        drop(bench);
+        drop(fixture);
         assert!(socket.try_into_owned().is_ok(), "an operation was leaked");
     });
 }

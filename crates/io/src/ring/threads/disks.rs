@@ -169,7 +169,7 @@ impl Job {
     /// Makes the blocking calls, and returns their results.
     fn run(self) -> impl Iterator<Item = (u64, i32)> {
         // SAFETY: the job has no result yet, so its flight keeps the file and the memory valid (see `Driver::push`).
-        let perform = |call| unsafe { syscalls::on_disk(self.fd, call) };
+        let perform = |call| unsafe { syscalls::disk_call(self.fd, call) };
         let result = match self.work {
             Work::Call(call) | Work::WriteAndSync(call) => perform(call),
             // SAFETY: the call owns the descriptor, and the job is consumed.

@@ -132,7 +132,7 @@ impl Threads {
                     self.timers.insert(user_data | LINKED, delay.after);
                 }
                 let result = self.sockets.start(user_data, fd, call, linked.is_some(), &self.epoll);
-                return result.into_iter().for_each(|ended| self.on_socket_call_ended(ended));
+                return result.into_iter().for_each(|completed| self.on_socket_call_completed(completed));
             }
             Call::Timeout(delay) if delay.after.is_zero() => -libc::ETIME,
             Call::Timeout(delay) => return self.timers.insert(user_data, delay.after),
@@ -148,15 +148,18 @@ impl Threads {
     fn cancel(&mut self, matches: impl Fn(u64) -> bool) -> i32 {
         self.disks.dispatch(&mut self.results);
         let before = self.results.len();
-        for ended in self.sockets.cancel(&matches) {
-            self.on_socket_call_ended(ended);
+        for completed in self.sockets.cancel(&matches) {
+            self.on_socket_call_completed(completed);
         }
         self.results.extend(self.timers.remove(&matches).into_iter().map(|user_data| (user_data, -libc::ECANCELED)));
         self.disks.cancel(&matches, &mut self.results);
         if self.results.len() > before { 0 } else { -libc::ENOENT }
     }
 
-    fn on_socket_call_ended(&mut self, sockets::Ended { user_data, result, has_time_limit }: sockets::Ended) {
+    fn on_socket_call_completed(
+        &mut self,
+        sockets::CompletedCall { user_data, result, has_time_limit }: sockets::CompletedCall,
+    ) {
         self.results.push((user_data, result));
         if has_time_limit {
             let limits = self.timers.remove(|timer| timer == user_data | LINKED);
@@ -177,8 +180,8 @@ impl Threads {
                 fd if fd == self.timers.fd() => self.on_timers_expired(),
                 fd => {
                     self.sockets.on_event(fd, event.events, &self.epoll);
-                    while let Some(ended) = self.sockets.next_ended() {
-                        self.on_socket_call_ended(ended);
+                    while let Some(completed) = self.sockets.next_completed() {
+                        self.on_socket_call_completed(completed);
                     }
                 }
             }
@@ -191,8 +194,8 @@ impl Threads {
         let now = clock::now();
         while let Some(user_data) = self.timers.pop_expired(now) {
             if user_data & LINKED != 0 {
-                for ended in self.sockets.cancel(|limited| limited | LINKED == user_data) {
-                    self.on_socket_call_ended(ended);
+                for completed in self.sockets.cancel(|limited| limited | LINKED == user_data) {
+                    self.on_socket_call_completed(completed);
                 }
             }
             self.results.push((user_data, -libc::ETIME));

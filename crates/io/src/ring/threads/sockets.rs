@@ -21,7 +21,7 @@ const FAILURES: u32 = (libc::EPOLLERR | libc::EPOLLHUP).cast_unsigned();
 const MARKS: u32 = (libc::EPOLLRDHUP | libc::EPOLLPRI).cast_unsigned();
 
 /// A call that has its result.
-pub(super) struct Ended {
+pub(super) struct CompletedCall {
     pub(super) user_data: u64,
     pub(super) result: i32,
     pub(super) has_time_limit: bool,
@@ -31,7 +31,7 @@ pub(super) struct Ended {
 pub(super) struct Sockets {
     /// Indexed by descriptor number.
     slots: Vec<Option<Socket>>,
-    ended: VecDeque<Ended>,
+    completed: VecDeque<CompletedCall>,
 }
 
 struct Socket {
@@ -81,7 +81,7 @@ impl Sockets {
         call: SocketCall,
         has_time_limit: bool,
         epoll: &Epoll,
-    ) -> Option<Ended> {
+    ) -> Option<CompletedCall> {
         let socket = self.slots[index(fd)].as_mut().expect("it was tracked when the call was queued");
         let waiter = Waiter { user_data, call, has_time_limit };
         let result = match call {
@@ -99,7 +99,7 @@ impl Sockets {
         None
     }
 
-    /// Repeats the calls that wait for these events. Take their results with [`next_ended`](Self::next_ended).
+    /// Repeats the calls that wait for these events. Take their results with [`next_completed`](Self::next_completed).
     pub(super) fn on_event(&mut self, fd: RawFd, events: u32, epoll: &Epoll) {
         let Some(Some(socket)) = self.slots.get_mut(index(fd)) else { return };
         if events & (MARKS | FAILURES) != 0 {
@@ -111,7 +111,7 @@ impl Sockets {
         socket.waiters.retain(|waiter| {
             let is_ready = events & (events_of(waiter.call) | FAILURES) != 0;
             let result = if is_ready { attempt(fd, waiter.call, &mut socket.input) } else { None };
-            self.ended.extend(result.map(|result| waiter.end(result)));
+            self.completed.extend(result.map(|result| waiter.end(result)));
             result.is_none()
         });
         // A Unix socket reports room each time its peer reads. Stop that once no send is waiting.
@@ -123,18 +123,18 @@ impl Sockets {
         }
     }
 
-    pub(super) fn next_ended(&mut self) -> Option<Ended> {
-        self.ended.pop_front()
+    pub(super) fn next_completed(&mut self) -> Option<CompletedCall> {
+        self.completed.pop_front()
     }
 
     /// Ends the waiting calls whose user data matches.
-    pub(super) fn cancel(&mut self, matches: impl Fn(u64) -> bool) -> Vec<Ended> {
-        let mut ended = Vec::new();
+    pub(super) fn cancel(&mut self, matches: impl Fn(u64) -> bool) -> Vec<CompletedCall> {
+        let mut completed = Vec::new();
         for socket in self.slots.iter_mut().flatten() {
             let cancelled = socket.waiters.extract_if(.., |waiter| matches(waiter.user_data));
-            ended.extend(cancelled.map(|waiter| waiter.end(-libc::ECANCELED)));
+            completed.extend(cancelled.map(|waiter| waiter.end(-libc::ECANCELED)));
         }
-        ended
+        completed
     }
 }
 
@@ -151,8 +151,8 @@ impl Socket {
 }
 
 impl Waiter {
-    fn end(&self, result: i32) -> Ended {
-        Ended { user_data: self.user_data, result, has_time_limit: self.has_time_limit }
+    fn end(&self, result: i32) -> CompletedCall {
+        CompletedCall { user_data: self.user_data, result, has_time_limit: self.has_time_limit }
     }
 }
 
@@ -165,7 +165,7 @@ fn attempt(fd: RawFd, call: SocketCall, input: &mut Input) -> Option<i32> {
         SocketCall::Accept | SocketCall::Connect { .. } | SocketCall::Poll { .. } => (0, 0),
     };
     // SAFETY: the call has no result yet, so its flight keeps the descriptor and the memory valid (see `Driver::push`).
-    let result = unsafe { syscalls::on_socket(fd, call) };
+    let result = unsafe { syscalls::socket_call(fd, call) };
     let would_block = result == -libc::EAGAIN;
     let is_short = usize::try_from(result).is_ok_and(|count| count > 0 && count < wanted);
     if wanted > 0 && (would_block || is_short) && *input == Input::Unknown {

@@ -11,7 +11,7 @@ use crate::ring::helper::BLKDISCARD;
 ///
 /// # Safety
 /// The descriptor must be open. The memory that the call names must be valid, and not in use by another thread.
-pub(super) unsafe fn on_disk(fd: RawFd, call: DiskCall) -> i32 {
+pub(super) unsafe fn disk_call(fd: RawFd, call: DiskCall) -> i32 {
     // SAFETY: the caller guarantees the call's pointers; `range` outlives the ioctl, which only reads it.
     unsafe {
         match call {
@@ -42,7 +42,7 @@ pub(super) unsafe fn on_disk(fd: RawFd, call: DiskCall) -> i32 {
 /// Reads what the page cache holds from `offset` on. With `O_DIRECT` this would still wait for the disk.
 ///
 /// # Safety
-/// As for [`on_disk`].
+/// As for [`disk_call`].
 pub(super) unsafe fn read_cached(fd: RawFd, start: *mut u8, len: usize, offset: u64) -> i32 {
     let vector = libc::iovec { iov_base: start.cast(), iov_len: len };
     let (fd, flags) = (libc::c_long::from(fd), libc::c_long::from(libc::RWF_NOWAIT));
@@ -55,8 +55,8 @@ pub(super) unsafe fn read_cached(fd: RawFd, start: *mut u8, len: usize, offset: 
 /// Performs a socket call without blocking: `EAGAIN` if the descriptor is not ready. Of a connect it fetches the outcome.
 ///
 /// # Safety
-/// As for [`on_disk`].
-pub(super) unsafe fn on_socket(fd: RawFd, call: SocketCall) -> i32 {
+/// As for [`disk_call`].
+pub(super) unsafe fn socket_call(fd: RawFd, call: SocketCall) -> i32 {
     let without_waiting = |flags: i32| flags & !libc::MSG_WAITALL | libc::MSG_DONTWAIT;
     // SAFETY: the caller guarantees the call's pointers; `accept4` is not asked for the address.
     unsafe {
@@ -82,7 +82,7 @@ pub(super) unsafe fn on_socket(fd: RawFd, call: SocketCall) -> i32 {
 /// Starts to connect without blocking, and leaves the socket in blocking mode. `None` while the handshake is under way.
 ///
 /// # Safety
-/// As for [`on_disk`].
+/// As for [`disk_call`].
 pub(super) unsafe fn start_connect(fd: RawFd, address: *const libc::sockaddr, len: libc::socklen_t) -> Option<i32> {
     let result = match set_nonblocking(fd, true) {
         // SAFETY: the caller guarantees the address.

@@ -48,7 +48,7 @@ const OPCODES: &[u8] = &[
 ];
 
 /// How long a call that completes at once may take on a loaded machine.
-const TRIAL_TIMEOUT: Duration = Duration::from_secs(10);
+const PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The newest setup flag that a ring uses. Each level includes the ones before it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -77,9 +77,9 @@ impl Features {
             return Err(io::Error::from_raw_os_error(libc::EINVAL));
         }
         static ZERO: Timespec = Timespec::new();
-        match trial(&mut ring, Call::Timeout(Delay { after: Duration::ZERO, timespec: &raw const ZERO }))? {
+        match try_call(&mut ring, Call::Timeout(Delay { after: Duration::ZERO, timespec: &raw const ZERO }))? {
             result if result < 0 && result != -libc::ETIME => Err(io::Error::from_raw_os_error(-result)),
-            _ => Ok(Self { level, can_cancel_all: trial(&mut ring, Call::CancelAll)? != -libc::EINVAL }),
+            _ => Ok(Self { level, can_cancel_all: try_call(&mut ring, Call::CancelAll)? != -libc::EINVAL }),
         }
     }
 
@@ -122,15 +122,15 @@ fn has_required_parts(ring: &IoUring) -> bool {
 }
 
 /// Runs a call that needs no descriptor and names only static memory, and returns its result.
-fn trial(ring: &mut IoUring, call: Call) -> io::Result<i32> {
+fn try_call(ring: &mut IoUring, call: Call) -> io::Result<i32> {
     let entry = entries::of_call(Target { fd: -1, flags: io_uring::squeue::Flags::empty() }, call);
     // SAFETY: the entry names no memory that is ever freed.
     unsafe { ring.submission().push(&entry) }.expect("the queue is empty between trials");
     let started = Instant::now();
     loop {
         // Checked first: the process may have been stopped for longer than the timeout.
-        let is_last_attempt = started.elapsed() > TRIAL_TIMEOUT;
-        enter(ring, 1, Some(TRIAL_TIMEOUT / 10))
+        let is_last_attempt = started.elapsed() > PROBE_TIMEOUT;
+        enter(ring, 1, Some(PROBE_TIMEOUT / 10))
             .or_else(|error| if is_transient(&error) { Ok(()) } else { Err(error) })?;
         match ring.completion().next() {
             Some(completion) => return Ok(completion.result()),

@@ -3,14 +3,14 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterView, has_failed, operation_key};
-use crate::cib::tag::Tag;
+use crate::cib::tag::XmlBuilder;
 use crate::cib::write::{document, set, with_agent};
 use crate::configuration::Node;
 use crate::effective;
-use crate::status::{Join, NodeStatus, Record};
+use crate::status::{JoinState, NodeStatus, OperationRecord};
 
 /// A transition key ends with the UUID of the controller that planned the operation. No reader needs its value.
-const CONTROLLER: &str = "00000000-0000-0000-0000-000000000000";
+const CONTROLLER_UUID: &str = "00000000-0000-0000-0000-000000000000";
 
 impl ClusterView<'_> {
     /// The output of `cibadmin --query`.
@@ -19,31 +19,38 @@ impl ClusterView<'_> {
         let known = self.configuration.nodes.iter().filter_map(|node| Some((node, self.status.nodes.get(&node.name)?)));
         document(&effective::written(self.state), self.state.revision().max(1))
             .with("have-quorum", if self.status.has_quorum { "1" } else { "0" })
-            .with_some("dc-uuid", self.leader.and_then(|leader| self.node_id(leader)))
-            .holding([Tag::new("status").holding(known.map(|(node, status)| self.node_state(node, status)))])
+            .with_optional("dc-uuid", self.leader.and_then(|leader| self.node_id(leader)))
+            .with_children([
+                XmlBuilder::new("status").with_children(known.map(|(node, status)| self.node_state(node, status)))
+            ])
             .to_string()
     }
 
-    fn node_state(&self, node: &Node, status: &NodeStatus) -> Tag {
+    fn node_state(&self, node: &Node, status: &NodeStatus) -> XmlBuilder {
         let join = match status.join {
-            Join::Down => "down",
-            Join::Pending => "pending",
-            Join::Member => "member",
+            JoinState::Down => "down",
+            JoinState::Pending => "pending",
+            JoinState::Member => "member",
         };
         let attributes = set("instance_attributes", &format!("status-{}", node.id), transient_attributes(status));
         let resources = status.history.iter().filter_map(|(service, records)| {
-            let tag = with_agent(Tag::new("lrm_resource").with("id", service), self.agents.get(service.as_str())?);
-            Some(tag.holding(records.iter().map(|record| operation(service, &node.name, record))))
+            let tag =
+                with_agent(XmlBuilder::new("lrm_resource").with("id", service), self.agents.get(service.as_str())?);
+            Some(tag.with_children(records.iter().map(|record| operation(service, &node.name, record))))
         });
-        Tag::new("node_state")
+        XmlBuilder::new("node_state")
             .with("id", &node.id)
             .with("uname", &node.name)
             .with_flag("in_ccm", status.is_member)
             .with("crmd", if status.has_manager { "online" } else { "offline" })
             .with("join", join)
             .with("expected", if status.is_expected { "member" } else { "down" })
-            .holding(Tag::new("transient_attributes").with("id", &node.id).holding(attributes).unless_empty())
-            .holding([Tag::new("lrm").with("id", &node.id).holding([Tag::new("lrm_resources").holding(resources)])])
+            .with_children(
+                XmlBuilder::new("transient_attributes").with("id", &node.id).with_children(attributes).unless_empty(),
+            )
+            .with_children([XmlBuilder::new("lrm")
+                .with("id", &node.id)
+                .with_children([XmlBuilder::new("lrm_resources").with_children(resources)])])
     }
 }
 
@@ -58,7 +65,7 @@ fn transient_attributes(status: &NodeStatus) -> BTreeMap<String, String> {
     all
 }
 
-fn operation(service: &str, node: &str, record: &Record) -> Tag {
+fn operation(service: &str, node: &str, record: &OperationRecord) -> XmlBuilder {
     let id = match (has_failed(record), record.interval.is_zero()) {
         (true, _) => format!("{service}_last_failure_0"),
         (false, true) => format!("{service}_last_0"),
@@ -66,13 +73,13 @@ fn operation(service: &str, node: &str, record: &Record) -> Tag {
     };
     // Pacemaker's execution states: 0 is complete, 2 is timed out.
     let state = if record.is_answered { "0" } else { "2" };
-    let key = format!("{}:0:{}:{CONTROLLER}", record.call, record.expected);
+    let key = format!("{}:0:{}:{CONTROLLER_UUID}", record.call, record.expected);
     let (source, target) = match (record.operation.as_str(), record.peer.as_deref()) {
         ("migrate_to", peer) => (Some(node), peer),
         ("migrate_from", peer) => (peer, Some(node)),
         _ => (None, None),
     };
-    Tag::new("lrm_rsc_op")
+    XmlBuilder::new("lrm_rsc_op")
         .with("id", id)
         .with("operation_key", operation_key(service, record))
         .with("operation", &record.operation)
@@ -83,8 +90,8 @@ fn operation(service: &str, node: &str, record: &Record) -> Tag {
         .with("rc-code", record.code.to_string())
         .with("op-status", state)
         .with("interval", record.interval.as_millis().to_string())
-        .with_some("last-rc-change", record.at.map(|at| at.0.to_string()))
-        .with_some("op-digest", record.told.as_ref().map(|told| &told.digest))
-        .with_some("migrate_source", source)
-        .with_some("migrate_target", target)
+        .with_optional("last-rc-change", record.at.map(|at| at.0.to_string()))
+        .with_optional("op-digest", record.told.as_ref().map(|digests| &digests.digest))
+        .with_optional("migrate_source", source)
+        .with_optional("migrate_target", target)
 }

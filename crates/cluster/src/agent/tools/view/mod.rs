@@ -6,13 +6,13 @@ mod monitor;
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-use super::Reply;
+use super::ToolReply;
 use crate::agent::answer::is_expected;
 use crate::configuration::{Configuration, Role, ServiceKind};
 use crate::effective;
 use crate::plan::{Plan, Task};
 use crate::state::ClusterState;
-use crate::status::{Moment, Record, Status, code};
+use crate::status::{OperationRecord, Status, Timestamp, code};
 use crate::words::{META, draft, options};
 
 /// The cluster as one member sees it at one moment.
@@ -24,7 +24,7 @@ pub struct ClusterView<'a> {
     plan: &'a Plan,
     status: Status,
     leader: Option<&'a str>,
-    now: Moment,
+    now: Timestamp,
     /// The agent of each primitive.
     agents: BTreeMap<&'a str, &'a str>,
     /// The role of each primitive on each node where it is active.
@@ -39,7 +39,7 @@ impl<'a> ClusterView<'a> {
         configuration: &'a Configuration,
         plan: &'a Plan,
         leader: Option<&'a str>,
-        now: Moment,
+        now: Timestamp,
     ) -> Self {
         let mut agents = BTreeMap::new();
         for service in draft::all(&configuration.services) {
@@ -48,9 +48,9 @@ impl<'a> ClusterView<'a> {
             }
         }
         let mut roles = BTreeMap::<_, BTreeMap<_, _>>::new();
-        for fate in &plan.fates {
-            let places = fate.before.nodes.iter().map(|node| (node.as_str(), fate.before.role));
-            roles.entry(fate.service.as_str()).or_default().extend(places);
+        for result in &plan.fates {
+            let locations = result.before.nodes.iter().map(|node| (node.as_str(), result.before.role));
+            roles.entry(result.service.as_str()).or_default().extend(locations);
         }
         let status = effective::status(state, leader.is_some());
         Self { state, configuration, plan, status, leader, now, agents, roles }
@@ -79,10 +79,10 @@ impl<'a> ClusterView<'a> {
     /// The output of `crm_resource --list-operations`: the recorded operations, and the planned ones as `pending`.
     #[must_use]
     pub fn operations(&self, service: Option<&str>, node: Option<&str>) -> String {
-        let is_chosen = |id: &str, name: &str| service.is_none_or(|it| it == id) && node.is_none_or(|it| it == name);
+        let is_selected = |id: &str, name: &str| service.is_none_or(|it| it == id) && node.is_none_or(|it| it == name);
         let mut text = String::new();
         let mut line = |id: &str, name: &str, key: &str, details: &str| {
-            if let Some(agent) = self.agents.get(id).filter(|_| is_chosen(id, name)) {
+            if let Some(agent) = self.agents.get(id).filter(|_| is_selected(id, name)) {
                 let _ = writeln!(text, "{id}\t({agent}):\t {}: {key} (node={name}, {details}", self.role(id, name));
             }
         };
@@ -110,27 +110,29 @@ impl<'a> ClusterView<'a> {
 
     /// The reply to [`super::Query::Capacity`].
     #[must_use]
-    pub fn capacity(&self, node: &str, name: &str) -> Reply {
+    pub fn capacity(&self, node: &str, name: &str) -> ToolReply {
         match self.configuration.nodes.iter().find(|known| known.name == node) {
             Some(known) => value(known.capacity.get(name)),
-            None => Reply::Unknown(format!("node {node}")),
+            None => ToolReply::Unknown(format!("node {node}")),
         }
     }
 
     /// The reply to [`super::Query::Utilization`].
     #[must_use]
-    pub fn utilization(&self, service: &str, name: &str) -> Reply {
+    pub fn utilization(&self, service: &str, name: &str) -> ToolReply {
         match draft::find(&self.configuration.services, service).map(|found| &found.kind) {
             Some(ServiceKind::Primitive(primitive)) => value(primitive.needs.get(name)),
-            _ => Reply::Unknown(format!("primitive resource {service}")),
+            _ => ToolReply::Unknown(format!("primitive resource {service}")),
         }
     }
 
     /// The reply to [`super::Query::Meta`].
     #[must_use]
-    pub fn meta(&self, service: &str, name: &str) -> Reply {
+    pub fn meta(&self, service: &str, name: &str) -> ToolReply {
         let services = &self.configuration.services;
-        let Some(found) = draft::find(services, service) else { return Reply::Unknown(format!("resource {service}")) };
+        let Some(found) = draft::find(services, service) else {
+            return ToolReply::Unknown(format!("resource {service}"));
+        };
         let ancestors = std::iter::successors(draft::parent(services, service), |it| draft::parent(services, &it.id));
         let meta = ancestors.fold(found.meta.clone(), |meta, outer| meta.or(&outer.meta));
         let meta = meta.or(&self.configuration.defaults);
@@ -147,16 +149,16 @@ impl<'a> ClusterView<'a> {
     }
 }
 
-fn value(value: Option<impl ToString>) -> Reply {
-    Reply::Values(value.map(|value| (String::new(), value.to_string())).into_iter().collect())
+fn value(value: Option<impl ToString>) -> ToolReply {
+    ToolReply::Values(value.map(|value| (String::new(), value.to_string())).into_iter().collect())
 }
 
-fn operation_key(service: &str, record: &Record) -> String {
+fn operation_key(service: &str, record: &OperationRecord) -> String {
     format!("{service}_{}_{}", record.operation, record.interval.as_millis())
 }
 
 /// A probe that finds a resource in any healthy state has not failed.
-fn has_failed(record: &Record) -> bool {
+fn has_failed(record: &OperationRecord) -> bool {
     let is_probe = record.operation == "monitor" && record.interval.is_zero();
     let is_healthy = [code::OK, code::NOT_RUNNING, code::PROMOTED].iter().any(|it| is_expected(record.code, *it));
     !record.is_answered || !(is_expected(record.code, record.expected) || (is_probe && is_healthy))

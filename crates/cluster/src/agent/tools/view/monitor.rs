@@ -7,21 +7,21 @@ use std::collections::BTreeSet;
 use super::{ClusterView, has_failed, operation_key};
 use crate::agent::answer;
 use crate::agent::tools::VERSION;
-use crate::cib::tag::Tag;
+use crate::cib::tag::XmlBuilder;
 use crate::configuration::{Meta, Node, Role, Service, ServiceKind};
-use crate::history::SHUTDOWN;
+use crate::history::SHUTDOWN_ATTRIBUTE;
 use crate::plan::Reason;
-use crate::status::{Join, Record};
+use crate::status::{JoinState, OperationRecord};
 use crate::words::draft;
-use crate::words::rule::shown_moment;
-use crate::words::spelling::Spelled;
+use crate::words::rule::format_moment;
+use crate::words::spelling::OptionValue;
 
 /// The version of the output schema in Pacemaker 2.1.5.
 const API_VERSION: &str = "2.25";
 
 /// Which of a resource's active copies an element describes.
 #[derive(Clone, Copy)]
-enum Instance<'a> {
+enum InstanceSelector<'a> {
     /// The resource is not in a clone.
     Only,
     /// The clone instance with this number, and its node if it is active.
@@ -32,58 +32,59 @@ impl ClusterView<'_> {
     /// The output of `crm_mon --output-as=xml`.
     #[must_use]
     pub fn status_xml(&self) -> String {
-        Tag::new("pacemaker-result")
+        XmlBuilder::new("pacemaker-result")
             .with("api-version", API_VERSION)
             .with("request", "crm_mon --output-as=xml")
-            .holding(self.sections())
-            .holding([Tag::new("status").with("code", "0").with("message", "OK")])
+            .with_children(self.sections())
+            .with_children([XmlBuilder::new("status").with("code", "0").with("message", "OK")])
             .to_string()
     }
 
     /// The output of `crm_mon --as-xml`, which has another root element.
     #[must_use]
     pub fn legacy_status_xml(&self) -> String {
-        Tag::new("crm_mon").with("version", VERSION).holding(self.sections()).to_string()
+        XmlBuilder::new("crm_mon").with("version", VERSION).with_children(self.sections()).to_string()
     }
 
-    fn sections(&self) -> Vec<Tag> {
+    fn sections(&self) -> Vec<XmlBuilder> {
         let (nodes, defaults) = (&self.configuration.nodes, &self.configuration.defaults);
-        let resources = self.configuration.services.iter().map(|it| self.resource(it, defaults, Instance::Only));
+        let resources =
+            self.configuration.services.iter().map(|it| self.resource(it, defaults, InstanceSelector::Only));
         let attributes = nodes.iter().filter_map(|node| self.node_attributes(node));
         let mut sections = vec![
             self.summary(),
-            Tag::new("nodes").holding(nodes.iter().map(|node| self.node(node))),
-            Tag::new("resources").holding(resources),
+            XmlBuilder::new("nodes").with_children(nodes.iter().map(|node| self.node(node))),
+            XmlBuilder::new("resources").with_children(resources),
         ];
-        sections.extend(Tag::new("node_attributes").holding(attributes).unless_empty());
-        sections.extend(Tag::new("failures").holding(self.failures()).unless_empty());
+        sections.extend(XmlBuilder::new("node_attributes").with_children(attributes).unless_empty());
+        sections.extend(XmlBuilder::new("failures").with_children(self.failures()).unless_empty());
         sections
     }
 
-    fn summary(&self) -> Tag {
+    fn summary(&self) -> XmlBuilder {
         let (options, revision) = (&self.configuration.options, self.state.revisions.last());
-        let mut controller = Tag::new("current_dc").with_flag("present", self.leader.is_some());
+        let mut controller = XmlBuilder::new("current_dc").with_flag("present", self.leader.is_some());
         if let Some(leader) = self.leader {
             let number = self.state.members.get(leader).map_or(0, |member| member.number);
             controller = controller.with("version", VERSION).with("name", leader).with("id", number.to_string());
             controller = controller.with_flag("with_quorum", true).with_flag("mixed_version", false);
         }
         let count = |reason: Reason| self.plan.fates.iter().filter(|it| it.reason.as_ref() == Some(&reason)).count();
-        Tag::new("summary").holding([
-            Tag::new("stack").with("type", "shimai"),
+        XmlBuilder::new("summary").with_children([
+            XmlBuilder::new("stack").with("type", "shimai"),
             controller,
-            Tag::new("last_update").with("time", shown_moment(self.now)),
-            Tag::new("last_change")
-                .with("time", revision.map(|it| shown_moment(it.at)).unwrap_or_default())
+            XmlBuilder::new("last_update").with("time", format_moment(self.now)),
+            XmlBuilder::new("last_change")
+                .with("time", revision.map(|it| format_moment(it.at)).unwrap_or_default())
                 .with("user", revision.map(|it| it.by.clone()).unwrap_or_default())
                 .with("client", "shimai")
                 .with("origin", ""),
-            Tag::new("nodes_configured").with("number", self.configuration.nodes.len().to_string()),
-            Tag::new("resources_configured")
+            XmlBuilder::new("nodes_configured").with("number", self.configuration.nodes.len().to_string()),
+            XmlBuilder::new("resources_configured")
                 .with("number", self.plan.fates.len().to_string())
                 .with("disabled", count(Reason::Disabled).to_string())
                 .with("blocked", count(Reason::Blocked).to_string()),
-            Tag::new("cluster_options")
+            XmlBuilder::new("cluster_options")
                 .with_flag("stonith-enabled", options.fences)
                 .with_flag("symmetric-cluster", options.is_symmetric)
                 .with("no-quorum-policy", options.no_quorum.show())
@@ -94,53 +95,53 @@ impl ClusterView<'_> {
         ])
     }
 
-    fn node(&self, node: &Node) -> Tag {
+    fn node(&self, node: &Node) -> XmlBuilder {
         let status = self.status.nodes.get(&node.name);
         let attribute = |name: &str| status.and_then(|it| it.attributes.get(name)).or(node.attributes.get(name));
         let is_on = |name: &str| attribute(name).and_then(|value| bool::read(value)).unwrap_or(false);
         let is_unclean = self.plan.nodes.iter().any(|(name, state)| *name == node.name && state.starts_with("unclean"));
         let running = self.roles.values().filter(|roles| roles.contains_key(node.name.as_str())).count();
-        Tag::new("node")
+        XmlBuilder::new("node")
             .with("name", &node.name)
             .with("id", &node.id)
             .with_flag("online", status.is_some_and(|it| it.is_member && it.has_manager))
             .with_flag("standby", is_on("standby"))
             .with_flag("standby_onfail", false)
             .with_flag("maintenance", is_on("maintenance"))
-            .with_flag("pending", status.is_some_and(|it| it.join == Join::Pending))
+            .with_flag("pending", status.is_some_and(|it| it.join == JoinState::Pending))
             .with_flag("unclean", is_unclean)
-            .with_flag("shutdown", attribute(SHUTDOWN).is_some_and(|since| since != "0"))
+            .with_flag("shutdown", attribute(SHUTDOWN_ATTRIBUTE).is_some_and(|since| since != "0"))
             .with_flag("expected_up", status.is_some_and(|it| it.is_expected))
             .with_flag("is_dc", self.leader == Some(node.name.as_str()))
             .with("resources_running", running.to_string())
             .with("type", "member")
     }
 
-    fn node_attributes(&self, node: &Node) -> Option<Tag> {
+    fn node_attributes(&self, node: &Node) -> Option<XmlBuilder> {
         let mut all = node.attributes.clone();
         all.extend(self.status.nodes.get(&node.name).map(|it| it.attributes.clone()).unwrap_or_default());
-        all.retain(|name, _| !name.starts_with('#') && ![SHUTDOWN, "standby"].contains(&name.as_str()));
-        let attribute = |(name, value)| Tag::new("attribute").with("name", name).with("value", value);
-        Tag::new("node").with("name", &node.name).holding(all.into_iter().map(attribute)).unless_empty()
+        all.retain(|name, _| !name.starts_with('#') && ![SHUTDOWN_ATTRIBUTE, "standby"].contains(&name.as_str()));
+        let attribute = |(name, value)| XmlBuilder::new("attribute").with("name", name).with("value", value);
+        XmlBuilder::new("node").with("name", &node.name).with_children(all.into_iter().map(attribute)).unless_empty()
     }
 
-    /// `outer` holds the meta attributes that the resource inherits.
-    fn resource(&self, service: &Service, outer: &Meta, instance: Instance<'_>) -> Tag {
-        let meta = service.meta.or(outer);
+    /// `inherited` holds the meta attributes that the resource inherits.
+    fn resource(&self, service: &Service, inherited: &Meta, instance: InstanceSelector<'_>) -> XmlBuilder {
+        let meta = service.meta.or(inherited);
         let is_disabled = meta.target_role == Some(Role::Stopped);
         match &service.kind {
             ServiceKind::Primitive(primitive) => self.primitive(&service.id, &primitive.agent, &meta, instance),
             ServiceKind::Group(members) => {
                 let id = match instance {
-                    Instance::Only => service.id.clone(),
-                    Instance::OfClone(number, _) => format!("{}:{number}", service.id),
+                    InstanceSelector::Only => service.id.clone(),
+                    InstanceSelector::OfClone(number, _) => format!("{}:{number}", service.id),
                 };
-                Tag::new("group")
+                XmlBuilder::new("group")
                     .with("id", id)
                     .with("number_resources", members.len().to_string())
                     .with_flag("managed", self.is_managed(&meta))
                     .with_flag("disabled", is_disabled)
-                    .holding(members.iter().map(|member| self.resource(member, &meta, instance)))
+                    .with_children(members.iter().map(|member| self.resource(member, &meta, instance)))
             }
             ServiceKind::Clone(inner) => {
                 let parts = draft::all(std::slice::from_ref(&**inner));
@@ -148,8 +149,8 @@ impl ClusterView<'_> {
                 let nodes: BTreeSet<&str> = active().map(|(_, node)| node).collect();
                 // A clone has at most one instance on each node.
                 let count = meta.clone_max.unwrap_or(usize::MAX).min(self.configuration.nodes.len()).max(nodes.len());
-                let places = nodes.into_iter().map(Some).chain(std::iter::repeat(None)).take(count).enumerate();
-                Tag::new("clone")
+                let locations = nodes.into_iter().map(Some).chain(std::iter::repeat(None)).take(count).enumerate();
+                XmlBuilder::new("clone")
                     .with("id", &service.id)
                     .with_flag("multi_state", meta.is_promotable == Some(true))
                     .with_flag("unique", false)
@@ -157,28 +158,31 @@ impl ClusterView<'_> {
                     .with_flag("disabled", is_disabled)
                     .with_flag("failed", active().any(|(id, node)| self.is_failed(id, node)))
                     .with_flag("failure_ignored", false)
-                    .holding(places.map(|(number, node)| self.resource(inner, &meta, Instance::OfClone(number, node))))
+                    .with_children(
+                        locations
+                            .map(|(number, node)| self.resource(inner, &meta, InstanceSelector::OfClone(number, node))),
+                    )
             }
         }
     }
 
-    fn primitive(&self, id: &str, agent: &str, meta: &Meta, instance: Instance<'_>) -> Tag {
-        let is_meant = |node: &&str| match instance {
-            Instance::Only => true,
-            Instance::OfClone(_, own) => own == Some(*node),
+    fn primitive(&self, id: &str, agent: &str, meta: &Meta, instance: InstanceSelector<'_>) -> XmlBuilder {
+        let matches = |node: &&str| match instance {
+            InstanceSelector::Only => true,
+            InstanceSelector::OfClone(_, own) => own == Some(*node),
         };
-        let nodes: Vec<&str> = self.active_nodes(id).filter(is_meant).collect();
+        let nodes: Vec<&str> = self.active_nodes(id).filter(matches).collect();
         let role = nodes.iter().map(|node| self.role(id, node)).max().unwrap_or_default();
         let is_blocked = self.plan.fates.iter().any(|it| it.service == id && it.reason == Some(Reason::Blocked));
         let node = |name: &&str| {
             let id = self.node_id(name).unwrap_or_default();
-            Tag::new("node").with("name", *name).with("id", id).with_flag("cached", true)
+            XmlBuilder::new("node").with("name", *name).with("id", id).with_flag("cached", true)
         };
-        Tag::new("resource")
+        XmlBuilder::new("resource")
             .with("id", id)
             .with("resource_agent", agent)
             .with("role", role.to_string())
-            .with_some("target_role", meta.target_role.map(|role| role.to_string()))
+            .with_optional("target_role", meta.target_role.map(|role| role.to_string()))
             .with_flag("active", !nodes.is_empty())
             .with_flag("orphaned", false)
             .with_flag("blocked", is_blocked)
@@ -186,10 +190,10 @@ impl ClusterView<'_> {
             .with_flag("failed", nodes.iter().any(|node| self.is_failed(id, node)))
             .with_flag("failure_ignored", false)
             .with("nodes_running_on", nodes.len().to_string())
-            .holding(nodes.iter().map(node))
+            .with_children(nodes.iter().map(node))
     }
 
-    fn failures(&self) -> Vec<Tag> {
+    fn failures(&self) -> Vec<XmlBuilder> {
         let mut failures = Vec::new();
         for (node, status) in &self.status.nodes {
             for (service, records) in &status.history {
@@ -216,11 +220,11 @@ impl ClusterView<'_> {
     }
 }
 
-fn failure(service: &str, node: &str, record: &Record, reason: &str) -> Tag {
-    Tag::new("failure")
+fn failure(service: &str, node: &str, record: &OperationRecord, reason: &str) -> XmlBuilder {
+    XmlBuilder::new("failure")
         .with("op_key", operation_key(service, record))
         .with("node", node)
-        .with("exitstatus", answer::words(record.code))
+        .with("exitstatus", answer::describe_code(record.code))
         .with("exitreason", reason)
         .with("exitcode", record.code.to_string())
         .with("call", record.call.to_string())

@@ -27,8 +27,18 @@ fn cluster() -> ClusterState {
     ];
     for (call, (node, service, operation, interval, code)) in (1..).zip(records) {
         let (operation, interval) = (operation.into(), Duration::from_secs(interval));
-        let (at, told, peer) = (None, None, None);
-        let record = Record { call, operation, interval, is_answered: true, code, expected: 0, at, told, peer };
+        let (at, digests, peer) = (None, None, None);
+        let record = OperationRecord {
+            call,
+            operation,
+            interval,
+            is_answered: true,
+            code,
+            expected: 0,
+            at,
+            told: digests,
+            peer,
+        };
         state.status.nodes.get_mut(node).unwrap().history.entry(service.into()).or_default().push(record);
     }
     state.status.nodes.get_mut("a").unwrap().attributes.insert("master-db".into(), "10".into());
@@ -38,8 +48,8 @@ fn cluster() -> ClusterState {
 fn with_view<T>(read: impl Fn(&ClusterView<'_>) -> T) -> T {
     let state = cluster();
     let configuration = effective::configuration(&state);
-    let plan = schedule(&configuration, &effective::status(&state, true), Moment(0));
-    read(&ClusterView::new(&state, &configuration, &plan, Some("a"), Moment(0)))
+    let plan = schedule(&configuration, &effective::status(&state, true), Timestamp(0));
+    read(&ClusterView::new(&state, &configuration, &plan, Some("a"), Timestamp(0)))
 }
 
 #[test]
@@ -63,7 +73,7 @@ fn status_xml_has_each_instance_with_its_role_node_and_failure() {
 fn the_cib_gives_the_same_plan_when_it_is_read_again() {
     let (text, plan) = with_view(|view| (view.cib(), view.plan.clone()));
     let cib = Cib::parse(&text).unwrap();
-    assert_eq!(schedule(&cib.configuration, &cib.status, Moment(0)).fates, plan.fates);
+    assert_eq!(schedule(&cib.configuration, &cib.status, Timestamp(0)).fates, plan.fates);
 }
 
 #[test]
@@ -85,9 +95,9 @@ fn utilization_and_inherited_meta_attributes_are_read() {
             view.capacity("b", "cpu"),
         ]
     });
-    assert_eq!(replies, [value(Some(8)), value(Some(2)), value(Some(7)), Reply::Values(Vec::new())]);
+    assert_eq!(replies, [value(Some(8)), value(Some(2)), value(Some(7)), ToolReply::Values(Vec::new())]);
     assert_eq!(
         with_view(|view| view.utilization("nothing", "cpu")),
-        Reply::Unknown("primitive resource nothing".into())
+        ToolReply::Unknown("primitive resource nothing".into())
     );
 }

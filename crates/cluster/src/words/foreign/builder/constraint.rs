@@ -1,7 +1,7 @@
 //! Applies the steps that add constraints, and those that remove anything.
 
-use super::super::super::draft::{constraints, find, parts};
-use super::super::step::{Origin, Removal, Step, Words, words};
+use super::super::super::draft::{children, constraints, find};
+use super::super::step::{ImportStep, Origin, Removal, Words, words};
 use super::Builder;
 use crate::configuration::{Configuration, ServiceKind};
 use crate::fencing::pattern::Pattern;
@@ -27,9 +27,9 @@ impl Builder<'_> {
             let ids = configuration.services.iter().map(|service| service.id.clone());
             return Ok(Some(ids.filter(|id| pattern.matches(id) != is_inverted).collect()));
         }
-        let heirs =
+        let users =
             configuration.template(name).map(|_| configuration.heirs(name).into_iter().map(str::to_owned).collect());
-        Ok(self.state.tags.get(name).cloned().or(heirs))
+        Ok(self.state.tags.get(name).cloned().or(users))
     }
 
     pub(super) fn constraint(&mut self, written: &[String], origin: Origin) -> Result<(), String> {
@@ -59,7 +59,7 @@ impl Builder<'_> {
                 Some(members) => {
                     let warning =
                         format!("the constraint on {word} applies only to the resources that are defined before it");
-                    self.say([Step::Warning(warning)]);
+                    self.add_messages([ImportStep::Warning(warning)]);
                     let each = |(suffix, words): &(String, Words)| {
                         let one =
                             |it: &String| (format!("{suffix}-{it}"), [&words[..], std::slice::from_ref(it)].concat());
@@ -73,7 +73,7 @@ impl Builder<'_> {
             if let Some((at, _)) = id_position(&words) {
                 words[at].push_str(&suffix);
             }
-            self.follow(&words)?;
+            self.run_command(&words)?;
         }
         Ok(())
     }
@@ -81,7 +81,7 @@ impl Builder<'_> {
     /// Returns whether there was a constraint with this ID.
     fn remove_constraint(&mut self, id: &str) -> bool {
         constraints(self.configuration()).any(|known| known == id)
-            && self.follow(&words("constraint remove", [id])).is_ok()
+            && self.run_command(&words("constraint remove", [id])).is_ok()
     }
 
     pub(super) fn remove(&mut self, removal: &Removal) -> Result<(), String> {
@@ -115,10 +115,10 @@ impl Builder<'_> {
 
     fn remove_id(&mut self, id: &str, origin: Origin) -> Result<(), String> {
         let service = find(&self.configuration().services, id);
-        let head = match service.map(|service| (&service.kind, parts(service).is_empty() || origin == Origin::Pcs)) {
+        let head = match service.map(|service| (&service.kind, children(service).is_empty() || origin == Origin::Pcs)) {
             Some((_, true)) => "resource delete",
             Some((ServiceKind::Clone(_), _)) => {
-                self.state.draft.forget(id);
+                self.state.draft.remove_references(id);
                 "resource unclone"
             }
             Some(_) => "resource group remove",
@@ -138,10 +138,12 @@ impl Builder<'_> {
                 if id.contains("_set_") {
                     return Err(super::super::step::unsupported("constraint remove"));
                 }
-                self.say([Step::Warning(format!("{id} is removed here, but the input does not define it"))]);
+                self.add_messages([ImportStep::Warning(format!(
+                    "{id} is removed here, but the input does not define it"
+                ))]);
                 return Ok(());
             }
         };
-        self.follow(&words(head, [id]))
+        self.run_command(&words(head, [id]))
     }
 }

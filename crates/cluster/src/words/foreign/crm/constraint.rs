@@ -1,6 +1,6 @@
 //! crmsh's constraints, with their rules and resource sets.
 
-use super::super::step::{Origin, Step, Words, no_equivalent, owned, unsupported, words};
+use super::super::step::{ImportStep, Origin, Words, no_equivalent, owned, unsupported, words};
 use crate::cib::rules::FIELDS;
 use crate::cib::values::role;
 use crate::score::Score;
@@ -16,10 +16,12 @@ pub(in super::super) fn score(word: &str) -> String {
     }
 }
 
-pub(super) fn steps(all: &[&str], origin: Origin) -> Result<Vec<Step>, String> {
+pub(super) fn steps(all: &[&str], origin: Origin) -> Result<Vec<ImportStep>, String> {
     // Brackets need no blanks around them, and old guides omit the blank after a score.
     let spaced = |word: &&str| match word.split_once(':') {
-        Some((worth, rest)) if !rest.is_empty() && score(worth).parse::<Score>().is_ok() => format!("{worth}: {rest}"),
+        Some((rule_score, rest)) if !rest.is_empty() && score(rule_score).parse::<Score>().is_ok() => {
+            format!("{rule_score}: {rest}")
+        }
         _ if word.starts_with('/') || word.contains(' ') => word.replace(' ', "\0"),
         _ => ["(", ")", "[", "]", "{", "}"]
             .iter()
@@ -35,11 +37,15 @@ pub(super) fn steps(all: &[&str], origin: Origin) -> Result<Vec<Step>, String> {
     let commands = match split[..] {
         ["location", id, ref rest @ ..] => location(id, rest)?,
         ["order", id, ref rest @ ..] => vec![order(id, rest)?],
-        [_, id, worth, ref rest @ ..] if worth.ends_with(':') => vec![colocation(id, &score(worth), rest, &mut steps)?],
+        [_, id, rule_score, ref rest @ ..] if rule_score.ends_with(':') => {
+            vec![colocation(id, &score(rule_score), rest, &mut steps)?]
+        }
         _ => return Err(unsupported(all[0])),
     };
     // crmsh takes a resource inside a clone literally.
-    steps.extend(commands.into_iter().map(|words| Step::Constraint([words, owned(&["--force"])].concat(), origin)));
+    steps.extend(
+        commands.into_iter().map(|words| ImportStep::Constraint([words, owned(&["--force"])].concat(), origin)),
+    );
     Ok(steps)
 }
 
@@ -64,8 +70,8 @@ fn location(id: &str, rest: &[&str]) -> Result<Vec<Words>, String> {
     for target in targets.iter().filter(|target| !["(", ")"].contains(&target.as_str())) {
         let id = if targets.len() == 1 { id.to_owned() } else { format!("{id}-{target}") };
         match (&plain[..], rules.len()) {
-            ([worth, node], 0) => {
-                let head = [id.clone(), target.clone(), (*node).to_owned(), score(worth)];
+            ([rule_score, node], 0) => {
+                let head = [id.clone(), target.clone(), (*node).to_owned(), score(rule_score)];
                 commands.push(words("constraint location add", head.into_iter().chain(options.clone())));
             }
             ([], 1..) => {}
@@ -148,10 +154,10 @@ fn qualified(word: &str) -> Words {
     word.split_once(':').map_or_else(|| owned(&[word]), |(id, text)| vec![qualifier(text), id.to_owned()])
 }
 
-fn colocation(id: &str, score: &str, rest: &[&str], messages: &mut Vec<Step>) -> Result<Words, String> {
+fn colocation(id: &str, score: &str, rest: &[&str], messages: &mut Vec<ImportStep>) -> Result<Words, String> {
     let (attribute, rest): (Vec<&str>, Vec<&str>) = rest.iter().partition(|word| word.starts_with("node-attribute="));
     let unusual = attribute.into_iter().filter(|word| *word != "node-attribute=#uname");
-    messages.extend(unusual.map(|word| Step::LeftOut(no_equivalent(word))));
+    messages.extend(unusual.map(|word| ImportStep::LeftOut(no_equivalent(word))));
     let options = [format!("score={score}"), format!("id={id}")];
     Ok(match rest[..] {
         [dependent, primary] => {

@@ -7,7 +7,8 @@ use std::collections::BTreeMap;
 
 use super::super::spelling::is_name;
 use super::step::{
-    Origin, Removal, Step, Steps, at, command, no_equivalent, owned, pair, unknown_value, unsupported, words,
+    ImportStep, ImportSteps, Origin, Removal, at, command, no_equivalent, owned, pair, unknown_value, unsupported,
+    words,
 };
 use super::{lines, options, shell};
 use crate::score::Score;
@@ -56,7 +57,7 @@ const OBJECTS: [&str; 21] = [
 ];
 
 /// Commands at any level that do not change the configuration.
-const HARMLESS: [&str; 39] = [
+const READ_ONLY_COMMANDS: [&str; 39] = [
     "show",
     "status",
     "list",
@@ -153,13 +154,13 @@ pub(super) fn is_statement(line: &str) -> bool {
 }
 
 /// A sequence of crmsh commands, which remembers its level.
-pub(super) struct Session {
+pub(super) struct CrmSession {
     level: String,
     origin: Origin,
     reads_input: bool,
 }
 
-impl Session {
+impl CrmSession {
     pub(super) fn at(level: &str, origin: Origin) -> Self {
         Self { level: level.split_whitespace().next().unwrap_or_default().to_owned(), origin, reads_input: false }
     }
@@ -170,14 +171,14 @@ impl Session {
     }
 
     /// Translates the arguments of the program `crm`.
-    pub(super) fn invocation(&mut self, mut arguments: &[&str]) -> Vec<Step> {
+    pub(super) fn invocation(&mut self, mut arguments: &[&str]) -> Vec<ImportStep> {
         let mut steps = Vec::new();
         while let [option, rest @ ..] = arguments
             && option.starts_with('-')
         {
             let value = rest.first().filter(|_| WITH_VALUE.contains(option));
             let file = value.filter(|file| ["-f", "--file"].contains(option) && **file != "-");
-            steps.extend(file.map(|file| Step::Include((*file).to_owned())));
+            steps.extend(file.map(|file| ImportStep::Include((*file).to_owned())));
             arguments = &rest[usize::from(value.is_some())..];
         }
         let arguments: Vec<&str> =
@@ -195,24 +196,24 @@ impl Session {
         steps
     }
 
-    pub(super) fn text(&mut self, text: &str, first_line: usize) -> Steps {
+    pub(super) fn text(&mut self, text: &str, first_line: usize) -> ImportSteps {
         lines::crm_statements(text)
             .into_iter()
             .flat_map(|(line, text)| at(first_line + line, self.line(&text)))
             .collect()
     }
 
-    pub(super) fn line(&mut self, text: &str) -> Vec<Step> {
+    pub(super) fn line(&mut self, text: &str) -> Vec<ImportStep> {
         match shell::plain_words(text) {
             Ok(words) => match shell::placeholder(&words).filter(|_| words[0] != "xml") {
                 Some(word) => vec![unknown_value(word)],
                 None => self.command(&words.iter().map(String::as_str).collect::<Vec<_>>()),
             },
-            Err(quote) => vec![Step::LeftOut(format!("the quote {quote} is not closed"))],
+            Err(quote) => vec![ImportStep::LeftOut(format!("the quote {quote} is not closed"))],
         }
     }
 
-    fn command(&mut self, words: &[&str]) -> Vec<Step> {
+    fn command(&mut self, words: &[&str]) -> Vec<ImportStep> {
         let Some((&first, rest)) = words.split_first() else { return Vec::new() };
         let is_top = self.level.is_empty();
         let level =
@@ -233,15 +234,15 @@ impl Session {
             (_, Some(level), _) => translate(level, rest, self.origin),
             _ => translate(if is_top { "configure" } else { &self.level }, words, self.origin),
         };
-        result.unwrap_or_else(|why| vec![Step::LeftOut(why)])
+        result.unwrap_or_else(|why| vec![ImportStep::LeftOut(why)])
     }
 }
 
-fn translate(level: &str, words: &[&str], origin: Origin) -> Result<Vec<Step>, String> {
+fn translate(level: &str, words: &[&str], origin: Origin) -> Result<Vec<ImportStep>, String> {
     let typed = format!("crm {level} {}", words[0]);
-    let warning = |text: String| Ok(vec![Step::Warning(text)]);
+    let warning = |text: String| Ok(vec![ImportStep::Warning(text)]);
     match (level, words) {
-        (_, [verb, ..]) if HARMLESS.contains(verb) => Ok(Vec::new()),
+        (_, [verb, ..]) if READ_ONLY_COMMANDS.contains(verb) => Ok(Vec::new()),
         (_, [.., "help" | "--help" | "-h"]) => Ok(Vec::new()),
         ("configure", ["edit" | "filter", ..]) => {
             warning(format!("the changes made in `{typed}` are not known, and not imported"))
@@ -264,26 +265,26 @@ fn translate(level: &str, words: &[&str], origin: Origin) -> Result<Vec<Step>, S
         ("maintenance", [state @ ("on" | "off"), id]) => {
             Ok(options::meta_command(Some(id), &[pair("maintenance", state)]))
         }
-        ("cib", ["import", file, ..]) => Ok(vec![Step::Include((*file).to_owned())]),
+        ("cib", ["import", file, ..]) => Ok(vec![ImportStep::Include((*file).to_owned())]),
         ("node" | "site" | "maintenance" | "template", _) | ("script", ["run", ..]) => Err(unsupported(&typed)),
         _ => Ok(Vec::new()),
     }
 }
 
-fn configure(words: &[&str], origin: Origin) -> Result<Vec<Step>, String> {
+fn configure(words: &[&str], origin: Origin) -> Result<Vec<ImportStep>, String> {
     Ok(match *words {
         ["location" | "colocation" | "collocation" | "order", ..] => constraint::steps(words, origin)?,
         ["delete" | "del" | "rm", ref ids @ ..] => {
             let ids = ids.iter().filter(|id| !id.starts_with('-'));
-            ids.map(|id| Step::Remove(Removal::Id((*id).into(), origin))).collect()
+            ids.map(|id| ImportStep::Remove(Removal::Id((*id).into(), origin))).collect()
         }
-        ["erase"] => vec![Step::Remove(Removal::All)],
-        ["rename", from, to] => vec![Step::Rename(from.into(), to.into())],
-        ["load", .., file] => vec![Step::Include(file.into())],
-        ["tag", id, ref members @ ..] => vec![Step::Tag(id.trim_end_matches(':').into(), owned(members))],
+        ["erase"] => vec![ImportStep::Remove(Removal::All)],
+        ["rename", from, to] => vec![ImportStep::Rename(from.into(), to.into())],
+        ["load", .., file] => vec![ImportStep::Include(file.into())],
+        ["tag", id, ref members @ ..] => vec![ImportStep::Tag(id.trim_end_matches(':').into(), owned(members))],
         ["fencing_topology", ref rest @ ..] => topology(rest),
         ["role" | "user" | "acl_target" | "acl_group", ..] => {
-            vec![Step::Warning(format!(
+            vec![ImportStep::Warning(format!(
                 "{} is not imported: shimai has no such setting",
                 words[..words.len().min(2)].join(" ")
             ))]
@@ -294,7 +295,7 @@ fn configure(words: &[&str], origin: Origin) -> Result<Vec<Step>, String> {
 }
 
 /// `fencing_topology [TARGET:] DEVICE[,DEVICE]...`: each word is one level. Without a target, it applies to all nodes.
-fn topology(words: &[&str]) -> Vec<Step> {
+fn topology(words: &[&str]) -> Vec<ImportStep> {
     let (mut steps, mut target, mut level) = (vec![command("stonith level clear", [""; 0])], "regexp%.*".to_owned(), 0);
     for word in words.iter().filter(|word| !word.starts_with("$id=")) {
         let pattern = word.strip_prefix("pattern:").map(|pattern| format!("regexp%{pattern}"));
@@ -311,35 +312,35 @@ fn topology(words: &[&str]) -> Vec<Step> {
 }
 
 /// The lasting constraint that `crm resource move` and `crm_resource --move` create.
-pub(super) fn pin(id: &str, node: &str, is_promoted: bool) -> Vec<Step> {
+pub(super) fn pin(id: &str, node: &str, is_promoted: bool) -> Vec<ImportStep> {
     let name = format!("cli-prefer-{id}");
     let rest = [&name, id, node, "INFINITY"].into_iter().chain(is_promoted.then_some("role=Promoted"));
     vec![
         command("resource clear", [id, node]),
-        Step::Constraint(words("constraint location add", rest), Origin::Listing),
+        ImportStep::Constraint(words("constraint location add", rest), Origin::Listing),
     ]
 }
 
 /// Moves each crmsh definition before the first step that names it, because a listing may have any order.
-pub(super) fn definitions_first(steps: Steps) -> Steps {
+pub(super) fn definitions_first(steps: ImportSteps) -> ImportSteps {
     /// A constraint names a tag, a clone, a group, a primitive and a template, at most.
     const DEPTH_MAX: usize = 6;
 
     fn emit(
         index: usize,
         depth: usize,
-        waiting: &mut [Option<(usize, Step)>],
+        waiting: &mut [Option<(usize, ImportStep)>],
         first: &BTreeMap<String, usize>,
-        into: &mut Steps,
+        into: &mut ImportSteps,
     ) {
         let Some((line, step)) = waiting[index].take() else { return };
         let named: Vec<&str> = match &step {
-            Step::Create(definition) => definition.agent.strip_prefix('@').into_iter().collect(),
-            Step::Group { members: names, origin: Origin::Crm | Origin::Listing, .. }
-            | Step::Constraint(names, Origin::Crm | Origin::Listing)
-            | Step::Tag(_, names) => names.iter().map(String::as_str).collect(),
-            Step::Clone { inner, origin: Origin::Crm | Origin::Listing, .. } => vec![inner],
-            Step::Command(words) if words.get(1).is_some_and(|word| word == "level") => {
+            ImportStep::Create(definition) => definition.agent.strip_prefix('@').into_iter().collect(),
+            ImportStep::Group { members: names, origin: Origin::Crm | Origin::Listing, .. }
+            | ImportStep::Constraint(names, Origin::Crm | Origin::Listing)
+            | ImportStep::Tag(_, names) => names.iter().map(String::as_str).collect(),
+            ImportStep::Clone { inner, origin: Origin::Crm | Origin::Listing, .. } => vec![inner],
+            ImportStep::Command(words) if words.get(1).is_some_and(|word| word == "level") => {
                 words.iter().flat_map(|word| word.split(',')).collect()
             }
             _ => Vec::new(),
@@ -353,8 +354,8 @@ pub(super) fn definitions_first(steps: Steps) -> Steps {
     let mut first = BTreeMap::new();
     for (index, (_, step)) in steps.iter().enumerate().rev() {
         let id = match step {
-            Step::Create(definition) => &definition.id,
-            Step::Group { id, .. } | Step::Clone { id: Some(id), .. } | Step::Tag(id, _) => id,
+            ImportStep::Create(definition) => &definition.id,
+            ImportStep::Group { id, .. } | ImportStep::Clone { id: Some(id), .. } | ImportStep::Tag(id, _) => id,
             _ => continue,
         };
         first.insert(id.clone(), index);

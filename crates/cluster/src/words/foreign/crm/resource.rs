@@ -3,7 +3,8 @@
 use super::super::super::options::{META, find};
 use super::super::options;
 use super::super::step::{
-    Definition, Operation, Origin, Pairs, Step, Words, command, joined, no_equivalent, owned, pair, unsupported,
+    ImportStep, OperationDefinition, Origin, Pairs, ResourceDefinition, Words, command, joined, no_equivalent, owned,
+    pair, unsupported,
 };
 use super::constraint::condition;
 use super::pin;
@@ -12,7 +13,7 @@ const SECTIONS: [&str; 8] = ["params", "meta", "utilization", "attributes", "op"
 
 /// A list of attributes, such as `params 2: rule #uname eq a port=80`.
 #[derive(Default)]
-struct Section<'a> {
+struct AttributeSection<'a> {
     keyword: &'a str,
     /// The name of an operation.
     name: &'a str,
@@ -22,14 +23,22 @@ struct Section<'a> {
 }
 
 /// Splits words into sections. Pairs before the first keyword belong to `implicit`.
-fn sections<'a>(words: &[&'a str], implicit: &'a str, messages: &mut Vec<Step>) -> Result<Vec<Section<'a>>, String> {
-    let (mut found, mut current, mut rest) = (Vec::new(), Section { keyword: implicit, ..Section::default() }, words);
+fn sections<'a>(
+    words: &[&'a str],
+    implicit: &'a str,
+    messages: &mut Vec<ImportStep>,
+) -> Result<Vec<AttributeSection<'a>>, String> {
+    let (mut found, mut current, mut rest) =
+        (Vec::new(), AttributeSection { keyword: implicit, ..AttributeSection::default() }, words);
     while let Some((&word, after)) = rest.split_first() {
         rest = after;
         match (word, word.split_once('='), rest) {
             ("op_params" | "op_meta", ..) => {}
             _ if SECTIONS.contains(&word) => {
-                found.push(std::mem::replace(&mut current, Section { keyword: word, ..Section::default() }));
+                found.push(std::mem::replace(
+                    &mut current,
+                    AttributeSection { keyword: word, ..AttributeSection::default() },
+                ));
             }
             ("rule", ..) => {
                 let start = rest.iter().take_while(|word| word.starts_with('$') || word.ends_with(':')).count();
@@ -39,7 +48,7 @@ fn sections<'a>(words: &[&'a str], implicit: &'a str, messages: &mut Vec<Step>) 
             (_, Some(("$id", _)), _) => {}
             (_, Some(("description", _)), _) if found.is_empty() => {}
             _ if word.starts_with('@') || word.starts_with("$id-ref=") => {
-                messages.push(Step::LeftOut(unsupported(word)))
+                messages.push(ImportStep::LeftOut(unsupported(word)))
             }
             // crmsh allows blanks around `=`.
             (_, None, ["=", value, after @ ..]) => {
@@ -56,7 +65,7 @@ fn sections<'a>(words: &[&'a str], implicit: &'a str, messages: &mut Vec<Step>) 
             _ if word.ends_with(':') => current.score = word.trim_end_matches(':').parse().unwrap_or_default(),
             // `crm configure show` prints an attribute without a value as its name.
             _ if current.keyword != "op" && !found.is_empty() && super::is_name(word) => {
-                messages.push(Step::Warning(format!("{word} has no value, and is not imported")));
+                messages.push(ImportStep::Warning(format!("{word} has no value, and is not imported")));
             }
             _ => return Err(format!("expected NAME=VALUE, found {word:?}")),
         }
@@ -68,13 +77,13 @@ fn sections<'a>(words: &[&'a str], implicit: &'a str, messages: &mut Vec<Step>) 
 }
 
 /// The pairs of the sections without a rule. Where a name repeats, the section with precedence has the last word.
-fn unconditional(sections: &[Section<'_>], keyword: &str) -> Pairs {
+fn unconditional(sections: &[AttributeSection<'_>], keyword: &str) -> Pairs {
     let matching = sections.iter().rev().filter(|it| it.keyword == keyword && it.rule.is_none());
     matching.flat_map(|it| it.pairs.clone()).collect()
 }
 
 /// One command with `when` for each section that has a rule.
-fn conditional(sections: &[Section<'_>], id: Option<&str>, steps: &mut Vec<Step>) {
+fn conditional(sections: &[AttributeSection<'_>], id: Option<&str>, steps: &mut Vec<ImportStep>) {
     for (index, section) in sections.iter().enumerate() {
         let Some(rule) = &section.rule else { continue };
         let earlier = unconditional(&sections[..index], section.keyword);
@@ -85,7 +94,7 @@ fn conditional(sections: &[Section<'_>], id: Option<&str>, steps: &mut Vec<Step>
             ("meta", Some(_)) => ("resource meta", options::meta(&pairs, steps)),
             ("meta", None) => ("resource defaults", options::meta(&pairs, steps)),
             (keyword, _) => {
-                steps.push(Step::LeftOut(no_equivalent(&format!("{keyword} rule"))));
+                steps.push(ImportStep::LeftOut(no_equivalent(&format!("{keyword} rule"))));
                 continue;
             }
         };
@@ -95,13 +104,18 @@ fn conditional(sections: &[Section<'_>], id: Option<&str>, steps: &mut Vec<Step>
 }
 
 /// A statement of the `configure` level that defines something other than a constraint.
-pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<Step>, String> {
+pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<ImportStep>, String> {
     let mut messages = Vec::new();
     let mut steps = match *words {
         [keyword @ ("primitive" | "rsc_template"), id, agent, ref rest @ ..] => {
             let is_template = keyword == "rsc_template";
-            let definition =
-                Definition { id: id.into(), agent: agent.into(), origin, is_template, ..Definition::default() };
+            let definition = ResourceDefinition {
+                id: id.into(),
+                agent: agent.into(),
+                origin,
+                is_template,
+                ..ResourceDefinition::default()
+            };
             primitive(definition, &sections(rest, "params", &mut messages)?)
         }
         ["group", id, ref rest @ ..] => {
@@ -109,7 +123,7 @@ pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<Step>, St
             let sections = sections(&rest[count..], "params", &mut messages)?;
             let meta = container_meta(id, &sections, &mut messages);
             let mut steps =
-                vec![Step::Group { id: id.into(), members: owned(&rest[..count]), position: Vec::new(), origin }];
+                vec![ImportStep::Group { id: id.into(), members: owned(&rest[..count]), position: Vec::new(), origin }];
             steps.extend(options::meta_command(Some(id), &meta));
             conditional(&sections, Some(id), &mut steps);
             steps
@@ -117,7 +131,8 @@ pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<Step>, St
         [keyword @ ("clone" | "ms" | "master"), id, inner, ref rest @ ..] => {
             let sections = sections(rest, "params", &mut messages)?;
             let (meta, is_promotable) = (container_meta(id, &sections, &mut messages), keyword != "clone");
-            let mut steps = vec![Step::Clone { id: Some(id.into()), inner: inner.into(), is_promotable, meta, origin }];
+            let mut steps =
+                vec![ImportStep::Clone { id: Some(id.into()), inner: inner.into(), is_promotable, meta, origin }];
             conditional(&sections, Some(id), &mut steps);
             steps
         }
@@ -125,7 +140,7 @@ pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<Step>, St
             let position =
                 position.iter().enumerate().map(|(at, word)| format!("{}{word}", if at == 0 { "--" } else { "" }));
             // Adding a member redirects no constraints, as in pcs.
-            vec![Step::Group {
+            vec![ImportStep::Group {
                 id: id.into(),
                 members: owned(&[member]),
                 position: position.collect(),
@@ -137,7 +152,7 @@ pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<Step>, St
             let (id, role) = target.split_once(':').unwrap_or((target, ""));
             let (interval, timeout) = times.split_once(':').unwrap_or((times, ""));
             let options = vec![pair("interval", interval), pair("timeout", timeout), pair("role", role)];
-            vec![Step::AddOperation(id.into(), Operation { name: "monitor".into(), options })]
+            vec![ImportStep::AddOperation(id.into(), OperationDefinition { name: "monitor".into(), options })]
         }
         [keyword @ ("property" | "op_defaults"), ref rest @ ..] => {
             let sections = sections(rest, keyword, &mut messages)?;
@@ -159,14 +174,14 @@ pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<Step>, St
     Ok(steps)
 }
 
-fn primitive(mut definition: Definition, sections: &[Section<'_>]) -> Vec<Step> {
+fn primitive(mut definition: ResourceDefinition, sections: &[AttributeSection<'_>]) -> Vec<ImportStep> {
     let id = definition.id.clone();
     definition.parameters = unconditional(sections, "params");
     definition.meta = unconditional(sections, "meta");
     let operations = sections.iter().filter(|it| it.keyword == "op");
     definition.operations =
-        operations.map(|it| Operation { name: it.name.into(), options: it.pairs.clone() }).collect();
-    let mut steps = vec![Step::Create(Box::new(definition))];
+        operations.map(|it| OperationDefinition { name: it.name.into(), options: it.pairs.clone() }).collect();
+    let mut steps = vec![ImportStep::Create(Box::new(definition))];
     let amounts = unconditional(sections, "utilization");
     steps.extend(joined(&amounts).map(|amount| command("resource utilization", [&id, &amount])));
     conditional(sections, Some(&id), &mut steps);
@@ -174,15 +189,17 @@ fn primitive(mut definition: Definition, sections: &[Section<'_>]) -> Vec<Step> 
 }
 
 /// The meta attributes of a group or clone. Old guides write them as parameters.
-fn container_meta(id: &str, sections: &[Section<'_>], messages: &mut Vec<Step>) -> Pairs {
+fn container_meta(id: &str, sections: &[AttributeSection<'_>], messages: &mut Vec<ImportStep>) -> Pairs {
     let (mut meta, others): (Pairs, Pairs) =
         unconditional(sections, "params").into_iter().partition(|(name, _)| find(META, name).is_some());
     let misplaced = |(name, _): &(String, String)| {
-        Step::Warning(format!("{name} of {id} is written as a parameter, and imported as a meta attribute"))
+        ImportStep::Warning(format!("{name} of {id} is written as a parameter, and imported as a meta attribute"))
     };
     messages.extend(meta.iter().map(misplaced));
     let inherited = |(name, _): &(String, String)| {
-        Step::LeftOut(format!("a group or clone has no parameters in shimai; set {name} on the resources in {id}"))
+        ImportStep::LeftOut(format!(
+            "a group or clone has no parameters in shimai; set {name} on the resources in {id}"
+        ))
     };
     messages.extend(others.iter().map(inherited));
     meta.extend(unconditional(sections, "meta"));
@@ -190,7 +207,7 @@ fn container_meta(id: &str, sections: &[Section<'_>], messages: &mut Vec<Step>) 
 }
 
 /// `node [$id=ID | ID:] NAME[:TYPE] [attributes ...] [utilization ...]`
-fn node(words: &[&str], messages: &mut Vec<Step>) -> Result<Vec<Step>, String> {
+fn node(words: &[&str], messages: &mut Vec<ImportStep>) -> Result<Vec<ImportStep>, String> {
     let at =
         words.iter().position(|word| !word.ends_with(':') && !word.contains('=')).ok_or_else(|| unsupported("node"))?;
     let (name, kind) = words[at].split_once(':').unwrap_or((words[at], "member"));
@@ -207,7 +224,7 @@ fn node(words: &[&str], messages: &mut Vec<Step>) -> Result<Vec<Step>, String> {
 }
 
 /// `alert ID PATH [attributes ...] [meta ...] [select KIND...] [to RECIPIENT]...`
-fn alert(id: &str, path: &str, words: &[&str]) -> Result<Vec<Step>, String> {
+fn alert(id: &str, path: &str, words: &[&str]) -> Result<Vec<ImportStep>, String> {
     let mut parts = words.split(|word| *word == "to");
     let mut halves = parts.next().unwrap_or_default().split(|word| *word == "select");
     let own = halves.next().unwrap_or_default().iter().map(|word| if *word == "attributes" { "options" } else { word });
@@ -232,7 +249,7 @@ pub(super) fn assignment(words: &[&str]) -> Result<Option<String>, String> {
 }
 
 /// A command of the `resource` level.
-pub(super) fn operation(words: &[&str]) -> Result<Vec<Step>, String> {
+pub(super) fn operation(words: &[&str]) -> Result<Vec<ImportStep>, String> {
     let set = |id: &str, name: &str, value: &str| command("resource meta", [id, &format!("{name}={value}")]);
     Ok(match *words {
         ["start", ref ids @ ..] => {
@@ -250,7 +267,7 @@ pub(super) fn operation(words: &[&str]) -> Result<Vec<Step>, String> {
                 ("ban", [node]) => vec![command("resource ban", [id, node])],
                 (_, [node]) => pin(id, node, false),
                 (_, []) => vec![command("resource ban", [id])],
-                _ => vec![Step::Warning(format!("the move of {id} expires, and is not imported"))],
+                _ => vec![ImportStep::Warning(format!("the move of {id} expires, and is not imported"))],
             }
         }
         ["unmove" | "unmigrate" | "unban" | "clear", id] => vec![command("resource clear", [id])],

@@ -86,13 +86,13 @@ const FLAGS: [&str; 36] = [
     "--clone",
 ];
 
-pub(super) struct Arguments<'a> {
+pub(super) struct PcsArguments<'a> {
     /// The words without options. `--clone` and `--master` of `resource create` stay, because their position matters.
     pub(super) words: Vec<&'a str>,
     options: Vec<(&'a str, &'a str)>,
 }
 
-impl<'a> Arguments<'a> {
+impl<'a> PcsArguments<'a> {
     pub(super) fn parse(all: &[&'a str]) -> Self {
         let (mut words, mut options, mut rest) = (Vec::new(), Vec::new(), all.iter().copied());
         while let Some(word) = rest.next() {

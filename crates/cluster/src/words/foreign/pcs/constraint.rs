@@ -1,20 +1,20 @@
 //! `pcs constraint`.
 
 use super::super::crm::score;
-use super::super::step::{Origin, Removal, Step, Words, no_equivalent, unsupported, words};
+use super::super::step::{ImportStep, Origin, Removal, Words, no_equivalent, unsupported, words};
 use super::QUERIES;
-use super::arguments::Arguments;
+use super::arguments::PcsArguments;
 use crate::cib::values::role;
 
-pub(super) fn steps(all: &[&str], arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
+pub(super) fn steps(all: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
     let origin = Origin::Pcs;
     let constraint = |mut words: Words| {
         words.extend((arguments.has("--force") && !arguments.has("--autocorrect")).then(|| "--force".to_owned()));
-        Step::Constraint(words, origin)
+        ImportStep::Constraint(words, origin)
     };
-    let remove = |id: &&str| Step::Remove(Removal::Id((*id).into(), origin));
+    let remove = |id: &&str| ImportStep::Remove(Removal::Id((*id).into(), origin));
     // A location on a node replaces earlier ones of the same resource on that node.
-    let replace = |id: &str, node: &str| Step::Remove(Removal::Locations(id.into(), node.into()));
+    let replace = |id: &str, node: &str| ImportStep::Remove(Removal::Locations(id.into(), node.into()));
     Ok(match *all {
         [_] => Vec::new(),
         ["location" | "order" | "colocation" | "ticket", verb, ..] if QUERIES.contains(&verb) => Vec::new(),
@@ -22,22 +22,23 @@ pub(super) fn steps(all: &[&str], arguments: &Arguments<'_>) -> Result<Vec<Step>
             ids.iter().map(remove).collect()
         }
         ["order", "remove" | "delete" | "rm", ref ids @ ..] => {
-            ids.iter().map(|id| Step::Remove(Removal::Orders((*id).into()))).collect()
+            ids.iter().map(|id| ImportStep::Remove(Removal::Orders((*id).into()))).collect()
         }
         ["colocation", "remove" | "delete" | "rm", one, other] => {
-            vec![Step::Remove(Removal::Colocations(one.into(), other.into()))]
+            vec![ImportStep::Remove(Removal::Colocations(one.into(), other.into()))]
         }
-        ["location", "add", id, resource, node, worth, ref rest @ ..] => {
-            let worth = score(worth.trim_start_matches("score="));
-            let head = [id, target(resource), node, &worth];
+        ["location", "add", id, resource, node, score_text, ref rest @ ..] => {
+            let score_text = score(score_text.trim_start_matches("score="));
+            let head = [id, target(resource), node, &score_text];
             let add = constraint(words("constraint location add", head.into_iter().chain(rest.iter().copied())));
             vec![replace(target(resource), node), add]
         }
         ["location", resource, "rule", ref rest @ ..] => vec![constraint(rule(target(resource), rest))],
         ["location", resource, verb @ ("prefers" | "avoids"), ref nodes @ ..] if !nodes.is_empty() => {
             let one = |word: &&str| {
-                let (node, worth) = word.split_once('=').unwrap_or((word, "INFINITY"));
-                let words = words("constraint location", [target(resource), verb, &format!("{node}={}", score(worth))]);
+                let (node, score_text) = word.split_once('=').unwrap_or((word, "INFINITY"));
+                let words =
+                    words("constraint location", [target(resource), verb, &format!("{node}={}", score(score_text))]);
                 [replace(target(resource), node), constraint(words)]
             };
             nodes.iter().flat_map(one).collect()
@@ -77,8 +78,8 @@ fn rule(resource: &str, rest: &[&str]) -> Words {
         // `id` names the rule, and `constraint-id` the constraint.
         ("id", _) => None,
         ("constraint-id", id) => Some(format!("id={id}")),
-        ("score", worth) if score(worth).parse::<crate::score::Score>().is_ok() => {
-            Some(format!("score={}", score(worth)))
+        ("score", score_text) if score(score_text).parse::<crate::score::Score>().is_ok() => {
+            Some(format!("score={}", score(score_text)))
         }
         // pcs 0.9 takes any other score for the attribute `pingd`.
         ("score", "pingd") => Some("score-attribute=pingd".into()),
@@ -112,7 +113,7 @@ fn colocation(rest: &[&str]) -> Words {
     // shimai expects the score before the options.
     let value = |word: &&str| match word.split_once('=') {
         None => format!("score={}", score(word)),
-        Some(("score", worth)) => format!("score={}", score(worth)),
+        Some(("score", score_text)) => format!("score={}", score(score_text)),
         Some(_) => (*word).to_owned(),
     };
     let all = side(dependent).into_iter().chain(["with".into()]).chain(side(primary)).chain(values.iter().map(value));

@@ -7,10 +7,12 @@ mod resource;
 use std::collections::BTreeMap;
 
 use super::options;
-use super::step::{Member, Step, Steps, command, membership, no_equivalent, pair, pairs, unsupported};
-use arguments::Arguments;
+use super::step::{
+    ImportStep, ImportSteps, MemberDefinition, command, membership, no_equivalent, pair, pairs, unsupported,
+};
+use arguments::PcsArguments;
 
-const NOUNS: [&str; 19] = [
+const SUBCOMMANDS: [&str; 19] = [
     "resource",
     "stonith",
     "constraint",
@@ -58,8 +60,8 @@ const CLUSTER_OPERATIONS: [&str; 19] = [
     "client",
 ];
 
-pub(super) fn is_noun(word: &str) -> bool {
-    NOUNS.contains(&word)
+pub(super) fn is_subcommand(word: &str) -> bool {
+    SUBCOMMANDS.contains(&word)
 }
 
 /// A file that `pcs -f` edits.
@@ -73,15 +75,15 @@ struct CibFile {
 
 /// The pcs commands of one input.
 #[derive(Default)]
-pub(super) struct Session {
+pub(super) struct PcsSession {
     files: BTreeMap<String, CibFile>,
     live_changes: usize,
 }
 
-impl Session {
+impl PcsSession {
     /// Translates the arguments of one pcs command. `output` is the file that its output is redirected to.
-    pub(super) fn command(&mut self, line: usize, words: &[&str], output: Option<String>) -> Vec<Step> {
-        let arguments = Arguments::parse(words);
+    pub(super) fn command(&mut self, line: usize, words: &[&str], output: Option<String>) -> Vec<ImportStep> {
+        let arguments = PcsArguments::parse(words);
         if ["--help", "-h", "--version", "--fullhelp", "--simulate"].iter().any(|flag| arguments.has(flag)) {
             return Vec::new();
         }
@@ -96,15 +98,15 @@ impl Session {
             }
             _ => translate(&arguments),
         };
-        let mut steps = result.unwrap_or_else(|why| vec![Step::LeftOut(why)]);
-        if steps.iter().any(Step::is_change) {
+        let mut steps = result.unwrap_or_else(|why| vec![ImportStep::LeftOut(why)]);
+        if steps.iter().any(ImportStep::is_change) {
             match arguments.value("-f") {
                 Some(file) => drop(self.file(file).unpushed.get_or_insert(line)),
                 None => self.live_changes += 1,
             }
             let is_setup = arguments.words.get(1) == Some(&"setup");
             let unknown = arguments.unknown().filter(|_| !is_setup);
-            steps.extend(unknown.map(|flag| Step::LeftOut(format!("pcs has no option {flag}"))));
+            steps.extend(unknown.map(|flag| ImportStep::LeftOut(format!("pcs has no option {flag}"))));
         }
         steps
     }
@@ -113,17 +115,19 @@ impl Session {
         self.files.entry(super::paste::program(path).to_owned()).or_default()
     }
 
-    fn push(&mut self, words: &[&str]) -> Vec<Step> {
+    fn push(&mut self, words: &[&str]) -> Vec<ImportStep> {
         let Some(path) = words.iter().find(|word| !word.contains('=')) else { return Vec::new() };
         let live_changes = self.live_changes;
         let is_diff = words.iter().any(|word| word.starts_with("diff-against="));
         let is_known = self.files.contains_key(super::paste::program(path));
         let file = self.file(path);
         match (is_known, file.unpushed.take()) {
-            (false, _) => vec![Step::Include((*path).to_owned())],
-            (true, None) => vec![Step::Warning(format!("changes that other programs made to {path} are not imported"))],
+            (false, _) => vec![ImportStep::Include((*path).to_owned())],
+            (true, None) => {
+                vec![ImportStep::Warning(format!("changes that other programs made to {path} are not imported"))]
+            }
             _ if !is_diff && file.saved_after.is_some_and(|count| count < live_changes) => {
-                vec![Step::Warning(format!(
+                vec![ImportStep::Warning(format!(
                     "{path} was saved before later changes to the cluster; the changes of both are imported"
                 ))]
             }
@@ -132,20 +136,22 @@ impl Session {
     }
 
     /// Warns about files that were saved from the cluster and changed, but not pushed back.
-    pub(super) fn finish(self) -> Steps {
+    pub(super) fn finish(self) -> ImportSteps {
         let warning = |(path, file): (String, CibFile)| {
             let warning = format!("{path} is never pushed to the cluster; the changes to it are imported anyway");
-            Some((file.saved_after.and(file.unpushed)?, Step::Warning(warning)))
+            Some((file.saved_after.and(file.unpushed)?, ImportStep::Warning(warning)))
         };
         self.files.into_iter().filter_map(warning).collect()
     }
 }
 
-fn translate(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
-    let warning = |text: String| Ok(vec![Step::Warning(text)]);
+fn translate(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
+    let warning = |text: String| Ok(vec![ImportStep::Warning(text)]);
     let typed = |count: usize| format!("pcs {}", arguments.words[..count.min(arguments.words.len())].join(" "));
     match arguments.words[..] {
-        [noun, ..] if !is_noun(noun) => warning(format!("`{}` is not a command, and is skipped", typed(1))),
+        [subcommand, ..] if !is_subcommand(subcommand) => {
+            warning(format!("`{}` is not a command, and is skipped", typed(1)))
+        }
         [] | [_] | ["status" | "host" | "pcsd" | "client" | "qdevice" | "dr" | "help", ..] => Ok(Vec::new()),
         [_, verb, ..] if QUERIES.contains(&verb) => Ok(Vec::new()),
         ["resource" | "stonith", ..] => resource::steps(arguments),
@@ -174,13 +180,13 @@ fn translate(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
         ["cluster", "setup", ref rest @ ..] => Ok(setup(rest, arguments)),
         ["cluster", "node", "add", node, ..] => {
             let name = node.split(',').next().unwrap_or(node);
-            Ok(vec![command("node add", [name]), Step::Note(format!("on {name}: shimai cluster join"))])
+            Ok(vec![command("node add", [name]), ImportStep::Note(format!("on {name}: shimai cluster join"))])
         }
         ["cluster", "node", "remove" | "delete", ref nodes @ ..] => {
             Ok(nodes.iter().map(|node| command("node remove", [*node])).collect())
         }
         ["cluster", "node", "clear", ..] | ["quorum", "unblock" | "expected-votes", ..] => Ok(Vec::new()),
-        ["cluster", "destroy", ..] => Ok(vec![Step::Teardown]),
+        ["cluster", "destroy", ..] => Ok(vec![ImportStep::Teardown]),
         ["cluster", verb, ..] if CLUSTER_OPERATIONS.contains(&verb) => Ok(Vec::new()),
         ["cluster", "edit"] => warning(format!("the changes made in `{}` are not known, and not imported", typed(2))),
         ["quorum", "device", "add", ..] => {
@@ -189,7 +195,7 @@ fn translate(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
         ["quorum" | "acl", ..] | ["cluster", "link" | "uidgid", ..] => {
             warning(format!("{} is not imported: shimai has no such setting", typed(2)))
         }
-        ["tag", "create", id, ref members @ ..] => Ok(vec![Step::Tag(id.into(), super::step::owned(members))]),
+        ["tag", "create", id, ref members @ ..] => Ok(vec![ImportStep::Tag(id.into(), super::step::owned(members))]),
         ["alert", "recipient", "add", alert, value, ref rest @ ..] => {
             // pcs 0.9 takes the value without its name.
             let first = if value.contains('=') { value.to_owned() } else { format!("value={value}") };
@@ -199,7 +205,7 @@ fn translate(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
                 "alert recipient add",
                 [alert].into_iter().chain(pairs.filter(|word| !word.starts_with("description="))),
             );
-            let options = (count < rest.len()).then(|| Step::LeftOut(no_equivalent(&rest[count..].join(" "))));
+            let options = (count < rest.len()).then(|| ImportStep::LeftOut(no_equivalent(&rest[count..].join(" "))));
             Ok([add].into_iter().chain(options).collect())
         }
         ["alert", ref rest @ ..] => {
@@ -212,21 +218,21 @@ fn translate(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
 }
 
 /// `pcs cluster setup`: the name is the first word, or in pcs 0.9 the value of `--name`.
-fn setup(words: &[&str], arguments: &Arguments<'_>) -> Vec<Step> {
+fn setup(words: &[&str], arguments: &PcsArguments<'_>) -> Vec<ImportStep> {
     let mut words = words.iter().copied().take_while(|word| !["transport", "totem", "quorum"].contains(word));
     let cluster = arguments.value("--name").or_else(|| words.next()).unwrap_or("NAME");
-    let mut members = Vec::<Member<'_>>::new();
+    let mut members = Vec::<MemberDefinition<'_>>::new();
     for word in words {
         match (word.strip_prefix("addr="), members.last_mut()) {
             (Some(address), Some(member)) => member.addresses.push(address),
             _ => {
                 let name = word.split(',').next().unwrap_or(word);
-                members.push(Member { addresses: word.split(',').collect(), ..Member::new(name) });
+                members.push(MemberDefinition { addresses: word.split(',').collect(), ..MemberDefinition::new(name) });
             }
         }
     }
     let mut steps = membership(cluster, &members);
     // Its value, if it has one, was taken for a node.
-    steps.extend(arguments.unknown().map(|flag| Step::LeftOut(format!("pcs has no option {flag}"))));
+    steps.extend(arguments.unknown().map(|flag| ImportStep::LeftOut(format!("pcs has no option {flag}"))));
     steps
 }

@@ -2,10 +2,11 @@
 
 use super::super::options;
 use super::super::step::{
-    Definition, Operation, Origin, Pairs, Removal, Step, command, no_equivalent, owned, pair, pairs, unsupported,
+    ImportStep, OperationDefinition, Origin, Pairs, Removal, ResourceDefinition, command, no_equivalent, owned, pair,
+    pairs, unsupported,
 };
 use super::QUERIES;
-use super::arguments::Arguments;
+use super::arguments::PcsArguments;
 
 /// Verbs that query or operate the cluster without changing its configuration.
 const OPERATIONS: [&str; 20] = [
@@ -47,8 +48,8 @@ const CLONE_OPTIONS: [&str; 12] = [
     "promoted-node-max",
 ];
 
-pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
-    let (noun, words) = (arguments.words[0], &arguments.words[1..]);
+pub(super) fn steps(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
+    let (subcommand, words) = (arguments.words[0], &arguments.words[1..]);
     let origin = Origin::Pcs;
     let each = |verb: &str, ids: &[&str]| ids.iter().map(|id| command("resource", [verb, id])).collect();
     Ok(match *words {
@@ -56,18 +57,18 @@ pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
         // Guides name commands without arguments, and pcs only prints their usage.
         [_] => Vec::new(),
         ["create", id, agent, ref rest @ ..] => {
-            let is_device = noun == "stonith" && !agent.starts_with("stonith:");
+            let is_device = subcommand == "stonith" && !agent.starts_with("stonith:");
             create(id, if is_device { format!("stonith:{agent}") } else { agent.to_owned() }, rest, arguments)?
         }
         ["update", id, ref rest @ ..] => {
-            let mut definition = Definition { id: id.into(), origin, ..Definition::default() };
+            let mut definition = ResourceDefinition { id: id.into(), origin, ..ResourceDefinition::default() };
             if sections(rest, &mut definition, false)?.is_some() {
                 return Err(unsupported("pcs resource update"));
             }
-            vec![Step::Update(Box::new(definition))]
+            vec![ImportStep::Update(Box::new(definition))]
         }
         ["delete" | "remove", ref ids @ ..] => {
-            ids.iter().map(|id| Step::Remove(Removal::Id((*id).into(), origin))).collect()
+            ids.iter().map(|id| ImportStep::Remove(Removal::Id((*id).into(), origin))).collect()
         }
         ["meta", id, ref rest @ ..] => options::meta_command(Some(id), &pairs(without_meta(rest))?),
         ["defaults", ref rest @ ..] | ["rsc", "defaults", ref rest @ ..] => {
@@ -75,7 +76,7 @@ pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
         }
         ["op", "defaults", ref rest @ ..] => options::operation_defaults(&defaults(rest)?),
         ["op", "add", id, name, ref rest @ ..] | ["add_operation", id, name, ref rest @ ..] => {
-            vec![Step::AddOperation(id.into(), Operation { name: name.into(), options: pairs(rest)? })]
+            vec![ImportStep::AddOperation(id.into(), OperationDefinition { name: name.into(), options: pairs(rest)? })]
         }
         ["op", "remove" | "delete", id, name, ref rest @ ..] | ["remove_operation", id, name, ref rest @ ..] => {
             let interval = rest.iter().copied().filter(|word| word.starts_with("interval="));
@@ -90,7 +91,7 @@ pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
         }
         ["group", "list"] | ["utilization", _] => Vec::new(),
         ["group", "add", id, ref members @ ..] => {
-            vec![Step::Group { id: id.into(), members: owned(members), position: arguments.position(), origin }]
+            vec![ImportStep::Group { id: id.into(), members: owned(members), position: arguments.position(), origin }]
         }
         ["group", "remove" | "delete" | "remove_resource", ref rest @ ..] | ["ungroup", ref rest @ ..] => {
             vec![command("resource group remove", rest.iter().copied())]
@@ -103,13 +104,13 @@ pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
                 ("master", None) => (Some(format!("{first}-master")), first),
                 (_, id) => (id.map(str::to_owned), first),
             };
-            vec![Step::Clone { id, inner: inner.into(), is_promotable: verb != "clone", meta, origin }]
+            vec![ImportStep::Clone { id, inner: inner.into(), is_promotable: verb != "clone", meta, origin }]
         }
         ["unmaster", id] => each("unclone", &[id]),
         ["safe-disable", ref ids @ ..] => each("disable", ids),
         ["manage" | "unmanage", ..] if arguments.has("--monitor") => {
-            let mut steps: Vec<Step> = each(words[0], &words[1..]);
-            steps.push(Step::Warning("--monitor is not imported: shimai has no such setting".into()));
+            let mut steps: Vec<ImportStep> = each(words[0], &words[1..]);
+            steps.push(ImportStep::Warning("--monitor is not imported: shimai has no such setting".into()));
             steps
         }
         [verb @ ("enable" | "disable" | "manage" | "unmanage" | "unclone" | "start" | "stop"), ref ids @ ..] => {
@@ -122,11 +123,11 @@ pub(super) fn steps(arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
         ["utilization", ..] => vec![command("resource", words.iter().copied())],
         ["level" | "sbd", verb, ..] if QUERIES.contains(&verb) => Vec::new(),
         ["level", ..] => vec![command("stonith", words.iter().copied())],
-        ["sbd", ..] => vec![Step::Warning(
+        ["sbd", ..] => vec![ImportStep::Warning(
             "SBD is not imported: create a `watchdog` or `poison-pill` device with `shimai stonith create`".into(),
         )],
         ["bundle", ..] => return Err(no_equivalent("pcs resource bundle")),
-        _ => return Err(unsupported(&format!("pcs {noun} {}", words[0]))),
+        _ => return Err(unsupported(&format!("pcs {subcommand} {}", words[0]))),
     })
 }
 
@@ -147,7 +148,7 @@ fn defaults(words: &[&str]) -> Result<Pairs, String> {
     }
 }
 
-fn relocation(verb: &str, id: &str, rest: &[&str], arguments: &Arguments<'_>) -> Vec<Step> {
+fn relocation(verb: &str, id: &str, rest: &[&str], arguments: &PcsArguments<'_>) -> Vec<ImportStep> {
     let node = rest.iter().copied().find(|word| !word.contains('='));
     let is_promoted = arguments.has("--master") || arguments.has("--promoted");
     let tail = node.into_iter().chain(is_promoted.then_some("--promoted"));
@@ -155,27 +156,30 @@ fn relocation(verb: &str, id: &str, rest: &[&str], arguments: &Arguments<'_>) ->
         ("clear" | "unmove", _) if arguments.has("--expired") => Vec::new(),
         ("clear" | "unmove", _) => vec![command("resource clear", [id].into_iter().chain(node))],
         _ if rest.iter().any(|word| word.starts_with("lifetime=")) => {
-            vec![Step::Warning(format!("the move of {id} expires, and is not imported"))]
+            vec![ImportStep::Warning(format!("the move of {id} expires, and is not imported"))]
         }
         ("ban", _) => vec![command("resource ban", [id].into_iter().chain(tail))],
         ("move-with-constraint", Some(node)) => super::super::crm::pin(id, node, is_promoted),
         _ => vec![
             command("resource move", [id].into_iter().chain(tail)),
-            Step::Warning(format!("the move of {id} leaves no constraint, as in pcs 0.11; older versions leave one")),
+            ImportStep::Warning(format!(
+                "the move of {id} leaves no constraint, as in pcs 0.11; older versions leave one"
+            )),
         ],
     }
 }
 
 /// The clone that `resource create` puts around the resource.
-struct Wrapper<'a> {
+struct CloneWrapper<'a> {
     keyword: &'a str,
     id: Option<&'a str>,
     meta: Pairs,
 }
 
-fn create(id: &str, agent: String, words: &[&str], arguments: &Arguments<'_>) -> Result<Vec<Step>, String> {
+fn create(id: &str, agent: String, words: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
     let (origin, adds_only_monitors) = (Origin::Pcs, arguments.has("--no-default-ops"));
-    let mut definition = Definition { id: id.into(), agent, origin, adds_only_monitors, ..Definition::default() };
+    let mut definition =
+        ResourceDefinition { id: id.into(), agent, origin, adds_only_monitors, ..ResourceDefinition::default() };
     let mut wrapper = sections(words, &mut definition, arguments.has("--future"))?;
     if arguments.has("--disabled") {
         wrapper.as_mut().map_or(&mut definition.meta, |it| &mut it.meta).push(pair("target-role", "Stopped"));
@@ -183,20 +187,31 @@ fn create(id: &str, agent: String, words: &[&str], arguments: &Arguments<'_>) ->
     let misplaced =
         definition.meta.iter().find(|(name, _)| wrapper.is_some() && CLONE_OPTIONS.contains(&name.as_str()));
     let warning = misplaced.map(|(name, _)| {
-        Step::Warning(format!(
+        ImportStep::Warning(format!(
             "{name} is set on {id} and not on its clone, as pcs 0.9 to 0.11 do after `meta`; for the clone, delete `meta`"
         ))
     });
-    let mut steps = vec![Step::Create(Box::new(definition))];
+    let mut steps = vec![ImportStep::Create(Box::new(definition))];
     steps.extend(warning);
     match (wrapper, arguments.value("--group")) {
-        (Some(Wrapper { keyword, id: name, meta }), group) => {
+        (Some(CloneWrapper { keyword, id: name, meta }), group) => {
             let name = name.map(str::to_owned).or(keyword.ends_with("master").then(|| format!("{id}-master")));
-            steps.push(Step::Clone { id: name, inner: id.into(), is_promotable: keyword != "clone", meta, origin });
-            steps.extend(group.map(|_| Step::LeftOut(format!("{id} cannot be both cloned and in a group"))));
+            steps.push(ImportStep::Clone {
+                id: name,
+                inner: id.into(),
+                is_promotable: keyword != "clone",
+                meta,
+                origin,
+            });
+            steps.extend(group.map(|_| ImportStep::LeftOut(format!("{id} cannot be both cloned and in a group"))));
         }
         (None, Some(group)) => {
-            steps.push(Step::Group { id: group.into(), members: owned(&[id]), position: arguments.position(), origin });
+            steps.push(ImportStep::Group {
+                id: group.into(),
+                members: owned(&[id]),
+                position: arguments.position(),
+                origin,
+            });
         }
         (None, None) => {}
     }
@@ -205,17 +220,21 @@ fn create(id: &str, agent: String, words: &[&str], arguments: &Arguments<'_>) ->
 
 /// Reads parameters, `op`, `meta` and the clone keywords. With `is_future`, `meta` after a clone keyword is the
 /// clone's.
-fn sections<'a>(words: &[&'a str], into: &mut Definition, is_future: bool) -> Result<Option<Wrapper<'a>>, String> {
-    let (mut section, mut wrapper, mut is_master_flag) = ("", None::<Wrapper<'a>>, false);
+fn sections<'a>(
+    words: &[&'a str],
+    into: &mut ResourceDefinition,
+    is_future: bool,
+) -> Result<Option<CloneWrapper<'a>>, String> {
+    let (mut section, mut wrapper, mut is_master_flag) = ("", None::<CloneWrapper<'a>>, false);
     for &word in words {
         let found = word.split_once('=').filter(|(name, _)| !name.is_empty()).map(|(name, value)| pair(name, value));
         match (word, found, section, &mut wrapper) {
             ("--master", ..) => {
-                wrapper = Some(Wrapper { keyword: word, id: None, meta: Vec::new() });
+                wrapper = Some(CloneWrapper { keyword: word, id: None, meta: Vec::new() });
                 is_master_flag = true;
             }
             ("clone" | "promotable" | "master", ..) => {
-                wrapper = Some(Wrapper { keyword: word, id: None, meta: Vec::new() });
+                wrapper = Some(CloneWrapper { keyword: word, id: None, meta: Vec::new() });
                 section = "clone";
             }
             ("bundle", ..) => return Err(no_equivalent("bundle")),
@@ -233,7 +252,7 @@ fn sections<'a>(words: &[&'a str], into: &mut Definition, is_future: bool) -> Re
                 Some(operation) => operation.options.push(found),
                 None => return Err(format!("expected the name of an operation, found {word:?}")),
             },
-            (_, None, "op", _) => into.operations.push(Operation { name: word.into(), options: Vec::new() }),
+            (_, None, "op", _) => into.operations.push(OperationDefinition { name: word.into(), options: Vec::new() }),
             (_, None, "clone", Some(wrapper)) if wrapper.id.is_none() && wrapper.meta.is_empty() => {
                 wrapper.id = Some(word)
             }
