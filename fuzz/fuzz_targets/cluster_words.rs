@@ -3,26 +3,26 @@
 #![no_main]
 
 use libfuzzer_sys::fuzz_target;
+use shimai::cluster::commands;
 use shimai::cluster::configuration::Configuration;
 use shimai::cluster::policy::Wishes;
 use shimai::cluster::status::Status;
-use shimai::cluster::words;
 
 fuzz_target!(|input: &[u8]| {
     let text = String::from_utf8_lossy(input);
-    let _ = shimai::cli::language::translate(shimai::cluster::timeline::Language::Japanese, &text);
+    let _ = shimai::cli::language::translate(shimai::cluster::report::timeline::Language::Japanese, &text);
     let nodes =
-        words::load(&Configuration::default(), "node add a\nnode add b").expect("these are nodes").configuration;
-    let _ = words::read(&nodes, &text.split(' ').map(str::to_owned).collect::<Vec<_>>());
-    let served = words::load(&nodes, "resource create web Dummy").expect("this is a service").configuration;
+        commands::load(&Configuration::default(), "node add a\nnode add b").expect("these are nodes").configuration;
+    let _ = commands::read(&nodes, &text.split(' ').map(str::to_owned).collect::<Vec<_>>());
+    let served = commands::load(&nodes, "resource create web Dummy").expect("this is a service").configuration;
     if let Some(change) = Wishes::read(&served, input).ok().and_then(|it| it.follow(&served, &Status::default())) {
-        assert_eq!(words::check(&change.configuration), Ok(()), "what a policy may want makes sense");
+        assert_eq!(commands::check(&change.configuration), Ok(()), "what a policy may want makes sense");
     }
-    let mut importer = words::foreign::Importer::default();
+    let mut importer = commands::foreign::Importer::default();
     importer.read("file", &text);
     let _ = importer.finish();
-    if let Ok(change) = words::import(&nodes, &text, false) {
-        assert_eq!(words::check(&change.configuration), Ok(()), "what is taken makes sense");
-        assert!(!words::render(&change.configuration).is_empty() || change.configuration.nodes.is_empty());
+    if let Ok(change) = commands::import(&nodes, &text, false) {
+        assert_eq!(commands::check(&change.configuration), Ok(()), "what is taken makes sense");
+        assert!(!commands::render(&change.configuration).is_empty() || change.configuration.nodes.is_empty());
     }
 });

@@ -27,11 +27,11 @@ use shimai::cluster::agent::Answer;
 use shimai::cluster::controller::volumes::{Facts, Order, Volume, Word};
 use shimai::cluster::controller::{Action, Contact, Controller, Declined, Event, Force, Reign, Sight};
 use shimai::cluster::execution::Demand;
-use shimai::cluster::execution::inquiry::InFlight;
+use shimai::cluster::execution::in_flight::InFlight;
 use shimai::cluster::grants::{self, Renewal, Timing};
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
 use shimai::cluster::status::{Moment, code};
-use shimai::cluster::{effective, words};
+use shimai::cluster::{commands, effective};
 use shimai::model::time::Instant;
 use shimai_fuzz::script::{Step, steps};
 
@@ -115,7 +115,7 @@ impl Node {
         let member = Member { number: 1, kind, addresses, fingerprint, incarnation: None };
         node.follow(&Entry::Found { name: "demo".into(), charter: Charter { number: 1, random: 1 } });
         node.follow(&Entry::Admit { node: NODE.into(), member });
-        let change = words::load(&effective::written(&node.state), SERVICES).expect("these are services");
+        let change = commands::load(&effective::written(&node.state), SERVICES).expect("these are services");
         let (by, sentence, configuration) = (String::new(), String::new(), change.configuration);
         node.follow(&Entry::Configure {
             from: 0,

@@ -9,28 +9,28 @@ mod sim {
     pub(crate) mod client;
     pub(crate) mod clock;
     pub(crate) mod contents;
-    mod decay;
+    mod corruption;
+    pub(crate) mod crash_image;
     pub(crate) mod disk;
+    mod disk_invariants;
     mod faults;
-    pub(crate) mod fork;
     pub(crate) mod history;
     pub(crate) mod host;
-    pub(crate) mod laws;
+    pub(crate) mod inspect;
+    pub(crate) mod invariants;
+    pub(crate) mod known_failures;
     mod links;
-    pub(crate) mod machine;
     pub(crate) mod nbd;
     pub(crate) mod network;
-    pub(crate) mod open;
     pub(crate) mod operator;
     pub(crate) mod oracle;
+    pub(crate) mod packet_filter;
     pub(crate) mod profile;
     pub(crate) mod rng;
     pub(crate) mod runner;
     pub(crate) mod script;
-    mod states;
-    pub(crate) mod stores;
-    pub(crate) mod tap;
-    pub(crate) mod world;
+    pub(crate) mod simulation;
+    pub(crate) mod snapshot_stores;
     pub(crate) mod zones;
 }
 

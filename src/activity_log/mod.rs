@@ -25,8 +25,6 @@ mod index;
 mod plan;
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod tests_world;
 
 use std::collections::{BTreeMap, VecDeque};
 

@@ -18,6 +18,10 @@ use crate::control::{Request, Response, Verb};
 use crate::io::terminal::columns;
 use crate::model::text::printable;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::run_admin_command as administer;
+
 /// The daemon's error code for a resource that is not up.
 const NOT_UP: i32 = ConfigurationRefusal::ResourceUnknown.number();
 /// The output width in columns if no terminal reports one.
@@ -34,7 +38,7 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
     let is_read_only = request.verb.only_looks();
     let is_prose = is_prose(&request);
     let waits = request.verb.waits() && !request.options.now || differences::is_long_running(&request);
-    let has_own_timeout = request.options.words.iter().any(|word| crate::cluster::words::is_wait_option(word));
+    let has_own_timeout = request.options.words.iter().any(|word| crate::cluster::commands::is_wait_option(word));
     let deadline = arguments.common.deadline(waits || has_own_timeout);
     let trial = std::time::Duration::from_secs(request.options.trial_seconds.unwrap_or(0).into());
     let deadline = deadline.map(|limit| limit.saturating_add(trial));
@@ -64,9 +68,6 @@ pub fn run_admin_command(arguments: &Arguments, mut request: Request) -> anyhow:
     let outcome = printer.print(responses);
     if is_down { Ok(None) } else { outcome.map(Some) }
 }
-
-#[doc(hidden)]
-pub use self::run_admin_command as administer;
 
 /// True if the daemon reads the configuration file to execute `verb`.
 fn reads_configuration(verb: Verb) -> bool {

@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use super::added_options::{self, AddedOptions};
 use super::backup::BackupCommand;
-use super::changes::{self, OptionChanges};
 use super::configuration::StandardInput;
 use super::demo::Demo;
 use super::device::DeviceCommand;
@@ -17,10 +16,16 @@ use super::drill::{DRILL_HELP, Drill};
 use super::groups::{Group, GroupArguments};
 use super::import::Import;
 use super::map::Map;
+use super::monitoring::MonitoringCommand;
+use super::option_changes;
+use super::option_changes::OptionChanges;
 use super::simulate::{SIMULATE_HELP, Simulate};
 pub use super::target::Target;
-use super::watching::MonitoringCommand;
 use crate::control::{Options, Request, Verb};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{OptionalTarget as MaybeOn, TargetArguments as On};
 
 /// Administers replicated volumes and the cluster that serves them.
 #[derive(Clone, Debug, Parser)]
@@ -85,9 +90,6 @@ pub struct TargetArguments {
     /// RESOURCE, RESOURCE/VOLUME or all
     pub target: Target,
 }
-
-#[doc(hidden)]
-pub use self::TargetArguments as On;
 
 /// The target of a command that can be forced.
 #[derive(Args, Clone, Debug)]
@@ -177,13 +179,13 @@ pub enum Command {
     /// Apply configuration changes to running resources
     Adjust(Adjust),
     /// Override disk options until the next adjust; without options, remove the overrides
-    DiskOptions(OptionChanges<changes::Disk>),
+    DiskOptions(OptionChanges<option_changes::Disk>),
     /// Override connection options until the next adjust
-    NetOptions(OptionChanges<changes::Net>),
+    NetOptions(OptionChanges<option_changes::Net>),
     /// Override resource options until the next adjust
-    ResourceOptions(OptionChanges<changes::Resource>),
+    ResourceOptions(OptionChanges<option_changes::Resource>),
     /// Override resync options until the next adjust
-    PeerDeviceOptions(OptionChanges<changes::PeerDevice>),
+    PeerDeviceOptions(OptionChanges<option_changes::PeerDevice>),
     /// Print the generation identifiers with an explanation
     ShowGi(TargetArguments),
     /// Print the generation identifiers on one line
@@ -518,9 +520,6 @@ pub struct OptionalTarget {
     #[arg(default_value = "all")]
     pub target: Target,
 }
-
-#[doc(hidden)]
-pub use self::OptionalTarget as MaybeOn;
 
 /// Options of `lint`.
 #[derive(Args, Clone, Debug)]

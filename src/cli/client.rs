@@ -11,6 +11,10 @@ use crate::control::status::DaemonInfo;
 use crate::control::{DecodeError, LINE_BYTES_MAX, Request, Response, Verb, decode_response, encode};
 use crate::io::clock;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{ResponseStream as Answer, send_request as ask};
+
 /// Extra time that the client waits beyond the daemon's timeout, so that the daemon's more precise error arrives first.
 const TIMEOUT_MARGIN: Duration = Duration::from_secs(3);
 
@@ -75,9 +79,6 @@ pub struct ResponseStream {
     line: Vec<u8>,
 }
 
-#[doc(hidden)]
-pub use self::ResponseStream as Answer;
-
 /// Sends `request` to the daemon, and returns a reader for the responses.
 pub fn send_request(
     socket: &Path,
@@ -99,9 +100,6 @@ pub fn send_request(
         line: Vec::new(),
     })
 }
-
-#[doc(hidden)]
-pub use self::send_request as ask;
 
 /// Sends `request` and collects all responses. A refusal or failure becomes an error with the daemon's message.
 pub(super) fn collect_responses(socket: &Path, request: Request, timeout: Duration) -> anyhow::Result<Vec<Response>> {

@@ -11,8 +11,8 @@ use super::backup::{self, BackupCommand};
 use super::client::ClientError;
 use super::groups::Group;
 use super::{
-    administer, bench, configuration, consent, demo, device, drill, help, import, language, map, metadata, monitor,
-    named, overview, saved, simulate, timeline, watching,
+    administer, bench, config_file, configuration, confirmation, demo, device, drill, help, help_layout, import,
+    language, map, metadata, monitoring, simulate, status_watch, target_forms, timeline,
 };
 
 /// Exit code: the command could not be executed.
@@ -34,7 +34,7 @@ pub(super) fn try_parse_arguments<A: Parser>(command_line: impl IntoIterator<Ite
     let command_line: Vec<OsString> = command_line.into_iter().collect();
     A::try_parse_from(&command_line).map_err(|error| {
         // Translate the help only when it may be printed.
-        let command = overview::with_help(language::output_language(), A::command());
+        let command = help_layout::with_help(language::output_language(), A::command());
         let error = command.try_get_matches_from(&command_line).err().unwrap_or(error);
         // The output may be closed; the exit code still reports the result.
         let _ = error.print();
@@ -86,7 +86,7 @@ fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
                 return Ok(help::print_manager_help(&help_arguments));
             }
             if let Group::Config(_) = group
-                && let Some(exit) = saved::perform(arguments, &group.words())?
+                && let Some(exit) = config_file::perform(arguments, &group.words())?
             {
                 return Ok(exit);
             }
@@ -106,7 +106,7 @@ fn execute(arguments: &Arguments) -> anyhow::Result<u8> {
         status.verbose |= arguments.common.added.full;
     }
     if let Some(target) = arguments.command.target_mut() {
-        match named::resolve_target(&arguments.common, target.clone())? {
+        match target_forms::resolve_target(&arguments.common, target.clone())? {
             Ok(named) => *target = named,
             Err(exit) => return Ok(exit),
         }
@@ -118,10 +118,10 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
     let common = &arguments.common;
     let confirmation = match &arguments.command {
         Command::InvalidateRemote(options) if !options.yes => {
-            consent::confirm_invalidate_remote(common, &options.target)?
+            confirmation::confirm_invalidate_remote(common, &options.target)?
         }
         Command::Primary(options) if options.force && !options.yes => {
-            consent::confirm_force_primary(common, &options.target)?
+            confirmation::confirm_force_primary(common, &options.target)?
         }
         _ => Ok(()),
     };
@@ -131,7 +131,7 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
     if let Some(mut request) = arguments.command.request() {
         common.added.apply_to(&mut request);
         if matches!(&arguments.command, Command::Status(status) if status.watch) {
-            return monitor::watch(arguments, &request);
+            return status_watch::watch(arguments, &request);
         }
         if let [cluster, join, ..] = request.options.words.as_slice()
             && (cluster.as_str(), join.as_str()) == ("cluster", "join")
@@ -171,7 +171,7 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::Backups(BackupCommand::Restore(options)) => backup::restore(common, options),
         Command::Devices(command) => device::perform(common, command),
         Command::Map(options) => map::map(options),
-        Command::Watching(command) => watching::perform(common, command),
+        Command::Watching(command) => monitoring::perform(common, command),
         Command::Import(options) => import::import(common, options),
         Command::Demo(options) => demo::demo(options),
         Command::DemoPage => demo::serve_page(common),

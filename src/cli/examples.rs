@@ -1,7 +1,7 @@
 //! The examples in the help and the man pages of `shimai`. A test parses each of them.
 
 use super::language::translate;
-use crate::cluster::timeline::Language;
+use crate::cluster::report::timeline::Language;
 
 /// Each example's command line and purpose. The line's first argument selects the command whose help shows it.
 const EXAMPLES: &[(&str, &str)] = &[
@@ -78,14 +78,14 @@ mod tests {
 
     use super::*;
     use crate::cli::arguments::{Arguments, Command};
-    use crate::cluster::words;
+    use crate::cluster::commands;
 
     #[test]
     fn every_example_is_a_valid_command_line() {
         for (line, _) in EXAMPLES {
             let parsed = Arguments::try_parse_from(line.split(' ')).unwrap_or_else(|error| panic!("{line}: {error}"));
             if let Command::Manager(group) = parsed.command {
-                assert!(words::explain(&group.words()).is_ok(), "{line} is not a cluster command");
+                assert!(commands::explain(&group.words()).is_ok(), "{line} is not a cluster command");
             }
         }
     }

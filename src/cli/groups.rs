@@ -4,6 +4,10 @@
 
 use clap::{Args, Subcommand};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::GroupArguments as Words;
+
 /// What the cluster manager does.
 #[derive(Clone, Debug, Subcommand)]
 pub enum Group {
@@ -55,9 +59,6 @@ pub struct GroupArguments {
     #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
     pub words: Vec<String>,
 }
-
-#[doc(hidden)]
-pub use self::GroupArguments as Words;
 
 impl Group {
     /// Returns the group's name followed by its arguments.

@@ -7,9 +7,9 @@ use std::io::Write;
 use clap::CommandFactory;
 
 use super::arguments::Arguments;
+use super::help_layout::with_help;
 use super::language::{output_language, translated};
-use super::overview::with_help;
-use crate::cluster::words;
+use crate::cluster::commands;
 
 /// Exit code: there is no such command.
 const EXIT_USAGE: u8 = 1;
@@ -20,7 +20,7 @@ pub(super) fn help(arguments: &[String]) -> u8 {
     program.build();
     let Some(first) = arguments.first() else { return print_text(&program.render_long_help().to_string()) };
     if first == "--page" {
-        return print_text(&words::manual());
+        return print_text(&commands::manual());
     }
     match program.find_subcommand_mut(first) {
         // Commands without clap's help flag belong to the cluster manager.
@@ -44,7 +44,7 @@ pub(super) fn requested_command(arguments: &[String]) -> Option<Vec<String>> {
 
 /// Prints the help for a cluster manager command, or for all commands with this prefix.
 pub(super) fn print_manager_help(arguments: &[String]) -> u8 {
-    match words::explain(arguments) {
+    match commands::explain(arguments) {
         Ok(text) => print_text(&translated(&text)),
         Err(error) => {
             remark!("shimai: {error}\nnext: shimai help");

@@ -13,7 +13,7 @@ use clap::Args;
 
 use super::arguments::Common;
 use super::configuration::{load, node, supported_limits};
-use crate::cluster::words::foreign::{Imported, Importer};
+use crate::cluster::commands::foreign::{Imported, Importer};
 use crate::config::{Config, MemoryFiles, lint_foreign};
 use crate::io::files;
 use crate::manager::agents::AgentHost;

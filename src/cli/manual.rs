@@ -11,15 +11,15 @@ use clap_mangen::roff::{Roff, bold, roman};
 
 use super::arguments::Arguments;
 use super::language::translate_help;
-use super::{examples, overview};
-use crate::cluster::timeline::Language;
-use crate::cluster::words;
+use super::{examples, help_layout};
+use crate::cluster::commands;
+use crate::cluster::report::timeline::Language;
 
 /// Writes the man pages and completions of `shimai` and of the daemon. The Japanese pages of `shimai` go into `ja`.
 #[must_use]
 pub fn write_manuals(dir: &Path, daemon: Command) -> ExitCode {
     // The cluster commands are described in a table of their own.
-    let own = Arguments::command().mut_subcommands(|command| match words::explain(&[command.get_name().into()]) {
+    let own = Arguments::command().mut_subcommands(|command| match commands::explain(&[command.get_name().into()]) {
         Ok(text) if command.is_disable_help_flag_set() => command.long_about(text),
         _ => command,
     });
@@ -63,7 +63,7 @@ fn page(language: Language, command: &Command) -> io::Result<Vec<u8>> {
     page.render_synopsis_section(&mut text)?;
     page.render_description_section(&mut text)?;
     page.render_options_section(&mut text)?;
-    for (title, group) in overview::groups(language, command) {
+    for (title, group) in help_layout::groups(language, command) {
         let mut roff = Roff::new();
         roff.control("SH", [title.to_uppercase().as_str()]);
         for command in group.get_subcommands() {

@@ -36,10 +36,10 @@ pub mod administer;
 pub mod arguments;
 pub mod backup;
 mod bench;
-mod changes;
 pub mod client;
+mod config_file;
 mod configuration;
-mod consent;
+mod confirmation;
 mod demo;
 mod device;
 mod differences;
@@ -48,6 +48,7 @@ mod drill;
 mod examples;
 pub mod groups;
 mod help;
+mod help_layout;
 mod histogram;
 mod import;
 mod io_backend;
@@ -55,21 +56,22 @@ pub mod language;
 mod manual;
 mod map;
 mod metadata;
-mod monitor;
-mod named;
+mod monitoring;
 mod nbd;
-mod overview;
+mod option_changes;
 mod poll;
 pub mod progress;
-mod saved;
 mod simulate;
+mod status_watch;
 mod target;
+mod target_forms;
 mod timeline;
 mod tools;
-mod watching;
 
-#[doc(hidden)]
-pub use self::parse_arguments as parsed;
 pub use dispatch::{parse_arguments, run};
 pub use manual::write_manuals;
 pub use tools::{Tool, run_as_tool};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::parse_arguments as parsed;

@@ -12,10 +12,11 @@ use super::administer::print_failure;
 use super::arguments::Common;
 use super::client::run_manager_command;
 use super::language::{output_language, translate_template};
+use crate::cluster::commands;
+use crate::cluster::commands::{AdminOperation, ParsedCommand, Since, TimelineOptions};
 use crate::cluster::configuration::Configuration;
+use crate::cluster::report::timeline::{TimelineEvent, format_events, format_with_causes};
 use crate::cluster::status::Timestamp;
-use crate::cluster::timeline::{TimelineEvent, format_events, format_with_causes};
-use crate::cluster::words::{self, AdminOperation, ParsedCommand, Since, TimelineOptions};
 use crate::control::Response;
 use crate::io::{clock, date::date};
 use crate::model::text::single_line;
@@ -29,7 +30,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Runs `timeline` and returns the exit code.
 pub(super) fn timeline(common: &Common, arguments: &[String]) -> anyhow::Result<u8> {
     let TimelineOptions { mut after, since, language, is_once, is_json, has_causes } =
-        match words::read(&Configuration::default(), arguments) {
+        match commands::read(&Configuration::default(), arguments) {
             Ok(ParsedCommand::Wish(AdminOperation::Timeline(style))) => style,
             Ok(_) => anyhow::bail!("invalid timeline arguments"),
             Err(error) => {

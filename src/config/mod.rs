@@ -15,13 +15,14 @@ mod dump;
 mod dump_xml;
 mod error;
 mod files;
-mod fill;
 mod legacy;
 mod lexer;
 mod lint;
+mod merged_options;
 mod number;
 mod open_links;
 pub mod options;
+mod overrides;
 mod parse;
 mod parse_connection;
 mod parse_host;
@@ -31,25 +32,22 @@ mod sample;
 pub mod syntax;
 #[cfg(test)]
 mod tests;
-mod typed;
 mod value;
 
 use core::net::IpAddr;
 
-#[doc(hidden)]
-pub use self::OptionOverride as Typed;
-#[doc(hidden)]
-pub use self::SupportedLimits as Served;
-#[doc(hidden)]
-pub use self::check_override as check_typed;
 pub use error::{ConfigError, ConfigErrorKind, Place, ResolveError};
 pub use files::{Files, MemoryFiles, Unreadable, default_file};
 pub use lint::foreign::lint_foreign;
 pub use lint::{Lint, SupportedLimits};
 pub use number::sectors;
+pub use overrides::{OptionOverride, check_override};
 pub use syntax::{Document, ResourceConfig};
-pub use typed::{OptionOverride, check_override};
 pub use value::*;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{OptionOverride as Typed, SupportedLimits as Served, check_override as check_typed};
 
 /// A loaded configuration.
 #[derive(Clone, Debug)]

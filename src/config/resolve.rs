@@ -9,7 +9,8 @@ use std::collections::BTreeMap;
 
 use super::check::volumes_of;
 use super::error::{Place, ResolveError};
-use super::fill::{self, MergedOptions};
+use super::merged_options;
+use super::merged_options::MergedOptions;
 use super::options::Section;
 use super::syntax::{
     ConnectionConfig, Document, EndpointConfig, HostConfig, HostKind, MetaConfig, Options, ResourceConfig, Sections,
@@ -170,10 +171,10 @@ impl<'a> Resolver<'a> {
             name: self.resource.name.clone(),
             me: self.host(peers.first())?,
             peers,
-            options: fill::resource(&options),
+            options: merged_options::resource(&options),
             volumes: volumes.iter().map(|volume| self.volume(volume)).collect::<Result<_, _>>()?,
             handlers: self.handlers(),
-            startup: fill::startup(&startup),
+            startup: merged_options::startup(&startup),
             defined_at: (file.to_string(), *line),
         })
     }
@@ -226,7 +227,7 @@ impl<'a> Resolver<'a> {
             device_name: device.name.as_ref().map(|name| name.strip_prefix("/dev/").unwrap_or(name).to_owned()),
             disk: Some(disk.value.clone()).filter(|disk| disk != "none"),
             meta,
-            options: fill::disk(&MergedOptions::new(Section::Disk, &scopes)),
+            options: merged_options::disk(&MergedOptions::new(Section::Disk, &scopes)),
         })
     }
 
@@ -247,7 +248,7 @@ impl<'a> Resolver<'a> {
             my_address,
             address,
             more_paths: paths.collect(),
-            net: fill::net(&MergedOptions::new(Section::Net, &net), &disks),
+            net: merged_options::net(&MergedOptions::new(Section::Net, &net), &disks),
             volumes: volumes.iter().map(|volume| self.peer_volume(link, volume)).collect(),
             diskless_volumes: peer_volumes.iter().filter(is_diskless).map(|v| VolumeNumber(v.number)).collect(),
         })
@@ -260,7 +261,7 @@ impl<'a> Resolver<'a> {
             let own = connection.volumes.iter().filter(|(number, _)| *number == volume.number);
             scopes.extend(own.map(|(_, options)| options));
         }
-        let options = fill::peer_device(&MergedOptions::new(Section::Disk, &scopes));
+        let options = merged_options::peer_device(&MergedOptions::new(Section::Disk, &scopes));
         PeerVolume { number: VolumeNumber(volume.number), options }
     }
 

@@ -10,13 +10,13 @@ use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::error::RequestError;
 use super::node::Node;
-use super::problem::RequestError;
 use super::running::{RunningResource, volumes};
 use super::server::ReplySink;
 use super::settings::{connections, digests, extended_settings, stream_options};
 use super::trial::TrialAdjust;
-use super::{attach, identifiers, operate, tenure};
+use super::{attach, generation_ids, manager_bridge, operate};
 use crate::config::{Config, Peer, Resource, Volume};
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
 use crate::control::status::ResourceStatus;
@@ -253,7 +253,7 @@ impl AdjustPlan {
             let message = format!("{name} is managed by the cluster, {what}");
             Err(RequestError::Cluster { message, is_usage: false, next: Some(next) })
         };
-        match (self.steps.first(), tenure::has_grants(node, name).await.is_some()) {
+        match (self.steps.first(), manager_bridge::has_grants(node, name).await.is_some()) {
             (Some(AdjustStep::Up), true) => of_cluster("which brings it up", format!("resource enable {name}")),
             (Some(AdjustStep::Restart(what)), true) => of_cluster(
                 &format!("and {what} can only change while it is down"),
@@ -352,7 +352,7 @@ fn refuse_primary(name: &str, what: &str, status: Option<&ResourceStatus>) -> Re
 async fn refuse_unusable_disks(node: &Node, wanted: &Resource) -> Result<(), RequestError> {
     for volume in wanted.volumes.iter().filter(|volume| volume.disk.is_some()) {
         let (name, number) = (&wanted.name, volume.number);
-        let read_result = tokio::time::timeout(DISK_READ_TIMEOUT, identifiers::read(volume)).await;
+        let read_result = tokio::time::timeout(DISK_READ_TIMEOUT, generation_ids::read(volume)).await;
         let (code, message, is_missing) = match read_result {
             Ok(Ok(_)) => continue,
             Ok(Err(error)) => (error.code(), error.to_string(), error.is_missing()),

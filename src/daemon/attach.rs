@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use super::problem::RequestError;
+use super::error::RequestError;
 use super::running::RunningResource;
 use crate::config::{MetaDisk, Volume};
 use crate::control::refusal::ConfigurationRefusal;

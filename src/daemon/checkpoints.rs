@@ -1,7 +1,7 @@
 //! Handles the `checkpoint` verbs.
 
+use super::error::RequestError;
 use super::node::Node;
-use super::problem::RequestError;
 use super::server::ReplySink;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::{Request, Response, Verb};

@@ -10,16 +10,17 @@ use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};
 use std::sync::Arc;
 use std::time::Duration;
 
+use super::error::RequestError;
 use super::member::{self, cluster_error, directory, start_supervised, stop_permanently};
 use super::node::Node;
-use super::problem::RequestError;
 use super::server::ReplySink;
-use super::{alone, tenure};
+use super::{manager_bridge, promote_alone};
+use crate::cluster::commands;
+use crate::cluster::commands::{AdminOperation, MembershipCommand, ParsedCommand};
 use crate::cluster::configuration::Configuration;
+use crate::cluster::report::timeline::StorageKind;
 use crate::cluster::state::MemberKind;
 use crate::cluster::storage::RESTORE_NOTE;
-use crate::cluster::timeline::StorageKind;
-use crate::cluster::words::{self, AdminOperation, MembershipCommand, ParsedCommand};
 use crate::control::{Request, Response};
 use crate::manager::joining::{self, JoinError, JoinToken, NewMember};
 use crate::manager::{AdminError, Manager, Progress};
@@ -52,7 +53,7 @@ pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<Reply
     }
     let to_request_error = |error: AdminError| from_admin_error(&error, arguments);
     let is_membership = arguments.first().is_some_and(|argument| argument == "cluster");
-    let operation = if is_membership { Some(words::read(&Configuration::default(), arguments)) } else { None };
+    let operation = if is_membership { Some(commands::read(&Configuration::default(), arguments)) } else { None };
     let text = match operation.transpose().map_err(|error| to_request_error(error.into()))? {
         Some(ParsedCommand::Wish(AdminOperation::Membership(membership))) => {
             change_members(node, membership, arguments).await?
@@ -117,7 +118,7 @@ pub(super) async fn why(node: &Node, service: &str) -> Option<String> {
 /// Whether the cluster manager controls promotion of the resource, or is about to.
 pub(super) async fn is_managed(node: &Node, resource: Option<&str>) -> bool {
     let Some(resource) = resource else { return false };
-    tenure::has_grants(node, resource).await == Some(true)
+    manager_bridge::has_grants(node, resource).await == Some(true)
 }
 
 /// Waits, with a timeout, until all disks of a resource are attached. The manager brings up a newly added volume
@@ -161,7 +162,7 @@ pub(super) async fn manager(node: &Node) -> Result<Arc<Manager>, RequestError> {
 /// Returns the message that explains why this member's manager is not running.
 fn no_manager_message(node: &Node) -> String {
     let unknown = "the manager of this node is not running, or is waiting to rejoin the cluster; see the daemon's log";
-    alone::warning(node).or_else(|| node.recovery.store_error()).unwrap_or_else(|| unknown.to_owned())
+    promote_alone::warning(node).or_else(|| node.recovery.store_error()).unwrap_or_else(|| unknown.to_owned())
 }
 
 async fn change_members(
@@ -192,8 +193,8 @@ async fn change_members(
                 }
             })
         }
-        MembershipCommand::Promote { resource, lost } => alone::promote(node, &resource, &lost).await,
-        MembershipCommand::Resume => alone::resume(node).await,
+        MembershipCommand::Promote { resource, lost } => promote_alone::promote(node, &resource, &lost).await,
+        MembershipCommand::Resume => promote_alone::resume(node).await,
         MembershipCommand::Destroy { name, is_forced } => destroy(node, &name, is_forced).await,
     }
 }

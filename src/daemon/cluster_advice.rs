@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::node::Node;
-use crate::cluster::health::{HealthWarning, ReplicaAdvice};
+use crate::cluster::report::health::{HealthWarning, ReplicaAdvice};
 use crate::manager::Manager;
 use crate::replica::why::Explanation;
 

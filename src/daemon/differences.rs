@@ -9,8 +9,8 @@ use std::time::Duration;
 use serde_json::json;
 use tokio::sync::{RwLock, watch};
 
+use super::error::RequestError;
 use super::node::Node;
-use super::problem::RequestError;
 use super::running::RunningResource;
 use super::server::ReplySink;
 use crate::cluster::agent::tools::{self, AttributeScope};

@@ -6,10 +6,10 @@ use calendar::OffsetDateTime;
 use tokio::sync::broadcast::Receiver;
 use tokio::sync::broadcast::error::TryRecvError;
 
+use super::error::RequestError;
 use super::node::Node;
-use super::problem::RequestError;
 use super::server::ReplySink;
-use crate::cluster::timeline::format_event;
+use crate::cluster::report::timeline::format_event;
 use crate::control::status::ResourceStatus;
 use crate::control::status::events::{EventOptions, HandlerCall, as_json, changes, initial};
 use crate::control::{Options, Request, Response};

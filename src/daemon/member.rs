@@ -11,14 +11,14 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use tokio::sync::mpsc::unbounded_channel;
 
+use super::error::RequestError;
 use super::member_recovery::{self, StartOutcome};
 use super::node::{Node, ShutdownPhase};
-use super::problem::RequestError;
 use super::server::ReplySink;
-use super::{member_backup, operate, rollout, tenure};
+use super::{manager_bridge, member_backup, operate, rollout};
+use crate::cluster::commands::Hazard;
 use crate::cluster::grants::LeaseTiming;
-use crate::cluster::words::Hazard;
-use crate::io::{files, stack};
+use crate::io::{device_stack, files};
 use crate::manager::agents::AgentHost;
 use crate::manager::consensus::{self, StartError};
 use crate::manager::joining::StoreError;
@@ -161,7 +161,8 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
         Err(error) => return Err(cluster_error(error.to_string())),
     };
     // Lease renewals reach the volumes through this task, so it must not wait for a worker that computes a status report.
-    let (runtime, orders) = (tokio::runtime::Handle::current(), tenure::run(Arc::clone(node), orders, event_sender));
+    let (runtime, orders) =
+        (tokio::runtime::Handle::current(), manager_bridge::run(Arc::clone(node), orders, event_sender));
     let thread = std::thread::Builder::new().name("volume-orders".to_owned()).spawn(move || runtime.block_on(orders));
     if let Err(source) = thread {
         manager.stop().await;
@@ -207,11 +208,11 @@ pub(super) async fn hand_over(node: &Node) {
 /// decide, and a resync could roll it back.
 fn refuse_replicated_store(node: &Node) -> Result<(), RequestError> {
     let run_dir = std::fs::canonicalize(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
-    let is_volume = |layer: &stack::Layer| {
+    let is_volume = |layer: &device_stack::Layer| {
         ["nbd", "drbd"].iter().any(|kind| layer.name.starts_with(kind))
             || layer.file.as_ref().is_some_and(|file| file.starts_with(&run_dir))
     };
-    let Some(layer) = stack::below(node.state_dir()).into_iter().find(is_volume) else { return Ok(()) };
+    let Some(layer) = device_stack::below(node.state_dir()).into_iter().find(is_volume) else { return Ok(()) };
     Err(cluster_error(format!(
         "{} is on {}, which is a replicated volume; the cluster log needs a local disk (--state-dir)",
         node.state_dir().display(),
@@ -221,10 +222,11 @@ fn refuse_replicated_store(node: &Node) -> Result<(), RequestError> {
 
 /// Returns a warning for each running resource that shares a disk with the Raft log.
 pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
-    let store = stack::below(node.state_dir());
+    let store = device_stack::below(node.state_dir());
     let hazard = |name: String| {
         let disks = node.find(&name)?.resource().volumes.into_iter().filter_map(|volume| volume.disk);
-        let shared = disks.flat_map(|disk| stack::below(Path::new(&disk))).find(|layer| store.contains(layer))?;
+        let shared =
+            disks.flat_map(|disk| device_stack::below(Path::new(&disk))).find(|layer| store.contains(layer))?;
         let message = format!(
             "the cluster log in {} shares {} with {name}, so heavy I/O can delay lease renewals; choose another \
              disk with --state-dir",

@@ -22,7 +22,7 @@ use super::member::{self, MemberFile, directory};
 use super::member_backup::IdentityBackup;
 use super::node::{Node, ShutdownPhase};
 use crate::cluster::grants::SELF_STOP_TIMEOUT;
-use crate::cluster::timeline::format_event;
+use crate::cluster::report::timeline::format_event;
 use crate::io::{date::date, files};
 use crate::manager::{Manager, joining};
 

@@ -15,27 +15,28 @@
 //!
 //! Elsewhere: decisions about data (`replica`), peer and NBD sockets (`engine`), command-line parsing (`cli`).
 
+mod accept_loop;
 mod adjust;
-mod alone;
 mod arguments;
 mod attach;
-mod callers;
 mod certificates;
 mod checkpoints;
 mod cluster;
 mod cluster_advice;
+mod collector;
+mod config_files;
 mod differences;
+mod error;
 mod events;
-mod files;
+mod generation_ids;
 mod http;
-mod identifiers;
+pub mod indices;
 mod io_backend;
-mod journal;
-mod life;
+mod journald;
 mod local_devices;
 mod log_fields;
 mod log_filter;
-mod lookout;
+mod manager_bridge;
 mod member;
 mod member_backup;
 mod member_recovery;
@@ -45,10 +46,10 @@ mod node_ids;
 mod open_ports;
 mod operate;
 mod options;
-pub mod places;
-mod problem;
+mod promote_alone;
 mod query;
-mod resync_circle;
+mod resource_locks;
+mod resync_cycle;
 mod rollout;
 mod running;
 mod server;
@@ -57,7 +58,6 @@ mod split_brain;
 mod start;
 mod storage_reports;
 mod telemetry;
-mod tenure;
 #[cfg(test)]
 mod tests;
 mod trial;
@@ -67,3 +67,7 @@ mod volume_definitions;
 pub use crate::manager::agents::{GROW_DEVICES, IN_CGROUP, run_grow_devices, run_in_cgroup};
 pub use arguments::{Arguments, Invocation, TlsMode};
 pub use start::{run, run_invocation};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::indices as places;

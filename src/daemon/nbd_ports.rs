@@ -17,8 +17,8 @@ use serde::{Deserialize, Serialize};
 use tokio::sync::{Mutex, watch};
 use tokio::task::JoinSet;
 
+use super::error::RequestError;
 use super::node::Node;
-use super::problem::RequestError;
 use crate::config::Config;
 use crate::engine::NbdListen;
 use crate::io::files;

@@ -20,14 +20,14 @@ use crate::manager::Manager;
 
 use super::arguments::Arguments;
 use super::certificates::Certificates;
-use super::files;
-use super::life::ResourceLocks;
-use super::lookout::StatusCollector;
+use super::collector::StatusCollector;
+use super::config_files;
+use super::error::RequestError;
 use super::member_recovery::StoreRecovery;
 use super::nbd_ports::{self, NbdPorts};
 use super::node_ids;
-use super::problem::RequestError;
-use super::resync_circle;
+use super::resource_locks::ResourceLocks;
+use super::resync_cycle;
 use super::running::RunningResource;
 use super::settings::{ManagerLink, ResourceContext, digests, extended_specification};
 
@@ -233,7 +233,7 @@ impl Node {
                 message: "this daemon is an arbiter (--arbiter), and has no volumes".into(),
             });
         }
-        let config = files::load(path.map(Path::new).or(self.arguments.config.as_deref()))?;
+        let config = config_files::load(path.map(Path::new).or(self.arguments.config.as_deref()))?;
         // With `--node`, the daemon may act as another host, so this machine's addresses do not apply.
         let addresses = match self.arguments.node {
             Some(_) => Vec::new(),
@@ -305,7 +305,7 @@ impl Node {
     pub(super) fn refuse_resync_cycle(&self, config: &Config, wanted: &Resource) -> Result<(), RequestError> {
         let names = config.resources().iter().map(|resource| &resource.name);
         let configured: Vec<Resource> = names.filter_map(|name| config.resolve(name, &self.name).ok()).collect();
-        resync_circle::refusal(&configured, wanted).map_or(Ok(()), |refusal| Err(RequestError::Refused(refusal)))
+        resync_cycle::refusal(&configured, wanted).map_or(Ok(()), |refusal| Err(RequestError::Refused(refusal)))
     }
 
     /// Starts a resource's thread. The resource begins as Secondary, diskless and disconnected.

@@ -6,11 +6,11 @@ use std::time::Duration;
 use tokio::task::JoinHandle;
 
 use super::differences;
+use super::error::RequestError;
+use super::manager_bridge;
 use super::node::{Node, ShutdownPhase};
-use super::problem::RequestError;
 use super::running::{RunningResource, volumes};
 use super::server::ReplySink;
-use super::tenure;
 use crate::config::{Config, Resource};
 use crate::control::refusal::StateRefusal;
 use crate::control::split_brain::size;
@@ -95,7 +95,7 @@ where
     let run_locked = move |node: Arc<Node>, name: String, out: Arc<ReplySink>| {
         let (work, shared_request) = (work.clone(), Arc::clone(&shared_request));
         async move {
-            tenure::refuse_manual_command(&node, &shared_request, &name).await?;
+            manager_bridge::refuse_manual_command(&node, &shared_request, &name).await?;
             let guard = node.resource_locks.acquire(&name, verb, &out).await;
             run_uncancellable(async move {
                 let _guard = guard;
@@ -135,7 +135,7 @@ impl Drop for AbortOnDrop {
 
 async fn run_on_one(node: &Arc<Node>, request: &Request, name: &str, out: &ReplySink) -> Result<(), RequestError> {
     let running = node.require(name)?;
-    tenure::refuse_manual_command(node, request, name).await?;
+    manager_bridge::refuse_manual_command(node, request, name).await?;
     let volumes = running.volumes(request.volume)?;
     let is_managed = node.has_grants(name) == Some(true);
     if request.verb == Verb::Primary && !request.options.force {

@@ -7,9 +7,9 @@
 use std::sync::Arc;
 
 use super::adjust;
+use super::error::RequestError;
 use super::node::Node;
 use super::operate::for_each_locked;
-use super::problem::RequestError;
 use super::server::ReplySink;
 use super::settings::extended_settings;
 use crate::config::options::Settable;

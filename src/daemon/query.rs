@@ -3,8 +3,8 @@
 use super::cluster;
 use super::cluster_advice;
 use super::differences;
+use super::error::RequestError;
 use super::node::Node;
-use super::problem::RequestError;
 use super::running::volumes;
 use super::server::ReplySink;
 use crate::control::status::{PeerStatus, ResourceStatus};

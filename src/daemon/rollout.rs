@@ -26,9 +26,9 @@ use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
+use super::error::RequestError;
 use super::member::cluster_error;
 use super::node::Node;
-use super::problem::RequestError;
 use super::server::ReplySink;
 use super::trial::TrialAdjust;
 use super::{adjust, cluster, nbd_ports, operate};

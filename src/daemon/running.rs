@@ -23,7 +23,7 @@ use crate::replica::event::{Command, Event};
 use crate::replica::refusal::{Code, Refusal};
 use crate::replica::{DifferenceRequest, Differences};
 
-use super::problem::RequestError;
+use super::error::RequestError;
 use super::{attach, node_ids};
 
 /// The number of attempts for a command that is refused because of a transient state. With the pauses, they take four

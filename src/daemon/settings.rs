@@ -36,6 +36,10 @@ use crate::replica::settings::{
 use crate::wire::auth::{DigestAlgorithm, Hash, HmacAlgorithm};
 use crate::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{ManagerLink as Charge, ResourceContext as Surroundings};
+
 /// The upper bound for `al-extents`, which must fit into the on-disk activity log. The replica limits it further.
 const AL_EXTENTS_MAX: u32 = u16::MAX as u32;
 
@@ -179,9 +183,6 @@ pub struct ResourceContext {
     pub seed: [u8; 32],
 }
 
-#[doc(hidden)]
-pub use self::ResourceContext as Surroundings;
-
 /// The link between a managed resource and the cluster manager.
 #[derive(Clone, Debug)]
 pub struct ManagerLink {
@@ -190,9 +191,6 @@ pub struct ManagerLink {
     /// Whether grants control promotion. Otherwise DRBD's own rules do.
     pub has_grants: bool,
 }
-
-#[doc(hidden)]
-pub use self::ManagerLink as Charge;
 
 impl ManagerLink {
     /// Refuses options that would let two nodes write.

@@ -3,8 +3,8 @@
 
 use std::time::Duration;
 
+use super::error::RequestError;
 use super::node::Node;
-use super::problem::RequestError;
 use super::running::RunningResource;
 use super::server::ReplySink;
 use crate::control::refusal::ConfigurationRefusal;

@@ -20,7 +20,7 @@ use tokio::signal::unix::{SignalKind, signal};
 use super::arguments::{Arguments, Invocation};
 use super::certificates::Certificates;
 use super::http::HttpServer;
-use super::journal::{JournaldFormat, JournaldWriter};
+use super::journald::{JournaldFormat, JournaldWriter};
 use super::log_fields::EscapedFields;
 use super::log_filter;
 use super::member;

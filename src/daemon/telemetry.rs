@@ -16,7 +16,7 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::lookout;
+use super::collector;
 use super::node::Node;
 use crate::io::clock;
 use crate::watch::metrics;
@@ -64,7 +64,7 @@ pub(super) async fn export(node: Arc<Node>) {
     let mut was_accepted = true;
     loop {
         sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
-        let report = lookout::report(&node, lookout::REPORT_CACHE_TIME).await;
+        let report = collector::report(&node, collector::REPORT_CACHE_TIME).await;
         let body = metrics::export(&report, clock::time_of_day());
         let accepted =
             timeout(EXPORT_TIMEOUT, endpoint.post(body)).await.context("the collector did not reply").flatten();

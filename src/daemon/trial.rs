@@ -5,8 +5,8 @@
 use std::time::Duration;
 
 use super::adjust::{AdjustPlan, compare, run_plan};
+use super::error::RequestError;
 use super::node::Node;
-use super::problem::RequestError;
 use super::server::ReplySink;
 use crate::config::{Config, Resource};
 use crate::control::Verb;

@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::differences::{self, Subcommand};
+use super::error::RequestError;
 use super::io_backend;
 use super::node::Node;
-use super::problem::RequestError;
 use super::server::ReplySink;
 use super::{
-    adjust, checkpoints, cluster, events, identifiers, lookout, operate, options, query, rollout, split_brain,
+    adjust, checkpoints, cluster, collector, events, generation_ids, operate, options, query, rollout, split_brain,
 };
 use crate::control::{Options, Request, Response, Verb};
 
@@ -49,7 +49,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         Verb::Status => query::status(node, request, out).await?,
         Verb::Role | Verb::CState | Verb::DState => query::states(node, request, out).await?,
         Verb::Why => query::why(node, request, out).await?,
-        Verb::ShowGi | Verb::GetGi => identifiers::show(node, request, out).await?,
+        Verb::ShowGi | Verb::GetGi => generation_ids::show(node, request, out).await?,
         Verb::Adjust | Verb::AdjustPlan if request.options.all_nodes => rollout::adjust(node, request, out).await?,
         Verb::AdjustPlan => adjust::dry_run(node, request, out).await?,
         Verb::Adjust => adjust::adjust(node, request, out).await?,
@@ -67,10 +67,10 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
             options::change(node, request, out).await?;
         }
         Verb::Report => {
-            let report = lookout::report_for_admin(node).await;
+            let report = collector::report_for_admin(node).await;
             out.send(Response::Text(serde_json::to_string(&report).expect("a report has text for keys"))).await;
         }
-        Verb::DrillPassed => lookout::record_drill(node).await,
+        Verb::DrillPassed => collector::record_drill(node).await,
         Verb::Version if request.options.json => out.send(io_backend::describe(node).await).await,
         Verb::Version => out.send(Response::Text(format!("shimaid {}", env!("CARGO_PKG_VERSION")))).await,
         Verb::Shutdown => operate::shut_down(node, out).await,

@@ -9,13 +9,13 @@ use std::sync::mpsc;
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-use super::backing::OpenStores;
-use super::image::ImageResult;
+use super::disk::backing::OpenStores;
+use super::disk::checkpoint_image::ImageResult;
+use super::disk::snapshot_store::BatchResults;
+use super::disk::store_watch::StoreFinding;
 use super::resource::{ResourceLoop, StoreNote};
 use super::shared_port::{ExportSource, SharedPortMessage};
-use super::snapshot_store::BatchResults;
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
-use super::store_watch::StoreFinding;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::split_brain::SplitBrainReport;
 use crate::control::status::ResourceStatus;
@@ -32,38 +32,30 @@ use crate::replica::event::{Command, DiskError, Event};
 use crate::replica::refusal::Refusal;
 use crate::replica::{DifferenceRequest, Differences};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    CheckpointsCallback as CheckpointsAnswer, ReplyCallback as Answer, SplitBrainCallback as SplitBrainAnswer,
+    StatusCallback as StatusAnswer, VitalsCallback as VitalsAnswer,
+};
+
 /// The capacity of a resource's mailbox: far more than operators generate, but small enough to reveal a hung thread.
 const MESSAGES_MAX: usize = 1024;
 
 /// Called once, on the resource's thread, with the outcome of a command.
 pub type ReplyCallback = Box<dyn FnOnce(Result<(), Refusal>) + Send>;
 
-#[doc(hidden)]
-pub use self::ReplyCallback as Answer;
-
 /// Called once, on the resource's thread, with the resource's status.
 pub type StatusCallback = Box<dyn FnOnce(ResourceStatus) + Send>;
-
-#[doc(hidden)]
-pub use self::StatusCallback as StatusAnswer;
 
 /// Called once, on the resource's thread, with the resource's status and its additional monitoring data.
 pub type VitalsCallback = Box<dyn FnOnce(ResourceStatus, Vitals) + Send>;
 
-#[doc(hidden)]
-pub use self::VitalsCallback as VitalsAnswer;
-
 /// Called once, on the resource's thread, with the split-brain report.
 pub type SplitBrainCallback = Box<dyn FnOnce(SplitBrainReport) + Send>;
 
-#[doc(hidden)]
-pub use self::SplitBrainCallback as SplitBrainAnswer;
-
 /// Called once, on the resource's thread, with its checkpoints.
 pub type CheckpointsCallback = Box<dyn FnOnce(Vec<CheckpointStatus>) + Send>;
-
-#[doc(hidden)]
-pub use self::CheckpointsCallback as CheckpointsAnswer;
 
 /// Called once, on the resource's thread, with the differences of each volume.
 pub(crate) type DifferencesCallback = Box<dyn FnOnce(Vec<Option<Differences>>) + Send>;

@@ -30,11 +30,13 @@ use crate::metadata::probe::Extent;
 use crate::metadata::superblock::{DeviceFlags, Superblock, SuperblockError};
 use crate::model::units::BLOCK_BYTES;
 
-#[doc(hidden)]
-pub use self::Obstacle as Found;
 pub use self::check_resize::check_resize;
 pub use self::device::Obstacle;
 pub(crate) use self::old_end::find_old_end;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{CommandOutput as Said, MetadataLocation as MetadataPlace, Obstacle as Found};
 
 /// The location of a volume's metadata.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -44,9 +46,6 @@ pub struct MetadataLocation {
     /// The position of the metadata on that device.
     pub placement: Placement,
 }
-
-#[doc(hidden)]
-pub use self::MetadataLocation as MetadataPlace;
 
 /// The parameters for creating metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -79,9 +78,6 @@ pub struct CommandOutput {
     /// Additional notes, for standard error.
     pub remarks: String,
 }
-
-#[doc(hidden)]
-pub use self::CommandOutput as Said;
 
 impl From<String> for CommandOutput {
     fn from(text: String) -> Self {

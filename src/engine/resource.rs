@@ -30,23 +30,23 @@ use bytes::Bytes;
 pub(super) use self::checkpoints::Images;
 pub(crate) use self::stores::StoreNote;
 use super::alarm::DeadlineTimers;
-use super::backing::OpenStores;
-use super::disk_reasons::{DiskCommand, DiskReasons};
-use super::exports::{Exports, export_names};
-use super::generations_file::GenerationsFiles;
+use super::disk::backing::OpenStores;
+use super::disk::diskless_reasons::{DiskCommand, DiskReasons};
+use super::disk::generations_file::GenerationsFiles;
+use super::disk::local::LocalDisks;
+use super::disk::size_record;
+use super::disk::snapshot_store::SnapshotStore;
 use super::handle::{Control, EngineError, ReplyCallback, ResourceMailbox};
 use super::handlers;
-use super::handshakes::HandshakeThread;
-use super::local_disk::LocalDisks;
 use super::meter::RequestMeter;
-use super::nbd_client::split_request_id;
-use super::nbd_server::NbdServer;
-use super::peer_link::PeerLinks;
-use super::remembered;
-use super::snapshot_store::SnapshotStore;
+use super::nbd::client::split_request_id;
+use super::nbd::exports::{Exports, export_names};
+use super::nbd::server::NbdServer;
+use super::peer::link::PeerLinks;
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 use super::stream::{QUIET_CHECK_INTERVAL, ReceiveEnd, Stream};
 use super::tag::Tag;
+use super::tls_handshakes::HandshakeThread;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::status::{PathStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
@@ -447,7 +447,7 @@ impl ResourceLoop {
                 self.events.extend(self.disks.release(volume, &mut self.ring));
             }
             Action::Remember { volume, ticket, sizes } => {
-                self.events.extend(remembered::write_in_background(&self.spec, &self.mailbox, volume, ticket, sizes));
+                self.events.extend(size_record::write_in_background(&self.spec, &self.mailbox, volume, ticket, sizes));
             }
             Action::Measure { volume } => self.events.extend(self.disks.measure_sizes(volume)),
             Action::Dial { peer } => self.links.dial(peer, &mut self.ring, &mut self.events),
@@ -719,12 +719,12 @@ impl ResourceLoop {
         }
         let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_timeout, self.mailbox.clone());
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
-        let kept = self.spec.state_dir.as_ref().map(|directory| remembered::file(directory, minor));
+        let kept = self.spec.state_dir.as_ref().map(|directory| size_record::file(directory, minor));
         let checkpoints = self.checkpoints_file(volume);
         let inspect = self.store_inspector(volume, force);
         let helper = std::thread::Builder::new().name("attach".to_owned()).spawn(move || {
             let opened = OpenStores::open(&paths, direct, timeout).map(|opened| {
-                let remembered = kept.and_then(|kept| remembered::read(&kept, &paths.data));
+                let remembered = kept.and_then(|kept| size_record::read(&kept, &paths.data));
                 Box::new(OpenStores {
                     recorded_sizes: remembered,
                     inspected: Some(Box::new(inspect(&opened))),

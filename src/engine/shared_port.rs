@@ -24,10 +24,10 @@ use tokio::task::JoinHandle;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 use tokio_rustls::TlsAcceptor;
 
-use super::access::NbdTls;
 use super::handle::{Control, EngineError, ResourceMailbox};
-use super::nbd_client::NEGOTIATION_TIMEOUT;
-use super::nbd_server::RESERVED_PERCENT;
+use super::nbd::access::NbdTls;
+use super::nbd::client::NEGOTIATION_TIMEOUT;
+use super::nbd::server::RESERVED_PERCENT;
 use crate::io::descriptor_limit::percent_in_use;
 use crate::io::tcp::{self, StreamOptions};
 use crate::nbd::terms::Suffix;

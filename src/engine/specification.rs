@@ -9,9 +9,9 @@ use rustls::{ClientConfig, ServerConfig};
 use tokio::sync::mpsc::UnboundedSender;
 use tokio::sync::{broadcast, watch};
 
-use super::access::NbdTls;
+use super::manager_events::ManagerEvent;
+use super::nbd::access::NbdTls;
 use super::resync_order::ResyncOrder;
-use super::tenure::ManagerEvent;
 use crate::control::status::events::HandlerCall;
 use crate::io::descriptor::Descriptor;
 use crate::io::tcp::StreamOptions;
@@ -19,19 +19,17 @@ use crate::nbd::uri;
 use crate::replica::digests::Digests;
 use crate::replica::settings::Settings;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{HANDLER_TIMEOUT as HANDLER_PATIENCE, LOCK_TIMEOUT as LOCK_PATIENCE};
+
 /// The timeout for locking a backing device during an attach. A killed daemon holds the lock until its last write
 /// reaches the disk, which takes seconds on slow disks, not minutes.
 pub const LOCK_TIMEOUT: Duration = Duration::from_secs(10);
 
-#[doc(hidden)]
-pub use self::LOCK_TIMEOUT as LOCK_PATIENCE;
-
 /// The timeout for a handler. DRBD waits forever, but a handler that takes longer than any fence device or snapshot has
 /// hung.
 pub const HANDLER_TIMEOUT: Duration = Duration::from_secs(600);
-
-#[doc(hidden)]
-pub use self::HANDLER_TIMEOUT as HANDLER_PATIENCE;
 
 /// Everything that the engine needs to run one resource.
 #[derive(Clone, Debug)]

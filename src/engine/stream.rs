@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use super::handshakes::{HandshakeResult, HandshakeThread};
 use super::inbox::Inbox;
 use super::outbox::Outbox;
 use super::tag::Tag;
-use super::tunnel::TlsSession;
+use super::tls_handshakes::{HandshakeResult, HandshakeThread};
+use super::tls_session::TlsSession;
 use crate::io::buffer::CHUNK_BYTES;
 use crate::io::descriptor::Descriptor;
 use crate::io::ring::{Completion, Operation, Outcome, Pieces, Ring, RingError, receive_now};

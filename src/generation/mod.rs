@@ -17,13 +17,7 @@ mod policy;
 mod rotation;
 mod rules;
 #[cfg(test)]
-mod tests_compare;
-#[cfg(test)]
-mod tests_decide;
-#[cfg(test)]
-mod tests_policies;
-#[cfg(test)]
-mod tests_rotation;
+mod tests;
 mod tuple;
 
 pub use self::compare::compare;

@@ -6,6 +6,10 @@
 use super::status::Context;
 use super::wire::TransmissionFlags;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::ExportLookup as Catalogue;
+
 /// The preferred block size announced to clients: the bytes covered by one bitmap bit.
 pub const BLOCK_BYTES_PREFERRED: u32 = 4096;
 
@@ -64,9 +68,6 @@ pub trait ExportLookup {
     /// The export of that name; the empty name asks for the default export, if there is one.
     fn find(&self, name: &str) -> Option<Export>;
 }
-
-#[doc(hidden)]
-pub use self::ExportLookup as Catalogue;
 
 #[cfg(test)]
 mod tests {

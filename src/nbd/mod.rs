@@ -17,25 +17,27 @@
 //! The caller handles sockets, timeouts (such as for slow negotiation) and TLS; a session only signals when TLS starts.
 
 pub mod client;
-mod envelope;
 pub mod export;
 pub mod negotiation;
 mod numbers;
+mod reply_context;
 mod rope;
 pub mod session;
 pub mod status;
-#[cfg(test)]
-mod stories;
 pub mod terms;
+#[cfg(test)]
+mod tests;
 pub mod transmission;
 pub mod uri;
 pub mod validate;
 pub mod wire;
 
-#[doc(hidden)]
-pub use self::ExportLookup as Catalogue;
 pub use client::{Client, ClientError, ClientEvent};
 pub use export::{Export, ExportLookup};
 pub use session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls, Wants};
 pub use status::Context;
 pub use wire::NbdErrno;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::ExportLookup as Catalogue;

@@ -13,9 +13,9 @@
 use bytes::{Bytes, BytesMut};
 use slab::Slab;
 
-use super::envelope::ReplyContext;
 use super::export::Export;
 use super::negotiation::Step;
+use super::reply_context::ReplyContext;
 use super::rope::Rope;
 use super::session::{CloseReason, Limits, Output};
 use super::status::{Query, Status};

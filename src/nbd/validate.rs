@@ -12,6 +12,10 @@ use super::status::{Context, EXTENTS_MAX, Query};
 use super::terms::{Headers, Terms};
 use super::wire::{CommandFlags, CommandNumber, NbdErrno, RequestHeader, TransmissionFlags};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::ValidRequest as Admitted;
+
 /// A request that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValidRequest {
@@ -20,9 +24,6 @@ pub enum ValidRequest {
     /// The request has a payload of acceptable length still to come. [`complete`] then builds the command.
     Payload,
 }
-
-#[doc(hidden)]
-pub use self::ValidRequest as Admitted;
 
 /// A request that failed validation, with the error to send.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]

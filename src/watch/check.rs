@@ -6,6 +6,10 @@
 use super::{Report, ResourceReport};
 use crate::model::state::{ConnectionState, DiskState, Role};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{CheckScope as Scope, failure_reason as objection};
+
 /// A health check. `docs/guide/monitoring.md` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[allow(missing_docs, reason = "NAMES says what each means")]
@@ -50,9 +54,6 @@ pub struct CheckScope<'a> {
     /// The maximum amount that a replica may be out of sync.
     pub lag_bytes: Option<u64>,
 }
-
-#[doc(hidden)]
-pub use self::CheckScope as Scope;
 
 /// The error for a `lag` value that is not a valid size.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, thiserror::Error)]
@@ -99,9 +100,6 @@ pub fn failure_reason(report: &Report, check: Check, scope: CheckScope<'_>) -> O
         _ => resources(),
     }
 }
-
-#[doc(hidden)]
-pub use self::failure_reason as objection;
 
 fn check_resource(resource: &ResourceReport, check: Check, lag_bytes: Option<u64>) -> Option<String> {
     let ResourceReport { status, vitals } = resource;

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::check::{Check, CheckScope, failure_reason};
 use super::{Report, ResourceReport};
-use crate::cluster::isolation::UNKNOWN;
-use crate::cluster::overview::Overview;
+use crate::cluster::report::isolation::UNKNOWN;
+use crate::cluster::report::overview::Overview;
 use crate::control::status::events::Promotion;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::model::state::{ConnectionState, DiskState, Role};

@@ -18,11 +18,16 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cluster::health::{self, HealthWarning};
-use crate::cluster::overview::Overview;
+use crate::cluster::report::health;
+use crate::cluster::report::health::HealthWarning;
+use crate::cluster::report::overview::Overview;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus};
 use crate::control::vitals::Vitals;
 use crate::model::state::{ConnectionState, DiskState};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{LastChecks as Proofs, TimelineEntry as Told};
 
 /// One node's monitoring data at one point in time. Timestamps count from 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
@@ -75,9 +80,6 @@ pub struct TimelineEntry {
     pub message: String,
 }
 
-#[doc(hidden)]
-pub use self::TimelineEntry as Told;
-
 /// One problem, with the explanation that `shimai why` gives.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Warning {
@@ -106,9 +108,6 @@ pub struct LastChecks {
     /// The time of the last verify that compared all blocks, by `RESOURCE/VOLUME`.
     pub verified_s: BTreeMap<String, u64>,
 }
-
-#[doc(hidden)]
-pub use self::LastChecks as Proofs;
 
 impl Report {
     /// Whether this node has quorum. Always true if it is not in a cluster.

@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 
 use super::{Report, ResourceReport};
-use crate::cluster::isolation::UNKNOWN;
+use crate::cluster::report::isolation::UNKNOWN;
 use crate::control::status::SyncStatus;
 use crate::control::vitals::Traffic;
 

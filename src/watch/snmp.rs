@@ -8,6 +8,10 @@ use std::ops::Bound;
 use super::Report;
 use super::check::{Check, CheckScope, failure_reason};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::reply as answer;
+
 /// The OID of `shimaiObjects`.
 const ROOT: [u32; 11] = [1, 3, 6, 1, 4, 1, 8072, 9999, 9999, 7789, 1];
 
@@ -28,9 +32,6 @@ pub fn reply(report: Option<&Report>, wants_next: bool, identifier: &str) -> Str
     let Some((identifier, value)) = found else { return "NONE".into() };
     format!(".{}\n{value}", identifier.iter().map(u32::to_string).collect::<Vec<_>>().join("."))
 }
-
-#[doc(hidden)]
-pub use self::reply as answer;
 
 fn objects(report: Option<&Report>) -> BTreeMap<Vec<u32>, String> {
     let truth = |holds: bool| format!("integer\n{}", if holds { 1 } else { 2 });

@@ -2,7 +2,7 @@
 
 use super::check::{Check, CheckScope, NAMES, agent_line, failure_reason, lag_bytes};
 use super::*;
-use crate::cluster::overview::{ServiceLine, VolumeLine};
+use crate::cluster::report::overview::{ServiceLine, VolumeLine};
 use crate::control::status::samples;
 use crate::control::vitals::{Traffic, VolumeVitals};
 use crate::model::state::Role;

@@ -6,7 +6,7 @@
 
 mod network;
 mod node;
-mod stories;
+mod scenarios;
 #[path = "../harness/tools.rs"]
 #[allow(dead_code, reason = "the tests with real daemons use the rest")]
 mod tools;
@@ -28,7 +28,7 @@ fn main() -> ExitCode {
     }
     let filters: Vec<String> = std::env::args().skip(1).filter(|argument| !argument.starts_with('-')).collect();
     let is_chosen = |name: &str| filters.is_empty() || filters.iter().any(|argument| name.contains(argument.as_str()));
-    let chosen: Vec<_> = stories::SCENARIOS.iter().filter(|(name, _)| is_chosen(name)).collect();
+    let chosen: Vec<_> = scenarios::SCENARIOS.iter().filter(|(name, _)| is_chosen(name)).collect();
     if std::env::args().any(|argument| argument == "--list") {
         chosen.iter().for_each(|(name, _)| println!("{name}: test"));
         return ExitCode::SUCCESS;

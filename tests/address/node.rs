@@ -21,7 +21,7 @@ use std::time::Duration;
 use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use shimai::cluster::address::Lease;
-use shimai::cluster::address::finding::OcfResult;
+use shimai::cluster::address::monitor::OcfResult;
 use shimai::cluster::address::parameters::VipParameters;
 use shimai::io::{clock, tcp};
 use shimai::manager::address::Addresses;

@@ -1,6 +1,6 @@
 //! The output of agents and their servers reaches the log, and text from outside stays text wherever it is printed.
 
-use crate::site::DocCluster;
+use crate::doc_cluster::DocCluster;
 
 const PAGE: &str = "
 ## Node

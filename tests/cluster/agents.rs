@@ -1,7 +1,7 @@
 //! Runs real servers under the distribution's agents and shimai's built-in checks, on one machine.
 
+use crate::doc_cluster::DocCluster;
 use crate::harness::wait::{LONG, until};
-use crate::site::DocCluster;
 
 const PAGE: &str = "
 ## Servers

@@ -6,7 +6,7 @@
 
 use crate::harness::cluster::{is_connected, is_in_sync};
 use crate::harness::configuration::RESOURCE;
-use crate::harness::manager::Manager;
+use crate::harness::pacemaker::Manager;
 use crate::harness::wait::{LONG, until};
 use crate::harness::{Cluster, Options};
 use crate::lab::{Lab, WAIT_TIMEOUT};

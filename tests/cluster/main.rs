@@ -12,16 +12,15 @@
 mod agent_output;
 mod agents;
 mod alerts;
-mod by_hand;
 mod commands;
+#[path = "../crash_rig/mod.rs"]
+#[allow(dead_code, reason = "the torture with a kernel uses the rest")]
+mod crash_rig;
 mod crashes;
-mod cuts;
-mod differences;
+mod doc_cluster;
 mod drills;
 mod ecosystem;
 mod failover;
-mod growth;
-mod guards;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
 mod harness;
@@ -31,37 +30,38 @@ mod idle;
 mod ipmi;
 mod lab;
 mod machine;
+mod manual_failover;
 mod members;
-mod mistakes;
+mod misconfiguration;
 mod mounts;
 mod moves;
 mod nbd_ports;
 mod network;
+mod observers;
 mod operations;
+mod out_of_sync;
 mod pacemaker_tools;
-mod pairs;
+mod partitions;
 mod pauses;
 mod policies;
 mod probes;
-#[path = "../rack/mod.rs"]
-#[allow(dead_code, reason = "the torture with a kernel uses the rest")]
-mod rack;
 mod random;
 mod recipes;
 mod reports;
+mod resize;
 mod rollouts;
+mod self_fencing;
 mod services;
-mod site;
 mod store_faults;
 mod stores;
 mod tenures;
 mod tiebreakers;
 mod topologies;
 mod torture;
-mod wires;
-mod witness;
+mod two_node;
+mod veth;
 mod writer;
 #[path = "../sim/zones.rs"]
 mod zones;
 
-use rack::{faketime, pause};
+use crash_rig::{faketime, pause};

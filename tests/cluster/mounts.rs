@@ -1,6 +1,6 @@
 //! The agent `mount` and the local block devices, on real file systems and loop devices.
 
-use crate::site::DocCluster;
+use crate::doc_cluster::DocCluster;
 
 const PAGE: &str = "
 ## Node

@@ -1,8 +1,8 @@
 //! The Pacemaker tools that shimai provides, with the real agents that call them and beside the real tools.
 
+use crate::doc_cluster::DocCluster;
 use crate::harness::tools::find;
 use crate::harness::wait::{LONG, until};
-use crate::site::DocCluster;
 
 const PAGE: &str = "
 ## Tools

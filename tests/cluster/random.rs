@@ -1,14 +1,14 @@
 //! Tests with seeded random faults, one or two at a time.
 
+use crate::crash_rig::env_number;
 use crate::harness::load::Rng;
 use crate::harness::network::inside;
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, Lab, WAIT_TIMEOUT, spawn_with_input};
-use crate::pairs::start_pair;
-use crate::rack::env_number;
 use crate::services::LoggedService;
 use crate::store_faults::{StateDirectories, damage_store, exhaust_reserve, wait_for_votes};
 use crate::tiebreakers::start_with_disk;
+use crate::two_node::start_pair;
 use std::process::Child;
 use std::time::Duration;
 

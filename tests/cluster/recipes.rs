@@ -1,8 +1,8 @@
 //! Runs the recipes of `docs/guide/examples.md` on three fresh machines, and cuts the power of the serving machine while
 //! a client uses the service.
 
+use crate::doc_cluster::{ADDRESSES, DocCluster, commands, section};
 use crate::harness::wait::{LONG, until};
-use crate::site::{ADDRESSES, DocCluster, commands, section};
 use std::collections::BTreeSet;
 
 const PAGE: &str = include_str!("../../docs/guide/examples.md");

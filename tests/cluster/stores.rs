@@ -3,8 +3,8 @@
 use crate::harness::load::Rng;
 use crate::harness::wait::until;
 use crate::lab::{ARBITER, Lab, WAIT_TIMEOUT};
-use crate::pairs::pair;
 use crate::store_faults::{Damage, FILES, StateDirectories, exhaust_reserve, store_of, wait_for_votes};
+use crate::two_node::pair;
 use nix::fcntl::{AT_FDCWD, RenameFlags, renameat2};
 use std::fs;
 

@@ -1,7 +1,7 @@
 //! The examples of `docs/guide/examples.md`: who takes over when machines are lost, by forecast and in earnest.
 
+use crate::doc_cluster::{ADDRESSES, DocCluster};
 use crate::harness::wait::{LONG, until};
-use crate::site::{ADDRESSES, DocCluster};
 use std::collections::BTreeSet;
 
 const PAGE: &str = include_str!("../../docs/guide/examples.md");

@@ -16,7 +16,7 @@ fn released_commands_and_flags_are_still_accepted() {
         program.build();
         add_command(program.get_name(), &program, &mut current);
     }
-    for verb in shimai::cluster::words::COMMANDS {
+    for verb in shimai::cluster::commands::COMMANDS {
         let tokens = verb.grammar.split([' ', '[', ']', '|']);
         current
             .extend(tokens.filter(|token| token.starts_with('-')).map(|flag| format!("shimai {} {flag}", verb.path)));

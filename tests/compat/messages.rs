@@ -5,7 +5,8 @@
 
 use serde_json::{Value, json};
 use shimai::cluster::agent::{catalogue, tools};
-use shimai::cluster::{controller, execution, grants, overview, state};
+use shimai::cluster::report::overview;
+use shimai::cluster::{controller, execution, grants, state};
 use shimai::control::{self, checkpoint, split_brain};
 use shimai::manager::consensus;
 
@@ -53,7 +54,7 @@ fn calls_between_members_keep_every_field() {
     assert_samples_survive::<grants::Renewal>("members/renewal");
     assert_samples_survive::<grants::RenewalReply>("members/renewal-answer");
     assert_samples_survive::<execution::NodeRequest>("members/demand");
-    assert_samples_survive::<execution::inquiry::InFlight>("members/in-flight");
+    assert_samples_survive::<execution::in_flight::InFlight>("members/in-flight");
     assert_samples_survive::<controller::DeclinedStep>("members/declined");
     assert_samples_survive::<controller::ForceRequest>("members/force");
     assert_samples_survive::<overview::LeaderActivity>("members/work");

@@ -12,7 +12,7 @@ use tempfile::TempDir;
 
 use crate::harness::cluster::{Cluster, is_connected};
 use crate::harness::configuration::{Options, RESOURCE};
-use crate::harness::failing::FailingDisk;
+use crate::harness::failing_disk::FailingDisk;
 use crate::harness::node::{Node, SHIMAI, SHIMAID};
 use crate::harness::tools::{describe_output, output, run, tool};
 

@@ -3,7 +3,7 @@
 use crate::harness::cluster::{is_connected, peer, wait_disk};
 use crate::harness::configuration::{PORT, RESOURCE};
 use crate::harness::disks::{make_sparse, read_at};
-use crate::harness::failing::FailingDisk;
+use crate::harness::failing_disk::FailingDisk;
 use crate::harness::load::{BLOCK, Ledger, Load};
 use crate::harness::nbd::Nbd;
 use crate::harness::node::SHIMAI;

@@ -1,6 +1,5 @@
 //! Checks that third-party NBD clients get the same results from a volume as from a plain file.
 
-use crate::crowds::primary_with;
 use crate::harness::clients::{fio_verify, nbdcopy, nbdinfo, nbdinfo_all, qemu_io, try_qemu_io};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::{first_difference, read_at};
@@ -10,6 +9,7 @@ use crate::harness::network::{address, inside};
 use crate::harness::tools::{nbd_script, run, tool};
 use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Options, is_full};
+use crate::many_clients::primary_with;
 use std::ffi::OsStr;
 use std::fs;
 use std::path::PathBuf;

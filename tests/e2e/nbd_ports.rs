@@ -3,11 +3,11 @@
 use std::fs;
 use std::process::Output;
 
-use crate::crowds::primary_with;
 use crate::harness::disks::{first_difference, make_sparse};
 use crate::harness::network::inside;
 use crate::harness::tools::{output, run};
 use crate::harness::{Cluster, Node, Options};
+use crate::many_clients::primary_with;
 use crate::nbd_clients::sample_file;
 
 /// Puts a resource whose peer is absent in front of the others, and makes it Primary. Its volume has just under `mib` MiB.

@@ -4,7 +4,7 @@ use crate::harness::cluster::is_connected;
 use crate::harness::configuration::RESOURCE;
 use crate::harness::disks::read_at;
 use crate::harness::load::{BLOCK, Ledger, Load};
-use crate::harness::manager::Manager;
+use crate::harness::pacemaker::Manager;
 use crate::harness::wait::until;
 use crate::harness::{Cluster, LONG, Node, Options};
 use shimai::model::state::Role;

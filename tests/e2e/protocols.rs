@@ -8,7 +8,7 @@
 
 use super::failing_disks::{BRAVO, DISK_MIB, pair_with};
 use crate::harness::configuration::RESOURCE;
-use crate::harness::failing::FailingDisk;
+use crate::harness::failing_disk::FailingDisk;
 use crate::harness::load::BLOCK;
 use crate::harness::nbd::Nbd;
 use crate::harness::{Options, SHORT};

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use shimai::cluster::fencing::device::{FenceDevice, FenceVerb};
 use shimai::manager::fencing::agents::FenceAgents;
 
-use crate::world::{block_on, find};
+use crate::support::{block_on, find};
 
 /// Interactive agents, which a cluster manager cannot use.
 const INTERACTIVE_AGENTS: &[&str] = &["fence_ack_manual"];

@@ -8,7 +8,7 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use tempfile::TempDir;
 
-use crate::world::{find, is_alive, wait_until};
+use crate::support::{find, is_alive, wait_until};
 
 /// The BMC's user name.
 pub(crate) const USER: &str = "operator";

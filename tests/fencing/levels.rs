@@ -4,7 +4,7 @@ use shimai::cluster::fencing::report::{ConfirmationSource, FenceReport};
 use shimai::cluster::fencing::steps::FenceAction;
 
 use crate::bmc::{Bmc, PASSWORD, USER};
-use crate::world::{DeviceSpec, INCARNATION, LONG_TIMEOUT, Survivor, block_on, is_alive, script, wait_until};
+use crate::support::{DeviceSpec, INCARNATION, LONG_TIMEOUT, Survivor, block_on, is_alive, script, wait_until};
 
 #[test]
 fn a_node_is_powered_off_by_its_bmc_and_on_again() {

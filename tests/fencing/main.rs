@@ -7,5 +7,5 @@ mod agents;
 mod bmc;
 mod levels;
 mod pill;
+mod support;
 mod watchdog;
-mod world;

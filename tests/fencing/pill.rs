@@ -11,10 +11,10 @@ use shimai::cluster::fencing::report::ConfirmationSource;
 use shimai::cluster::fencing::slot::SelfFenceAction;
 use shimai::cluster::fencing::steps::FenceAction;
 use shimai::manager::fencing::pill;
-use shimai::manager::fencing::watcher::{SlotSettings, SlotWatcher};
+use shimai::manager::fencing::slot_watcher::{SlotSettings, SlotWatcher};
 
+use crate::support::{INCARNATION, Survivor, block_on, is_alive, wait_until};
 use crate::watchdog::SoftDog;
-use crate::world::{INCARNATION, Survivor, block_on, is_alive, wait_until};
 
 /// The environment variable with the victim's shared disk. `WATCHDOG` holds its watchdog timeout in seconds.
 const DISK: &str = "SHIMAI_TEST_DISK";

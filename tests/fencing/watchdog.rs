@@ -15,9 +15,9 @@ use nix::sys::signal::{Signal, kill};
 use nix::unistd::Pid;
 use shimai::io::clock;
 use shimai::io::watchdog::Watchdog;
-use shimai::manager::fencing::keeper::WatchdogFeeder;
+use shimai::manager::fencing::watchdog_feeder::WatchdogFeeder;
 
-use crate::world::{LONG_TIMEOUT, wait_until};
+use crate::support::{LONG_TIMEOUT, wait_until};
 
 /// The environment variable with the victim's watchdog device. `BEHAVIOUR` holds its behaviour: `hangs`, `dies` or `ends`.
 const DEVICE: &str = "SHIMAI_TEST_WATCHDOG_DEVICE";

@@ -1,7 +1,7 @@
 //! Tests `shimai import` on the guide excerpts in `data/guides`.
 
 use shimai::cluster::configuration::Configuration;
-use shimai::cluster::{cib, words};
+use shimai::cluster::{cib, commands};
 use std::fs;
 use std::process::Command;
 
@@ -25,7 +25,7 @@ fn resource() -> String {
 }
 
 fn loaded(text: &str) -> Configuration {
-    words::load(&Configuration::default(), text).unwrap().configuration
+    commands::load(&Configuration::default(), text).unwrap().configuration
 }
 
 #[test]
@@ -141,7 +141,7 @@ fn import_result_loads_with_any_one_word_removed() {
         let text = fs::read_to_string(format!("{GUIDES}/{file}")).unwrap();
         let parts: Vec<&str> = text.split_inclusive([' ', '\n']).collect();
         for place in (0..parts.len()).filter(|place| parts[*place] != " ") {
-            let mut importer = words::foreign::Importer::default();
+            let mut importer = commands::foreign::Importer::default();
             importer.read(file, &(parts[..place].concat() + &parts[place + 1..].concat()));
             loaded(&importer.finish().text);
         }

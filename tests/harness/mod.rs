@@ -11,13 +11,13 @@ pub(crate) mod cluster;
 pub(crate) mod configuration;
 pub(crate) mod disks;
 pub(crate) mod drbdmeta;
-pub(crate) mod failing;
+pub(crate) mod failing_disk;
 pub(crate) mod filesystem;
 pub(crate) mod load;
-pub(crate) mod manager;
 pub(crate) mod nbd;
 pub(crate) mod network;
 pub(crate) mod node;
+pub(crate) mod pacemaker;
 pub(crate) mod tools;
 pub(crate) mod wait;
 

@@ -5,16 +5,16 @@
 //! row is a scenario with one of the two implementations as its actor.
 
 mod bench;
+#[path = "../crash_rig/mod.rs"]
+#[allow(dead_code, reason = "the clusters' torture uses the rest")]
+mod crash_rig;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
 mod harness;
 mod image;
 mod machine;
-mod many;
+mod multi_resource;
 mod pair;
-#[path = "../rack/mod.rs"]
-#[allow(dead_code, reason = "the clusters' torture uses the rest")]
-mod rack;
 mod scenarios;
 
 use image::Image;

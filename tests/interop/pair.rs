@@ -9,6 +9,7 @@
 //!                 └── tap3 ── machine alpha, 10.77.0.3
 //! ```
 
+use crate::crash_rig::disk::Disk;
 use crate::harness::Node;
 use crate::harness::cluster::{is_idle, is_in_sync};
 use crate::harness::configuration::{Files, Format, MetaDisk, Options, PORT, RESOURCE};
@@ -20,7 +21,6 @@ use crate::harness::tools::{output, run, tool};
 use crate::harness::wait::{LONG, until};
 use crate::image::Image;
 use crate::machine::{Machine, Place, VOLATILE_DISK};
-use crate::rack::disk::Disk;
 use nix::sys::signal::Signal;
 use std::fmt;
 use std::fs;

@@ -12,18 +12,18 @@
 
 #[path = "../golden/capture.rs"]
 mod capture;
-mod conversation;
 #[allow(unreachable_pub, reason = "the fuzz targets have it in a library")]
 mod disk;
-mod harm;
-mod heal;
 #[allow(unreachable_pub, dead_code, reason = "the fuzz targets have it in a library")]
 mod host;
-mod puppet;
+mod mutation;
+mod oracle;
+mod recording;
+mod recovery;
 #[path = "../sim/rng.rs"]
 #[allow(dead_code, reason = "the simulator draws in more ways")]
 mod rng;
-mod witness;
+mod scripted_peer;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -33,11 +33,11 @@ use std::time::Duration;
 use shimai::replica::event::Command;
 use shimai::wire::framing::Stream;
 
-use conversation::{CapturedPacket, Recording};
-use harm::Mutation;
 use host::Host;
-use puppet::Fixture;
+use mutation::Mutation;
+use recording::{CapturedPacket, Recording};
 use rng::Rng;
+use scripted_peer::Fixture;
 
 /// An unoptimised build is too slow for all cases, so it runs one in this many. `cargo xtask test` runs all of them.
 const SAMPLING: usize = if cfg!(debug_assertions) { 37 } else { 1 };
@@ -145,7 +145,7 @@ fn replay(seed: u64) {
             send(&mut fixture, &mut links, captured);
             continue;
         }
-        for mutation in harm::mutate(&mut rng, captured, &others) {
+        for mutation in mutation::mutate(&mut rng, captured, &others) {
             match mutation {
                 Mutation::Bytes(stream, bytes) => fixture.send(stream, bytes),
                 Mutation::Later(lines) => late.push((lines, captured.clone())),
@@ -162,7 +162,7 @@ fn replay(seed: u64) {
             }
         }
     }
-    heal::check_recovery(fixture);
+    recovery::check_recovery(fixture);
 }
 
 fn run(seed: u64) -> Result<(), u64> {
@@ -262,7 +262,7 @@ fn interrupt(recording: &Recording, at: usize, injected: &CapturedPacket) {
     for captured in recording.packets[at + 1..].iter().take(6) {
         send(&mut fixture, &mut links, captured);
     }
-    heal::check_recovery(fixture);
+    recovery::check_recovery(fixture);
 }
 
 /// An unknown optional packet is skipped. An unknown mandatory one closes the connection with a logged reason.
@@ -285,7 +285,7 @@ fn unknown_packets_are_skipped_or_refused_with_a_reason() {
                 continue;
             }
             let log = fixture.log.len();
-            fixture.send(Stream::Data, harm::with_command(captured, command));
+            fixture.send(Stream::Data, mutation::with_command(captured, command));
             let messages = fixture.log[log..].join("\n");
             assert_eq!(fixture.is_open(Stream::Data), is_optional, "{}: {messages}", recording.name);
             assert!(is_optional || messages.contains(&format!("{command:#06x}")), "{}: {messages}", recording.name);

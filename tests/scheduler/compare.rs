@@ -10,9 +10,10 @@ use shimai::cluster::status::Timestamp;
 use crate::facts::PlanFacts;
 use crate::forms;
 use crate::generator::{RandomCluster, SCHEMA};
-use crate::known::{self, Case};
+use crate::history_builder::HistoryBuilder;
+use crate::known_differences;
+use crate::known_differences::Case;
 use crate::oracle;
-use crate::scribe::HistoryBuilder;
 use crate::shrink;
 
 /// The number of rounds per cluster.
@@ -132,7 +133,7 @@ pub(crate) fn compare(text: &str, input: &Path, output: &Path) -> Result<Option<
         return Ok(Some((theirs, Comparison::Equal)));
     }
     let cib = Element::parse(text).map_err(|error| error.to_string())?;
-    let name = known::name(&Case { cib: &cib, ours: &ours, theirs: &theirs });
+    let name = known_differences::name(&Case { cib: &cib, ours: &ours, theirs: &theirs });
     Ok(Some((theirs, name.map_or(Comparison::Differs(difference), Comparison::Known))))
 }
 

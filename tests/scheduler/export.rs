@@ -3,8 +3,8 @@
 use std::process::Command;
 
 use shimai::cluster::cib;
+use shimai::cluster::commands;
 use shimai::cluster::configuration::Configuration;
-use shimai::cluster::words;
 
 /// A configuration that uses most features.
 const CLUSTER: &str = r#"
@@ -52,7 +52,7 @@ alert recipient add mail value=ops@example.org
 #[test]
 fn an_exported_cib_is_valid() {
     crate::oracle::ensure_installed();
-    let change = words::load(&Configuration::default(), CLUSTER).expect("it makes sense");
+    let change = commands::load(&Configuration::default(), CLUSTER).expect("it makes sense");
     let path = crate::case_directory(0).join("exported.xml");
     // crm_verify would warn about nodes that are not online.
     let node = |(place, name): (usize, &str)| {

@@ -14,10 +14,10 @@ mod export;
 mod facts;
 mod forms;
 mod generator;
-mod known;
+mod history_builder;
+mod known_differences;
 mod oracle;
 mod random;
-mod scribe;
 mod shrink;
 
 use std::collections::BTreeMap;

@@ -10,7 +10,7 @@ use shimai::replica::event::{Command, Event};
 
 use crate::contents::{BLOCK, Contents};
 use crate::profile::name;
-use crate::world::Simulation;
+use crate::simulation::Simulation;
 
 #[derive(Default)]
 pub(crate) struct Checkpoints {

@@ -17,7 +17,7 @@ use crate::nbd::Connection;
 use crate::operator::GROWTH_MAX;
 use crate::oracle::write_payload;
 use crate::profile::name;
-use crate::world::{ScheduledEvent, Simulation};
+use crate::simulation::{ScheduledEvent, Simulation};
 
 /// A request that has had no reply yet.
 #[derive(Clone, Debug)]

@@ -12,7 +12,7 @@ use crate::disk::Span;
 use crate::operator::Plan;
 use crate::oracle::decode_sector;
 use crate::profile::{Fault, MICROSECOND, MILLISECOND, SECOND, name};
-use crate::world::{ScheduledEvent, Simulation};
+use crate::simulation::{ScheduledEvent, Simulation};
 
 impl Simulation {
     pub(crate) fn begin_faults(&mut self) {

@@ -11,7 +11,7 @@
 use std::collections::BTreeSet;
 
 use crate::oracle::{Oracle, SectorValue};
-use crate::world::Simulation;
+use crate::simulation::Simulation;
 use crate::zones::{Zone, find_conflict};
 
 /// One sector of a read.

@@ -15,12 +15,12 @@ use shimai::replica::event::{Event, RememberedSizes};
 
 use crate::clock::Clock;
 use crate::disk::{Disk, Span};
-use crate::machine::VolumeState;
+use crate::inspect::VolumeState;
 use crate::nbd::Connection;
 use crate::profile::{Profile, name};
 use crate::rng::{Rng, mix};
-use crate::stores::Stores;
-use crate::world::{QueuePosition, ScheduledEvent, Simulation};
+use crate::simulation::{QueuePosition, ScheduledEvent, Simulation};
+use crate::snapshot_stores::Stores;
 
 /// A running process.
 pub(crate) struct Process {

@@ -8,7 +8,7 @@ use shimai::replica::event::Event;
 use crate::network::{Arrived, EndState};
 use crate::profile::{MILLISECOND, SECOND, name};
 use crate::rng::mix;
-use crate::world::{ScheduledEvent, Simulation};
+use crate::simulation::{ScheduledEvent, Simulation};
 
 impl Simulation {
     pub(crate) fn send(&mut self, socket: SocketId, head: Bytes, payload: Option<Bytes>) {

@@ -16,9 +16,9 @@ use shimai::replica::settings::Settings;
 use self::advised::Steps;
 use crate::contents::BLOCK;
 use crate::host::Node;
-use crate::machine::VolumeState;
+use crate::inspect::VolumeState;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND, draw_resync_settings, name};
-use crate::world::{ScheduledEvent, Simulation};
+use crate::simulation::{ScheduledEvent, Simulation};
 
 /// The maximum growth of a disk, in bytes.
 pub(crate) const GROWTH_MAX: u64 = 8 << 20;
@@ -434,7 +434,7 @@ impl Simulation {
         let (data_bytes, metadata_bytes) = (host.disks[volume].bytes, host.metadata(&self.profile, volume).bytes);
         let remembered = host.recorded_sizes[volume];
         let Some(process) = self.nodes[node].process.as_mut() else { return };
-        let bare = crate::machine::facts(&process.resource, volume).disk == DiskState::Diskless;
+        let bare = crate::inspect::facts(&process.resource, volume).disk == DiskState::Diskless;
         if free && bare && !process.holds[volume] {
             process.holds[volume] = true;
             let facts = DeviceFacts {

@@ -13,13 +13,13 @@ use std::time::Duration;
 use nix::time::{ClockId, clock_gettime};
 use shimai::io::clock;
 
-use crate::open::{KNOWN_FAILURES, is_known_failure};
+use crate::known_failures::{KNOWN_FAILURES, is_known_failure};
 use crate::profile::{
     FIRST_ANY_STATE, FIRST_HIGH_FAULT, FIRST_WITH_EXTENSIONS, FIRST_WITH_SPLIT_BRAINS, FIRST_WITH_TWO_PRIMARIES,
     MILLISECOND, Profile, SECOND, name,
 };
 use crate::rng::mix;
-use crate::world::{Failure, KINDS, ScheduledEvent, Simulation};
+use crate::simulation::{Failure, KINDS, ScheduledEvent, Simulation};
 
 /// The time limit for recovery after the last fault.
 const RECOVERY_TIMEOUT: u64 = 300 * SECOND;
@@ -337,7 +337,7 @@ fn invariants_hold_for_all_seeds() {
     totals.report(cpu_seconds() - before);
     let (open, new): (Vec<_>, Vec<_>) =
         totals.failures.iter().partition(|(seed, failure)| is_known_failure(*seed, failure.invariant));
-    println!("{} seeds break a law that is known to be open (tests/sim/open.rs)", open.len());
+    println!("{} seeds break a law that is known to be open (tests/sim/known_failures.rs)", open.len());
     let range = base..base + totals.seeds;
     let holds = |seed: &u64| !open.iter().any(|(failed, _)| failed == seed);
     let settled: Vec<u64> =

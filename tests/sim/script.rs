@@ -10,7 +10,7 @@
 use crate::profile::{Fault, Profile};
 use crate::rng::Rng;
 use crate::runner::{Outcome, begin_with, catch_panic, is_within_event_limit, run_recovery_phase};
-use crate::world::Simulation;
+use crate::simulation::Simulation;
 
 /// The step limit. More would only slow the fuzzer down.
 const STEPS_MAX: usize = 64;

@@ -6,11 +6,11 @@
 mod bench;
 mod compat;
 mod dist;
+#[cfg(test)]
+mod doc_commands;
 mod fuzz;
 mod messages;
 mod packages;
-#[cfg(test)]
-mod pages;
 mod run;
 mod scripts;
 mod seeds;

@@ -1,7 +1,7 @@
 //! Runs the steps of a table: prints headings and times, and names the steps that failed.
 
 mod background;
-mod tally;
+mod test_counts;
 
 use crate::steps::{Step, Work, cargo_release, cargo_with};
 use anyhow::{Context, Result, bail, ensure};
@@ -9,7 +9,7 @@ use background::Background;
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
-use tally::TestCounts;
+use test_counts::TestCounts;
 
 /// Changes the current directory to the workspace root.
 pub(crate) fn enter_workspace() -> Result<()> {

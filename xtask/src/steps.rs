@@ -1,6 +1,6 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
-use crate::bench::{configuration, curves, lines, watching};
+use crate::bench::{comparisons, configuration, monitoring, scaling};
 use crate::run::Scope;
 use crate::suites::Suite;
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
@@ -326,13 +326,13 @@ const KERNEL_BENCH: Step = cargo(
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
     cargo("build", "the programs that the next eight steps measure", &["build", "--release", "--locked", "--bins"]),
-    function("peers", "a request, here and in other NBD servers (SHIMAI_BENCH_ROUNDS)", lines::peers),
-    function("threads", "the back end without io_uring, beside the same servers", lines::threads),
-    function("replication", "what a peer adds, and what options do", lines::replication),
-    function("resync", "beside a copy of the same bytes", lines::resync),
-    function("scale", "many clients, many volumes, large volumes", curves::scale),
-    function("activity-log", "what al-extents buys, and what it costs", curves::activity_log),
-    function("watching", "what health checks and scrapes cost", watching::monitoring),
+    function("peers", "a request, here and in other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
+    function("threads", "the back end without io_uring, beside the same servers", comparisons::threads),
+    function("replication", "what a peer adds, and what options do", comparisons::replication),
+    function("resync", "beside a copy of the same bytes", comparisons::resync),
+    function("scale", "many clients, many volumes, large volumes", scaling::scale),
+    function("activity-log", "what al-extents buys, and what it costs", scaling::activity_log),
+    function("watching", "what health checks and scrapes cost", monitoring::monitoring),
     function("configuration", "990 services and 2,000 constraints beside a volume", configuration::configuration),
     KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),

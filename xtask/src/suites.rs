@@ -67,10 +67,10 @@ pub(crate) const CLUSTER: Suite = Suite {
     smoke: &[
         "crashes::all_die_at_once_and_nothing_is_lost",
         "crashes::the_other_node_is_promoted_when_the_primarys_node_is_lost",
-        "cuts::isolated_primary_fails_over",
+        "partitions::isolated_primary_fails_over",
         "ecosystem::package::six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing",
         "moves::ten_moves_lose_nothing_and_a_client_follows_the_address",
-        "pairs::each_of_two_takes_over_when_the_other_is_lost",
+        "two_node::each_of_two_takes_over_when_the_other_is_lost",
         "random::invariants_hold_under_random_faults",
     ],
     shards: Some(12),

@@ -18,6 +18,13 @@ use super::score::Score;
 use super::status::Timestamp;
 use super::template::Template;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    ActionLimits as Pace, ClusterOptions as Options, OrderConstraint as Order, PlacementStrategy as Balance,
+    ScoreSource as Worth,
+};
+
 /// The complete configuration of a cluster.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Configuration {
@@ -154,9 +161,6 @@ pub struct ClusterOptions {
     pub policy: Option<AbsolutePath>,
 }
 
-#[doc(hidden)]
-pub use self::ClusterOptions as Options;
-
 impl Default for ClusterOptions {
     fn default() -> Self {
         Self {
@@ -192,9 +196,6 @@ pub enum PlacementStrategy {
     /// Fill nodes in order, to use as few as possible (`minimal`).
     Few,
 }
-
-#[doc(hidden)]
-pub use self::PlacementStrategy as Balance;
 
 /// What a partition without quorum does with its services.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -512,9 +513,6 @@ pub struct OrderConstraint {
     pub is_symmetric: bool,
 }
 
-#[doc(hidden)]
-pub use self::OrderConstraint as Order;
-
 /// A location constraint whose rule depends on node attributes or on the time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct LocationRule {
@@ -540,9 +538,6 @@ pub enum ScoreSource {
     /// The value of this node attribute (`score-attribute`).
     Attribute(String),
 }
-
-#[doc(hidden)]
-pub use self::ScoreSource as Worth;
 
 /// Whether a service is probed on a node where its state is unknown (`resource-discovery`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -668,9 +663,6 @@ pub struct ActionLimits {
     /// The number of attempts to fence a node before the scheduler runs again.
     pub fencing_attempts_max: usize,
 }
-
-#[doc(hidden)]
-pub use self::ActionLimits as Pace;
 
 impl Default for ActionLimits {
     fn default() -> Self {

@@ -4,9 +4,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::commands::draft;
 use super::configuration::{Configuration, OrderKind, OrderedAction, Service, ServiceKind};
 use super::score::Score;
-use super::words::draft;
 
 /// The resources of a configuration by name, each with the outermost group or clone that contains it.
 pub(crate) struct ResourceIndex<'a>(BTreeMap<&'a str, (&'a Service, &'a Service)>);

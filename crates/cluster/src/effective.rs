@@ -7,13 +7,19 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use super::agent::{AgentCall, AgentClass, AgentName, Native};
+use super::commands::draft;
 use super::configuration::{Configuration, Node, OnFail, Operation, Primitive, Role, Service, ServiceKind};
 use super::domain;
 use super::fencing::unfencing::NOT_UNFENCED;
 use super::score::Score;
 use super::state::{ClusterState, MemberKind};
 use super::status::Status;
-use super::words::draft;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    HOLDER_SCORE as SERVING, VETO_ATTRIBUTE as VETO, diskless_attribute as diskless, manual_call as call_by_hand,
+};
 
 /// The timeout of a manually run operation that has none configured.
 const MANUAL_TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
@@ -24,9 +30,6 @@ const IN_SYNC_SCORE: &str = "1000";
 /// The promotion score of the grant holder. It is slightly higher, so that the role stays unless a constraint prefers
 /// another node.
 pub const HOLDER_SCORE: &str = "1010";
-
-#[doc(hidden)]
-pub use self::HOLDER_SCORE as SERVING;
 
 /// The promotion score of an in-sync replica whose daemon has restarted since it joined the set. It may lack unflushed
 /// writes.
@@ -39,9 +42,6 @@ const NOT_RESTARTED_SCORE: &str = "999000";
 /// The node attribute that says why a node must not take over a volume (`quorum-ping`, `quorum-exec`).
 pub const VETO_ATTRIBUTE: &str = "#veto";
 
-#[doc(hidden)]
-pub use self::VETO_ATTRIBUTE as VETO;
-
 /// The promotion score of a replica that lacks data. No location score outweighs it.
 pub(super) const OUT_OF_SYNC_SCORE: &str = "-INFINITY";
 
@@ -50,9 +50,6 @@ pub(super) const OUT_OF_SYNC_SCORE: &str = "-INFINITY";
 pub fn diskless_attribute(resource: &str) -> String {
     format!("#diskless-{resource}")
 }
-
-#[doc(hidden)]
-pub use self::diskless_attribute as diskless;
 
 /// The compiled configuration that the scheduler uses.
 #[must_use]
@@ -147,7 +144,7 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
 /// Sets the node attributes `#is_dc` and `#cluster-name`, which rules can test.
 pub fn add_cluster_attributes(status: &mut Status, cluster: &str, leader: Option<&str>) {
     for (name, node) in &mut status.nodes {
-        node.attributes.insert(crate::round::IS_DC.into(), (leader == Some(name)).to_string());
+        node.attributes.insert(crate::scheduler::IS_DC.into(), (leader == Some(name)).to_string());
         node.attributes.insert("#cluster-name".into(), cluster.into());
     }
 }
@@ -187,9 +184,6 @@ pub fn manual_call(configuration: &Configuration, service: &str, operation: &str
     }
     None
 }
-
-#[doc(hidden)]
-pub use self::manual_call as call_by_hand;
 
 /// The primitives in the group or clone `service`, or that primitive itself. Empty if the name is unknown.
 #[must_use]
@@ -295,7 +289,7 @@ pub(super) mod tests {
     use crate::history::Report;
     use crate::state::{Entry, Incarnation, LeaderId, Member, Revision};
     use crate::status::Timestamp;
-    use crate::{grants, schedule, words};
+    use crate::{commands, grants, schedule};
 
     /// A cluster state with two online members and the configuration in `text`.
     pub(crate) fn state(text: &str) -> ClusterState {
@@ -307,7 +301,7 @@ pub(super) mod tests {
             let report = Report::Joined { node: node.into(), daemon: None, at: None };
             state.apply(LeaderId::default(), &Entry::Report(report)).unwrap();
         }
-        let configuration = words::load(&written(&state), text).unwrap().configuration;
+        let configuration = commands::load(&written(&state), text).unwrap().configuration;
         let (at, by, description) = (Timestamp(0), String::new(), String::new());
         let revision = Revision { number: 0, at, by, description, configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).unwrap();
@@ -408,7 +402,7 @@ constraint location add likes-b data-clone b INFINITY role=Promoted
             .unwrap();
         assert_eq!(ranks(&state), (RESTARTED_SCORE.into(), NOT_RESTARTED_SCORE.into()));
         let preference = "constraint remove likes-b\nconstraint location add likes-a data-clone a 900000 role=Promoted";
-        let with_preference = words::load(&written(&state), preference).unwrap().configuration;
+        let with_preference = commands::load(&written(&state), preference).unwrap().configuration;
         let plan = schedule(&with_preference, &status(&state, true), Timestamp(0));
         assert!(plan.actions.iter().any(|action| action.to_string() == "promote data on b"), "{plan:#?}");
         let veto = Report::Attribute { node: "b".into(), name: VETO_ATTRIBUTE.into(), value: Some("no router".into()) };

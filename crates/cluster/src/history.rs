@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::agent::answer::is_expected;
+use super::agent::result::is_expected;
 use super::configuration::Configuration;
 use super::domain;
 use super::execution::OperationId;
@@ -16,11 +16,12 @@ use super::score::Score;
 use super::state::Incarnation;
 use super::status::{FailureCount, JoinState, NodeStatus, OperationRecord, Status, Timestamp};
 
-/// The node attribute that marks a daemon as shutting down, with the time of the request. The name is Pacemaker's.
-pub const SHUTDOWN_ATTRIBUTE: &str = "shutdown";
-
+// The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::SHUTDOWN_ATTRIBUTE as SHUTDOWN;
+
+/// The node attribute that marks a daemon as shutting down, with the time of the request. The name is Pacemaker's.
+pub const SHUTDOWN_ATTRIBUTE: &str = "shutdown";
 
 /// A cluster log entry that changes the status: a membership change, an operation result, an attribute or a cleanup.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]

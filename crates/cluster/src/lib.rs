@@ -12,6 +12,7 @@ pub mod advice;
 pub mod agent;
 pub mod alert;
 pub mod cib;
+pub mod commands;
 pub mod configuration;
 pub mod controller;
 pub mod date;
@@ -19,41 +20,41 @@ mod dependencies;
 pub mod differences;
 pub mod digest;
 pub mod domain;
-pub mod doubt;
 pub mod effective;
 pub mod execution;
 pub mod fencing;
-pub mod forecast;
 pub mod grants;
-pub mod health;
 pub mod history;
-pub mod isolation;
 pub mod limits;
 mod misconfiguration;
-pub mod overview;
-pub mod picture;
 pub mod plan;
 pub mod policy;
 pub mod quorum;
-mod remedy;
-mod round;
+pub mod report;
 pub mod rule;
 #[cfg(test)]
 mod sample;
+mod scheduler;
 pub mod score;
+pub mod self_stop;
 mod shared;
 pub mod state;
 pub mod status;
 pub mod storage;
 pub mod template;
-pub mod timeline;
 pub mod volume_definitions;
 mod volume_users;
-pub mod words;
 
 use configuration::{Configuration, NoQuorum};
 use plan::Plan;
 use status::{Status, Timestamp};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    commands as words, report::forecast, report::health, report::isolation, report::overview,
+    report::status_text as picture, report::timeline, self_stop as doubt,
+};
 
 /// Runs the scheduler: places every service, and returns the actions that lead from `status` to that placement.
 #[must_use]
@@ -64,8 +65,8 @@ pub fn schedule(configuration: &Configuration, status: &Status, now: Timestamp) 
         frozen.options.no_quorum = NoQuorum::Freeze;
         return schedule(&frozen, &Status { has_quorum: false, ..status.clone() }, now);
     }
-    let orphans = round::orphans(configuration, status);
-    round::Scheduler::new(configuration, &orphans, status, now).run()
+    let orphans = scheduler::orphans(configuration, status);
+    scheduler::Scheduler::new(configuration, &orphans, status, now).run()
 }
 
 /// Explains why a service runs where it does, or is stopped; `None` if there is no such service.
@@ -83,8 +84,8 @@ pub fn why_as_written(
     now: Timestamp,
     service: &str,
 ) -> Option<String> {
-    let orphans = round::orphans(configuration, status);
-    let explanation = round::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
+    let orphans = scheduler::orphans(configuration, status);
+    let explanation = scheduler::Scheduler::new(configuration, &orphans, status, now).explain_placement(service)?;
     let plan = schedule(configuration, status, now);
     let parts = effective::primitives(configuration, service);
     let placements = plan.fates.iter().filter(|placement| parts.contains(&placement.service));
@@ -98,12 +99,11 @@ pub fn why_as_written(
         lines.push(format!("{service}: Stopped"));
     }
     lines.push(explanation);
-    let remedy = parts.iter().find_map(|part| remedy::remedy((written, configuration), status, now, &plan, part));
+    let remedy =
+        parts.iter().find_map(|part| report::remedy::remedy((written, configuration), status, now, &plan, part));
     lines.extend(remedy.map(|command| format!("  next: {command}")));
     Some(lines.join("\n"))
 }
 
 #[cfg(test)]
 mod tests;
-#[cfg(test)]
-mod tests_decoders;

@@ -8,11 +8,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde::Serialize;
 use thiserror::Error;
 
+use super::commands;
+use super::commands::draft;
 use super::configuration::{Configuration, ServiceKind};
 use super::rule::Rule;
 use super::state::ClusterState;
-use super::words::{self, draft};
-use super::{domain, doubt};
+use super::{domain, self_stop};
 
 /// Constraints of all kinds: five for each of the 1,000 resources.
 pub(crate) const CONSTRAINTS_MAX: usize = 5000;
@@ -90,7 +91,7 @@ const LIMITS: [Limit; 6] = [
     (STORED_KIB_MAX, |it| stored_bytes(it).div_ceil(1024), LimitExceeded::Stored),
     (EXPANDED_KIB_MAX, |it| inherited_bytes(it).div_ceil(1024), LimitExceeded::Expanded),
     (EXPANDED_KIB_MAX, |it| stored_bytes(&domain::compile(it)).div_ceil(1024), LimitExceeded::Expanded),
-    (TEXT_KIB_MAX, |it| stored_bytes(&words::render(it).join("\n")).div_ceil(1024), LimitExceeded::Text),
+    (TEXT_KIB_MAX, |it| stored_bytes(&commands::render(it).join("\n")).div_ceil(1024), LimitExceeded::Text),
 ];
 
 /// Checks a new configuration against the limits. One that exceeds a limit already may be changed in ways that do not add to it.
@@ -140,7 +141,7 @@ pub fn truncate_command(mut command: String) -> String {
 pub fn surplus_revisions(state: &ClusterState, sizes: &mut BTreeMap<u64, usize>) -> BTreeSet<u64> {
     let histories = state.status.nodes.values().flat_map(|node| &node.history);
     let mut undefined: BTreeSet<&str> =
-        histories.filter(|(_, records)| doubt::is_active(records)).map(|(service, _)| service.as_str()).collect();
+        histories.filter(|(_, records)| self_stop::is_active(records)).map(|(service, _)| service.as_str()).collect();
     let (mut surplus, mut bytes, mut is_full) = (BTreeSet::new(), 0, false);
     for (age, revision) in state.revisions.iter().rev().enumerate() {
         let before = undefined.len();

@@ -10,10 +10,10 @@
 
 use std::collections::BTreeMap;
 
+use super::commands::draft;
 use super::configuration::{Configuration, OnFail};
 use super::history::is_failure;
 use super::status::{OperationRecord, Status, code};
-use super::words::draft;
 
 /// Exit codes of a shell for a program that is not executable, and for one that does not exist.
 pub(crate) const SHELL_CANNOT_RUN: [u8; 2] = [126, 127];

@@ -7,6 +7,10 @@ use std::time::Duration;
 use super::configuration::Role;
 use super::status::Timestamp;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{Assignment as Place, Placement as Fate};
+
 /// The result of one scheduler run: the placement of each service, and the actions that lead there.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
@@ -60,9 +64,6 @@ pub struct Placement {
     pub reason: Option<Reason>,
 }
 
-#[doc(hidden)]
-pub use self::Placement as Fate;
-
 /// The nodes and role of a service. Without nodes, it is Stopped.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Assignment {
@@ -71,9 +72,6 @@ pub struct Assignment {
     /// The service's role on those nodes.
     pub role: Role,
 }
-
-#[doc(hidden)]
-pub use self::Assignment as Place;
 
 /// One action of a plan: a task for a service on a node.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

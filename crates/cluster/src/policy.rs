@@ -12,18 +12,19 @@ use std::time::Duration;
 use serde::Serialize;
 use thiserror::Error;
 
+use super::commands::{ConfigurationChange, draft};
 use super::configuration::{Configuration, Location, Role, Service, ServiceKind};
 use super::effective;
 use super::plan::Plan;
 use super::score::Score;
 use super::status::Status;
-use super::words::{ConfigurationChange, draft};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{PolicyInput as Question, Preferences as Wishes, TIMEOUT as PATIENCE};
 
 /// The timeout of the program. Planning waits for it.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
-
-#[doc(hidden)]
-pub use self::TIMEOUT as PATIENCE;
 
 /// The id prefix of the location constraints that come from the program.
 const PREFIX: &str = "policy-exec-";
@@ -38,9 +39,6 @@ pub struct PolicyInput {
     nodes: BTreeMap<String, NodeInput>,
     services: BTreeMap<String, ServiceInput>,
 }
-
-#[doc(hidden)]
-pub use self::PolicyInput as Question;
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 struct NodeInput {
@@ -58,9 +56,6 @@ struct ServiceInput {
 /// The validated output of the `policy-exec` program: the preferred nodes of some services, best first.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Preferences(BTreeMap<String, Vec<String>>);
-
-#[doc(hidden)]
-pub use self::Preferences as Wishes;
 
 /// Why the output of the `policy-exec` program is rejected.
 #[derive(Debug, Error)]
@@ -193,7 +188,7 @@ fn is_policy_location(location: &Location) -> bool {
 fn attributes(written: &Configuration, status: &Status, name: &str) -> BTreeMap<String, String> {
     let permanent = written.nodes.iter().filter(|node| node.name == name).flat_map(|node| &node.attributes);
     let transient = status.nodes.get(name).into_iter().flat_map(|node| &node.attributes);
-    let transient = transient.filter(|(name, _)| ![crate::round::IS_DC, "#cluster-name"].contains(&name.as_str()));
+    let transient = transient.filter(|(name, _)| ![crate::scheduler::IS_DC, "#cluster-name"].contains(&name.as_str()));
     permanent.chain(transient).map(|(name, value)| (name.clone(), value.clone())).collect()
 }
 
@@ -306,7 +301,7 @@ mod tests {
         assert!(prune(&written).is_none());
         written.nodes.pop();
         for change in [prune(&written), preferences.follow(&written, &status)] {
-            assert_eq!(crate::words::check(&change.unwrap().configuration), Ok(()));
+            assert_eq!(crate::commands::check(&change.unwrap().configuration), Ok(()));
         }
     }
 

@@ -13,6 +13,10 @@ use super::configuration::NoQuorum;
 use super::grants::FailoverMethod;
 use super::state::{ClusterState, MemberKind};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{LossImpact as Outlook, TiebreakerState as Readiness, VoterSet as Electorate};
+
 /// A member with a vote.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Voter {
@@ -37,9 +41,6 @@ pub struct TiebreakerState {
     pub veto: Option<String>,
 }
 
-#[doc(hidden)]
-pub use self::TiebreakerState as Readiness;
-
 /// The voting members and the settings that determine the effect of losing one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VoterSet {
@@ -52,9 +53,6 @@ pub struct VoterSet {
     /// The in-sync set of each replicated volume.
     pub copies: BTreeMap<String, BTreeSet<String>>,
 }
-
-#[doc(hidden)]
-pub use self::VoterSet as Electorate;
 
 /// What happens to quorum if one more member is lost.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -76,9 +74,6 @@ pub enum LossImpact {
         left: usize,
     },
 }
-
-#[doc(hidden)]
-pub use self::LossImpact as Outlook;
 
 /// The warning for two voters that have no way to fail over.
 const NO_THIRD_VOTE: &str =

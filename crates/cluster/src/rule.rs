@@ -9,6 +9,10 @@ use super::date::{Date, TimeUnit, next_boundary};
 use super::score::leading_integer;
 use super::status::Timestamp;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::DateField as Field;
+
 /// A condition on node attributes or on the time.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Rule {
@@ -94,9 +98,6 @@ pub enum DateField {
     /// The year to which the week belongs.
     WeekYears,
 }
-
-#[doc(hidden)]
-pub use self::DateField as Field;
 
 /// An inclusive range of values for a date field.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,11 +6,11 @@ use std::time::Duration;
 use crate::configuration::Configuration;
 use crate::grants::{Grantee, Record as GrantRecord};
 use crate::history::Report;
-use crate::overview::Overview;
 use crate::plan::Plan;
+use crate::report::overview::Overview;
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Revision};
 use crate::status::{OperationRecord, Timestamp};
-use crate::{effective, schedule, words};
+use crate::{commands, effective, schedule};
 
 const INCARNATION: Incarnation = Incarnation { counter: 1, random: 1 };
 
@@ -31,7 +31,7 @@ impl Sample {
             sample.report(Report::Joined { node: node.into(), daemon: Some(INCARNATION), at: None });
         }
         let text = format!("property set stonith-enabled=false\nresource create data volume promotable\n{commands}");
-        sample.configure(words::load(&effective::written(&sample.state), &text).unwrap().configuration);
+        sample.configure(commands::load(&effective::written(&sample.state), &text).unwrap().configuration);
         sample.grant(Some("a"), &["a", "b"]);
         for (node, operation) in [("a", "start"), ("b", "start"), ("a", "promote")] {
             sample.result("data", node, operation, 0);

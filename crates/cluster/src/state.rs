@@ -16,8 +16,8 @@ use thiserror::Error;
 use super::configuration::Configuration;
 use super::grants;
 use super::history::{self, Report};
+use super::report::timeline::{FencingProgress, Timeline};
 use super::status::{NodeStatus, Status, Timestamp};
-use super::timeline::{FencingProgress, Timeline};
 pub use shimai_model::member::{Charter, Incarnation};
 
 /// The number of configuration revisions that are kept.

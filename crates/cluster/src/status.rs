@@ -8,6 +8,10 @@ use serde::{Deserialize, Serialize};
 use super::score::Score;
 use super::state::Incarnation;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{JoinState as Join, OperationRecord as Record, ParameterDigests as Told, Timestamp as Moment};
+
 /// The status of the cluster, which is the scheduler's input along with the configuration.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Status {
@@ -22,9 +26,6 @@ pub struct Status {
 /// A wall-clock time, in seconds since the Unix epoch.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Timestamp(pub u64);
-
-#[doc(hidden)]
-pub use self::Timestamp as Moment;
 
 /// The status of one node: membership, transient attributes, failures and operation history.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -75,9 +76,6 @@ pub enum JoinState {
     Member,
 }
 
-#[doc(hidden)]
-pub use self::JoinState as Join;
-
 /// How often an operation has failed on a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FailureCount {
@@ -116,9 +114,6 @@ pub struct OperationRecord {
     pub peer: Option<String>,
 }
 
-#[doc(hidden)]
-pub use self::OperationRecord as Record;
-
 /// The digests of the parameters that an agent was called with, used to detect configuration changes.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ParameterDigests {
@@ -128,9 +123,6 @@ pub struct ParameterDigests {
     /// that none can.
     pub fixed: Option<(BTreeSet<String>, String)>,
 }
-
-#[doc(hidden)]
-pub use self::ParameterDigests as Told;
 
 /// The OCF exit codes of resource agents.
 pub mod code {

@@ -5,8 +5,12 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::report::timeline::StorageKind;
 use super::status::{Status, Timestamp};
-use super::timeline::StorageKind;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::StorageEvent as Event;
 
 const PREFIX: &str = "#storage-";
 
@@ -97,9 +101,6 @@ pub struct StorageEvent {
     /// The reason, the peer or the size, as the phrase of the kind needs it.
     pub detail: String,
 }
-
-#[doc(hidden)]
-pub use self::StorageEvent as Event;
 
 impl StorageEvent {
     /// An event on `node`.

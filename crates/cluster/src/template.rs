@@ -11,8 +11,8 @@
 
 use serde::{Deserialize, Serialize};
 
+use super::commands::draft::all;
 use super::configuration::{Configuration, Meta, Operation, Primitive, Role, Service, ServiceKind};
-use super::words::draft::all;
 
 /// A resource template: settings that several primitives inherit. It is never run itself.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -111,9 +111,9 @@ impl Configuration {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::commands::{load, render};
     use crate::effective::{self, tests::state};
     use crate::execution::{ManagementMode, management_modes};
-    use crate::words::{load, render};
 
     const TEMPLATE: &str = "resource template create t Dummy a=1 b=2 op monitor interval=10s monitor interval=60s \
                             monitor interval=9s role=Promoted stop timeout=90s meta priority=5 critical=false\n";

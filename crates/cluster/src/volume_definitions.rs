@@ -9,10 +9,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use super::commands::draft;
 use super::configuration::{Configuration, Location};
 use super::score::Score;
 use super::status::Status;
-use super::words::draft;
 use super::{effective, volume_users};
 use shimai_model::names;
 

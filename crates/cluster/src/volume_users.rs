@@ -9,11 +9,11 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::agent::{AgentClass, AgentName, Native};
+use super::commands::draft;
 use super::configuration::{Colocation, Configuration, OrderConstraint, OrderedAction, Role, Service, ServiceKind};
 use super::dependencies::{Dependencies, ResourceIndex};
 use super::effective;
 use super::score::Score;
-use super::words::draft;
 
 /// The OCF counterparts of the built-in agents `volume` and `disk`.
 const OCF_VOLUME: &str = "ocf:shimai:volume";

@@ -13,6 +13,10 @@ use tokio::io::unix::AsyncFd;
 use super::clock;
 use shimai_model::time::Instant;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::register_async as awaited;
+
 /// The minimum wait, so that a task that keeps passing an expired deadline still yields to others.
 const WAIT_MIN: Duration = Duration::from_millis(1);
 
@@ -80,9 +84,6 @@ pub fn register_async<S: AsRawFd>(owner: S) -> io::Result<AsyncFd<S>> {
     #[allow(deprecated, reason = "newer versions want a promise that the descriptor stays the same; ours are owned")]
     AsyncFd::new(owner)
 }
-
-#[doc(hidden)]
-pub use self::register_async as awaited;
 
 #[cfg(test)]
 mod tests {

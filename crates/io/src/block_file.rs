@@ -24,6 +24,10 @@ use super::exclusive::{self, Exclusive};
 use super::geometry::{self, Geometry};
 use super::{holes, in_use};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::LockHolder as Holder;
+
 /// The polling interval while waiting for a lock. (A blocking `flock` has no timeout.)
 const LOCK_INTERVAL: Duration = Duration::from_millis(20);
 
@@ -96,9 +100,6 @@ pub struct LockHolder {
     /// The name of its program, if it could be found.
     pub name: Option<String>,
 }
-
-#[doc(hidden)]
-pub use self::LockHolder as Holder;
 
 impl std::fmt::Display for LockHolder {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {

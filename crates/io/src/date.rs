@@ -4,6 +4,10 @@ use std::time::Duration;
 
 use calendar::OffsetDateTime;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::utc_offset_seconds as seconds_ahead;
+
 /// The end of the year 9999, where the calendar ends.
 const SECONDS_MAX: u64 = 253_402_300_799;
 
@@ -28,9 +32,6 @@ pub fn utc_offset_seconds(seconds: u64) -> i32 {
     };
     i32::try_from(local.tm_gmtoff).unwrap_or(0)
 }
-
-#[doc(hidden)]
-pub use self::utc_offset_seconds as seconds_ahead;
 
 #[cfg(test)]
 mod tests {

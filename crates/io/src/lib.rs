@@ -23,6 +23,7 @@ pub mod connections;
 pub mod date;
 pub mod descriptor;
 pub mod descriptor_limit;
+pub mod device_stack;
 mod exclusive;
 pub mod files;
 mod geometry;
@@ -37,16 +38,19 @@ pub mod namespace;
 pub mod nbd_device;
 pub mod netlink;
 pub mod page_cache;
+pub mod priority_thread;
 pub mod process;
 pub mod random;
 pub mod raw_socket;
 pub mod ring;
-pub mod stack;
 pub mod store_identity;
 pub mod tcp;
 pub mod terminal;
 pub mod unix;
-pub mod urgent;
+pub mod veth;
 pub mod wake;
 pub mod watchdog;
-pub mod wires;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{device_stack as stack, priority_thread as urgent, veth as wires};

@@ -15,6 +15,10 @@ use netlink_sys::protocols::NETLINK_GENERIC;
 
 use super::netlink::Netlink;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::NbdConnection as Opened;
+
 const CONNECT: u8 = 1;
 const RECONFIGURE: u8 = 3;
 
@@ -44,9 +48,6 @@ pub struct NbdConnection {
     /// The export's transmission flags.
     pub flags: u16,
 }
-
-#[doc(hidden)]
-pub use self::NbdConnection as Opened;
 
 /// The desired configuration of `/dev/nbdN`.
 #[derive(Debug)]

@@ -27,6 +27,10 @@ use super::descriptor_limit;
 use super::io_flusher::without_io_flusher;
 use shimai_model::time::Instant;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::ProcessOutput as Report;
+
 /// How much of each output stream is kept. Agents print a few lines, metadata some kilobytes.
 const OUTPUT_BYTES_MAX: usize = 1 << 20;
 
@@ -121,9 +125,6 @@ pub struct ProcessOutput {
     /// What it wrote to its standard error.
     pub errors: Vec<u8>,
 }
-
-#[doc(hidden)]
-pub use self::ProcessOutput as Report;
 
 impl ProcessOutput {
     /// Whether the program exited with code 0.

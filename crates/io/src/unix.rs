@@ -10,6 +10,10 @@ use nix::sys::socket::{AddressFamily, SockFlag, SockType, setsockopt, socketpair
 
 use super::tcp::{SocketError, system_error};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::enlarge_send_buffer as widen;
+
 /// The mode of a listener's socket file: only the owner may connect.
 const OWNER_ONLY: u32 = 0o600;
 
@@ -50,9 +54,6 @@ pub fn enlarge_send_buffer(socket: &OwnedFd) {
     // A failure only costs a little speed.
     let _ = setsockopt(socket, sockopt::SndBuf, &SEND_BUFFER_BYTES);
 }
-
-#[doc(hidden)]
-pub use self::enlarge_send_buffer as widen;
 
 /// Two connected stream sockets.
 ///

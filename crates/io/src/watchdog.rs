@@ -15,6 +15,10 @@ use std::time::Duration;
 
 use nix::sys::stat::{major, minor};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::reboot_or_power_off as end_machine;
+
 /// The magic close character: stops the timer if it is the last byte written.
 const MAGIC: &[u8] = b"V";
 
@@ -247,9 +251,6 @@ pub fn reboot_or_power_off(should_reboot: bool) -> io::Error {
     unsafe { libc::reboot(command) };
     io::Error::last_os_error()
 }
-
-#[doc(hidden)]
-pub use self::reboot_or_power_off as end_machine;
 
 #[cfg(test)]
 mod tests {

@@ -5,11 +5,13 @@
 use serde::Serialize;
 
 use super::Manager;
-use super::outlook::now;
-use shimai_cluster::health::{self, Health, HealthWarning, ReplicaAdvice};
-use shimai_cluster::isolation::Isolation;
-use shimai_cluster::overview::Overview;
-use shimai_cluster::{advice, effective, picture};
+use super::status::now;
+use shimai_cluster::report::health;
+use shimai_cluster::report::health::{Health, HealthWarning, ReplicaAdvice};
+use shimai_cluster::report::isolation::Isolation;
+use shimai_cluster::report::overview::Overview;
+use shimai_cluster::report::status_text;
+use shimai_cluster::{advice, effective};
 use shimai_io::clock;
 
 impl Manager {
@@ -64,7 +66,7 @@ impl Manager {
         if is_full {
             if self.isolation().is_none() {
                 let state = self.consensus().latest();
-                sections.push(picture::details(&effective::written(&state), &state.status));
+                sections.push(status_text::details(&effective::written(&state), &state.status));
             }
             sections.push(self.overview().await.members_and_work());
         }

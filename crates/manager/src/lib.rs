@@ -8,27 +8,27 @@
 //! Not here: decisions (`cluster`), and replication (`daemon` connects it to the manager).
 
 pub mod address;
+mod admin;
 pub mod agents;
 mod alerts;
 pub mod consensus;
-mod desk;
-mod farewell;
+mod fence_commands;
 pub mod fencing;
 mod health;
+mod heartbeat;
 mod identity;
 pub mod joining;
 mod member;
-mod outlook;
-mod power;
+mod node_queries;
 pub mod program;
 mod proposals;
-mod pulse;
 mod restart;
 #[cfg(test)]
 #[path = "../../../tests/compat/samples.rs"]
 mod samples;
+mod shutdown;
+mod status;
 mod store;
-mod survey;
 mod tools;
 mod transport;
 mod volumes;
@@ -41,14 +41,10 @@ use std::time::Duration;
 
 use tokio::sync::{mpsc, oneshot, watch};
 
-#[doc(hidden)]
-pub use self::AdminError as DeskError;
-#[doc(hidden)]
-pub use self::Progress as Tell;
+pub use admin::{AdminError, Progress};
 use agents::AgentHost;
 pub use agents::device::Device;
 use consensus::{Consensus, StartError};
-pub use desk::{AdminError, Progress};
 use fencing::agents::FenceAgents;
 use fencing::service::FencingService;
 pub use member::message::ROLLOUT;
@@ -56,11 +52,15 @@ use member::{ControllerThread, MemberContext, MemberRequest, MemberTask};
 use shimai_cluster::controller::FORCE_TIMEOUT;
 use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
 use shimai_cluster::grants::{Grantee, LeaseTiming};
-use shimai_cluster::isolation::LocalResults;
 use shimai_cluster::quorum::TiebreakerState;
+use shimai_cluster::report::isolation::LocalResults;
 use shimai_cluster::state::ClusterState;
-use shimai_io::urgent::PriorityThread;
+use shimai_io::priority_thread::PriorityThread;
 pub use volumes::DEFINITION_REQUEST;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{AdminError as DeskError, Progress as Tell, VolumeRequest as Errand};
 
 /// The future of an entry point of this crate.
 ///
@@ -79,9 +79,6 @@ pub struct VolumeRequest {
     /// Receives the result when the action has completed or failed.
     pub done: oneshot::Sender<Result<(), String>>,
 }
-
-#[doc(hidden)]
-pub use self::VolumeRequest as Errand;
 
 /// The number of retries for a forced promotion. With the pauses, they take three seconds.
 const FORCE_ATTEMPTS: u32 = 30;

@@ -23,6 +23,10 @@ use tokio::time::{Instant, timeout_at};
 use self::output::Capture;
 pub(crate) use self::output::LogLabel;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{ProgramExit as Ending, ProgramResult as Answer};
+
 /// How long to keep reading the pipes after the program has exited. Its own output has arrived by then.
 const DRAIN_TIMEOUT: Duration = Duration::from_millis(100);
 
@@ -50,9 +54,6 @@ pub enum ProgramExit {
     TimedOut,
 }
 
-#[doc(hidden)]
-pub use self::ProgramExit as Ending;
-
 /// The result of running a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProgramResult {
@@ -65,9 +66,6 @@ pub struct ProgramResult {
     /// The program's running time.
     pub took: Duration,
 }
-
-#[doc(hidden)]
-pub use self::ProgramResult as Answer;
 
 /// Runs a shell command from the configuration, and returns its standard output.
 ///

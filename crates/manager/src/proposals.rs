@@ -9,8 +9,8 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::Manager;
+use super::admin::AdminError;
 use super::consensus::ProposeError;
-use super::desk::AdminError;
 use shimai_cluster::state::{Entry, Refusal, Revision};
 
 /// No new attempt begins after this time. It exceeds the 10 s that an attempt may wait for a leader that has died.

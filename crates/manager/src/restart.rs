@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use super::Manager;
-use super::desk::{AdminError, Progress};
+use super::admin::{AdminError, Progress};
 use shimai_cluster::domain::Restart;
 use shimai_cluster::effective;
 use shimai_cluster::plan::Placement;

@@ -7,15 +7,15 @@
 use std::sync::Arc;
 
 use super::Manager;
-use super::desk::{AdminError, Progress};
-use super::outlook::now;
+use super::admin::{AdminError, Progress};
+use super::status::now;
 use crate::Boxed;
 use shimai_cluster::agent::tools::{AttributeScope, ClusterView, MemberInfo, Query, ToolReply, ToolRequest};
+use shimai_cluster::commands;
 use shimai_cluster::configuration::{Configuration, Role};
 use shimai_cluster::effective;
 use shimai_cluster::history::Report;
 use shimai_cluster::state::{Entry, MemberKind};
-use shimai_cluster::words;
 
 impl Manager {
     /// Executes a tool's request, and returns the reply.
@@ -92,7 +92,7 @@ impl Manager {
     /// Runs a configuration command for an agent, unless it would change nothing.
     async fn run_command(self: &Arc<Self>, arguments: &[String]) -> ToolReply {
         let written = effective::written(&self.consensus().state().borrow());
-        if let Ok(words::ParsedCommand::Edit(change)) = words::read(&written, arguments)
+        if let Ok(commands::ParsedCommand::Edit(change)) = commands::read(&written, arguments)
             && change.configuration == written
         {
             return ToolReply::Done;
@@ -213,7 +213,7 @@ impl Manager {
 /// The value or default of a cluster property. `None` if there is no such property.
 fn property(written: &Configuration, name: &str) -> Option<String> {
     let arguments = ["property", "show", name].map(str::to_owned);
-    let Ok(words::ParsedCommand::Show(text)) = words::read(written, &arguments) else { return None };
+    let Ok(commands::ParsedCommand::Show(text)) = commands::read(written, &arguments) else { return None };
     let (_, value) = text.split_once('=')?;
     Some(value.trim_end_matches(" (default)").to_owned())
 }

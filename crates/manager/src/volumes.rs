@@ -6,18 +6,18 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::Manager;
+use super::admin::AdminError;
 use super::consensus::Consensus;
-use super::desk::AdminError;
 use super::member::message::{self, ROLLOUT};
-use super::outlook::has_recent_contact;
+use super::status::has_recent_contact;
 use shimai_cluster::agent::{AgentClass, Native};
+use shimai_cluster::commands::ConfigurationChange;
 use shimai_cluster::configuration::Configuration;
 use shimai_cluster::effective;
 use shimai_cluster::execution::{NodeOperation, NodeRequest};
 use shimai_cluster::history::Report;
 use shimai_cluster::state::{ClusterState, Entry};
 use shimai_cluster::volume_definitions::{VolumeDefinition, VolumeDefinitions, new_references, undefined_resources};
-use shimai_cluster::words::ConfigurationChange;
 use shimai_io::clock;
 
 /// Followed by a resource's name, the body of a [`ROLLOUT`] call that a daemon answers with a [`VolumeDefinition`] in JSON.

@@ -7,9 +7,9 @@ use std::time::Duration;
 use tokio::time::{sleep, timeout};
 
 use super::Manager;
-use super::desk::{AdminError, Progress};
-use super::outlook::now;
-use shimai_cluster::words::WaitCondition;
+use super::admin::{AdminError, Progress};
+use super::status::now;
+use shimai_cluster::commands::WaitCondition;
 use shimai_cluster::{domain, effective};
 
 /// The shortest time between two checks, each of which runs the scheduler.

@@ -8,10 +8,10 @@
 //! Invariants: a backup gets its number only when all its volumes are durable, and only then is the previous backup's
 //! checkpoint deleted. A restore writes nothing until it has read and verified every file that it needs.
 
+mod create;
 mod pipeline;
 pub mod qcow2;
 mod restore;
-mod take;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -25,6 +25,10 @@ use super::client;
 use crate::control::status::ResourceStatus;
 use crate::control::{Request, Response, Verb};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{BackupCommand as Backups, CheckpointCommand as Checkpoint, CheckpointName as Named};
+
 /// The commands about backups.
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupCommand {
@@ -36,9 +40,6 @@ pub enum BackupCommand {
     #[command(subcommand)]
     Checkpoint(CheckpointCommand),
 }
-
-#[doc(hidden)]
-pub use self::BackupCommand as Backups;
 
 /// Options of `backup`.
 #[derive(Args, Clone, Debug)]
@@ -98,9 +99,6 @@ pub enum CheckpointCommand {
     Forget(CheckpointName),
 }
 
-#[doc(hidden)]
-pub use self::CheckpointCommand as Checkpoint;
-
 /// One checkpoint.
 #[derive(Args, Clone, Debug)]
 pub struct CheckpointName {
@@ -109,9 +107,6 @@ pub struct CheckpointName {
     /// Name of the checkpoint, from `checkpoint list`
     pub name: String,
 }
-
-#[doc(hidden)]
-pub use self::CheckpointName as Named;
 
 impl CheckpointCommand {
     pub(super) fn request(&self) -> Request {
@@ -127,8 +122,8 @@ impl CheckpointCommand {
     }
 }
 
+pub(super) use create::backup;
 pub(super) use restore::restore;
-pub(super) use take::backup;
 
 fn send_request(common: &Common, request: Request) -> Result<Vec<Response>> {
     client::collect_responses(&common.socket(), request, common.deadline(false).expect("none of them waits"))

@@ -14,6 +14,10 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use bytes::{Buf, BufMut};
 use crc32c::{crc32c, crc32c_append};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::ImageLabel as Label;
+
 /// The size of a qcow2 cluster, the image's allocation unit.
 pub const CLUSTER_BYTES: u64 = 1 << CLUSTER_BITS;
 /// The number of clusters that one L2 table maps.
@@ -43,9 +47,6 @@ pub struct ImageLabel {
     /// How many volumes the backup has.
     pub volumes: u64,
 }
-
-#[doc(hidden)]
-pub use self::ImageLabel as Label;
 
 impl ImageLabel {
     /// Returns the number of L2 tables needed to map the whole volume.

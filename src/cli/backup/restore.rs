@@ -10,7 +10,7 @@ use super::qcow2::{CLUSTER_BYTES, TABLE_CLUSTERS};
 use super::{BackupDirectory, Chain, Restore, status};
 use crate::cli::arguments::Common;
 use crate::cli::client::manager_request;
-use crate::cli::consent;
+use crate::cli::confirmation;
 use crate::cli::nbd::Connection;
 use crate::cluster::storage::RESTORE_NOTE;
 use crate::io::date::date;
@@ -43,7 +43,7 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
         let losses = Vec::from_iter(
             (!options.yes).then(|| format!("all data on {name} will be replaced by {backup}, on both nodes")),
         );
-        if let Err(exit) = consent::require_confirmation(&losses, "Restore it?", "restore --yes") {
+        if let Err(exit) = confirmation::require_confirmation(&losses, "Restore it?", "restore --yes") {
             return Ok(exit);
         }
     }

@@ -7,21 +7,21 @@
 //! See `load` for the blocks and their verification, `pair` for processes and commands, `node` for one node's files and
 //! daemon, `remains` for cleanup, `timeline` for output and `cluster` for `--cluster`.
 
+mod cleanup;
 mod cluster;
 mod load;
+mod log;
 mod node;
 mod options;
 mod pair;
-mod remains;
-mod timeline;
 
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, bail};
 
 use self::load::{BLOCK_BYTES, Load, ReadBackResult};
+use self::log::DemoLog;
 use self::pair::{ALICE, BOB, DemoPair, NodeName};
-use self::timeline::DemoLog;
 pub(super) use cluster::page::serve as serve_page;
 pub(super) use options::Demo;
 

@@ -8,10 +8,10 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, bail};
 use nix::sys::statvfs::statvfs;
 
+use super::cleanup::Cleanup;
 use super::load::WRITTEN_BYTES;
 use super::node::{DemoNode, RESOURCE, configuration_path, write_configuration};
 use super::pause;
-use super::remains::Cleanup;
 use crate::cli::client::ClientError;
 use crate::cli::nbd::{ExportAddress, ServerAddress};
 use crate::control::status::ResourceStatus;

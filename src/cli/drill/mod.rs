@@ -9,14 +9,14 @@
 //! Invariants: no fault is injected until the user has confirmed the cluster's name. Every fault is reverted, whatever
 //! the result, and also after an interrupt. A scenario starts only in the normal state.
 
+mod admin;
 mod clients;
-mod desk;
-mod hands;
+mod injector;
 mod options;
 mod plan;
 mod report;
-mod scene;
-mod trial;
+mod runner;
+mod topology;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,16 +25,16 @@ use std::time::Duration;
 use anyhow::bail;
 use nix::sys::signal::{SigSet, Signal};
 
+pub(super) use admin::{AdminClient, MemberSocket, run_on_member};
 pub(super) use clients::ClientSpec;
-pub(super) use desk::{AdminClient, MemberSocket, run_on_member};
-pub(super) use hands::FaultInjector;
-use hands::{NoInjector, ProgramInjector};
+pub(super) use injector::FaultInjector;
+use injector::{NoInjector, ProgramInjector};
 pub(super) use options::{DRILL_HELP, Drill, SharedOptions};
 pub(super) use plan::Fault;
 use plan::{Scenario, plan};
 pub(super) use report::DrillReport;
-use scene::{Baseline, Topology};
-use trial::ScenarioRunner;
+use runner::ScenarioRunner;
+use topology::{Baseline, Topology};
 
 use super::arguments::Common;
 use super::client::collect_responses;

@@ -2,7 +2,7 @@
 //!
 //! `unsupported_reason` injects the faults, and `trial` checks the cluster's reaction.
 
-use super::scene::Topology;
+use super::topology::Topology;
 
 /// A fault that the drill can inject.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 
 use super::cut::{cells, edges};
-use crate::cluster::words::COMMANDS;
+use crate::cluster::commands::COMMANDS;
 
 /// The separators between messages on one line.
 const SEPARATORS: [&str; 6] = [": ", "; ", ", ", ". ", " (", " - "];

@@ -18,8 +18,12 @@ use clap::Command;
 use clap::builder::{Resettable, StyledStr};
 
 use self::catalogue::MessageCatalogue;
-use crate::cluster::timeline::Language;
+use crate::cluster::report::timeline::Language;
 use crate::model::text::printable;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::set_from_environment as follow_environment;
 
 static JAPANESE: LazyLock<MessageCatalogue> =
     LazyLock::new(|| MessageCatalogue::parse(include_str!("../../../po/ja.po")));
@@ -31,9 +35,6 @@ static OUTPUT_LANGUAGE: OnceLock<Language> = OnceLock::new();
 pub fn set_from_environment() {
     OUTPUT_LANGUAGE.get_or_init(|| from_environment(|name| std::env::var(name).ok()));
 }
-
-#[doc(hidden)]
-pub use self::set_from_environment as follow_environment;
 
 fn from_environment(variable: impl Fn(&str) -> Option<String>) -> Language {
     let locale = ["LC_ALL", "LC_MESSAGES", "LANG"].into_iter().filter_map(variable).find(|code| !code.is_empty());

@@ -8,9 +8,9 @@ use proptest::prelude::*;
 use super::catalogue::Format;
 use super::*;
 use crate::cli::arguments::Arguments;
+use crate::cluster::commands::COMMANDS;
+use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_events};
 use crate::cluster::status::Timestamp;
-use crate::cluster::timeline::{EventKind, TimelineEvent, format_events};
-use crate::cluster::words::COMMANDS;
 
 #[test]
 fn first_non_empty_locale_variable_selects_the_language() {

@@ -15,8 +15,8 @@ use std::path::Path;
 use std::process::ExitCode;
 
 use super::arguments::{Arguments, Command};
-use super::changes::NET_TIMEOUT;
 use super::dispatch::{run_with_exit_code, try_parse_arguments};
+use super::option_changes::NET_TIMEOUT;
 use crate::cluster::agent;
 
 /// A tool that the program emulates when it is invoked under that name.

@@ -5,7 +5,7 @@ use std::io::{ErrorKind, Write};
 use super::ToolError;
 use super::wait::WaitTimeouts;
 use crate::cli::arguments::{Common, Target};
-use crate::cli::{configuration, named};
+use crate::cli::{configuration, target_forms};
 use crate::config::{MetaDisk, ResolveError, Resource, Volume};
 
 /// Exit code: an unknown resource, wrong usage.
@@ -188,7 +188,7 @@ pub(super) fn run_query(common: &Common, query: Query, targets: &[String]) -> Re
 }
 
 pub(super) fn parse_target(common: &Common, argument: &str) -> Result<Target, ToolError> {
-    named::resolve_target(common, argument.parse().map_err(usage_error)?)
+    target_forms::resolve_target(common, argument.parse().map_err(usage_error)?)
         .map_err(execution_error)?
         .map_err(already_reported)
 }

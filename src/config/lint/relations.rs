@@ -8,7 +8,7 @@
 use std::fmt::Write as _;
 
 use super::Lints;
-use crate::config::fill::MergedOptions;
+use crate::config::merged_options::MergedOptions;
 use crate::config::options::Section;
 use crate::config::syntax::{Document, OptionLine, Options, ResourceConfig, Sections};
 use crate::config::value::{Fencing, Quorum};

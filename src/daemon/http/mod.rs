@@ -11,7 +11,7 @@
 //! `watch` computes the contents of the responses.
 
 mod access;
-mod content;
+mod body;
 mod routes;
 
 use std::convert::Infallible;
@@ -33,7 +33,7 @@ use tokio_rustls::TlsAcceptor;
 use self::access::Users;
 use super::arguments::Arguments;
 use super::node::Node;
-use super::{callers, certificates, lookout};
+use super::{accept_loop, certificates, collector};
 use crate::watch::check::agent_line;
 
 /// The timeout for the TLS handshake, and for the headers of each request.
@@ -83,11 +83,11 @@ impl HttpServer {
         };
         if let Some(address) = node.arguments().http_listen {
             let (http_server, listener) = (Arc::clone(&http_server), bind(address, "--http-listen").await?);
-            tokio::spawn(callers::serve(listener, move |stream| Arc::clone(&http_server).serve_connection(stream)));
+            tokio::spawn(accept_loop::serve(listener, move |stream| Arc::clone(&http_server).serve_connection(stream)));
         }
         if let Some(address) = node.arguments().agent_listen {
             let (node, listener) = (Arc::clone(node), bind(address, "--agent-listen").await?);
-            tokio::spawn(callers::serve(listener, move |stream| serve_agent_check(Arc::clone(&node), stream)));
+            tokio::spawn(accept_loop::serve(listener, move |stream| serve_agent_check(Arc::clone(&node), stream)));
         }
         Ok(http_server)
     }
@@ -128,6 +128,6 @@ async fn serve_agent_check(node: Arc<Node>, mut stream: TcpStream) {
     let _ =
         timeout(NAME_TIMEOUT, BufReader::new((&mut stream).take(NAME_BYTES_MAX)).read_until(b'\n', &mut name)).await;
     let name = String::from_utf8_lossy(name.trim_ascii());
-    let report = lookout::report(&node, lookout::REPORT_CACHE_TIME).await;
+    let report = collector::report(&node, collector::REPORT_CACHE_TIME).await;
     let _ = stream.write_all(agent_line(&report, Some(&*name).filter(|name| !name.is_empty())).as_bytes()).await;
 }

@@ -12,9 +12,9 @@ use tokio::sync::mpsc;
 
 use super::HttpServer;
 use super::access::{HttpUser, is_own_host};
-use super::content::ResponseBody;
+use super::body::ResponseBody;
 use crate::control::{Request, Verb};
-use crate::daemon::lookout::{REPORT_CACHE_TIME, report};
+use crate::daemon::collector::{REPORT_CACHE_TIME, report};
 use crate::daemon::server::ReplySink;
 use crate::daemon::verbs;
 use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};

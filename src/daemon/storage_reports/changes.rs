@@ -2,9 +2,9 @@
 
 use std::collections::BTreeMap;
 
+use crate::cluster::report::timeline::StorageKind as Kind;
 use crate::cluster::status::Timestamp;
 use crate::cluster::storage::{StorageCondition, StorageEvent, StorageProblem};
-use crate::cluster::timeline::StorageKind as Kind;
 use crate::control::split_brain::size;
 use crate::control::status::{PeerVolumeStatus, ResourceStatus, VolumeStatus};
 use crate::engine::{Observation, ObservedVolume};

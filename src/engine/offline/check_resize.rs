@@ -7,7 +7,7 @@ use std::path::Path;
 
 use super::device::{MetadataDevice, encode_without_magic};
 use super::{CommandOutput, MetadataLocation, OfflineError};
-use crate::engine::remembered;
+use crate::engine::disk::size_record;
 use crate::metadata::layout::{Layout, Placement};
 use crate::metadata::superblock::Superblock;
 use crate::model::units::SECTOR_BYTES;
@@ -24,13 +24,13 @@ pub fn check_resize(
     minor: u32,
     forget: bool,
 ) -> Result<CommandOutput, OfflineError> {
-    let kept = &remembered::file(state_dir, minor);
+    let kept = &size_record::file(state_dir, minor);
     if location.placement != Placement::Internal {
         return Ok("The metadata is on a separate device, so there is nothing to move.\n".to_owned().into());
     }
     super::with_device(location, false, async |device| {
         let size = device.size();
-        let remembered = remembered::read(kept, &location.path).filter(|_| !forget);
+        let remembered = size_record::read(kept, &location.path).filter(|_| !forget);
         let sizes: Vec<u64> = remembered
             .into_iter()
             .flat_map(|sizes| [Some(sizes.newest), sizes.older])
@@ -54,7 +54,7 @@ pub fn check_resize(
         {
             older = Some((known, device.read_superblock_at(known).await?));
         }
-        let keep = |sizes| remembered::write(kept, &location.path, sizes).map_err(|source| record_error(kept, source));
+        let keep = |sizes| size_record::write(kept, &location.path, sizes).map_err(|source| record_error(kept, source));
         let is_moving = remembered.is_some_and(|sizes| sizes.older.is_some());
         match (at_end, older) {
             (Ok(_), Some((known, _))) if !is_moving => Err(OfflineError::TwoPlaces { path: device.path(), known }),

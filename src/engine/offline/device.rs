@@ -9,7 +9,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 use super::{MetadataLocation, OfflineError, layout_on};
-use crate::engine::backing::slot_claim;
+use crate::engine::disk::backing::slot_claim;
 use crate::io::block_file::{BlockFile, Mode};
 use crate::io::buffer::{AlignedBuffer, BufferPool};
 use crate::io::bulk;

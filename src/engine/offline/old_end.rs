@@ -10,7 +10,7 @@ use std::path::Path;
 
 use nix::unistd::{Whence, lseek};
 
-use crate::engine::remembered;
+use crate::engine::disk::size_record;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::layout::{Placement, superblock_offset};
 use crate::metadata::superblock::UnverifiedSuperblock;
@@ -28,7 +28,7 @@ pub(crate) fn find_old_end(disk: &Path, state_dir: &Path, minor: u32) -> Option<
     let size = file.seek(SeekFrom::End(0)).ok()?;
     let step = (size / ROUND_SIZES_MAX).next_power_of_two().max(STEP_BYTES_MIN);
     let round = (1..=size / step).rev().map(|steps| steps * step);
-    let recorded = remembered::sizes_of_any_disk(&remembered::file(state_dir, minor));
+    let recorded = size_record::sizes_of_any_disk(&size_record::file(state_dir, minor));
     let mut candidates = recorded.into_iter().chain(end_of_data(&file, size)).chain(round);
     candidates.find(|&bytes| bytes < size && has_metadata(&file, bytes))
 }

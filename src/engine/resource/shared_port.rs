@@ -1,7 +1,7 @@
 //! A resource's side of the shared NBD port: it describes its exports and takes clients over.
 
 use super::ResourceLoop;
-use crate::engine::access::FilteredExports;
+use crate::engine::nbd::access::FilteredExports;
 use crate::engine::shared_port::SharedPortMessage;
 use crate::nbd::ExportLookup;
 

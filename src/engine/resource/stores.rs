@@ -4,10 +4,10 @@
 use std::path::PathBuf;
 
 use super::ResourceLoop;
-use crate::engine::backing::OpenStores;
+use crate::engine::disk::backing::OpenStores;
+use crate::engine::disk::owner_record;
+use crate::engine::disk::store_watch::{StoreFinding, StoreWatch};
 use crate::engine::handle::Control;
-use crate::engine::owner_record;
-use crate::engine::store_watch::{StoreFinding, StoreWatch};
 use crate::io::block_file::BlockFile;
 use crate::io::buffer::BufferPool;
 use crate::io::random::random_u64;

@@ -1,7 +1,7 @@
 //! Tests with HAProxy and keepalived as systemd services.
 
 use super::clients::Verifier;
-use super::room::{CHARLIE, NAMES, Testbed};
+use super::testbed::{CHARLIE, NAMES, Testbed};
 use super::{CLIENTS, INSTALL, TUTORIAL, doc_file, failover_count};
 use crate::harness::tools::find;
 use std::fs;

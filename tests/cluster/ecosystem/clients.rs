@@ -2,12 +2,12 @@
 
 use super::image::Image;
 use super::machine::{Machine, Place};
-use super::room::{CHARLIE, NAMES, Testbed, poll_slowly};
+use super::testbed::{CHARLIE, NAMES, Testbed, poll_slowly};
 use super::{CLIENTS, Server, doc_file};
+use crate::doc_cluster::{commands, section};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::{run, spawn};
-use crate::site::{commands, section};
 use std::fs;
 use std::path::PathBuf;
 

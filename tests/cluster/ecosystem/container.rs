@@ -5,10 +5,10 @@
 //! test plus its libraries.
 
 use super::clients::Verifier;
-use super::room::{CHARLIE, Testbed};
+use super::testbed::{CHARLIE, Testbed};
 use super::{INSTALL, LoopDevice, TUTORIAL, repo_path};
+use crate::doc_cluster::{commands, section};
 use crate::harness::tools::find;
-use crate::site::{commands, section};
 use std::fs;
 
 /// Podman settings for the test machines, whose root is already an overlay and which cannot raise resource limits.

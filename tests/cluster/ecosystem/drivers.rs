@@ -1,7 +1,7 @@
 //! The kernel's NBD and softdog drivers, on the emulated machine.
 
 use super::clients::boot_vm;
-use super::room::{Testbed, poll_slowly};
+use super::testbed::{Testbed, poll_slowly};
 use std::fs;
 use std::path::Path;
 

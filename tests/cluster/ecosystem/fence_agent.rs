@@ -1,11 +1,11 @@
 //! `fence_shimai`, called as Pacemaker calls it.
 
 use super::repo_path;
-use crate::guards::{FakeWatchdog, TIMEOUT};
 use crate::harness::node::SHIMAI;
 use crate::harness::tools::{output, tool};
 use crate::harness::wait::until;
 use crate::lab::{Lab, WAIT_TIMEOUT};
+use crate::self_fencing::{FakeWatchdog, TIMEOUT};
 use std::time::Duration;
 
 /// Runs the agent on bravo with alpha as the target. The timeout is twice what the watchdog needs.

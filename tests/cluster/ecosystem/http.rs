@@ -1,7 +1,7 @@
 //! Tests of the HTTP port: authentication, authorization and misbehaving clients.
 
 use super::Server;
-use super::room::poll_slowly;
+use super::testbed::poll_slowly;
 use crate::harness::network::inside;
 use crate::harness::tools::{output, run, spawn, tool};
 use crate::harness::{Cluster, Node, Options};

@@ -6,6 +6,7 @@
 mod balancers;
 mod clients;
 mod container;
+mod doc_commands;
 mod drivers;
 mod fence_agent;
 mod http;
@@ -18,16 +19,15 @@ mod monitoring;
 mod operations;
 mod pacemaker;
 mod package;
-mod page;
-mod pages;
-mod room;
 mod systemd_resources;
+mod testbed;
 mod two_primaries;
 mod units;
+mod web_ui;
 mod workloads;
 
+use crate::doc_cluster::ADDRESSES;
 use crate::harness::tools::{kill, output, run, tool};
-use crate::site::ADDRESSES;
 use std::path::{Path, PathBuf};
 use std::process::Child;
 

@@ -1,7 +1,7 @@
 //! Prometheus, a receiver of OTLP and snmpd, each in a node's namespace.
 
 use super::http::{listen, pair};
-use super::room::poll_slowly;
+use super::testbed::poll_slowly;
 use super::{MONITORING, Server, doc_file, repo_path};
 use crate::harness::clients::qemu_io;
 use crate::harness::network::inside;

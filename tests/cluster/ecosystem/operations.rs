@@ -3,11 +3,11 @@
 //! The disks are files, so `lvextend` is a stand-in. So is `resize2fs`: growing a mounted file system needs
 //! `CAP_SYS_RESOURCE`, which containers often lack. `package.rs` tests the upgrade, and `pages.rs` the rebuild.
 
-use super::pages::{CERTIFICATES, VOLUME};
-use super::room::{CHARLIE, NAMES, Testbed};
+use super::doc_commands::{CERTIFICATES, VOLUME};
+use super::testbed::{CHARLIE, NAMES, Testbed};
 use super::{OPERATIONS, TUTORIAL};
+use crate::doc_cluster::{after_first_block, section};
 use crate::harness::disks::first_difference;
-use crate::site::{after_first_block, section};
 use std::fs::File;
 use std::os::unix::fs::FileExt;
 

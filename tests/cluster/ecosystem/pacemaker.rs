@@ -2,10 +2,10 @@
 
 use super::balancers::HTTPD;
 use super::clients::wait_for_increase;
-use super::room::{NAMES, Testbed, poll_slowly};
+use super::testbed::{NAMES, Testbed, poll_slowly};
 use super::{INSTALL, MONITORING, Server, TUTORIAL, doc_file, failover_count};
-use crate::harness::manager::{CIB, corosync_configuration};
 use crate::harness::network::inside;
+use crate::harness::pacemaker::{CIB, corosync_configuration};
 use crate::harness::tools::{find, run, spawn};
 use crate::harness::wait::{LONG, until};
 use std::collections::BTreeSet;

@@ -1,11 +1,11 @@
 //! Tests of the Debian package: installation, the tutorial, upgrade and removal.
 
 use super::clients::Verifier;
-use super::room::{CHARLIE, PACKAGE, Testbed, package};
+use super::testbed::{CHARLIE, PACKAGE, Testbed, package};
 use super::{CLIENTS, MONITORING, OPERATIONS, TUTORIAL, repo_path};
+use crate::doc_cluster::{commands, section};
 use crate::harness::clients::qemu_io;
 use crate::harness::tools::{run, tool};
-use crate::site::{commands, section};
 use std::fs;
 
 /// The minimal Debian root created by debootstrap.

@@ -1,7 +1,7 @@
 //! Units as resources under real systemd, which also stops, restarts and shuts down the daemon.
 
 use super::INSTALL;
-use super::room::{CHARLIE, NAMES, Testbed, poll_slowly};
+use super::testbed::{CHARLIE, NAMES, Testbed, poll_slowly};
 
 const UNIT: &str = "[Service]\nExecStart=/bin/sleep infinity\n";
 

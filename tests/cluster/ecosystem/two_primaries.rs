@@ -1,7 +1,7 @@
 //! The local block devices of two Primaries, as a cluster file system uses them.
 
 use super::TUTORIAL;
-use super::room::Testbed;
+use super::testbed::Testbed;
 
 /// The machines have no NBD driver, so `attach-device` creates loop devices.
 #[test]

@@ -5,9 +5,9 @@
 use super::clients::{PACEMAKER, boot_vm, wait_for_increase};
 use super::image::Image;
 use super::machine::{Machine, SYSTEM};
-use super::room::{NAMES, PACKAGE, Testbed, poll_slowly};
+use super::testbed::{NAMES, PACKAGE, Testbed, poll_slowly};
 use super::{CLIENTS, INSTALL, repo_path};
-use crate::site::{commands, section};
+use crate::doc_cluster::{commands, section};
 
 struct SystemdVm(Machine);
 

@@ -2,13 +2,13 @@
 //!
 //! `SHIMAI_TORTURE_STRIDE=N` runs only every Nth workload.
 
+use crate::crash_rig::client::{Client, sectors};
+use crate::crash_rig::disk::{Disk, Health};
+use crate::crash_rig::env_number;
 use crate::harness::configuration::RESOURCE;
 use crate::harness::nbd::Nbd;
 use crate::harness::wait::{SHORT, until};
 use crate::harness::{Cluster, Format, Options};
-use crate::rack::client::{Client, sectors};
-use crate::rack::disk::{Disk, Health};
-use crate::rack::env_number;
 use nix::sys::signal::Signal;
 
 type Request = fn(&mut Client, &mut Nbd) -> Result<(), String>;

@@ -1,4 +1,4 @@
-//! Torture tests: real daemons on the volatile disks of [`crate::rack`], which lose unflushed data (`cargo xtask
+//! Torture tests: real daemons on the volatile disks of [`crate::crash_rig`], which lose unflushed data (`cargo xtask
 //! torture`).
 //!
 //! `random` injects a sequence of faults into a cluster. `exhaustive` cuts a pair's power at each flush of three

@@ -4,6 +4,10 @@
 //! Each fault runs once, then at random for `SHIMAI_TORTURE_SECONDS`, in `SHIMAI_TORTURE_CLUSTERS` parallel clusters.
 //! `SHIMAI_TORTURE_FAULTS` sets a minimum total number of faults.
 
+use crate::crash_rig::client::Client;
+use crate::crash_rig::disk::{Disk, Health};
+use crate::crash_rig::env_number;
+use crate::crash_rig::faults::{self, FAULTS, Fault};
 use crate::faketime;
 use crate::harness::clients::fio_verify;
 use crate::harness::configuration::RESOURCE;
@@ -13,10 +17,6 @@ use crate::harness::tools::tool;
 use crate::harness::wait::until;
 use crate::lab::{Lab, WAIT_TIMEOUT};
 use crate::pause;
-use crate::rack::client::Client;
-use crate::rack::disk::{Disk, Health};
-use crate::rack::env_number;
-use crate::rack::faults::{self, FAULTS, Fault};
 use crate::store_faults::{StateDirectories, damage_store, exhaust_reserve, wait_for_votes};
 use nix::sys::signal::Signal;
 use std::collections::BTreeMap;

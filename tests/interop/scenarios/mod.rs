@@ -3,7 +3,7 @@
 mod congestion;
 mod events;
 mod fencing;
-mod meeting;
+mod handshake;
 mod migration;
 mod replacement;
 mod resize;
@@ -56,13 +56,13 @@ macro_rules! both_ways {
 
 /// All interoperability tests.
 pub(crate) const TABLE: &[Row] = both_ways![
-    "skip the initial sync" meeting::skip_the_initial_sync,
-    "initial sync" meeting::initial_sync,
-    "handshake with a secret" meeting::with_a_secret,
-    "handshake with another secret" meeting::with_another_secret,
-    "roles and partings" meeting::roles_and_disconnects,
-    "a second Primary" meeting::second_primary,
-    "failover" meeting::failover,
+    "skip the initial sync" handshake::skip_the_initial_sync,
+    "initial sync" handshake::initial_sync,
+    "handshake with a secret" handshake::with_a_secret,
+    "handshake with another secret" handshake::with_another_secret,
+    "roles and partings" handshake::roles_and_disconnects,
+    "a second Primary" handshake::second_primary,
+    "failover" handshake::failover,
     "events" events::same_events,
     "partings with fencing" fencing::disconnects,
     "frozen until the peer is back" fencing::suspend_and_resume,

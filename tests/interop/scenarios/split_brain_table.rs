@@ -5,7 +5,7 @@
 //! together.
 
 use crate::harness::wait::{LONG, until};
-use crate::many::{BLOCK, CHECKED_BLOCKS, Member, State, blocks_of, both, bring_up_all};
+use crate::multi_resource::{BLOCK, CHECKED_BLOCKS, Member, State, blocks_of, both, bring_up_all};
 use crate::pair::{KERNEL_ALPHA, KERNEL_BRAVO, Lab, SHIMAI_ALPHA, SHIMAI_BRAVO, Side};
 use std::path::Path;
 

@@ -6,6 +6,10 @@
 //!
 //! The first three faults run once, then random ones for `SHIMAI_TORTURE_SECONDS`.
 
+use crate::crash_rig::client::Client;
+use crate::crash_rig::disk::{Disk, Health};
+use crate::crash_rig::faults::{self, FAULTS, Fault};
+use crate::crash_rig::{env_number, faketime, pause};
 use crate::harness::clients::fio_verify;
 use crate::harness::configuration::RESOURCE;
 use crate::harness::load::Rng;
@@ -15,10 +19,6 @@ use crate::harness::seed;
 use crate::harness::tools::find;
 use crate::harness::wait::{LONG, until};
 use crate::pair::{DEVICE, KERNEL_BRAVO, Lab, Pair, Side, options};
-use crate::rack::client::Client;
-use crate::rack::disk::{Disk, Health};
-use crate::rack::faults::{self, FAULTS, Fault};
-use crate::rack::{env_number, faketime, pause};
 use nix::sys::signal::Signal;
 use std::net::Shutdown;
 use std::os::fd::OwnedFd;

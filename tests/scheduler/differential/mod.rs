@@ -5,7 +5,7 @@
 //! even seeds crm lists. The files of a list that differs are kept, and the failure names their directory.
 
 mod lists;
-mod meaning;
+mod normalize;
 
 use std::fmt::Write;
 use std::fs;
@@ -16,7 +16,7 @@ use std::thread;
 use shimai::cluster::cib::Cib;
 use shimai::cluster::configuration::Configuration;
 use shimai::cluster::status::Timestamp;
-use shimai::cluster::{effective, schedule, words};
+use shimai::cluster::{commands, effective, schedule};
 
 use crate::facts::PlanFacts;
 use crate::{compare, oracle};
@@ -82,7 +82,7 @@ fn check(directory: &Path) -> Result<(), String> {
     }
     let from_commands = import(directory, &["nodes.xml", "commands"])?;
     let from_cib = import(directory, &["cib.xml"])?;
-    let (ours, theirs) = (meaning::facts_of(&from_commands), meaning::facts_of(&from_cib));
+    let (ours, theirs) = (normalize::facts_of(&from_commands), normalize::facts_of(&from_cib));
     let mut difference = String::new();
     for (source, one, other) in [("commands", &ours, &theirs), ("CIB", &theirs, &ours)] {
         for fact in one.difference(other) {
@@ -125,7 +125,7 @@ fn import(directory: &Path, files: &[&str]) -> Result<Configuration, String> {
     if !output.status.success() {
         return Err(format!("shimai import {files:?}: {}", String::from_utf8_lossy(&output.stderr)));
     }
-    let loaded = words::load(&Configuration::default(), &String::from_utf8_lossy(&output.stdout));
+    let loaded = commands::load(&Configuration::default(), &String::from_utf8_lossy(&output.stdout));
     loaded.map(|change| change.configuration).map_err(|error| format!("the import of {files:?} does not load: {error}"))
 }
 

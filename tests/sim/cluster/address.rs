@@ -14,7 +14,7 @@ use shimai::cluster::status::code;
 use shimai::model::time::Instant;
 
 use super::process::{Input, Process};
-use super::world::{ClusterSimulation, NAMES};
+use super::simulation::{ClusterSimulation, NAMES};
 use crate::profile::MILLISECOND;
 
 /// How long a failed start is retried.

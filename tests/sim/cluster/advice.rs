@@ -4,7 +4,7 @@
 use shimai::cluster::configuration::Role;
 use shimai::cluster::{effective, schedule, why};
 
-use super::world::{ClusterSimulation, DATA, NAMES};
+use super::simulation::{ClusterSimulation, DATA, NAMES};
 
 /// The commands that a daemon refuses for a cluster-managed volume.
 const MANUAL_COMMANDS: [&str; 3] = ["shimai secondary ", "shimai down ", "shimai resume-io "];

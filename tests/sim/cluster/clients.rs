@@ -7,7 +7,7 @@ use shimai::model::ids::RequestId;
 use shimai::model::state::Role;
 
 use super::history::Kind;
-use super::world::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
+use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
 use crate::contents::BLOCK;
 use crate::host::Node;
 use crate::oracle::{SectorValue, decode_sector};

@@ -8,7 +8,7 @@ use super::clients::BLOCKS;
 use super::operator;
 use super::process::Input;
 use super::raft::Store;
-use super::world::{ClusterSimulation, DATA, FenceRequest, Host, HostId, NAMES, Repair, ScheduledEvent};
+use super::simulation::{ClusterSimulation, DATA, FenceRequest, Host, HostId, NAMES, Repair, ScheduledEvent};
 use crate::contents::BLOCK;
 use crate::profile::{self, MICROSECOND, MILLISECOND, SECOND};
 use crate::rng::Rng;

@@ -15,15 +15,15 @@
 mod address;
 mod advice;
 mod clients;
-mod duel;
 pub(crate) mod faults;
 mod history;
-mod laws;
 
+mod fencing;
+mod invariants;
 mod operator;
-mod power;
 mod process;
 mod raft;
 mod replica;
 pub(crate) mod runner;
-mod world;
+mod simulation;
+mod two_node;

@@ -1,19 +1,20 @@
 //! The simulated operator. It never promotes, cleans up or resolves a split brain that it did not cause: a cluster that
 //! needs such help after a fault has failed the test.
 
+use shimai::cluster::commands;
+use shimai::cluster::commands::ConfigurationChange;
 use shimai::cluster::controller::FORCE_TIMEOUT;
 use shimai::cluster::effective;
 use shimai::cluster::state::{ClusterState, Entry, Revision};
 use shimai::cluster::status::Timestamp;
-use shimai::cluster::words::{self, ConfigurationChange};
 use shimai::model::state::{ConnectionState, DiskState, Role};
 use shimai::replica::event::Command;
 use shimai::replica::settings::OnIoError;
 
 use super::process::Input;
 use super::replica::NextStep;
-use super::world::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
-use crate::machine::VolumeState;
+use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, ScheduledEvent};
+use crate::inspect::VolumeState;
 use crate::profile::{Fault, MILLISECOND, SECOND};
 
 const SERVICES: &str = "\
@@ -41,7 +42,7 @@ impl DesiredSettings {
         text.extend(self.standby.map(|host| format!("node standby {}\n", NAMES[host])));
         let bare = effective::written(&ClusterState { members: state.members.clone(), ..ClusterState::default() });
         let ConfigurationChange { configuration, .. } =
-            words::load(&bare, &text).unwrap_or_else(|error| panic!("{error}"));
+            commands::load(&bare, &text).unwrap_or_else(|error| panic!("{error}"));
         let revision = Revision {
             number: 0,
             at: Timestamp(0),

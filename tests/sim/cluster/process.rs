@@ -10,11 +10,11 @@ use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId
 use shimai::model::time::Instant;
 
 use super::address::AddressLease;
-use super::duel;
-use super::power::Power;
+use super::fencing::Power;
 use super::raft::{Message, Payload, Raft};
 use super::replica::VolumeRequest;
-use super::world::{ClusterSimulation, FenceRequest, HostId, NAMES, Repair, ScheduledEvent, host_of};
+use super::simulation::{ClusterSimulation, FenceRequest, HostId, NAMES, Repair, ScheduledEvent, host_of};
+use super::two_node;
 use crate::profile::{MILLISECOND, SECOND};
 
 const TICK: u64 = 50 * MILLISECOND;
@@ -135,7 +135,7 @@ impl Process {
             leader_term: None,
             leader_terms: 0,
             inherited: 0,
-            pair: sim.profile.means.map(|_| duel::start(host, incarnation)),
+            pair: sim.profile.means.map(|_| two_node::start(host, incarnation)),
             is_raft_stopped: sim.untrusted == Some(host),
             voters: BTreeSet::new(),
             peer_last_contact: (clock, false),

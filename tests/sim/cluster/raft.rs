@@ -12,7 +12,7 @@ use std::rc::Rc;
 use shimai::cluster::state::{Charter, Entry, Incarnation, LeaderId};
 use shimai::manager::consensus::RaftTiming;
 
-use super::world::HostId;
+use super::simulation::HostId;
 use crate::profile::MILLISECOND;
 use crate::rng::Rng;
 

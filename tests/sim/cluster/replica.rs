@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use shimai::cluster::controller::Event;
 use shimai::cluster::controller::volumes::{Order, ReplicaEvent};
 use shimai::cluster::grants::{LeaseTiming, Permit};
-use shimai::daemon::places::{Indices, VolumeAction};
+use shimai::daemon::indices::{Indices, VolumeAction};
 use shimai::model::ids::{CommandId, Ticket};
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::action::Action;
@@ -14,7 +14,7 @@ use shimai::replica::event::Command;
 use shimai::replica::{LostCopy, TenureFacts};
 
 use super::process::{Input, Process};
-use super::world::{ClusterSimulation, DATA, HostId, NAMES};
+use super::simulation::{ClusterSimulation, DATA, HostId, NAMES};
 use crate::profile::{MICROSECOND, MILLISECOND};
 
 pub(crate) const RESOURCE: &str = "data";

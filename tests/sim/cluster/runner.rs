@@ -1,7 +1,7 @@
 //! Runs cluster simulations from startup through faults to recovery, for one seed or many.
 
 use super::faults::{self, Profile};
-use super::world::ClusterSimulation;
+use super::simulation::ClusterSimulation;
 use crate::profile::SECOND;
 use crate::runner::{Outcome, catch_panic, cpu_seconds, describe, env_number, run_each};
 

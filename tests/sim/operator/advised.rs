@@ -9,7 +9,7 @@ use std::collections::VecDeque;
 use shimai::replica::event::Command;
 
 use crate::profile::name;
-use crate::world::Simulation;
+use crate::simulation::Simulation;
 
 /// In this many of 1000 visits the operator picks new advice. The pauses let further faults happen first.
 const NEW_ADVICE_PER_MILLE: u64 = 400;

@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tempfile::TempDir;
 
-use super::lines::seconds;
+use super::comparisons::seconds;
 use super::servers::{Store, make_image, program};
 use super::{format_number, heading, median};
 use crate::steps::output;

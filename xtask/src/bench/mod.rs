@@ -4,13 +4,13 @@
 //! The compared sides run in alternating order, and a ratio is the median of the per-round ratios. A missed goal is
 //! marked but does not fail the run, because machines are shared.
 
+pub(crate) mod comparisons;
 pub(crate) mod configuration;
-pub(crate) mod curves;
-mod floor;
-pub(crate) mod lines;
+mod latency_floor;
 mod load;
+pub(crate) mod monitoring;
+pub(crate) mod scaling;
 mod servers;
-pub(crate) mod watching;
 
 use anyhow::{Context, Result};
 

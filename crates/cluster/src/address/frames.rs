@@ -16,6 +16,10 @@ use bytes::BufMut;
 
 use super::MacAddress;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{AddressClaim as Claim, FilterCondition as Word, packet_filter as interesting, probe as question};
+
 /// The Ethernet frame type of ARP.
 pub const ARP: u16 = 0x0806;
 /// The Ethernet frame type of IPv6.
@@ -51,14 +55,8 @@ pub struct AddressClaim {
     pub is_holder: bool,
 }
 
-#[doc(hidden)]
-pub use self::AddressClaim as Claim;
-
 /// A packet filter condition on 32 bits of a frame: byte offset, mask and expected value.
 pub type FilterCondition = [u32; 3];
-
-#[doc(hidden)]
-pub use self::FilterCondition as Word;
 
 /// The Ethernet frame type used to resolve `address`: ARP or IPv6.
 #[must_use]
@@ -79,9 +77,6 @@ pub fn probe(address: IpAddr, own: MacAddress) -> Vec<u8> {
         }
     }
 }
-
-#[doc(hidden)]
-pub use self::probe as question;
 
 /// Builds the frames that announce the address on this host. IPv4 needs a gratuitous ARP request and a reply, because
 /// some neighbours accept only one form.
@@ -124,9 +119,6 @@ pub fn packet_filter(address: IpAddr) -> Vec<Vec<FilterCondition>> {
         }
     }
 }
-
-#[doc(hidden)]
-pub use self::packet_filter as interesting;
 
 /// Parses `frame`, and returns a claim if it shows that another host has the address or is probing for it.
 #[must_use]

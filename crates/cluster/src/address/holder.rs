@@ -21,11 +21,13 @@ use super::frames::AddressClaim;
 use super::{Lease, LinkState, MacAddress};
 use shimai_model::time::Instant;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{AddressHolder as Holder, LIFETIME_SECONDS as VALID_SECONDS};
+
 /// The address lifetime given to the kernel, in seconds (its smallest unit). Removal can take up to 0.3 s longer.
 pub const LIFETIME_SECONDS: u32 = 1;
 
-#[doc(hidden)]
-pub use self::LIFETIME_SECONDS as VALID_SECONDS;
 const LIFETIME: Duration = Duration::from_secs(LIFETIME_SECONDS as u64);
 
 /// How often the address lifetime is renewed. Three renewals may be late before it expires.
@@ -100,9 +102,6 @@ pub struct AddressHolder {
     /// Whether the result of the start operation has yet to be reported.
     is_starting: bool,
 }
-
-#[doc(hidden)]
-pub use self::AddressHolder as Holder;
 
 #[derive(Clone, Copy, Debug)]
 enum State {

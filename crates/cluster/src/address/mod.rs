@@ -11,15 +11,19 @@
 //!
 //! Sockets and the kernel's tables are handled in `manager::address`.
 
-pub mod finding;
 pub mod frames;
 pub mod holder;
+pub mod interface;
+pub mod monitor;
 pub mod parameters;
-pub mod place;
 
 use core::fmt;
 
 use shimai_model::time::Instant;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{LinkState as Link, MacAddress as Hardware, interface as place, monitor as finding};
 
 /// For how long an address may be held.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -33,9 +37,6 @@ pub enum Lease {
 /// A MAC address.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct MacAddress(pub [u8; 6]);
-
-#[doc(hidden)]
-pub use self::MacAddress as Hardware;
 
 impl fmt::Display for MacAddress {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -55,9 +56,6 @@ pub enum LinkState {
     /// The interface is up and has a carrier.
     Up,
 }
-
-#[doc(hidden)]
-pub use self::LinkState as Link;
 
 #[cfg(test)]
 mod tests;

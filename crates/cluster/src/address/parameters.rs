@@ -8,6 +8,10 @@ use std::collections::BTreeMap;
 
 use thiserror::Error;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::VipParameters as Parameters;
+
 /// The maximum number of addresses in one service. Each needs its own socket.
 pub const ADDRESSES_MAX: usize = 64;
 
@@ -29,9 +33,6 @@ pub struct VipParameters {
     /// Whether the kernel adds a route to the address's network.
     pub has_route: bool,
 }
-
-#[doc(hidden)]
-pub use self::VipParameters as Parameters;
 
 /// Why the parameters of a virtual IP service are invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -7,12 +7,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::commands;
+use super::commands::{AdminOperation, ParsedCommand, draft};
 use super::configuration::{Configuration, Location, Role, ScoreSource};
 use super::history::{self, Report};
 use super::plan::{Placement, Plan, Reason};
 use super::score::Score;
 use super::status::{Status, Timestamp};
-use super::words::{self, AdminOperation, ParsedCommand, draft};
 use super::{domain, effective, schedule, volume_definitions};
 
 /// Candidates that are tried. Each costs a run of the scheduler.
@@ -59,7 +60,7 @@ impl Simulation {
     /// Applies a command as the admin API does. Returns `None`, and changes nothing, if the command is refused.
     fn apply(&mut self, command: &str) -> Option<()> {
         let arguments: Vec<String> = command.split(' ').map(str::to_owned).collect();
-        let change = match words::read(&self.written, &arguments).ok()? {
+        let change = match commands::read(&self.written, &arguments).ok()? {
             ParsedCommand::Edit(change) => *change,
             ParsedCommand::Wish(AdminOperation::Operate { service, operation, .. }) => {
                 domain::operate(&self.written, &self.status, self.now, (&service, operation, None, false)).ok()?

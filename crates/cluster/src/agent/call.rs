@@ -5,8 +5,12 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 
-use super::answer::REASON_PREFIX;
 use super::name::{AgentClass, AgentName, AgentNameError};
+use super::result::REASON_PREFIX;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::AgentCall as Call;
 
 /// The CRM feature set of Pacemaker 2.1.5. Agents read it to learn which tool options exist; shimai's tools support
 /// those.
@@ -32,9 +36,6 @@ pub struct AgentCall {
     /// The monitor depth (`OCF_CHECK_LEVEL`). The agent defines its meaning.
     pub check_level: Option<String>,
 }
-
-#[doc(hidden)]
-pub use self::AgentCall as Call;
 
 impl AgentCall {
     /// Parses the agent's name.

@@ -11,17 +11,20 @@ use thiserror::Error;
 
 use super::{AgentClass, AgentMetadata, AgentName, Native};
 use crate::address::parameters::VipParameters;
+use crate::commands::{ConfigurationChange, draft};
 use crate::configuration::{Configuration, Primitive, ServiceKind};
 use crate::fencing;
 use crate::fencing::device::{FenceDevice, PROVIDES, UNFENCING};
-use crate::words::{ConfigurationChange, draft};
 use shimai_model::names;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    AgentCatalogue as Catalogue, ValidationError as Objection, changed_agents as concerned, validate_change as judge,
+};
 
 /// Agent descriptions by agent name. An agent is missing if it could not be queried.
 pub type AgentCatalogue = BTreeMap<String, Description>;
-
-#[doc(hidden)]
-pub use self::AgentCatalogue as Catalogue;
 
 /// The result of asking an agent for its metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -43,9 +46,6 @@ pub struct ValidationError {
     service: String,
     faults: Vec<String>,
 }
-
-#[doc(hidden)]
-pub use self::ValidationError as Objection;
 
 /// The parameters of the `volume` agent. All other settings come from the resource's `.res` file.
 const VOLUME_PARAMETERS: [&str; 3] = ["resource", "drbd_resource", "peer-kind"];
@@ -70,9 +70,6 @@ pub fn changed_agents(before: &Configuration, after: &Configuration) -> BTreeSet
     let known = primitives(before);
     primitives(after).into_iter().filter(|(id, new)| known.get(id) != Some(new)).map(|(_, new)| new.agent).collect()
 }
-
-#[doc(hidden)]
-pub use self::changed_agents as concerned;
 
 /// Validates a configuration change against the agents' metadata. Forced faults, and agents without a description,
 /// become hints in `change`.
@@ -112,9 +109,6 @@ pub fn validate_change(
     }
     Ok(())
 }
-
-#[doc(hidden)]
-pub use self::validate_change as judge;
 
 /// Sets `provides=unfencing` on devices whose agent unfences nodes. The leader must know this, and may not have the
 /// agent installed.
@@ -217,7 +211,8 @@ fn line(name: &str, marks: &[(bool, &str)], default: Option<&str>, description: 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::words::{self, ParsedCommand};
+    use crate::commands;
+    use crate::commands::ParsedCommand;
 
     const GATE_METADATA: &str = r#"<resource-agent name="gate"><parameter name="port" required="1"><content type="integer"/></parameter>
         <action name="start" timeout="90s"/><action name="stop" timeout="5s"/><action name="promote" timeout="70s"/>
@@ -240,7 +235,7 @@ mod tests {
         for line in lines.split("; ") {
             let description: Vec<String> = line.split(' ').map(str::to_owned).collect();
             let ParsedCommand::Edit(mut change) =
-                words::read_with_catalogue(&last.configuration, &catalogue, &description).unwrap()
+                commands::read_with_catalogue(&last.configuration, &catalogue, &description).unwrap()
             else {
                 panic!("{line}")
             };
@@ -249,7 +244,7 @@ mod tests {
             }
             last = *change;
         }
-        [words::render(&last.configuration), last.hints].concat().join("\n")
+        [commands::render(&last.configuration), last.hints].concat().join("\n")
     }
 
     #[test]

@@ -14,6 +14,13 @@ use thiserror::Error;
 
 use crate::cib::values::duration;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    AdvisedOperation as Advice, AgentMetadata as Metadata, AgentMetadataError as MetadataError,
+    AgentParameter as Parameter, ParameterMismatch as Fault, ParameterType as Kind,
+};
+
 /// The parsed OCF metadata of a resource agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct AgentMetadata {
@@ -28,9 +35,6 @@ pub struct AgentMetadata {
     /// The supported operations, with their advised settings.
     pub operations: Vec<AdvisedOperation>,
 }
-
-#[doc(hidden)]
-pub use self::AgentMetadata as Metadata;
 
 /// One parameter in an agent's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -55,9 +59,6 @@ pub struct AgentParameter {
     pub is_deprecated: bool,
 }
 
-#[doc(hidden)]
-pub use self::AgentParameter as Parameter;
-
 /// The type of a parameter's value.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ParameterType {
@@ -73,9 +74,6 @@ pub enum ParameterType {
     /// One of the listed values.
     Select(Vec<String>),
 }
-
-#[doc(hidden)]
-pub use self::ParameterType as Kind;
 
 /// The settings that an agent advises for one operation.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -94,9 +92,6 @@ pub struct AdvisedOperation {
     pub depth: Option<String>,
 }
 
-#[doc(hidden)]
-pub use self::AdvisedOperation as Advice;
-
 /// Why an agent's metadata cannot be parsed.
 #[derive(Debug, Error)]
 pub enum AgentMetadataError {
@@ -107,9 +102,6 @@ pub enum AgentMetadataError {
     #[error("the agent's meta-data has no element `resource-agent`")]
     Other,
 }
-
-#[doc(hidden)]
-pub use self::AgentMetadataError as MetadataError;
 
 /// A mismatch between a service's parameters and its agent's metadata.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
@@ -145,9 +137,6 @@ pub enum ParameterMismatch {
         expected: String,
     },
 }
-
-#[doc(hidden)]
-pub use self::ParameterMismatch as Fault;
 
 /// Parameters that the OCF shell library handles for every agent.
 const ALWAYS_KNOWN: &[&str] = &["trace_ra", "trace_dir", "trace_file"];

@@ -5,26 +5,23 @@
 //!
 //! `manager::agents` runs agents, and `execution` decides when.
 
-pub mod answer;
 pub mod call;
 pub mod catalogue;
 pub mod metadata;
 pub mod name;
 pub mod native;
 pub mod notification;
+pub mod result;
 pub mod tools;
 
-#[doc(hidden)]
-pub use self::AgentCall as Call;
-#[doc(hidden)]
-pub use self::AgentClass as Class;
-#[doc(hidden)]
-pub use self::AgentMetadata as Metadata;
-#[doc(hidden)]
-pub use self::AgentName as Name;
-#[doc(hidden)]
-pub use self::AgentResult as Answer;
-pub use answer::AgentResult;
 pub use call::AgentCall;
 pub use metadata::AgentMetadata;
 pub use name::{AgentClass, AgentName, Native};
+pub use result::AgentResult;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    AgentCall as Call, AgentClass as Class, AgentMetadata as Metadata, AgentName as Name, AgentResult as Answer,
+    result as answer,
+};

@@ -5,6 +5,10 @@ use std::str::FromStr;
 
 use thiserror::Error;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{AgentClass as Class, AgentName as Name, AgentNameError as NameError};
+
 /// An agent's name.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AgentName {
@@ -13,9 +17,6 @@ pub struct AgentName {
     /// The agent's type within its class: the script, unit, plugin or built-in name.
     pub kind: String,
 }
-
-#[doc(hidden)]
-pub use self::AgentName as Name;
 
 /// The class of an agent, which determines its calling convention.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -38,9 +39,6 @@ pub enum AgentClass {
     /// A built-in agent.
     Native(Native),
 }
-
-#[doc(hidden)]
-pub use self::AgentClass as Class;
 
 /// The built-in agents.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -115,9 +113,6 @@ pub enum AgentNameError {
     #[error("invalid agent name {0:?}: only letters, digits and . _ - @ : \\ are allowed")]
     Characters(String),
 }
-
-#[doc(hidden)]
-pub use self::AgentNameError as NameError;
 
 fn native_names() -> String {
     NATIVE.iter().map(|(_, name)| *name).collect::<Vec<_>>().join(", ")

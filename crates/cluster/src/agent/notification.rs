@@ -8,6 +8,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use crate::configuration::Role;
 use crate::plan::{Plan, Task};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{NotifyLists as Lists, NotifyPhase as Phase, action_name as verb};
+
 /// Whether a notification is sent before or after its action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum NotifyPhase {
@@ -16,9 +20,6 @@ pub enum NotifyPhase {
     /// After the action has completed.
     Post,
 }
-
-#[doc(hidden)]
-pub use self::NotifyPhase as Phase;
 
 /// An instance's service name and node. The node is empty for an inactive instance.
 type NotifiedInstance = (String, String);
@@ -37,9 +38,6 @@ pub struct NotifyLists {
     /// The nodes that are neither offline nor pending.
     available: Vec<String>,
 }
-
-#[doc(hidden)]
-pub use self::NotifyLists as Lists;
 
 /// Names of lists and their old names, which agents still read.
 const OLD_NAMES: &[(&str, &str)] = &[("promoted", "master"), ("unpromoted", "slave")];
@@ -140,9 +138,6 @@ pub fn action_name(task: Task) -> Option<&'static str> {
         _ => None,
     }
 }
-
-#[doc(hidden)]
-pub use self::action_name as verb;
 
 /// Joins a list with spaces. An empty list becomes one space, so that the variable is still set.
 fn joined<'a>(items: impl Iterator<Item = &'a String>) -> String {

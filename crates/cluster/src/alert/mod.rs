@@ -18,12 +18,16 @@ pub mod timestamp;
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::agent::answer;
+use super::agent::result;
 use super::configuration::{Alert, AlertKind};
+use super::report::timeline::{EventKind, StorageKind, TimelineEvent, format_event};
 use super::state::{ClusterState, Incarnation};
 use super::status::{OperationRecord, code};
-use super::timeline::{EventKind, StorageKind, TimelineEvent, format_event};
 use timestamp::LocalTime;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{AlertCall as Call, AlertEvent as News, new_events as fresh};
 
 /// The value of `CRM_alert_version`, which scripts check for. Alerts follow Pacemaker 2.1.5.
 const VERSION: &str = "2.1.5";
@@ -43,9 +47,6 @@ pub struct AlertEvent {
     variables: Vec<(&'static str, String)>,
 }
 
-#[doc(hidden)]
-pub use self::AlertEvent as News;
-
 /// One run of an alert agent, for one recipient.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct AlertCall {
@@ -60,9 +61,6 @@ pub struct AlertCall {
     /// The timeout for the run.
     pub timeout: Duration,
 }
-
-#[doc(hidden)]
-pub use self::AlertCall as Call;
 
 impl AlertEvent {
     /// The alert for a timeline event about membership, fencing or storage. Service events give `None`, because the
@@ -121,7 +119,7 @@ impl AlertEvent {
             return None;
         }
         let (status, desc) = match is_answered {
-            true => (STATUS_DONE, answer::describe_code(*code)),
+            true => (STATUS_DONE, result::describe_code(*code)),
             false => (STATUS_TIMED_OUT, "Timed Out"),
         };
         let variables = vec![
@@ -207,9 +205,6 @@ pub fn new_events<'a>(
     let first = joined.map_or(0, |joined| joined.number);
     state.timeline.after(last_seen).filter(move |event| is_active && event.number >= first)
 }
-
-#[doc(hidden)]
-pub use self::new_events as fresh;
 
 #[cfg(test)]
 mod tests;

@@ -3,9 +3,9 @@
 use super::*;
 use crate::configuration::Recipient;
 use crate::history::Report;
+use crate::report::timeline::{FencingProgress, FencingStage};
 use crate::state::{Entry, LeaderId, Member, MemberKind};
 use crate::status::Timestamp;
-use crate::timeline::{FencingProgress, FencingStage};
 
 const ALL: [AlertKind; 4] = [AlertKind::Nodes, AlertKind::Fencing, AlertKind::Resources, AlertKind::Attributes];
 const TIME: LocalTime = LocalTime { seconds: 1_797_970_530, microseconds: 42, ahead: 0 };

@@ -3,6 +3,10 @@
 use crate::date::Date;
 use crate::status::Timestamp;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::LocalTime as Time;
+
 const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
 const MONTHS: [&str; 12] = [
     "January",
@@ -29,9 +33,6 @@ pub struct LocalTime {
     /// The local time zone's offset east of UTC, in seconds.
     pub ahead: i32,
 }
-
-#[doc(hidden)]
-pub use self::LocalTime as Time;
 
 impl LocalTime {
     /// Formats the local time with `date`-style conversions. Unknown conversions are copied unchanged.

@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::values::boolean;
 use super::warning::Warning;
 use super::{CibError, Element, prepare, read_expanded, templates};
+use crate::commands::OPERATIONS;
 use crate::configuration::Configuration;
 use crate::fencing::device::PROVIDES;
-use crate::words::OPERATIONS;
 
 /// The configuration is read again after each part that is left out, so this bounds the time for a file.
 const SKIPPED_MAX: usize = 200;

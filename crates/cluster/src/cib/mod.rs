@@ -23,19 +23,19 @@ pub(super) mod rules;
 mod shorthands;
 mod simulation;
 mod status;
-pub(crate) mod tag;
 mod templates;
 pub(super) mod values;
 mod warning;
 pub(crate) mod write;
 mod xml;
+pub(crate) mod xml_builder;
 
 pub use write::write;
 pub use xml::Element;
 
+use super::commands::draft::all;
 use super::configuration::{Configuration, Service, ServiceKind};
 use super::status::{Status, Timestamp};
-use super::words::draft::all;
 use simulation::SimulationFeatures;
 use thiserror::Error;
 use warning::Warning;

@@ -10,11 +10,11 @@ use super::history::is_active;
 use super::values::{boolean, duration};
 use super::warning::Warning;
 use super::{Cib, Element};
+use crate::commands::draft::{all, find};
 use crate::configuration::{Colocation, Location, LocationRule, OrderConstraint, ScoreSource, ServiceKind};
 use crate::rule::{Relation, Rule, ValueKind};
 use crate::score::Score;
 use crate::status::{FailureCount, OperationRecord, Timestamp, code};
-use crate::words::draft::{all, find};
 
 /// Options, with their values, that only add or omit actions which leave every resource where it is.
 const WITHOUT_EFFECT_ON_PLACEMENT: [(&str, Option<&str>); 5] = [

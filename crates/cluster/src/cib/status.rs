@@ -7,11 +7,11 @@ use super::configuration::attributes;
 use super::values::boolean;
 use super::warning::Warning;
 use super::{CibError, Element, history};
+use crate::commands::draft::all;
 use crate::configuration::{Configuration, Node, ServiceKind};
-use crate::round::{IS_DC, STATUS_POSITION};
+use crate::scheduler::{IS_DC, STATUS_POSITION};
 use crate::score::{Score, leading_integer};
 use crate::status::{FailureCount, JoinState, NodeStatus, OperationRecord, Status, Timestamp};
-use crate::words::draft::all;
 
 /// The first `crm_feature_set` (Pacemaker 1.1.17) that counts failures per operation.
 const PER_OPERATION_FAIL_COUNTS: [u64; 3] = [3, 0, 13];

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 
 use super::values::role;
 use super::{CibError, Element, configuration};
+use crate::commands::draft::find_mut;
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
 use crate::template::Template;
-use crate::words::draft::find_mut;
 
 /// All templates by name.
 pub(super) struct Templates<'a>(BTreeMap<&'a str, &'a Element>);

@@ -101,7 +101,7 @@ fn primitive_overrides_template_and_template_overrides_group() {
         option_sets("2"),
         own("3"),
     );
-    let lines = crate::words::render(&Cib::parse(&text).unwrap().configuration);
+    let lines = crate::commands::render(&Cib::parse(&text).unwrap().configuration);
     assert_eq!(lines[1], "shimai resource create p lsb:x fake=1 op monitor interval=3s meta priority=1 --group g");
     assert_eq!(lines[3], "shimai resource utilization p cpu=3");
 }
@@ -256,7 +256,7 @@ fn defaults_with_rules_reach_only_what_they_select() {
     );
     let resources = &format!("{WEB}<primitive id='old' class='lsb' type='x'/>");
     let configuration = TestCib { resources, sections, ..TestCib::default() }.read().cib.configuration;
-    let lines = crate::words::render(&configuration).join("\n");
+    let lines = crate::commands::render(&configuration).join("\n");
     assert!(lines.contains("create web ocf:p:x op stop timeout=99s --no-default-ops\n"), "{lines}");
     assert!(lines.ends_with("create old lsb:x op stop timeout=99s --no-default-ops meta priority=7"), "{lines}");
     assert_eq!(configuration.operation_defaults.timeout, None);

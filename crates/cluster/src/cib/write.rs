@@ -6,7 +6,11 @@
 use std::collections::BTreeMap;
 
 use super::rules::{KINDS, default_value_kind};
-use super::tag::XmlBuilder;
+use super::xml_builder::XmlBuilder;
+use crate::commands::draft::{all, find_mut};
+use crate::commands::option_value::{OptionValue, action, on_fail};
+use crate::commands::rule::{field_name, format_moment, format_range, relation_name};
+use crate::commands::{META, PROPERTIES, options};
 use crate::configuration::{
     Alert, AlertKind, Colocation, ColocationSet, Configuration, Discovery, Location, LocationRule, Node, Operation,
     OrderConstraint, OrderKind, OrderSet, OrderedSet, Primitive, Role, ScoreSource, Service, ServiceKind, ServiceSet,
@@ -16,10 +20,6 @@ use crate::fencing::topology::{FencingLevel, LevelTarget};
 use crate::rule::{Rule, ValueKind};
 use crate::status::Timestamp;
 use crate::template::Template;
-use crate::words::draft::{all, find_mut};
-use crate::words::rule::{field_name, format_moment, format_range, relation_name};
-use crate::words::spelling::{OptionValue, action, on_fail};
-use crate::words::{META, PROPERTIES, options};
 
 /// The newest schema that Pacemaker 2.1.5 supports.
 const SCHEMA: &str = "pacemaker-3.9";

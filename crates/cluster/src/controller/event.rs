@@ -7,7 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use super::volumes::{Order, ReplicaEvent};
 use crate::agent::{self, AgentCall};
-use crate::execution::inquiry::InFlight;
+use crate::execution::in_flight::InFlight;
 use crate::execution::{self, NodeRequest};
 use crate::grants::{self, Renewal};
 use crate::history::Report;

@@ -13,55 +13,45 @@
 //! Handled elsewhere: the Raft log, member connections, running agents and fence devices, and two-node failover
 //! (`grants::Pair`).
 
-mod alone;
 mod event;
-mod lead;
+mod leader;
 mod orders;
 mod planning;
 mod policy;
-mod seat;
+mod quorum_loss;
+mod resource_state;
 pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
-#[doc(hidden)]
-pub use self::DeclinedStep as Declined;
-#[doc(hidden)]
-pub use self::FORCE_TIMEOUT as FORCE_PATIENCE;
-#[doc(hidden)]
-pub use self::ForceRequest as Force;
-#[doc(hidden)]
-pub use self::LeaderTerm as Reign;
-#[doc(hidden)]
-pub use self::LogLevel as Level;
-#[doc(hidden)]
-pub use self::MembershipView as Sight;
-#[doc(hidden)]
-pub use self::SelfStopOutcome as Rest;
-pub use alone::SelfStopOutcome;
 pub use event::{Action, Contact, DeclinedStep, Event, ForceRequest, LeaderTerm, LogLevel, MembershipView};
 pub use planning::{ComputedPlan, PlanRequest};
-pub use seat::FORCE_TIMEOUT;
+pub use quorum_loss::SelfStopOutcome;
+pub use resource_state::FORCE_TIMEOUT;
 
 use super::agent::{AgentCall, AgentClass, AgentResult, Native};
-use super::doubt;
-use super::execution::inquiry::InFlight;
-use super::execution::{Executor, management_modes, node, round};
+use super::execution::in_flight::InFlight;
+use super::execution::{Executor, management_modes, node, transition};
 use super::grants::{Holder, HolderEvent, HolderSettings, LeaderEvent, LeaseTiming};
 use super::history::Report;
+use super::self_stop;
 use super::state::{ClusterState, Entry, Incarnation};
 use super::status::Timestamp;
-use lead::LeaderState;
+use leader::LeaderState;
 use shimai_model::time::Instant;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    DeclinedStep as Declined, FORCE_TIMEOUT as FORCE_PATIENCE, ForceRequest as Force, LeaderTerm as Reign,
+    LogLevel as Level, MembershipView as Sight, POLL_INTERVAL as LOOK, SelfStopOutcome as Rest,
+};
 
 /// The interval for polling heartbeats and expiry times, which raise no events. While the cluster is idle, the lease
 /// renewal interval is used instead.
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
-
-#[doc(hidden)]
-pub use self::POLL_INTERVAL as LOOK;
 
 /// The state machine that makes all cluster decisions of one member. It does no I/O.
 pub struct Controller {
@@ -93,11 +83,11 @@ pub struct Controller {
     pending_attributes: BTreeSet<String>,
     holder: Holder,
     replicas: BTreeMap<String, volumes::ReplicaStatus>,
-    resource_states: BTreeMap<String, seat::ResourceState>,
+    resource_states: BTreeMap<String, resource_state::ResourceState>,
     orders: orders::PendingOrders,
     leader_state: Option<LeaderState>,
     plans_in_background: bool,
-    self_stop_state: alone::SelfStop,
+    self_stop_state: quorum_loss::SelfStop,
     /// The actions collected while an event is handled.
     actions: Vec<Action>,
 }
@@ -130,7 +120,7 @@ impl Controller {
             orders: orders::PendingOrders::default(),
             leader_state: None,
             plans_in_background: false,
-            self_stop_state: alone::SelfStop::default(),
+            self_stop_state: quorum_loss::SelfStop::default(),
             actions: Vec::new(),
         }
     }
@@ -214,7 +204,7 @@ impl Controller {
             Event::Renewed(reply) => self.drive_holder(HolderEvent::Answer(reply)),
             Event::Demand(request) => self.drive_executor(node::Event::Demand(request)),
             Event::Declined(DeclinedStep { ticket, reason }) => {
-                self.drive_transition(round::Event::Declined { ticket, reason })
+                self.drive_transition(transition::Event::Declined { ticket, reason })
             }
             Event::InFlight { node, in_flight } => self.on_in_flight(&node, in_flight),
             Event::Force(ForceRequest { resource, node, lost, found }) => {
@@ -255,7 +245,7 @@ impl Controller {
             return;
         }
         if let Some(configuration) = self.state.configuration() {
-            self.lease_bound_services = doubt::lease_bound_services(&crate::effective::compiled(configuration));
+            self.lease_bound_services = self_stop::lease_bound_services(&crate::effective::compiled(configuration));
             let modes = management_modes(configuration, &self.state.status, &self.node);
             self.drive_executor(node::Event::Cares { revision: self.state.revision(), cares: modes });
         }
@@ -341,9 +331,9 @@ impl Controller {
 
     fn on_call_ended(&mut self, number: i64, reply: AgentResult) {
         self.running_changes.remove(&number);
-        if number >= alone::CALL_NUMBER_BASE {
+        if number >= quorum_loss::CALL_NUMBER_BASE {
             return self
-                .drive_self_stop(node::Event::Ended { number: number - alone::CALL_NUMBER_BASE, answer: reply });
+                .drive_self_stop(node::Event::Ended { number: number - quorum_loss::CALL_NUMBER_BASE, answer: reply });
         }
         self.drive_executor(node::Event::Ended { number, answer: reply });
     }

@@ -9,14 +9,14 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use super::LeaderTerm;
+use crate::commands::ConfigurationChange;
 use crate::execution::Transition;
-use crate::execution::round::ConcurrencyLimits;
+use crate::execution::transition::ConcurrencyLimits;
 use crate::grants::LeaseTiming;
 use crate::plan::Plan;
 use crate::state::ClusterState;
 use crate::status::{Status, Timestamp};
-use crate::words::ConfigurationChange;
-use crate::{domain, doubt, effective, schedule};
+use crate::{domain, effective, schedule, self_stop};
 use shimai_model::time::Instant;
 
 /// Concurrent actions on one node if `node-action-limit` is 0. Without a limit, probing a thousand resources would fill the queues
@@ -72,7 +72,7 @@ impl PlanRequest {
         let configuration = effective::configuration(&self.state);
         let mut status = effective::status(&self.state, true);
         effective::add_cluster_attributes(&mut status, &self.state.name, Some(&self.leader));
-        let self_stop_deadline = doubt::mark_possibly_running(
+        let self_stop_deadline = self_stop::mark_possibly_running(
             &configuration,
             &mut status,
             &self.last_contacts,
@@ -108,7 +108,7 @@ mod tests {
     use super::*;
     use crate::controller::{Action, Controller, Event, MembershipView};
     use crate::history::Report;
-    use crate::overview::LeaderActivity;
+    use crate::report::overview::LeaderActivity;
     use crate::state::{Entry, Incarnation, LeaderId};
 
     /// A leader of the nodes `a` and `b` that plans in the background.

@@ -8,7 +8,7 @@
 //! One plan follows each result, whatever has changed meanwhile. So a program that is slow, or keeps changing its
 //! output, cannot block planning.
 
-use super::lead::RECHECK_INTERVAL;
+use super::leader::RECHECK_INTERVAL;
 use super::{Action, Controller, LogLevel};
 use crate::configuration::AbsolutePath;
 use crate::effective;

@@ -6,6 +6,10 @@ use crate::grants::{Permit, Record};
 use shimai_model::generation_id::GenerationId;
 use shimai_model::member::{Incarnation, Introduction};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{HandshakeData as Acquaintance, ReplicaEvent as Word, ReplicaStatus as Facts, VolumeStatus as Volume};
+
 /// A command from the controller to the local replica of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Order {
@@ -57,9 +61,6 @@ pub struct HandshakeData {
     pub counted: BTreeSet<String>,
 }
 
-#[doc(hidden)]
-pub use self::HandshakeData as Acquaintance;
-
 /// An event from a local replica to the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplicaEvent {
@@ -93,9 +94,6 @@ pub enum ReplicaEvent {
     },
 }
 
-#[doc(hidden)]
-pub use self::ReplicaEvent as Word;
-
 /// The state of a resource's replica on this node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ReplicaStatus {
@@ -106,9 +104,6 @@ pub struct ReplicaStatus {
     /// Its volumes by number.
     pub volumes: BTreeMap<u16, VolumeStatus>,
 }
-
-#[doc(hidden)]
-pub use self::ReplicaStatus as Facts;
 
 /// The state of one volume on this node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -130,9 +125,6 @@ pub struct VolumeStatus {
     /// The ancestors of `generation`, newest first; 0 marks an unused slot.
     pub ancestors: [u64; 3],
 }
-
-#[doc(hidden)]
-pub use self::VolumeStatus as Volume;
 
 impl ReplicaStatus {
     /// The durable generation of each volume, or `None` unless every local disk is consistent and has one.

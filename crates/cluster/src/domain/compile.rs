@@ -11,11 +11,11 @@
 use std::time::Duration;
 
 use super::{Domain, PRIORITY_MAX, Policy, RecoveryPolicy, RestartLimit, tree};
+use crate::commands::draft::{for_each_primitive, unused_name};
 use crate::configuration::{
     Colocation, Configuration, Location, Meta, OnFail, Operation, Primitive, Role, Service, ServiceKind,
 };
 use crate::score::Score;
-use crate::words::draft::{for_each_primitive, unused_name};
 
 /// The score of one priority step in an ordered domain. A group's stickiness is the sum over its members, and it has
 /// fewer members than this.

@@ -23,14 +23,6 @@ use super::plan::Plan;
 use super::schedule;
 use super::status::{Status, Timestamp};
 
-#[doc(hidden)]
-pub use self::OperationRefusal as Refusal;
-#[doc(hidden)]
-pub use self::ServiceOperation as Operation;
-#[doc(hidden)]
-pub use self::ServiceState as State;
-#[doc(hidden)]
-pub use self::ban_from_current_nodes as leave;
 pub use compile::compile;
 pub use operation::{
     OperationRefusal, ServiceOperation, ban_from_current_nodes, on_new_quorum, on_node_change, operate, settle,
@@ -38,6 +30,13 @@ pub use operation::{
 pub use restart::Restart;
 pub use state::{ServiceState, state};
 pub(super) use window::update_fail_count;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    FailurePolicy as Bond, OperationRefusal as Refusal, RecoveryPolicy as Recovery, RestartLimit as Restarts,
+    ServiceOperation as Operation, ServiceState as State, ban_from_current_nodes as leave,
+};
 
 /// Compiles the domains and policies of a configuration, then runs [`schedule`] on the result.
 #[must_use]
@@ -99,9 +98,6 @@ pub enum RecoveryPolicy {
     Disable,
 }
 
-#[doc(hidden)]
-pub use self::RecoveryPolicy as Recovery;
-
 /// The limit on restarts of a service on one node.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct RestartLimit {
@@ -110,9 +106,6 @@ pub struct RestartLimit {
     /// The length of the sliding window.
     pub per: Duration,
 }
-
-#[doc(hidden)]
-pub use self::RestartLimit as Restarts;
 
 /// The position of a group member in a service tree.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -134,9 +127,6 @@ pub enum FailurePolicy {
     /// This branch recovers, and the service goes on without it if it cannot.
     NonCritical,
 }
-
-#[doc(hidden)]
-pub use self::FailurePolicy as Bond;
 
 #[cfg(test)]
 mod tests;

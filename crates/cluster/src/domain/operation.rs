@@ -10,13 +10,14 @@ use thiserror::Error;
 
 use super::state::{ServiceState, primitives, state};
 use super::{Policy, plan};
+use crate::commands;
+use crate::commands::draft::{find, unused_name};
+use crate::commands::{CommandError, ConfigurationChange};
 use crate::configuration::{Configuration, Location, Role, Service};
 use crate::history::Report;
 use crate::plan::{Plan, Task};
 use crate::score::Score;
 use crate::status::{JoinState, Status, Timestamp};
-use crate::words::draft::{find, unused_name};
-use crate::words::{self, CommandError, ConfigurationChange};
 
 /// A `clusvcadm`-style operation on a service.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -117,7 +118,7 @@ pub fn operate(
     }
     let mut change = match operation {
         ServiceOperation::Enable => enable(configuration, service)?,
-        ServiceOperation::Disable => words::edit(configuration, &to_arguments(&["resource", "disable", id]))?,
+        ServiceOperation::Disable => commands::edit(configuration, &to_arguments(&["resource", "disable", id]))?,
         _ => ConfigurationChange { configuration: configuration.clone(), ..ConfigurationChange::default() },
     };
     match operation {
@@ -158,7 +159,7 @@ fn to_arguments(arguments: &[&str]) -> Vec<String> {
 }
 
 fn enable(configuration: &Configuration, service: &Service) -> Result<ConfigurationChange, CommandError> {
-    let mut change = words::edit(configuration, &to_arguments(&["resource", "enable", &service.id]))?;
+    let mut change = commands::edit(configuration, &to_arguments(&["resource", "enable", &service.id]))?;
     let is_autostart_off = configuration.policies.get(&service.id).and_then(|it| it.starts_itself) == Some(false);
     let services = &mut change.configuration.services;
     if let Some(service) = services.iter_mut().find(|it| it.id == service.id && is_autostart_off) {
@@ -231,7 +232,7 @@ pub fn ban_from_current_nodes(
     for owner in &owners {
         let mut arguments = to_arguments(&["resource", "ban", id, owner]);
         arguments.extend(is_for_promoted.then(|| "--promoted".to_owned()));
-        let next = words::edit(&change.configuration, &arguments)?;
+        let next = commands::edit(&change.configuration, &arguments)?;
         change.hints.extend(next.hints);
         change.configuration = next.configuration;
     }

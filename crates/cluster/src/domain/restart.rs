@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 
 use super::OperationRefusal;
 use super::state::primitives;
+use crate::commands::draft::{find, find_mut, root, unused_name};
 use crate::configuration::{Configuration, Location, Role, ServiceKind};
 use crate::plan::Plan;
 use crate::score::Score;
-use crate::words::draft::{find, find_mut, root, unused_name};
 
 /// A restart of a service, as two configuration changes: one stops it, and one starts it.
 #[derive(Clone, Debug)]

@@ -14,10 +14,10 @@ use std::collections::BTreeSet;
 use std::fmt;
 
 use super::{Policy, RecoveryPolicy, ServiceOperation, plan};
+use crate::commands::draft::all;
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
 use crate::plan::{Placement, Plan, Task};
 use crate::status::{OperationRecord, Status, Timestamp};
-use crate::words::draft::all;
 
 /// The state of a service, in rgmanager's terms.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use super::*;
+use crate::commands;
 use crate::configuration::Configuration;
 use crate::history::Report;
 use crate::plan::Task;
 use crate::state::Incarnation;
 use crate::state::{ClusterState, Entry, LeaderId, Revision};
 use crate::status::OperationRecord;
-use crate::words;
 
 /// A simulated cluster whose agents succeed unless a test makes them fail.
 struct Simulation {
@@ -32,7 +32,7 @@ impl Simulation {
     fn new(up: &str, lines: &str) -> Self {
         let nodes: String = ('a'..='g').map(|node| format!("node add {node}\n")).collect();
         let text = format!("{nodes}property set stonith-enabled=false\n{lines}");
-        let configuration = words::load(&Configuration::default(), &text).unwrap().configuration;
+        let configuration = commands::load(&Configuration::default(), &text).unwrap().configuration;
         let mut simulation = Self {
             configuration,
             state: ClusterState::default(),
@@ -179,7 +179,7 @@ impl Simulation {
     }
 
     fn run_command(&mut self, line: &str) {
-        self.configuration = words::load(&self.configuration, line).unwrap().configuration;
+        self.configuration = commands::load(&self.configuration, line).unwrap().configuration;
         self.settle();
     }
 }

@@ -5,9 +5,9 @@
 //! becomes its own group, ordered after and colocated with its parent.
 
 use super::{FailurePolicy, Policy};
+use crate::commands::draft::unused_name;
 use crate::configuration::{Colocation, Configuration, Meta, OrderConstraint, Service, ServiceKind};
 use crate::score::Score;
-use crate::words::draft::unused_name;
 
 /// Agent types in start order. Types that are not listed start last.
 const START_ORDER: [&[&str]; 9] = [

@@ -6,11 +6,11 @@
 
 use super::state::primitives;
 use super::{FailurePolicy, Policy, RecoveryPolicy, RestartLimit};
+use crate::commands::draft::root;
 use crate::configuration::Configuration;
 use crate::history::is_failure;
 use crate::score::Score;
 use crate::status::{NodeStatus, OperationRecord};
-use crate::words::draft::root;
 
 /// Sets the fail count from the restart window after a failed monitor. `record` must already be counted, but not yet be
 /// in the node's history.

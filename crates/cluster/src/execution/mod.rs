@@ -11,10 +11,10 @@
 //!
 //! `schedule` computes the plan. `manager` runs agents and carries messages.
 
-mod errand;
-pub mod inquiry;
+pub mod in_flight;
 pub mod node;
-pub mod round;
+mod requests;
+pub mod transition;
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -26,13 +26,17 @@ use super::configuration::{Configuration, Meta, Service, ServiceKind};
 use super::state::LeaderId;
 use super::status::{ParameterDigests, Status};
 
-#[doc(hidden)]
-pub use self::InFlightQuery as Inquiry;
-#[doc(hidden)]
-pub use self::Transition as Round;
-pub use inquiry::InFlightQuery;
+pub use in_flight::InFlightQuery;
 pub use node::Executor;
-pub use round::Transition;
+pub use transition::Transition;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    InFlightQuery as Inquiry, ManagementMode as Care, NodeOperation as Wish, NodeRequest as Demand,
+    OperationId as Ticket, OperationKey as Key, ResultContext as Terms, Transition as Round, in_flight as inquiry,
+    management_modes as cares, transition as round,
+};
 
 /// The unique id of a request to a node. Ids of later leaders and transitions compare greater.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -45,9 +49,6 @@ pub struct OperationId {
     pub step: usize,
 }
 
-#[doc(hidden)]
-pub use self::OperationId as Ticket;
-
 /// A request from the leader to a node, for one step of a transition.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct NodeRequest {
@@ -58,9 +59,6 @@ pub struct NodeRequest {
     /// The requested operation.
     pub wish: NodeOperation,
 }
-
-#[doc(hidden)]
-pub use self::NodeRequest as Demand;
 
 /// An operation that the leader can request of a node.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -78,9 +76,6 @@ pub enum NodeOperation {
     Cancel(OperationKey),
 }
 
-#[doc(hidden)]
-pub use self::NodeOperation as Wish;
-
 /// The data that is recorded with an operation's result, for the scheduler.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ResultContext {
@@ -94,9 +89,6 @@ pub struct ResultContext {
     #[serde(default)]
     pub joins: Option<u64>,
 }
-
-#[doc(hidden)]
-pub use self::ResultContext as Terms;
 
 impl ResultContext {
     /// Creates terms with only an expected exit code.
@@ -117,9 +109,6 @@ pub struct OperationKey {
     pub interval: Duration,
 }
 
-#[doc(hidden)]
-pub use self::OperationKey as Key;
-
 /// The extent to which the manager may act on a service.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum ManagementMode {
@@ -131,9 +120,6 @@ pub enum ManagementMode {
     /// The service is in maintenance: only probes are allowed.
     None,
 }
-
-#[doc(hidden)]
-pub use self::ManagementMode as Care;
 
 /// The primitives that are unmanaged or in maintenance on `node`, for its [`Executor`]. All others are managed.
 #[must_use]
@@ -160,9 +146,6 @@ pub fn management_modes(
     }
     modes
 }
-
-#[doc(hidden)]
-pub use self::management_modes as cares;
 
 /// A primitive with its enclosing groups and clones, outermost first.
 #[derive(Clone, Debug)]

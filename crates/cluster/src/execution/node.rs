@@ -18,7 +18,7 @@ mod service;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::inquiry::InFlight;
+use super::in_flight::InFlight;
 use super::{ManagementMode, NodeOperation, NodeRequest, OperationId, OperationKey};
 use crate::agent::{AgentCall, AgentResult};
 use crate::configuration::Configuration;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::node::{Action as NodeAction, Event as NodeEvent};
-use super::round::{Action, ConcurrencyLimits, Event, TransitionEnd};
+use super::transition::{Action, ConcurrencyLimits, Event, TransitionEnd};
 use super::*;
 use crate::agent::AgentResult;
 use crate::configuration::{

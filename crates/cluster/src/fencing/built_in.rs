@@ -9,6 +9,10 @@ use super::metadata::{FenceMetadata, FenceParameter, SupportedAction};
 use super::parameters::FenceParameters;
 use crate::cib::values::{boolean, duration};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::is_built_in as is_one;
+
 /// The name of the poison pill agent. Each node polls its slot on a shared disk, and resets itself if the slot orders
 /// that.
 pub const POISON_PILL: &str = "poison-pill";
@@ -30,9 +34,6 @@ const TIMEOUT_MARGIN: Duration = Duration::from_secs(10);
 pub fn is_built_in(agent: &str) -> bool {
     agent == POISON_PILL || agent == WATCHDOG
 }
-
-#[doc(hidden)]
-pub use self::is_built_in as is_one;
 
 /// The metadata of a built-in fence agent; `None` for other agents.
 pub(super) fn metadata(agent: &str) -> Option<FenceMetadata> {

@@ -11,6 +11,10 @@ use super::hosts::PlugList;
 use super::parameters::FenceParameters;
 use shimai_model::time::Instant;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{FenceCall as Call, FenceResult as Answer, PowerState as Power};
+
 /// How long to wait for a result beyond the call's timeout. An agent that hangs in the kernel cannot be killed.
 const RESULT_GRACE: Duration = Duration::from_secs(5);
 
@@ -36,9 +40,6 @@ pub struct FenceCall {
     pub timeout: Duration,
 }
 
-#[doc(hidden)]
-pub use self::FenceCall as Call;
-
 /// The result of a fence agent call.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FenceResult {
@@ -57,9 +58,6 @@ pub enum FenceResult {
     Failed(String),
 }
 
-#[doc(hidden)]
-pub use self::FenceResult as Answer;
-
 /// A node's power state, as reported by a fence agent's `status` action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum PowerState {
@@ -68,9 +66,6 @@ pub enum PowerState {
     /// The node is off.
     Off,
 }
-
-#[doc(hidden)]
-pub use self::PowerState as Power;
 
 impl FenceResult {
     /// Whether the agent exited with 0.

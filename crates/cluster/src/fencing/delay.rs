@@ -11,6 +11,10 @@ use crate::configuration::{Configuration, Meta, Role, Service, ServiceKind};
 use crate::plan::Plan;
 use crate::score::Score;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::PartitionSide as Side;
+
 /// One side of a partition, with the properties that rank it in a fence race.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct PartitionSide<'a> {
@@ -21,9 +25,6 @@ pub struct PartitionSide<'a> {
     /// The node's name; the first one if the side has several nodes.
     pub name: &'a str,
 }
-
-#[doc(hidden)]
-pub use self::PartitionSide as Side;
 
 impl PartitionSide<'_> {
     /// Whether this side fences immediately while `other` waits. With the same information, this is true for exactly

@@ -22,6 +22,10 @@ use crate::cib::values::{boolean, duration};
 use crate::configuration::{Configuration, Role, Service, ServiceKind};
 use crate::score::Score;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{ActionOptions as Manner, FenceDevice as Device, FenceVerb as Verb};
+
 /// The name of the device option whose only value is [`UNFENCING`].
 pub const PROVIDES: &str = "provides";
 
@@ -58,9 +62,6 @@ pub enum FenceVerb {
     /// Check that the device responds.
     Monitor,
 }
-
-#[doc(hidden)]
-pub use self::FenceVerb as Verb;
 
 impl FenceVerb {
     const ALL: [Self; 6] = [Self::Reboot, Self::Off, Self::On, Self::List, Self::Status, Self::Monitor];
@@ -132,9 +133,6 @@ pub struct ActionOptions {
     pub attempts: Option<u32>,
 }
 
-#[doc(hidden)]
-pub use self::ActionOptions as Manner;
-
 /// The delay before a device fences a node.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Delays {
@@ -171,9 +169,6 @@ pub struct FenceDevice {
     /// The agent's metadata; `None` if it could not be queried.
     pub metadata: Option<FenceMetadata>,
 }
-
-#[doc(hidden)]
-pub use self::FenceDevice as Device;
 
 impl FenceDevice {
     /// Parses the parameters of a device.

@@ -4,6 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::PlugList as Listing;
+
 /// The `pcmk_host_*` options of a fence device.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Hosts {
@@ -46,9 +50,6 @@ impl HostCheck {
 /// The output of a fence agent's `list` action: each plug with its aliases.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct PlugList(pub BTreeMap<String, Vec<String>>);
-
-#[doc(hidden)]
-pub use self::PlugList as Listing;
 
 impl PlugList {
     /// Parses the output of `list`. Each line has a plug, followed by its aliases.

@@ -4,11 +4,11 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::call::{CallPurpose, FenceCall, FenceResult, PowerState};
-use super::case::{LevelProgress, OperationStage, StepState};
 use super::delay::mix;
 use super::device::{FenceDevice, FenceVerb};
 use super::hosts::HostCheck;
 use super::machine::{Action, Fencer};
+use super::operation::{LevelProgress, OperationStage, StepState};
 use super::report::{
     Attempt, AttemptOutcome, Confirmation, ConfirmationSource, FenceFailure, FenceOutcome, FenceReport,
 };

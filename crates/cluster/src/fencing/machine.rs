@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
 use super::call::{CallPurpose, CallQueue, FenceCall, FenceResult};
-use super::case::{FenceOperation, OperationStage};
 use super::device::{FenceDevice, FenceVerb};
 use super::hosts::{HostCheck, PlugList};
+use super::operation::{FenceOperation, OperationStage};
 use super::report::{
     Confirmation, ConfirmationSource, FenceOutcome, FenceRecord, FenceRefusal, FenceReport, VoidReason,
 };
@@ -27,6 +27,10 @@ use super::steps::FenceAction;
 use super::topology::FencingLevel;
 use crate::state::Incarnation;
 use shimai_model::time::Instant;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{FenceRequest as Request, Fencer as Fencing, FencingSettings as Setup};
 
 /// The maximum number of history records. One fencing operation makes one record, however often it is retried.
 const HISTORY_MAX: usize = 100;
@@ -46,9 +50,6 @@ pub struct FencingSettings {
     /// The number of passes through all levels before a request fails.
     pub rounds_max: u32,
 }
-
-#[doc(hidden)]
-pub use self::FencingSettings as Setup;
 
 impl Default for FencingSettings {
     fn default() -> Self {
@@ -76,9 +77,6 @@ pub struct FenceRequest {
     /// The seed for the random part of the delays.
     pub chance: u64,
 }
-
-#[doc(hidden)]
-pub use self::FenceRequest as Request;
 
 /// An input to the fencing state machine.
 #[derive(Clone, Debug)]
@@ -143,9 +141,6 @@ pub struct Fencer {
     pub(super) confirmations: BTreeMap<String, Confirmation>,
     pub(super) history: VecDeque<FenceRecord>,
 }
-
-#[doc(hidden)]
-pub use self::Fencer as Fencing;
 
 impl Fencer {
     /// Processes an event and appends the resulting actions.

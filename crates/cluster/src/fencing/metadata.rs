@@ -9,6 +9,13 @@ use thiserror::Error;
 
 use super::parameters::normalize;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    FenceMetadata as Metadata, FenceMetadataError as MetadataError, FenceParameter as Parameter,
+    SupportedAction as Offer,
+};
+
 /// Why a fence agent's metadata cannot be parsed.
 #[derive(Debug, Error)]
 pub enum FenceMetadataError {
@@ -25,9 +32,6 @@ pub enum FenceMetadataError {
     Missing(&'static str),
 }
 
-#[doc(hidden)]
-pub use self::FenceMetadataError as MetadataError;
-
 /// The parsed metadata of a fence agent.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceMetadata {
@@ -41,9 +45,6 @@ pub struct FenceMetadata {
     /// The actions that the agent supports.
     pub actions: Vec<SupportedAction>,
 }
-
-#[doc(hidden)]
-pub use self::FenceMetadata as Metadata;
 
 /// One parameter in a fence agent's metadata.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -63,9 +64,6 @@ pub struct FenceParameter {
     pub description: String,
 }
 
-#[doc(hidden)]
-pub use self::FenceParameter as Parameter;
-
 /// An action that a fence agent supports.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct SupportedAction {
@@ -74,9 +72,6 @@ pub struct SupportedAction {
     /// For `on`: whether every node must be unfenced with it before it takes part in the cluster.
     pub is_automatic: bool,
 }
-
-#[doc(hidden)]
-pub use self::SupportedAction as Offer;
 
 impl FenceMetadata {
     /// Parses the output of an agent's `metadata` action.

@@ -4,13 +4,13 @@
 
 pub mod built_in;
 pub mod call;
-mod case;
 pub mod delay;
 pub mod device;
 pub mod hosts;
 mod level;
 pub mod machine;
 pub mod metadata;
+mod operation;
 pub mod parameters;
 pub mod pattern;
 mod power;

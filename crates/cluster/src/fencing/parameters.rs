@@ -8,15 +8,16 @@ use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{FenceParameters as Parameters, mask_secret as shown};
+
 /// What is shown instead of a secret.
 const MASK: &str = "********";
 
 /// Parameters by name. Printing them shows no secret.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct FenceParameters(pub BTreeMap<String, String>);
-
-#[doc(hidden)]
-pub use self::FenceParameters as Parameters;
 
 impl fmt::Debug for FenceParameters {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -39,9 +40,6 @@ impl fmt::Display for FenceParameters {
 pub fn mask_secret<'a>(name: &str, value: &'a str) -> &'a str {
     if is_secret(name) && secret_file(value).is_none() { MASK } else { value }
 }
-
-#[doc(hidden)]
-pub use self::mask_secret as shown;
 
 /// Whether a parameter of this name holds a secret, such as a password or token.
 #[must_use]

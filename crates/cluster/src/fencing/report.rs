@@ -8,6 +8,13 @@ use super::device::FenceVerb;
 use crate::state::Incarnation;
 use shimai_model::time::Instant;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    Attempt as Try, AttemptOutcome as Outcome, ConfirmationSource as Proof, FenceFailure as Failure,
+    FenceOutcome as End, FenceRecord as Record, FenceRefusal as Refusal, FenceReport as Report,
+};
+
 /// A result that the fencing state machine reports.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceReport {
@@ -38,9 +45,6 @@ pub enum FenceReport {
     },
 }
 
-#[doc(hidden)]
-pub use self::FenceReport as Report;
-
 /// Why a fencing operation has become obsolete.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum VoidReason {
@@ -60,9 +64,6 @@ pub enum FenceRefusal {
     /// The request cannot be withdrawn, because a device is already fencing the node.
     TooLate,
 }
-
-#[doc(hidden)]
-pub use self::FenceRefusal as Refusal;
 
 /// The confirmation that a node is fenced. It applies to one incarnation, and is removed when a later one is seen.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -88,9 +89,6 @@ pub enum ConfirmationSource {
     Operator(String),
 }
 
-#[doc(hidden)]
-pub use self::ConfirmationSource as Proof;
-
 /// A failed pass through all fencing levels of a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct FenceFailure {
@@ -105,9 +103,6 @@ pub struct FenceFailure {
     /// The attempts of this pass.
     pub attempts: Vec<Attempt>,
 }
-
-#[doc(hidden)]
-pub use self::FenceFailure as Failure;
 
 /// One attempt of a fence action on one device.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -124,9 +119,6 @@ pub struct Attempt {
     pub took: Duration,
 }
 
-#[doc(hidden)]
-pub use self::Attempt as Try;
-
 /// The outcome of one attempt of a fence action.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AttemptOutcome {
@@ -139,9 +131,6 @@ pub enum AttemptOutcome {
     /// The device does not exist or cannot be used, for this reason.
     Unusable(&'static str),
 }
-
-#[doc(hidden)]
-pub use self::AttemptOutcome as Outcome;
 
 /// A finished fencing operation in the history.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -164,9 +153,6 @@ pub struct FenceRecord {
     pub attempts: Vec<Attempt>,
 }
 
-#[doc(hidden)]
-pub use self::FenceRecord as Record;
-
 /// The outcome of a fencing operation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum FenceOutcome {
@@ -177,9 +163,6 @@ pub enum FenceOutcome {
     /// The operation became obsolete.
     Void(VoidReason),
 }
-
-#[doc(hidden)]
-pub use self::FenceOutcome as End;
 
 impl fmt::Display for FenceReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

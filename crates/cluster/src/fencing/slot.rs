@@ -23,14 +23,18 @@ use thiserror::Error;
 use crate::grants::QuorumMark;
 use crate::state::{Charter, Incarnation};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    PoisonPill as Order, SLOT_BLOCKS as PLACE_BLOCKS, SelfFenceAction as Ending, SlotDirectory as Directory,
+    SlotHeartbeat as Life,
+};
+
 /// The block size in bytes, which is the largest sector size of any disk.
 pub const BLOCK: usize = 4096;
 
 /// The number of blocks per node: order, life and mark.
 pub const SLOT_BLOCKS: u64 = 3;
-
-#[doc(hidden)]
-pub use self::SLOT_BLOCKS as PLACE_BLOCKS;
 
 const MAGIC: &[u8; 8] = b"shimaiPP";
 const VERSION: u32 = 2;
@@ -69,9 +73,6 @@ pub struct SlotDirectory {
     pub names: Vec<String>,
 }
 
-#[doc(hidden)]
-pub use self::SlotDirectory as Directory;
-
 /// A poison pill: an order to a node to reset or power off itself.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PoisonPill {
@@ -85,9 +86,6 @@ pub struct PoisonPill {
     pub by: String,
 }
 
-#[doc(hidden)]
-pub use self::PoisonPill as Order;
-
 /// How a node stops itself when it is fenced.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum SelfFenceAction {
@@ -96,9 +94,6 @@ pub enum SelfFenceAction {
     /// The machine powers off.
     Off,
 }
-
-#[doc(hidden)]
-pub use self::SelfFenceAction as Ending;
 
 /// A node's heartbeat block, which shows that it is polling its slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -114,9 +109,6 @@ pub struct SlotHeartbeat {
     /// The number of the order that the node is executing; 0 if none.
     pub taken: u64,
 }
-
-#[doc(hidden)]
-pub use self::SlotHeartbeat as Life;
 
 impl SlotDirectory {
     /// The number of a node's order block. Its life and mark blocks follow.

@@ -11,6 +11,10 @@ use serde::{Deserialize, Serialize};
 use super::device::{FenceDevice, FenceVerb};
 use shimai_model::mutants::Mutant;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::FenceAction as Wish;
+
 /// The requested fence action.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum FenceAction {
@@ -19,9 +23,6 @@ pub enum FenceAction {
     /// Stop the node and leave it off.
     Off,
 }
-
-#[doc(hidden)]
-pub use self::FenceAction as Wish;
 
 impl FenceAction {
     /// The corresponding fence agent action.

@@ -10,6 +10,10 @@ use thiserror::Error;
 
 use super::pattern::{Pattern, PatternError};
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{FencingLevel as Level, LevelTarget as Target};
+
 /// The highest level index.
 const INDEX_MAX: u8 = 9;
 
@@ -23,9 +27,6 @@ pub struct FencingLevel {
     /// The device names, in the order in which they are used.
     pub devices: Vec<String>,
 }
-
-#[doc(hidden)]
-pub use self::FencingLevel as Level;
 
 /// The nodes that a fencing level applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -42,9 +43,6 @@ pub enum LevelTarget {
         value: String,
     },
 }
-
-#[doc(hidden)]
-pub use self::LevelTarget as Target;
 
 /// Why a fencing level is invalid.
 #[derive(Clone, Debug, PartialEq, Eq, Error)]

@@ -16,6 +16,10 @@ use super::hosts::HostCheck;
 use crate::configuration::Configuration;
 use crate::status::Status;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::is_in_progress as is_under_way;
+
 /// The node attribute that says why a node is not unfenced. The join sets it, so that no plan sees the node without it,
 /// and the node removes it.
 pub const NOT_UNFENCED: &str = "#not-unfenced";
@@ -41,9 +45,6 @@ pub fn is_in_progress(status: &Status) -> bool {
         .values()
         .any(|node| node.is_member && node.attributes.get(NOT_UNFENCED).is_some_and(|it| it == JUST_JOINED))
 }
-
-#[doc(hidden)]
-pub use self::is_in_progress as is_under_way;
 
 /// One warning for each node that is not unfenced, with the reason.
 #[must_use]

@@ -13,8 +13,8 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use super::lease::{LeaseTiming, Permit, Renewal, RenewalReply};
+use super::lease_state::{HolderContext, LeaseState, RoleStep};
 use super::record::{GrantEntry, Grantee};
-use super::seat::{HolderContext, LeaseState, RoleStep};
 use crate::state::{ClusterState, Incarnation};
 use shimai_model::ids::Ticket;
 use shimai_model::mutants::Mutant;

@@ -18,50 +18,31 @@
 mod holder;
 mod leader;
 mod lease;
-mod pair;
+mod lease_state;
+mod quorum_disk;
 mod record;
-mod register;
-mod seat;
+mod two_node;
 
-#[doc(hidden)]
-pub use self::FailoverMethod as Means;
-#[doc(hidden)]
-pub use self::ForcedGrant as Forced;
-#[doc(hidden)]
-pub use self::GenerationChain as Fork;
-#[doc(hidden)]
-pub use self::GrantEntry as Entry;
-#[doc(hidden)]
-pub use self::GrantLedger as Ledger;
-#[doc(hidden)]
-pub use self::GrantRefusal as Refusal;
-#[doc(hidden)]
-pub use self::HolderClaim as Claim;
-#[doc(hidden)]
-pub use self::LeaseTiming as Timing;
-#[doc(hidden)]
-pub use self::QuorumMark as Mark;
-#[doc(hidden)]
-pub use self::RenewalReply as Answer;
-#[doc(hidden)]
-pub use self::RoleStep as Step;
-#[doc(hidden)]
-pub use self::SELF_STOP_TIMEOUT as SELF_STOP;
-#[doc(hidden)]
-pub use self::TwoNodeFailover as Pair;
-#[doc(hidden)]
-pub use self::missing_incarnation as forgotten_start;
 pub use holder::{Action as HolderAction, Event as HolderEvent, Holder, SELF_STOP_TIMEOUT, Settings as HolderSettings};
 pub use leader::{Action as LeaderAction, Event as LeaderEvent, Leader};
 pub use lease::{LeaseTiming, Permit, Renewal, RenewalReply, TimingError};
-pub use pair::{
+pub use lease_state::RoleStep;
+pub use quorum_disk::{QuorumMark, Vote};
+pub use record::{ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record};
+pub use shimai_model::mutants::mutant;
+pub use two_node::{
     Action as PairAction, Event as PairEvent, FailoverMethod, TwoNodeFailover, View as PairView, goes_first,
     missing_incarnation,
 };
-pub use record::{ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record};
-pub use register::{QuorumMark, Vote};
-pub use seat::RoleStep;
-pub use shimai_model::mutants::mutant;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    FailoverMethod as Means, ForcedGrant as Forced, GenerationChain as Fork, GrantEntry as Entry,
+    GrantLedger as Ledger, GrantRefusal as Refusal, HolderClaim as Claim, LeaseTiming as Timing, QuorumMark as Mark,
+    RenewalReply as Answer, RoleStep as Step, SELF_STOP_TIMEOUT as SELF_STOP, TwoNodeFailover as Pair,
+    missing_incarnation as forgotten_start,
+};
 
 /// Returns the next UUID for a new generation, from a pseudo-random sequence that does not repeat.
 ///

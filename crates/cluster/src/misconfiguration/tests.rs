@@ -8,14 +8,16 @@ use proptest::test_runner::RngSeed;
 
 use super::*;
 use crate::agent::{AgentCall, AgentResult};
+use crate::commands;
+use crate::commands::ConfigurationChange;
 use crate::configuration::Role;
-use crate::execution::round::{self, ConcurrencyLimits};
+use crate::execution::transition;
+use crate::execution::transition::ConcurrencyLimits;
 use crate::execution::{Executor, Transition, node};
 use crate::history::Report;
 use crate::plan::{Plan, Task};
 use crate::state::{ClusterState, Entry, Incarnation, LeaderId, Revision};
 use crate::status::Timestamp;
-use crate::words::{self, ConfigurationChange};
 use crate::{effective, schedule};
 use shimai_model::time::Instant;
 
@@ -75,11 +77,11 @@ impl Cluster {
             ("rollback", back) => self.state.revisions.iter().rev().nth(back.parse().unwrap()).map(|revision| {
                 ConfigurationChange { configuration: revision.configuration.clone(), ..ConfigurationChange::default() }
             }),
-            ("replace", text) => words::import(&before, text, true).ok(),
-            _ => words::load(&before, text).ok(),
+            ("replace", text) => commands::import(&before, text, true).ok(),
+            _ => commands::load(&before, text).ok(),
         };
         let Some(mut change) = change else { return };
-        if words::review(&before, &mut change).is_ok() {
+        if commands::review(&before, &mut change).is_ok() {
             let ConfigurationChange { configuration, sentence: description, .. } = change;
             let revision = Revision { number: 0, at: Timestamp(0), by: String::new(), description, configuration };
             self.state.apply(LeaderId::default(), &Entry::Configure { from: self.state.revision(), revision }).unwrap();
@@ -112,7 +114,7 @@ impl Cluster {
                 ConcurrencyLimits::default(),
             );
             self.transition = Some(transition);
-            self.drive_transition(round::Event::Tick);
+            self.drive_transition(transition::Event::Tick);
         }
     }
 
@@ -120,16 +122,17 @@ impl Cluster {
         schedule(&effective::configuration(&self.state), &effective::status(&self.state, true), Timestamp(0))
     }
 
-    fn drive_transition(&mut self, event: round::Event<'_>) {
+    fn drive_transition(&mut self, event: transition::Event<'_>) {
         let mut actions = Vec::new();
         self.transition.iter_mut().for_each(|transition| transition.handle(self.now, event.clone(), &mut actions));
         self.transition.take_if(|transition| transition.end().is_some());
         for action in actions {
             match action {
-                round::Action::Demand { node, demand: request } | round::Action::Turn { node, demand: request } => {
+                transition::Action::Demand { node, demand: request }
+                | transition::Action::Turn { node, demand: request } => {
                     self.drive_executor(usize::from(node == NODES[1]), node::Event::Demand(request));
                 }
-                round::Action::Propose(report) => self.record(&report),
+                transition::Action::Propose(report) => self.record(&report),
                 other => panic!("{other:?}"),
             }
         }
@@ -158,7 +161,7 @@ impl Cluster {
             self.executors[node_index].forget_deleted(&configuration, report);
             self.drive_executor(node_index, node::Event::Recorded(report));
         }
-        self.drive_transition(round::Event::Report(report));
+        self.drive_transition(transition::Event::Report(report));
     }
 
     fn role(&self, service: &str, node_index: usize) -> Role {

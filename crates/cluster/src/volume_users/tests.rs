@@ -1,13 +1,14 @@
 //! Implied constraints in plans and in listings.
 
 use super::*;
+use crate::commands;
+use crate::commands::ParsedCommand;
 use crate::effective::tests::state;
 use crate::history::Report;
 use crate::plan::Plan;
 use crate::state::{Entry, LeaderId};
 use crate::status::Timestamp;
-use crate::words::{self, ParsedCommand};
-use crate::{doubt, schedule};
+use crate::{schedule, self_stop};
 
 const VOLUME: &str = "property set stonith-enabled=false\nresource create data volume promotable\n";
 const FILES: &str = "resource create files mount volume=data directory=/srv";
@@ -26,7 +27,7 @@ fn comes_before(plan: &Plan, first: usize, then: usize) -> bool {
 
 fn command_output(text: &str, line: &str) -> String {
     let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
-    match words::read(&effective::written(&state(&format!("{VOLUME}{text}"))), &arguments) {
+    match commands::read(&effective::written(&state(&format!("{VOLUME}{text}"))), &arguments) {
         Ok(ParsedCommand::Show(text)) => text,
         other => panic!("{other:?}"),
     }
@@ -85,5 +86,5 @@ fn stored_order_in_the_opposite_direction_gets_a_warning_and_no_cycle() {
 #[test]
 fn address_in_the_group_of_a_user_is_bound_to_the_lease_of_the_volume() {
     let state = state(&format!("{VOLUME}{FILES} --group g\nresource create front vip address=192.0.2.1 --group g"));
-    assert_eq!(Vec::from_iter(doubt::lease_bound_services(&effective::configuration(&state))), ["files", "front"]);
+    assert_eq!(Vec::from_iter(self_stop::lease_bound_services(&effective::configuration(&state))), ["files", "front"]);
 }

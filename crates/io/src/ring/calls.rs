@@ -12,7 +12,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use io_uring::types::Timespec;
 
-use super::flight::{InFlight, ZeroMethod};
+use super::in_flight::{InFlight, ZeroMethod};
 use super::operation::{FallocateMode, OpKey, Operation, Pieces, Span};
 use super::pinned::{FreeList, Pinned, VECTORS_MAX};
 use crate::buffer::{BufferPool, Chunk};

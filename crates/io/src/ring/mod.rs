@@ -26,11 +26,11 @@
 //! The caller decides which operations to start, and in which order.
 
 mod calls;
+mod completion;
 mod driver;
-mod flight;
 mod helper;
-mod judge;
-mod now;
+mod in_flight;
+mod nonblocking;
 mod operation;
 mod pinned;
 #[cfg(test)]
@@ -49,14 +49,18 @@ use slab::Slab;
 
 use self::calls::{Call, SocketCall, Submission};
 use self::driver::Driver;
-use self::flight::{InFlight, LINKED, Step};
 use self::helper::{Helper, Job};
-pub use self::now::receive_now;
+use self::in_flight::{InFlight, LINKED, Step};
+pub use self::nonblocking::receive_now;
 pub use self::operation::{Completion, FallocateMode, OpKey, Operation, Outcome, Pieces, Refused, RingError, Span};
 use self::pinned::FreeList;
 use self::validate::why_invalid;
 use crate::backend::{self, Backend};
 use crate::descriptor::Descriptor;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::DROP_TIMEOUT as DROP_PATIENCE;
 
 /// The maximum number of operations in a ring, queued or in flight. No disk or socket benefits from that many, so
 /// callers have lower limits. A caller that reaches it retries after the next completion.
@@ -64,9 +68,6 @@ pub const OPERATIONS_MAX: usize = 16_384;
 
 /// How long dropping a ring waits for the kernel.
 pub const DROP_TIMEOUT: Duration = Duration::from_secs(60);
-
-#[doc(hidden)]
-pub use self::DROP_TIMEOUT as DROP_PATIENCE;
 
 /// User data of entries whose completion is ignored.
 const IGNORED: u64 = u64::MAX;

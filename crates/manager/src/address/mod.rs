@@ -16,16 +16,16 @@
 //!
 //! Not here: when an address is probed, announced or renewed (`cluster::address::holder`).
 
-mod keeper;
 mod neighbours;
 mod table;
+mod task;
 
 use std::io;
 
 use tokio::sync::{mpsc, oneshot};
 
 use shimai_cluster::address::Lease;
-use shimai_cluster::address::finding::OcfResult;
+use shimai_cluster::address::monitor::OcfResult;
 use shimai_cluster::address::parameters::VipParameters;
 use shimai_io::alarm::Alarm;
 use shimai_model::time::Instant;
@@ -61,7 +61,7 @@ impl Addresses {
     /// Outside of a runtime with time and I/O.
     pub fn begin() -> io::Result<Self> {
         let (requests, inbox) = mpsc::channel(REQUESTS_MAX);
-        tokio::spawn(keeper::AddressTask::open()?.run(inbox, Alarm::new()?));
+        tokio::spawn(task::AddressTask::open()?.run(inbox, Alarm::new()?));
         Ok(Self { requests })
     }
 

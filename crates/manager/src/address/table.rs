@@ -4,9 +4,9 @@ use std::fs;
 use std::io;
 use std::net::IpAddr;
 
-use shimai_cluster::address::finding::HostAddress;
 use shimai_cluster::address::holder::LIFETIME_SECONDS;
-use shimai_cluster::address::place::{Interface, VirtualIp};
+use shimai_cluster::address::interface::{Interface, VirtualIp};
+use shimai_cluster::address::monitor::HostAddress;
 use shimai_cluster::address::{LinkState, MacAddress};
 use shimai_io::netlink::{self, Address, Netlink};
 

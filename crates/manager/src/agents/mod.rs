@@ -25,11 +25,11 @@ mod loop_device;
 mod mount;
 mod mount_probe;
 mod mount_table;
+mod mount_users;
 mod processes;
+mod remnants;
 mod script;
 mod systemd;
-mod traces;
-mod users;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -45,6 +45,10 @@ use shimai_cluster::agent::name::AgentNameError;
 use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{AgentBackend as Performer, AgentHost as Host, agent_backend as performer};
 
 /// The timeout for an agent's `meta-data` action.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(30);
@@ -84,9 +88,6 @@ pub struct AgentHost {
     pub self_fence: Option<PathBuf>,
 }
 
-#[doc(hidden)]
-pub use self::AgentHost as Host;
-
 impl Default for AgentHost {
     fn default() -> Self {
         Self {
@@ -118,9 +119,6 @@ pub enum AgentBackend {
     Device,
 }
 
-#[doc(hidden)]
-pub use self::AgentBackend as Performer;
-
 /// The component that executes a call. An invalid agent name goes to [`AgentHost::run`], which reports it.
 #[must_use]
 pub fn agent_backend(call: &AgentCall) -> AgentBackend {
@@ -131,9 +129,6 @@ pub fn agent_backend(call: &AgentCall) -> AgentBackend {
         _ => AgentBackend::Agents,
     }
 }
-
-#[doc(hidden)]
-pub use self::agent_backend as performer;
 
 /// The reason why an agent's metadata is unavailable.
 #[derive(Debug, Error)]
@@ -275,5 +270,3 @@ impl AgentHost {
 
 #[cfg(test)]
 mod tests;
-#[cfg(all(test, feature = "system-tests"))]
-mod tests_systemd;

@@ -9,7 +9,7 @@ use super::AgentHost;
 use super::leftovers::MARKER_VAR;
 use super::processes::may_leave_processes;
 use crate::program::{self, LogLabel, Program, ProgramExit};
-use shimai_cluster::agent::answer::reason;
+use shimai_cluster::agent::result::reason;
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::status::code;
 

@@ -11,14 +11,14 @@
 //! Not here: storage (`store`), networking (`transport`), and joining a cluster (`joining`).
 
 mod ballots;
+mod dispatch;
 mod election;
 mod lost_peer;
+mod maintenance;
 mod network;
-mod reception;
-mod reign;
+mod term;
 #[cfg(test)]
 mod tests;
-mod upkeep;
 mod voters;
 
 use std::collections::BTreeMap;
@@ -38,27 +38,28 @@ use tokio::sync::{Notify, mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
 
-#[doc(hidden)]
-pub use self::AppliedEntry as Followed;
-#[doc(hidden)]
-pub use self::LeaderTerm as Reign;
-#[doc(hidden)]
-pub use self::RejectedCaller as TurnedAway;
+use super::heartbeat::HeartbeatSignal;
 use super::identity::{Identity, IdentityError, TlsSettings};
 use super::joining::Invitations;
-use super::pulse::HeartbeatSignal;
 pub use super::store::AppliedEntry;
 use super::store::{LogStore, StateMachine, Store, StoreError, Types};
 pub use super::transport::{CallError, PathState, PathStatus, RejectedCaller};
 use super::transport::{Lane, LocalIdentity, Transport};
 use crate::Boxed;
 use network::Network;
-pub use reign::{LeaderTerm, Leadership};
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
 use shimai_io::alarm::Alarm;
 use shimai_io::clock;
 use shimai_io::tcp::SocketError;
 use shimai_model::time::Instant;
+pub use term::{LeaderTerm, Leadership};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    AppliedEntry as Followed, LeaderTerm as Reign, MemberCall as Call, RaftTiming as Timing,
+    RejectedCaller as TurnedAway,
+};
 
 /// The timeout for a proposal, after which its outcome is reported as unknown.
 const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
@@ -98,9 +99,6 @@ pub struct RaftTiming {
     /// maximum election timeout plus another one anyway, so a value up to that sum does not delay an election.
     pub silence: Duration,
 }
-
-#[doc(hidden)]
-pub use self::RaftTiming as Timing;
 
 impl RaftTiming {
     /// Short timeouts, for networks without delays.
@@ -224,9 +222,6 @@ pub struct MemberCall {
     pub body: Vec<u8>,
     reply: oneshot::Sender<Result<Vec<u8>, String>>,
 }
-
-#[doc(hidden)]
-pub use self::MemberCall as Call;
 
 impl MemberCall {
     /// Sends the reply. If a call is dropped instead, the caller gets an error.

@@ -15,6 +15,10 @@ use shimai_cluster::fencing::hosts::{HostCheck, PlugList};
 use shimai_cluster::fencing::machine::Fencer;
 use shimai_cluster::fencing::parameters::secret_file;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::FencingFinding as Finding;
+
 /// The default timeout for a device action.
 const DEFAULT_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -28,9 +32,6 @@ pub struct FencingFinding {
     /// A description of the result.
     pub words: String,
 }
-
-#[doc(hidden)]
-pub use self::FencingFinding as Finding;
 
 impl fmt::Display for FencingFinding {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

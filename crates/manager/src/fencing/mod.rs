@@ -7,9 +7,13 @@
 
 pub mod agents;
 pub mod check;
-pub mod keeper;
 pub mod pill;
 pub mod service;
+pub mod slot_watcher;
 pub(super) mod unfencing;
 pub(super) mod watchdog;
-pub mod watcher;
+pub mod watchdog_feeder;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{slot_watcher as watcher, watchdog_feeder as keeper};

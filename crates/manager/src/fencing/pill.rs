@@ -26,6 +26,10 @@ use shimai_io::buffer::BufferPool;
 use shimai_io::{clock, random};
 use shimai_model::time::Instant;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::PillDisk as Disk;
+
 /// The interval at which a node reads its slot.
 pub(super) const INTERVAL: Duration = Duration::from_secs(1);
 
@@ -103,9 +107,6 @@ pub struct PillDisk {
     pool: BufferPool,
     directory: SlotDirectory,
 }
-
-#[doc(hidden)]
-pub use self::PillDisk as Disk;
 
 /// Allocates a slot on a disk for each node that has none. Creates the file if it is missing.
 ///

@@ -15,6 +15,10 @@ use shimai_cluster::fencing::report::FenceReport;
 use shimai_io::clock;
 use shimai_model::time::Instant;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::FencingService as Service;
+
 /// The longest sleep. A deadline that passes during a system suspend is noticed after at most this time.
 const SLEEP_MAX: Duration = Duration::from_secs(60);
 
@@ -27,9 +31,6 @@ pub struct FencingService {
     /// The number of configurations so far. An older one that becomes ready later is discarded.
     configurations: Arc<AtomicU64>,
 }
-
-#[doc(hidden)]
-pub use self::FencingService as Service;
 
 type Query = Box<dyn FnOnce(&Fencer, Instant) + Send>;
 

@@ -12,7 +12,7 @@
 use std::time::Duration;
 
 use crate::consensus::Consensus;
-use crate::outlook::has_recent_contact;
+use crate::status::has_recent_contact;
 use shimai_cluster::fencing::built_in::{guards_whole_node, timeout_of, watchdog_wait};
 use shimai_cluster::fencing::call::{FenceCall, FenceResult};
 use shimai_cluster::fencing::device::FenceVerb;

@@ -12,7 +12,7 @@
 //! written last. If a node never learns its assigned number, the next attempt replaces it. No commit waits for that
 //! number, because a member gets its vote only after it has the log.
 
-mod host;
+mod admission;
 mod token;
 
 use std::collections::BTreeMap;
@@ -29,19 +29,21 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 
-#[doc(hidden)]
-pub use self::JoinToken as Token;
 pub use super::identity::IdentityError;
 use super::identity::{self, Authority, Identity, NodeKey, PinnedVerifier, TlsSettings};
 pub use super::store::StoreError;
 use super::store::{Store, StoreHeader};
 use super::transport::{Frame, FrameKind, HANDSHAKE_TIMEOUT};
 use crate::Boxed;
-pub(super) use host::Invitations;
-pub use host::{AdmissionError, Invitation};
+pub(super) use admission::Invitations;
+pub use admission::{AdmissionError, Invitation};
 use shimai_cluster::state::{Charter, Entry, Incarnation, Member, MemberKind};
 use shimai_io::random::random_u64;
 pub use token::{JoinToken, TokenError};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{JoinToken as Token, NewMember as Newcomer, create_cluster as found};
 
 /// The timeout for a member's reply, which needs a commit.
 const REPLY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -59,9 +61,6 @@ pub struct NewMember {
     /// The addresses at which other members reach it, in order of preference.
     pub addresses: Vec<SocketAddr>,
 }
-
-#[doc(hidden)]
-pub use self::NewMember as Newcomer;
 
 /// The reason why a node has not become a member. It may retry.
 #[derive(Debug, Error)]
@@ -159,9 +158,6 @@ pub fn create_cluster(dir: &Path, cluster: &str, founder: &NewMember) -> Result<
     let head = StoreHeader::new(identity.cluster(), founder.node.clone(), number, epoch);
     Ok(Store::create(dir, head, entries)?)
 }
-
-#[doc(hidden)]
-pub use self::create_cluster as found;
 
 /// Joins this node to the cluster that issued the token. It receives the log after `Consensus::start`.
 ///

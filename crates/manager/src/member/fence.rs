@@ -4,10 +4,10 @@
 
 use std::time::Duration;
 
-use super::hands::unimplemented_result;
+use super::agent_runner::unimplemented_result;
 use super::{MemberTask, message};
 use crate::consensus;
-use crate::outlook;
+use crate::status;
 use shimai_cluster::agent::{AgentCall, AgentResult};
 use shimai_cluster::controller::{self, DeclinedStep};
 use shimai_cluster::effective;
@@ -17,9 +17,9 @@ use shimai_cluster::fencing::machine::{Event, FenceRequest, FencingSettings};
 use shimai_cluster::fencing::report::FenceReport;
 use shimai_cluster::fencing::steps::FenceAction;
 use shimai_cluster::history;
+use shimai_cluster::report::timeline::{FencingProgress, FencingStage};
 use shimai_cluster::state::{Entry, Incarnation};
 use shimai_cluster::status::code;
-use shimai_cluster::timeline::{FencingProgress, FencingStage};
 use shimai_io::clock;
 
 impl MemberTask {
@@ -76,7 +76,7 @@ impl MemberTask {
 
     /// Records a stage of fencing in the log, for operators.
     fn record_fencing_stage(&self, node: String, stage: FencingStage) {
-        let (by, at) = (self.node.clone(), outlook::now());
+        let (by, at) = (self.node.clone(), status::now());
         self.propose_until_committed(Entry::Fencing(FencingProgress { node, by, at, stage }), || None);
     }
 
@@ -95,7 +95,7 @@ impl MemberTask {
                 let report = history::Report::Fenced {
                     node: confirmation.node.clone(),
                     daemon: confirmation.incarnation,
-                    at: outlook::now(),
+                    at: status::now(),
                 };
                 self.propose_until_committed(Entry::Report(report), || None);
                 self.record_fencing_stage(confirmation.node, FencingStage::Succeeded(confirmation.source.to_string()));

@@ -11,16 +11,16 @@
 //!
 //! Not here: decisions (`cluster`).
 
-mod admission;
+mod actions;
+mod agent_runner;
+mod alerting;
 mod definitions;
-mod duel;
 mod fence;
-mod guard;
-mod hands;
 pub(crate) mod message;
-mod news;
-mod perform;
+mod self_fence;
 mod thread;
+mod two_node;
+mod unfence;
 mod veto;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -35,7 +35,7 @@ use super::address::Addresses;
 use super::agents::AgentHost;
 use super::consensus::{AppliedEntry, Consensus, Leadership, MemberCall};
 use super::fencing::service::FencingService;
-use super::fencing::watcher::SlotWatcher;
+use super::fencing::slot_watcher::SlotWatcher;
 use shimai_cluster::controller::volumes::ReplicaEvent;
 use shimai_cluster::controller::{
     self, ComputedPlan, Contact, Controller, LeaderTerm, MembershipView, POLL_INTERVAL, SelfStopOutcome,
@@ -73,7 +73,7 @@ enum TaskEvent {
     /// This node has applied everything that was committed while it had no contact with a majority.
     CaughtUp,
     /// An unfencing attempt has finished.
-    UnfenceFinished(admission::UnfenceAttempt),
+    UnfenceFinished(unfence::UnfenceAttempt),
     /// This node is now the only voter.
     SoleVoter,
     /// The result of starting to poll this node's slot on a shared disk.
@@ -109,7 +109,7 @@ pub(super) struct MemberContext {
     /// Publishes the state of the tie-breakers.
     pub(super) readiness: watch::Sender<TiebreakerState>,
     /// Where they read what runs on this node while it has no quorum.
-    pub(super) results: watch::Sender<shimai_cluster::isolation::LocalResults>,
+    pub(super) results: watch::Sender<shimai_cluster::report::isolation::LocalResults>,
 }
 
 /// The state of the member task.
@@ -133,7 +133,7 @@ pub(super) struct MemberTask {
     monitored_devices: BTreeSet<String>,
     addresses: Option<Addresses>,
     /// The address leases on this node, by service.
-    address_leases: BTreeMap<String, hands::AddressLease>,
+    address_leases: BTreeMap<String, agent_runner::AddressLease>,
     /// The number of lease lapses after which this node has not yet caught up with the log.
     lapses: usize,
     /// The configuration revision from which the fence devices were loaded.
@@ -144,12 +144,12 @@ pub(super) struct MemberTask {
     renewing: BTreeMap<String, MemberCall>,
     timing: LeaseTiming,
     has_quorum: bool,
-    unfencing: admission::Unfencing,
-    two_node: duel::TwoNode,
+    unfencing: unfence::Unfencing,
+    two_node: two_node::TwoNode,
     veto: veto::Veto,
     readiness: watch::Sender<TiebreakerState>,
-    self_fence: guard::SelfFence,
-    alerting: news::Alerting,
+    self_fence: self_fence::SelfFence,
+    alerting: alerting::Alerting,
 }
 
 impl MemberTask {
@@ -176,8 +176,8 @@ impl MemberTask {
         let (lease_events, mut lease_inbox) = mpsc::unbounded_channel();
         let (mut states, mut leaders, mut quorum) = (consensus.state(), consensus.leadership(), consensus.has_quorum());
         let (node, incarnation) = (consensus.node().to_owned(), consensus.incarnation());
-        let is_untouched = !host.run.join(hands::CALLED_MARKER).exists();
-        let alerting = news::Alerting::start(&states.borrow(), results);
+        let is_untouched = !host.run.join(agent_runner::CALLED_MARKER).exists();
+        let alerting = alerting::Alerting::start(&states.borrow(), results);
         let own = Grantee { node: node.clone(), incarnation };
         let mut member = Self {
             state: clone_watched(&mut states),
@@ -203,11 +203,11 @@ impl MemberTask {
             renewing: BTreeMap::new(),
             timing,
             has_quorum: false,
-            unfencing: admission::Unfencing::default(),
-            two_node: duel::TwoNode::new(own),
+            unfencing: unfence::Unfencing::default(),
+            two_node: two_node::TwoNode::new(own),
             veto: veto::Veto::default(),
             readiness,
-            self_fence: guard::SelfFence::default(),
+            self_fence: self_fence::SelfFence::default(),
             alerting,
         };
         member.apply_configuration();
@@ -339,7 +339,7 @@ impl MemberTask {
             message::DECLINE => self.forward_call(call, controller::Event::Declined),
             message::IN_FLIGHT => call.answer(message::encode(&self.controller.in_flight(clock::now()))),
             message::FENCING_HISTORY => self.send_fencing_history(call),
-            message::NODE_QUERY => super::survey::handle_query(call, &self.host, self.fencing.agents()),
+            message::NODE_QUERY => super::node_queries::handle_query(call, &self.host, self.fencing.agents()),
             message::ROLLOUT => drop(self.rollouts.send(call)),
             message::WORK => call.answer(message::encode(&self.controller.work())),
             kind => {

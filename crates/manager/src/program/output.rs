@@ -14,7 +14,7 @@ use tokio::time::{Instant, sleep, timeout};
 use tracing::Level;
 
 use super::drain::Drain;
-use shimai_cluster::agent::answer::REASON_PREFIX;
+use shimai_cluster::agent::result::REASON_PREFIX;
 
 /// The most bytes kept of each stream, enough for any agent's metadata.
 pub(super) const OUTPUT_MAX: usize = 1 << 20;

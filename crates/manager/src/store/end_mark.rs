@@ -13,7 +13,8 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
-use super::folder::{self, FileIdentity, FileStamp};
+use super::directory;
+use super::directory::{FileIdentity, FileStamp};
 use super::record;
 use shimai_cluster::state::Charter;
 
@@ -76,12 +77,12 @@ impl EndMark {
     /// Opens or creates the mark and sets it. The log must be durable up to that position.
     pub(super) fn open(log: &Path, position: Position) -> io::Result<Self> {
         let (path, exists) = (log.with_file_name(FILE), matches!(Self::read(log), Ok(MarkState::Valid(_))));
-        let file = if exists { File::options().write(true).open(&path)? } else { folder::create_temporary(&path)? };
+        let file = if exists { File::options().write(true).open(&path)? } else { directory::create_temporary(&path)? };
         let stored = StoredMark { position, binding: FileIdentity::of(&file)? };
         let mut mark = Self { path, file, stored, stamp: None };
         mark.set(position)?;
         if !exists {
-            folder::commit_temporary(&mark.file, &mark.path)?;
+            directory::commit_temporary(&mark.file, &mark.path)?;
             mark.stamp = FileStamp::of(&mark.path);
         }
         Ok(mark)

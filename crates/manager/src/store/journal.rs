@@ -16,9 +16,9 @@ use nix::fcntl::{FallocateFlags, fallocate};
 use openraft::{LogId, Vote};
 use serde::{Deserialize, Serialize};
 
+use super::directory::{FileIdentity, FileStamp};
 use super::end_mark::{EndMark, MarkState, Position};
-use super::folder::{FileIdentity, FileStamp};
-use super::{StoreError, Types, folder, from_json, record};
+use super::{StoreError, Types, directory, from_json, record};
 use shimai_cluster::state::{Charter, Incarnation, Member};
 
 /// The version of the file format.
@@ -165,7 +165,7 @@ impl Journal {
         let mut log = MemoryLog::new(header);
         changes.into_iter().for_each(|change| log.apply(change));
         let journal = Self::write_temporary(path, &mut log).map_err(StoreError::at(path, "write"))?;
-        folder::commit_temporary(&journal.file, path).map_err(StoreError::at(path, "write"))?;
+        directory::commit_temporary(&journal.file, path).map_err(StoreError::at(path, "write"))?;
         Ok((journal, log))
     }
 
@@ -314,19 +314,21 @@ impl Journal {
 
     /// Writes the whole log durably under a temporary name.
     fn write_temporary(path: &Path, log: &mut MemoryLog) -> io::Result<Self> {
-        let file = folder::create_temporary(path)?;
+        let file = directory::create_temporary(path)?;
         log.header.binding = Some(FileIdentity::of(&file)?);
         let header = serde_json::to_vec(&log.header)?;
         let mut bytes = record::encode(&header);
         bytes.extend(record::encode(&serde_json::to_vec(&log.changes())?));
-        file.write_all_at(&bytes, 0).and_then(|()| file.sync_all()).inspect_err(|_| folder::remove_temporary(path))?;
+        file.write_all_at(&bytes, 0)
+            .and_then(|()| file.sync_all())
+            .inspect_err(|_| directory::remove_temporary(path))?;
         let end = bytes.len() as u64;
         Ok(Self { base: end, ..Self::new(path, file, crc32c::crc32c(&header), end) })
     }
 
     fn switch_to(&mut self, new: Self, epoch: Charter) -> io::Result<()> {
         self.is_broken = true;
-        folder::commit_temporary(&new.file, &self.path)?;
+        directory::commit_temporary(&new.file, &self.path)?;
         // Closing the old file frees its space for the reserve of the new one.
         *self = new;
         self.activate(epoch).inspect_err(|_| self.is_broken = true)

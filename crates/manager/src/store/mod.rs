@@ -5,13 +5,13 @@
 //! what the others have committed. While the daemon runs, files that are removed or changed are rewritten from memory.
 //! At the start, a store that is damaged, cut short or copied is refused, and its member rejoins under a new number.
 
+mod directory;
 mod end_mark;
-mod folder;
 mod journal;
 mod log;
-mod machine;
 mod record;
 mod snapshot;
+mod state_machine;
 #[cfg(test)]
 mod tests;
 
@@ -25,15 +25,15 @@ use openraft::{CommittedLeaderId, EmptyNode, EntryPayload, LogId, Membership, Vo
 use serde::de::DeserializeOwned;
 use thiserror::Error;
 
+pub(crate) use directory::{DirectoryLock, create as create_folder, lock as lock_folder, remove, replace};
 use end_mark::{EndMark, MarkState as Mark};
-pub(crate) use folder::{DirectoryLock, create as create_folder, lock as lock_folder, remove, replace};
 pub(crate) use journal::StoreHeader;
 use journal::{Journal, LogChange, LogEntry, MemoryLog};
 pub(crate) use log::LogStore;
-pub use machine::AppliedEntry;
-pub(crate) use machine::StateMachine;
 use shimai_cluster::state::{Charter, Entry, Incarnation, Refusal};
 use shimai_io::random::random_u64;
+pub use state_machine::AppliedEntry;
+pub(crate) use state_machine::StateMachine;
 
 openraft::declare_raft_types!(
     /// The type configuration for openraft.
@@ -43,7 +43,7 @@ openraft::declare_raft_types!(
         NodeId = u64,
         Node = EmptyNode,
         SnapshotData = io::Cursor<Vec<u8>>,
-        AsyncRuntime = super::pulse::HeartbeatRuntime,
+        AsyncRuntime = super::heartbeat::HeartbeatRuntime,
 );
 
 /// The reason why a cluster store cannot be used.

@@ -10,7 +10,8 @@ use std::sync::{Arc, Mutex};
 use openraft::{EmptyNode, SnapshotMeta};
 use serde::{Deserialize, Serialize};
 
-use super::folder::{self, FileStamp};
+use super::directory;
+use super::directory::FileStamp;
 use super::{lock_ignoring_poison, record};
 
 /// A serialized state, and the log position that it belongs to.
@@ -99,11 +100,11 @@ impl SnapshotFile {
             return Err(io::Error::other("the cluster store is closed"));
         }
         let header = serde_json::to_vec(&Header { number: self.number, meta: meta.clone() })?;
-        let mut file = folder::create_temporary(&self.path)?;
+        let mut file = directory::create_temporary(&self.path)?;
         let written = [&header, data].into_iter().try_for_each(|payload| record::write(&mut file, payload));
         written
-            .and_then(|()| folder::commit_temporary(&file, &self.path))
-            .inspect_err(|_| folder::remove_temporary(&self.path))?;
+            .and_then(|()| directory::commit_temporary(&file, &self.path))
+            .inspect_err(|_| directory::remove_temporary(&self.path))?;
         writer.stamp = FileStamp::of(&self.path);
         Ok(())
     }

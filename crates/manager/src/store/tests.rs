@@ -276,7 +276,7 @@ fn stored_rule_that_nests_deeper_than_the_json_default_loads() {
     use shimai_cluster::configuration::Configuration;
     let rule = "( defined a or defined b and ".repeat(32) + "defined c" + &" )".repeat(32);
     let text = format!("resource create x Dummy\nconstraint location x rule score=1 {rule}");
-    let configuration = shimai_cluster::words::load(&Configuration::default(), &text).unwrap().configuration;
+    let configuration = shimai_cluster::commands::load(&Configuration::default(), &text).unwrap().configuration;
     let (at, by, message) = (shimai_cluster::status::Timestamp(0), String::new(), String::new());
     let revision = shimai_cluster::state::Revision { number: 0, at, by, description: message, configuration };
     let dir = tempfile::tempdir().unwrap();

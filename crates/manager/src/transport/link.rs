@@ -15,7 +15,7 @@ use tokio::time::{Instant as Deadline, sleep, timeout};
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
-use super::hello::{Hello, Rejection};
+use super::handshake::{Hello, Rejection};
 use super::{
     Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, PathState, PathStatus, PeerLinkStatus, Shared, frame,
     lock_ignoring_poison,

@@ -6,10 +6,10 @@
 //!
 //! Not here: the contents of requests.
 
-mod door;
 mod frame;
-mod hello;
+mod handshake;
 mod link;
+mod listener;
 
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
@@ -20,11 +20,11 @@ use thiserror::Error;
 use tokio::sync::{mpsc, oneshot, watch};
 use tokio::task::JoinSet;
 
+use super::heartbeat::HeartbeatSignal;
 use super::identity::TlsSettings;
-use super::pulse::HeartbeatSignal;
 pub(super) use frame::{Frame, FrameKind};
-pub(super) use hello::MemberDirectory;
-use hello::{Hello, Rejection};
+pub(super) use handshake::MemberDirectory;
+use handshake::{Hello, Rejection};
 use link::{MemberLink, Outgoing};
 use shimai_cluster::state::{Charter, Incarnation, Member};
 use shimai_io::clock;
@@ -225,7 +225,7 @@ impl Transport {
             tcp::set_nonblocking(&socket, true)?;
             let listener = tokio::net::TcpListener::from_std(socket.into());
             let listener = listener.map_err(|source| SocketError::System { action: "listen for members", source })?;
-            listening.spawn(door::listen(Arc::clone(&shared), listener));
+            listening.spawn(listener::listen(Arc::clone(&shared), listener));
         }
         Ok((Self { shared, peers: Mutex::default(), listening: Mutex::new(listening) }, requests))
     }

@@ -5,9 +5,9 @@
 //! server and `cli::drill` for the drill.
 
 mod network;
+mod nodes;
 pub(in crate::cli) mod page;
 mod scripts;
-mod trio;
 
 use std::sync::atomic::AtomicBool;
 use std::time::{Duration, Instant};
@@ -15,12 +15,12 @@ use std::time::{Duration, Instant};
 use anyhow::bail;
 use clap::ValueEnum;
 
+use super::log::DemoLog;
 use super::node::RESOURCE;
 use super::pause;
-use super::timeline::DemoLog;
 use crate::cli::drill::{self, AdminClient, DrillContext, SharedOptions, run_on_member};
 use crate::control::Verb;
-use trio::{ARBITER, DemoCluster, NODES};
+use nodes::{ARBITER, DemoCluster, NODES};
 
 /// How long the cluster may take to come up.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);

@@ -9,10 +9,10 @@ use std::net::{IpAddr, Ipv4Addr};
 
 use anyhow::Context;
 
-use super::trio::NODES;
+use super::nodes::NODES;
 use crate::io::namespace::Namespace;
 use crate::io::netlink::{Address, Netlink};
-use crate::io::wires::NewInterface;
+use crate::io::veth::NewInterface;
 
 /// Nodes have the addresses 10.77.0.1 to 10.77.0.3.
 const NET: [u8; 3] = [10, 77, 0];

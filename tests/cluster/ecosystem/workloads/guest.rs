@@ -2,7 +2,7 @@
 
 use super::super::image::Image;
 use super::super::machine::{Hardware, Machine, Place, SYSTEM};
-use super::super::room::Testbed;
+use crate::ecosystem::testbed::Testbed;
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
 use crate::harness::tools::run;

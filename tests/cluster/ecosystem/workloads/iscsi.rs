@@ -1,10 +1,10 @@
 //! An iSCSI target under the built-in manager. tgt needs no driver, so only the initiator runs in a guest.
 
 use super::super::INSTALL;
-use super::super::room::{CHARLIE, NAMES};
 use super::guest::Template;
 use super::writer::{Writer, has_records};
 use super::{block_of, boot_testbed, for_each_command, install};
+use crate::ecosystem::testbed::{CHARLIE, NAMES};
 
 const DISK: &str = "/dev/disk/by-path/ip-10.77.0.100:3260-iscsi-iqn.2026-01.org.example:data-lun-1";
 

@@ -11,9 +11,9 @@ mod pair;
 mod writer;
 
 use super::repo_path;
-use super::room::{PACKAGE, Testbed};
+use super::testbed::{PACKAGE, Testbed};
+use crate::doc_cluster::{after_first_block, commands, section};
 use crate::harness::tools::{run, tool};
-use crate::site::{after_first_block, commands, section};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::sync::LazyLock;

@@ -3,7 +3,7 @@
 use super::guest::Guest;
 use super::pair::{Pair, with_cipher};
 use super::{PAGE, boot_testbed, for_each_command, install};
-use crate::site::{block, section};
+use crate::doc_cluster::{block, section};
 
 const MODULES: &[&str] = &["ocfs2", "ocfs2_stack_o2cb", "ocfs2_dlmfs"];
 

@@ -2,10 +2,10 @@
 
 use super::super::doc_file;
 use super::super::machine::PID_FILE;
-use super::super::room::{NAMES, Testbed};
 use super::guest::{Guest, TIMEOUT, Template};
 use super::writer::{Writer, has_records};
 use super::{PAGE, RESOURCE, START_AS_ROOT, for_each_command};
+use crate::ecosystem::testbed::{NAMES, Testbed};
 use crate::harness::network::inside;
 use crate::harness::tools::{run, tool};
 use crate::harness::wait::until;

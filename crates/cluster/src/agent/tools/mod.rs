@@ -22,6 +22,13 @@ pub use invocation::{Invocation, Query};
 pub use monitor::StatusFile;
 pub use view::ClusterView;
 
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    AttributeScope as Subject, BasicInvocation as Asked, MemberInfo as MemberLine, NodeQuery as Members,
+    OutputStyle as Style, ToolOutput as Output, ToolReply as Reply, ToolRequest as Request,
+};
+
 /// The version of Pacemaker whose tools these imitate.
 const VERSION: &str = "2.1.5";
 
@@ -114,9 +121,6 @@ pub enum ToolRequest {
     },
 }
 
-#[doc(hidden)]
-pub use self::ToolRequest as Request;
-
 /// The scope of an attribute: one node, all nodes, or the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttributeScope {
@@ -132,9 +136,6 @@ pub enum AttributeScope {
     /// The cluster.
     Cluster,
 }
-
-#[doc(hidden)]
-pub use self::AttributeScope as Subject;
 
 /// The daemon's reply to one of the tools.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -162,9 +163,6 @@ pub enum ToolReply {
     Refused(String),
 }
 
-#[doc(hidden)]
-pub use self::ToolReply as Reply;
-
 /// A member, for `crm_node`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct MemberInfo {
@@ -176,9 +174,6 @@ pub struct MemberInfo {
     pub is_member: bool,
 }
 
-#[doc(hidden)]
-pub use self::MemberInfo as MemberLine;
-
 /// A parsed command line: either fixed output or a request to the daemon.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum BasicInvocation {
@@ -187,9 +182,6 @@ pub enum BasicInvocation {
     /// A request to the daemon, and the format of its reply.
     Request(ToolRequest, OutputStyle),
 }
-
-#[doc(hidden)]
-pub use self::BasicInvocation as Asked;
 
 /// The output format for the daemon's reply.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -220,9 +212,6 @@ pub enum OutputStyle {
     },
 }
 
-#[doc(hidden)]
-pub use self::OutputStyle as Style;
-
 /// The information that a `crm_node` command prints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum NodeQuery {
@@ -240,9 +229,6 @@ pub enum NodeQuery {
     NameOf(u64),
 }
 
-#[doc(hidden)]
-pub use self::NodeQuery as Members;
-
 /// The output and exit code of a tool.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ToolOutput {
@@ -253,9 +239,6 @@ pub struct ToolOutput {
     /// The exit code.
     pub exit: u8,
 }
-
-#[doc(hidden)]
-pub use self::ToolOutput as Output;
 
 /// Exit codes of Pacemaker's tools that agents look at.
 mod exit {

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use super::options::{ParsedOptions, TakesValue, ToolOption};
 use super::{BasicInvocation, Invocation, OutputStyle, Query, ToolRequest};
-use crate::words::spelling::OptionValue;
+use crate::commands::option_value::OptionValue;
 
 /// How often `crm_mon --daemonize` rewrites its file unless `--interval` is given.
 const DEFAULT_INTERVAL: Duration = Duration::from_secs(5);

@@ -11,7 +11,7 @@
 
 use std::time::Duration;
 
-use crate::agent::answer::{describe_code, is_expected};
+use crate::agent::result::{describe_code, is_expected};
 use crate::agent::{AgentCall, AgentResult};
 use crate::misconfiguration::{SHELL_CANNOT_RUN, is_rejection};
 use crate::status::code;

@@ -3,13 +3,13 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::time::Duration;
 
-use super::super::inquiry::InFlight;
 use super::super::{ManagementMode, OperationId, OperationKey, ResultContext};
 use super::activity::Activity;
 use super::{Action, NodeContext, is_allowed, key};
-use crate::agent::answer::is_expected;
+use crate::agent::result::is_expected;
 use crate::agent::{AgentCall, AgentResult};
 use crate::digest;
+use crate::execution::in_flight::InFlight;
 use crate::history::Report;
 use crate::status::{OperationRecord, ParameterDigests, code};
 use shimai_model::time::Instant;

@@ -14,7 +14,7 @@ use super::pool::Pool;
 use super::{Results, syscalls};
 use crate::descriptor::{Descriptor, Identity};
 use crate::ring::calls::DiskCall;
-use crate::ring::flight::LINKED;
+use crate::ring::in_flight::LINKED;
 use crate::wake::Waker;
 
 pub(super) struct Disks {

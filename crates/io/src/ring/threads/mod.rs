@@ -27,7 +27,7 @@ use self::epoll::Epoll;
 use self::sockets::Sockets;
 use self::timers::Timers;
 use super::calls::{Call, Linked, Submission};
-use super::flight::LINKED;
+use super::in_flight::LINKED;
 use super::operation::RingError;
 use crate::clock;
 use crate::descriptor::Descriptor;

@@ -14,7 +14,7 @@ use io_uring::{EnterFlags, IoUring};
 use self::files::{FileTable, Target};
 pub(crate) use self::probe::Features;
 use super::calls::Submission;
-use super::flight::LINKED;
+use super::in_flight::LINKED;
 use super::operation::RingError;
 use crate::descriptor::Descriptor;
 

@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use super::{ClusterView, has_failed, operation_key};
-use crate::cib::tag::XmlBuilder;
 use crate::cib::write::{document, set, with_agent};
+use crate::cib::xml_builder::XmlBuilder;
 use crate::configuration::Node;
 use crate::effective;
 use crate::status::{JoinState, NodeStatus, OperationRecord};

@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 use std::fmt::Write;
 
 use super::ToolReply;
-use crate::agent::answer::is_expected;
+use crate::agent::result::is_expected;
+use crate::commands::{META, draft, options};
 use crate::configuration::{Configuration, Role, ServiceKind};
 use crate::effective;
 use crate::plan::{Plan, Task};
 use crate::state::ClusterState;
 use crate::status::{OperationRecord, Status, Timestamp, code};
-use crate::words::{META, draft, options};
 
 /// The cluster as one member sees it at one moment.
 #[derive(Debug)]

@@ -5,16 +5,16 @@
 use std::collections::BTreeSet;
 
 use super::{ClusterView, has_failed, operation_key};
-use crate::agent::answer;
+use crate::agent::result;
 use crate::agent::tools::VERSION;
-use crate::cib::tag::XmlBuilder;
+use crate::cib::xml_builder::XmlBuilder;
+use crate::commands::draft;
+use crate::commands::option_value::OptionValue;
+use crate::commands::rule::format_moment;
 use crate::configuration::{Meta, Node, Role, Service, ServiceKind};
 use crate::history::SHUTDOWN_ATTRIBUTE;
 use crate::plan::Reason;
 use crate::status::{JoinState, OperationRecord};
-use crate::words::draft;
-use crate::words::rule::format_moment;
-use crate::words::spelling::OptionValue;
 
 /// The version of the output schema in Pacemaker 2.1.5.
 const API_VERSION: &str = "2.25";
@@ -224,7 +224,7 @@ fn failure(service: &str, node: &str, record: &OperationRecord, reason: &str) ->
     XmlBuilder::new("failure")
         .with("op_key", operation_key(service, record))
         .with("node", node)
-        .with("exitstatus", answer::describe_code(record.code))
+        .with("exitstatus", result::describe_code(record.code))
         .with("exitreason", reason)
         .with("exitcode", record.code.to_string())
         .with("call", record.call.to_string())

@@ -1,0 +1,132 @@
+//! `node list` and `stonith status`.
+
+use super::HandlerOutcome;
+use super::admin_operation::AdminOperation;
+use super::arguments::ArgumentCursor;
+use super::draft::{self, Draft};
+use super::error::{CommandError, Inapplicable};
+use crate::configuration::{Configuration, Role, Service, ServiceKind};
+use crate::plan::Plan;
+use crate::state::{ClusterState, MemberKind};
+use crate::volume_definitions;
+
+/// The only word of the [`AdminOperation::Status`] that asks for [`node_list`]. No resource can have this name.
+pub const NODE_LIST: &str = "node-list:";
+
+/// `node list`
+pub(super) fn nodes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    Ok(HandlerOutcome::Admin(AdminOperation::Status { words: vec![NODE_LIST.to_owned()] }))
+}
+
+/// `stonith status [ID]...`
+pub(super) fn devices(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
+    let is_device = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
+    let has_device = |it: &&Service| draft::all(std::slice::from_ref(*it)).iter().any(is_device);
+    let mut arguments = Vec::new();
+    while cursor.peek().is_some() {
+        let argument = cursor.next("a fence device")?;
+        let device = Some(draft.service(argument)?)
+            .filter(has_device)
+            .ok_or_else(|| argument.inapplicable(Inapplicable::IsNoDevice))?;
+        arguments.push(device.id.clone());
+    }
+    if arguments.is_empty() {
+        arguments.extend(draft.configuration.services.iter().filter(has_device).map(|it| it.id.clone()));
+    }
+    Ok(match arguments.is_empty() {
+        true => HandlerOutcome::Text("no fence devices are configured; `shimai stonith create` adds one".into()),
+        false => HandlerOutcome::Admin(AdminOperation::Status { words: arguments }),
+    })
+}
+
+/// A table of the members with their state, their resources and their permanent attributes. `is_reachable` tells the
+/// state of arbiters, which a plan does not have.
+#[must_use]
+pub fn node_list(
+    state: &ClusterState,
+    configuration: &Configuration,
+    plan: &Plan,
+    is_reachable: impl Fn(&str) -> bool,
+) -> String {
+    let mut rows = vec![["NODE", "STATE", "RESOURCES", "ATTRIBUTES"].map(str::to_owned)];
+    let mut notes = Vec::new();
+    let listed = |items: Vec<String>, separator| if items.is_empty() { "-".to_owned() } else { items.join(separator) };
+    for (name, member) in &state.members {
+        let node_state = match member.kind {
+            MemberKind::Arbiter if is_reachable(name) => "online (arbiter)",
+            MemberKind::Arbiter => "offline (arbiter)",
+            MemberKind::Node => plan.nodes.iter().find(|(node, _)| node == name).map_or("offline", |(_, it)| it),
+        };
+        let here = plan.fates.iter().filter(|result| result.before.nodes.contains(name));
+        let resources = here.map(|result| match result.before.role {
+            role @ (Role::Promoted | Role::Unpromoted) => format!("{} ({role})", result.service),
+            Role::Started | Role::Stopped => result.service.clone(),
+        });
+        let attributes = configuration.nodes.iter().filter(|node| node.name == *name).flat_map(|node| &node.attributes);
+        let attributes = attributes.map(|(name, value)| format!("{name}={value}").escape_debug().to_string());
+        rows.push([
+            name.clone(),
+            node_state.into(),
+            listed(resources.collect(), ", "),
+            listed(attributes.collect(), " "),
+        ]);
+        let undefined = state
+            .status
+            .nodes
+            .get(name)
+            .into_iter()
+            .flat_map(|it| volume_definitions::undefined_resources(&it.attributes));
+        notes.extend(undefined.map(|resource| format!("the volume {resource} is not defined for {name}")));
+    }
+    let [first, second, third] = [0, 1, 2].map(|column| rows.iter().map(|row| row[column].len()).max().unwrap_or(0));
+    let lines = rows.iter().map(|[node, state, resources, attributes]| {
+        [format!("{node:first$}"), format!("{state:second$}"), format!("{resources:third$}"), attributes.clone()]
+            .join("  ")
+    });
+    lines.chain(notes).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::{ParsedCommand, read};
+    use crate::effective::{self, tests::state};
+    use crate::plan::{Assignment, Placement};
+    use crate::schedule;
+    use crate::status::Timestamp;
+
+    #[test]
+    fn node_list_has_a_row_for_each_member() {
+        let state = state("node attribute a rack=7\nnode standby b");
+        let configuration = effective::configuration(&state);
+        let mut plan = schedule(&configuration, &effective::status(&state, true), Timestamp(0));
+        for (service, role) in [("data", Role::Promoted), ("web", Role::Started)] {
+            let place = Assignment { nodes: vec!["a".into()], role };
+            plan.fates.push(Placement { service: service.into(), before: place.clone(), after: place, reason: None });
+        }
+        let expected = "\
+NODE  STATE    RESOURCES             ATTRIBUTES
+a     online   data (Promoted), web  rack=7
+b     standby  -                     standby=on";
+        assert_eq!(node_list(&state, &configuration, &plan, |_| true), expected);
+    }
+
+    #[test]
+    fn stonith_status_shows_only_fence_devices() {
+        let run = |text: &str, line: &str| {
+            let arguments: Vec<String> = line.split(' ').map(str::to_owned).collect();
+            read(&effective::written(&state(text)), &arguments)
+        };
+        let text = "resource create web Dummy\nstonith create power fence_x";
+        for line in ["stonith", "stonith status", "stonith status power"] {
+            assert_eq!(
+                run(text, line),
+                Ok(ParsedCommand::Wish(AdminOperation::Status { words: vec!["power".into()] }))
+            );
+        }
+        assert!(run(text, "stonith status web").is_err());
+        assert!(
+            matches!(run("", "stonith status"), Ok(ParsedCommand::Show(text)) if text.starts_with("no fence devices"))
+        );
+    }
+}

@@ -1,0 +1,218 @@
+//! The command language for configuring and operating the cluster.
+//!
+//! `shimai resource create web systemd:nginx` reaches the manager as a list of arguments ("words"). [`read`] interprets
+//! them against the current configuration, and returns a new configuration, an admin operation or text. The text form
+//! of a configuration is the commands that create it: [`render`] writes them and [`load`] applies them.
+//!
+//! One table (`table`) has each command's syntax, description and example; help, messages and the manual come from it.
+//! The syntax is that of `pcs`, including its old spellings.
+//!
+//! Not here: executing operations (`AdminOperation` only describes them), and scheduling (`schedule`).
+
+mod admin_operation;
+mod alert;
+mod arguments;
+mod check;
+mod constraint;
+mod create;
+mod diff;
+mod dollar_quote;
+pub(crate) mod draft;
+mod error;
+pub(crate) mod fencing_level;
+pub mod foreign;
+mod hazard;
+mod implied;
+mod import;
+mod listing;
+mod membership;
+mod node;
+pub(crate) mod option_value;
+pub(crate) mod options;
+mod property;
+pub(crate) mod render;
+mod resource;
+mod resource_set;
+pub(crate) mod rule;
+mod safety;
+mod service;
+mod table;
+mod template;
+mod text;
+mod wait;
+
+pub use admin_operation::{AdminOperation, Since, TimelineOptions};
+pub use check::{ConfigurationError, check};
+pub(crate) use create::OPERATIONS;
+pub use diff::difference;
+pub use error::{CommandError, Inapplicable};
+pub use hazard::{Hazard, hazards};
+pub use import::{ImportError, TEXT_PREFIX, import};
+pub use listing::{NODE_LIST, node_list};
+pub use membership::MembershipCommand;
+pub use options::{META, OptionRow, PROPERTIES};
+pub use render::{mask_secret_arguments, render, without_secrets};
+pub use safety::review;
+pub use table::{COMMANDS, CommandSpec, explain, help, is_unforced_move, manual};
+pub use text::{LineError, LineErrorKind};
+pub use wait::{WaitCondition, is_wait_option};
+
+use std::collections::BTreeSet;
+
+use super::agent::catalogue::AgentCatalogue;
+use super::configuration::Configuration;
+use super::history::Report;
+use super::limits::{CONSTRAINTS_MAX, constraint_count};
+use draft::Draft;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{
+    AdminOperation as Wish, COMMANDS as VERBS, CommandError as WordError, CommandSpec as Verb,
+    ConfigurationChange as Change, ConfigurationError as Fault, Inapplicable as Unfit, LineErrorKind as LineFault,
+    MembershipCommand as Membership, ParsedCommand as Command, SECRET_MASK as HIDDEN, TEXT_PREFIX as TEXT,
+    TimelineOptions as Telling, mask_secret_arguments as without_secret_words, read_with_catalogue as read_advised,
+};
+
+/// The mask that replaces a secret in displayed configurations. As input, it keeps the previous value.
+pub const SECRET_MASK: &str = "********";
+
+/// The result of interpreting a command.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum ParsedCommand {
+    /// The command changes the configuration.
+    Edit(Box<ConfigurationChange>),
+    /// The command requests an admin operation, which the caller executes.
+    Wish(AdminOperation),
+    /// The command only prints this text.
+    Show(String),
+}
+
+/// A new configuration, with the messages and side effects of the change.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct ConfigurationChange {
+    /// The new configuration.
+    pub configuration: Configuration,
+    /// A summary of the change, for the operator.
+    pub sentence: String,
+    /// Additional notes for the operator.
+    pub hints: Vec<String>,
+    /// Reports that clear recorded state, so that the change takes effect.
+    pub reports: Vec<Report>,
+    /// Resources that are exempt from validation against their agents (`--force`).
+    pub forced: BTreeSet<String>,
+}
+
+/// The result of a command handler.
+enum HandlerOutcome {
+    /// The handler changed the draft. Holds a summary of the change.
+    Changed(String),
+    /// The command requests an admin operation.
+    Admin(AdminOperation),
+    /// The command prints this text.
+    Text(String),
+}
+
+/// Interprets a command's arguments, without the program name, against a configuration.
+///
+/// # Errors
+/// If the arguments or the resulting configuration are invalid.
+pub fn read(configuration: &Configuration, arguments: &[String]) -> Result<ParsedCommand, CommandError> {
+    read_with_catalogue(configuration, &AgentCatalogue::new(), arguments)
+}
+
+/// Like [`read`], but new operations get the timeouts that their agents advise in `catalogue`.
+///
+/// # Errors
+/// As [`read`].
+pub fn read_with_catalogue(
+    configuration: &Configuration,
+    catalogue: &AgentCatalogue,
+    arguments: &[String],
+) -> Result<ParsedCommand, CommandError> {
+    let mut draft = Draft { catalogue: catalogue.clone(), ..Draft::new(configuration) };
+    Ok(match table::run_command(&mut draft, arguments)? {
+        HandlerOutcome::Changed(message) => ParsedCommand::Edit(Box::new(finish(configuration, draft, message)?)),
+        HandlerOutcome::Admin(operation) => ParsedCommand::Wish(operation),
+        HandlerOutcome::Text(text) => ParsedCommand::Show(text),
+    })
+}
+
+/// Applies a command to a configuration. Queries and admin operations return it unchanged.
+///
+/// # Errors
+/// As [`read`].
+pub fn edit(configuration: &Configuration, arguments: &[String]) -> Result<ConfigurationChange, CommandError> {
+    match read(configuration, arguments)? {
+        ParsedCommand::Edit(change) => Ok(*change),
+        ParsedCommand::Wish(_) | ParsedCommand::Show(_) => Ok(ConfigurationChange {
+            configuration: configuration.clone(),
+            sentence: "nothing has changed".into(),
+            ..ConfigurationChange::default()
+        }),
+    }
+}
+
+fn finish(
+    before: &Configuration,
+    mut draft: Draft,
+    message: String,
+) -> Result<ConfigurationChange, ConfigurationError> {
+    check::restore_secrets(&mut draft.configuration, before)?;
+    check(&draft.configuration)?;
+    let Draft { configuration, hints, reports, forced, .. } = draft;
+    Ok(ConfigurationChange { configuration, sentence: message, hints, reports, forced })
+}
+
+/// Applies the commands in a text, one per line, atomically.
+///
+/// # Errors
+/// If a command or the final configuration is invalid.
+pub fn load(configuration: &Configuration, text: &str) -> Result<ConfigurationChange, LineError> {
+    run_text(configuration, Draft::new(configuration), text)
+}
+
+/// Builds a configuration from only the commands in a text. Masked secrets take their values from `before`.
+///
+/// # Errors
+/// As [`load`].
+pub fn replace(before: &Configuration, text: &str) -> Result<ConfigurationChange, LineError> {
+    run_text(before, Draft::new(&Configuration::default()), text)
+}
+
+fn run_text(before: &Configuration, mut draft: Draft, text: &str) -> Result<ConfigurationChange, LineError> {
+    let commands = text::commands(text)?;
+    run_lines(&mut draft, &commands)?;
+    let message = match commands.len() {
+        1 => "one command was applied".to_owned(),
+        count => format!("{count} commands were applied"),
+    };
+    let last = commands.last().map_or(1, |(line, _)| *line);
+    finish(before, draft, message).map_err(|source| LineError { line: last, source: CommandError::from(source).into() })
+}
+
+fn run_lines(draft: &mut Draft, commands: &[(usize, Vec<String>)]) -> Result<(), LineError> {
+    let constraints_max = CONSTRAINTS_MAX.max(constraint_count(&draft.configuration));
+    for (line, arguments) in commands {
+        let fault = |source: LineErrorKind| LineError { line: *line, source };
+        if !matches!(
+            table::run_command(draft, arguments).map_err(|error| fault(error.into()))?,
+            HandlerOutcome::Changed(_)
+        ) {
+            return Err(fault(LineErrorKind::NoChange));
+        }
+        // Each line takes longer than the one before, so a long file is refused without reading all of it.
+        let (services, constraints) = (draft.configuration.services.len(), constraint_count(&draft.configuration));
+        if services > 2 * check::SERVICES_MAX {
+            return Err(fault(CommandError::from(ConfigurationError::Services(services)).into()));
+        }
+        if constraints > constraints_max {
+            let (name, allowed) = ("the number of constraints".into(), format!("0 to {CONSTRAINTS_MAX}"));
+            return Err(fault(CommandError::Value { at: 0, name, value: constraints.to_string(), allowed }.into()));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests;

@@ -1,0 +1,128 @@
+//! Checks of a change as a whole, whichever command, file or rollback makes it.
+//!
+//! Only what a change introduces is refused, so a stored configuration never keeps an operator from changing it.
+
+use std::collections::BTreeSet;
+
+use super::ConfigurationChange;
+use super::option_value::OptionValue;
+use crate::configuration::{Configuration, Node};
+use crate::volume_users::{self, ImpliedConstraints};
+use crate::{domain, effective};
+
+/// Refuses a change that would take a volume from its users or get a node fenced, and adds hints about the constraints
+/// that the change implies.
+///
+/// # Errors
+/// The text says what is wrong and what to do.
+pub fn review(before: &Configuration, change: &mut ConfigurationChange) -> Result<(), String> {
+    let after = &change.configuration;
+    refuse_terminate(before, after)?;
+    refuse_second_provider(before, after)?;
+    let (uses, known_uses) = (volume_users::uses(after), volume_users::uses(before));
+    if uses.is_empty() {
+        return Ok(());
+    }
+    let (providers, known_providers) = (volume_users::providers(after), volume_users::providers(before));
+    let mut hints = Vec::new();
+    for it in uses.iter().filter(|it| !providers.contains_key(&it.resource)) {
+        let (user, resource) = (&it.user, &it.resource);
+        if !known_uses.contains(it) {
+            hints.push(format!(
+                "{user} needs the volume {resource}, which the cluster does not run: `shimai resource create {resource} volume promotable`"
+            ));
+        } else if known_providers.contains_key(resource) {
+            let users = uses.iter().filter(|other| other.resource == *resource).map(|other| other.user.as_str());
+            let users = Vec::from_iter(BTreeSet::from_iter(users)).join(" ");
+            return Err(format!(
+                "cannot remove the volume {resource}: it is in use by {user}; run `shimai resource delete {users}` first"
+            ));
+        }
+    }
+    let known = volume_users::implied(&domain::compile(before));
+    for ImpliedConstraints { cause, provider, is_contradicted, colocation, .. } in
+        volume_users::implied(&domain::compile(after))
+    {
+        let (user, resource) = (&cause.user, &cause.resource);
+        let earlier = known.iter().find(|it| it.cause == cause);
+        if is_contradicted && !earlier.is_some_and(|it| it.is_contradicted) {
+            return Err(format!(
+                "{user} uses the volume {resource} and must start after {provider}, but order constraints start it first; see `shimai constraint list`"
+            ));
+        }
+        if colocation.is_some() && earlier.is_none() {
+            hints.push(format!("{user} uses the volume {resource}, so it follows {provider} and starts after it"));
+        }
+    }
+    change.hints.extend(hints);
+    Ok(())
+}
+
+/// As a permanent attribute, `terminate` would get the node fenced again after each start.
+fn refuse_terminate(before: &Configuration, after: &Configuration) -> Result<(), String> {
+    let is_set = |node: &&Node| node.attributes.get("terminate").and_then(|value| bool::read(value)) == Some(true);
+    let was_set = |name: &String| before.nodes.iter().filter(is_set).any(|node| node.name == *name);
+    match after.nodes.iter().filter(is_set).map(|node| &node.name).find(|name| !was_set(name)) {
+        Some(node) => Err(format!(
+            "the attribute terminate would get {node} fenced after each start; to fence it once, run `shimai stonith fence {node}`"
+        )),
+        None => Ok(()),
+    }
+}
+
+/// The stop of either cluster resource would take the volume from the other.
+fn refuse_second_provider(before: &Configuration, after: &Configuration) -> Result<(), String> {
+    let (known, volumes) = (effective::volumes(before), effective::volumes(after));
+    for (service, resource) in volumes.iter().filter(|(service, resource)| known.get(*service) != Some(resource)) {
+        if let Some((other, _)) = volumes.iter().find(|(other, same)| *other != service && *same == resource) {
+            return Err(format!("{service} cannot run the volume {resource}: {other} runs it already"));
+        }
+    }
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::{load, replace};
+    use crate::effective::tests::state;
+
+    const MOUNT_COMMAND: &str = "resource create files mount volume=data directory=/srv";
+
+    fn reviewed(before: &Configuration, mut change: ConfigurationChange) -> String {
+        review(before, &mut change).map_or_else(|why| format!("refused: {why}"), |()| change.hints.join("\n"))
+    }
+
+    #[test]
+    fn change_that_endangers_a_volume_or_a_node_is_refused() {
+        let before = effective::written(&state(&format!("resource create data volume promotable\n{MOUNT_COMMAND}")));
+        for (text, is_refused, expected) in [
+            ("resource delete data", true, "run `shimai resource delete files` first"),
+            ("resource delete data-clone", true, "in use by files"),
+            ("resource update data resource=other", true, "in use by files"),
+            ("resource delete data files", false, ""),
+            ("resource delete data\nresource create store volume resource=data promotable", false, ""),
+            ("resource create twin volume resource=data promotable", true, "data runs it already"),
+            ("constraint order files then promote data", true, "must start after data-clone"),
+            ("resource create x Dummy\nconstraint order set files x data-clone", true, "must start after"),
+            ("resource create raw disk volume=data/1", false, "raw uses the volume data, so it follows data-clone"),
+            ("resource update files volume=other", false, "which the cluster does not run"),
+            ("node attribute a terminate=true", true, "shimai stonith fence a"),
+            ("node attribute a terminate=false", false, ""),
+        ] {
+            let found = reviewed(&before, load(&before, text).unwrap());
+            assert!(found.contains(expected) && found.starts_with("refused") == is_refused, "{text}: {found}");
+        }
+        assert!(reviewed(&before, replace(&before, MOUNT_COMMAND).unwrap()).contains("in use by files"));
+    }
+
+    #[test]
+    fn stored_faults_do_not_block_other_changes() {
+        let text = format!(
+            "resource create data volume promotable\nresource create twin volume resource=data\n{MOUNT_COMMAND}\n\
+             constraint order files then promote data\nnode attribute a terminate=true\nresource create raw disk volume=gone"
+        );
+        let before = effective::written(&state(&text));
+        assert_eq!(reviewed(&before, load(&before, "node standby b").unwrap()), "");
+    }
+}

@@ -1,0 +1,307 @@
+//! `--wait[=SECONDS]`: what a command waits for after its change is committed.
+//!
+//! As with `pcs`, it waits until the cluster has nothing left to do, and then checks that the command had its effect.
+//!
+//! Not here: the waiting itself (`manager`).
+
+use std::time::Duration;
+
+use super::arguments::{Argument, ArgumentCursor};
+use super::error::CommandError;
+use super::option_value::OptionValue;
+use super::table::{CommandSpec, find_command};
+use crate::configuration::{Configuration, Role};
+use crate::effective;
+use crate::plan::{Placement, Plan, Reason, Task};
+use crate::status::Status;
+
+/// The commands that take the option.
+const WAITABLE_COMMANDS: [&str; 14] = [
+    "resource create",
+    "resource update",
+    "resource delete",
+    "resource enable",
+    "resource disable",
+    "resource move",
+    "resource ban",
+    "resource clear",
+    "node standby",
+    "node unstandby",
+    "stonith create",
+    "stonith delete",
+    "stonith enable",
+    "stonith disable",
+];
+
+/// The default of `pcs`.
+const TIMEOUT_DEFAULT: Duration = Duration::from_secs(3600);
+
+/// What a command with `--wait` waits for.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct WaitCondition {
+    /// How long it waits at most.
+    pub timeout: Duration,
+    goal: WaitGoal,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+enum WaitGoal {
+    /// Nothing beyond an idle cluster.
+    Idle,
+    /// These resources run, except for their disabled members.
+    Running(Vec<String>),
+    /// These resources run nowhere.
+    Stopped(Vec<String>),
+    /// The resource runs, or is promoted, on this node.
+    On(String, String),
+    /// The resource runs, or is promoted, on none of these nodes; with `must_run`, on another one.
+    Off { service: String, nodes: Vec<String>, is_promotion: bool, must_run: bool },
+    /// These nodes run nothing.
+    Empty(Vec<String>),
+}
+
+/// Whether a word is `--wait` or `--wait=SECONDS`.
+#[must_use]
+pub fn is_wait_option(argument: &str) -> bool {
+    argument == "--wait" || argument.starts_with("--wait=")
+}
+
+/// The sentence about the option that follows a command's description; empty if the command does not take it.
+pub(super) fn help(spec: &CommandSpec) -> &'static str {
+    if WAITABLE_COMMANDS.contains(&spec.path) { "\nWith --wait[=SECONDS], it waits for the result." } else { "" }
+}
+
+/// Removes the option from the arguments of a command that takes it, and returns its timeout.
+pub(super) fn take(spec: &CommandSpec, cursor: &mut ArgumentCursor<'_>) -> Result<Option<Duration>, CommandError> {
+    if !WAITABLE_COMMANDS.contains(&spec.path) {
+        return Ok(None);
+    }
+    let is_plain = cursor.flag("--wait");
+    let read = |argument: Argument<'_>| argument.value("--wait", Duration::read(argument.text), Duration::ALLOWED);
+    let timeout = cursor.option("--wait", "a time")?.map(read).transpose()?;
+    let is_wanted = is_plain || timeout.is_some();
+    Ok(is_wanted.then(|| timeout.filter(|it| !it.is_zero()).unwrap_or(TIMEOUT_DEFAULT)))
+}
+
+impl WaitCondition {
+    /// What a valid command waits for; `None` without `--wait`. `before` returns the configuration and the plan from before
+    /// the command.
+    #[must_use]
+    pub fn of(command_line: &[String], before: impl FnOnce() -> (Configuration, Plan)) -> Option<Self> {
+        let (spec, count) = find_command(command_line).ok()?;
+        let mut cursor = ArgumentCursor::new(command_line, count, String::new());
+        let timeout = take(spec, &mut cursor).ok()??;
+        let (configuration, plan) = before();
+        let (is_for_all, is_for_promoted) = (cursor.flag("--all"), cursor.flag("--promoted") | cursor.flag("--master"));
+        for option in ["--group", "--with", "--before", "--after"] {
+            cursor.option(option, "a resource").ok()?;
+        }
+        let arguments = cursor.take_until(&[]).into_iter().filter(|argument| !argument.text.starts_with("--"));
+        let arguments: Vec<String> = arguments.map(|argument| argument.text.to_owned()).collect();
+        let goal = match (spec.path, arguments.as_slice()) {
+            ("resource create" | "stonith create", [id, ..]) => WaitGoal::Running(vec![id.clone()]),
+            ("resource enable" | "stonith enable", _) => WaitGoal::Running(arguments),
+            ("resource disable" | "stonith disable", _) => WaitGoal::Stopped(arguments),
+            ("resource delete" | "stonith delete", ids) => {
+                WaitGoal::Stopped(ids.iter().flat_map(|id| effective::primitives(&configuration, id)).collect())
+            }
+            ("resource move", [id, node]) => WaitGoal::On(id.clone(), node.clone()),
+            ("resource move" | "resource ban", [id, nodes @ ..]) => {
+                let must_run = spec.path == "resource move";
+                let is_promotion = is_for_promoted || (must_run && is_promotable(&configuration, id));
+                let current = active_nodes(&service_results(&configuration, &plan, id), is_promotion);
+                let nodes = if nodes.is_empty() { current } else { nodes.to_vec() };
+                WaitGoal::Off { service: id.clone(), nodes, is_promotion, must_run }
+            }
+            ("node standby", _) if is_for_all => {
+                WaitGoal::Empty(plan.nodes.into_iter().map(|(name, _)| name).collect())
+            }
+            ("node standby", _) => WaitGoal::Empty(arguments),
+            _ => WaitGoal::Idle,
+        };
+        Some(Self { timeout, goal })
+    }
+
+    /// What the cluster still has to do according to a plan; `None` if it is idle.
+    #[must_use]
+    pub fn pending(plan: &Plan) -> Option<String> {
+        let is_housekeeping = |task| matches!(task, Task::Monitor(_) | Task::Cancel(_) | Task::Forget);
+        let action = plan.actions.iter().find(|action| !is_housekeeping(action.task)).map(ToString::to_string);
+        let mut reasons = plan.fates.iter().filter_map(|result| result.reason.as_ref());
+        action.or_else(|| reasons.find(|reason| matches!(reason, Reason::MayRun(_))).map(ToString::to_string))
+    }
+
+    /// Checks an idle cluster, and returns a line for each resource that the command is about.
+    ///
+    /// # Errors
+    /// The command did not have its effect; the text says why.
+    pub fn outcome(&self, configuration: &Configuration, status: &Status, plan: &Plan) -> Result<Vec<String>, String> {
+        let mut lines = Vec::new();
+        let mut expect = |service: &str, is_met: &dyn Fn(&[&Placement]) -> bool| {
+            let results = service_results(configuration, plan, service);
+            let line = describe(service, &results);
+            if is_met(&results) {
+                lines.push(line);
+                return Ok(());
+            }
+            let state = cause(status, &results).map_or_else(|| line.clone(), |cause| format!("{line} ({cause})"));
+            Err(format!("{state}; see `shimai why {service}`"))
+        };
+        match &self.goal {
+            WaitGoal::Idle => {}
+            WaitGoal::Running(ids) => {
+                let runs = |result: &&Placement| {
+                    !result.before.nodes.is_empty() || effective::disabled(configuration, &result.service).is_some()
+                };
+                ids.iter().try_for_each(|id| {
+                    expect(id, &|results| results.iter().all(runs) && !is_blocked(status, results))
+                })?;
+            }
+            WaitGoal::Stopped(ids) => {
+                ids.iter().try_for_each(|id| expect(id, &|results| active_nodes(results, false).is_empty()))?
+            }
+            WaitGoal::On(id, node) => {
+                expect(id, &|results| active_nodes(results, is_promotable(configuration, id)).contains(node))?
+            }
+            WaitGoal::Off { service, nodes, is_promotion, must_run } => expect(service, &|results| {
+                let active_nodes = active_nodes(results, *is_promotion);
+                active_nodes.iter().all(|it| !nodes.contains(it)) && !(*must_run && active_nodes.is_empty())
+            })?,
+            WaitGoal::Empty(nodes) => {
+                let is_on_node = |result: &&Placement| result.before.nodes.iter().any(|node| nodes.contains(node));
+                plan.fates.iter().filter(is_on_node).try_for_each(|result| expect(&result.service, &|_| false))?;
+                lines.extend(nodes.iter().map(|node| format!("{node} runs no resources")));
+            }
+        }
+        Ok(lines)
+    }
+}
+
+fn is_promotable(configuration: &Configuration, id: &str) -> bool {
+    super::draft::root(&configuration.services, id).is_some_and(|root| root.meta.is_promotable == Some(true))
+}
+
+/// The fates of a resource's primitives; of a deleted primitive, its own.
+fn service_results<'a>(configuration: &Configuration, plan: &'a Plan, id: &str) -> Vec<&'a Placement> {
+    let primitives = effective::primitives(configuration, id);
+    plan.fates.iter().filter(|result| result.service == id || primitives.contains(&result.service)).collect()
+}
+
+/// The nodes on which these primitives run, or are promoted.
+fn active_nodes(results: &[&Placement], is_promotion: bool) -> Vec<String> {
+    let relevant = results.iter().filter(|result| !is_promotion || result.before.role == Role::Promoted);
+    relevant.flat_map(|result| result.before.nodes.clone()).collect()
+}
+
+/// A resource whose stop has failed counts as active on its node, but does not work.
+fn is_blocked(status: &Status, results: &[&Placement]) -> bool {
+    let mut failures = status.nodes.values().flat_map(|node| &node.failures);
+    failures.any(|it| it.operation == "stop" && results.iter().any(|result| result.service == it.service))
+}
+
+fn describe(service: &str, results: &[&Placement]) -> String {
+    let mut active_nodes: Vec<String> = results.iter().map(|result| result.before.to_string()).collect();
+    active_nodes.sort();
+    active_nodes.dedup();
+    format!("{service}: {}", if active_nodes.is_empty() { "Stopped".to_owned() } else { active_nodes.join(", ") })
+}
+
+/// The last failure of one of these primitives, or else the scheduler's reason.
+fn cause(status: &Status, results: &[&Placement]) -> Option<String> {
+    let is_relevant = |service: &String| results.iter().any(|result| result.service == *service);
+    let failed = status.nodes.iter().find_map(|(name, node)| {
+        let failure = node.failures.iter().rfind(|it| is_relevant(&it.service))?;
+        let reason = node.reasons.get(&failure.service).filter(|it| !it.is_empty());
+        let failed = format!("{} of {} failed on {name}", failure.operation, failure.service);
+        Some(reason.map_or_else(|| failed.clone(), |reason| format!("{failed}: {reason}")))
+    });
+    failed.or_else(|| results.iter().find_map(|result| result.reason.as_ref()).map(ToString::to_string))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::read;
+    use crate::effective::tests::state;
+    use crate::plan::{Action, Assignment};
+
+    /// `web` runs on a, `mail` nowhere, and `db` is promoted on a and unpromoted on b.
+    fn cluster() -> (Configuration, Plan) {
+        let text = "resource create web Dummy\nresource create mail Dummy\nresource create db Stateful promotable";
+        let result = |service: &str, node: Option<&str>, role| {
+            let place = Assignment { nodes: node.into_iter().map(str::to_owned).collect(), role };
+            let reason = node.is_none().then_some(Reason::NoNode);
+            Placement { service: service.into(), before: place.clone(), after: place, reason }
+        };
+        let results = vec![
+            result("web", Some("a"), Role::Started),
+            result("mail", None, Role::Stopped),
+            result("db", Some("a"), Role::Promoted),
+            result("db", Some("b"), Role::Unpromoted),
+        ];
+        (
+            effective::written(&state(text)),
+            Plan { fates: results, nodes: vec![("a".into(), "online")], ..Plan::default() },
+        )
+    }
+
+    fn split_arguments(line: &str) -> Vec<String> {
+        line.split(' ').map(str::to_owned).collect()
+    }
+
+    #[test]
+    fn option_gives_the_timeout_and_rejects_what_is_no_time() {
+        let timeout =
+            |line: &str| WaitCondition::of(&split_arguments(line), cluster).map(|wait| wait.timeout.as_secs());
+        assert_eq!(timeout("resource disable web"), None);
+        assert_eq!(timeout("resource disable --wait web"), Some(3600));
+        assert_eq!(timeout("resource disable web --wait=0"), Some(3600));
+        assert_eq!(timeout("node online a --wait=30"), Some(30));
+        assert_eq!(timeout("resource create x Dummy --wait=2min op monitor"), Some(120));
+        let error = |line: &str| read(&cluster().0, &split_arguments(line)).unwrap_err().to_string();
+        for value in ["", "soon", "-1", "99999999999999999999"] {
+            assert!(error(&format!("resource disable web --wait={value}")).starts_with("--wait cannot be"), "{value}");
+        }
+        assert!(error("constraint list --wait").contains("--wait"));
+    }
+
+    #[test]
+    fn outcome_is_an_error_unless_the_command_had_its_effect() {
+        let (configuration, plan) = cluster();
+        for (line, expected) in [
+            ("resource enable web db-clone", Ok("web: Started on a; db-clone: Promoted on a, Unpromoted on b")),
+            ("resource enable mail", Err("mail: Stopped (no node is allowed to run it); see `shimai why mail`")),
+            ("resource create --group web mail Dummy", Err("mail: Stopped")),
+            ("resource disable mail", Ok("mail: Stopped")),
+            ("resource disable web", Err("web: Started on a")),
+            ("resource delete db-clone", Err("db: Promoted on a")),
+            ("resource move web a", Ok("web: Started on a")),
+            ("resource move web", Err("web: Started on a")),
+            ("resource move db-clone b", Err("db-clone: Promoted on a")),
+            ("resource ban db-clone b --promoted", Ok("db-clone: Promoted on a")),
+            ("resource ban db-clone b", Err("db-clone: Promoted on a")),
+            ("node standby b", Err("db: ")),
+            ("node standby --all", Err("web: ")),
+            ("node standby c", Ok("c runs no resources")),
+            ("node unstandby a", Ok("")),
+        ] {
+            let wait = WaitCondition::of(&split_arguments(&format!("{line} --wait")), cluster).expect(line);
+            match (wait.outcome(&configuration, &Status::default(), &plan), expected) {
+                (Ok(lines), Ok(expected)) => assert!(lines.join("; ").starts_with(expected), "{line}: {lines:?}"),
+                (Err(why), Err(expected)) => assert!(why.starts_with(expected), "{line}: {why}"),
+                (found, _) => panic!("{line}: {found:?}"),
+            }
+        }
+    }
+
+    #[test]
+    fn delayed_monitor_is_not_waited_for() {
+        let plan = |task| {
+            let actions = vec![Action { service: "web".into(), task, node: "a".into() }];
+            Plan { actions, ..Plan::default() }
+        };
+        assert_eq!(WaitCondition::pending(&plan(Task::Monitor(Duration::from_secs(10)))), None);
+        assert_eq!(WaitCondition::pending(&plan(Task::Start)).as_deref(), Some("start web on a"));
+    }
+}

@@ -1,0 +1,270 @@
+//! Self-stop: a node without quorum stops its services, because another node may start them.
+//!
+//! ```text
+//! no quorum ─▶ leases expire: replies wait, virtual IPs go ─▶ one more lease period ─▶ plan without quorum ─▶ stop ─▶ kill
+//! ```
+//!
+//! The node computes and runs this plan by itself, without the cluster log, and only for its own services. The other
+//! members learn the result when it rejoins, because its services are then probed again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use super::{Action, Controller, LogLevel};
+use crate::agent::result::is_expected;
+use crate::configuration::{NoQuorum, Role};
+use crate::effective;
+use crate::execution::transition;
+use crate::execution::transition::ConcurrencyLimits;
+use crate::execution::{Executor, Transition, node};
+use crate::fencing::device::FenceDevice;
+use crate::grants::SELF_STOP_TIMEOUT;
+use crate::history::Report;
+use crate::plan::Task;
+use crate::schedule;
+use crate::state::{Entry, LeaderId};
+use crate::status::JoinState;
+use shimai_model::time::Instant;
+
+/// The offset of self-stop call numbers. It separates them from those of the executor that serves the leader.
+pub(super) const CALL_NUMBER_BASE: i64 = 1 << 40;
+
+/// The delay before a failed stop is retried.
+const RETRY_DELAY: Duration = Duration::from_secs(5);
+
+/// What still runs on a node after its self-stop has finished.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SelfStopOutcome {
+    /// Nothing that another node could start.
+    Empty,
+    /// A service failed to stop, or must keep running (`no-quorum-policy`, maintenance).
+    Occupied,
+}
+
+/// The state of the self-stop that follows a loss of quorum.
+#[derive(Debug, Default)]
+pub(super) struct SelfStop {
+    /// When quorum was lost.
+    quorum_lost_at: Option<Instant>,
+    /// The local executor and the transition that stop the services.
+    work: Option<(Executor, Transition)>,
+    /// The number of results that were not yet in the cluster log when the plan was computed.
+    unlogged: usize,
+    /// Whether the plan leaves a service running on this node.
+    keeps_services: bool,
+    /// When a step of the plan last failed.
+    failed_at: Option<Instant>,
+    /// Services that another node may start or promote, each with the operation that must first succeed here.
+    required_stops: BTreeMap<String, &'static str>,
+    /// Whether the services in `required_stops` have been killed. This happens only once, or it would also kill the retried stop.
+    has_killed: bool,
+    /// Whether a self-stop plan had any actions.
+    has_acted: bool,
+    /// When quorum returned.
+    quorum_regained_at: Option<Instant>,
+    /// Whether the cluster log has recorded this node's absence.
+    is_absence_logged: bool,
+    /// Warnings that were logged since quorum was lost. A later plan repeats the actions of the earlier ones.
+    warnings_logged: BTreeSet<String>,
+}
+
+impl SelfStop {
+    fn record_result(&mut self, now: Instant, report: &Report) {
+        let Report::Operation { service, record, .. } = report else { return };
+        if !(record.is_answered && is_expected(record.code, record.expected)) {
+            self.failed_at = Some(now);
+        } else if self.required_stops.get(service) == Some(&record.operation.as_str()) {
+            self.required_stops.remove(service);
+        }
+    }
+}
+
+impl Controller {
+    /// What still runs after the self-stop. `None` while the node has quorum or the self-stop is unfinished.
+    #[must_use]
+    pub fn rest(&self) -> Option<SelfStopOutcome> {
+        if self.is_fresh_boot {
+            return (!self.membership.has_quorum).then_some(SelfStopOutcome::Empty);
+        }
+        let SelfStop { work, keeps_services, failed_at: failed, .. } = &self.self_stop_state;
+        work.as_ref().filter(|(_, transition)| !self.membership.has_quorum && transition.end().is_some())?;
+        let is_busy = self.is_plan_stale() || !self.running_changes.is_empty();
+        (!is_busy).then_some(if *keeps_services || failed.is_some() {
+            SelfStopOutcome::Occupied
+        } else {
+            SelfStopOutcome::Empty
+        })
+    }
+
+    /// Whether a service may have started since the plan was computed, because quorum briefly returned or a call
+    /// finished late.
+    fn is_plan_stale(&self) -> bool {
+        self.self_stop_state.quorum_regained_at.is_some() || self.self_stop_state.unlogged != self.unlogged.len()
+    }
+
+    pub(super) fn settle_self_stop(&mut self) {
+        let now = self.now;
+        if self.membership.has_quorum {
+            return self.on_quorum_regained(now);
+        }
+        if self.membership.freezes {
+            return self.self_stop_state.quorum_lost_at = None;
+        }
+        let is_finished = self.self_stop_state.work.as_ref().is_some_and(|(_, transition)| transition.end().is_some());
+        if is_finished
+            && (self.is_plan_stale() || self.self_stop_state.failed_at.is_some_and(|at| now.since(at) >= RETRY_DELAY))
+        {
+            (self.self_stop_state.work, self.self_stop_state.quorum_regained_at) = (None, None);
+        }
+        let since = *self.self_stop_state.quorum_lost_at.get_or_insert(now);
+        if self.self_stop_state.work.is_none() && now.since(since) >= self.timing.lease() * 2 {
+            self.actions.push(Action::WithdrawFencing);
+            self.fail_promotions(None, "this node has no quorum");
+            let options = self.state.configuration().map(|it| &it.options);
+            // Who has never had a majority would start again and again.
+            if options.is_some_and(|it| it.no_quorum == NoQuorum::Suicide && it.fences) && self.is_active() {
+                self.actions.push(Action::FenceSelf("this node has no quorum, and no-quorum-policy is suicide"));
+            }
+            let work = self.plan_self_stop();
+            self.self_stop_state.work = Some(work);
+        }
+        self.drive_self_stop(node::Event::Tick);
+        // The other nodes count from the expiry of the lease, which leaves one lease period for the kill.
+        if now.since(since) >= SELF_STOP_TIMEOUT && !std::mem::replace(&mut self.self_stop_state.has_killed, true) {
+            self.kill_unstopped();
+        }
+    }
+
+    fn kill_unstopped(&mut self) {
+        let configuration = effective::configuration(&self.state);
+        let calls = self
+            .self_stop_state
+            .required_stops
+            .keys()
+            .filter_map(|it| effective::manual_call(&configuration, it, "stop", &self.node));
+        self.actions.extend(calls.map(Action::Kill));
+    }
+
+    /// Lets a running self-stop finish after quorum returns. If the cluster never noticed the absence, reports this
+    /// node as left, because the log still shows the stopped services as running.
+    fn on_quorum_regained(&mut self, now: Instant) {
+        (self.self_stop_state.quorum_lost_at, self.self_stop_state.has_killed) = (None, false);
+        let Some((_, transition)) = &self.self_stop_state.work else {
+            return self.self_stop_state = SelfStop::default();
+        };
+        if transition.end().is_none() {
+            self.self_stop_state.quorum_regained_at = Some(now);
+            return self.drive_self_stop(node::Event::Tick);
+        }
+        let since = *self.self_stop_state.quorum_regained_at.get_or_insert(now);
+        // Allow time for the log entries about the absence to arrive.
+        if now.since(since) >= self.timing.lease() / 2 {
+            let SelfStop { has_acted, is_absence_logged, .. } = std::mem::take(&mut self.self_stop_state);
+            if has_acted && !is_absence_logged {
+                let (node, at) = (self.node.clone(), Some(self.date));
+                self.report(Report::Left { node, at });
+            }
+        }
+    }
+
+    /// Notes that the log has recorded the absence of `node`, so all its services will be probed again.
+    pub(super) fn on_absence_logged(&mut self, node: &str) {
+        self.self_stop_state.is_absence_logged |= node == self.node;
+    }
+
+    fn plan_self_stop(&mut self) -> (Executor, Transition) {
+        // The results of the latest starts here may not have reached the log.
+        let mut state = (*self.state).clone();
+        for report in &self.unlogged {
+            let _ = state.apply(LeaderId::default(), &Entry::Report(report.clone()));
+        }
+        self.self_stop_state.unlogged = self.unlogged.len();
+        let mut configuration = effective::configuration(&state);
+        // This node may be the lost one, so it fences no other node, and its stops do not wait for fencing.
+        configuration.options.fences = false;
+        let mut status = effective::status(&state, false);
+        for (name, node) in &mut status.nodes {
+            let is_here = *name == self.node;
+            (node.is_member, node.has_manager) = (is_here, is_here);
+            node.join = if is_here { JoinState::Member } else { JoinState::Down };
+        }
+        let date = self.date;
+        let mut plan = schedule(&configuration, &status, date);
+        // Only demote volumes. A Secondary is harmless, and keeps replicating if only the manager's connections are
+        // down.
+        let volumes = effective::volumes(&configuration);
+        plan.retain(|action| action.task != Task::Stop || !volumes.contains_key(&action.service));
+        plan.retain(|_| !self.is_fresh_boot);
+        let devices = FenceDevice::all_of(&configuration, &self.node).0;
+        self.self_stop_state.failed_at = None;
+        self.self_stop_state.keeps_services = plan.fates.iter().any(|placement| {
+            let is_replica = volumes.contains_key(&placement.service) && placement.after.role != Role::Promoted;
+            placement.after.nodes.contains(&self.node)
+                && !is_replica
+                && devices.iter().all(|it| it.name != placement.service)
+        });
+        for action in &plan.actions {
+            if self.self_stop_state.warnings_logged.insert(action.to_string()) {
+                self.log(LogLevel::Warn, format!("this node has no quorum: {action}"));
+            }
+        }
+        let ending = |task, name| {
+            plan.actions.iter().filter(move |it| it.task == task).map(move |it| (it.service.clone(), name))
+        };
+        self.self_stop_state.required_stops =
+            ending(Task::Demote, "demote").chain(ending(Task::Stop, "stop")).collect();
+        self.self_stop_state.has_acted |= !plan.actions.is_empty();
+        state.status = status;
+        let leader = LeaderId { term: u64::MAX, member: 0 };
+        let executor = self.executor.successor();
+        (executor, Transition::new(leader, 1, &plan, &state, date, ConcurrencyLimits::default()))
+    }
+
+    /// Passes a finished call or a tick to the self-stop executor and transition, and runs them until both are idle.
+    pub(super) fn drive_self_stop(&mut self, event: node::Event<'_>) {
+        let Some((mut executor, mut transition)) = self.self_stop_state.work.take() else { return };
+        let (now, date) = (self.now, self.date);
+        let mut done = Vec::new();
+        executor.handle(now, date, event, &mut done);
+        let mut wanted = Vec::new();
+        transition.handle(now, transition::Event::Tick, &mut wanted);
+        while !done.is_empty() || !wanted.is_empty() {
+            for action in std::mem::take(&mut done) {
+                match action {
+                    node::Action::Run { number, call } => self.call_agent(number + CALL_NUMBER_BASE, call),
+                    node::Action::Report(report) => {
+                        self.actions.push(Action::Result(report.clone()));
+                        self.self_stop_state.record_result(now, &report);
+                        transition.handle(now, transition::Event::Report(&report), &mut wanted);
+                        executor.handle(now, date, node::Event::Recorded(&report), &mut done);
+                    }
+                    node::Action::Decline { ticket: operation_id, reason } => {
+                        self.self_stop_state.failed_at = Some(now);
+                        transition.handle(
+                            now,
+                            transition::Event::Declined { ticket: operation_id, reason },
+                            &mut wanted,
+                        );
+                    }
+                }
+            }
+            for action in std::mem::take(&mut wanted) {
+                let assumed_done = match action {
+                    transition::Action::Demand { node, demand: request }
+                    | transition::Action::Turn { node, demand: request }
+                        if node == self.node =>
+                    {
+                        executor.handle(now, date, node::Event::Demand(request), &mut done);
+                        continue;
+                    }
+                    // These need the cluster log. Treat them as done; the next leader plans them again.
+                    transition::Action::Propose(report) => report,
+                    transition::Action::Release { node } => Report::Left { node, at: Some(date) },
+                    _ => continue,
+                };
+                transition.handle(now, transition::Event::Report(&assumed_done), &mut wanted);
+            }
+        }
+        self.self_stop_state.work = Some((executor, transition));
+    }
+}

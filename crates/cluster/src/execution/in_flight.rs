@@ -1,0 +1,119 @@
+//! Before its first plan, a new leader waits for the operations that its predecessor started.
+//!
+//! It asks every node until that node has nothing in flight. So no operation starts a second time while the first still
+//! runs, and no plan is made before its result is known. Lost nodes are not waited for.
+//!
+//! A reply is valid only once this leader has applied all entries that the node had applied when it replied, because
+//! the reply omits results that are already in the log.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::OperationKey;
+use shimai_model::time::Instant;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::InFlightQuery as Inquiry;
+
+/// The delay before a node is asked again. It is short because operations can end at any time and the query is cheap.
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
+
+/// An operation that a node was asked to run and whose result is not in the cluster log yet.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct InFlight {
+    /// The service, operation and interval.
+    pub key: OperationKey,
+    /// How long the operation has been running or queued.
+    pub age: Duration,
+}
+
+/// The query state of one node.
+#[derive(Clone, Debug, PartialEq, Eq)]
+struct NodeQuery {
+    /// When to ask the node again.
+    due: Instant,
+    /// The node's operations in flight; `None` before its first reply.
+    in_flight: Option<Vec<InFlight>>,
+}
+
+/// Tracks a new leader's queries for the operations that nodes still have in flight.
+#[derive(Clone, Debug, Default)]
+pub struct InFlightQuery {
+    /// The nodes still waited for, by name.
+    pending: BTreeMap<String, NodeQuery>,
+}
+
+impl InFlightQuery {
+    /// Starts an inquiry of `nodes`, the online nodes.
+    pub fn new(now: Instant, nodes: impl IntoIterator<Item = String>) -> Self {
+        Self { pending: nodes.into_iter().map(|node| (node, NodeQuery { due: now, in_flight: None })).collect() }
+    }
+
+    /// Whether no node has an operation in flight any more.
+    #[must_use]
+    pub fn is_over(&self) -> bool {
+        self.pending.is_empty()
+    }
+
+    /// Returns the nodes to ask now, and schedules their next query.
+    pub fn ask(&mut self, now: Instant) -> Vec<String> {
+        let due = self.pending.iter_mut().filter(|(_, queried)| queried.due <= now);
+        due.map(|(node, queried)| {
+            queried.due = now + RETRY_INTERVAL;
+            node.clone()
+        })
+        .collect()
+    }
+
+    /// When to ask again.
+    #[must_use]
+    pub fn next_deadline(&self) -> Option<Instant> {
+        self.pending.values().map(|queried| queried.due).min()
+    }
+
+    /// Records a node's reply. An empty one ends the wait for that node.
+    pub fn on_answer(&mut self, node: &str, in_flight: Vec<InFlight>) {
+        if in_flight.is_empty() {
+            self.pending.remove(node);
+        } else if let Some(queried) = self.pending.get_mut(node) {
+            queried.in_flight = Some(in_flight);
+        }
+    }
+
+    /// Stops waiting for a node that is no longer a member.
+    pub fn on_lost(&mut self, node: &str) {
+        self.pending.remove(node);
+    }
+
+    /// The nodes still waited for, each with the operations from its last reply.
+    pub fn status(&self) -> impl Iterator<Item = (&str, &[InFlight])> {
+        self.pending.iter().map(|(node, queried)| (node.as_str(), queried.in_flight.as_deref().unwrap_or_default()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn new_leader_waits_for_operations_in_flight() {
+        let now = Instant::from_nanos(0);
+        let mut query = InFlightQuery::new(now, ["a".into(), "b".into(), "c".into()]);
+        assert_eq!(query.ask(now), ["a", "b", "c"]);
+        assert_eq!(query.ask(now), [""; 0]);
+        let key = OperationKey { service: "web".into(), operation: "start".into(), interval: Duration::ZERO };
+        let start = InFlight { key, age: Duration::from_secs(3) };
+        query.on_answer("a", vec![]);
+        query.on_answer("b", vec![start.clone()]);
+        assert_eq!(query.status().collect::<Vec<_>>(), [("b", &[start][..]), ("c", &[])]);
+        let later = query.next_deadline().unwrap();
+        assert_eq!(query.ask(later), ["b", "c"]);
+        query.on_lost("c");
+        assert!(!query.is_over());
+        query.on_answer("b", vec![]);
+        assert!(query.is_over() && query.next_deadline().is_none());
+    }
+}

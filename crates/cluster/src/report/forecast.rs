@@ -1,0 +1,394 @@
+//! Predicts the effect of a failure on quorum, replicated volumes and services.
+//!
+//! The real scheduler runs on a copy of the live state with the failure applied. Nothing is changed.
+//!
+//! `manager` determines which members are currently reachable.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use crate::configuration::Role;
+use crate::effective;
+use crate::effective::OUT_OF_SYNC_SCORE;
+use crate::grants::{FailoverMethod, Record, goes_first};
+use crate::plan::Plan;
+use crate::quorum::VoterSet;
+use crate::schedule;
+use crate::state::{ClusterState, MemberKind};
+use crate::status::{JoinState, Timestamp};
+use shimai_model::names::nearest;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::SimulatedFailures as Trouble;
+
+/// The maximum number of actions that a forecast lists.
+const ACTIONS_MAX: usize = 30;
+
+/// The failures to simulate.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct SimulatedFailures {
+    /// Members that are lost.
+    lost: BTreeSet<String>,
+    /// Pairs of members that cannot reach each other, the smaller name first.
+    cuts: BTreeSet<(String, String)>,
+    /// Nodes whose disks of replicated volumes fail.
+    bad_disks: BTreeSet<String>,
+}
+
+impl SimulatedFailures {
+    /// Parses the failures from member names. Each cut has the form `NODE-NODE`.
+    ///
+    /// # Errors
+    /// A message if a name is unknown or no failure is given.
+    pub fn parse(state: &ClusterState, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<Self, String> {
+        let members: Vec<&str> = state.members.keys().map(String::as_str).collect();
+        let known = |name: &String| match members.contains(&name.as_str()) {
+            true => Ok(name.clone()),
+            false => {
+                let hint = nearest(name, members.iter().copied()).map(|near| format!("; did you mean {near}?"));
+                Err(format!("{name:?} is not a member of this cluster{}", hint.unwrap_or_default()))
+            }
+        };
+        let pair = |text: &String| {
+            // Names may have hyphens, too.
+            let both = |at: usize| {
+                Some((
+                    *members.iter().find(|it| ***it == text[..at])?,
+                    *members.iter().find(|it| ***it == text[at + 1..])?,
+                ))
+            };
+            let found = text.match_indices('-').find_map(|(at, _)| both(at)).filter(|(one, other)| one != other);
+            let (one, other) = found.ok_or(format!(
+                "{text:?} does not name two members, as in {}",
+                members.iter().take(2).copied().collect::<Vec<_>>().join("-")
+            ))?;
+            Ok((one.min(other).to_owned(), one.max(other).to_owned()))
+        };
+        if lost.is_empty() && cuts.is_empty() && bad_disks.is_empty() {
+            return Err("name a failure to simulate: --fail NODE, --cut NODE-NODE or --disk-fail NODE".into());
+        }
+        Ok(Self {
+            lost: lost.iter().map(known).collect::<Result<_, _>>()?,
+            cuts: cuts.iter().map(pair).collect::<Result<_, String>>()?,
+            bad_disks: bad_disks.iter().map(known).collect::<Result<_, _>>()?,
+        })
+    }
+
+    fn can_reach(&self, one: &str, other: &str) -> bool {
+        !self.cuts.contains(&(one.min(other).to_owned(), one.max(other).to_owned()))
+    }
+
+    fn describe(&self) -> String {
+        let lost = self.lost.iter().map(|node| format!("{node} is lost"));
+        let cuts = self.cuts.iter().map(|(one, other)| format!("{one} and {other} cannot reach each other"));
+        let disks = self.bad_disks.iter().map(|node| format!("the disks of {node} fail"));
+        lost.chain(cuts).chain(disks).collect::<Vec<_>>().join(", and ")
+    }
+}
+
+/// The partitions that result from the simulated failures.
+struct Partitions<'a> {
+    failures: &'a SimulatedFailures,
+    /// The members that are still running.
+    alive: Vec<&'a str>,
+    /// The members of the partition that continues; empty if there is none.
+    quorate: Vec<&'a str>,
+    /// How one node of a pair continues alone, if that is needed.
+    failover_method: Option<FailoverMethod>,
+}
+
+impl<'a> Partitions<'a> {
+    fn new(state: &ClusterState, voting: &'a VoterSet, failures: &'a SimulatedFailures) -> Self {
+        let voters = voting.voters.iter().filter(|voter| voter.is_reachable && !failures.lost.contains(&voter.name));
+        let alive: Vec<&str> = voters.map(|voter| voter.name.as_str()).collect();
+        let reachable = |leader: &&str| -> Vec<&str> {
+            alive.iter().copied().filter(|other| other == leader || failures.can_reach(leader, other)).collect()
+        };
+        // Elections repeat until a leader can reach enough voters, so take the best-connected member.
+        let votes = |partition: &Vec<&str>| voting.votes(|voter| partition.contains(&voter.name.as_str()));
+        let most = alive.iter().map(reachable).max_by_key(votes).unwrap_or_default();
+        let (quorate, failover_method) = match (&alive[..], voting.tiebreakers.method) {
+            _ if votes(&most) >= voting.needed() => (most, None),
+            ([one], failover_method @ Some(_)) => (vec![*one], failover_method),
+            ([one, other], failover_method @ Some(_)) => {
+                (vec![if goes_first(state, one, other) { *one } else { *other }], failover_method)
+            }
+            _ => (Vec::new(), None),
+        };
+        Self { failures, alive, quorate, failover_method }
+    }
+
+    fn is_quorate(&self, node: &str) -> bool {
+        self.quorate.contains(&node)
+    }
+
+    fn has_good_disk(&self, node: &str) -> bool {
+        self.alive.contains(&node) && !self.failures.bad_disks.contains(node)
+    }
+}
+
+/// Describes in text what would happen to the members, volumes and services after the failures in `failures`.
+#[must_use]
+pub fn forecast(state: &ClusterState, voting: &VoterSet, failures: &SimulatedFailures, now: Timestamp) -> String {
+    let partitions = Partitions::new(state, voting, failures);
+    let mut text = format!("If {}:\n\nMembers:", failures.describe());
+    let (left, needed) = (voting.votes(|voter| partitions.is_quorate(&voter.name)), voting.needed());
+    let names = partitions.quorate.join(" and ");
+    let _ = match partitions.failover_method {
+        Some(FailoverMethod::Fencing) => write!(text, "\n  * {names} fences the other node and continues alone"),
+        Some(FailoverMethod::Register) => {
+            write!(text, "\n  * {names} claims the vote of the quorum disk and continues alone")
+        }
+        None if left == 0 => {
+            write!(text, "\n  * NO partition has quorum, which needs {needed} votes: {}", voting.without_majority())
+        }
+        None => write!(text, "\n  * {names} have quorum, with {left} of {} votes", voting.all()),
+    };
+    for node in partitions.alive.iter().filter(|node| left > 0 && !partitions.is_quorate(node)) {
+        let is_arbiter = state.members.get(*node).is_some_and(|member| member.kind == MemberKind::Arbiter);
+        let then =
+            if is_arbiter { "its vote is missing" } else { "its writes block immediately, and it stops its services" };
+        let _ = write!(text, "\n  * {node} is cut off from the majority: {then}");
+    }
+    let plan = plan(state, &partitions, now);
+    let records: Vec<_> = effective::granted_volumes(&effective::configuration(state)).into_iter().collect();
+    if !records.is_empty() {
+        text.push_str("\n\nVolumes:");
+    }
+    for (service, resource) in &records {
+        let record = state.grants.record(resource).cloned().unwrap_or_default();
+        let _ = write!(text, "\n  * {resource}: {}", volume(&record, &partitions, promoted(&plan, service)));
+    }
+    if left > 0 {
+        let current = schedule(&effective::configuration(state), &effective::status(state, true), now);
+        write_services(&current, &plan, &records, &mut text);
+    }
+    text
+}
+
+/// The plan that the scheduler would compute in the partition that continues.
+fn plan(state: &ClusterState, partitions: &Partitions<'_>, now: Timestamp) -> Plan {
+    let configuration = effective::configuration(state);
+    let mut status = effective::status(state, !partitions.quorate.is_empty());
+    let volumes = effective::volumes(&configuration);
+    for (name, node) in &mut status.nodes {
+        if !partitions.is_quorate(name) {
+            (node.is_member, node.has_manager, node.join) = (false, false, JoinState::Down);
+        }
+        if partitions.failures.bad_disks.contains(name) {
+            node.attributes
+                .extend(volumes.keys().map(|service| (format!("master-{service}"), OUT_OF_SYNC_SCORE.to_owned())));
+        }
+    }
+    schedule(&configuration, &status, now)
+}
+
+fn promoted<'a>(plan: &'a Plan, service: &str) -> Option<&'a str> {
+    let placement =
+        plan.fates.iter().find(|placement| placement.service == service && placement.after.role == Role::Promoted)?;
+    placement.after.nodes.first().map(String::as_str)
+}
+
+/// Describes which node would serve a volume, and where its second copy would be.
+fn volume(record: &Record, partitions: &Partitions<'_>, next: Option<&str>) -> String {
+    if record.in_sync.is_empty() {
+        return "no copy has been declared UpToDate yet, so no node serves it".into();
+    }
+    let holder = record.holder.as_ref().map(|holder| holder.node.as_str());
+    let replicas = record.in_sync.keys().map(String::as_str);
+    let good: Vec<&str> = replicas.clone().filter(|node| partitions.has_good_disk(node)).collect();
+    let waits = || {
+        let all: Vec<&str> = replicas.clone().collect();
+        format!("no node can serve it: only {} has all acknowledged writes", all.join(" and "))
+    };
+    let serving = next.filter(|node| good.contains(node) && partitions.is_quorate(node));
+    let Some(serving) = serving else {
+        return match holder.filter(|node| partitions.is_quorate(node)) {
+            Some(holder) if good.iter().any(|node| partitions.failures.can_reach(node, holder)) => {
+                format!("{holder} continues, using the disk of {}", good.join(" and "))
+            }
+            _ if partitions.quorate.is_empty() => "writes block until quorum is restored".into(),
+            _ => waits(),
+        };
+    };
+    let others: Vec<&str> =
+        good.iter().copied().filter(|node| *node != serving && partitions.failures.can_reach(node, serving)).collect();
+    let safety = match others.as_slice() {
+        [] => "there is no second copy until the failure is repaired".to_owned(),
+        others => format!("{} follows", others.join(" and ")),
+    };
+    match holder == Some(serving) {
+        true => format!("{serving} continues to serve it; {safety}"),
+        false => format!("{serving} takes over with every acknowledged write; {safety}"),
+    }
+}
+
+/// Where the instances of a service are, before a plan or after it.
+fn places(plan: &Plan, service: &str, is_after: bool) -> String {
+    let placements = plan.fates.iter().filter(|placement| placement.service == service);
+    let places = placements
+        .map(|placement| if is_after { &placement.after } else { &placement.before })
+        .filter(|it| !it.nodes.is_empty());
+    let places: Vec<String> = places.map(ToString::to_string).collect();
+    if places.is_empty() { "Stopped".into() } else { places.join(" and ") }
+}
+
+/// Appends the service moves and planned actions to `text`. `current` is the plan without the failures, which has the
+/// present placement.
+fn write_services(current: &Plan, plan: &Plan, volumes: &[(String, String)], text: &mut String) {
+    text.push_str("\n\nServices:");
+    let services: BTreeSet<&str> = plan.fates.iter().map(|placement| placement.service.as_str()).collect();
+    let (mut count, others) = (0, services.into_iter().filter(|it| volumes.iter().all(|(volume, _)| volume != it)));
+    for service in others {
+        let (before, after) = (places(current, service, false), places(plan, service, true));
+        if before != after {
+            count += 1;
+            let placement =
+                plan.fates.iter().find(|placement| placement.service == service && placement.reason.is_some());
+            let why = placement
+                .and_then(|placement| placement.reason.as_ref())
+                .map(|reason| format!(": {reason}"))
+                .unwrap_or_default();
+            let _ = write!(text, "\n  * {service}: {before} -> {after}{why}");
+        }
+    }
+    if count == 0 {
+        text.push_str("\n  * no service moves");
+    }
+    if !plan.actions.is_empty() {
+        text.push_str("\n\nIn this order:");
+    }
+    for action in plan.actions.iter().take(ACTIONS_MAX) {
+        let _ = write!(text, "\n  {action}");
+    }
+    if let Some(left) = plan.actions.len().checked_sub(ACTIONS_MAX).filter(|left| *left > 0) {
+        let _ = write!(text, "\n  and {left} more");
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::commands;
+    use crate::grants;
+    use crate::history::Report;
+    use crate::state::{Entry, Incarnation, LeaderId, Member, Revision};
+    use crate::status::{self, code};
+
+    const SERVICES: &str = "\
+property set stonith-enabled=false
+resource create data volume promotable
+resource create vip IPaddr2 ip=192.0.2.9
+constraint colocation add vip with Promoted data-clone
+constraint order promote data-clone then start vip
+";
+
+    /// Two nodes and an arbiter. `a` serves the volume and has the address, and `b` is in sync.
+    fn cluster() -> (ClusterState, VoterSet) {
+        let mut state = ClusterState::default();
+        let leader = LeaderId::default();
+        let incarnation = Incarnation { counter: 1, random: 1 };
+        let mut apply = |entry: Entry| state.apply(leader, &entry).expect("it fits");
+        for (number, node) in [(1, "a"), (2, "b"), (3, "c")] {
+            let kind = if node == "c" { MemberKind::Arbiter } else { MemberKind::Node };
+            let member = Member {
+                number,
+                kind,
+                addresses: Vec::new(),
+                fingerprint: String::new(),
+                incarnation: Some(incarnation),
+            };
+            apply(Entry::Admit { node: node.into(), member });
+            if node != "c" {
+                apply(Entry::Report(Report::Joined { node: node.into(), daemon: Some(incarnation), at: None }));
+            }
+        }
+        let grantee = grants::Grantee { node: "a".into(), incarnation };
+        let (found, generations) = (BTreeMap::from([(0, 2)]), BTreeMap::from([(0, 4)]));
+        let (lost, version, judged) = (BTreeSet::new(), 0, None);
+        let force = grants::GrantEntry::Force { grantee, lost, version, found, generations, judged };
+        apply(Entry::Grant { resource: "data".into(), entry: force });
+        let claim = grants::HolderClaim { epoch: 1, incarnation, version: 1 };
+        let replica = grants::Grantee { node: "b".into(), incarnation };
+        apply(Entry::Grant { resource: "data".into(), entry: grants::GrantEntry::Count { claim, replica } });
+        let configuration = commands::load(&effective::written(&state), SERVICES).expect("it is right").configuration;
+        let revision =
+            Revision { number: 0, at: Timestamp(0), by: String::new(), description: String::new(), configuration };
+        state.apply(leader, &Entry::Configure { from: 0, revision }).expect("it fits");
+        let done = [("a", "data", "start"), ("a", "data", "promote"), ("b", "data", "start"), ("a", "vip", "start")];
+        for (call, (node, service, operation)) in done.into_iter().enumerate() {
+            let record = status::OperationRecord {
+                call: call as i64,
+                operation: operation.into(),
+                interval: std::time::Duration::ZERO,
+                is_answered: true,
+                code: code::OK,
+                expected: code::OK,
+                at: None,
+                told: None,
+                peer: None,
+            };
+            let (node, service, reason) = (node.into(), service.into(), String::new());
+            let took = std::time::Duration::ZERO;
+            let report =
+                Report::Operation { node, service, incarnation, joins: None, ticket: None, record, reason, took };
+            state.apply(leader, &Entry::Report(report)).expect("it fits");
+        }
+        let voting = VoterSet::of(
+            &state,
+            &state.members.keys().map(|name| (name.clone(), (1, true))).collect(),
+            Default::default(),
+        );
+        (state, voting)
+    }
+
+    /// Asserts that the forecast for these failures contains each `expected` text.
+    fn check(lost: &str, cuts: &str, bad_disks: &str, expected: &[&str]) {
+        let (state, voting) = cluster();
+        let split = |text: &str| text.split_whitespace().map(str::to_owned).collect::<Vec<_>>();
+        let failures =
+            SimulatedFailures::parse(&state, &split(lost), &split(cuts), &split(bad_disks)).expect("known names");
+        let output = forecast(&state, &voting, &failures, Timestamp(100));
+        for line in expected {
+            assert!(output.contains(line), "{line:?} is missing:\n{output}");
+        }
+    }
+
+    #[test]
+    fn volumes_and_services_go_where_the_data_and_the_votes_are() {
+        let promotes =
+            "data: b takes over with every acknowledged write; there is no second copy until the failure is repaired";
+        check(
+            "a",
+            "",
+            "",
+            &["If a is lost:", "b and c have quorum, with 2 of 3 votes", promotes, "vip: Started on a -> Started on b"],
+        );
+        check("b", "", "", &["data: a continues to serve it; there is no second copy", "a and c have quorum"]);
+        check("c", "", "", &["a and b have quorum", "data: a continues to serve it; b follows", "no service moves"]);
+        check("a c", "", "", &["NO partition has quorum", "data: writes block until quorum is restored"]);
+        check(
+            "",
+            "a-b a-c",
+            "",
+            &["b and c have quorum", "a is cut off from the majority: its writes block immediately", promotes],
+        );
+        check("", "", "a", &["data: b takes over with every acknowledged write", "promote data on b"]);
+        check("b", "", "a", &["no node can serve it: only a and b has all acknowledged writes"]);
+    }
+
+    #[test]
+    fn simulated_failure_must_name_existing_members() {
+        let (state, _) = cluster();
+        let parse = |lost: &[&str], cuts: &[&str]| {
+            let owned = |split: &[&str]| split.iter().map(|argument| (*argument).to_owned()).collect::<Vec<_>>();
+            SimulatedFailures::parse(&state, &owned(lost), &owned(cuts), &[]).unwrap_err()
+        };
+        assert_eq!(parse(&["d"], &[]), "\"d\" is not a member of this cluster");
+        assert_eq!(parse(&[], &["a-d"]), "\"a-d\" does not name two members, as in a-b");
+        assert!(parse(&[], &[]).starts_with("name a failure to simulate"));
+    }
+}

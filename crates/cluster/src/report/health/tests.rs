@@ -1,0 +1,78 @@
+//! States of a cluster and their warnings.
+
+use super::*;
+use crate::history::Report;
+use crate::report::status_text::{StatusHeader, render_sections};
+use crate::sample::Sample;
+use crate::storage::StorageReport;
+
+fn health(sample: &Sample) -> Health {
+    let storage = of_storage(&sample.state, &effective::configuration(&sample.state), &|_, _| None);
+    Health::new(&sample.overview(), storage)
+}
+
+fn warning_texts(sample: &Sample) -> Vec<String> {
+    health(sample).warnings.into_iter().map(|it| it.fact).collect()
+}
+
+fn publish(sample: &mut Sample, node: &str, condition: StorageCondition) {
+    let value = Some(StorageReport::new(condition, 0, 0, Vec::new()).encode());
+    sample.report(Report::Attribute { node: node.into(), name: storage::attribute("data"), value });
+}
+
+#[test]
+fn cluster_without_problems_is_ok() {
+    assert_eq!(health(&Sample::new("")).to_string(), "Health: OK");
+}
+
+#[test]
+fn each_reported_problem_degrades_the_cluster_until_it_is_gone() {
+    for (problem, fact) in [
+        (StorageProblem::NoDisk { volume: 0, reason: Some("EIO".into()) }, "volume 0 has no disk on b: EIO"),
+        (StorageProblem::NotUpToDate { volume: 1, disk: "Outdated".into() }, "the disk of volume 1 on b is Outdated"),
+        (StorageProblem::Resync { volume: 0 }, "volume 0 on b is the target of a resync"),
+        (StorageProblem::Disconnected, "the replication link between b and a is down"),
+        (StorageProblem::SplitBrain, "split brain between b and a"),
+        (StorageProblem::Suspended, "I/O is suspended on b"),
+    ] {
+        let mut sample = Sample::new("");
+        publish(&mut sample, "b", StorageCondition::up(Some("a".into()), vec![problem]));
+        assert_eq!((health(&sample).status, warning_texts(&sample)), ("DEGRADED", vec![fact.to_owned()]));
+        publish(&mut sample, "b", StorageCondition::up(Some("a".into()), Vec::new()));
+        assert_eq!(health(&sample).status, "OK");
+    }
+}
+
+#[test]
+fn missing_copy_is_a_warning_without_any_report() {
+    let mut sample = Sample::new("");
+    sample.grant(Some("a"), &["a"]);
+    assert_eq!(warning_texts(&sample), ["only a has an up-to-date copy in use"]);
+    sample.grant(None, &["a", "b"]);
+    assert_eq!(warning_texts(&sample), ["no node serves the volume"]);
+    sample.grant(None, &[]);
+    assert_eq!(warning_texts(&sample), ["no copy is known to be up to date"]);
+}
+
+#[test]
+fn volume_that_is_disabled_or_has_no_peer_lacks_no_copy() {
+    let mut disabled = Sample::new("resource disable data-clone");
+    disabled.grant(None, &["a"]);
+    assert_eq!(warning_texts(&disabled), [""; 0]);
+    let mut single = Sample::new("");
+    single.grant(Some("a"), &["a"]);
+    publish(&mut single, "a", StorageCondition::up(None, Vec::new()));
+    assert_eq!(warning_texts(&single), [""; 0]);
+}
+
+#[test]
+fn failed_stop_is_shown_as_blocked_with_its_cure() {
+    let mut sample = Sample::new("resource create web systemd:web");
+    sample.result("web", "a", "stop", 1);
+    let first = &health(&sample).warnings[0];
+    assert_eq!(first.fact, "it is blocked on a, and may still run there");
+    assert!(first.command.starts_with("shimai resource cleanup web "), "{first:?}");
+    let configuration = effective::configuration(&sample.state);
+    let line = render_sections(&StatusHeader::default(), &configuration, &sample.plan(), &["web".into()]);
+    assert!(line.ends_with("FAILED a (blocked)"), "{line}");
+}

@@ -1,0 +1,134 @@
+//! Suggests the next command for a service that the plan does not start or promote.
+//!
+//! Invariant: there is a suggestion for every service that will stay stopped, and for every granted volume that no node
+//! will serve.
+//!
+//! `round::account` explains the placement, and `replica::why` explains problems of a replica.
+
+use crate::advice;
+use crate::advice::AdviceGoal;
+use crate::configuration::{Configuration, Role};
+use crate::effective;
+use crate::effective::OUT_OF_SYNC_SCORE;
+use crate::plan::{Placement, Plan, Reason, Task};
+use crate::status::{NodeStatus, Status, Timestamp, code};
+
+const DATA_LOSS_WARNING: &str = "primary --force discards all data that only the other node has";
+
+/// The suggested command for the primitive `service`; `None` if the plan needs no intervention.
+pub(crate) fn remedy(
+    (written, configuration): (&Configuration, &Configuration),
+    status: &Status,
+    now: Timestamp,
+    plan: &Plan,
+    service: &str,
+) -> Option<String> {
+    let placements: Vec<&Placement> = plan.fates.iter().filter(|placement| placement.service == service).collect();
+    let volume = effective::granted_volumes(configuration).remove(service);
+    let is_up = |placement: &&Placement| {
+        !placement.after.nodes.is_empty() && (volume.is_none() || placement.after.role == Role::Promoted)
+    };
+    if !status.has_quorum && (volume.is_some() || !placements.iter().any(is_up)) {
+        return Some("shimai quorum explain    (lists the missing members, and how to continue without them)".into());
+    }
+    if AdviceGoal::Runs.is_met(configuration, plan, service) {
+        let fenced = plan.actions.iter().find(|action| action.task == Task::Fence);
+        return fenced
+            .filter(|_| placements.iter().any(|placement| placement.before != placement.after))
+            .map(|it| confirm_command(&it.node));
+    }
+    if let Some(commands) = advice::search((written, configuration), status, now, service, AdviceGoal::Runs) {
+        return Some(match volume.filter(|_| commands.contains("shimai node ") && !commands.ends_with(')')) {
+            Some(volume) => with_last_resort(&commands, &volume),
+            None => commands,
+        });
+    }
+    // Something besides those commands is needed.
+    if let Some(volume) = volume.as_ref().filter(|_| is_new(status, service) && status.has_quorum)
+        && placements.iter().all(|placement| placement.after.nodes.is_empty())
+    {
+        // `primary --force` is refused until the volume runs somewhere.
+        let mut nodes = plan.nodes.iter().map(|(name, _)| name);
+        let start = nodes
+            .find_map(|node| advice::search((written, configuration), status, now, service, AdviceGoal::RunsOn(node)));
+        if let Some(commands) = start {
+            let commands = commands.split("    ").next().unwrap_or_default();
+            return Some(format!(
+                "{commands}    (then, on the node whose disk is to count: shimai primary --force {volume}; {DATA_LOSS_WARNING})"
+            ));
+        }
+        if let Some(advice) = plan.nodes.iter().find_map(|(node, _)| advice::definition_advice(status, volume, node)) {
+            return Some(advice);
+        }
+    }
+    let cleanup = || format!("shimai resource cleanup {service}    (after you have fixed the cause of the failure)");
+    let mut records = status.nodes.values().filter_map(|node| node.history.get(service)).flatten();
+    let has_failed = records.any(|record| matches!(record.code, code::NOT_INSTALLED | code::BAD_ARGUMENTS))
+        || status.nodes.values().flat_map(|node| &node.failures).any(|it| it.service == service);
+    let otherwise = || match has_failed {
+        true => cleanup(),
+        false => format!(
+            "shimai constraint ref {service}    (to remove the constraints of a move: shimai resource clear \
+             {service})"
+        ),
+    };
+    let blocked =
+        placements.iter().filter_map(|placement| placement.reason.as_ref()).find(|reason| **reason == Reason::Blocked);
+    Some(match blocked.or_else(|| placements.iter().find_map(|placement| placement.reason.as_ref())) {
+        Some(Reason::Disabled) => format!("shimai resource enable {service}"),
+        Some(Reason::FailedTooOften | Reason::Blocked | Reason::FailedForGood) => cleanup(),
+        Some(Reason::Unmanaged) => format!("shimai resource manage {service}    (or end the maintenance)"),
+        Some(Reason::NotWith(other) | Reason::NotBeside(other) | Reason::Waits(other)) => format!("shimai why {other}"),
+        Some(Reason::MayRun(node)) => confirm_command(node),
+        Some(Reason::Leftover) => return None,
+        _ if configuration.options.is_locked => "shimai service unlock".into(),
+        Some(Reason::NoNode | Reason::EnoughInstances | Reason::NoQuorum) | None => match volume {
+            Some(volume) => in_sync_replica_command(status, plan, service, &volume).unwrap_or_else(otherwise),
+            None => {
+                let mut absent = plan.nodes.iter().filter(|(_, state)| !["standby", "maintenance"].contains(state));
+                absent.find_map(|(name, state)| node_online_command(name, state)).unwrap_or_else(otherwise)
+            }
+        },
+    })
+}
+
+/// Whether no copy of a volume has been declared up to date yet.
+fn is_new(status: &Status, service: &str) -> bool {
+    let key = format!("master-{service}");
+    !status.nodes.values().any(|node| node.attributes.contains_key(&key))
+}
+
+/// The command that brings an in-sync copy back into use; `None` if an online node has one.
+fn in_sync_replica_command(status: &Status, plan: &Plan, service: &str, volume: &str) -> Option<String> {
+    let key = format!("master-{service}");
+    let force = format!("shimai primary --force {volume}");
+    if is_new(status, service) {
+        return Some(format!("{force}    (once, on the node whose disk is to count; {DATA_LOSS_WARNING})"));
+    }
+    let is_fit = |node: &NodeStatus| node.attributes.get(&key).is_some_and(|score| score != OUT_OF_SYNC_SCORE);
+    let fit = plan.nodes.iter().filter(|(name, _)| status.nodes.get(name).is_some_and(is_fit));
+    let options: Vec<String> = fit.map(|(name, state)| node_online_command(name, state)).collect::<Option<_>>()?;
+    let option = options.into_iter().next();
+    let option = option
+        .unwrap_or_else(|| format!("shimai why {volume}    (on the node that `shimai status` lists as up to date)"));
+    Some(with_last_resort(&option, volume))
+}
+
+/// Adds what to do if the copy that `advice` brings back no longer exists.
+fn with_last_resort(advice: &str, volume: &str) -> String {
+    format!("{advice}    (only if that copy is lost for good: shimai primary --force {volume}; {DATA_LOSS_WARNING})")
+}
+
+/// The command that lets a node in `state` run services again; `None` if it is online.
+fn node_online_command(name: &str, state: &str) -> Option<String> {
+    match state {
+        "online" => None,
+        "standby" => Some(format!("shimai node unstandby {name}")),
+        "maintenance" => Some(format!("shimai node unmaintenance {name}")),
+        _ => Some(format!("shimai cluster status    ({name} is {state}: start shimaid there)")),
+    }
+}
+
+fn confirm_command(node: &str) -> String {
+    format!("shimai stonith confirm {node}    (only if you are certain that the node is off)")
+}

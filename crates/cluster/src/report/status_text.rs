@@ -1,0 +1,328 @@
+//! The cluster status text, in the layout of `crm_mon`.
+//!
+//! The placement of services comes from the plan that `schedule` computes.
+
+use std::collections::BTreeSet;
+use std::fmt::Write;
+
+use crate::agent::result;
+use crate::commands::draft;
+use crate::configuration::{Configuration, Role, Service, ServiceKind};
+use crate::effective;
+use crate::plan::{Placement, Plan, Reason};
+use crate::state::ClusterState;
+use crate::status::Status;
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{StatusHeader as Heading, render as draw, render_sections as draw_parts};
+
+/// The data for the status summary that is not in the scheduler's status.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct StatusHeader {
+    /// The cluster's name.
+    pub cluster: String,
+    /// The current leader, if one is known.
+    pub leader: Option<String>,
+    /// Whether this partition has quorum.
+    pub has_quorum: bool,
+    /// The arbiters, which vote but run no services.
+    pub arbiters: Vec<String>,
+    /// The latest configuration change: revision number, time, user and command.
+    pub revision: Option<(u64, String, String, String)>,
+    /// Warnings to show in the summary.
+    pub warnings: Vec<String>,
+}
+
+/// Formats the full status: summary, nodes, services, volumes and failed actions.
+#[must_use]
+pub fn render(header: &StatusHeader, configuration: &Configuration, state: &ClusterState, plan: &Plan) -> String {
+    let mut text = String::new();
+    write_summary(&mut text, header, configuration, plan);
+    write_nodes(&mut text, header, plan);
+    write_services(&mut text, configuration, plan);
+    write_volumes(&mut text, state);
+    write_failed_actions(&mut text, &state.status);
+    text.trim_end().to_owned()
+}
+
+/// Formats only the sections named in `words`: `nodes`, `resources`, or the name of a service.
+#[must_use]
+pub fn render_sections(
+    header: &StatusHeader,
+    configuration: &Configuration,
+    plan: &Plan,
+    arguments: &[String],
+) -> String {
+    let mut text = String::new();
+    for argument in arguments {
+        match argument.as_str() {
+            "nodes" => write_nodes(&mut text, header, plan),
+            "resources" => write_services(&mut text, configuration, plan),
+            service => draft::find(&configuration.services, service)
+                .into_iter()
+                .for_each(|service| write_service(&mut text, service, plan, "  ")),
+        }
+    }
+    text.trim_matches('\n').to_owned()
+}
+
+fn write_services(text: &mut String, configuration: &Configuration, plan: &Plan) {
+    let _ = writeln!(text, "\nFull List of Resources:");
+    for service in &configuration.services {
+        write_service(text, service, plan, "  ");
+    }
+    if configuration.services.is_empty() {
+        let _ = writeln!(text, "  * No resources");
+    }
+}
+
+pub(crate) fn write_summary(text: &mut String, header: &StatusHeader, configuration: &Configuration, plan: &Plan) {
+    let quorum = if header.has_quorum { "partition with quorum" } else { "partition WITHOUT quorum" };
+    let leader = header.leader.as_deref().unwrap_or("NONE");
+    let _ = writeln!(text, "Cluster Summary:\n  * Cluster name: {}", header.cluster);
+    let _ = writeln!(text, "  * Current DC: {leader} - {quorum}");
+    if let Some((number, at, by, description)) = &header.revision {
+        let _ = writeln!(text, "  * Last change:  {at} by {by}: {description} (revision {number})");
+    }
+    let _ = writeln!(text, "  * {} nodes configured", plan.nodes.len());
+    let _ = writeln!(text, "  * {} resource instances configured", plan.fates.len());
+    for warning in &header.warnings {
+        let _ = writeln!(text, "  * WARNING: {warning}");
+    }
+    if configuration.options.is_maintained {
+        let _ = writeln!(text, "\n              *** Resource management is DISABLED ***");
+        let _ = writeln!(text, "  The cluster will not attempt to start, stop or recover services");
+    }
+}
+
+fn write_nodes(text: &mut String, header: &StatusHeader, plan: &Plan) {
+    let _ = writeln!(text, "\nNode List:");
+    for (name, state) in plan.nodes.iter().filter(|(_, state)| !matches!(*state, "online" | "offline")) {
+        let _ = writeln!(text, "  * Node {name}: {}", state.replace("unclean", "UNCLEAN"));
+    }
+    for (state, title) in [("online", "Online"), ("offline", "OFFLINE")] {
+        let there: Vec<&str> =
+            plan.nodes.iter().filter(|(_, found)| *found == state).map(|(name, _)| name.as_str()).collect();
+        write_list(text, "  ", title, &there);
+    }
+    write_list(text, "  ", "Arbiters", &header.arbiters.iter().map(String::as_str).collect::<Vec<_>>());
+}
+
+pub(crate) fn write_list(text: &mut String, indent: &str, title: &str, names: &[&str]) {
+    if !names.is_empty() {
+        let _ = writeln!(text, "{indent}* {title}: [ {} ]", names.join(" "));
+    }
+}
+
+fn write_service(text: &mut String, service: &Service, plan: &Plan, indent: &str) {
+    match &service.kind {
+        ServiceKind::Primitive(primitive) => {
+            let Some(placement) = plan.fates.iter().find(|placement| placement.service == service.id) else { return };
+            let _ = writeln!(text, "{indent}* {}\t({}):\t {}", service.id, primitive.agent, place(placement));
+        }
+        ServiceKind::Group(members) => {
+            let _ = writeln!(text, "{indent}* Resource Group: {}:", service.id);
+            members.iter().for_each(|member| write_service(text, member, plan, &format!("{indent}  ")));
+        }
+        ServiceKind::Clone(inner) => write_clone(text, service, inner, plan, indent),
+    }
+}
+
+fn is_blocked(placement: &Placement) -> bool {
+    placement.reason == Some(Reason::Blocked)
+}
+
+fn place(placement: &Placement) -> String {
+    let reason = placement.reason.as_ref().map(|reason| format!(" ({reason})")).unwrap_or_default();
+    match placement.before.nodes.as_slice() {
+        [] => format!("Stopped{reason}"),
+        node_names if is_blocked(placement) => format!("FAILED {} (blocked)", node_names.join(" ")),
+        node_names => format!("{} {}{reason}", placement.before.role, node_names.join(" ")),
+    }
+}
+
+fn write_clone(text: &mut String, service: &Service, inner: &Service, plan: &Plan, indent: &str) {
+    let promotable = if service.meta.is_promotable.unwrap_or(false) { " (promotable)" } else { "" };
+    let _ = writeln!(text, "{indent}* Clone Set: {} [{}]{promotable}:", service.id, inner.id);
+    // The first member of a cloned group represents the whole group.
+    let leaf = match &inner.kind {
+        ServiceKind::Group(members) => members.first().map_or(&inner.id, |first| &first.id),
+        _ => &inner.id,
+    };
+    let placements: Vec<&Placement> = plan.fates.iter().filter(|placement| placement.service == *leaf).collect();
+    let mut running = BTreeSet::new();
+    for (role, title) in [(Role::Promoted, "Promoted"), (Role::Unpromoted, "Unpromoted"), (Role::Started, "Started")] {
+        let with_role = placements.iter().filter(|placement| placement.before.role == role && !is_blocked(placement));
+        let there: Vec<&str> =
+            with_role.flat_map(|placement| placement.before.nodes.iter().map(String::as_str)).collect();
+        running.extend(there.iter().copied());
+        write_list(text, &format!("{indent}  "), title, &there);
+    }
+    let blocked =
+        placements.iter().filter(|placement| is_blocked(placement)).flat_map(|placement| &placement.before.nodes);
+    let blocked: Vec<&str> = blocked.map(String::as_str).collect();
+    running.extend(blocked.iter().copied());
+    write_list(text, &format!("{indent}  "), "FAILED (blocked)", &blocked);
+    let stopped: Vec<&str> =
+        plan.nodes.iter().map(|(name, _)| name.as_str()).filter(|name| !running.contains(name)).collect();
+    write_list(text, &format!("{indent}  "), "Stopped", &stopped);
+}
+
+/// Appends the grant holder and in-sync set of each replicated volume.
+fn write_volumes(text: &mut String, state: &ClusterState) {
+    let unprotected = state.configuration().map(effective::unprotected_volumes).unwrap_or_default();
+    let is_granted = |resource: &str| unprotected.values().all(|other| other != resource);
+    let records =
+        state.grants.records().filter(|(resource, record)| is_granted(resource) && !record.in_sync.is_empty());
+    let mut lines: Vec<String> = Vec::new();
+    for (resource, record) in records {
+        let holder = record.holder.as_ref().map_or("nobody", |holder| &holder.node);
+        let in_sync: Vec<&str> = record.in_sync.keys().map(String::as_str).collect();
+        lines.push(format!("  * {resource}: granted to {holder}, up to date on [ {} ]", in_sync.join(" ")));
+    }
+    for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
+        if state.grants.record(&resource).is_none_or(|record| record.in_sync.is_empty()) {
+            lines.push(format!(
+                "  * {resource}: WAITING for an initial Primary: run `shimai primary --force {resource}` on the \
+                 node that has the data"
+            ));
+        }
+    }
+    for resource in unprotected.values() {
+        lines.push(format!(
+            "  * {resource}: NOT PROTECTED: its peer runs kernel DRBD, so only `shimai primary {resource}` \
+             promotes it"
+        ));
+    }
+    if !lines.is_empty() {
+        let _ = writeln!(text, "\nReplicated Volumes:\n{}", lines.join("\n"));
+    }
+}
+
+fn write_failed_actions(text: &mut String, status: &Status) {
+    let mut lines = Vec::new();
+    for (node, known) in &status.nodes {
+        for (service, history) in &known.history {
+            for record in history.iter().filter(|record| !is_expected(record)) {
+                let what = match record.interval.as_secs() {
+                    0 => record.operation.clone(),
+                    seconds => format!("{seconds}s-interval {}", record.operation),
+                };
+                let found = if record.is_answered { result::describe_code(record.code) } else { "Timed Out" };
+                let reason = known.reasons.get(service).filter(|reason| !reason.is_empty());
+                let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
+                lines.push(format!("  * {service} {what} on {node} returned '{found}'{reason}"));
+            }
+        }
+    }
+    if !lines.is_empty() {
+        let _ = writeln!(text, "\nFailed Resource Actions:\n{}", lines.join("\n"));
+    }
+}
+
+fn is_expected(record: &crate::status::OperationRecord) -> bool {
+    let is_monitor = record.operation == "monitor" && record.interval.is_zero();
+    is_monitor || record.is_answered && result::is_expected(record.code, record.expected)
+}
+
+/// The sections that `status --full` adds: node attributes, and fail counts.
+#[must_use]
+pub fn details(configuration: &Configuration, status: &Status) -> String {
+    let (mut attributes, mut counts) = (String::new(), String::new());
+    for node in &configuration.nodes {
+        let known = status.nodes.get(&node.name);
+        // Names that start with `#` are the cluster's own.
+        let transient =
+            known.into_iter().flat_map(|known| &known.attributes).filter(|(name, _)| !name.starts_with('#'));
+        for (name, value) in node.attributes.iter().chain(transient) {
+            let _ =
+                write!(attributes, "\n  * {}: {}", node.name, format!("{name}={value}").replace(char::is_control, " "));
+        }
+        for failure in known.into_iter().flat_map(|known| &known.failures) {
+            let (service, operation, count) = (&failure.service, &failure.operation, failure.count);
+            let _ = write!(counts, "\n  * {}: {service} {operation}: fail-count={count}", node.name);
+        }
+    }
+    let [attributes, counts] =
+        [attributes, counts].map(|lines| if lines.is_empty() { "\n  * none".into() } else { lines });
+    ["Node Attributes:", &attributes, "\n\nMigration Summary:", &counts].concat()
+}
+
+/// Formats the fail counts of `services` on `node`. An empty list or `None` selects all.
+#[must_use]
+pub fn failures(status: &Status, service_names: &[String], node: Option<&str>) -> String {
+    let mut text = String::new();
+    for (name, known) in status.nodes.iter().filter(|(name, _)| node.is_none_or(|node| node == *name)) {
+        for failure in &known.failures {
+            if service_names.is_empty() || service_names.contains(&failure.service) {
+                let what = &failure.operation;
+                let _ = writeln!(text, "{}: {what} on {name} failed {} times", failure.service, failure.count);
+            }
+        }
+    }
+    if text.is_empty() { "nothing has failed".into() } else { text.trim_end().to_owned() }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands;
+    use crate::history::Report;
+    use crate::schedule;
+    use crate::state::{Entry, LeaderId, Member, MemberKind, Revision};
+    use crate::status::Timestamp;
+
+    #[test]
+    fn a_cluster_looks_as_users_of_crm_mon_expect() {
+        let mut state = ClusterState::default();
+        let mut apply = |entry| state.apply(LeaderId::default(), &entry).expect("it fits");
+        for (number, node) in [(1, "alpha"), (2, "bravo")] {
+            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let member = Member { number, kind, addresses, fingerprint, incarnation: None };
+            apply(Entry::Admit { node: node.into(), member });
+        }
+        apply(Entry::Report(Report::Joined { node: "alpha".into(), daemon: None, at: None }));
+        let text = "property set stonith-enabled=false\nresource create web ocf:heartbeat:nginx --group site\n\
+                    resource create address vip ip=192.0.2.1 --group site\n";
+        let configuration = commands::load(&effective::written(&state), text).expect("it can be read").configuration;
+        let (at, by) = (Timestamp(0), "root".to_owned());
+        let revision = Revision { number: 0, at, by, description: "config load".into(), configuration };
+        state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).expect("it fits");
+        let configuration = effective::configuration(&state);
+        let plan = schedule(&configuration, &effective::status(&state, true), Timestamp(0));
+        let header = StatusHeader {
+            cluster: "lab".into(),
+            leader: Some("alpha".into()),
+            has_quorum: true,
+            arbiters: vec!["charlie".into()],
+            revision: Some((1, "today".into(), "root".into(), "config load".into())),
+            warnings: vec!["all of this is made up".into()],
+        };
+        let expected = "\
+Cluster Summary:
+  * Cluster name: lab
+  * Current DC: alpha - partition with quorum
+  * Last change:  today by root: config load (revision 1)
+  * 2 nodes configured
+  * 2 resource instances configured
+  * WARNING: all of this is made up
+
+Node List:
+  * Online: [ alpha ]
+  * OFFLINE: [ bravo ]
+  * Arbiters: [ charlie ]
+
+Full List of Resources:
+  * Resource Group: site:
+    * web\t(ocf:heartbeat:nginx):\t Stopped
+    * address\t(vip):\t Stopped";
+        assert_eq!(render(&header, &configuration, &state, &plan), expected);
+        let part = |arguments: &[&str]| {
+            let arguments: Vec<String> = arguments.iter().map(|argument| (*argument).to_owned()).collect();
+            render_sections(&header, &configuration, &plan, &arguments)
+        };
+        assert_eq!(part(&["web"]), "  * web\t(ocf:heartbeat:nginx):\t Stopped");
+        assert!(part(&["nodes"]).starts_with("Node List:\n  * Online: [ alpha ]"));
+    }
+}

@@ -1,0 +1,210 @@
+//! The scheduler: the state of one run, and its phases in order.
+//!
+//! ```text
+//! configuration → parts        one for each primitive, group, clone and instance (`part`, `expand`)
+//! history       → roles        where each service runs, and what has failed (`present`)
+//! rules         → scores       the location scores of each part (`wishes`)
+//! scores        → assignments  a node for each part, or none (`placement`, `colocations`, `instances`, `promotion`)
+//! assignments   → steps        the actions of each part (`transitions`, `monitors`)
+//! orders        → bonds        ordering edges between steps (`orders`), propagated to a fixed point (`steps`)
+//! ```
+
+mod action_graph;
+mod capacity;
+mod colocation;
+mod expand;
+mod explain;
+mod fencing;
+mod history;
+mod instances;
+mod location_scores;
+mod migration;
+mod monitors;
+mod node_info;
+mod ordering;
+mod ordering_links;
+mod part;
+mod placement;
+mod plan_builder;
+mod promotion;
+mod shutdown;
+mod transitions;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::ops::{Index, IndexMut};
+
+use super::configuration::{Configuration, Meta, NoQuorum, PlacementStrategy, Primitive, Role, Service, ServiceKind};
+use super::plan::Plan;
+use super::status::{Status, Timestamp};
+use action_graph::ActionGraph;
+use colocation::ColocationGraph;
+use location_scores::LocationScore;
+pub(crate) use node_info::{IS_DC, STATUS_POSITION};
+use node_info::{NodeIndex, NodeInfo};
+use part::{Part, PartIndex};
+
+/// The inputs and working state of one scheduler run.
+pub(super) struct Scheduler<'a> {
+    configuration: &'a Configuration,
+    /// Possible orphans: services that have a history but may no longer be configured, and may still run.
+    orphans: &'a [Service],
+    status: &'a Status,
+    now: Timestamp,
+    /// The nodes, sorted by name so that the lowest index has the lowest name.
+    nodes: Vec<NodeInfo>,
+    parts: Vec<Part<'a>>,
+    /// The parts by name. Instances of an anonymous clone share a name.
+    names: BTreeMap<String, Vec<PartIndex>>,
+    /// The colocations.
+    colocations: ColocationGraph,
+    /// The scores from location constraints.
+    location_scores: Vec<LocationScore<'a>>,
+    /// Fail counts to clear because the service's configuration has changed since it failed.
+    failcounts_to_clear: Vec<(PartIndex, NodeIndex)>,
+    steps: ActionGraph,
+}
+
+impl<'a> Scheduler<'a> {
+    /// Prepares a scheduler run: builds the nodes and parts, but decides nothing yet.
+    pub(super) fn new(
+        configuration: &'a Configuration,
+        orphans: &'a [Service],
+        status: &'a Status,
+        now: Timestamp,
+    ) -> Self {
+        let node_infos = node_info::build_nodes(configuration, status);
+        let (parts, names, colocations, steps) =
+            (Vec::new(), BTreeMap::new(), ColocationGraph::default(), ActionGraph::default());
+        let (location_scores, failcounts_to_clear) = (Vec::new(), Vec::new());
+        let mut scheduler = Self {
+            configuration,
+            orphans,
+            status,
+            now,
+            nodes: node_infos,
+            parts,
+            names,
+            colocations,
+            location_scores,
+            failcounts_to_clear,
+            steps,
+        };
+        scheduler.expand();
+        scheduler
+    }
+
+    /// Runs all phases and returns the plan.
+    pub(super) fn run(mut self) -> Plan {
+        self.replay_histories();
+        self.select_fence_targets();
+        self.compute_location_scores();
+        for (part, node) in std::mem::take(&mut self.failcounts_to_clear) {
+            self.schedule_clear_failcount(part, node);
+        }
+        let roots = self.roots_by_priority();
+        for part in &roots {
+            self.assign(*part, None);
+        }
+        self.schedule_probes();
+        self.schedule_fencing();
+        for part in self.primitives() {
+            self.schedule_primitive(part);
+        }
+        self.order_all();
+        self.order_fencing();
+        self.schedule_cleanup_and_shutdown();
+        self.settle();
+        self.drop_needless_reloads();
+        self.settle_migrations(&roots);
+        self.into_plan()
+    }
+
+    /// The top-level services, highest priority first.
+    fn roots_by_priority(&mut self) -> Vec<PartIndex> {
+        let mut roots: Vec<PartIndex> = self.all_parts().filter(|part| self[*part].parent.is_none()).collect();
+        roots.sort_by_key(|part| std::cmp::Reverse(self[*part].priority));
+        if self.configuration.options.balance != PlacementStrategy::Number {
+            // Capacity is limited, so place the service with the strongest node preference first.
+            let nodes = self.nodes_by_capacity();
+            let preferences: BTreeMap<PartIndex, _> =
+                roots.iter().map(|part| (*part, self.preference_key(*part, &nodes))).collect();
+            roots.sort_by_key(|part| std::cmp::Reverse((self[*part].priority, &preferences[part])));
+        }
+        roots
+    }
+
+    fn all_parts(&self) -> impl DoubleEndedIterator<Item = PartIndex> + use<> {
+        (0..self.parts.len()).map(PartIndex)
+    }
+
+    fn primitives(&self) -> Vec<PartIndex> {
+        self.all_parts().filter(|part| self[*part].is_primitive()).collect()
+    }
+
+    fn nodes(&self) -> impl Iterator<Item = NodeIndex> + use<> {
+        (0..self.nodes.len()).map(NodeIndex)
+    }
+
+    /// The `no-quorum-policy` in effect, or `Ignore` if the partition has quorum.
+    fn no_quorum_policy(&self) -> NoQuorum {
+        let options = &self.configuration.options;
+        match options.no_quorum {
+            _ if self.status.has_quorum => NoQuorum::Ignore,
+            // Otherwise a node that boots alone would fence itself every time.
+            NoQuorum::Suicide if !options.fences || !self.status.had_quorum => NoQuorum::Stop,
+            policy => policy,
+        }
+    }
+
+    /// The no-quorum policy for one service: whether it may start (`Ignore`), keep running (`Freeze`) or must stop.
+    fn no_quorum_policy_for(&self, part: PartIndex) -> NoQuorum {
+        match self.no_quorum_policy() {
+            NoQuorum::Demote if self[part].role >= Role::Unpromoted => NoQuorum::Ignore,
+            NoQuorum::Demote => NoQuorum::Stop,
+            NoQuorum::Suicide => NoQuorum::Ignore,
+            policy => policy,
+        }
+    }
+}
+
+/// Placeholder services for names that have a history but are not configured at the top level. `expand` later skips
+/// those that turn out to be nested in a group or clone.
+pub(super) fn orphans(configuration: &Configuration, status: &Status) -> Vec<Service> {
+    let known: BTreeSet<&str> = configuration.services.iter().map(|service| service.id.as_str()).collect();
+    let names: BTreeSet<&String> = status.nodes.values().flat_map(|node| node.history.keys()).collect();
+    let unconfigured = names.into_iter().filter(|name| !known.contains(name.as_str()));
+    let service = |id: &String| Service {
+        id: id.clone(),
+        meta: Meta::default(),
+        kind: ServiceKind::Primitive(Primitive::default()),
+    };
+    unconfigured.map(service).collect()
+}
+
+impl<'a> Index<PartIndex> for Scheduler<'a> {
+    type Output = Part<'a>;
+
+    fn index(&self, PartIndex(index): PartIndex) -> &Self::Output {
+        &self.parts[index]
+    }
+}
+
+impl IndexMut<PartIndex> for Scheduler<'_> {
+    fn index_mut(&mut self, PartIndex(index): PartIndex) -> &mut Self::Output {
+        &mut self.parts[index]
+    }
+}
+
+impl Index<NodeIndex> for Scheduler<'_> {
+    type Output = NodeInfo;
+
+    fn index(&self, NodeIndex(index): NodeIndex) -> &Self::Output {
+        &self.nodes[index]
+    }
+}
+
+impl IndexMut<NodeIndex> for Scheduler<'_> {
+    fn index_mut(&mut self, NodeIndex(index): NodeIndex) -> &mut Self::Output {
+        &mut self.nodes[index]
+    }
+}

@@ -1,0 +1,462 @@
+//! The admin API: executes operators' commands, and returns their output.
+//!
+//! Any member can change the configuration. A change is committed only if the configuration has not changed meanwhile;
+//! otherwise the command is applied again to the new one.
+//!
+//! Not here: parsing commands (`cluster::words`).
+
+use std::fmt::Write;
+use std::sync::Arc;
+use std::time::Duration;
+
+use thiserror::Error;
+
+use super::Manager;
+use super::consensus::ProposeError;
+use super::fence_commands::prepare_pill_disk;
+use super::joining::{AdmissionError, Invitation};
+use super::status::{has_recent_contact, now};
+use crate::Boxed;
+use shimai_cluster::agent::catalogue::{self, ValidationError};
+use shimai_cluster::agent::result;
+use shimai_cluster::commands;
+use shimai_cluster::commands::{AdminOperation, CommandError, ConfigurationChange, ParsedCommand};
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::domain;
+use shimai_cluster::effective;
+use shimai_cluster::history::Report;
+use shimai_cluster::limits;
+use shimai_cluster::report::status_text;
+use shimai_cluster::report::timeline::TimelineEvent;
+use shimai_cluster::state::{Entry, Refusal, Revision};
+use shimai_io::clock;
+
+/// The maximum number of attempts to apply a command against concurrent changes.
+const ATTEMPTS_MAX: u32 = 10;
+
+/// How long `dismiss` waits for a member to leave before it reports the removal as pending.
+const LEAVE_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The lifetime of a join token.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(600);
+
+/// A callback for progress messages while a command waits.
+pub type Progress = Arc<dyn Fn(String) + Send + Sync>;
+
+/// The reason why an admin command failed.
+#[derive(Debug, Error)]
+pub enum AdminError {
+    /// The command is invalid.
+    #[error(transparent)]
+    Words(#[from] CommandError),
+    /// A resource failed validation against its agent.
+    #[error(transparent)]
+    Agent(#[from] ValidationError),
+    /// A configuration file is invalid.
+    #[error("{file}: {source}; nothing has changed")]
+    Import {
+        /// The file's name.
+        file: String,
+        /// The reason why the file was refused.
+        source: Box<commands::ImportError>,
+    },
+    /// The change could not be committed, or its outcome is unknown.
+    #[error(transparent)]
+    Propose(#[from] ProposeError),
+    /// The cluster state refused the log entry.
+    #[error(transparent)]
+    Refused(#[from] Refusal),
+    /// The operation is not allowed in the service's current state.
+    #[error(transparent)]
+    Service(#[from] domain::OperationRefusal),
+    /// A join token cannot be created.
+    #[error(transparent)]
+    Admission(#[from] AdmissionError),
+    /// The configuration revision does not exist.
+    #[error("there is no revision {0}; `shimai config history` lists them")]
+    Revision(u64),
+    /// The command is not possible in the current state, for the given reason.
+    #[error("{0}")]
+    Unfit(String),
+    /// This partition has no quorum.
+    #[error("this partition has no quorum, so it cannot make changes")]
+    NoMajority,
+    /// Concurrent changes to the configuration defeated every attempt.
+    #[error("the configuration was changed concurrently {ATTEMPTS_MAX} times; try again")]
+    Busy,
+}
+
+impl AdminError {
+    /// A command to suggest next, without the program's name. `typed` is the command that failed.
+    #[must_use]
+    pub fn next(&self, typed: &[String]) -> Option<String> {
+        match self {
+            Self::Words(
+                CommandError::Unknown { at, what: "command", .. } | CommandError::Missing { at, what: "a command", .. },
+            ) => {
+                let known = typed.iter().take(*at).map(String::as_str);
+                Some(known.chain(["--help"]).collect::<Vec<_>>().join(" "))
+            }
+            Self::Propose(_) | Self::NoMajority => Some("quorum status".into()),
+            Self::Revision(_) => Some("config history".into()),
+            _ => None,
+        }
+    }
+
+    /// Whether this is a usage error, caused only by the operator's input.
+    #[must_use]
+    pub const fn is_usage(&self) -> bool {
+        matches!(self, Self::Words(_) | Self::Revision(_) | Self::Import { .. } | Self::Agent(_))
+    }
+}
+
+impl Manager {
+    /// Executes an admin command for the user `by`, and returns its output. Progress messages go to `progress`.
+    ///
+    /// # Errors
+    /// The command is invalid, or it failed.
+    pub async fn perform(
+        self: &Arc<Self>,
+        arguments: &[String],
+        by: &str,
+        progress: &Progress,
+    ) -> Result<String, AdminError> {
+        self.perform_boxed(arguments, by, progress).await
+    }
+
+    fn perform_boxed<'a>(
+        self: &'a Arc<Self>,
+        arguments: &'a [String],
+        by: &'a str,
+        progress: &'a Progress,
+    ) -> Boxed<'a, Result<String, AdminError>> {
+        Box::pin(async move {
+            for _ in 0..ATTEMPTS_MAX {
+                let state = self.consensus.state().borrow().clone();
+                let written = effective::written(&state);
+                let mut change = match commands::read(&written, arguments)? {
+                    ParsedCommand::Show(text) => return Ok(text),
+                    ParsedCommand::Edit(change) => self.validate_with_metadata(&written, *change, arguments).await?,
+                    ParsedCommand::Wish(admin_operation) => {
+                        match self.run_operation(admin_operation, by, progress).await? {
+                            AdminOutcome::Text(text) => return Ok(text),
+                            AdminOutcome::Change(change) => *change,
+                        }
+                    }
+                };
+                if commands::is_unforced_move(arguments)
+                    && let Some(objection) = self.unsafe_move_reason(&state, &change.configuration)
+                {
+                    return Err(AdminError::Unfit(objection));
+                }
+                commands::review(&written, &mut change).map_err(AdminError::Unfit)?;
+                // A rollback restores what was accepted before, and has no --force.
+                let is_forced =
+                    arguments.iter().any(|it| it == "--force") || arguments.iter().take(2).eq(["config", "rollback"]);
+                self.check_volumes(&written, &mut change, is_forced).await?;
+                let wait = commands::WaitCondition::of(arguments, || (written.clone(), self.plan().2));
+                match self.write(state.revision(), &change, arguments, by).await {
+                    Err(AdminError::Refused(Refusal::Revision { .. })) => continue,
+                    written => written?,
+                }
+                if let Some(wait) = wait {
+                    change.hints.extend(self.wait_until_idle(&wait, state.revision(), progress).await?);
+                }
+                return Ok(change_summary(&change));
+            }
+            Err(AdminError::Busy)
+        })
+    }
+
+    /// Parses the command again with the metadata of its agents, which are known only after a first pass, and validates
+    /// it against them.
+    async fn validate_with_metadata(
+        &self,
+        before: &Configuration,
+        mut change: ConfigurationChange,
+        arguments: &[String],
+    ) -> Result<ConfigurationChange, AdminError> {
+        let catalogue = self.catalogue(before, &change.configuration).await;
+        if let ParsedCommand::Edit(advised) = commands::read_with_catalogue(before, &catalogue, arguments)? {
+            change = *advised;
+        }
+        catalogue::validate_change(&catalogue, before, &mut change, false)?;
+        Ok(change)
+    }
+
+    /// Commits a configuration change that has no command.
+    pub(super) async fn commit_change(
+        &self,
+        edit: impl Fn(&mut Configuration),
+        message: &str,
+        by: &str,
+    ) -> Result<(), AdminError> {
+        for _ in 0..ATTEMPTS_MAX {
+            let state = self.consensus.state().borrow().clone();
+            let mut configuration = effective::written(&state);
+            edit(&mut configuration);
+            let change = ConfigurationChange { configuration, ..ConfigurationChange::default() };
+            match self.write(state.revision(), &change, &[message.to_owned()], by).await {
+                Err(AdminError::Refused(Refusal::Revision { .. })) => {}
+                written => return written,
+            }
+        }
+        Err(AdminError::Busy)
+    }
+
+    async fn write(
+        &self,
+        from: u64,
+        change: &ConfigurationChange,
+        arguments: &[String],
+        by: &str,
+    ) -> Result<(), AdminError> {
+        limits::check_change(self.consensus.latest().configuration(), &change.configuration)
+            .map_err(|excess| AdminError::Unfit(excess.to_string()))?;
+        let revision = Revision {
+            number: 0,
+            at: now(),
+            by: by.to_owned(),
+            description: limits::truncate_command(shimai_model::text::single_line(
+                &commands::mask_secret_arguments(arguments).join(" "),
+            )),
+            configuration: change.configuration.clone(),
+        };
+        self.commit_revision(from, revision).await?;
+        for report in &change.reports {
+            self.commit(Entry::Report(report.clone())).await?;
+        }
+        Ok(())
+    }
+
+    async fn run_operation(
+        self: &Arc<Self>,
+        admin_operation: AdminOperation,
+        by: &str,
+        progress: &Progress,
+    ) -> Result<AdminOutcome, AdminError> {
+        let state = self.consensus.state().borrow().clone();
+        let (written, status) = (effective::written(&state), effective::status(&state, true));
+        let text_outcome = |text: String| Ok(AdminOutcome::Text(text));
+        match admin_operation {
+            AdminOperation::Status { words: arguments } if arguments == [commands::NODE_LIST] => {
+                text_outcome(self.node_list())
+            }
+            AdminOperation::Status { words: arguments } if arguments.iter().all(|argument| argument == "--full") => {
+                text_outcome(self.status_report(!arguments.is_empty()).await)
+            }
+            AdminOperation::Status { words: arguments } => text_outcome(self.status(&arguments)),
+            AdminOperation::Why { service } => text_outcome(self.why(&service).unwrap_or_default()),
+            AdminOperation::Votes { is_explained } => text_outcome(self.votes(is_explained)),
+            AdminOperation::Weigh { node, votes } => text_outcome(self.set_votes(node, votes).await?),
+            AdminOperation::Forecast { lost, cuts, bad_disks } => {
+                text_outcome(self.forecast(&lost, &cuts, &bad_disks).map_err(AdminError::Unfit)?)
+            }
+            AdminOperation::Membership(_) => Err(AdminError::Unfit(
+                "members cannot be added or removed by a configuration; use `shimai cluster join` and `shimai \
+                     cluster leave`"
+                    .into(),
+            )),
+            AdminOperation::Restart { service, node } => {
+                // Spawn it, so that a client's disconnect cannot leave the service stopped.
+                let restart = Arc::clone(self).restart(service, node, by.to_owned(), Arc::clone(progress));
+                text_outcome(tokio::spawn(restart).await.unwrap_or_else(|_| Err(AdminError::Busy))?)
+            }
+            AdminOperation::Fence { node, stays_off } => text_outcome(self.fence(node, stays_off, by, progress).await?),
+            AdminOperation::Confirm { node } => text_outcome(self.confirm(node, by).await?),
+            AdminOperation::FencingHistory { node } => text_outcome(self.fencing_history(node.as_deref()).await),
+            AdminOperation::Devices => text_outcome(self.fencing_devices().await),
+            AdminOperation::Prepare { disk, nodes, is_forced } => text_outcome(
+                tokio::task::spawn_blocking(move || prepare_pill_disk(&disk, &nodes, is_forced))
+                    .await
+                    .unwrap_or(Err(AdminError::Busy))?,
+            ),
+            AdminOperation::CheckFencing => text_outcome(self.check_fencing().await?),
+            AdminOperation::Agents { part } => text_outcome(self.agents(&part).await),
+            AdminOperation::Describe { agent } => text_outcome(self.describe(&agent).await?),
+            AdminOperation::Leftovers { services } => text_outcome(self.leftovers(&written, &services).await),
+            AdminOperation::FencingAgents => text_outcome(self.fencing_agents().await),
+            AdminOperation::Leave { service, is_lasting: is_permanent, is_for_promoted } => {
+                let change = domain::ban_from_current_nodes(
+                    &written,
+                    &status,
+                    now(),
+                    (&service, is_permanent, is_for_promoted),
+                )?;
+                Ok(AdminOutcome::Change(Box::new(change)))
+            }
+            AdminOperation::Operate { service, operation, node, is_forced } => {
+                let wanted = (service.as_str(), operation, node.as_deref(), is_forced);
+                Ok(AdminOutcome::Change(Box::new(domain::operate(&written, &status, now(), wanted)?)))
+            }
+            AdminOperation::Cleanup { services, node, .. } => {
+                let all = if services.is_empty() { vec![None] } else { services.into_iter().map(Some).collect() };
+                for service in all {
+                    let node = node.clone();
+                    self.commit(Entry::Report(Report::Cleanup { service, node })).await?;
+                }
+                text_outcome("the failures were cleared, and the services will be probed again".into())
+            }
+            AdminOperation::Failures { services, node } => {
+                text_outcome(status_text::failures(&state.status, &services, node.as_deref()))
+            }
+            // The client formats the events, in its own language.
+            AdminOperation::Timeline(timeline_options) => {
+                let events: Vec<&TimelineEvent> = state.timeline.after(timeline_options.after).collect();
+                text_outcome(serde_json::to_string(&events).expect("happenings have text for keys"))
+            }
+            AdminOperation::Save { file, .. } | AdminOperation::Load { file, text: None, .. } => {
+                Err(AdminError::Unfit(format!("the daemon cannot read {file} itself; use the `shimai` command")))
+            }
+            AdminOperation::Load { file, text: Some(text), replaces, is_forced } => {
+                let change = commands::import(&written, &text, replaces);
+                let mut change = change.map_err(|source| AdminError::Import { file, source: Box::new(source) })?;
+                let catalogue = self.catalogue(&written, &change.configuration).await;
+                catalogue::validate_change(&catalogue, &written, &mut change, is_forced)?;
+                Ok(AdminOutcome::Change(Box::new(change)))
+            }
+            AdminOperation::Revisions => {
+                let mut text = String::new();
+                for revision in &state.revisions {
+                    let at = shimai_io::date::date(revision.at.0);
+                    let _ = writeln!(text, "{:4}  {at}  {}  {}", revision.number, revision.by, revision.description);
+                }
+                text_outcome(text.trim_end().to_owned())
+            }
+            AdminOperation::Difference { from, to } => {
+                let latest = state.revision();
+                let to = to.unwrap_or(latest);
+                let from = from.unwrap_or(to.saturating_sub(1));
+                let of = |number: u64| {
+                    let revision = state.revisions.iter().find(|revision| revision.number == number);
+                    revision.map(|revision| revision.configuration.clone()).ok_or(AdminError::Revision(number))
+                };
+                text_outcome(commands::diff(&of(from)?, &of(to)?).join("\n"))
+            }
+            AdminOperation::Return { to } => {
+                let revision = state.revisions.iter().find(|revision| revision.number == to);
+                let revision = revision.ok_or(AdminError::Revision(to))?;
+                let message = format!("revision {to} was restored");
+                let configuration = revision.configuration.clone();
+                Ok(AdminOutcome::Change(Box::new(ConfigurationChange {
+                    configuration,
+                    sentence: message,
+                    ..ConfigurationChange::default()
+                })))
+            }
+            AdminOperation::Debug { service, operation } => {
+                text_outcome(self.call_agent_manually(&written, &service, &operation).await?)
+            }
+        }
+    }
+
+    /// `node list`.
+    fn node_list(&self) -> String {
+        if self.isolation().is_some() {
+            return self.status(&["nodes".to_owned()]);
+        }
+        let ((state, configuration, plan), missing) = (self.plan(), self.missing());
+        let table = commands::node_list(&state, &configuration, &plan, |name| missing.iter().all(|it| it != name));
+        match *self.consensus.has_quorum().borrow() {
+            true => table,
+            false => format!("warning: this node has no quorum, so this is the last known state\n{table}"),
+        }
+    }
+
+    /// Runs an agent operation on this node, bypassing the scheduler, and formats its result.
+    async fn call_agent_manually(
+        &self,
+        all: &Configuration,
+        service: &str,
+        operation: &str,
+    ) -> Result<String, AdminError> {
+        let call = effective::manual_call(all, service, operation, self.consensus.node());
+        let call = call.ok_or_else(|| AdminError::Unfit(format!("{service} is not a primitive resource")))?;
+        let result = self.host.run(&call).await;
+        let code =
+            result.code.map_or("no exit code".to_owned(), |code| format!("{code} ({})", result::describe_code(code)));
+        Ok(format!("{operation} of {service} returned {code}\n{}", result.reason).trim_end().to_owned())
+    }
+
+    /// Creates a token that lets one node join.
+    ///
+    /// # Errors
+    /// This member cannot admit nodes, or there are too many unused tokens.
+    pub fn invite(&self, node: Option<String>) -> Result<String, AdminError> {
+        Ok(self.consensus.invite(Invitation { node, lasts: TOKEN_LIFETIME })?.to_string())
+    }
+
+    /// Sets a member's votes, unless the cluster would lose quorum.
+    async fn set_votes(&self, node: String, votes: usize) -> Result<String, AdminError> {
+        let mut electorate = self.electorate(&self.consensus.latest());
+        electorate.voters.iter_mut().filter(|voter| voter.name == node).for_each(|voter| voter.votes = votes);
+        if !electorate.has_majority() {
+            return Err(AdminError::Unfit(format!(
+                "bring back the missing members first, or the cluster would lose quorum:\n{}",
+                electorate.status()
+            )));
+        }
+        self.commit(Entry::Votes { node, votes }).await?;
+        Ok(format!("After the change:\n{}", electorate.explain()))
+    }
+
+    /// Removes a member permanently.
+    ///
+    /// # Errors
+    /// There is no such member or no quorum, or the member runs services and `is_forced` is false.
+    pub async fn dismiss(&self, node: &str, is_forced: bool) -> Result<String, AdminError> {
+        let members = self.consensus.members();
+        let Some(member) = members.get(node) else {
+            let known: Vec<&str> = members.keys().map(String::as_str).collect();
+            return Err(AdminError::Unfit(format!(
+                "there is no member {node:?}; the members are {}",
+                known.join(", ")
+            )));
+        };
+        let running = self.running_on(node);
+        if !is_forced && !running.is_empty() && has_recent_contact(clock::now(), member) {
+            let why = format!(
+                "{} is running on {node}; move it away first with `shimai node standby {node}`",
+                running.join(", ")
+            );
+            return Err(AdminError::Unfit(why));
+        }
+        self.consensus.dismiss(node).await??;
+        let (started_at, mut states) = (clock::now(), self.consensus.state());
+        while states.borrow().members.contains_key(node) && clock::now().since(started_at) < LEAVE_TIMEOUT {
+            let _ = tokio::time::timeout(LEAVE_TIMEOUT, states.changed()).await;
+        }
+        let state = states.borrow();
+        let is = match state.members.contains_key(node) {
+            true => "will leave as soon as the other members have quorum without it",
+            false => "has left",
+        };
+        Ok(format!(
+            "{node} {is}; to remove its cluster state, run `shimai cluster destroy --force --confirm {}` there",
+            state.name
+        ))
+    }
+
+    /// The services that are known to run on a node.
+    #[must_use]
+    pub fn running_on(&self, node: &str) -> Vec<String> {
+        let (_, _, plan) = self.plan();
+        let is_present =
+            |placement: &&shimai_cluster::plan::Placement| placement.before.nodes.iter().any(|other| other == node);
+        plan.fates.iter().filter(is_present).map(|placement| placement.service.clone()).collect()
+    }
+}
+
+/// The result of an admin operation: text to print, or a change to commit.
+enum AdminOutcome {
+    Text(String),
+    Change(Box<ConfigurationChange>),
+}
+
+fn change_summary(change: &ConfigurationChange) -> String {
+    let mut text = change.sentence.clone();
+    for hint in &change.hints {
+        let _ = write!(text, "\n{hint}");
+    }
+    text
+}

@@ -1,0 +1,197 @@
+//! Starts the controller's actions: log entries, calls to other members, and requests to replicas.
+
+use tokio::sync::oneshot;
+
+use super::{MemberTask, TaskEvent, message};
+use crate::consensus::CallError;
+use crate::{VolumeRequest, program, status};
+use shimai_cluster::controller::volumes::Order;
+use shimai_cluster::controller::{self, Action, LogLevel, POLL_INTERVAL};
+use shimai_cluster::execution::NodeRequest;
+use shimai_cluster::grants::{self, Renewal};
+use shimai_cluster::policy::{self, PolicyInput};
+use shimai_cluster::state::Entry;
+use shimai_io::clock;
+use shimai_model::ids::Ticket;
+
+/// The number of attempts to send a request to an unreachable node. A connection is made within a second of its
+/// daemon's start.
+const REQUEST_ATTEMPTS: usize = 15;
+
+impl MemberTask {
+    pub(super) fn notify_controller(&mut self, event: controller::Event<'_>) {
+        let mut actions = Vec::new();
+        self.controller.handle((clock::now(), status::now()), &self.state, event, &mut actions);
+        actions.into_iter().for_each(|action| self.perform(action));
+    }
+
+    fn perform(&mut self, action: Action) {
+        match action {
+            Action::Insist(entry) => self.propose_until_committed((*entry).clone(), || Some(TaskEvent::Written(entry))),
+            Action::Propose(entry) => self.propose(*entry),
+            Action::Grant { resource, entry } => self.propose_grant(resource, entry),
+            Action::Confirm(round) => self.confirm(round),
+            Action::Renew(renewal) => self.renew(renewal),
+            Action::Answer { node, answer: reply } => self.reply_to_holder(&node, reply),
+            Action::Demand { node, demand: node_request } => self.send_node_request(node, &node_request),
+            Action::Decline(declined) => self.decline(&declined),
+            Action::Inquire(node) => self.query_in_flight(node),
+            Action::Fence { node, how, delay, ticket } => self.fence(node, &how, delay, ticket),
+            Action::WithdrawFencing => self.withdraw_fencing(),
+            Action::FenceSelf(why) => self.fence_self(why),
+            Action::Touch => self.write_called_marker(),
+            Action::Run { number, call, tenure } => self.call_agent(number, call, tenure),
+            Action::Consult { program, question: query } => self.run_policy_program(program, &query),
+            Action::Kill(call) => self.kill(call),
+            Action::Order { ticket, resource, order } => self.send_volume_request(ticket, resource, order),
+            Action::Result(report) => self.alert_on_result(&report),
+            Action::Log(LogLevel::Info, message) => tracing::info!("{message}"),
+            Action::Log(LogLevel::Warn, message) => tracing::warn!("{message}"),
+            Action::Log(LogLevel::Error, message) => tracing::error!("{message}"),
+        }
+    }
+
+    /// Runs `work` in a task, and passes its event, if any, to the controller.
+    pub(super) fn spawn_for_controller(
+        &self,
+        work: impl Future<Output = Option<controller::Event<'static>>> + Send + 'static,
+    ) {
+        let events = self.events.clone();
+        tokio::spawn(async move {
+            if let Some(event) = work.await {
+                let _ = events.send(TaskEvent::Controller(Box::new(event)));
+            }
+        });
+    }
+
+    fn propose(&self, entry: Entry) {
+        let consensus = self.consensus.clone();
+        tokio::spawn(async move {
+            if let Err(error) = consensus.propose(entry).await {
+                tracing::debug!("not followed: {error}");
+            }
+        });
+    }
+
+    fn propose_grant(&self, resource: String, entry: grants::GrantEntry) {
+        tracing::info!(resource, "a grant is due");
+        let consensus = self.consensus.clone();
+        self.spawn_for_controller(async move {
+            let outcome = consensus.propose_here(Entry::Grant { resource: resource.clone(), entry }).await;
+            match &outcome {
+                Ok(Ok(())) => tracing::info!(resource, "granted"),
+                Ok(Err(refusal)) => tracing::info!(resource, "not granted: {refusal}"),
+                // It may still be committed, but this leader term is over or about to end.
+                Err(error) => tracing::warn!(resource, "outcome unknown, the grant may still be committed: {error}"),
+            }
+            outcome.is_ok().then_some(controller::Event::Decided(resource))
+        });
+    }
+
+    fn confirm(&self, round: u64) {
+        let (consensus, events, timeout) = (self.consensus.clone(), self.lease_events.clone(), self.timing.renewal());
+        self.consensus.runtime().spawn(async move {
+            let is_confirmed = consensus.confirm(timeout).await.is_ok();
+            let _ = events.send(controller::Event::Confirmed { round, is_confirmed });
+        });
+    }
+
+    fn leader(&self) -> Option<String> {
+        self.consensus.leadership().borrow().leader.clone()
+    }
+
+    /// Queues a step of a lease renewal for the controller.
+    fn queue_lease_event(&self, event: controller::Event<'static>) {
+        let _ = self.lease_events.send(event);
+    }
+
+    fn renew(&self, renewal: Renewal) {
+        if self.controller.is_leading() {
+            return self.queue_lease_event(controller::Event::Renewal(renewal));
+        }
+        let Some(leader) = self.leader() else { return };
+        let (consensus, body, timeout) = (self.consensus.clone(), message::encode(&renewal), self.timing.lease());
+        let events = self.lease_events.clone();
+        self.consensus.runtime().spawn(async move {
+            let reply = consensus.call(&leader, message::RENEW, body, timeout).await.ok()?;
+            events.send(controller::Event::Renewed(message::decode(&reply).ok()?)).ok()
+        });
+    }
+
+    /// Runs the scheduler on another thread, if the controller wants a plan.
+    pub(super) fn start_planning(&mut self) {
+        let Some(request) = self.controller.take_plan_request() else { return };
+        let events = self.events.clone();
+        tokio::task::spawn_blocking(move || drop(events.send(TaskEvent::Planned(Box::new(request.compute())))));
+    }
+
+    fn reply_to_holder(&mut self, node: &str, reply: grants::RenewalReply) {
+        if node == self.node {
+            self.queue_lease_event(controller::Event::Renewed(reply));
+        } else if let Some(call) = self.renewing.remove(node) {
+            call.answer(message::encode(&reply));
+        }
+    }
+
+    fn send_node_request(&self, node: String, node_request: &NodeRequest) {
+        let (consensus, body) = (self.consensus.clone(), message::encode(node_request));
+        tokio::spawn(async move {
+            for attempts in 1.. {
+                match consensus.call(&node, message::NODE_REQUEST, body.clone(), message::QUICK_REPLY_TIMEOUT).await {
+                    Ok(_) => return,
+                    Err(CallError::Unreachable { .. }) if attempts < REQUEST_ATTEMPTS => {
+                        tokio::time::sleep(POLL_INTERVAL).await
+                    }
+                    Err(error) => return tracing::warn!("cannot send an operation to {node}: {error}"),
+                }
+            }
+        });
+    }
+
+    /// Tells the leader that this node declines a request. If that leader is gone, its successor asks again.
+    fn decline(&self, declined: &controller::DeclinedStep) {
+        let Some(leader) = self.leader() else { return };
+        let (consensus, body) = (self.consensus.clone(), message::encode(declined));
+        tokio::spawn(async move {
+            let _ = consensus.call(&leader, message::DECLINE, body, message::QUICK_REPLY_TIMEOUT).await;
+        });
+    }
+
+    fn query_in_flight(&self, node: String) {
+        let consensus = self.consensus.clone();
+        self.spawn_for_controller(async move {
+            let reply =
+                consensus.call(&node, message::IN_FLIGHT, Vec::new(), message::QUICK_REPLY_TIMEOUT).await.ok()?;
+            Some(controller::Event::InFlight { node, in_flight: message::decode(&reply).ok()? })
+        });
+    }
+
+    fn run_policy_program(&self, line: String, query: &PolicyInput) {
+        let input = message::encode(query);
+        self.spawn_for_controller(async move {
+            Some(controller::Event::Policy(program::run_line(&line, input, policy::TIMEOUT).await))
+        });
+    }
+
+    fn send_volume_request(&self, ticket: Option<Ticket>, resource: String, order: Order) {
+        let (done, outcome) = oneshot::channel();
+        let _ = self.volume_requests.send(VolumeRequest { resource, order, done });
+        let Some(ticket) = ticket else { return };
+        self.spawn_for_controller(async move {
+            let result = outcome.await.unwrap_or_else(|_| Err("this daemon runs no replicated volumes".into()));
+            Some(controller::Event::Done { ticket, result })
+        });
+    }
+
+    pub(super) fn force(&self, resource: &str, reply: oneshot::Sender<Result<(), String>>) {
+        let Some((leader, force)) = self.leader().zip(self.controller.force(resource)) else {
+            return drop(reply.send(Err("there is no leader, or this node has no usable disk".into())));
+        };
+        let consensus = self.consensus.clone();
+        tokio::spawn(async move {
+            let sent =
+                consensus.call(&leader, message::FORCE, message::encode(&force), message::QUICK_REPLY_TIMEOUT).await;
+            let _ = reply.send(sent.map(|_| ()).map_err(|error| error.to_string()));
+        });
+    }
+}

@@ -1,0 +1,166 @@
+//! Queries that only a node can answer about its own machine: its agents, their metadata, and the remains of a service.
+//!
+//! Any member can query the nodes. So a command entered on an arbiter, which needs no agents, is validated like any
+//! other.
+//!
+//! Not here: interpreting the replies (`cluster::agent::catalogue`).
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::Manager;
+use super::admin::AdminError;
+use super::agents::{AgentHost, DescribeError};
+use super::consensus::MemberCall;
+use super::fencing::agents::{AgentError, FenceAgents};
+use super::member::message;
+use super::status::has_recent_contact;
+use shimai_cluster::agent::catalogue::{AgentCatalogue, Description, changed_agents};
+use shimai_cluster::agent::{self, Native};
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::effective;
+use shimai_cluster::state::MemberKind;
+use shimai_io::clock;
+
+/// The timeout for a node's reply, slightly longer than its own timeout for agent metadata.
+const REPLY_TIMEOUT: Duration = Duration::from_secs(35);
+
+#[derive(Debug, Serialize, Deserialize)]
+enum NodeQuery {
+    /// Lists the installed agents. The reply is their names.
+    Agents,
+    /// Describes an agent. The reply is a [`Description`].
+    Describe(String),
+    /// Finds the remains of the service in this monitor call. The reply is a list of lines.
+    Leftovers(Box<agent::AgentCall>),
+}
+
+/// Handles a member's query in a separate task.
+pub(super) fn handle_query(call: MemberCall, host: &Arc<AgentHost>, devices: &FenceAgents) {
+    let (host, devices) = (Arc::clone(host), devices.clone());
+    tokio::spawn(async move {
+        match message::decode(&call.body) {
+            Ok(NodeQuery::Agents) => call.answer(message::encode(&host.installed())),
+            Ok(NodeQuery::Describe(agent)) => call.answer(message::encode(&describe(&host, &devices, &agent).await)),
+            Ok(NodeQuery::Leftovers(monitor_call)) => call.answer(message::encode(&host.traces(*monitor_call).await)),
+            Err(why) => call.refuse(why),
+        }
+    });
+}
+
+async fn describe(host: &AgentHost, devices: &FenceAgents, agent: &str) -> Description {
+    if let Some(kind) = agent.strip_prefix("stonith:") {
+        return match devices.describe(kind).await {
+            Ok(metadata) => Description::Device(metadata),
+            Err(AgentError::Missing(_)) => Description::missing(kind, &devices.installed()),
+            Err(error) => Description::Unusable(error.to_string()),
+        };
+    }
+    match host.describe(agent).await {
+        Ok(metadata) => Description::Agent(metadata),
+        Err(DescribeError::Silent(_)) => Description::Silent,
+        Err(DescribeError::Missing(_)) => Description::missing(agent, &host.installed()),
+        Err(error) => Description::Unusable(error.to_string()),
+    }
+}
+
+impl Manager {
+    /// Collects the metadata of the agents that a configuration change involves.
+    pub(super) async fn catalogue(&self, before: &Configuration, after: &Configuration) -> AgentCatalogue {
+        let mut catalogue = AgentCatalogue::new();
+        for agent in changed_agents(before, after) {
+            catalogue.extend(self.description(&agent).await.map(|found| (agent, found)));
+        }
+        catalogue
+    }
+
+    /// An agent's description from the first node that has it. A service need not be able to run on every node.
+    async fn description(&self, agent: &str) -> Option<Description> {
+        let mut unusable = None;
+        for node in self.queried_nodes() {
+            match self.query_node(&node, &NodeQuery::Describe(agent.to_owned())).await {
+                Ok(found @ Description::Unusable(_)) => unusable = unusable.or(Some(found)),
+                Ok(found) => return Some(found),
+                Err(why) => tracing::debug!("{why}"),
+            }
+        }
+        unusable
+    }
+
+    /// `resource describe`.
+    pub(super) async fn describe(&self, agent: &str) -> Result<String, AdminError> {
+        match self.description(agent).await {
+            None => Err(AdminError::Unfit("no node is reachable".into())),
+            Some(Description::Unusable(why)) => Err(AdminError::Unfit(why)),
+            Some(found) => Ok(found.text(agent)),
+        }
+    }
+
+    /// `resource agents`.
+    pub(super) async fn agents(&self, part: &str) -> String {
+        let mut names: BTreeSet<String> = Native::all().map(|kind| format!("shimai:{}", kind.name())).collect();
+        let mut silent = Vec::new();
+        for node in self.queried_nodes() {
+            match self.query_node::<Vec<String>>(&node, &NodeQuery::Agents).await {
+                Ok(found) => names.extend(found),
+                Err(why) => silent.push(why),
+            }
+        }
+        names.retain(|name| name.to_lowercase().contains(&part.to_lowercase()));
+        names.into_iter().chain(silent).collect::<Vec<_>>().join("\n")
+    }
+
+    /// `service leftovers`.
+    pub(super) async fn leftovers(&self, configuration: &Configuration, services: &[String]) -> String {
+        let mut lines = Vec::new();
+        for node in self.queried_nodes() {
+            let before = lines.len();
+            for service in services {
+                let Some(monitor_call) = effective::manual_call(configuration, service, "monitor", &node) else {
+                    continue;
+                };
+                match self.query_node::<Vec<String>>(&node, &NodeQuery::Leftovers(Box::new(monitor_call))).await {
+                    Ok(found) => lines.extend(found.iter().map(|what| format!("{node}: {service}: {what}"))),
+                    Err(why) => {
+                        lines.push(format!("{why}; the service may still be running there"));
+                        break;
+                    }
+                }
+            }
+            if lines.len() == before {
+                lines.push(format!("{node}: nothing was found"));
+            }
+        }
+        lines.join("\n")
+    }
+
+    /// The members that can run services, this one first.
+    fn queried_nodes(&self) -> Vec<String> {
+        let nodes = self.consensus.members().into_iter().filter(|(_, member)| member.kind == MemberKind::Node);
+        let mut names: Vec<String> = nodes.map(|(name, _)| name).collect();
+        names.sort_by_key(|name| name != self.consensus.node());
+        names
+    }
+
+    async fn query_node<T: DeserializeOwned>(&self, node: &str, query: &NodeQuery) -> Result<T, String> {
+        if !self.consensus.members().get(node).is_some_and(|member| has_recent_contact(clock::now(), member)) {
+            return Err(format!("member {node} is unreachable"));
+        }
+        let reply = self.consensus.call(node, message::NODE_QUERY, message::encode(query), REPLY_TIMEOUT).await;
+        message::decode(&reply.map_err(|error| format!("{node} did not reply: {error}"))?)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn released_survey_questions_keep_every_field() {
+        crate::samples::assert_samples_survive::<NodeQuery>("members/survey-question");
+    }
+}

@@ -1,0 +1,136 @@
+//! Graceful shutdown: the node's services move elsewhere first, and the node is not declared lost.
+//!
+//! ```text
+//! the "shutdown" attribute is set ─▶ a plan without the node ─▶ nothing runs there ─▶ it has left
+//!                                 ─▶ the plan completes ─▶ (two voters) it gives up its vote ─▶ the daemon exits
+//! ```
+//!
+//! Without quorum, no other node can take over. The node then stops its own services, as on any loss of quorum, and
+//! exits.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::Manager;
+use super::member::MemberRequest;
+use super::status::now;
+use shimai_cluster::controller::SelfStopOutcome;
+use shimai_cluster::history::{Report, SHUTDOWN_ATTRIBUTE};
+use shimai_cluster::report::overview::LeaderActivity;
+use shimai_cluster::state::{ClusterState, Entry};
+
+/// The polling interval during a shutdown.
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The timeout for services to leave the node, equal to Pacemaker's `shutdown-escalation`.
+const SHUTDOWN_TIMEOUT: Duration = Duration::from_secs(20 * 60);
+
+/// The longest wait for services to start elsewhere. They do not need this node, and a database's recovery may take
+/// longer than a shutdown should.
+const TAKEOVER_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout for giving up the vote, which takes two commits.
+const VOTE_RELEASE_TIMEOUT: Duration = Duration::from_secs(10);
+
+impl Manager {
+    /// Moves or stops this node's managed services for a graceful shutdown. Returns when none is left, or after twenty
+    /// minutes.
+    pub async fn hand_over(&self) {
+        let is_done = async {
+            tokio::select! {
+                () = self.shut_down_gracefully() => SelfStopOutcome::Empty,
+                rest = self.prepare_to_exit() => {
+                    tracing::warn!("no other node can take over this node's services");
+                    rest
+                }
+            }
+        };
+        if tokio::time::timeout(SHUTDOWN_TIMEOUT, is_done).await == Ok(SelfStopOutcome::Empty) {
+            tracing::info!("all services on this node have stopped");
+            self.stand_down().await;
+        } else {
+            tracing::error!("some services did not stop; they keep running unmanaged, and any watchdog stays armed");
+        }
+    }
+
+    /// Waits until a member without quorum has stopped what it can, or has regained quorum. Returns whether it may
+    /// [`stand_down`](Self::stand_down).
+    pub async fn retire(&self) -> bool {
+        let mut quorum = self.consensus.has_quorum();
+        // A store failure is published before the loss of quorum that it causes.
+        let (is_superseded, failure) = (self.consensus.is_superseded(), self.consensus.store_failure());
+        let is_back =
+            async { _ = quorum.wait_for(|has| *has && !*is_superseded.borrow() && failure.borrow().is_none()).await };
+        tokio::select! {
+            rest = self.prepare_to_exit() => rest == SelfStopOutcome::Empty,
+            () = is_back => false,
+        }
+    }
+
+    /// Disarms the watchdog and stops polling poison-pill slots. Call it only when nothing runs here that would need
+    /// fencing.
+    pub async fn stand_down(&self) {
+        let (reply, outcome) = oneshot::channel();
+        let _ = self.requests.send(MemberRequest::StopSelfFencing { reply });
+        let _ = outcome.await;
+    }
+
+    async fn shut_down_gracefully(&self) {
+        let node = self.consensus.node();
+        // A lost node has not left, because its services still need to be stopped.
+        let is_active =
+            |state: &ClusterState| state.status.nodes.get(node).is_some_and(|it| it.is_member || it.is_expected);
+        if !is_active(&self.consensus.latest()) {
+            return;
+        }
+        while let state = self.consensus.latest()
+            && is_active(&state)
+        {
+            // A rejoin clears the attribute, so set it again if needed.
+            if state.attribute(node, SHUTDOWN_ATTRIBUTE).is_none() {
+                let (node, name, value) = (node.to_owned(), SHUTDOWN_ATTRIBUTE.to_owned(), Some(now().0.to_string()));
+                if let Err(error) = self.consensus.propose(Entry::Report(Report::Attribute { node, name, value })).await
+                {
+                    tracing::debug!("the others do not know yet that this node ends: {error}");
+                }
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        let _ = tokio::time::timeout(TAKEOVER_TIMEOUT, self.wait_for_plan()).await;
+        let releases_vote = async {
+            while self.is_one_of_two_voters() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        };
+        let _ = tokio::time::timeout(VOTE_RELEASE_TIMEOUT, releases_vote).await;
+    }
+
+    /// Waits until the cluster has no work in progress. A plan releases a node as soon as its services have stopped,
+    /// but a rolling shutdown must not reach the next node during its takeover.
+    async fn wait_for_plan(&self) {
+        while *self.consensus.has_quorum().borrow() && self.leader_work().await != LeaderActivity::default() {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Whether this member is one of exactly two voters. If so, the other can continue only after it becomes the sole
+    /// voter.
+    fn is_one_of_two_voters(&self) -> bool {
+        let members = self.consensus.members();
+        let voters = members.iter().filter(|(_, member)| member.votes > 0);
+        let names: Vec<&str> = voters.map(|(name, _)| name.as_str()).collect();
+        names.len() == 2 && names.contains(&self.consensus.node())
+    }
+
+    async fn prepare_to_exit(&self) -> SelfStopOutcome {
+        loop {
+            tokio::time::sleep(POLL_INTERVAL).await;
+            let (reply, outcome) = oneshot::channel();
+            let _ = self.requests.send(MemberRequest::PrepareToExit { reply });
+            if let Some(rest) = outcome.await.unwrap_or(Some(SelfStopOutcome::Occupied)) {
+                return rest;
+            }
+        }
+    }
+}

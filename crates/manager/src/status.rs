@@ -1,0 +1,218 @@
+//! Collects the cluster status for operators and programs.
+//!
+//! Not here: formatting (`cluster::{picture, overview, quorum}`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use super::Manager;
+use super::consensus::{MemberStatus, PathState, PathStatus};
+use super::member::message;
+use shimai_cluster::configuration::Configuration;
+use shimai_cluster::fencing::unfencing;
+use shimai_cluster::plan::Plan;
+use shimai_cluster::quorum::VoterSet;
+use shimai_cluster::report::forecast::{SimulatedFailures, forecast};
+use shimai_cluster::report::overview::{LeaderActivity, MemberLine, Overview, PathLine, RejectedPeer};
+use shimai_cluster::report::status_text;
+use shimai_cluster::state::{ClusterState, MemberKind};
+use shimai_cluster::status::{Status, Timestamp};
+use shimai_cluster::{differences, effective, schedule, self_stop, why_as_written};
+use shimai_io::clock;
+use shimai_model::time::Instant;
+
+/// The silence after which the status shows a member as missing. The leader decides sooner, but a display is slightly
+/// stale anyway.
+const MISSING_AFTER: Duration = Duration::from_millis(1500);
+
+pub(super) fn now() -> Timestamp {
+    Timestamp(clock::time_of_day().as_secs())
+}
+
+impl Manager {
+    /// The committed state, the effective configuration, and the plan that the scheduler would produce now.
+    pub(super) fn plan(&self) -> (Arc<ClusterState>, Configuration, Plan) {
+        let state = self.consensus().state().borrow().clone();
+        let configuration = effective::configuration(&state);
+        let plan = schedule(&configuration, &self.scheduler_status(&state, &configuration), now());
+        (state, configuration, plan)
+    }
+
+    /// Why a configuration should not come into force: it would move a volume to a copy that differs.
+    pub(super) fn unsafe_move_reason(&self, state: &ClusterState, written: &Configuration) -> Option<String> {
+        let configuration = effective::compiled(written);
+        let status = self.scheduler_status(state, &configuration);
+        differences::move_warning(&configuration, &status, &schedule(&configuration, &status, now()))
+    }
+
+    /// The scheduler's input status, as seen from this member.
+    pub(super) fn scheduler_status(&self, state: &ClusterState, configuration: &Configuration) -> Status {
+        let mut status = effective::status(state, *self.consensus().has_quorum().borrow());
+        let leader = self.consensus().leadership().borrow().leader.clone();
+        effective::add_cluster_attributes(&mut status, &state.name, leader.as_deref());
+        let members = self.consensus().members().into_iter();
+        let last_contacts = members.filter_map(|(name, member)| Some((name, member.last_contact?))).collect();
+        self_stop::mark_possibly_running(
+            configuration,
+            &mut status,
+            &last_contacts,
+            (clock::now(), now()),
+            self.timing,
+        );
+        status
+    }
+
+    /// The text of `status`: the services and members. `selectors` selects sections or services; empty selects all.
+    #[must_use]
+    pub fn status(&self, selectors: &[String]) -> String {
+        let (state, configuration, plan) = self.plan();
+        let arbiters = state.members.iter().filter(|(_, member)| member.kind == MemberKind::Arbiter);
+        let heading = status_text::StatusHeader {
+            cluster: state.name.clone(),
+            leader: self.consensus().leadership().borrow().leader.clone(),
+            has_quorum: *self.consensus().has_quorum().borrow(),
+            arbiters: arbiters.map(|(name, _)| name.clone()).collect(),
+            revision: state.revisions.last().map(|revision| {
+                (
+                    revision.number,
+                    shimai_io::date::date(revision.at.0),
+                    revision.by.clone(),
+                    revision.description.clone(),
+                )
+            }),
+            warnings: [self.electorate(&state).warnings(), unfencing::warnings(&state.status)].concat(),
+        };
+        if let Some(isolation) = self.isolation() {
+            return isolation.render(&heading, &configuration, &plan, selectors);
+        }
+        match selectors {
+            [] => status_text::render(&heading, &configuration, &state, &plan),
+            selectors => status_text::render_sections(&heading, &configuration, &plan, selectors),
+        }
+    }
+
+    /// The whole cluster status as structured data, including the leader's work in progress.
+    pub async fn overview(&self) -> Overview {
+        let seen = self.glance();
+        Overview { work: self.leader_work().await, ..seen }
+    }
+
+    /// The cluster status from local data only, without the leader's work in progress.
+    #[must_use]
+    pub fn glance(&self) -> Overview {
+        let (state, configuration, plan) = self.plan();
+        let (consensus, now) = (self.consensus(), clock::now());
+        let leader = consensus.leadership().borrow().leader.clone();
+        let ago = |at: Instant| now.since(at).as_secs_f64();
+        let (rejected, has_quorum) = (consensus.turned_away(), *consensus.has_quorum().borrow());
+        let mut overview = Overview {
+            seen_by: consensus.node().to_owned(),
+            has_quorum,
+            survives_any_loss: self.electorate(&state).survives_any_loss(),
+            failure: consensus.failure(),
+            members: consensus.members().into_iter().map(|(name, member)| member_line(now, name, &member)).collect(),
+            turned_away: rejected
+                .into_iter()
+                .map(|(caller, it)| RejectedPeer { peer: caller, why: it.why, ago_s: ago(it.at) })
+                .collect(),
+            leader,
+            ..Overview::default()
+        };
+        overview.describe(&state, &plan);
+        if let Some(isolation) = self.isolation() {
+            isolation.mask(&mut overview, &configuration);
+        }
+        overview
+    }
+
+    /// Asks the leader for its work in progress.
+    pub(super) async fn leader_work(&self) -> LeaderActivity {
+        // A leader that is cut off still calls itself the leader.
+        let leader = self.consensus().leadership().borrow().leader.clone();
+        let leader = leader.filter(|_| self.isolation().is_none());
+        let idle = |why: String| LeaderActivity { doing: Vec::new(), idle: Some(why) };
+        let Some(leader) = leader else {
+            return idle("there is no leader; `shimai quorum status` lists the missing members".into());
+        };
+        let reply = self.consensus().call(&leader, message::WORK, Vec::new(), message::QUICK_REPLY_TIMEOUT).await;
+        let work = reply.map_err(|error| error.to_string()).and_then(|body| message::decode(&body));
+        work.unwrap_or_else(|why| idle(format!("the leader {leader} did not report its activity: {why}")))
+    }
+
+    pub(super) fn electorate(&self, state: &ClusterState) -> VoterSet {
+        let now = clock::now();
+        let members = self.consensus().members().into_iter();
+        let voters = members.map(|(name, it)| (name, (it.votes, has_recent_contact(now, &it)))).collect();
+        VoterSet::of(state, &voters, self.readiness.borrow().clone())
+    }
+
+    /// The members from which this one has received nothing recently.
+    #[must_use]
+    pub fn missing(&self) -> Vec<String> {
+        let members = self.consensus().members().into_iter();
+        members.filter(|(_, member)| !has_recent_contact(clock::now(), member)).map(|(name, _)| name).collect()
+    }
+
+    /// The quorum status as text: the votes and missing members. With `is_explained`, also the effect of losing one
+    /// more.
+    #[must_use]
+    pub fn votes(&self, is_explained: bool) -> String {
+        let electorate = self.electorate(&self.consensus().latest());
+        if is_explained { electorate.explain() } else { electorate.status() }
+    }
+
+    /// Predicts the effect of lost members, cut links and failed disks, as text.
+    pub(super) fn forecast(&self, lost: &[String], cuts: &[String], bad_disks: &[String]) -> Result<String, String> {
+        let state = self.consensus().state().borrow().clone();
+        let trouble = SimulatedFailures::parse(&state, lost, cuts, bad_disks)?;
+        Ok(forecast(&state, &self.electorate(&state), &trouble, now()))
+    }
+
+    /// Whether grants control the writes to this replicated resource. `None` if no service manages it.
+    #[must_use]
+    pub fn has_grants(&self, resource: &str) -> Option<bool> {
+        let state = self.consensus().latest();
+        let configuration = state.configuration()?;
+        let (service, _) = effective::volumes(configuration).into_iter().find(|(_, found)| found == resource)?;
+        Some(effective::granted_volumes(configuration).contains_key(&service))
+    }
+
+    /// Explains why a service runs where it does, or nowhere. `None` if there is no such service.
+    #[must_use]
+    pub fn why(&self, service: &str) -> Option<String> {
+        let state = self.consensus().state().borrow().clone();
+        if self.isolation().is_some() {
+            let known = Some(self.status(&[service.to_owned()])).filter(|text| !text.is_empty())?;
+            return Some(format!("{known}\n  next: shimai quorum explain"));
+        }
+        let (written, configuration) = (effective::written(&state), effective::configuration(&state));
+        why_as_written((&written, &configuration), &self.scheduler_status(&state, &configuration), now(), service)
+    }
+}
+
+pub(super) fn has_recent_contact(now: Instant, member: &MemberStatus) -> bool {
+    member.last_contact.is_some_and(|at| now.since(at) < MISSING_AFTER)
+}
+
+fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine {
+    MemberLine {
+        name,
+        number: member.number,
+        start: member.start.map(|start| start.to_string()),
+        is_arbiter: member.kind == MemberKind::Arbiter,
+        is_voter: member.votes > 0,
+        is_leaving: member.is_leaving,
+        is_heard: has_recent_contact(now, member),
+        silent_for_s: member.last_contact.map(|at| now.since(at).as_secs_f64()),
+        paths: member.paths.iter().map(|path| path_line(now, path)).collect(),
+    }
+}
+
+fn path_line(now: Instant, path: &PathStatus) -> PathLine {
+    let (round_trip_ms, why) = match &path.state {
+        PathState::Up { round_trip } => (Some(round_trip.as_secs_f64() * 1000.0), None),
+        PathState::Down { why } => (None, Some(why.clone())),
+    };
+    let for_s = now.since(path.since).as_secs_f64();
+    PathLine { address: path.address.to_string(), is_up: why.is_none(), for_s, round_trip_ms, why }
+}

@@ -1,0 +1,52 @@
+//! `config save` and `config load`. The CLI opens the files, so the user's permissions and working directory apply.
+//!
+//! The file format is in `cluster::show_command`.
+
+use std::path::Path;
+
+use anyhow::{Context, ensure};
+
+use super::administer::{print_failure, run_admin_command};
+use super::arguments::{Arguments, Common};
+use super::client::{manager_request, run_manager_command};
+use crate::cluster::commands;
+use crate::cluster::commands::{AdminOperation, ParsedCommand};
+use crate::cluster::configuration::Configuration;
+use crate::control::{LINE_BYTES_MAX, encode};
+use crate::io::files;
+
+/// Runs the command and returns its exit code if it saves or loads a file. Otherwise returns `None`.
+pub(super) fn perform(arguments: &Arguments, command_line: &[String]) -> anyhow::Result<Option<u8>> {
+    match commands::read(&Configuration::default(), command_line) {
+        Ok(ParsedCommand::Wish(AdminOperation::Save { file, is_xml })) => {
+            save(&arguments.common, &file, is_xml).map(Some)
+        }
+        Ok(ParsedCommand::Wish(AdminOperation::Load { file, text: None, .. })) => load(arguments, command_line, &file),
+        _ => Ok(None),
+    }
+}
+
+fn save(common: &Common, file: &str, is_xml: bool) -> anyhow::Result<u8> {
+    let show_command = ["config", "show", "--secrets"].into_iter().chain(is_xml.then_some("--xml"));
+    let text = match run_manager_command(&common.socket(), show_command, common.deadline(false))? {
+        Ok(text) => text,
+        Err(failure) => return Ok(print_failure(&mut std::io::stderr(), "shimai", failure)),
+    };
+    files::replace_privately(Path::new(file), text.as_bytes()).with_context(|| format!("cannot write {file}"))?;
+    tell!("the configuration was saved to {file}; restore it with `shimai config load {file} --replace`");
+    Ok(0)
+}
+
+fn load(arguments: &Arguments, command_line: &[String], file: &str) -> anyhow::Result<Option<u8>> {
+    let bytes = if file == "-" { files::read_standard_input() } else { files::read(file) };
+    let bytes = bytes.with_context(|| format!("cannot read {file}"))?;
+    let text = String::from_utf8(bytes).with_context(|| format!("{file} is not a text file"))?;
+    let mut request = manager_request(command_line.iter().map(String::as_str));
+    request.options.words.push(format!("{}{text}", commands::TEXT_PREFIX));
+    ensure!(
+        encode(&request).len() < LINE_BYTES_MAX,
+        "{file} exceeds the daemon's limit of {} KiB; for a CIB, the <configuration> element is enough",
+        LINE_BYTES_MAX >> 10
+    );
+    run_admin_command(arguments, request)
+}

@@ -1,0 +1,162 @@
+//! Opens and locks a volume's backing stores. This runs on a helper thread, because it may wait for a lock.
+//!
+//! Direct I/O works on stores with blocks of up to 4096 bytes (`local_disk::partial_blocks`). A store with larger
+//! blocks, or a file that ends within a block, uses the page cache even if `direct` is requested.
+
+use std::path::Path;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::store_watch::StoreWatch;
+use crate::control::refusal::ConfigurationRefusal;
+use crate::engine::specification::BackingPaths;
+use crate::io::block_file::{BlockFile, BlockFileError, Claim, Mode, Punted};
+use crate::metadata::METADATA_BLOCK_BYTES;
+use crate::metadata::layout::INDEXED_AREA_BYTES;
+use crate::model::units::SECTOR_BYTES;
+use crate::replica::event::{DeviceFacts, RememberedSizes};
+use crate::replica::refusal::{Code, Refusal};
+use crate::replica::store::OpenedStore;
+
+/// The largest request that is sent to a store or advertised to the peer. It is DRBD's own limit.
+const IO_BYTES_MAX: u32 = 1 << 20;
+
+/// A volume's stores, open and locked.
+#[derive(Debug)]
+pub(in crate::engine) struct OpenStores {
+    pub(in crate::engine) data: BlockFile,
+    /// The external metadata device, or `None` for internal metadata.
+    pub(in crate::engine) metadata: Option<BlockFile>,
+    /// The disk sizes at which the metadata was last written.
+    pub(in crate::engine) recorded_sizes: Option<RememberedSizes>,
+    /// The volume's saved checkpoint data, if any.
+    pub(in crate::engine) checkpoints: Option<Bytes>,
+    /// The kinds of data transfer that the event loop performs synchronously. They block the loop, so there are none
+    /// unless buffered I/O was requested.
+    pub(in crate::engine) inline: Punted,
+    /// What the machine is told about the stores before the attach.
+    pub(in crate::engine) inspected: Option<Box<OpenedStore>>,
+    pub(in crate::engine) watch: Option<StoreWatch>,
+}
+
+impl OpenStores {
+    /// Opens and locks the data and metadata devices. `timeout` is the timeout for each lock.
+    pub(in crate::engine) fn open(paths: &BackingPaths, direct: bool, timeout: Duration) -> Result<Self, Refusal> {
+        use ConfigurationRefusal as C;
+        let data = open(&paths.data, direct, Claim::Whole, timeout)
+            .map_err(|error| refusal(&error, C::CannotOpenDisk, C::DiskClaimed))?;
+        let metadata = match &paths.metadata {
+            Some(path) => Some(
+                open(path, direct, slot_claim(paths.slot), timeout)
+                    .map_err(|error| refusal(&error, C::CannotOpenMetaDisk, C::MetaDiskClaimed))?,
+            ),
+            None => None,
+        };
+        let inline = if direct { Punted::None } else { data.punted() };
+        Ok(Self { data, metadata, recorded_sizes: None, checkpoints: None, inline, inspected: None, watch: None })
+    }
+
+    pub(in crate::engine) fn facts(&self) -> DeviceFacts {
+        DeviceFacts {
+            data_bytes: self.data.size(),
+            metadata_bytes: self.metadata_size(),
+            max_io_bytes: IO_BYTES_MAX,
+            discard_zeroes: self.data.supports_discard(),
+            remembered: self.recorded_sizes,
+        }
+    }
+
+    /// Returns the size in bytes of the device that holds the metadata, as of when it was opened.
+    pub(in crate::engine) fn metadata_size(&self) -> u64 {
+        self.metadata.as_ref().map_or(self.data.size(), BlockFile::size)
+    }
+
+    /// Measures the current sizes in bytes of the data device and the metadata device.
+    pub(in crate::engine) fn measure_sizes(&self) -> Result<(u64, u64), BlockFileError> {
+        let data = self.data.measure_size()?;
+        let Some(metadata) = &self.metadata else { return Ok((data, data)) };
+        // Direct I/O cannot reach a partial block at the end of a file that has grown.
+        Ok((data - data % u64::from(self.data.offset_alignment()), metadata.measure_size()?))
+    }
+}
+
+/// Returns the part of the metadata device that a volume locks: its slot if the device is shared, otherwise the whole
+/// device.
+pub(in crate::engine) fn slot_claim(slot: Option<u8>) -> Claim {
+    match slot {
+        Some(slot) => Claim::Part { start: u64::from(slot) * INDEXED_AREA_BYTES, bytes: INDEXED_AREA_BYTES },
+        None => Claim::Whole,
+    }
+}
+
+fn open(path: &Path, direct: bool, claim: Claim, timeout: Duration) -> Result<BlockFile, BlockFileError> {
+    let mode = Mode { direct, claim, ..Mode::default() };
+    let mut file = BlockFile::open_unused(path, mode, timeout)?;
+    let block_bytes = u64::from(file.offset_alignment());
+    let has_partial_block = block_bytes > SECTOR_BYTES && !file.size().is_multiple_of(block_bytes);
+    if block_bytes > METADATA_BLOCK_BYTES as u64 || has_partial_block {
+        drop(file);
+        file = BlockFile::open_unused(path, Mode { direct: false, ..mode }, timeout)?;
+    }
+    file.leave_page_cache()?;
+    Ok(file)
+}
+
+fn refusal(error: &BlockFileError, other: ConfigurationRefusal, claimed: ConfigurationRefusal) -> Refusal {
+    let code = if error.is_in_use() { claimed } else { other };
+    Refusal { code: Code::Configuration(code), sentence: error.to_string(), next: None }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn paths(directory: &tempfile::TempDir) -> BackingPaths {
+        let data = directory.path().join("data");
+        std::fs::File::create(&data).unwrap().set_len(1 << 20).unwrap();
+        BackingPaths { data, metadata: None, slot: None }
+    }
+
+    #[test]
+    fn open_store_is_locked_and_the_refusal_names_the_process() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = paths(&directory);
+        let opened = OpenStores::open(&paths, true, Duration::ZERO).unwrap();
+        assert_eq!((opened.facts().data_bytes, opened.facts().metadata_bytes), (1 << 20, 1 << 20));
+        let refusal = OpenStores::open(&paths, true, Duration::from_millis(10)).unwrap_err();
+        assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::DiskClaimed));
+        assert!(refusal.sentence.contains(&format!("process {}", std::process::id())), "{refusal}");
+        drop(opened);
+        OpenStores::open(&paths, true, Duration::ZERO).unwrap();
+    }
+
+    #[test]
+    fn volumes_share_a_metadata_device_and_not_a_slot_of_it() {
+        let directories = [tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap()];
+        let shared = directories[0].path().join("shared");
+        std::fs::File::create(&shared).unwrap().set_len(2 * INDEXED_AREA_BYTES).unwrap();
+        let paths =
+            |volume: usize, slot| BackingPaths { metadata: Some(shared.clone()), slot, ..paths(&directories[volume]) };
+        let open = |volume, slot| OpenStores::open(&paths(volume, slot), true, Duration::ZERO);
+        let first = open(0, Some(0)).unwrap();
+        let second = open(1, Some(1)).unwrap();
+        for slot in [Some(0), Some(1), None] {
+            let refusal = open(2, slot).unwrap_err();
+            assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::MetaDiskClaimed), "{refusal}");
+        }
+        drop(first);
+        open(2, Some(0)).unwrap();
+        drop(second);
+        open(2, None).unwrap();
+    }
+
+    #[test]
+    fn a_missing_metadata_device_is_named() {
+        let directory = tempfile::tempdir().unwrap();
+        let paths = BackingPaths { metadata: Some(directory.path().join("absent")), ..paths(&directory) };
+        let refusal = OpenStores::open(&paths, true, Duration::ZERO).unwrap_err();
+        assert_eq!(refusal.code, Code::Configuration(ConfigurationRefusal::CannotOpenMetaDisk));
+        assert!(refusal.sentence.contains("absent"), "{refusal}");
+    }
+}

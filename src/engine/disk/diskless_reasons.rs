@@ -1,0 +1,184 @@
+//! Records why a volume is diskless: a failed attach, an operator's detach, or the I/O error that detached the disk.
+//!
+//! The reason refers to the most recent disk. A successful attach clears it, even if its client has disconnected. A new
+//! error replaces one that the disk survived.
+//!
+//! This is only for display. The replica decides what happens to a disk, but keeps no reason. An operator who finds the
+//! volume Diskless hours later needs to know whether, say, a file system filled up or a colleague detached it.
+
+use std::collections::BTreeMap;
+
+use crate::control::refusal::ConfigurationRefusal;
+use crate::engine::specification::BackingPaths;
+use crate::model::ids::CommandId;
+use crate::replica::refusal::{Code, Refusal};
+
+/// The reason shown for a disk that an operator detached.
+const DETACHED: &str = "an operator detached it";
+
+/// The reason why each volume lost its disk, or failed to attach one.
+#[derive(Debug)]
+pub(in crate::engine) struct DiskReasons {
+    volumes: Vec<Option<String>>,
+    /// The attach and detach commands in progress, each with its volume and stage.
+    commands: BTreeMap<CommandId, (usize, DiskCommand)>,
+    /// The `down` command that is running or has succeeded. It detaches all disks.
+    down: Option<CommandId>,
+}
+
+/// The kind and stage of a command on a disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::engine) enum DiskCommand {
+    /// An attach whose stores are still being opened.
+    Open,
+    /// An attach whose stores were handed to the replica.
+    Attach,
+    Detach,
+}
+
+impl DiskReasons {
+    pub(in crate::engine) fn new(volumes: usize) -> Self {
+        Self { volumes: vec![None; volumes], commands: BTreeMap::new(), down: None }
+    }
+
+    pub(in crate::engine) fn begin_down(&mut self, id: CommandId) {
+        self.down.get_or_insert(id);
+    }
+
+    pub(in crate::engine) fn is_going_down(&self) -> bool {
+        self.down.is_some()
+    }
+
+    /// Registers an attach or detach command that has started.
+    pub(in crate::engine) fn begin(&mut self, id: CommandId, volume: usize, stage: DiskCommand) {
+        self.commands.insert(id, (volume, stage));
+    }
+
+    /// Records the result of a command, if it was an attach or detach.
+    pub(in crate::engine) fn complete(&mut self, id: CommandId, result: &Result<(), Refusal>) {
+        self.down = self.down.filter(|down| *down != id || result.is_ok());
+        match (self.commands.remove(&id), result) {
+            (Some((volume, DiskCommand::Open | DiskCommand::Attach)), Ok(())) => self.set(volume, None),
+            (Some((volume, DiskCommand::Open | DiskCommand::Attach)), Err(refusal)) => {
+                self.set(volume, Some(refusal.sentence.clone()))
+            }
+            (Some((volume, DiskCommand::Detach)), Ok(())) => self.set(volume, Some(DETACHED.to_owned())),
+            (Some((_, DiskCommand::Detach)), Err(_)) | (None, _) => {}
+        }
+    }
+
+    /// Records that an attach has opened its stores. From here on it runs to completion, even if its client stops
+    /// waiting.
+    pub(in crate::engine) fn on_opened(&mut self, id: CommandId) {
+        if let Some((volume, stage @ DiskCommand::Open)) = self.commands.get_mut(&id) {
+            *stage = DiskCommand::Attach;
+            let volume = *volume;
+            self.set(volume, None);
+        }
+    }
+
+    /// Adds to the machine's refusal of an attach what only the engine knows: the path, and an I/O error on the way.
+    pub(in crate::engine) fn with_cause(
+        &self,
+        id: CommandId,
+        mut refusal: Refusal,
+        backing: &[Option<BackingPaths>],
+    ) -> Refusal {
+        use ConfigurationRefusal::{MetaDiskTooSmall, MetadataUnreadable, NoMetadata};
+        let Some(&(volume, DiskCommand::Attach)) = self.commands.get(&id) else { return refusal };
+        let (Code::Configuration(code), Some(Some(paths))) = (refusal.code, backing.get(volume)) else {
+            return refusal;
+        };
+        if let Some(error) = self.of(volume).filter(|error| !refusal.sentence.contains(error)) {
+            refusal.sentence = format!("{}: {error}", refusal.sentence);
+        }
+        let is_metadata = matches!(code, NoMetadata | MetadataUnreadable | MetaDiskTooSmall);
+        let path = paths.metadata.as_ref().filter(|_| is_metadata).unwrap_or(&paths.data).display().to_string();
+        if !refusal.sentence.contains(&path) {
+            // The path comes last, because scripts match DRBD's code and the text that follows it.
+            refusal.sentence = format!("{}: {path}", refusal.sentence);
+        }
+        refusal
+    }
+
+    /// Handles a command whose client has stopped waiting. Only an attach that is still opening its stores is
+    /// cancelled.
+    pub(in crate::engine) fn cancel(&mut self, id: CommandId) {
+        if matches!(self.commands.get(&id), Some((_, DiskCommand::Open))) {
+            self.commands.remove(&id);
+        }
+    }
+
+    /// Records a disk error. While the disk is attached (`is_attached`), it replaces the reason. Errors after a detach are
+    /// only consequences, and do not.
+    pub(in crate::engine) fn record_error(&mut self, volume: usize, is_attached: bool, error: &str) {
+        if is_attached || self.of(volume).is_none() {
+            self.set(volume, Some(error.to_owned()));
+        }
+    }
+
+    /// Why the volume has no disk, if it has none.
+    pub(in crate::engine) fn of(&self, volume: usize) -> Option<&str> {
+        self.volumes.get(volume).and_then(Option::as_deref)
+    }
+
+    /// Whether an operator has detached the disk, or is detaching it.
+    pub(in crate::engine) fn is_detached(&self, volume: usize) -> bool {
+        self.of(volume) == Some(DETACHED)
+            || self.commands.values().any(|command| *command == (volume, DiskCommand::Detach))
+    }
+
+    pub(in crate::engine) fn set(&mut self, volume: usize, reason: Option<String>) {
+        if let Some(entry) = self.volumes.get_mut(volume) {
+            *entry = reason;
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::control::refusal::StateRefusal;
+
+    #[test]
+    fn latest_cause_of_disk_loss_is_recorded() {
+        let mut reasons = DiskReasons::new(1);
+        let command = |reasons: &mut DiskReasons, id: u64, stage, result: Result<(), Refusal>| {
+            reasons.begin(CommandId(id), 0, stage);
+            reasons.complete(CommandId(id), &result);
+        };
+        let refused = || Err(Refusal::from(StateRefusal::NoUpToDateDisk));
+        assert_eq!(reasons.of(0), None);
+        command(&mut reasons, 1, DiskCommand::Open, refused());
+        assert_eq!(reasons.of(0), Some("Need access to UpToDate data"));
+        command(&mut reasons, 2, DiskCommand::Attach, Ok(()));
+        assert_eq!(reasons.of(0), None);
+        reasons.record_error(0, true, "Remote I/O error");
+        reasons.record_error(0, true, "No space left on device");
+        reasons.record_error(0, false, "Input/output error");
+        assert_eq!(reasons.of(0), Some("No space left on device"), "the last error that it had while it was there");
+        command(&mut reasons, 3, DiskCommand::Attach, Ok(()));
+        command(&mut reasons, 4, DiskCommand::Detach, refused());
+        assert_eq!(reasons.of(0), None);
+        command(&mut reasons, 5, DiskCommand::Detach, Ok(()));
+        assert_eq!(reasons.of(0), Some(DETACHED));
+    }
+
+    #[test]
+    fn abandoned_attach_is_dropped_only_while_still_opening() {
+        let mut reasons = DiskReasons::new(1);
+        let refused = || Err(Refusal::from(StateRefusal::NoUpToDateDisk));
+        reasons.record_error(0, true, "No space left on device");
+        reasons.begin(CommandId(1), 0, DiskCommand::Open);
+        reasons.cancel(CommandId(1));
+        reasons.complete(CommandId(1), &refused());
+        assert_eq!(reasons.of(0), Some("No space left on device"), "it has not touched the disk");
+        for (id, result, expected) in [(2, refused(), Some("Need access to UpToDate data")), (3, Ok(()), None)] {
+            reasons.begin(CommandId(id), 0, DiskCommand::Open);
+            reasons.on_opened(CommandId(id));
+            reasons.cancel(CommandId(id));
+            reasons.complete(CommandId(id), &result);
+            assert_eq!(reasons.of(0), expected);
+        }
+    }
+}

@@ -1,0 +1,98 @@
+//! Keeps each volume's [`KnownGenerations`] in the state directory, as `drbd-minor-N.generations`.
+//!
+//! A restarted node that cannot attach its disk still knows from this file that the peer's disk is stale. The file is written by a
+//! thread of its own, and nothing waits for it. Without the file, the peer's disk is Consistent until this node's disk is attached.
+
+use std::io::ErrorKind;
+use std::path::{Path, PathBuf};
+use std::sync::mpsc::{self, Sender};
+use std::thread::JoinHandle;
+
+use crate::engine::specification::ResourceSpec;
+use crate::io::files;
+use crate::replica::{KnownGenerations, Resource};
+
+type Update = (PathBuf, KnownGenerations);
+
+/// The files of one resource.
+pub(in crate::engine) struct GenerationsFiles {
+    /// By volume: the file, and what was last read from it or queued for it.
+    files: Vec<Update>,
+    /// Started with the first update.
+    writer: Option<(Sender<Update>, JoinHandle<()>)>,
+}
+
+impl GenerationsFiles {
+    /// Reads the files into a new `resource`.
+    pub(in crate::engine) fn restore(spec: &ResourceSpec, resource: &mut Resource) -> Self {
+        let mut files = Vec::new();
+        for (volume, settings) in spec.settings.volumes.iter().enumerate() {
+            let Some(directory) = &spec.state_dir else { break };
+            let path = directory.join(format!("drbd-minor-{}.generations", settings.minor));
+            let known = read(&path);
+            resource.restore_known_generations(volume, known);
+            files.push((path, known));
+        }
+        Self { files, writer: None }
+    }
+
+    /// Queues what has changed since the last call.
+    pub(in crate::engine) fn update(&mut self, resource: &Resource) {
+        for (volume, (path, stored)) in self.files.iter_mut().enumerate() {
+            let known = resource.known_generations(volume);
+            if *stored == known {
+                continue;
+            }
+            *stored = known;
+            if self.writer.is_none() {
+                self.writer = start_writer();
+            }
+            if let Some((queue, _)) = &self.writer {
+                // The thread ends only when the queue is dropped.
+                let _ = queue.send((path.clone(), known));
+            }
+        }
+    }
+}
+
+impl Drop for GenerationsFiles {
+    /// Waits for the last update, which the next `up` reads.
+    fn drop(&mut self) {
+        if let Some((queue, thread)) = self.writer.take() {
+            drop(queue);
+            let _ = thread.join();
+        }
+    }
+}
+
+fn read(path: &Path) -> KnownGenerations {
+    match std::fs::read_to_string(path).map(|text| KnownGenerations::parse(&text)) {
+        Ok(Ok(known)) => return known,
+        Ok(Err(line)) => tracing::warn!("{}:{line}: not a list of generations; the file is ignored", path.display()),
+        Err(error) if error.kind() == ErrorKind::NotFound => {}
+        Err(error) => tracing::warn!(%error, "cannot read {}; the file is ignored", path.display()),
+    }
+    KnownGenerations::default()
+}
+
+fn start_writer() -> Option<(Sender<Update>, JoinHandle<()>)> {
+    let (queue, updates) = mpsc::channel::<Update>();
+    let write_all = move || {
+        for (path, known) in updates {
+            if let Err(error) = files::replace(&path, known.to_string().as_bytes()) {
+                tracing::warn!(%error, "cannot write {}", path.display());
+                // The old contents would make a stale peer look current. Removing a file also works on a full file system.
+                let sync = |()| std::fs::File::open(path.parent().unwrap_or(Path::new(".")))?.sync_all();
+                if let Err(error) = std::fs::remove_file(&path).and_then(sync)
+                    && error.kind() != ErrorKind::NotFound
+                {
+                    let path = path.display();
+                    tracing::error!(%error, "cannot remove {path}; after a restart, attach this disk before you promote the peer");
+                }
+            }
+        }
+    };
+    let thread = std::thread::Builder::new().name("generations".to_owned()).spawn(write_all);
+    let thread = thread.inspect_err(|error| tracing::warn!(%error, "cannot start a thread to record generations"));
+    thread.ok().map(|thread| (queue, thread))
+}

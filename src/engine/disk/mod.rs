@@ -1,0 +1,11 @@
+//! A volume's local storage: backing stores, disk I/O, checkpoint images, undo snapshots and records in the state directory.
+
+pub(super) mod backing;
+pub(super) mod checkpoint_image;
+pub(super) mod diskless_reasons;
+pub(super) mod generations_file;
+pub(super) mod local;
+pub(super) mod owner_record;
+pub(super) mod size_record;
+pub(super) mod snapshot_store;
+pub(super) mod store_watch;

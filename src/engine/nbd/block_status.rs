@@ -1,0 +1,151 @@
+//! Answers NBD `BLOCK_STATUS` queries. Holes come from the backing file, and out-of-sync blocks from the bitmap.
+//!
+//! ```text
+//!   Idle ──a query needs holes──► Seeking ──found──► Idle
+//!                                    └──timeout──► Abandoned ──found──► Idle
+//! ```
+//!
+//! Invariants: at most one query advances per pass of the loop, so reads and writes are not starved. At most one hole
+//! search is in flight. If the disk cannot report holes, fails or hangs, the reply is "data", which is always valid.
+//!
+//! `replica::block_status` decides when a hole can be trusted.
+
+use std::collections::VecDeque;
+use std::ops::Range;
+use std::time::Duration;
+
+use super::exports::Exports;
+use crate::engine::tag::Tag;
+use crate::io::ring::{Completion, Operation, Outcome, Ring};
+use crate::model::ids::{CheckpointId, RequestId};
+use crate::model::state::DiskState;
+use crate::model::time::Instant;
+use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::nbd::status::{Context, Query};
+use crate::nbd::{NbdErrno, Reply};
+use crate::replica::block_status::DiskStamp;
+
+/// The timeout for a query's queueing and hole search: a third of the request timeout of Linux's NBD client.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// A client's `BLOCK_STATUS` query for one volume.
+#[derive(Debug)]
+pub(in crate::engine) struct PendingQuery {
+    pub(in crate::engine) id: RequestId,
+    pub(in crate::engine) volume: usize,
+    pub(in crate::engine) query: Query,
+    pub(in crate::engine) since: Instant,
+}
+
+#[derive(Debug, Default)]
+enum HoleSearch {
+    #[default]
+    Idle,
+    Searching {
+        pending: PendingQuery,
+        stamp: DiskStamp,
+        found: Option<Vec<Range<u64>>>,
+    },
+    Abandoned,
+}
+
+/// The queue of all clients' `BLOCK_STATUS` queries. The clients' in-flight limits bound its length.
+#[derive(Debug, Default)]
+pub(in crate::engine) struct BlockStatusQueue {
+    waiting: VecDeque<PendingQuery>,
+    search: HoleSearch,
+}
+
+impl BlockStatusQueue {
+    pub(in crate::engine) fn enqueue(&mut self, pending: PendingQuery) {
+        self.waiting.push_back(pending);
+    }
+
+    pub(in crate::engine) fn on_holes_found(&mut self, completion: Completion) {
+        match (&mut self.search, completion.result) {
+            (HoleSearch::Searching { found, .. }, Ok(Outcome::Holes(holes))) => *found = Some(holes),
+            (HoleSearch::Searching { found, .. }, _) => *found = Some(Vec::new()),
+            (HoleSearch::Idle | HoleSearch::Abandoned, _) => self.search = HoleSearch::Idle,
+        }
+    }
+
+    /// Advances one query, and returns its reply if it is complete. Call this only after the replica has received all
+    /// pending events.
+    pub(in crate::engine) fn advance(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> Option<(RequestId, Reply)> {
+        if self.next_deadline()? > exports.now {
+            return None;
+        }
+        match std::mem::replace(&mut self.search, HoleSearch::Abandoned) {
+            HoleSearch::Idle => self.begin(exports, ring),
+            HoleSearch::Searching { pending, stamp, found: Some(found), .. } => {
+                self.search = HoleSearch::Idle;
+                let may_show = |hole: &_| exports.resource.may_show_hole(exports.now, pending.volume, stamp, *hole);
+                let holes: Vec<_> = found.into_iter().filter_map(whole_sectors).filter(may_show).collect();
+                Some(pending.build_reply(&holes, exports))
+            }
+            HoleSearch::Searching { pending, found: None, .. } => Some(pending.build_reply(&[], exports)),
+            HoleSearch::Abandoned => Some(self.waiting.pop_front()?.build_reply(&[], exports)),
+        }
+    }
+
+    fn begin(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> Option<(RequestId, Reply)> {
+        self.search = HoleSearch::Idle;
+        let pending = self.waiting.pop_front()?;
+        let PendingQuery { volume, query, .. } = &pending;
+        // Only whole sectors are reported as holes.
+        let range = query.range.start / SECTOR_BYTES * SECTOR_BYTES..query.range.end.next_multiple_of(SECTOR_BYTES);
+        let find = |file| Operation::FindHoles { file, range, holes_max: query.extents_max };
+        if query.contexts.contains(&Context::Allocation)
+            && exports.now < pending.since + SEARCH_TIMEOUT
+            && let Some(stamp) = exports.resource.disk_stamp(exports.now, *volume)
+            && let Some(file) = exports.disks.regular_file(*volume)
+            && ring.push_tagged(find(file), Tag::Holes.encode()).is_ok()
+        {
+            self.search = HoleSearch::Searching { pending, stamp, found: None };
+            return None;
+        }
+        Some(pending.build_reply(&[], exports))
+    }
+
+    /// Returns the time at which `advance` next has work to do.
+    pub(in crate::engine) fn next_deadline(&self) -> Option<Instant> {
+        let at_once = Instant::default();
+        match &self.search {
+            HoleSearch::Searching { found: None, pending, .. } => Some(pending.since + SEARCH_TIMEOUT),
+            HoleSearch::Searching { found: Some(_), .. } => Some(at_once),
+            HoleSearch::Idle | HoleSearch::Abandoned => (!self.waiting.is_empty()).then_some(at_once),
+        }
+    }
+}
+
+impl PendingQuery {
+    fn build_reply(self, holes: &[SectorRange], exports: &Exports<'_>) -> (RequestId, Reply) {
+        let Self { id, volume, query, .. } = self;
+        let device_bytes = exports.resource.device_sectors(volume) * SECTOR_BYTES;
+        if query.range.end > device_bytes {
+            return (id, Reply::Error(NbdErrno::EINVAL, format!("the volume ends at byte {device_bytes}")));
+        }
+        let bytes = |range: SectorRange| range.start.byte()..range.end().byte();
+        let status = |&context: &Context| match context {
+            Context::Allocation => Some(query.answer(context, holes.iter().copied().map(bytes))),
+            Context::Bitmap { name, .. } => {
+                let changes = exports.resource.checkpoints(volume).get(&CheckpointId(name))?;
+                // A disk that is not UpToDate has not seen all changes yet.
+                let is_current = exports.resource.volume_facts(volume).disk == DiskState::UpToDate;
+                is_current.then(|| query.answer(context, changes.within(query.range.clone())))
+            }
+            Context::Dirty => {
+                let runs = exports.resource.out_of_sync_from(volume, Sector(query.range.start / SECTOR_BYTES))?;
+                Some(query.answer(context, runs.map(bytes)))
+            }
+        };
+        let no_bitmap =
+            || Reply::Error(NbdErrno::EIO, "this node has no disk with that bitmap; see `shimai why`".to_owned());
+        (id, query.contexts.iter().map(status).collect::<Option<_>>().map_or_else(no_bitmap, Reply::Status))
+    }
+}
+
+fn whole_sectors(bytes: Range<u64>) -> Option<SectorRange> {
+    let (start, end) = (bytes.start.div_ceil(SECTOR_BYTES), bytes.end / SECTOR_BYTES);
+    (start < end).then(|| SectorRange { start: Sector(start), sectors: end - start })
+}

@@ -1,0 +1,390 @@
+//! One NBD client connection: its socket, its protocol session and its timeouts.
+//!
+//! ```text
+//!   Negotiating ──export opened──► Open { volume } ──close──► closing: send pending replies, then close the socket
+//! ```
+//!
+//! Invariants: the server stops reading from a client that does not read its replies. No input is parsed while a client
+//! is closing. A client is kept until all of its commands have completed, even if its socket is gone.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use bytes::{Bytes, BytesMut};
+use rustls::ServerConnection;
+
+use super::access::{FilteredExports, NbdTls};
+use super::exports::{Exports, GROWABLE};
+use crate::engine::framing::Framing;
+use crate::engine::inbox::Inbox;
+use crate::engine::shared_port::Negotiated;
+use crate::engine::specification::NbdLimits;
+use crate::engine::stream::{ReceiveEnd, Stream};
+use crate::engine::tag::Tag;
+use crate::engine::tls_session::TlsSession;
+use crate::io::buffer::BufferPool;
+use crate::io::descriptor::Descriptor;
+use crate::io::ring::Ring;
+use crate::model::ids::RequestId;
+use crate::model::time::{Instant, earlier};
+use crate::model::units::SECTOR_BYTES;
+use crate::nbd::session::{CloseReason, Command, CommandKind, Limits, Output, Reply, Session, Tls};
+use crate::nbd::terms::Headers;
+use crate::nbd::wire::NbdErrno;
+use crate::replica::action::Closing;
+
+/// The amount of unsent replies above which a client's requests are no longer read: several times a socket's buffer.
+const REPLY_BYTES_MAX: usize = 8 << 20;
+
+/// The timeout for a client to open an export.
+pub(in crate::engine) const NEGOTIATION_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// The kind of export that a client has open, with its volume's index.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::engine) enum OpenExport {
+    Volume(usize),
+    /// The undo snapshot: the volume before its writes were discarded in a split brain.
+    Undo(usize),
+    /// The image of the volume at the last checkpoint.
+    Image(usize),
+}
+
+#[derive(Debug)]
+pub(in crate::engine) struct NbdClient {
+    pub(in crate::engine) id: u64,
+    /// The client's host, if it connected over TCP or vsock.
+    pub(in crate::engine) host: Option<String>,
+    pub(in crate::engine) stream: Stream,
+    session: Session,
+    /// The TLS settings of the listener that accepted the client.
+    tls: Option<NbdTls>,
+    pub(in crate::engine) open: Option<OpenExport>,
+    /// The deadline for opening an export.
+    negotiation_deadline: Instant,
+    /// The last time that the socket sent or received data, or that the client had commands in flight.
+    pub(in crate::engine) active_at: Instant,
+    /// The time since which the client has held memory that it could free, by reading replies or by finishing a
+    /// payload. Sending part of a payload does not reset it.
+    pub(in crate::engine) holds_memory_since: Option<Instant>,
+    /// Whether commands were in flight at the last `pump`.
+    was_busy: bool,
+    idle_timeout: Option<Duration>,
+    /// The current limit for unsent replies, in bytes. Error replies have no payload, but still use memory.
+    reply_bytes_max: usize,
+    /// Whether the session may hold received bytes that it has not parsed yet.
+    is_stalled: bool,
+    /// Whether the client is closing, so no more input is accepted.
+    is_closing: bool,
+    /// Whether the client has sent `DISC` and the server has not closed it since. The protocol then requires its
+    /// pending commands to be completed.
+    has_sent_disconnect: bool,
+    /// Whether the client was evicted to free a connection slot for a new one.
+    pub(in crate::engine) is_evicted: bool,
+    /// Whether the client has sent any command other than `DISC`.
+    pub(in crate::engine) has_sent_command: bool,
+    /// The number of zeroes to append to the reply of each read that [`Self::clip_read`] has shortened, by slot.
+    padding: BTreeMap<u32, usize>,
+}
+
+impl NbdClient {
+    /// A client to which nothing has been sent yet. [`Self::send_greeting`] or [`Self::resume`] comes next.
+    pub(in crate::engine) fn new(
+        id: u64,
+        socket: Descriptor,
+        host: Option<String>,
+        tls: Option<NbdTls>,
+        pool: &BufferPool,
+        limits: &NbdLimits,
+        now: Instant,
+    ) -> Self {
+        let offer = NbdTls::offer(tls.as_ref());
+        Self {
+            id,
+            host,
+            stream: Stream::new(socket, Inbox::small(pool, Framing::Opaque)),
+            session: Session::with_tls(session_limits(limits), offer),
+            tls,
+            open: None,
+            negotiation_deadline: now + NEGOTIATION_TIMEOUT,
+            active_at: now,
+            holds_memory_since: None,
+            was_busy: false,
+            idle_timeout: limits.idle,
+            reply_bytes_max: REPLY_BYTES_MAX,
+            is_stalled: false,
+            is_closing: false,
+            has_sent_disconnect: false,
+            is_evicted: false,
+            has_sent_command: false,
+            padding: BTreeMap::new(),
+        }
+    }
+
+    /// Begins the negotiation: the server speaks first.
+    pub(in crate::engine) fn send_greeting(&mut self) {
+        let mut outputs = Vec::new();
+        self.session.greeting(&mut outputs);
+        for output in outputs {
+            if let Output::Send(bytes) = output {
+                self.send(bytes);
+            }
+        }
+    }
+
+    /// Continues a negotiation that the shared port began. The options answered there are replayed without a reply.
+    pub(in crate::engine) fn resume(&mut self, negotiated: Negotiated, limits: &NbdLimits, exports: &Exports<'_>) {
+        let Negotiated { tls, replayed: answered, unprocessed: unanswered } = negotiated;
+        if let Some(connection) = tls {
+            self.session = Session::with_tls(session_limits(limits), Tls::Started);
+            self.stream.start_tls(connection.into());
+        }
+        self.session.push(answered);
+        self.is_stalled = true;
+        self.step(exports, &mut Vec::new());
+        self.session.push(unanswered);
+        self.is_stalled = true;
+    }
+
+    /// Returns the payload bytes that the client holds, in its commands and its unsent replies.
+    pub(in crate::engine) fn payload_bytes_held(&self) -> u64 {
+        self.session.payload_bytes_held() + self.stream.waiting_bytes() as u64
+    }
+
+    /// Sets the client's memory limits like `Session::set_memory_limits`, but counts its unsent replies too.
+    pub(in crate::engine) fn set_memory_limits(&mut self, below: u64, at_most: u64) {
+        let replies = self.stream.waiting_bytes() as u64;
+        self.reply_bytes_max = REPLY_BYTES_MAX.min(below.max(at_most) as usize);
+        self.session.allow(below.saturating_sub(replies), at_most.saturating_sub(replies));
+    }
+
+    pub(in crate::engine) fn waits_for_memory(&self) -> bool {
+        self.may_accept_input() && self.session.waits_for_memory()
+    }
+
+    /// Buffers the result of a receive, for `step` to parse.
+    pub(in crate::engine) fn on_received(
+        &mut self,
+        pieces: impl Iterator<Item = Bytes>,
+        result: Result<(), ReceiveEnd>,
+        now: Instant,
+        ring: &mut Ring,
+    ) {
+        self.active_at = now;
+        if !self.is_closing {
+            pieces.for_each(|piece| self.session.push(piece));
+            self.is_stalled = true;
+        }
+        match result {
+            Ok(()) => {}
+            // The client may have closed only its sending side, and still expect replies. If not, a send will fail.
+            Err(ReceiveEnd::Closed) => self.is_closing = true,
+            Err(error @ ReceiveEnd::Tls(_)) => self.close_for(&error.to_string()),
+            Err(ReceiveEnd::Socket(error)) => self.on_socket_error(&error.to_string(), now, ring),
+        }
+    }
+
+    /// Parses the buffered input, unless the client is closing or has too many unsent replies.
+    pub(in crate::engine) fn step(&mut self, exports: &Exports<'_>, outputs: &mut Vec<Output>) {
+        if !self.may_accept_input() || !self.is_stalled {
+            return;
+        }
+        let allowed = self.tls.as_ref().map_or(&[][..], |tls| &tls.allowed);
+        self.active_at = exports.now;
+        if let Some(OpenExport::Volume(volume)) = self.open {
+            self.session.extend_export(exports.resource.device_sectors(volume) * SECTOR_BYTES);
+        }
+        let certificate = self.stream.tls_session().and_then(TlsSession::certificate);
+        self.session.handle(&FilteredExports { exports, allowed, certificate }, outputs);
+        self.is_stalled = self.session.wants_pause();
+        // The next byte starts a new request, so the inbox can align payloads from here on.
+        if self.stream.inbox.framing() == Framing::Opaque
+            && self.stream.tls_session().is_none()
+            && let Some(headers) = self.session.headers()
+            && self.session.wants().header_bytes_missing == headers.request_bytes()
+        {
+            self.stream.inbox.set_framing(if headers == Headers::Extended {
+                Framing::NbdExtended
+            } else {
+                Framing::Nbd
+            });
+        }
+    }
+
+    /// Shortens a read of a growable export that crosses the end of the volume. The page cache reads ahead, and in whole pages.
+    pub(in crate::engine) fn clip_read(&mut self, command: &mut Command, exports: &Exports<'_>) {
+        let (Some(OpenExport::Volume(volume)), CommandKind::Read { offset, bytes }) = (self.open, &mut command.kind)
+        else {
+            return;
+        };
+        let inside = (exports.resource.device_sectors(volume) * SECTOR_BYTES).saturating_sub(*offset);
+        if let Some(inside) = u32::try_from(inside).ok().filter(|inside| (1..*bytes).contains(inside))
+            && self.session.export().is_some_and(|export| export.name.ends_with(GROWABLE))
+        {
+            self.padding.insert(command.slot, (*bytes - inside) as usize);
+            *bytes = inside;
+        }
+    }
+
+    /// Whether `step` has input that it may parse.
+    pub(in crate::engine) fn is_ready(&self) -> bool {
+        self.is_stalled && self.may_accept_input() && !self.session.wants_pause()
+    }
+
+    /// Sends the reply to a command. If the volume is no longer served here, a remote client is disconnected instead.
+    /// An error would reach its application, whereas it can resend an unanswered request to the next server.
+    pub(in crate::engine) fn reply(&mut self, slot: u32, mut reply: Reply) {
+        if let (Some(zeroes), Reply::Data(pieces)) = (self.padding.remove(&slot), &mut reply) {
+            pieces.push(vec![0; zeroes].into());
+        }
+        if let (Some(_), Some(OpenExport::Volume(_)), Reply::Error(NbdErrno::EPERM | NbdErrno::ESHUTDOWN, why)) =
+            (&self.host, self.open, &reply)
+        {
+            self.close_for(why);
+            self.session.reply(slot, reply, &mut BytesMut::new());
+            return;
+        }
+        let outbox = self.stream.outbox();
+        for piece in self.session.reply(slot, reply, outbox.tail()) {
+            outbox.push(piece);
+        }
+    }
+
+    /// Queues bytes that the session generated, such as negotiation replies.
+    pub(in crate::engine) fn send(&mut self, bytes: Bytes) {
+        self.stream.outbox().push(bytes);
+    }
+
+    /// Starts TLS. Output queued so far is sent unencrypted, and all later output is encrypted.
+    pub(in crate::engine) fn start_tls(&mut self) {
+        let config = self.tls.as_ref().expect("only what was offered is begun").config.borrow().clone();
+        match ServerConnection::new(config) {
+            Ok(connection) => self.stream.start_tls(connection.into()),
+            Err(error) => self.close_for(&format!("TLS: {error}")),
+        }
+    }
+
+    /// Stops accepting input. Pending replies are still sent if the client may be reading.
+    pub(in crate::engine) fn close(&mut self, reason: &CloseReason) {
+        self.has_sent_disconnect = reason.is_orderly();
+        match reason.is_silent_refusal() {
+            true => tracing::info!(client = self.id, %reason, "closed a client's connection"),
+            false => tracing::debug!(client = self.id, %reason, "closed a client's connection"),
+        }
+        self.is_closing = true;
+    }
+
+    /// Whether work that has not started must still be done for this client: it is open, or it closed with `DISC`.
+    pub(in crate::engine) fn needs_pending_work(&self) -> bool {
+        !self.is_closing || self.has_sent_disconnect
+    }
+
+    /// Returns the name that the client gave for itself, if any.
+    pub(in crate::engine) fn name(&self) -> Option<&str> {
+        self.session.client()
+    }
+
+    /// Whether the client is still negotiating: it has opened no export and is not closing.
+    pub(in crate::engine) fn is_negotiating(&self) -> bool {
+        self.open.is_none() && !self.is_closing
+    }
+
+    /// Closes the connection immediately, without sending pending replies.
+    pub(in crate::engine) fn abort(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+        self.close_for(reason);
+        self.stream.end(now, Closing::AtOnce, ring);
+    }
+
+    /// Starts closing the connection from the server's side, for example because the volume is no longer served. Logs
+    /// `reason`.
+    pub(in crate::engine) fn close_for(&mut self, reason: &str) {
+        self.has_sent_disconnect = false;
+        if !self.is_closing {
+            tracing::info!(client = self.id, host = self.host, reason, "closed a client's connection");
+        }
+        self.is_closing = true;
+    }
+
+    /// Closes the connection immediately after a socket error.
+    pub(in crate::engine) fn on_socket_error(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+        if !self.is_closing {
+            tracing::debug!(client = self.id, reason, "a client is gone");
+        }
+        self.is_closing = true;
+        self.stream.end(now, Closing::AtOnce, ring);
+    }
+
+    /// Applies the client's timeouts, and starts any sends and receives that are possible.
+    pub(in crate::engine) fn pump(&mut self, now: Instant, ring: &mut Ring) {
+        if std::mem::replace(&mut self.was_busy, self.session.in_flight() > 0) {
+            self.active_at = now;
+        }
+        if self.timeout_at().is_some_and(|at| at <= now) {
+            self.close_for(if self.open.is_some() {
+                "it was idle for too long"
+            } else {
+                "it opened no export in time"
+            });
+        }
+        self.is_closing |=
+            !self.is_stalled && self.stream.tls_session().is_some_and(|tunnel| tunnel.has_received_close);
+        if self.is_closing && self.session.in_flight() == 0 && self.stream.is_open() {
+            self.stream.end(now, Closing::Drained, ring);
+        }
+        let tags = (Tag::NbdReceive(self.id), Tag::NbdSend(self.id));
+        if let Err(reason) = self.stream.pump(now, self.may_accept_input() && !self.session.wants_pause(), tags, ring) {
+            self.on_socket_error(&reason, now, ring);
+        }
+        let holds_memory = self.stream.is_open() && !self.was_busy && self.payload_bytes_held() > 0;
+        self.holds_memory_since = holds_memory.then(|| self.holds_memory_since.unwrap_or(now));
+    }
+
+    /// Whether the client can be removed: its stream has ended and no commands are in flight.
+    pub(in crate::engine) fn is_finished(&self) -> bool {
+        self.stream.is_finished() && self.session.in_flight() == 0
+    }
+
+    pub(in crate::engine) fn deadline(&self) -> Option<Instant> {
+        earlier(self.timeout_at(), self.stream.deadline())
+    }
+
+    fn timeout_at(&self) -> Option<Instant> {
+        match self.open {
+            _ if self.is_closing || self.was_busy || self.waits_for_memory() => None,
+            Some(_) => self.idle_timeout.map(|idle| self.active_at + idle),
+            None => Some(self.negotiation_deadline),
+        }
+    }
+
+    fn may_accept_input(&self) -> bool {
+        !self.is_closing && self.stream.waiting_bytes() <= self.reply_bytes_max
+    }
+}
+
+fn session_limits(limits: &NbdLimits) -> Limits {
+    Limits { payload_bytes_in_flight_max: limits.client_bytes, ..Limits::default() }
+}
+
+/// Builds a command's request id for the replica from the client id, the slot, and whether it is a read.
+pub(in crate::engine) fn request_id(client: u64, command: &Command) -> RequestId {
+    let is_read = matches!(command.kind, CommandKind::Read { .. });
+    RequestId(client << 32 | u64::from(command.slot) << 1 | u64::from(is_read))
+}
+
+/// Splits a request id into the client id, the slot, and whether it is a read.
+pub(in crate::engine) fn split_request_id(id: RequestId) -> (u64, u32, bool) {
+    let slot = u32::try_from(id.0 >> 1 & u64::from(u32::MAX >> 1)).expect("31 bits");
+    (id.0 >> 32, slot, id.0 & 1 == 1)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_request_is_named_by_client_slot_and_kind() {
+        let read = Command { cookie: 9, slot: 1023, kind: CommandKind::Read { offset: 0, bytes: 512 } };
+        assert_eq!(split_request_id(request_id(u64::from(u32::MAX), &read)), (u64::from(u32::MAX), 1023, true));
+        let flush = Command { cookie: 9, slot: 0, kind: CommandKind::Flush };
+        assert_eq!(split_request_id(request_id(1, &flush)), (1, 0, false));
+    }
+}

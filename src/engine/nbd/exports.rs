@@ -1,0 +1,209 @@
+//! Presents a resource's volumes as NBD exports: `resource` (its first volume) and `resource/volume`.
+//!
+//! Under the cluster manager, either name may end with `@TENURE`. Such a name is valid only during that tenure. So a
+//! client with a cache that reconnects by it cannot write stale pages over data that another node has served in
+//! between.
+
+use std::collections::BTreeSet;
+
+use crate::control::status::ResourceStatus;
+use crate::model::ids::CheckpointId;
+use crate::model::state::Role;
+use crate::model::time::Instant;
+use crate::model::units::SECTOR_BYTES;
+use crate::nbd::{Context, Export, ExportLookup};
+use crate::replica::Resource;
+use crate::replica::settings::Settings;
+
+use super::client::OpenExport;
+use crate::engine::disk::local::LocalDisks;
+use crate::engine::resource::Images;
+
+/// The last component of an undo snapshot's export name.
+const UNDO_SUFFIX: &str = "before-split-brain";
+
+/// The suffix of a volume's name under which it claims to have [`GROWABLE_BYTES`]. It is for nbdfuse, which cannot change
+/// the size of its file; a loop device on that file limits access to the real size.
+pub(in crate::engine) const GROWABLE: &str = "/growable";
+
+/// The largest size of a volume in DRBD, 1 PiB.
+const GROWABLE_BYTES: u64 = 1 << 50;
+
+/// A resource's exports as a negotiating client sees them. It is rebuilt for each client request.
+pub(in crate::engine) struct Exports<'a> {
+    pub(in crate::engine) settings: &'a Settings,
+    pub(in crate::engine) resource: &'a Resource,
+    pub(in crate::engine) disks: &'a LocalDisks,
+    /// The volumes whose undo snapshot is exported.
+    pub(in crate::engine) exported_undo: &'a BTreeSet<usize>,
+    pub(in crate::engine) images: Option<&'a Images>,
+    /// The checkpoint whose images ended last, and why.
+    pub(in crate::engine) ended_images: Option<&'a (CheckpointId, String)>,
+    pub(in crate::engine) now: Instant,
+}
+
+impl ExportLookup for Exports<'_> {
+    fn exports(&self) -> Vec<Export> {
+        let all = [export_names(self.settings), undo_names(self.settings, self.exported_undo), self.image_names()];
+        all.iter().flatten().filter_map(|(name, _)| self.find(name)).collect()
+    }
+
+    fn find(&self, name: &str) -> Option<Export> {
+        let Some(open) = self.resolve(name) else { return self.ended_image(name) };
+        let name = if name.is_empty() { &self.settings.name } else { name }.to_owned();
+        Some(match open {
+            OpenExport::Volume(volume) => self.export(name, volume),
+            OpenExport::Undo(volume) => {
+                let sectors = self.resource.snapshot(volume).map_or(0, |snapshot| snapshot.sectors);
+                self.snapshot_export(name, volume, sectors * SECTOR_BYTES, "before it lost a split brain")
+            }
+            OpenExport::Image(volume) => {
+                let image = &self.images?.volumes[volume];
+                let contexts = [Context::Allocation].into_iter().chain(bitmaps(&image.earlier)).collect();
+                Export { contexts, ..self.snapshot_export(name, volume, image.bytes, "at a checkpoint") }
+            }
+        })
+    }
+}
+
+impl Exports<'_> {
+    fn export(&self, name: String, volume: usize) -> Export {
+        let bytes = self.resource.device_sectors(volume) * SECTOR_BYTES;
+        let number = self.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
+        Export {
+            refusal: self.refusal(bytes, split_tenure(&name).1),
+            description: format!("volume {number} of {}", self.settings.name),
+            bytes: if name.ends_with(GROWABLE) { bytes.max(GROWABLE_BYTES) } else { bytes },
+            name,
+            read_only: false,
+            block_bytes_min: if self.allows_two_primaries() { SECTOR_BYTES as u32 } else { 1 },
+            rotational: self.disks.is_rotational(volume),
+            // A trimmed range reads as zeroes on both replicas. Trim gains nothing if the zeroes would have to be
+            // written.
+            may_trim: self.disks.has_fast_zeroes(volume),
+            may_write_zeroes: true,
+            multi_conn: true,
+            contexts: Context::ALL.into_iter().chain(bitmaps(self.resource.checkpoints(volume).keys())).collect(),
+        }
+    }
+
+    /// Whether `allow-two-primaries` is set. If so, sub-sector writes are unsafe, because the peer might write the same
+    /// sector concurrently.
+    pub(in crate::engine) fn allows_two_primaries(&self) -> bool {
+        self.settings.peers.iter().any(|peer| peer.allow_two_primaries)
+    }
+
+    /// Resolves an export name to a volume, an undo snapshot or a checkpoint image.
+    pub(in crate::engine) fn resolve(&self, name: &str) -> Option<OpenExport> {
+        let among =
+            |all: Vec<(String, usize)>| all.into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume);
+        let undo = || among(undo_names(self.settings, self.exported_undo)).map(OpenExport::Undo);
+        volume_named(self.settings, name)
+            .map(OpenExport::Volume)
+            .or_else(undo)
+            .or_else(|| among(self.image_names()).map(OpenExport::Image))
+    }
+
+    /// An image that has ended is refused with the reason: a reader that was cut off has no other way to learn it.
+    fn ended_image(&self, name: &str) -> Option<Export> {
+        let (id, reason) = self.ended_images?;
+        let volume = (0..self.settings.volumes.len()).find(|volume| image_name(self.settings, *volume, *id) == name)?;
+        Some(Export {
+            refusal: Some(reason.clone()),
+            ..self.snapshot_export(name.to_owned(), volume, 0, "at a checkpoint")
+        })
+    }
+
+    fn image_names(&self) -> Vec<(String, usize)> {
+        let Some(Images { id, volumes, .. }) = self.images else { return Vec::new() };
+        (0..volumes.len()).map(|volume| (image_name(self.settings, volume, *id), volume)).collect()
+    }
+
+    fn snapshot_export(&self, name: String, volume: usize, bytes: u64, when: &str) -> Export {
+        let number = self.settings.volumes.get(volume).map_or(0, |volume| volume.number.0);
+        Export {
+            description: format!("volume {number} of {}, as it was {when}", self.settings.name),
+            name,
+            bytes,
+            read_only: true,
+            block_bytes_min: SECTOR_BYTES as u32,
+            rotational: self.disks.is_rotational(volume),
+            may_trim: false,
+            may_write_zeroes: false,
+            multi_conn: true,
+            contexts: Vec::new(),
+            refusal: None,
+        }
+    }
+
+    fn refusal(&self, bytes: u64, tenure: Option<u64>) -> Option<String> {
+        let name = &self.settings.name;
+        if self.resource.role() != Role::Primary {
+            return Some(not_primary_message(&self.resource.status(self.now)));
+        }
+        if let Some(requested) = tenure.filter(|_| tenure != self.resource.tenure()) {
+            return Some(format!(
+                "{name} is no longer served in tenure {requested}: another node may have written since, so drop cached \
+                 data and mount it again"
+            ));
+        }
+        (bytes == 0).then(|| format!("{name} has no disk here, and its size is not known"))
+    }
+}
+
+fn bitmaps<'a>(checkpoints: impl IntoIterator<Item = &'a CheckpointId>) -> impl Iterator<Item = Context> {
+    checkpoints.into_iter().zip(0..).map(|(id, index)| Context::Bitmap { name: id.0, place: index })
+}
+
+/// `RESOURCE/VOLUME/CHECKPOINT`.
+pub(in crate::engine) fn image_name(settings: &Settings, volume: usize, id: CheckpointId) -> String {
+    format!("{}/{}/{id}", settings.name, settings.volumes[volume].number)
+}
+
+/// Builds the refusal message for a node that is not Primary. It names the Primary if that is known.
+fn not_primary_message(status: &ResourceStatus) -> String {
+    let primary = status.peers.iter().find(|peer| peer.role == Role::Primary);
+    let here = format!("{} is {} here", status.name, status.role);
+    match primary {
+        Some(peer) => format!("{here}; {} is Primary", peer.name),
+        None => here,
+    }
+}
+
+/// Returns the export names of all volumes, each with its volume's index.
+pub(in crate::engine) fn export_names(settings: &Settings) -> Vec<(String, usize)> {
+    let whole = (!settings.volumes.is_empty()).then(|| (settings.name.clone(), 0));
+    let each = settings.volumes.iter().enumerate();
+    whole
+        .into_iter()
+        .chain(each.map(|(index, volume)| (format!("{}/{}", settings.name, volume.number), index)))
+        .collect()
+}
+
+/// Returns the export names of the undo snapshots in `shown`: `RESOURCE/VOLUME/before-split-brain` for each, and also
+/// `RESOURCE/before-split-brain` for the first.
+pub(in crate::engine) fn undo_names(settings: &Settings, shown: &BTreeSet<usize>) -> Vec<(String, usize)> {
+    let name = &settings.name;
+    let first = shown.first().map(|volume| (format!("{name}/{UNDO_SUFFIX}"), *volume));
+    let each = shown.iter().filter_map(|volume| {
+        let number = settings.volumes.get(*volume)?.number;
+        Some((format!("{name}/{number}/{UNDO_SUFFIX}"), *volume))
+    });
+    first.into_iter().chain(each).collect()
+}
+
+/// Returns the index of the volume that an export name refers to. The empty name means the first volume.
+fn volume_named(settings: &Settings, name: &str) -> Option<usize> {
+    let (name, _) = split_tenure(name);
+    if name.is_empty() {
+        return (!settings.volumes.is_empty()).then_some(0);
+    }
+    export_names(settings).into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume)
+}
+
+/// Splits an export name into the plain name and its `@TENURE` number, if it has one.
+fn split_tenure(name: &str) -> (&str, Option<u64>) {
+    let name = name.strip_suffix(GROWABLE).unwrap_or(name);
+    let split = name.rsplit_once('@').and_then(|(plain, tenure)| Some((plain, Some(tenure.parse().ok()?))));
+    split.unwrap_or((name, None))
+}

@@ -1,0 +1,9 @@
+//! A resource's NBD server: listeners, client connections, exports and access control. The protocol itself is in `crate::nbd`.
+
+pub(super) mod access;
+pub(super) mod block_status;
+pub(super) mod client;
+pub(super) mod clients;
+pub(super) mod exports;
+pub(super) mod server;
+pub(super) mod unaligned;

@@ -1,0 +1,645 @@
+//! The NBD server of a resource: listeners, sessions, and the translation between NBD commands and replica requests.
+//!
+//! A command becomes a request to the replica, whose result becomes the command's reply. Commands that do not need the
+//! replica are answered here: `CACHE` (a page cache hint), a `fast` write-zeroes that would not be fast, and commands
+//! beyond the end of a volume that has shrunk.
+//!
+//! Invariant: the replica learns that a client has opened a volume before the client does.
+//!
+//! `nbd_clients` manages the clients' memory.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use bytes::Bytes;
+
+use super::access::NbdTls;
+use super::block_status::{BlockStatusQueue, PendingQuery};
+use super::client::{NbdClient, OpenExport, request_id, split_request_id};
+use super::clients::NbdClients;
+use super::exports::Exports;
+use super::unaligned::{UnalignedWork, WriteSerializer, align};
+use crate::engine::handle::EngineError;
+use crate::engine::shared_port::Negotiated;
+use crate::engine::specification::{NbdLimits, NbdListen};
+use crate::engine::stream;
+use crate::engine::stream::{ReceiveEnd, Stream};
+use crate::engine::tag::Tag;
+use crate::io::buffer::BufferPool;
+use crate::io::descriptor::Descriptor;
+use crate::io::descriptor_limit::percent_in_use;
+use crate::io::ring::{Completion, Outcome, Ring};
+use crate::io::tcp::{self, StreamOptions};
+use crate::io::{listeners, unix};
+use crate::model::ids::RequestId;
+use crate::model::time::{Instant, earlier};
+use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::nbd::session::{CommandKind, Output, Reply};
+use crate::nbd::wire::NbdErrno;
+use crate::replica::action::RequestError;
+use crate::replica::event::{Event, Request, RequestKind};
+
+/// The most that the replica gets at a time of a trim or write-zeroes: 4 GiB, the limit without 64-bit headers. With
+/// them, one command can cover the whole volume, and the replica keeps state for every few MiB.
+const SEGMENT_SECTORS: u64 = (4 << 30) / SECTOR_BYTES;
+
+/// The percentage of the process's file descriptors in use at which new clients are rejected. The rest is reserved for
+/// the admin socket, peers, disks and handlers.
+pub(in crate::engine) const RESERVED_PERCENT: u64 = 75;
+
+/// The percentage of file descriptors in use at which a resource keeps only [`NEGOTIATING_MAX`] negotiating clients. That
+/// leaves room, across all resources, for active clients.
+const SCARCE_PERCENT: u64 = 50;
+
+/// The number of negotiating clients kept when descriptors are scarce. It is enough for a program that opens several
+/// connections at once.
+const NEGOTIATING_MAX: usize = 16;
+
+/// The socket options for TCP clients. A host that vanished would otherwise keep the volume open, and so the node
+/// Primary, forever. Keepalive probes start after 30 s of silence, and the connection is dropped after 60 s. This also
+/// drops a live client that reads no replies for a minute.
+const CLIENT_OPTIONS: StreamOptions = StreamOptions {
+    send_buffer: None,
+    receive_buffer: None,
+    keepalive: Some(Duration::from_secs(30)),
+    user_timeout: Some(Duration::from_secs(60)),
+};
+
+/// A listening socket for NBD clients.
+#[derive(Debug)]
+struct NbdListener {
+    socket: Descriptor,
+    listen_address: NbdListen,
+    /// Whether the socket was passed in by another process, which keeps it.
+    is_inherited: bool,
+    /// Whether an accept, or the pause after a failed one, is in flight.
+    is_waiting: bool,
+}
+
+impl NbdListener {
+    fn open(listen_address: &NbdListen) -> Result<Self, EngineError> {
+        let socket = match listen_address {
+            NbdListen::Unix(path) => unix::listener(path)?,
+            NbdListen::Tcp(address) => tcp::listener(*address, &CLIENT_OPTIONS)?,
+            NbdListen::Vsock(port) => listeners::vsock(*port)
+                .map_err(|source| EngineError::System { action: "listen on --nbd-vsock", source })?,
+        };
+        // Replace port 0 with the port that the kernel assigned.
+        let listen_address = tcp::local_address(&socket).map_or_else(|_| listen_address.clone(), NbdListen::Tcp);
+        Ok(Self { socket: socket.into(), listen_address, is_inherited: false, is_waiting: false })
+    }
+
+    fn inherited(socket: &Descriptor) -> Result<Self, EngineError> {
+        let listen_address = listeners::unix_path(socket)
+            .map(NbdListen::Unix)
+            .or_else(|| listeners::vsock_port(socket).map(NbdListen::Vsock));
+        let listen_address = listen_address.map_or_else(|| tcp::local_address(socket).map(NbdListen::Tcp), Ok)?;
+        Ok(Self { socket: socket.clone(), listen_address, is_inherited: true, is_waiting: false })
+    }
+}
+
+impl Drop for NbdListener {
+    fn drop(&mut self) {
+        if let (NbdListen::Unix(path), false) = (&self.listen_address, self.is_inherited) {
+            let _ = std::fs::remove_file(path);
+        }
+    }
+}
+
+#[derive(Debug)]
+pub(in crate::engine) struct NbdServer {
+    pool: BufferPool,
+    listeners: Vec<NbdListener>,
+    /// The daemon's port for all resources. Its clients arrive through [`Self::adopt_client`].
+    pub(in crate::engine) shared_port: Option<SocketAddr>,
+    tls: Option<NbdTls>,
+    is_accepting: bool,
+    next_client: u64,
+    clients: NbdClients,
+    /// The number of clients that have each export open.
+    open_counts: BTreeMap<OpenExport, u32>,
+    /// The remainders of requests that are longer than [`SEGMENT_SECTORS`].
+    remainders: BTreeMap<RequestId, Request>,
+    /// The serialization of sub-sector writes, by volume.
+    serializers: BTreeMap<usize, WriteSerializer>,
+    pub(in crate::engine) status: BlockStatusQueue,
+    /// Commands for a volume's checkpoint image, which the event loop forwards.
+    pub(in crate::engine) image_commands: Vec<(usize, RequestId, CommandKind)>,
+    /// An empty vector, kept to reuse its allocation.
+    pieces: Vec<Bytes>,
+    outputs: Vec<Output>,
+}
+
+impl NbdServer {
+    /// Creates the server and opens its listeners. A socket in `passed` is used instead of opening one with the same
+    /// address.
+    pub(in crate::engine) fn new(
+        listen_addresses: &[NbdListen],
+        passed: &[Descriptor],
+        limits: NbdLimits,
+        tls: Option<NbdTls>,
+        pool: BufferPool,
+    ) -> Result<Self, EngineError> {
+        let mut passed = passed.iter().map(NbdListener::inherited).collect::<Result<Vec<_>, _>>()?;
+        let open = |listen_address: &NbdListen| {
+            passed
+                .extract_if(.., |it| it.listen_address == *listen_address)
+                .next()
+                .map_or_else(|| NbdListener::open(listen_address), Ok)
+        };
+        let mut listeners = listen_addresses.iter().map(open).collect::<Result<Vec<_>, _>>()?;
+        listeners.append(&mut passed);
+        Ok(Self {
+            pool,
+            listeners,
+            shared_port: None,
+            tls,
+            is_accepting: true,
+            next_client: 0,
+            clients: NbdClients::new(limits),
+            open_counts: BTreeMap::new(),
+            remainders: BTreeMap::new(),
+            serializers: BTreeMap::new(),
+            status: BlockStatusQueue::default(),
+            image_commands: Vec::new(),
+            pieces: Vec::new(),
+            outputs: Vec::new(),
+        })
+    }
+
+    /// Returns the NBD URIs of an export, one per listener. `own` replaces a wildcard listen address.
+    pub(in crate::engine) fn uris(&self, export: &str, own: Option<IpAddr>) -> impl Iterator<Item = String> {
+        let requires_tls = self.tls.as_ref().is_some_and(|tls| tls.is_required);
+        let listen_addresses = self.listeners.iter().map(|listener| listener.listen_address.clone());
+        listen_addresses
+            .chain(self.shared_port.map(NbdListen::Tcp))
+            .map(move |listen_address| listen_address.uri(export, own, requires_tls))
+    }
+
+    /// Submits an accept on each listener that has none. While an evicted client still holds its descriptor, new
+    /// connections wait in the backlog. Accepting a burst at once would exhaust the slots, and reject legitimate
+    /// clients too.
+    fn listen(&mut self, ring: &mut Ring) {
+        if self.listeners.iter().all(|listener| listener.is_waiting)
+            || self.clients.iter().any(|client| client.is_evicted)
+        {
+            return;
+        }
+        for (number, listener) in self.listeners.iter_mut().enumerate().filter(|(_, listener)| !listener.is_waiting) {
+            listener.is_waiting = stream::accept(&listener.socket, false, Tag::NbdAccept(number as u64), ring);
+        }
+    }
+
+    pub(in crate::engine) fn on_accepted(
+        &mut self,
+        number: u64,
+        completion: Completion,
+        now: Instant,
+        ring: &mut Ring,
+    ) {
+        let listener = usize::try_from(number).ok().and_then(|number| self.listeners.get_mut(number));
+        let Some(listener) = listener else { return };
+        let after_pause = completion.result.is_err();
+        listener.is_waiting = after_pause && stream::accept(&listener.socket, true, Tag::NbdAccept(number), ring);
+        let socket = match completion.result {
+            Ok(Outcome::Accepted(socket)) if self.is_accepting => socket,
+            Ok(_) => return,
+            Err(error) => return tracing::warn!(%error, "a client's connection was not accepted"),
+        };
+        let tls = self.tls.clone().filter(|_| !matches!(listener.listen_address, NbdListen::Unix(_)));
+        let host = match listener.listen_address {
+            NbdListen::Unix(_) => {
+                unix::enlarge_send_buffer(&socket);
+                None
+            }
+            NbdListen::Vsock(_) => listeners::vsock_peer(&socket).map(|context| format!("context {context}")),
+            NbdListen::Tcp(_) => prepare_tcp(&socket),
+        };
+        if let Some(mut client) = self.admit(socket, host, tls, now, ring) {
+            client.send_greeting();
+            self.clients.insert(client);
+        }
+    }
+
+    /// Takes a client of the shared port that is about to open one of this resource's exports.
+    pub(in crate::engine) fn adopt_client(
+        &mut self,
+        socket: OwnedFd,
+        negotiated: Negotiated,
+        exports: &Exports<'_>,
+        ring: &mut Ring,
+    ) {
+        if !self.is_accepting {
+            return;
+        }
+        let host = prepare_tcp(&socket);
+        if let Some(mut client) = self.admit(socket, host, self.tls.clone(), exports.now, ring) {
+            client.resume(negotiated, &self.clients.limits, exports);
+            self.clients.insert(client);
+        }
+    }
+
+    /// A new client, if the limits allow one.
+    fn admit(
+        &mut self,
+        socket: OwnedFd,
+        host: Option<String>,
+        tls: Option<NbdTls>,
+        now: Instant,
+        ring: &mut Ring,
+    ) -> Option<NbdClient> {
+        let half = self.clients.limits.clients.div_ceil(2);
+        if host.is_some() && self.clients.iter().filter(|client| client.host == host).count() >= half {
+            tracing::warn!(host, "rejected a client: its host already has {half} connections");
+            return None;
+        }
+        if !self.evict_if_needed(percent_in_use(&socket), now, ring) {
+            tracing::warn!(clients = self.clients.iter().len(), "rejected a client");
+            return None;
+        }
+        self.next_client += 1;
+        Some(NbdClient::new(self.next_client, socket.into(), host, tls, &self.pool, &self.clients.limits, now))
+    }
+
+    /// Returns whether another client can be admitted. If there are too many, it evicts those that have been
+    /// negotiating longest, so that silent connections cannot lock out active ones.
+    fn evict_if_needed(&mut self, percent_in_use: u64, now: Instant, ring: &mut Ring) -> bool {
+        if percent_in_use >= RESERVED_PERCENT {
+            return false;
+        }
+        let is_full = self.clients.iter().len() >= self.clients.limits.clients;
+        let negotiating_max =
+            if percent_in_use < SCARCE_PERCENT { self.clients.limits.clients } else { NEGOTIATING_MAX };
+        let negotiating = self.clients.iter().filter(|client| client.is_negotiating()).count();
+        let surplus = (negotiating + 1).saturating_sub(negotiating_max).max(usize::from(is_full));
+        for oldest in self.clients.mark_all_for_service(NbdClient::is_negotiating).take(surplus) {
+            oldest.is_evicted = true;
+            oldest.abort("it opened no export, and other clients are waiting for a connection slot", now, ring);
+        }
+        !is_full || negotiating > 0
+    }
+
+    /// Handles a client's completed receive. `take` feeds the received data to the client's stream.
+    pub(in crate::engine) fn on_received(
+        &mut self,
+        id: u64,
+        take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), ReceiveEnd>,
+        now: Instant,
+        ring: &mut Ring,
+    ) {
+        let Some(client) = self.clients.mark_for_service(id) else { return };
+        let result = take(&mut client.stream, &mut self.pieces);
+        client.on_received(self.pieces.drain(..), result, now, ring);
+    }
+
+    pub(in crate::engine) fn on_sent(&mut self, id: u64, completion: &Completion, now: Instant, ring: &mut Ring) {
+        let Some(client) = self.clients.mark_for_service(id) else { return };
+        (client.active_at, client.holds_memory_since) = (now, None);
+        if let Err(reason) = client.stream.on_sent(completion) {
+            client.on_socket_error(&reason, now, ring);
+        }
+    }
+
+    /// Parses the clients' input, and appends the resulting requests to `events`.
+    pub(in crate::engine) fn step(&mut self, exports: &Exports<'_>, events: &mut VecDeque<Event>, ring: &mut Ring) {
+        let Self { clients, open_counts, remainders, serializers, status, image_commands, outputs, .. } = self;
+        let mut successors = Vec::new();
+        clients.step(|client| {
+            client.step(exports, outputs);
+            for output in outputs.drain(..) {
+                match output {
+                    Output::Send(bytes) => client.send(bytes),
+                    Output::StartTls => client.start_tls(),
+                    Output::Close(reason) => client.close(&reason),
+                    Output::Opened(export) => {
+                        client.open = exports.resolve(&export.name);
+                        events.extend(update_open_count(open_counts, client, 1));
+                    }
+                    Output::Command(mut command) => {
+                        client.clip_read(&mut command, exports);
+                        if !matches!(command.kind, CommandKind::Disconnect)
+                            && !std::mem::replace(&mut client.has_sent_command, true)
+                        {
+                            successors.extend(client.name().map(|name| (client.id, client.open, name.to_owned())));
+                        }
+                        let (id, slot) = (request_id(client.id, &command), command.slot);
+                        match translate(id, client.open.expect("it has commands"), command.kind, exports, ring) {
+                            Dispatch::Request(request, remainder) => {
+                                serializers.entry(request.volume).or_default().submit(
+                                    first_segment(remainders, request),
+                                    remainder,
+                                    events,
+                                );
+                            }
+                            Dispatch::UndoRead(volume, range) => {
+                                events.push_back(Event::UndoRead { id, volume, range })
+                            }
+                            Dispatch::Image(volume, command) => image_commands.push((volume, id, command)),
+                            Dispatch::BlockStatus(pending) => status.enqueue(pending),
+                            Dispatch::Reply(reply) => client.reply(slot, reply),
+                        }
+                    }
+                }
+            }
+        });
+        // Close a reconnected client's earlier connections before sending any reply. Their requests then stay ahead of
+        // everything that the client sends after a reply.
+        for (id, open, name) in successors {
+            for earlier in clients.mark_all_for_service(|it| it.id < id && it.open == open && it.name() == Some(&name))
+            {
+                earlier.abort("it has reconnected on another connection", exports.now, ring);
+            }
+        }
+    }
+
+    /// Advances the `BLOCK_STATUS` queries. Returns whether a reply was queued.
+    pub(in crate::engine) fn advance_block_status(&mut self, exports: &Exports<'_>, ring: &mut Ring) -> bool {
+        self.status.advance(exports, ring).map(|(id, reply)| self.send_reply(id, reply)).is_some()
+    }
+
+    /// Sends the reply to a command that did not go to the replica.
+    pub(in crate::engine) fn send_reply(&mut self, id: RequestId, reply: Reply) {
+        let (client, slot, _) = split_request_id(id);
+        self.clients.mark_for_service(client).expect("a client lives until it is answered").reply(slot, reply);
+    }
+
+    /// Handles the replica's result for a request. Replies to the client, or appends the follow-up request to `events`.
+    pub(in crate::engine) fn on_replica_reply(
+        &mut self,
+        id: RequestId,
+        mut result: Result<Vec<Bytes>, RequestError>,
+        events: &mut VecDeque<Event>,
+    ) {
+        let (client, slot, is_read) = split_request_id(id);
+        let Some(client) = self.clients.mark_for_service(client) else { return };
+        if let Some(OpenExport::Volume(volume)) = client.open {
+            let Some(outcome) = self.serializers.entry(volume).or_default().on_reply(id, is_read, result, events)
+            else {
+                return;
+            };
+            result = outcome;
+        }
+        if let Some(rest) = self.remainders.remove(&id).filter(|_| result.is_ok()) {
+            if client.needs_pending_work() {
+                let serializer = self.serializers.entry(rest.volume).or_default();
+                return serializer.submit(first_segment(&mut self.remainders, rest), None, events);
+            }
+            // Do not continue: the client may have reconnected, and be writing to the range that is still to be zeroed.
+            result = Err(RequestError::GoingDown);
+        }
+        let reply = match result {
+            Ok(pieces) if is_read => Reply::Data(pieces),
+            Ok(_) => Reply::Done,
+            Err(error) => Reply::Error(errno(error), error.to_string()),
+        };
+        client.reply(slot, reply);
+    }
+
+    /// Closes all clients that have a live volume open.
+    pub(in crate::engine) fn close_volume_clients(&mut self, reason: &str) {
+        for id in self.serializers.values_mut().flat_map(WriteSerializer::abandon).collect::<Vec<_>>() {
+            self.remainders.remove(&id);
+            self.send_reply(id, Reply::Error(errno(RequestError::NotPrimary), reason.to_owned()));
+        }
+        for client in self.clients.mark_all_for_service(|client| matches!(client.open, Some(OpenExport::Volume(_)))) {
+            client.close_for(reason);
+        }
+    }
+
+    /// Closes all clients that have this volume's undo snapshot open.
+    pub(in crate::engine) fn close_undo(&mut self, volume: usize, reason: &str) {
+        for client in self.clients.mark_all_for_service(|client| client.open == Some(OpenExport::Undo(volume))) {
+            client.close_for(reason);
+        }
+    }
+
+    /// Closes all clients that have a checkpoint image open.
+    pub(in crate::engine) fn close_images(&mut self, reason: &str) {
+        for client in self.clients.mark_all_for_service(|client| matches!(client.open, Some(OpenExport::Image(_)))) {
+            client.close_for(reason);
+        }
+    }
+
+    /// Closes all clients, and stops accepting new ones.
+    pub(in crate::engine) fn close_all(&mut self, reason: &str) {
+        self.is_accepting = false;
+        for client in self.clients.mark_all_for_service(|_| true) {
+            client.close_for(reason);
+        }
+    }
+
+    /// Resumes accepting clients.
+    pub(in crate::engine) fn reopen(&mut self) {
+        self.is_accepting = true;
+    }
+
+    pub(in crate::engine) fn is_idle(&self) -> bool {
+        self.clients.iter().len() == 0
+    }
+
+    pub(in crate::engine) fn has_volume_clients(&self) -> bool {
+        self.open_counts.keys().any(|open| matches!(open, OpenExport::Volume(_)))
+    }
+
+    pub(in crate::engine) fn has_image_readers(&self) -> bool {
+        self.open_counts.keys().any(|open| matches!(open, OpenExport::Image(_)))
+    }
+
+    /// Starts accepts, sends and receives, and removes the clients that have finished.
+    pub(in crate::engine) fn pump(&mut self, now: Instant, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        for gone in self.clients.pump(now, ring) {
+            events.extend(update_open_count(&mut self.open_counts, &gone, -1));
+        }
+        self.listen(ring);
+    }
+
+    pub(in crate::engine) fn next_deadline(&self) -> Option<Instant> {
+        earlier(self.clients.next_deadline(), self.status.next_deadline())
+    }
+}
+
+/// Sets the options of a TCP client's socket, and returns the client's host.
+fn prepare_tcp(socket: &OwnedFd) -> Option<String> {
+    if let Err(error) = tcp::configure(socket, &CLIENT_OPTIONS) {
+        tracing::warn!(%error, "cannot enable keepalive, so a dead client may not be detected");
+    }
+    tcp::peer_address(socket).ok().map(|address| address.ip().to_string())
+}
+
+/// Updates the open count when a client opens an export or leaves. For a live volume, returns the event that tells the
+/// replica the new count.
+fn update_open_count(all: &mut BTreeMap<OpenExport, u32>, client: &NbdClient, change: i32) -> Option<Event> {
+    let open = client.open?;
+    let open_counts = all.remove(&open).unwrap_or(0).checked_add_signed(change).expect("who goes has come");
+    all.extend((open_counts > 0).then_some((open, open_counts)));
+    if let OpenExport::Volume(volume) = open { Some(Event::Openers { volume, openers: open_counts }) } else { None }
+}
+
+/// How an NBD command is to be handled.
+enum Dispatch {
+    /// Submit this request to the replica.
+    Request(Request, Option<UnalignedWork>),
+    /// Have the replica read this range from the volume's undo snapshot.
+    UndoRead(usize, SectorRange),
+    /// Forward the command to the volume's checkpoint image.
+    Image(usize, CommandKind),
+    /// Queue this block status query.
+    BlockStatus(PendingQuery),
+    /// Send this reply immediately.
+    Reply(Reply),
+}
+
+fn translate(
+    id: RequestId,
+    open: OpenExport,
+    command: CommandKind,
+    exports: &Exports<'_>,
+    ring: &mut Ring,
+) -> Dispatch {
+    let (volume, remainder, kind) = match (open, command) {
+        // This reply is never sent on the wire.
+        (_, CommandKind::Disconnect) => return Dispatch::Reply(Reply::Done),
+        (OpenExport::Image(volume), command) => return Dispatch::Image(volume, command),
+        // The export is read-only and has no metadata contexts, so any other command that gets here is a no-op.
+        (OpenExport::Undo(volume), command) => match request_kind(command) {
+            Some(RequestKind::Read(range)) => return Dispatch::UndoRead(volume, range),
+            _ => return Dispatch::Reply(Reply::Done),
+        },
+        (OpenExport::Volume(volume), CommandKind::WriteZeroes { may_unmap, fast: true, .. })
+            if !(may_unmap && exports.disks.has_fast_zeroes(volume)) =>
+        {
+            return Dispatch::Reply(Reply::Error(NbdErrno::ENOTSUP, "zeroes would be written as data".to_owned()));
+        }
+        (OpenExport::Volume(volume), CommandKind::BlockStatus(query)) => {
+            return Dispatch::BlockStatus(PendingQuery { id, volume, query, since: exports.now });
+        }
+        (OpenExport::Volume(volume), CommandKind::Cache { offset, bytes }) => {
+            exports.disks.read_ahead(volume, offset..offset + bytes, ring);
+            return Dispatch::Reply(Reply::Done);
+        }
+        (OpenExport::Volume(volume), mut command) => {
+            (volume, align(&mut command), request_kind(command).expect("the others are done with"))
+        }
+    };
+    let device_bytes = exports.resource.device_sectors(volume) * SECTOR_BYTES;
+    if kind.range().is_some_and(|range| range.end().byte() > device_bytes) {
+        return Dispatch::Reply(Reply::Error(NbdErrno::EINVAL, format!("the volume ends at byte {device_bytes}")));
+    }
+    if matches!(remainder, Some(UnalignedWork::PartialSectors(_))) && exports.allows_two_primaries() {
+        return Dispatch::Reply(Reply::Error(
+            NbdErrno::EINVAL,
+            "with allow-two-primaries only whole sectors are written".into(),
+        ));
+    }
+    Dispatch::Request(Request { id, volume, kind }, remainder)
+}
+
+fn first_segment(remainders: &mut BTreeMap<RequestId, Request>, mut request: Request) -> Request {
+    if let Some(kind) = split_off_remainder(&mut request.kind) {
+        remainders.insert(request.id, Request { kind, ..request });
+    }
+    request
+}
+
+/// Truncates a trim or write-zeroes to `SEGMENT_SECTORS`, and returns the remainder, if any.
+fn split_off_remainder(kind: &mut RequestKind) -> Option<RequestKind> {
+    let cut = |range: &mut SectorRange| {
+        let sectors = range.sectors.checked_sub(SEGMENT_SECTORS).filter(|sectors| *sectors > 0)?;
+        range.sectors = SEGMENT_SECTORS;
+        Some(SectorRange { start: range.end(), sectors })
+    };
+    match kind {
+        RequestKind::Trim { range, fua } => Some(RequestKind::Trim { range: cut(range)?, fua: *fua }),
+        RequestKind::WriteZeroes { range, may_unmap, fua } => {
+            Some(RequestKind::WriteZeroes { range: cut(range)?, may_unmap: *may_unmap, fua: *fua })
+        }
+        RequestKind::Read(_) | RequestKind::Write { .. } | RequestKind::Flush => None,
+    }
+}
+
+/// Converts a sector-aligned NBD command into a replica request. Returns `None` for commands that do not involve the
+/// replica.
+#[must_use]
+pub fn request_kind(command: CommandKind) -> Option<RequestKind> {
+    let sector = |offset: u64| Sector(offset / SECTOR_BYTES);
+    let range = |offset: u64, bytes: u64| SectorRange { start: sector(offset), sectors: bytes / SECTOR_BYTES };
+    Some(match command {
+        CommandKind::Read { offset, bytes } => RequestKind::Read(range(offset, bytes.into())),
+        CommandKind::Write { offset, payload, fua } => RequestKind::Write { start: sector(offset), payload, fua },
+        CommandKind::Flush => RequestKind::Flush,
+        CommandKind::Trim { offset, bytes, fua } => RequestKind::Trim { range: range(offset, bytes), fua },
+        CommandKind::WriteZeroes { offset, bytes, fua, may_unmap, .. } => {
+            RequestKind::WriteZeroes { range: range(offset, bytes), may_unmap, fua }
+        }
+        CommandKind::Cache { .. } | CommandKind::BlockStatus(_) | CommandKind::Disconnect => return None,
+    })
+}
+
+/// Maps a failed request's error to the NBD error code for the client.
+#[must_use]
+pub fn errno(error: RequestError) -> NbdErrno {
+    match error {
+        RequestError::NotPrimary => NbdErrno::EPERM,
+        RequestError::NoData | RequestError::Disk => NbdErrno::EIO,
+        RequestError::BeyondEnd => NbdErrno::EINVAL,
+        RequestError::GoingDown => NbdErrno::ESHUTDOWN,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::io::clock;
+    use crate::io::ring::Operation;
+
+    #[test]
+    fn negotiating_clients_are_evicted_when_descriptors_are_scarce() {
+        let (mut server, now) =
+            (NbdServer::new(&[], &[], NbdLimits::DEFAULT, None, BufferPool::new()).unwrap(), clock::now());
+        let mut ring = Ring::new(64).unwrap();
+        for id in 1..=40 {
+            let socket = unix::pair().unwrap().0.into();
+            server.clients.insert(NbdClient::new(id, socket, None, None, &server.pool, &server.clients.limits, now));
+        }
+        let mut left = |percent_in_use| {
+            let may_come = server.evict_if_needed(percent_in_use, now, &mut ring);
+            (may_come, server.clients.iter().filter(|client| client.is_negotiating()).map(|client| client.id).min())
+        };
+        assert_eq!(left(SCARCE_PERCENT - 1), (true, Some(1)));
+        assert_eq!(left(SCARCE_PERCENT), (true, Some(26)), "with the next one there are as many as may be");
+        assert_eq!(left(RESERVED_PERCENT), (false, Some(26)));
+    }
+
+    #[test]
+    fn an_accept_that_found_no_room_in_the_ring_is_begun_later() {
+        let directory = tempfile::tempdir().unwrap();
+        let listen_address = directory.path().join("nbd");
+        let mut server = NbdServer::new(
+            &[NbdListen::Unix(listen_address.clone())],
+            &[],
+            NbdLimits::DEFAULT,
+            None,
+            BufferPool::new(),
+        )
+        .unwrap();
+        let (mut ring, mut events, mut completions) = (Ring::new(64).unwrap(), VecDeque::new(), Vec::new());
+        while !ring.is_full() {
+            ring.push(Operation::Timeout { after: Duration::ZERO }).unwrap();
+        }
+        server.pump(clock::now(), &mut ring, &mut events);
+        assert!(!server.listeners[0].is_waiting);
+        let _client = std::os::unix::net::UnixStream::connect(&listen_address).unwrap();
+        while server.is_idle() {
+            ring.submit_and_wait(Some(Duration::from_secs(1))).unwrap();
+            ring.completions(&mut completions);
+            for completion in completions.drain(..) {
+                if let Tag::NbdAccept(number) = Tag::decode(completion.tag) {
+                    server.on_accepted(number, completion, clock::now(), &mut ring);
+                }
+            }
+            server.pump(clock::now(), &mut ring, &mut events);
+        }
+    }
+}

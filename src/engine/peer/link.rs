@@ -1,0 +1,452 @@
+//! The sockets between this node and its peers: connecting, sending, receiving and closing.
+//!
+//! Each local address has one listener (`peer_listener`). An incoming connection is identified by its source address
+//! alone, and is closed unread if that is not a peer's. The replica interprets the bytes, and determines which socket
+//! carries which stream.
+//!
+//! Invariants: socket ids are never reused. After the replica closes a socket, it receives no more events for it. If a
+//! socket ends for another reason, the replica is notified exactly once. With TLS, the replica learns of a socket only
+//! after the other end has presented a certificate for the peer's name.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::net::{IpAddr, SocketAddr};
+use std::os::fd::OwnedFd;
+use std::time::Duration;
+
+use bytes::Bytes;
+use rustls::pki_types::ServerName;
+use rustls::{ClientConnection, Connection, ServerConnection};
+use tokio::sync::watch;
+
+use super::listener::PeerListener;
+use crate::control::status::PeerStatus;
+use crate::engine::framing::Framing;
+use crate::engine::inbox::Inbox;
+use crate::engine::specification::{LOCK_TIMEOUT, LinkTls, PeerAddresses};
+use crate::engine::stream::{ReceiveEnd, Stream};
+use crate::engine::tag::Tag;
+use crate::io::buffer::BufferPool;
+use crate::io::descriptor::Descriptor;
+use crate::io::ring::{Completion, Operation, Ring};
+use crate::io::tcp::{self, SocketError};
+use crate::model::ids::SocketId;
+use crate::model::state::ConnectionState;
+use crate::model::time::Instant;
+use crate::replica::action::Closing;
+use crate::replica::event::Event;
+
+/// The maximum number of peer sockets. A connection has two, and briefly a few more when attempts cross or fail.
+const SOCKETS_MAX: usize = 64;
+
+/// The timeout for a TLS handshake, the same as between cluster members.
+const HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
+
+#[derive(Debug)]
+pub(in crate::engine) struct PeerLinks {
+    pool: BufferPool,
+    peers: Vec<PeerAddresses>,
+    tls: Option<watch::Receiver<LinkTls>>,
+    /// The connect timeout for each peer.
+    connect_timeouts: Vec<Duration>,
+    listeners: BTreeMap<u64, PeerListener>,
+    next_socket: u64,
+    dials: BTreeMap<u64, Dial>,
+    sockets: BTreeMap<u64, PeerSocket>,
+    /// Why the last incoming connection was closed before the machine heard of it.
+    rejection: Option<String>,
+    /// An empty vector, kept to reuse its allocation.
+    pieces: Vec<Bytes>,
+}
+
+/// An outgoing connection attempt in progress.
+#[derive(Debug)]
+struct Dial {
+    peer: usize,
+    socket: Descriptor,
+}
+
+#[derive(Debug)]
+struct PeerSocket {
+    stream: Stream,
+    is_throttled: bool,
+    /// Whether the replica knows this socket and should receive its events.
+    is_known: bool,
+    /// The state of the peer's verification. `None` without TLS, or once the handshake is complete.
+    unverified: Option<UnverifiedPeer>,
+}
+
+#[derive(Debug)]
+struct UnverifiedPeer {
+    origin: Origin,
+    name: ServerName<'static>,
+    until: Instant,
+}
+
+/// Whether a socket was dialled or accepted, with the peer's index.
+#[derive(Clone, Copy, Debug)]
+enum Origin {
+    Dialled(usize),
+    Accepted(usize),
+}
+
+impl Origin {
+    fn event(self, socket: Result<SocketId, String>) -> Option<Event> {
+        match (self, socket) {
+            (Self::Dialled(peer), Ok(socket)) => Some(Event::Dialled { peer, socket }),
+            (Self::Dialled(peer), Err(reason)) => Some(Event::DialFailed { peer, reason }),
+            (Self::Accepted(peer), Ok(socket)) => Some(Event::Accepted { peer, socket }),
+            (Self::Accepted(_), Err(reason)) => {
+                tracing::warn!(reason, "a connection from the peer's address was closed");
+                None
+            }
+        }
+    }
+}
+
+impl PeerLinks {
+    /// Binds the local addresses, but does not listen on them yet.
+    pub(in crate::engine) fn new(
+        peers: &[PeerAddresses],
+        tls: Option<watch::Receiver<LinkTls>>,
+        connect_timeouts: Vec<Duration>,
+        pool: BufferPool,
+    ) -> Result<Self, SocketError> {
+        let (listeners, dials, sockets) = (BTreeMap::new(), BTreeMap::new(), BTreeMap::new());
+        let mut links = Self {
+            pool,
+            peers: Vec::new(),
+            tls,
+            connect_timeouts,
+            listeners,
+            next_socket: 0,
+            dials,
+            sockets,
+            rejection: None,
+            pieces: Vec::new(),
+        };
+        // Wait for the ports, because a killed daemon's ring holds them until its last operation completes.
+        links.apply_addresses(peers, LOCK_TIMEOUT)?;
+        Ok(links)
+    }
+
+    /// Sets the addresses and socket options for future connections. If a local address cannot be bound, nothing
+    /// changes.
+    pub(in crate::engine) fn set_addresses(&mut self, peers: &[PeerAddresses]) -> Result<(), SocketError> {
+        self.apply_addresses(peers, Duration::ZERO)
+    }
+
+    fn apply_addresses(&mut self, peers: &[PeerAddresses], timeout: Duration) -> Result<(), SocketError> {
+        let mut new: BTreeMap<u64, PeerListener> = BTreeMap::new();
+        for peer in peers {
+            if self.listeners.values().chain(new.values()).all(|listener| listener.address != peer.mine) {
+                let number = self.take_id();
+                new.insert(number, PeerListener::new(peer, number, timeout)?);
+            }
+        }
+        self.listeners.retain(|_, listener| {
+            let user = peers.iter().find(|peer| peer.mine == listener.address);
+            match user {
+                Some(peer) => listener.set_buffer_sizes(&peer.stream),
+                None => listener.close(),
+            }
+            user.is_some()
+        });
+        self.listeners.extend(new);
+        self.peers = peers.to_vec();
+        Ok(())
+    }
+
+    /// Listens on the addresses where a peer is expected, and stops listening on the others.
+    pub(in crate::engine) fn listen(&mut self, is_expected: impl Fn(usize) -> bool, now: Instant, ring: &mut Ring) {
+        let Self { listeners, peers, .. } = self;
+        for listener in listeners.values_mut() {
+            let mut users = peers.iter().enumerate().filter(|(_, peer)| peer.mine == listener.address);
+            listener.set_listening(users.any(|(peer, _)| is_expected(peer)), now, ring);
+        }
+    }
+
+    pub(in crate::engine) fn on_accepted(
+        &mut self,
+        number: u64,
+        completion: Completion,
+        now: Instant,
+        ring: &mut Ring,
+        events: &mut VecDeque<Event>,
+    ) {
+        let listener = self.listeners.get_mut(&number);
+        if let Some(connection) = listener.and_then(|listener| listener.on_accepted(completion, ring)) {
+            self.adopt(connection, now, events);
+        }
+    }
+
+    fn adopt(&mut self, connection: OwnedFd, now: Instant, events: &mut VecDeque<Event>) {
+        let Ok(address) = tcp::peer_address(&connection) else { return };
+        let Some(peer) = self.peers.iter().position(|peer| is_same_host(peer.peer.ip(), address.ip())) else {
+            tracing::warn!(%address, "closed a connection from an unknown address");
+            self.rejection = Some(format!(
+                "a connection from {} was rejected: that is not the peer's configured address",
+                address.ip()
+            ));
+            return;
+        };
+        if self.sockets.len() >= SOCKETS_MAX {
+            tracing::warn!(%address, limit = SOCKETS_MAX, "a connection was closed: there are too many");
+            return;
+        }
+        if let Err(error) = tcp::configure(&connection, &self.peers[peer].stream) {
+            tracing::debug!(%error, "accepted socket");
+        }
+        self.rejection = None;
+        events.extend(self.insert(connection.into(), Origin::Accepted(peer), now));
+    }
+
+    fn insert(&mut self, descriptor: Descriptor, origin: Origin, now: Instant) -> Option<Event> {
+        let (id, Origin::Dialled(peer) | Origin::Accepted(peer)) = (self.take_id(), origin);
+        let tls = match self.peers[peer].tls_name.as_ref().map(|name| self.begin_tls(origin, name)).transpose() {
+            Ok(tls) => tls,
+            Err(error) => return origin.event(Err(format!("TLS: {error}"))),
+        };
+        let is_known = tls.is_none();
+        let mut stream =
+            Stream::new(descriptor, Inbox::small(&self.pool, if is_known { Framing::Link } else { Framing::Opaque }));
+        let unverified = tls.map(|(connection, name)| {
+            stream.start_tls(connection);
+            UnverifiedPeer { origin, name, until: now + HANDSHAKE_TIMEOUT }
+        });
+        self.sockets.insert(id, PeerSocket { stream, is_throttled: false, is_known, unverified });
+        origin.event(Ok(SocketId(id))).filter(|_| is_known)
+    }
+
+    fn begin_tls(
+        &self,
+        origin: Origin,
+        name: &str,
+    ) -> Result<(Connection, ServerName<'static>), Box<dyn std::error::Error>> {
+        let LinkTls { client, server } = self.tls.as_ref().ok_or("there are no certificates")?.borrow().clone();
+        let name = ServerName::try_from(name.to_owned())?;
+        Ok(match origin {
+            Origin::Dialled(_) => (ClientConnection::new(client, name.clone())?.into(), name),
+            Origin::Accepted(_) => (ServerConnection::new(server)?.into(), name),
+        })
+    }
+
+    /// Adds to the status of an unreachable peer why it cannot connect to this node either, if that is known.
+    pub(in crate::engine) fn add_listen_failure(&self, peer: &mut PeerStatus) {
+        let obstacle = self.listeners.values().find_map(PeerListener::failure).or(self.rejection.as_deref());
+        if let (Some(obstacle), Some(reason), ConnectionState::WfConnection) =
+            (obstacle, &mut peer.reason, peer.connection)
+        {
+            *reason = format!("{reason}; {obstacle}");
+        }
+    }
+
+    /// Whether the replica has at least one socket, and all of its sockets use TLS.
+    pub(in crate::engine) fn are_encrypted(&self) -> bool {
+        self.sockets.values().filter(|socket| socket.is_known).map(|socket| socket.stream.tls_session().is_some()).min()
+            == Some(true)
+    }
+
+    fn take_id(&mut self) -> u64 {
+        self.next_socket += 1;
+        self.next_socket
+    }
+
+    /// Starts connecting to a peer from the configured local address.
+    pub(in crate::engine) fn dial(&mut self, peer: usize, ring: &mut Ring, events: &mut VecDeque<Event>) {
+        if let Err(reason) = self.try_dial(peer, ring) {
+            events.push_back(Event::DialFailed { peer, reason });
+        }
+    }
+
+    fn try_dial(&mut self, peer: usize, ring: &mut Ring) -> Result<(), String> {
+        let addresses = self.peers.get(peer).ok_or("there is no such peer")?;
+        let address: SocketAddr = addresses.peer;
+        let socket = tcp::connecting(address, Some(addresses.mine.ip()), &addresses.stream)
+            .map_err(|error| error.to_string())?;
+        let socket = Descriptor::from(socket);
+        let timeout = self.connect_timeouts.get(peer).copied();
+        let id = self.take_id();
+        let operation = Operation::Connect { socket: socket.clone(), address, timeout };
+        ring.push_tagged(operation, Tag::PeerDial(id).encode()).map_err(|refused| refused.to_string())?;
+        self.dials.insert(id, Dial { peer, socket });
+        Ok(())
+    }
+
+    pub(in crate::engine) fn on_dialled(
+        &mut self,
+        id: u64,
+        completion: &Completion,
+        now: Instant,
+        events: &mut VecDeque<Event>,
+    ) {
+        let Some(Dial { peer, socket }) = self.dials.remove(&id) else { return };
+        match &completion.result {
+            Ok(_) => {
+                self.rejection = None;
+                events.extend(self.insert(socket, Origin::Dialled(peer), now));
+            }
+            Err(error) => {
+                events.push_back(Event::DialFailed { peer, reason: format!("{}: {error}", self.peers[peer].peer) })
+            }
+        }
+    }
+
+    pub(in crate::engine) fn send(&mut self, socket: SocketId, head: Bytes, payload: Option<Bytes>) {
+        let Some(socket) = self.known(socket) else { return };
+        socket.stream.outbox().tail().extend_from_slice(&head);
+        if let Some(payload) = payload {
+            socket.stream.outbox().push(payload);
+        }
+    }
+
+    pub(in crate::engine) fn throttle(&mut self, socket: SocketId, stop: bool) {
+        if let Some(socket) = self.known(socket) {
+            socket.is_throttled = stop;
+        }
+    }
+
+    pub(in crate::engine) fn close(&mut self, socket: SocketId, how: Closing, now: Instant, ring: &mut Ring) {
+        if let Some(socket) = self.sockets.get_mut(&socket.0) {
+            socket.is_known = false;
+            socket.stream.end(now, how, ring);
+        }
+    }
+
+    /// Whether the replica should receive events for this socket. Events still queued when it closed the socket must be
+    /// dropped.
+    pub(in crate::engine) fn is_known(&self, socket: SocketId) -> bool {
+        self.sockets.get(&socket.0).is_some_and(|socket| socket.is_known)
+    }
+
+    fn known(&mut self, socket: SocketId) -> Option<&mut PeerSocket> {
+        self.sockets.get_mut(&socket.0).filter(|socket| socket.is_known && socket.stream.is_open())
+    }
+
+    /// Handles a socket's completed receive. `take` feeds the received data to its stream. Returns `FailedSocket` if the
+    /// socket has failed.
+    pub(in crate::engine) fn on_received(
+        &mut self,
+        id: u64,
+        take: impl FnOnce(&mut Stream, &mut Vec<Bytes>) -> Result<(), ReceiveEnd>,
+        events: &mut VecDeque<Event>,
+    ) -> Option<FailedSocket> {
+        let (state, socket) = (self.sockets.get_mut(&id)?, SocketId(id));
+        let mut result = take(&mut state.stream, &mut self.pieces).map_err(|error| error.to_string());
+        if let (Ok(()), Some(UnverifiedPeer { origin, name, .. }), Some(tunnel)) =
+            (&result, &state.unverified, state.stream.tls_session())
+        {
+            if tunnel.has_certificate_for(name) {
+                events.extend(origin.event(Ok(socket)));
+                (state.unverified, state.is_known) = (None, true);
+            } else {
+                result = Err(format!("TLS: its certificate is not for {}", name.to_str()));
+            }
+        }
+        let pieces = self.pieces.drain(..).filter(|bytes| state.is_known && !bytes.is_empty());
+        events.extend(pieces.map(|bytes| Event::Received { socket, bytes }));
+        result.err().map(|reason| FailedSocket { socket, reason })
+    }
+
+    pub(in crate::engine) fn on_sent(
+        &mut self,
+        id: u64,
+        completion: &Completion,
+        events: &mut VecDeque<Event>,
+    ) -> Option<FailedSocket> {
+        let PeerSocket { stream, is_known, .. } = self.sockets.get_mut(&id)?;
+        let socket = SocketId(id);
+        match stream.on_sent(completion) {
+            Ok(total) => events.extend(is_known.then_some(Event::Sent { socket, total })),
+            Err(reason) => return Some(FailedSocket { socket, reason }),
+        }
+        None
+    }
+
+    /// Closes a failed socket, and notifies the replica after the socket's earlier events.
+    pub(in crate::engine) fn on_failed(
+        &mut self,
+        failed: FailedSocket,
+        now: Instant,
+        ring: &mut Ring,
+        events: &mut VecDeque<Event>,
+    ) {
+        let Some(socket) = self.sockets.get_mut(&failed.socket.0) else { return };
+        if let Some(UnverifiedPeer { origin, .. }) = socket.unverified.take() {
+            if let Origin::Accepted(_) = origin {
+                self.rejection = Some(format!("an incoming connection failed: {}", failed.reason));
+            }
+            events.extend(origin.event(Err(format!(
+                "{}; check that the peer also has `tls yes` and a certificate for its name",
+                failed.reason
+            ))));
+            return socket.stream.end(now, Closing::Drained, ring);
+        }
+        // The replica is notified only once, on the transition from open. Anything that it queues afterwards is
+        // discarded.
+        if socket.stream.is_open() && socket.is_known {
+            events.push_back(Event::Closed { socket: failed.socket, reason: failed.reason });
+        }
+        socket.stream.end(now, Closing::AtOnce, ring);
+    }
+
+    /// Suppresses further events for a socket, after the replica has been notified that it closed.
+    pub(in crate::engine) fn suppress_events(&mut self, socket: SocketId) {
+        if let Some(socket) = self.sockets.get_mut(&socket.0) {
+            socket.is_known = false;
+        }
+    }
+
+    /// Whether `pump` would start a send.
+    pub(in crate::engine) fn has_unsent(&self) -> bool {
+        self.sockets.values().any(|socket| socket.stream.has_unsent())
+    }
+
+    /// Starts sends and receives, and removes finished sockets. `is_awaited` means that the replica needs each send
+    /// completion immediately.
+    pub(in crate::engine) fn pump(
+        &mut self,
+        now: Instant,
+        is_awaited: bool,
+        ring: &mut Ring,
+        events: &mut VecDeque<Event>,
+    ) {
+        let mut broken = Vec::new();
+        for (id, socket) in &mut self.sockets {
+            socket.stream.is_awaited = is_awaited;
+            let tags = (Tag::PeerReceive(*id), Tag::PeerSend(*id));
+            if let Err(reason) = socket.stream.pump(now, !socket.is_throttled, tags, ring) {
+                broken.push(FailedSocket { socket: SocketId(*id), reason });
+            } else if socket.unverified.as_ref().is_some_and(|unverified| unverified.until <= now) {
+                broken.push(FailedSocket { socket: SocketId(*id), reason: "TLS: no handshake in time".into() });
+            }
+        }
+        for failed in broken {
+            self.on_failed(failed, now, ring, events);
+        }
+        // Keep a socket until the replica has been notified that it closed.
+        self.sockets.retain(|_, socket| socket.is_known || !socket.stream.is_finished());
+    }
+
+    pub(in crate::engine) fn next_deadline(&self) -> Option<Instant> {
+        let sockets =
+            self.sockets.values().filter_map(|it| it.unverified.as_ref().map(|it| it.until).or(it.stream.deadline()));
+        sockets.chain(self.listeners.values().filter_map(PeerListener::deadline)).min()
+    }
+
+    /// Whether no socket is left.
+    pub(in crate::engine) fn is_idle(&self) -> bool {
+        self.sockets.is_empty()
+    }
+}
+
+/// A socket that has failed, with the reason.
+#[derive(Debug)]
+pub(in crate::engine) struct FailedSocket {
+    socket: SocketId,
+    reason: String,
+}
+
+/// Whether two addresses are the same host. An IPv4-mapped address equals the IPv4 address that it maps.
+fn is_same_host(expected: IpAddr, actual: IpAddr) -> bool {
+    expected.to_canonical() == actual.to_canonical()
+}

@@ -1,7 +1,0 @@
-//! End-to-end tests of whole resources on this machine, with files as disks, 127.0.0.0/8 as the network, and real NBD
-//! clients.
-
-mod alone;
-mod client;
-mod node;
-mod pair;

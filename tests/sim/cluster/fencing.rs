@@ -1,0 +1,158 @@
+//! Drives the production fencing state machine for plans, with a power switch that can work, fail or falsely report
+//! success.
+
+use std::collections::BTreeMap;
+use std::time::Duration;
+
+use shimai::cluster::controller::{self, DeclinedStep};
+use shimai::cluster::execution::OperationId;
+use shimai::cluster::fencing::call::{FenceCall, FenceResult};
+use shimai::cluster::fencing::device::{FenceDevice, FenceVerb};
+use shimai::cluster::fencing::machine::{Action, Event, FenceRequest, Fencer, FencingSettings};
+use shimai::cluster::fencing::metadata::{FenceMetadata, SupportedAction};
+use shimai::cluster::fencing::report::{Confirmation, FenceReport};
+use shimai::cluster::fencing::steps::FenceAction;
+use shimai::cluster::history;
+use shimai::cluster::state::Entry;
+use shimai::model::time::Instant;
+
+use super::process::{Input, Process};
+use super::simulation::{ClusterSimulation, HostId, NAMES, Repair, ScheduledEvent, host_of};
+use crate::profile::{MILLISECOND, SECOND};
+
+/// The delay after which a fenced host is powered on anyway, in case the fencing node died first.
+const POWER_ON_DELAY: u64 = 8 * SECOND;
+
+/// A daemon's fencing state.
+pub(crate) struct Power {
+    pub(crate) machine: Fencer,
+    /// The operation ID of the plan's pending fence action, by node.
+    fenced: BTreeMap<String, OperationId>,
+}
+
+impl Power {
+    pub(crate) fn new(now: Instant) -> Self {
+        let hosts = [("pcmk_host_list".to_owned(), NAMES.join(","))].into();
+        let actions = ["on", "off", "status"]
+            .map(|name| SupportedAction { name: name.into(), ..SupportedAction::default() })
+            .into();
+        let device = FenceDevice::read("switch", "fence_ipmilan", &hosts).expect("these are its words");
+        let devices =
+            vec![FenceDevice { metadata: Some(FenceMetadata { actions, ..FenceMetadata::default() }), ..device }];
+        let mut machine = Fencer::default();
+        machine.handle(
+            now,
+            Event::Configured(FencingSettings { devices, ..FencingSettings::default() }),
+            &mut Vec::new(),
+        );
+        Self { machine, fenced: BTreeMap::new() }
+    }
+}
+
+impl Process {
+    pub(crate) fn fence(&mut self, sim: &mut ClusterSimulation, node: String, wait: Duration, ticket: OperationId) {
+        self.power.fenced.insert(node.clone(), ticket);
+        let (incarnation, by, chance) = (self.state.start_of(&node), NAMES[self.host].into(), sim.rng.next());
+        let (fence_action, attributes) = (FenceAction::Reboot, BTreeMap::new());
+        let request =
+            FenceRequest { node, incarnation, wish: fence_action, by, attributes, wait, is_persistent: false, chance };
+        self.notify_fencing(sim, Event::Requested(request));
+    }
+
+    pub(crate) fn withdraw_fencing(&mut self, sim: &mut ClusterSimulation) {
+        for node in self.power.fenced.clone().into_keys() {
+            self.notify_fencing(sim, Event::Withdrawn { node });
+        }
+    }
+
+    pub(crate) fn fence_after(&mut self, sim: &mut ClusterSimulation, entry: &Entry, is_change: bool) {
+        match entry {
+            Entry::Report(history::Report::Fenced { node, .. }) => self.fail_fencing(sim, node),
+            Entry::Start { node, incarnation } if is_change => {
+                self.notify_fencing(sim, Event::Heard { node: node.clone(), incarnation: *incarnation });
+            }
+            _ => {}
+        }
+    }
+
+    pub(crate) fn notify_fencing(&mut self, sim: &mut ClusterSimulation, event: Event) {
+        let mut actions = Vec::new();
+        self.power.machine.handle(self.clock, event, &mut actions);
+        self.power.machine.check();
+        for action in actions {
+            match action {
+                Action::Run(call) => {
+                    let at = sim.now + sim.rng.spread(MILLISECOND, SECOND);
+                    sim.schedule(
+                        at,
+                        ScheduledEvent::PowerSwitch {
+                            host: self.host,
+                            start: self.incarnation.counter,
+                            call: Box::new(call),
+                        },
+                    );
+                }
+                Action::Report(FenceReport::Confirmed(confirmation)) => self.on_fenced(sim, confirmation),
+                Action::Report(FenceReport::Failed(failure)) if failure.is_final => {
+                    self.fail_fencing(sim, &failure.node)
+                }
+                Action::Report(FenceReport::Void { node, .. } | FenceReport::Refused { node, .. }) => {
+                    self.fail_fencing(sim, &node)
+                }
+                Action::Report(_) => {}
+            }
+        }
+    }
+
+    /// Handles a confirmed fencing. C5: the fenced incarnation has ended, unless the switch also lies about the power
+    /// state.
+    fn on_fenced(&mut self, sim: &mut ClusterSimulation, Confirmation { node, incarnation, .. }: Confirmation) {
+        sim.pair.count("nodes fenced");
+        let incarnations =
+            sim.hosts[host_of(&node)].process.as_ref().is_some_and(|it| Some(it.incarnation) == incarnation);
+        if incarnations && !sim.profile.switch_always_confirms {
+            sim.fail("C5", format_args!("{node} is taken for dead, and lives"));
+        }
+        self.propose_until_applied(
+            sim,
+            Entry::Report(history::Report::Fenced { node, daemon: incarnation, at: sim.date() }),
+        );
+    }
+
+    fn fail_fencing(&mut self, sim: &mut ClusterSimulation, node: &str) {
+        if let Some(ticket) = self.power.fenced.remove(node) {
+            let declined = DeclinedStep { ticket, reason: "it is not fenced for this plan".into() };
+            sim.send_input(self.host, 0, Input::Event(controller::Event::Declined(declined)));
+        }
+    }
+}
+
+/// Executes a fence agent call from incarnation `start` of the daemon on `host`.
+pub(crate) fn run_fence_agent(sim: &mut ClusterSimulation, host: HostId, start: u64, call: &FenceCall) {
+    let victim = host_of(call.target.as_deref().expect("the switch has its list"));
+    let is_broken = sim.injects_faults && sim.rng.below(3) == 0;
+    let code = match call.verb {
+        FenceVerb::Off if is_broken => sim.rng.below(2) as i32,
+        FenceVerb::Off => {
+            sim.kill(victim, true);
+            sim.hosts[victim].off_until = sim.now + POWER_ON_DELAY;
+            sim.schedule(sim.now + POWER_ON_DELAY, ScheduledEvent::Repair(Repair::Start(victim)));
+            0
+        }
+        FenceVerb::On => {
+            sim.hosts[victim].off_until = 0;
+            let at = sim.now + sim.rng.spread(MILLISECOND, sim.profile.duration);
+            sim.schedule(at, ScheduledEvent::Repair(Repair::Start(victim)));
+            0
+        }
+        _ if sim.profile.switch_always_confirms || sim.now < sim.hosts[victim].off_until => 2,
+        _ => 0,
+    };
+    if sim.hosts[host].starts == start {
+        let (reply, delay) = (
+            FenceResult::Ended { code, output: String::new(), errors: String::new() },
+            sim.rng.spread(MILLISECOND, SECOND),
+        );
+        sim.send_input(host, delay, Input::Fencing(Event::Ended { ticket: call.ticket, answer: reply }));
+    }
+}

@@ -1,0 +1,274 @@
+//! The cluster's invariants, checked in addition to those of the pair. Their numbers come from `docs/dev/grants.md`.
+//!
+//! The reference is the log up to the highest entry that any member has committed, which may be more than a given
+//! member knows.
+
+use std::collections::BTreeMap;
+use std::rc::Rc;
+use std::sync::Arc;
+use std::time::Duration;
+
+use shimai::cluster::grants::{self, Record};
+use shimai::cluster::history::Report;
+use shimai::cluster::state::{Charter, ClusterState, Entry, LeaderId, Member, MemberKind};
+use shimai::model::state::{ConnectionState, Role};
+
+use super::clients::BLOCKS;
+use super::operator::DesiredSettings;
+use super::raft::{self, LogEntry, Payload, Raft, Store};
+use super::replica::RESOURCE;
+use super::simulation::{ClusterSimulation, DATA, HostId, NAMES, host_of};
+use crate::profile::SECOND;
+
+#[derive(Default)]
+pub(crate) struct Invariants {
+    log: Vec<Rc<LogEntry>>,
+    /// The state after each entry, and whether the entry changed it. Members share these states, because applying
+    /// depends only on the log.
+    states: Vec<(Arc<ClusterState>, bool)>,
+    /// For each grant epoch, the host and incarnation that replied to clients under it.
+    served: BTreeMap<u64, (HostId, u64)>,
+    /// Whether each replica has been Primary since it was last granted the volume.
+    pub(crate) has_served: [bool; DATA],
+    /// The log's length when `why` was last checked.
+    pub(crate) explained: usize,
+}
+
+impl Invariants {
+    /// Creates the initial log of a founded and configured cluster.
+    pub(crate) fn new(hosts: usize, desired: DesiredSettings) -> Self {
+        let (mut invariants, slot) =
+            (Self::default(), |payload| Rc::new(LogEntry { by: LeaderId::default(), payload }));
+        invariants.apply(slot(Payload::Voters((0..hosts).collect())));
+        invariants.apply(slot(Payload::Command(Entry::Found {
+            name: "demo".into(),
+            charter: Charter { number: 1, random: 1 },
+        })));
+        for (host, node) in NAMES[..hosts].iter().enumerate() {
+            let kind = if host < DATA { MemberKind::Node } else { MemberKind::Arbiter };
+            let (addresses, fingerprint) = (Vec::new(), String::new());
+            let member = Member { number: host as u64 + 1, kind, addresses, fingerprint, incarnation: None };
+            invariants.apply(slot(Payload::Command(Entry::Admit { node: (*node).into(), member })));
+        }
+        invariants.apply(slot(Payload::Command(desired.entry(invariants.state()))));
+        invariants
+    }
+
+    /// Returns the store of a member that has the whole log.
+    pub(crate) fn store(&self) -> Store {
+        Store { log: self.log.clone(), committed: self.log.len(), epoch: self.state().epoch, ..Store::default() }
+    }
+
+    pub(crate) fn state(&self) -> &ClusterState {
+        &self.states.last().expect("the log has a beginning").0
+    }
+
+    pub(crate) fn after(&self, index: usize) -> (Arc<ClusterState>, bool) {
+        self.states[index].clone()
+    }
+
+    pub(crate) fn committed(&self) -> usize {
+        self.log.len()
+    }
+
+    pub(crate) fn record(&self) -> Option<&Record> {
+        self.state().grants.record(RESOURCE)
+    }
+
+    pub(crate) fn is_in_sync_set(&self, host: HostId) -> bool {
+        self.record().is_some_and(|record| record.in_sync.contains_key(NAMES[host]))
+    }
+
+    fn apply(&mut self, slot: Rc<LogEntry>) -> bool {
+        let mut state = self.states.last().map(|(state, _)| Arc::clone(state)).unwrap_or_default();
+        let is_change =
+            matches!(&slot.payload, Payload::Command(entry) if Arc::make_mut(&mut state).apply(slot.by, entry).is_ok());
+        self.log.push(slot);
+        self.states.push((state, is_change));
+        is_change
+    }
+}
+
+impl ClusterSimulation {
+    /// Checks that a node that continues alone has every committed entry (C11).
+    pub(crate) fn on_rewritten(&mut self, store: &Store) {
+        let log = &self.invariants.log;
+        if store.log.len() < log.len() || !log.iter().zip(&store.log).all(|(one, other)| Rc::ptr_eq(one, other)) {
+            self.fail("C11", "the voters were rewritten without what their charter had committed");
+        }
+    }
+
+    /// Extends the reference log with a member's newly committed entries, and checks them.
+    pub(crate) fn on_committed(&mut self, raft: &Raft) {
+        let (known, committed) = (self.invariants.log.len(), raft.committed);
+        if (1..=known).contains(&committed)
+            && !Rc::ptr_eq(&raft.store.log[committed - 1], &self.invariants.log[committed - 1])
+        {
+            self.fail("C11", format_args!("two histories at entry {committed}"));
+        }
+        for slot in raft.store.log.iter().take(committed).skip(known) {
+            let before = self.invariants.record().cloned().unwrap_or_default();
+            let (true, Payload::Command(entry)) = (self.invariants.apply(slot.clone()), &slot.payload) else {
+                continue;
+            };
+            self.note(|| format!("LOG {}", describe_entry(entry)));
+            match entry {
+                Entry::Arm { .. } if raft::voters(&self.invariants.log).len() != 2 => {
+                    self.fail("C11", "a node without a vote may go on alone")
+                }
+                Entry::Grant { entry: grants::GrantEntry::Grant { judged: checked, .. }, .. }
+                    if before.holder.is_some() && *checked != Some(slot.by) =>
+                {
+                    self.fail("C1", "a takeover rests on the clock of a leader that knows nothing of later renewals");
+                }
+                Entry::Grant { .. } => {
+                    self.check_record(&before);
+                    super::faults::maybe_trigger_fault(self);
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Checks a change of the grant record. C8: only nodes in the in-sync set get a grant, and epochs grow by one. C1:
+    /// no grant before the previous lease has expired.
+    fn check_record(&mut self, before: &Record) {
+        let after = self.invariants.record().cloned().unwrap_or_default();
+        if let Some(holder) = after.holder.as_ref().filter(|_| after.epoch != before.epoch) {
+            self.pair.count("grants");
+            let other = 1 - host_of(&holder.node);
+            self.invariants.has_served[1 - other] =
+                self.pair.facts(1 - other, 0).is_some_and(|it| it.role == Role::Primary);
+            if after.forced.len() > before.forced.len() {
+                self.history.forced.push(self.order);
+                self.pair.oracle.copies.iter_mut().for_each(|copies| copies[other].is_discarded = before.epoch > 0);
+            } else if !before.in_sync.contains_key(&holder.node) {
+                self.fail("C8", format_args!("{} was granted and did not count", holder.node));
+            }
+            if after.epoch != before.epoch + 1 {
+                self.fail("C8", format_args!("grant {} follows {}", after.epoch, before.epoch));
+            }
+            let permit = self.hosts[other].replica.permit.as_ref().filter(|permit| permit.epoch == before.epoch);
+            let left = permit.map_or(Duration::ZERO, |it| it.ends.since(self.clock(other)));
+            if before.holder.is_some() && !left.is_zero() && self.is_reliable(other) {
+                self.fail("C1", format_args!("{} is followed while its lease lives for {left:?} more", NAMES[other]));
+            }
+        }
+        let counts = |record: &Record| after.holder.as_ref().is_some_and(|it| record.in_sync.contains_key(&it.node));
+        if after.epoch == before.epoch && counts(&after) && !counts(before) {
+            self.pair.count("own disks counted again");
+        }
+        self.check_in_sync_set();
+    }
+
+    /// C1: a replica that knows of a grant refuses connections from the holder of an earlier one.
+    pub(crate) fn check_seal(&mut self) {
+        let states =
+            [0, 1].map(|host| self.pair.facts(host, 0).map_or(ConnectionState::StandAlone, |it| it.connection));
+        for (host, state) in states.into_iter().enumerate() {
+            let ([now, then], (_, floor)) = (self.hosts[host].replica.epochs, self.hosts[1 - host].replica.epochs[1]);
+            if state < ConnectionState::WfReportParams {
+                self.hosts[host].replica.epochs[1] = now;
+            } else if states.iter().all(|it| it.is_connected()) && now == then && now.0.is_some_and(|held| held < floor)
+            {
+                self.fail("C1", format_args!("{} is let in with a grant before {floor}", NAMES[host]));
+            }
+        }
+    }
+
+    /// C9: a comparison of generations never makes the only copy in the in-sync set a resync target.
+    ///
+    /// The resync of space that a resize adds is not decided by generations, and overwrites no earlier data.
+    pub(crate) fn check_source(&mut self) {
+        let Some(host) =
+            (0..DATA).find(|host| self.invariants.is_in_sync_set(*host) && !self.invariants.is_in_sync_set(1 - host))
+        else {
+            return;
+        };
+        let is_target = |volume| {
+            self.pair.facts(host, volume).is_some_and(|it| it.connection == ConnectionState::SyncTarget)
+                && !self.pair.invariants.receives_added_space[volume][host]
+        };
+        if (0..self.pair.volumes()).any(is_target) {
+            self.fail("C9", format_args!("{} counts, and is synced from a copy that does not", NAMES[host]));
+        }
+    }
+
+    /// C7: every copy in the in-sync set has all acknowledged writes.
+    fn check_in_sync_set(&mut self) {
+        let counts = |host: &HostId| self.invariants.is_in_sync_set(*host);
+        let lacks = |(host, volume): (HostId, usize)| {
+            let views = [0, 1].map(|on| &self.pair.nodes[on].disks[volume].view);
+            let is_discarded = self.pair.oracle.copies[volume][1 - host].is_discarded;
+            Some((host, *self.pair.oracle.exclusive(volume, 1 - host, views).first().filter(|_| !is_discarded)?))
+        };
+        let mut copies = (0..DATA).filter(counts).flat_map(|host| (0..self.pair.volumes()).map(move |it| (host, it)));
+        if let Some((host, (sector, id))) = copies.find_map(lacks) {
+            self.fail("C7", format_args!("{} counts, and lacks w{id} in sector {sector}", NAMES[host]));
+        }
+    }
+
+    /// Checks a successful reply, and returns the replica's tenure. C1: the replica has a valid lease for the latest
+    /// grant. C8: no other process has served under that grant.
+    pub(crate) fn check_reply(&mut self, host: HostId) -> u64 {
+        self.pair.count("requests answered");
+        let (name, by) = (NAMES[host], (host, self.hosts[host].starts));
+        let permit = self.hosts[host].replica.permit.as_ref().filter(|permit| self.clock(host) < permit.ends);
+        let Some((epoch, tenure)) = permit.map(|permit| (permit.epoch, permit.tenure)) else {
+            self.fail("C1", format_args!("{name} answers without a lease"));
+            return 0;
+        };
+        if *self.invariants.served.entry(epoch).or_insert(by) != by {
+            self.fail("C8", format_args!("{name} serves under grant {epoch} of another"));
+        }
+        if self.invariants.record().is_some_and(|record| record.epoch > epoch) && self.is_reliable(host) {
+            self.fail("C1", format_args!("{name} answers under grant {epoch}, which has a successor"));
+        }
+        self.check_in_sync_set();
+        tenure
+    }
+
+    /// C12: returns the reason why the cluster has not recovered yet. Recovered means that one node serves and has the
+    /// virtual IP, both are in the in-sync set, and all clients get replies.
+    pub(crate) fn recovery_blocker(&self) -> Option<&'static str> {
+        let Some(record) = self.invariants.record() else { return Some("nobody was ever granted") };
+        let Some(holder) = record.holder.as_ref().map(|it| host_of(&it.node)) else { return Some("nobody holds") };
+        let serves = |host| self.pair.facts(host, 0).is_some_and(|facts| facts.role == Role::Primary);
+        let has_address = |host: HostId| self.hosts[host].address_until > self.now;
+        let is_in_sync = |volume| self.pair.facts(holder, volume).is_some_and(|facts| facts.is_in_sync());
+        let is_idle = |host: &super::simulation::Host| {
+            host.process.as_ref().is_some_and(|it| it.controller.work().doing.is_empty())
+        };
+        let invariants = [
+            (serves(holder), "the holder does not serve"),
+            (!serves(1 - holder), "both are Primary"),
+            (self.clients.iter().all(|it| self.now < it.replied_at + 2 * SECOND), "clients wait"),
+            ((0..self.pair.volumes()).all(is_in_sync), "the copies are not in sync"),
+            (self.pair.operator.to_grow.is_empty(), "a volume does not grow"),
+            (record.in_sync.len() == DATA, "not everybody counts"),
+            (has_address(holder) && !has_address(1 - holder), "the address is not where it belongs"),
+            (self.desired.is_applied(self.invariants.state()) && self.hosts.iter().all(is_idle), "plans do not end"),
+        ];
+        invariants.into_iter().find(|(holds, _)| !holds).map(|(_, what)| what)
+    }
+
+    pub(crate) fn check_history(&mut self) {
+        if let Err(what) = (0..BLOCKS).try_for_each(|block| self.history.judge(block)) {
+            self.fail("linearizability", what);
+        }
+    }
+}
+
+fn describe_entry(entry: &Entry) -> String {
+    match entry {
+        Entry::Configure { revision, .. } => revision.description.clone(),
+        Entry::Report(Report::Operation { node, service, record, .. }) => {
+            format!(
+                "{} {:?} of {service} on {node}: {} for {}",
+                record.operation, record.interval, record.code, record.expected
+            )
+        }
+        Entry::Grant { entry, .. } => format!("{entry:X?}"),
+        _ => format!("{entry:?}"),
+    }
+}

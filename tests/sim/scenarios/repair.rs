@@ -1,0 +1,223 @@
+//! Online repair of the blocks that a verify found to differ, and disks that go back in time.
+
+use bytes::Bytes;
+use shimai::model::state::{ConnectionState, Role};
+use shimai::replica::DifferenceRequest;
+use shimai::replica::event::Command;
+use shimai::wire::packet::ReplicationProtocol;
+
+use super::Scenario;
+use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
+use crate::simulation::Simulation;
+
+/// Damaged blocks: single ones, and a range longer than one run of a repair.
+fn damaged() -> impl Iterator<Item = u64> {
+    [1, 3, 450].into_iter().chain(100..300)
+}
+
+impl Scenario {
+    /// A pair whose first node is Primary, after a verify has found the damage on the disk of `node`.
+    fn with_differences(profile: Profile, node: usize) -> Self {
+        let mut scenario = Self::serving(profile);
+        // The invariants do not expect a disk to change by itself.
+        scenario.sim.invariants.has_no_good_copy = true;
+        for block in damaged() {
+            scenario.sim.nodes[node].disks[0].prepare(block * 4096, &Bytes::from(vec![0xee; 512]));
+        }
+        scenario.command(0, Command::Verify { volume: 0, start: None, stop: None });
+        scenario.assert_connection(0, ConnectionState::VerifyS);
+        (0..2).for_each(|node| scenario.assert_connection(node, ConnectionState::Connected));
+        scenario
+            .expect((0..2).all(|node| damaged().all(|block| scenario.is_dirty(node, block))), "the damage is marked");
+        scenario
+    }
+
+    fn saved_blocks(&self, node: usize) -> Option<u64> {
+        let process = self.sim.nodes[node].process.as_ref().expect("it is up");
+        process.resource.snapshot(0).map(|snapshot| snapshot.saved_blocks)
+    }
+
+    /// No block is marked, and the disks are equal and hold every acknowledged write.
+    fn end_repaired(mut self) {
+        self.until_commands_done();
+        self.until_requests_done();
+        self.until_in_sync();
+        self.expect((0..2).all(|node| damaged().all(|block| !self.is_dirty(node, block))), "the marks are cleared");
+        self.sim.invariants.has_no_good_copy = false;
+        self.end();
+    }
+
+    /// Takes an image of a node's disk, as a snapshot of its virtual machine would.
+    fn take_image(&mut self, node: usize) -> Vec<crate::disk::Disk> {
+        let Simulation { nodes, profile, rng, .. } = &mut self.sim;
+        nodes[node].take_image(profile, &mut rng.disk);
+        nodes[node].image.take().expect("just taken")
+    }
+}
+
+#[test]
+fn repair_from_either_node_loses_no_concurrent_write() {
+    let protocols = [ReplicationProtocol::A, ReplicationProtocol::B, ReplicationProtocol::C];
+    for seed in 0..12 {
+        let (target, requester) = ((seed % 2) as usize, (seed / 2 % 2) as usize);
+        let mut profile = Profile::plain(seed, 2);
+        profile.protocol = protocols[(seed % 3) as usize];
+        let mut scenario = Scenario::with_differences(profile, target);
+        scenario.sim.request_difference(
+            requester,
+            0,
+            DifferenceRequest::Repair { from_peer: requester == target, keeps_undo: false },
+        );
+        let mut writes = 0;
+        while !scenario.sim.operator.has_no_pending_command() && writes < 2000 {
+            scenario.write(0, (seed * 131 + writes * 97) % 2500, 1 + writes % 24);
+            writes += 1;
+            scenario.run_for(writes % 3 * MILLISECOND / 4);
+        }
+        scenario.expect(writes > 3, "the repair has met writes");
+        scenario.expect(scenario.facts(0).role == Role::Primary, "the Primary stays in service");
+        scenario.end_repaired();
+    }
+}
+
+#[test]
+fn writes_in_flight_do_not_change_the_snapshot_of_a_repair() {
+    for seed in 20..28 {
+        let mut scenario = Scenario::with_differences(Profile::plain(seed, 2), (seed % 2) as usize);
+        scenario.sim.request_difference(1, 0, DifferenceRequest::Repair { from_peer: seed % 2 == 1, keeps_undo: true });
+        // Each write goes to another block, and to none that is damaged.
+        for block in 300..450 {
+            scenario.write(0, block * 8, 8);
+            scenario.run_for(MILLISECOND / 10);
+        }
+        scenario.until_commands_done();
+        scenario.until_requests_done();
+        scenario.sim.check_snapshots();
+        scenario.end_repaired();
+    }
+}
+
+#[test]
+fn interrupted_repair_keeps_its_first_snapshot() {
+    for seed in 30..38 {
+        let mut scenario = Scenario::with_differences(Profile::plain(seed, 2), 1);
+        scenario.sim.request_difference(1, 0, DifferenceRequest::Repair { from_peer: true, keeps_undo: true });
+        scenario.until("the first block is repaired", |sim| {
+            sim.nodes[1].process.as_ref().is_some_and(|process| !crate::inspect::is_dirty(&process.resource, 0, 1))
+        });
+        scenario.run_for(seed % 4 * MILLISECOND / 4);
+        if seed % 2 == 0 {
+            scenario.sim.cut(Fault::Cut);
+            scenario.until_disconnected(0);
+        } else {
+            scenario.lose_power(1);
+            scenario.until_disconnected(0);
+            scenario.start(1);
+        }
+        scenario.until_in_sync();
+        let stores: Vec<_> = scenario.sim.nodes[1].stores.stores.keys().copied().collect();
+        scenario.expect(stores == [(0, 1)], "no later snapshot has replaced it");
+        scenario.expect(scenario.saved_blocks(1) >= Some(damaged().count() as u64), "it has every damaged block");
+        scenario.end_repaired();
+    }
+}
+
+#[test]
+fn repair_without_room_for_the_snapshot_overwrites_nothing() {
+    let mut scenario = Scenario::with_differences(Profile::plain(50, 2), 0);
+    scenario.sim.nodes[0].stores.capacity_blocks = Some(10);
+    scenario.sim.request_difference(1, 0, DifferenceRequest::Repair { from_peer: false, keeps_undo: true });
+    scenario.until_commands_done();
+    scenario.expect(
+        (0..2).all(|node| damaged().all(|block| scenario.is_dirty(node, block))),
+        "all blocks are still marked",
+    );
+    scenario.sim.request_difference(1, 0, DifferenceRequest::Repair { from_peer: false, keeps_undo: false });
+    scenario.end_repaired();
+}
+
+#[test]
+fn every_resync_of_differing_blocks_saves_them_first() {
+    for seed in 60..68 {
+        let mut scenario = Scenario::with_differences(Profile::plain(seed, 2), 1);
+        scenario.run_for(SECOND);
+        match seed % 4 {
+            0 => scenario.sim.cut(Fault::Cut),
+            1 => scenario.command(1, Command::Invalidate { volume: 0 }),
+            2 => scenario.command(0, Command::InvalidateRemote { volume: 0 }),
+            _ => {
+                scenario.lose_power(1);
+                scenario.until_disconnected(0);
+                scenario.start(1);
+            }
+        }
+        scenario.assert_connection(1, ConnectionState::SyncTarget);
+        scenario.until_in_sync();
+        scenario.expect(scenario.saved_blocks(1) == Some(damaged().count() as u64), "the overwritten blocks are saved");
+        scenario.end_repaired();
+    }
+}
+
+#[test]
+fn reconnect_after_another_verify_keeps_the_live_snapshot() {
+    let mut scenario = Scenario::with_differences(Profile::plain(70, 2), 1);
+    for round in 0..2 {
+        scenario.run_for(SECOND);
+        scenario.sim.cut(Fault::Cut);
+        scenario.assert_connection(1, ConnectionState::SyncTarget);
+        scenario.until_in_sync();
+        if round == 0 {
+            scenario.sim.nodes[1].disks[0].prepare(3 * 4096, &Bytes::from(vec![0xee; 512]));
+            scenario.command(0, Command::Verify { volume: 0, start: None, stop: None });
+            scenario.assert_connection(0, ConnectionState::VerifyS);
+            (0..2).for_each(|node| scenario.assert_connection(node, ConnectionState::Connected));
+        }
+    }
+    let stores: Vec<_> = scenario.sim.nodes[1].stores.stores.keys().copied().collect();
+    scenario.expect(stores == [(0, 1)], "the first snapshot was not replaced");
+    scenario.expect(scenario.saved_blocks(1) == Some(damaged().count() as u64), "it still has every block");
+    scenario.end_repaired();
+}
+
+#[test]
+fn long_outage_after_a_verify_resyncs_with_room_only_for_the_differences() {
+    let mut scenario = Scenario::with_differences(Profile::plain(71, 2), 1);
+    scenario.run_for(SECOND);
+    scenario.sim.nodes[1].stores.capacity_blocks = Some(220);
+    scenario.lose_power(1);
+    scenario.until_disconnected(0);
+    (300..440).for_each(|block| _ = scenario.write(0, block * 8, 8));
+    scenario.until_requests_done();
+    scenario.start(1);
+    scenario.end_repaired();
+}
+
+/// The generations are equal, and a reverted Primary even looks like one that crashed, which would make it the source.
+#[test]
+fn reverted_disk_is_fully_resynced_from_the_current_one() {
+    for seed in 80..86 {
+        let (reverted, is_demoted_first) = ((seed % 2) as usize, seed % 4 == 1);
+        let mut scenario = Scenario::serving(Profile::plain(seed, 6));
+        scenario.write(0, 0, 8);
+        scenario.until_requests_done();
+        scenario.run_for(seed % 5 * SECOND);
+        let image = scenario.take_image(reverted);
+        scenario.write(0, 10_000, 64);
+        scenario.until_requests_done();
+        scenario.run_for(10 * SECOND);
+        if is_demoted_first {
+            scenario.sim.close_volume(0);
+            scenario.command(0, Command::Secondary);
+            scenario.until_commands_done();
+        }
+        scenario.sim.invariants.has_no_good_copy = true;
+        scenario.lose_power(reverted);
+        scenario.sim.install_disks(reverted, image);
+        scenario.until_disconnected(1 - reverted);
+        scenario.start(reverted);
+        scenario.assert_connection(reverted, ConnectionState::SyncTarget);
+        scenario.until_in_sync();
+        scenario.sim.invariants.has_no_good_copy = false;
+        scenario.end();
+    }
+}
