@@ -1,7 +1,7 @@
 //! `shimai import`: converts the configuration files of other tools. It changes nothing that is running, and without
 //! `--partial` writes nothing if a part cannot be converted.
 //!
-//! The formats are interpreted in `config` and `cluster::words::foreign`.
+//! The formats are interpreted in `config` and `cluster::commands::foreign`.
 
 use std::fs::{self, File};
 use std::io::Write;

@@ -31,8 +31,8 @@ const EXCLUDED_MODULES: &[&str] = &[
     // These generate files and documents.
     "cli/demo/cluster/page",
     "cli/demo/cluster/scripts",
-    "cluster/words/render",
-    "cluster/words/spelling",
+    "cluster/commands/render",
+    "cluster/commands/option_value",
     "config/dump",
     "config/sample",
     "watch/runbook",

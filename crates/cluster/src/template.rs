@@ -4,10 +4,10 @@
 //! override those of its group, its clone and the defaults, as in Pacemaker. The configuration stores both separately,
 //! and `domain::compile` merges them. Code that reads an uncompiled configuration uses this module.
 //!
-//! Invariants (`words::check`): a primitive has the agent of its template, which never changes. A template does not use
+//! Invariants (`commands::check`): a primitive has the agent of its template, which never changes. A template does not use
 //! another template, and is not a fence device. So code that looks only at agents or devices can ignore templates.
 //!
-//! The commands are in `words::template`. `cib::templates` handles the templates of a CIB that is only simulated.
+//! The commands are in `commands::template`. `cib::templates` handles the templates of a CIB that is only simulated.
 
 use serde::{Deserialize, Serialize};
 

@@ -331,7 +331,7 @@ impl Manager {
                     let revision = state.revisions.iter().find(|revision| revision.number == number);
                     revision.map(|revision| revision.configuration.clone()).ok_or(AdminError::Revision(number))
                 };
-                text_outcome(commands::diff(&of(from)?, &of(to)?).join("\n"))
+                text_outcome(commands::difference(&of(from)?, &of(to)?).join("\n"))
             }
             AdminOperation::Return { to } => {
                 let revision = state.revisions.iter().find(|revision| revision.number == to);

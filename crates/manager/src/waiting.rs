@@ -1,6 +1,6 @@
 //! `--wait`: a command returns when the cluster has carried out its change.
 //!
-//! Not here: what each command waits for (`cluster::words::Wait`).
+//! Not here: what each command waits for (`cluster::commands::Wait`).
 
 use std::time::Duration;
 

@@ -3,7 +3,7 @@
 //!
 //! The text is matched by lines and words, not parsed, so no input is refused. No finding includes a secret.
 //!
-//! The cluster's own configuration is checked in `cluster::words::hazard`.
+//! The cluster's own configuration is checked in `cluster::commands::hazard`.
 
 use core::net::IpAddr;
 

@@ -61,7 +61,7 @@ fn run(sample: &mut Sample, line: &str) {
         sample.result(service, node, operation, 1);
         return;
     }
-    match words::read(&effective::written(&sample.state), &split_arguments(line)) {
+    match commands::read(&effective::written(&sample.state), &split_arguments(line)) {
         Ok(ParsedCommand::Edit(change)) => sample.configure(change.configuration),
         Ok(ParsedCommand::Wish(AdminOperation::Cleanup { services, node, .. })) => {
             services

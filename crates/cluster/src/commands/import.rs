@@ -177,7 +177,7 @@ fn pairs(element: &Element, name: &str) -> Vec<String> {
 mod tests {
     use super::*;
     use crate::cib;
-    use crate::commands::{diff, load, mask_secret_arguments};
+    use crate::commands::{difference, load, mask_secret_arguments};
 
     fn cluster() -> Configuration {
         let text = "node add a id=7\nnode add b id=8\nnode add c id=9\nproperty set stonith-enabled=false\nresource create old Dummy";

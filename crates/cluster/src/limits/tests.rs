@@ -9,7 +9,7 @@ use crate::state::{Entry, Revision};
 use crate::status::{NodeStatus, OperationRecord, Timestamp};
 
 fn load(text: &str) -> Configuration {
-    words::load(&Configuration::default(), text).unwrap().configuration
+    commands::load(&Configuration::default(), text).unwrap().configuration
 }
 
 fn with_orders(count: usize) -> Configuration {
@@ -113,6 +113,6 @@ fn long_command_is_cut_at_a_character_boundary() {
 
 #[test]
 fn file_with_too_many_constraints_is_refused_at_the_first_surplus_line() {
-    let error = words::load(&with_orders(4999), &"constraint colocation add a with b\n".repeat(1000)).unwrap_err();
+    let error = commands::load(&with_orders(4999), &"constraint colocation add a with b\n".repeat(1000)).unwrap_err();
     assert!(error.line == 2 && error.to_string().contains("5000"), "{error}");
 }

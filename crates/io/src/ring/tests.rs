@@ -707,14 +707,14 @@ fn write_zeroes_falls_back_when_a_method_is_unsupported() {
     for errno in [libc::EINVAL, libc::EOPNOTSUPP] {
         let operation = Operation::WriteZeroes { file: file.clone(), offset: 0, len: 8192, may_unmap: true };
         let mut flight = InFlight::new(operation, 0, 0);
-        for method in [flight::ZeroMethod::Punch, flight::ZeroMethod::Zero] {
+        for method in [in_flight::ZeroMethod::Punch, in_flight::ZeroMethod::Zero] {
             assert_eq!(flight.zero_part(), (method, 8192));
             flight.prepare(0, &mut FreeList::default());
             assert!(matches!(flight.on_result(false, -errno), Step::Resubmit));
         }
         flight.prepare(0, &mut FreeList::default());
         assert!(matches!(flight.on_result(false, 4096), Step::Resubmit));
-        assert_eq!(flight.zero_part(), (flight::ZeroMethod::Write, 4096));
+        assert_eq!(flight.zero_part(), (in_flight::ZeroMethod::Write, 4096));
         flight.prepare(0, &mut FreeList::default());
         assert!(matches!(flight.on_result(false, -errno), Step::Finished(Err(_))), "writing is the last means");
     }
