@@ -47,7 +47,7 @@ const LAYERS: &[(&str, &[&str])] = &[
             "engine::offline",
             "engine::PEERS_MAX",
             "manager::Device",
-            "manager::agents::Host",
+            "manager::agents::AgentHost",
             "watch",
         ],
     ),

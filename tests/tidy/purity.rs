@@ -22,8 +22,22 @@ const PURE: &[&str] = &[
 ];
 
 /// The standard library modules that pure code may use. They do not depend on the environment.
-const PURE_STD: &[&str] =
-    &["array", "cmp", "collections", "fmt", "hint", "iter", "mem", "ops", "ptr", "slice", "str", "sync", "time"];
+const PURE_STD: &[&str] = &[
+    "array",
+    "cmp",
+    "collections",
+    "fmt",
+    "hint",
+    "iter",
+    "marker",
+    "mem",
+    "ops",
+    "ptr",
+    "slice",
+    "str",
+    "sync",
+    "time",
+];
 
 /// The external crates that pure code may use, such as buffers, parsers and digests. `proptest` is for tests only.
 const PURE_CRATES: &[&str] = &[
