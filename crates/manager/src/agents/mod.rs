@@ -30,6 +30,7 @@ mod processes;
 mod remnants;
 mod script;
 mod systemd;
+mod volume_mounts;
 
 use std::collections::BTreeSet;
 use std::io;
@@ -45,6 +46,7 @@ use shimai_cluster::agent::name::AgentNameError;
 use shimai_cluster::agent::tools::Invocation;
 use shimai_cluster::agent::{AgentCall, AgentClass, AgentMetadata, AgentName, AgentResult, Native, native};
 use shimai_cluster::status::code;
+pub use volume_mounts::{mount_users, mounted_at};
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]

@@ -129,6 +129,16 @@ pub(super) struct MemberCertificates {
     pub(super) authority_key: Option<String>,
 }
 
+/// Reads a member's certificate from its directory, and returns the TLS configurations for both ends of a connection.
+///
+/// # Errors
+/// The key or a certificate is missing or invalid.
+pub fn read_member_tls(
+    dir: &Path,
+) -> Result<(std::sync::Arc<rustls::ClientConfig>, std::sync::Arc<rustls::ServerConfig>), IdentityError> {
+    TlsSettings::new(&Identity::read(dir)?).map(|tls| (tls.client, tls.server))
+}
+
 /// Creates the files of a new cluster whose only member is this node. It uses no network and starts nothing; call
 /// `Consensus::start` next.
 ///
