@@ -1,5 +1,6 @@
 //! The errors of admin requests, and their responses and exit codes.
 
+use crate::cluster::catalog::CatalogError;
 use crate::control::refusal::{ConfigurationRefusal, EXIT_FAILURE};
 use crate::control::{Response, Verb};
 use crate::engine::EngineError;
@@ -114,6 +115,12 @@ impl From<SettingsError> for RequestError {
             _ => return Self::Unsupported { message },
         };
         Self::Refused(Refusal::configuration(code, message).next("lint"))
+    }
+}
+
+impl From<CatalogError> for RequestError {
+    fn from(error: CatalogError) -> Self {
+        Self::Cluster { message: error.message, is_usage: error.is_usage, next: error.next }
     }
 }
 

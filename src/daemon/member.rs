@@ -121,6 +121,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
             "a volume is served outside the cluster on this node, or the daemon is shutting down".into(),
         ));
     }
+    super::crash_point::init(node.run_dir());
     let (volume_requests, orders) = unbounded_channel();
     let (event_sender, replica_events) = unbounded_channel();
     let (rollouts, rollout_calls) = unbounded_channel();

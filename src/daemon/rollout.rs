@@ -210,6 +210,10 @@ pub(super) async fn serve_calls(node: Weak<Node>, mut calls: mpsc::UnboundedRece
             tokio::spawn(async move { nbd_ports::send_table(&node, call).await });
             continue;
         }
+        if call.body == crate::manager::CATALOG_LEVEL_REQUEST.as_bytes() {
+            super::member_calls::reply(call, Ok(crate::cluster::catalog::CATALOG_LEVEL));
+            continue;
+        }
         if let Some(resource) = super::volume_definitions::requested_resource(&call.body) {
             tokio::task::spawn_blocking(move || call.answer(super::volume_definitions::reply(&node, &resource)));
             continue;

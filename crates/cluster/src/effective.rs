@@ -55,7 +55,8 @@ pub fn diskless_attribute(resource: &str) -> String {
 #[must_use]
 pub fn configuration(state: &ClusterState) -> Configuration {
     let mut configuration = compiled(&written(state));
-    crate::volume_definitions::ban_undefined(&mut configuration, &state.status);
+    crate::volume_definitions::ban_undefined(&mut configuration, state);
+    crate::catalog::placement::add_bans(&mut configuration, state);
     configuration
 }
 

@@ -11,6 +11,7 @@ pub mod address;
 pub mod advice;
 pub mod agent;
 pub mod alert;
+pub mod catalog;
 pub mod cib;
 pub mod commands;
 pub mod configuration;

@@ -1,4 +1,4 @@
-//! Serializes `Vec<Arc<T>>` as a plain sequence of `T`.
+//! Serializes `Vec<Arc<T>>` as a plain sequence of `T`, and `Arc<T>` as `T`.
 
 use std::sync::Arc;
 
@@ -12,4 +12,17 @@ pub(super) fn deserialize<'a, T: Deserialize<'a>, D: Deserializer<'a>>(
     deserializer: D,
 ) -> Result<Vec<Arc<T>>, D::Error> {
     Ok(Vec::<T>::deserialize(deserializer)?.into_iter().map(Arc::new).collect())
+}
+
+/// The same for a single value.
+pub(super) mod one {
+    use super::{Arc, Deserialize, Deserializer, Serialize, Serializer};
+
+    pub(crate) fn serialize<T: Serialize, S: Serializer>(value: &Arc<T>, serializer: S) -> Result<S::Ok, S::Error> {
+        T::serialize(value, serializer)
+    }
+
+    pub(crate) fn deserialize<'a, T: Deserialize<'a>, D: Deserializer<'a>>(deserializer: D) -> Result<Arc<T>, D::Error> {
+        T::deserialize(deserializer).map(Arc::new)
+    }
 }

@@ -13,6 +13,8 @@ use std::sync::Arc;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use super::catalog::Catalog;
+use super::catalog::transaction::Transaction;
 use super::configuration::Configuration;
 use super::grants;
 use super::history::{self, Report};
@@ -254,6 +256,12 @@ impl ClusterState {
         self.revisions.last().map_or(0, |revision| revision.number)
     }
 
+    /// The pools and volumes that the log defines.
+    #[must_use]
+    pub fn catalog(&self) -> &Catalog {
+        self.grants.catalog()
+    }
+
     /// The configured number of votes of a member; 1 by default.
     #[must_use]
     pub fn votes_of(&self, node: &str) -> usize {
@@ -284,6 +292,16 @@ impl ClusterState {
     /// # Errors
     /// If a precondition of the entry fails. The state is then unchanged.
     pub fn apply(&mut self, by: LeaderId, entry: &Entry) -> Result<(), Refusal> {
+        if let Some((transaction, revision)) = Transaction::from_entry(entry) {
+            if !transaction.fits(self) {
+                return Err(Refusal::Known);
+            }
+            if let Some((from, revision)) = revision {
+                self.configure(from, &revision)?;
+            }
+            transaction.apply(self);
+            return Ok(());
+        }
         match entry {
             Entry::Found { name, charter: epoch } => self.create(name, *epoch),
             Entry::Admit { node, member } => self.add_member(node, member),

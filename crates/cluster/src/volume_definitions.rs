@@ -12,7 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::commands::draft;
 use super::configuration::{Configuration, Location};
 use super::score::Score;
-use super::status::Status;
+use super::state::ClusterState;
 use super::{effective, volume_users};
 use shimai_model::names;
 
@@ -70,10 +70,10 @@ pub fn undefined_resources(attributes: &BTreeMap<String, String>) -> impl Iterat
     attributes.keys().filter_map(|name| name.strip_prefix(UNDEFINED_PREFIX))
 }
 
-/// Bans each volume from the nodes that do not define it.
-pub(crate) fn ban_undefined(configuration: &mut Configuration, status: &Status) {
-    for (name, node) in &status.nodes {
-        for resource in undefined_resources(&node.attributes) {
+/// Bans each volume from the nodes that do not define it. The volumes of the catalog need no files.
+pub(crate) fn ban_undefined(configuration: &mut Configuration, state: &ClusterState) {
+    for (name, node) in &state.status.nodes {
+        for resource in undefined_resources(&node.attributes).filter(|it| !state.catalog().volumes.contains_key(*it)) {
             for (service, _) in effective::volumes(configuration).into_iter().filter(|(_, it)| it == resource) {
                 let Some(root) = draft::root(&configuration.services, &service) else { continue };
                 let ban = Location::new(format!("{resource}-is-not-defined-on-{name}"), &root.id, name, Score::NEVER);
@@ -107,6 +107,12 @@ fn references(configuration: &Configuration) -> BTreeSet<VolumeReference> {
 }
 
 impl VolumeReference {
+    /// Whether the reference is to the whole resource or to its volume 0, the only one that a volume of the catalog has.
+    #[must_use]
+    pub fn is_of_volume_zero(&self) -> bool {
+        self.number.as_deref().is_none_or(|number| number == "0")
+    }
+
     /// Checks the reference against the replies of the cluster's nodes, and returns warnings.
     ///
     /// # Errors

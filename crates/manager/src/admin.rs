@@ -211,7 +211,13 @@ impl Manager {
         arguments: &[String],
         by: &str,
     ) -> Result<(), AdminError> {
-        limits::check_change(self.consensus.latest().configuration(), &change.configuration)
+        let state = self.consensus.latest();
+        // A change that is based on an older revision is refused anyway, and then made again.
+        if let Some(before) = state.configuration().filter(|_| state.revision() == from) {
+            shimai_cluster::catalog::check_volumes_are_kept(state.catalog(), before, &change.configuration)
+                .map_err(AdminError::Unfit)?;
+        }
+        limits::check_change(state.configuration(), &change.configuration)
             .map_err(|excess| AdminError::Unfit(excess.to_string()))?;
         let revision = Revision {
             number: 0,

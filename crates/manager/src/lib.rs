@@ -11,6 +11,7 @@ pub mod address;
 mod admin;
 pub mod agents;
 mod alerts;
+mod catalog;
 pub mod consensus;
 mod fence_commands;
 pub mod fencing;
@@ -44,6 +45,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 pub use admin::{AdminError, Progress};
 use agents::AgentHost;
 pub use agents::device::Device;
+pub use catalog::CATALOG_LEVEL_REQUEST;
 use consensus::{Consensus, StartError};
 use fencing::agents::FenceAgents;
 use fencing::service::FencingService;
@@ -110,6 +112,8 @@ pub struct Manager {
     readiness: watch::Receiver<TiebreakerState>,
     local_results: watch::Receiver<LocalResults>,
     controller_thread: ControllerThread,
+    /// Held during a change of the catalog, because concurrent changes from one member would only void each other.
+    catalog_turn: tokio::sync::Mutex<()>,
     /// The dedicated thread of `consensus`, so that scheduling, agents and admin commands cannot delay a heartbeat.
     _thread: PriorityThread,
 }
@@ -168,6 +172,7 @@ impl Manager {
                 readiness,
                 local_results,
                 controller_thread: work,
+                catalog_turn: tokio::sync::Mutex::default(),
                 _thread: thread,
             })
         })

@@ -136,6 +136,9 @@ impl Manager {
     }
 
     async fn write_attribute(&self, subject: AttributeScope, name: String, value: Option<String>) -> ToolReply {
+        if name == shimai_cluster::catalog::CATALOG_ATTRIBUTE {
+            return ToolReply::Refused(format!("the attribute {name} is reserved"));
+        }
         if let ToolReply::Values(values) = self.read_attribute(&subject, &name)
             && values.first().map(|(_, value)| value) == value.as_ref()
         {

@@ -45,6 +45,9 @@ impl Manager {
     ) -> Result<(), AdminError> {
         let mut replies: BTreeMap<String, VolumeDefinitions> = BTreeMap::new();
         for reference in new_references(before, &change.configuration) {
+            if self.consensus.latest().catalog().volumes.contains_key(&reference.resource) && reference.is_of_volume_zero() {
+                continue;
+            }
             if !replies.contains_key(&reference.resource) {
                 replies.insert(reference.resource.clone(), self.definitions(before, &reference.resource).await);
             }
@@ -84,7 +87,9 @@ pub(crate) fn probed_resource(request: &NodeRequest) -> Option<String> {
 
 /// Records in the log whether this node defines a resource. If that fails, a start here fails with the reason.
 pub(crate) async fn publish_definition(consensus: &Consensus, resource: &str) {
-    if let Some(definition) = request_definition(consensus, consensus.node(), resource).await {
+    if consensus.latest().catalog().volumes.contains_key(resource) {
+        set_attribute(consensus, VolumeDefinition::Missing(Vec::new()).attribute(resource).0, None).await;
+    } else if let Some(definition) = request_definition(consensus, consensus.node(), resource).await {
         let (name, value) = definition.attribute(resource);
         set_attribute(consensus, name, value).await;
     }

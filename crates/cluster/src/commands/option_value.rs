@@ -246,7 +246,7 @@ pub(super) fn is_name(text: &str) -> bool {
 }
 
 /// Quotes an argument for a shell, if necessary.
-pub(super) fn quoted(argument: &str) -> String {
+pub(crate) fn quoted(argument: &str) -> String {
     let is_plain = |c: char| c.is_ascii_alphanumeric() || "_-.:/=+,@%".contains(c);
     if !argument.is_empty() && argument.chars().all(is_plain) {
         return argument.to_owned();

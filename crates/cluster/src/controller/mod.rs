@@ -64,6 +64,8 @@ pub struct Controller {
     membership: MembershipView,
     /// The configuration revision that the executor last received.
     revision: Option<u64>,
+    /// The catalog's placement version that the last plan was requested for.
+    placement_version: u64,
     /// The services in that configuration that are colocated with a promoted volume.
     lease_bound_services: BTreeSet<String>,
     executor: Executor,
@@ -108,6 +110,7 @@ impl Controller {
             state: Arc::default(),
             membership: MembershipView::default(),
             revision: None,
+            placement_version: 0,
             lease_bound_services: BTreeSet::new(),
             running_changes: BTreeSet::new(),
             local_results: VecDeque::new(),
@@ -241,6 +244,10 @@ impl Controller {
     /// Picks up a new configuration revision. It compares the state, because a member that was long absent does not
     /// receive the individual entries.
     fn apply_configuration(&mut self) {
+        let placement_version = self.state.catalog().placement_version;
+        if std::mem::replace(&mut self.placement_version, placement_version) != placement_version {
+            self.on_change("the volumes");
+        }
         if self.revision.replace(self.state.revision()) == self.revision {
             return;
         }
@@ -263,6 +270,7 @@ impl Controller {
             _ if !is_new => {}
             // No plan depends on it, so it must not interrupt a failover.
             Entry::Report(Report::Attribute { name, .. }) if super::storage::resource_of(name).is_some() => {}
+            Entry::Report(Report::Attribute { name, .. }) if name == super::catalog::CATALOG_ATTRIBUTE => {}
             Entry::Report(report) => {
                 if let Report::Lost { node, .. } | Report::Left { node, .. } = report {
                     self.on_absence_logged(node);

@@ -7,10 +7,12 @@
 //! member it never becomes empty, unless the resource was never served.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use crate::catalog::{Catalog, GrantChange};
 use crate::state::{Incarnation, LeaderId};
 use shimai_model::mutants::Mutant;
 
@@ -415,6 +417,14 @@ fn check_latest(grantee: &Grantee, latest: &impl Fn(&str) -> Option<Incarnation>
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct GrantLedger {
     records: BTreeMap<String, Record>,
+    /// The catalog of pools and volumes. It is stored here because the released `ClusterState` cannot gain a field. The copies of the
+    /// state that readers get share it.
+    #[serde(default, skip_serializing_if = "is_unused", with = "crate::shared::one")]
+    catalog: Arc<Catalog>,
+}
+
+fn is_unused(catalog: &Catalog) -> bool {
+    catalog.version == 0
 }
 
 impl GrantLedger {
@@ -435,6 +445,33 @@ impl GrantLedger {
         record.version += 1;
         self.records.insert(resource.to_owned(), record);
         Ok(())
+    }
+
+    /// Applies a change that belongs to a transaction of the catalog.
+    pub(crate) fn change(&mut self, resource: &str, change: &GrantChange, latest: impl Fn(&str) -> Option<Incarnation>) {
+        let record = self.records.entry(resource.to_owned()).or_default();
+        record.version += 1;
+        if let GrantChange::Uncount { node } = change {
+            if record.holder.is_none() {
+                record.in_sync.remove(node);
+            }
+            return;
+        }
+        // The new epoch ends the tenures on the old disks. The record stays, because nodes compare its versions.
+        let forced = std::mem::take(&mut record.forced);
+        *record = Record { epoch: record.epoch + 1, version: record.version, forced, ..Record::default() };
+        if let GrantChange::Seed { nodes, generation } = change {
+            record.in_sync = nodes.iter().map(|node| (node.clone(), latest(node).unwrap_or_default())).collect();
+            record.generations.insert(0, GenerationChain { current: *generation, parents: Vec::new() });
+        }
+    }
+
+    pub(crate) fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    pub(crate) fn catalog_mut(&mut self) -> &mut Catalog {
+        Arc::make_mut(&mut self.catalog)
     }
 
     /// The record of a resource; `None` if it was never granted.

@@ -644,6 +644,7 @@ impl RaftInstance {
         // No peer is accepted before this. Until the log has caught up, use the member list from the time of joining.
         let known = state.borrow().members.clone();
         let known = if has_reached(&known, head.number) { known } else { head.members };
+        transport.require_catalog_of(&state.borrow());
         transport.update_members(&known);
         members.send_replace(known);
         let inner = Arc::new(Inner {
@@ -780,6 +781,10 @@ impl Inner {
         }
     }
 
+    pub(super) fn tls(&self) -> TlsSettings {
+        self.transport.tls()
+    }
+
     /// Whether a member is reachable at one of its addresses.
     pub(super) fn is_reachable(&self, node: &str) -> bool {
         self.transport.peers().get(node).is_some_and(|peer| peer.is_up())
@@ -820,6 +825,7 @@ impl Inner {
         let mut has_caught_up = false;
         loop {
             let latest = Arc::clone(&state.borrow_and_update());
+            self.transport.require_catalog_of(&latest);
             has_caught_up |= has_reached(&latest.members, self.number);
             if has_caught_up && !latest.members.is_empty() && *members.borrow() != latest.members {
                 members.send_replace(latest.members.clone());

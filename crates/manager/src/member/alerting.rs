@@ -68,6 +68,7 @@ impl MemberTask {
         if self.controller.is_leading()
             && let Report::Attribute { node, name, value } = report
             && storage::resource_of(name).is_none()
+            && name != shimai_cluster::catalog::CATALOG_ATTRIBUTE
         {
             let alert_event = AlertEvent::of_attribute(&self.state, node, name, value.as_deref());
             self.raise_alerts(&alert_event);

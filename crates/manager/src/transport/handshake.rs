@@ -8,6 +8,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
+use shimai_cluster::catalog::CATALOG_LEVEL;
 use shimai_cluster::state::{Charter, Incarnation, Member};
 
 /// The version of the member protocol.
@@ -23,6 +24,9 @@ pub(super) struct Hello {
     pub(super) epoch: Charter,
     /// The incarnations in the sender's store, oldest first.
     pub(super) starts: Vec<Incarnation>,
+    /// The version of the catalog's format that the sender applies. Release 0.1.0 sends none, and ignores it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) catalog_level: Option<u32>,
 }
 
 /// The reason why a peer's handshake is refused.
@@ -84,6 +88,8 @@ pub(crate) struct MemberDirectory {
     pub(crate) epoch: Charter,
     /// The members by name.
     pub(crate) members: BTreeMap<String, Member>,
+    /// The catalog level that a peer needs. A program with a lower one would drop the catalog from its state and its snapshots.
+    pub(crate) catalog_level: u32,
 }
 
 impl Rejection {
@@ -100,7 +106,7 @@ impl Rejection {
 
 impl Hello {
     pub(super) fn new(node: &str, number: u64, epoch: Charter, starts: Vec<Incarnation>) -> Self {
-        Self { version: VERSION, node: node.to_owned(), number, epoch, starts }
+        Self { version: VERSION, node: node.to_owned(), number, epoch, starts, catalog_level: Some(CATALOG_LEVEL) }
     }
 
     /// The sender's current incarnation.
@@ -120,6 +126,11 @@ impl MemberDirectory {
         let node = hello.node.clone();
         if hello.version != VERSION {
             return Err(Rejection::Version { node, expected: VERSION, found: hello.version });
+        }
+        let level = hello.catalog_level.unwrap_or(0);
+        if level < self.catalog_level {
+            // Release 0.1.0 can decode only the released rejections.
+            return Err(Rejection::Version { node, expected: VERSION + self.catalog_level, found: VERSION + level });
         }
         let Some(member) = self.members.get(&node) else { return Err(Rejection::UnknownMember(node)) };
         if member.fingerprint != fingerprint {
@@ -163,7 +174,7 @@ mod tests {
             fingerprint: "f".into(),
             incarnation: starts(&[5, 6]).pop(),
         };
-        let directory = MemberDirectory { epoch, members: BTreeMap::from([("b".to_owned(), member)]) };
+        let directory = MemberDirectory { epoch, members: BTreeMap::from([("b".to_owned(), member)]), catalog_level: 1 };
         let hello = Hello::new("b", 3, epoch, starts(&[5, 6, 7]));
         let validate = |change: &dyn Fn(&mut Hello), seen| {
             let mut hello = hello.clone();
@@ -174,6 +185,9 @@ mod tests {
         let older = validate(&|hello| hello.version = 1, None).unwrap_err();
         assert_eq!(older.to_string(), "b uses protocol version 1, but this member uses 3");
         assert!(!older.makes_store_obsolete(), "another program makes it a member again");
+        let released = Hello { catalog_level: None, ..hello.clone() };
+        assert_eq!(directory.validate(&released, "f", None), Err(Rejection::Version { node: "b".into(), expected: 4, found: 3 }));
+        assert_eq!(MemberDirectory { catalog_level: 0, ..directory.clone() }.validate(&released, "f", None), Ok(()));
         assert_eq!(directory.validate(&hello, "g", None), Err(Rejection::Certificate("b".into())));
         assert!(matches!(validate(&|hello| hello.node = "c".into(), None), Err(Rejection::UnknownMember(_))));
         assert!(matches!(

@@ -26,7 +26,8 @@ pub(super) use frame::{Frame, FrameKind};
 pub(super) use handshake::MemberDirectory;
 use handshake::{Hello, Rejection};
 use link::{MemberLink, Outgoing};
-use shimai_cluster::state::{Charter, Incarnation, Member};
+use shimai_cluster::catalog::CATALOG_LEVEL;
+use shimai_cluster::state::{Charter, ClusterState, Incarnation, Member};
 use shimai_io::clock;
 use shimai_io::tcp::{self, SocketError, StreamOptions};
 use shimai_model::time::Instant;
@@ -206,7 +207,7 @@ impl Transport {
         is_superseded: watch::Sender<bool>,
     ) -> Result<(Self, mpsc::Receiver<IncomingRequest>), SocketError> {
         let (inbox, requests) = mpsc::channel(INBOX_MAX);
-        let directory = MemberDirectory { epoch: local_identity.epoch, members: BTreeMap::new() };
+        let directory = MemberDirectory { epoch: local_identity.epoch, ..MemberDirectory::default() };
         let shared = Arc::new(Shared {
             tls,
             local_identity,
@@ -254,6 +255,17 @@ impl Transport {
         for (name, member) in members.iter().filter(|(name, _)| **name != self.shared.local_identity.node) {
             peers.entry(name.clone()).or_insert_with(|| Peer::connect(&self.shared, name, member));
         }
+    }
+
+    /// Refuses members whose programs cannot apply the catalog, once the state has one.
+    pub(super) fn require_catalog_of(&self, state: &ClusterState) {
+        let level = if state.catalog().version > 0 { CATALOG_LEVEL } else { 0 };
+        self.shared.directory.send_if_modified(|directory| std::mem::replace(&mut directory.catalog_level, level) != level);
+    }
+
+    /// This member's TLS configurations.
+    pub(super) fn tls(&self) -> TlsSettings {
+        self.shared.tls.clone()
     }
 
     /// Sends a request to a member, and waits for the reply.

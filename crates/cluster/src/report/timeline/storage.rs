@@ -43,6 +43,28 @@ pub enum StorageKind {
     Restored,
     /// A restore ended after it had begun to write.
     RestoreFailed,
+    /// A volume was created or cloned.
+    VolumeCreated,
+    /// A volume was deleted.
+    VolumeDeleted,
+    /// A volume from `.res` files was taken into the cluster log.
+    VolumeAdopted,
+    /// An operation on a volume ended without effect.
+    OperationUndone,
+    /// A copy got a new, empty disk.
+    DiskReplaced,
+    /// A snapshot was taken. The detail is its name.
+    SnapshotCreated,
+    /// A snapshot was deleted. The detail is its name.
+    SnapshotDeleted,
+    /// A snapshot could not be taken.
+    SnapshotFailed,
+    /// A volume was rolled back to a snapshot.
+    RolledBack,
+    /// A scheduled backup has succeeded.
+    BackupFinished,
+    /// A scheduled backup has failed.
+    BackupFailed,
     /// An event that a later release reports.
     #[serde(other)]
     Unknown,
@@ -69,7 +91,7 @@ const fn kind_info(
 }
 
 #[rustfmt::skip]
-const KIND_INFO: [KindInfo; 14] = {
+const KIND_INFO: [KindInfo; 25] = {
     use {EventKind::{Failed, Started, Stopped}, StorageKind as S};
     [
         kind_info(S::DiskFailed, "disk-failed", Failed, "disk", "disk of {services} failed on {node}: {detail}"),
@@ -86,6 +108,17 @@ const KIND_INFO: [KindInfo; 14] = {
         kind_info(S::Resized, "resized", Stopped, "resize", "volume {services} resized to {detail}"),
         kind_info(S::Restored, "restored", Stopped, "restore", "restore of {services} finished on {node}: {detail}"),
         kind_info(S::RestoreFailed, "restore-failed", Failed, "restore", "restore of {services} failed on {node}: {detail}"),
+        kind_info(S::VolumeCreated, "volume-created", Stopped, "creation", "volume {services} created on {node}: {detail}"),
+        kind_info(S::VolumeDeleted, "volume-deleted", Stopped, "deletion", "volume {services} deleted on {node}"),
+        kind_info(S::VolumeAdopted, "volume-adopted", Stopped, "adoption", "volume {services} adopted on {node}"),
+        kind_info(S::OperationUndone, "operation-undone", Failed, "change", "change of volume {services} was undone: {detail}"),
+        kind_info(S::DiskReplaced, "disk-replaced", Stopped, "disk replacement", "disk of {services} replaced on {node}"),
+        kind_info(S::SnapshotCreated, "snapshot-created", Stopped, "snapshot", "snapshot {detail} of {services} created on {node}"),
+        kind_info(S::SnapshotDeleted, "snapshot-deleted", Stopped, "snapshot deletion", "snapshot {detail} of {services} deleted"),
+        kind_info(S::SnapshotFailed, "snapshot-failed", Failed, "snapshot", "snapshot of {services} failed: {detail}"),
+        kind_info(S::RolledBack, "rolled-back", Stopped, "rollback", "volume {services} rolled back to snapshot {detail}"),
+        kind_info(S::BackupFinished, "backup-finished", Stopped, "backup", "backup of {services} finished on {node}: {detail}"),
+        kind_info(S::BackupFailed, "backup-failed", Failed, "backup", "backup of {services} failed on {node}: {detail}"),
     ]
 };
 
@@ -152,11 +185,17 @@ impl Timeline {
             // A node that rejoins loses its attributes, so only the timeline shows what it has reported before.
             let is_repeated =
                 previous.is_none() && self.after(0).any(|old| old.number <= before && is_same(old, event));
-            if let Some(kind_info) = event.kind.kind_info().filter(|_| !is_repeated && !self.is_reported_by_peer(event))
-            {
-                let service = [kind_info.object, &event.subject].join(" of ");
-                self.add(Some(event.at), kind_info.stored_as, &event.node, [&service], &event.detail);
+            if !is_repeated && !self.is_reported_by_peer(event) {
+                self.add_storage(event);
             }
+        }
+    }
+
+    /// Adds a storage event, unless its kind is from a later release.
+    pub(crate) fn add_storage(&mut self, event: &StorageEvent) {
+        if let Some(kind_info) = event.kind.kind_info() {
+            let service = [kind_info.object, &event.subject].join(" of ");
+            self.add(Some(event.at), kind_info.stored_as, &event.node, [&service], &event.detail);
         }
     }
 
@@ -228,7 +267,18 @@ verify of R passed on N: D
 verify of R failed on N: D
 volume R resized to D
 restore of R finished on N: D
-restore of R failed on N: D";
+restore of R failed on N: D
+volume R created on N: D
+volume R deleted on N
+volume R adopted on N
+change of volume R was undone: D
+disk of R replaced on N
+snapshot D of R created on N
+snapshot D of R deleted
+snapshot of R failed: D
+volume R rolled back to snapshot D
+backup of R finished on N: D
+backup of R failed on N: D";
         assert_eq!(lines.join("\n"), expected);
         for (event, kind) in state.timeline.after(0).zip(all) {
             assert!(event.json().ends_with(&format!(r#""storage":"{}"}}"#, kind.name())), "{}", event.json());

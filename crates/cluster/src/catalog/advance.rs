@@ -1,0 +1,210 @@
+//! Commits or undoes operations.
+//!
+//! ```text
+//! Planned ─▶ Prepared ─▶ (the scheduler stops the volume) ─▶ Stopped ─▶ commit
+//!    └───────────┴── a step fails, or a node is lost ──────────┴──▶ undo: the new disks get tombstones
+//! ```
+//!
+//! Before the commit, an operation has changed nothing that clients can see. After it, only repeatable steps remain.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{
+    Edit, Failure, GrantChange, MountState, Operation, OperationKind, Snapshot, SnapshotPart, SnapshotState, Source, Stage,
+    Volume, VolumeCopy, format_size, is_in_sync, is_online, resources,
+};
+use crate::report::timeline::StorageKind;
+use crate::state::ClusterState;
+
+/// Commits or undoes every operation that is due, and drops the tombstones of nodes that have left the cluster.
+pub fn advance(edit: &mut Edit<'_>) {
+    let state = edit.state;
+    let busy = edit.catalog.volumes.iter().filter(|(_, volume)| volume.operation.is_some());
+    for (name, mut volume) in busy.map(|(name, volume)| (name.clone(), volume.clone())).collect::<Vec<_>>() {
+        let Some(operation) = volume.operation.take() else { continue };
+        advance_operation(edit, &name, volume, operation);
+    }
+    edit.catalog.tombstones.retain(|_, tombstone| state.members.contains_key(&tombstone.node));
+}
+
+/// `volume` is a copy of the record without its operation. A commit stores it.
+fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation: Operation) {
+    let state = edit.state;
+    if let OperationKind::Delete { keeps_disks } = operation.kind {
+        if operation.nodes.iter().all(|(node, it)| it.stage == Stage::Stopped || !is_online(state, node)) {
+            commit_delete(edit, name, volume, keeps_disks);
+        }
+        return;
+    }
+    if let Some(node) = operation.nodes.keys().find(|node| !is_online(state, node)) {
+        return undo(edit, name, node, &format!("{node} went offline"));
+    }
+    match operation.kind.clone() {
+        OperationKind::Grow if operation.has_reached(Stage::Prepared) => commit_grow(edit, name, volume, operation.size),
+        OperationKind::Replace => advance_replace(edit, name, volume, &operation),
+        _ if !operation.has_reached(Stage::Stopped) => {}
+        OperationKind::Create => commit_create(edit, name, volume, &operation),
+        OperationKind::Rollback { snapshot, saved_as } => commit_rollback(edit, name, volume, &operation, (&snapshot, saved_as)),
+        OperationKind::Grow | OperationKind::Delete { .. } => {}
+    }
+}
+
+/// Ends the operation of a volume without effect, because of `node`. An undone creation removes the volume.
+pub(super) fn undo(edit: &mut Edit<'_>, name: &str, node: &str, reason: &str) {
+    let Some(volume) = edit.catalog.volumes.get_mut(name) else { return };
+    let Some(operation) = volume.operation.take() else { return };
+    volume.failure = Some(Failure { operation: operation.id, reason: reason.into() });
+    if operation.kind == OperationKind::Create {
+        edit.catalog.volumes.remove(name);
+    }
+    for (node, progress) in operation.nodes {
+        if let Some(disk) = progress.new_disk {
+            edit.discard(&node, disk);
+        }
+    }
+    edit.event(StorageKind::OperationUndone, name, node, reason);
+}
+
+/// The copies that an operation has built. They keep the replication addresses of the copies that they replace.
+fn new_copies(state: &ClusterState, volume: &Volume, operation: &Operation) -> BTreeMap<String, VolumeCopy> {
+    let copies = operation.nodes.iter().filter_map(|(node, progress)| {
+        let copy = VolumeCopy {
+            disk: progress.new_disk.clone()?,
+            node_id: progress.node_id,
+            minor: progress.minor,
+            member: state.members.get(node).map_or(0, |member| member.number),
+            address: volume.copies.get(node).and_then(|old| old.address),
+        };
+        Some((node.clone(), copy))
+    });
+    copies.collect()
+}
+
+/// Makes the disks that were built with data the in-sync set, so that the ordinary grant promotes one of them.
+fn seed_grant(edit: &mut Edit<'_>, name: &str, operation: &Operation) {
+    let nodes = operation.nodes.iter().filter(|(_, it)| it.source != Source::Peer).map(|(node, _)| node.clone()).collect();
+    edit.change_grant(name, GrantChange::Seed { nodes, generation: operation.generation });
+}
+
+fn node_list(volume: &Volume) -> String {
+    volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
+}
+
+fn commit_create(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
+    volume.copies = new_copies(edit.state, &volume, operation);
+    let mut commands = vec![resources::create_commands(name, &volume, volume.copies.len())];
+    let formatted = volume.mount.as_ref().filter(|mount| mount.state != MountState::Unformatted);
+    commands.extend(formatted.map(|mount| resources::mount_command(name, mount)));
+    if let Err(error) = edit.configure(&commands.join("\n"), &format!("volume create {name}")) {
+        return undo(edit, name, &node_list(&volume), &error.message);
+    }
+    seed_grant(edit, name, operation);
+    edit.event(StorageKind::VolumeCreated, name, &node_list(&volume), &format_size(volume.size));
+    edit.catalog.volumes.insert(name.into(), volume);
+}
+
+fn commit_grow(edit: &mut Edit<'_>, name: &str, mut volume: Volume, size: u64) {
+    (volume.size, volume.needs_resize) = (size, true);
+    if let Some(mount) = &mut volume.mount {
+        mount.state = MountState::NeedsGrow;
+    }
+    edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// The replaced disks become the snapshot `saved_as` without being copied.
+fn commit_rollback(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation, (snapshot, saved_as): (&str, String)) {
+    let worth_saving = nodes_to_save(edit.state, name, operation);
+    let copies = new_copies(edit.state, &volume, operation);
+    let mut saved =
+        Snapshot { id: operation.id, at: edit.now, size: volume.size, state: SnapshotState::Taken, ..Snapshot::default() };
+    for (node, copy) in std::mem::replace(&mut volume.copies, copies) {
+        match worth_saving.contains(&node) {
+            true => _ = saved.parts.insert(node, SnapshotPart { disk: copy.disk, incarnation: None, is_ready: true }),
+            false => edit.discard(&node, copy.disk),
+        }
+    }
+    if !saved.parts.is_empty() {
+        volume.snapshots.insert(saved_as, saved);
+    }
+    (volume.size, volume.needs_resize) = (operation.size, false);
+    seed_grant(edit, name, operation);
+    edit.event(StorageKind::RolledBack, name, &node_list(&volume), snapshot);
+    edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// The nodes whose disks are equal and have every acknowledged write. After a crash of the Primary, the in-sync disks can differ in
+/// writes that were in flight, so only the best one counts.
+fn nodes_to_save(state: &ClusterState, name: &str, operation: &Operation) -> BTreeSet<String> {
+    let Some(record) = state.grants.record(name) else { return BTreeSet::new() };
+    let mut nodes = record.candidates(|node| state.start_of(node));
+    let is_complete = |node: &&str| operation.nodes.get(*node).is_some_and(|progress| !progress.was_resync_target);
+    if nodes.iter().any(is_complete) {
+        nodes.retain(is_complete);
+    }
+    let count = if record.holder.is_some() { 1 } else { nodes.len() };
+    nodes.into_iter().take(count).map(str::to_owned).collect()
+}
+
+/// The copy that a new disk on `node` replaces: the node's own, or else one on a node that has left the cluster.
+pub(super) fn replaced_copy<'a>(state: &ClusterState, volume: &'a Volume, node: &str) -> Option<(&'a String, &'a VolumeCopy)> {
+    volume.copies.get_key_value(node).or_else(|| volume.copies.iter().find(|(it, _)| !state.members.contains_key(*it)))
+}
+
+fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
+    let state = edit.state;
+    let Some(node) = operation.nodes.keys().next() else { return };
+    let has_other = |old: &String| volume.copies.keys().any(|other| other != old && is_in_sync(state, name, other));
+    let Some(old_node) = replaced_copy(state, &volume, node).map(|(old, _)| old.clone()).filter(has_other) else {
+        return undo(edit, name, node, &format!("{name} has no other copy that is in sync"));
+    };
+    if !operation.has_reached(Stage::Stopped) {
+        return;
+    }
+    if is_in_sync(state, name, &old_node) {
+        // A holder removes the stopped copy from the in-sync set itself, and so does the grant that replaces a lost holder.
+        if state.grants.record(name).is_some_and(|record| record.holder.is_some()) {
+            return;
+        }
+        edit.change_grant(name, GrantChange::Uncount { node: old_node.clone() });
+    }
+    let copies = new_copies(state, &volume, operation);
+    if let Some(old) = volume.copies.remove(&old_node) {
+        edit.discard(&old_node, old.disk);
+    }
+    volume.copies.extend(copies);
+    if old_node != *node {
+        discard_parts_on(edit, &mut volume, &old_node);
+    }
+    edit.event(StorageKind::DiskReplaced, name, node, "");
+    edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// Discards the snapshot parts of a node that has lost its disks, and the snapshots that have no other part.
+pub(super) fn discard_parts_on(edit: &mut Edit<'_>, volume: &mut Volume, node: &str) {
+    for part in volume.snapshots.values_mut().filter_map(|snapshot| snapshot.parts.remove(node)) {
+        edit.discard(node, part.disk);
+    }
+    volume.snapshots.retain(|_, snapshot| !snapshot.parts.is_empty());
+}
+
+fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: bool) {
+    let (configuration, nodes) = (edit.configuration(), node_list(&volume));
+    if let Some(user) = resources::foreign_users(&configuration, name, &volume).first() {
+        return undo(edit, name, &nodes, &format!("the cluster resource {user} has begun to depend on {name}"));
+    }
+    let own = resources::own_services(&configuration, name, &volume);
+    if !own.is_empty()
+        && let Err(error) = edit.configure(&format!("resource delete {}", own.join(" ")), &format!("volume delete {name}"))
+    {
+        return undo(edit, name, &nodes, &error.message);
+    }
+    // Disks that stay can be used again from a `.res` file, and the grant record says which of them are in sync.
+    if !keeps_disks && volume.copies.values().all(|copy| copy.disk.pool.is_some()) {
+        edit.change_grant(name, GrantChange::Clear);
+    }
+    let copies = volume.copies.into_iter().filter(|_| !keeps_disks).map(|(node, copy)| (node, copy.disk));
+    let parts = volume.snapshots.into_values().flat_map(|snapshot| snapshot.parts).map(|(node, part)| (node, part.disk));
+    copies.chain(parts).for_each(|(node, disk)| edit.discard(&node, disk));
+    edit.event(StorageKind::VolumeDeleted, name, &nodes, "");
+    edit.catalog.volumes.remove(name);
+}

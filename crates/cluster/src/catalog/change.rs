@@ -1,0 +1,224 @@
+//! Plans the operations on an existing volume: grow, rollback, replace-disk and delete. Also records an adoption.
+//!
+//! A function that returns an error may have changed the edit, which the caller then drops.
+
+use super::advance::{advance, discard_parts_on, replaced_copy, undo};
+use super::create::{
+    check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot, is_finished,
+    new_operation, source_on,
+};
+use super::size::checked_size;
+use super::{
+    CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress, SNAPSHOTS_MAX, Source, Stage,
+    Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
+};
+use crate::report::timeline::StorageKind;
+use crate::storage::{StorageProblem, StorageReport};
+
+/// Plans `volume grow`, and returns the id of the operation. Without a change of size there is none, and only the file system grows.
+///
+/// # Errors
+/// The size is smaller, the volume is busy or degraded, or a pool has no room.
+pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers) -> Result<Option<u64>, CatalogError> {
+    let (size, volume) = (checked_size(size)?, idle_volume(edit, name)?);
+    if size < volume.size {
+        return Err(CatalogError::usage(format!("{name} has {}, and a volume cannot shrink", format_size(volume.size))));
+    }
+    check_formatted(name, &volume)?;
+    if size == volume.size {
+        edit.volume(name)?.mount.iter_mut().for_each(|mount| mount.state = MountState::NeedsGrow);
+        return Ok(None);
+    }
+    let mut operation = new_operation(edit, OperationKind::Grow, size);
+    for (node, copy) in &volume.copies {
+        check_copy_is_online(edit, name, node)?;
+        if !is_in_sync(edit.state, name, node) {
+            let message = format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
+            return Err(CatalogError::new(message).next(format!("why {name}")));
+        }
+        if let Some(pool) = &copy.disk.pool {
+            check_room(&edit.catalog, offers, (pool, node), size - volume.size)?;
+        }
+        operation.nodes.insert(node.clone(), Progress::default());
+    }
+    if holder(edit.state, name).is_none() {
+        let message = format!("{name} has no Primary, and a volume grows only while it is served");
+        return Err(CatalogError::new(message).next(format!("why {name}")));
+    }
+    begin(edit, name, operation).map(Some)
+}
+
+/// Plans `snapshot rollback`, and returns the id of the operation and the name of the snapshot that will hold the replaced data.
+///
+/// # Errors
+/// There is no such snapshot, the volume is busy or cannot be stopped, a node is offline, or a pool has no room.
+pub fn plan_rollback(edit: &mut Edit<'_>, name: &str, snapshot: &str, offers: &NodeOffers) -> Result<(u64, String), CatalogError> {
+    let source = finished_snapshot(&edit.catalog, name, snapshot)?.clone();
+    let volume = idle_volume(edit, name)?;
+    check_formatted(name, &volume)?;
+    check_managed(edit, name, &volume)?;
+    if volume.snapshots.len() >= SNAPSHOTS_MAX {
+        let message = format!("a rollback first takes a snapshot, but {name} has {SNAPSHOTS_MAX}, which is the limit; delete one");
+        return Err(CatalogError::new(message).next(format!("snapshot list {name}")));
+    }
+    let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix("before-rollback-")?.parse::<u32>().ok()).max();
+    let saved_as = format!("before-rollback-{}", u64::from(last.unwrap_or(0)) + 1);
+    let kind = OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() };
+    let mut operation = new_operation(edit, kind, source.size);
+    for (node, copy) in &volume.copies {
+        check_copy_is_online(edit, name, node)?;
+        let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
+        check_room(&edit.catalog, offers, (pool, node), source.size)?;
+        let problems = StorageReport::stored(&edit.state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
+        let was_resync_target = problems.iter().any(|problem| matches!(problem, StorageProblem::Resync { .. }))
+            || volume.needs_resize && holder(edit.state, name) != Some(node.as_str());
+        let progress = Progress { was_resync_target, ..successor(edit, name, pool, copy, source_on(&source, node)) };
+        operation.nodes.insert(node.clone(), progress);
+    }
+    check_has_source(&operation, &source)?;
+    Ok((begin(edit, name, operation)?, saved_as))
+}
+
+/// Plans `volume replace-disk`, and returns the id of the operation. A node without a copy takes the place of one that has left the cluster.
+///
+/// # Errors
+/// The node has the only good copy or is offline, the volume is busy or cannot be stopped, or the pool has no room.
+pub fn plan_replace(edit: &mut Edit<'_>, name: &str, node: &str, pool: &str, offers: &NodeOffers) -> Result<u64, CatalogError> {
+    let (state, volume) = (edit.state, idle_volume(edit, name)?);
+    check_node(state, node)?;
+    let Some((old_node, copy)) = replaced_copy(state, &volume, node) else {
+        let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+        let message = format!("{node} has no copy of {name}, and can only take over from a node that has left the cluster; the copies are on {nodes}");
+        return Err(CatalogError::usage(message).next(format!("volume show {name}")));
+    };
+    if !volume.copies.keys().any(|other| other != old_node && is_in_sync(state, name, other) && is_online(state, other)) {
+        let message = format!("cannot replace the disk of {name} on {node}: no other copy is online and in sync");
+        return Err(CatalogError::new(message).next(format!("why {name}")));
+    }
+    check_managed(edit, name, &volume)?;
+    check_pool(&edit.catalog, pool)?;
+    check_pool_on(&edit.catalog, pool, node)?;
+    check_room(&edit.catalog, offers, (pool, node), volume.size)?;
+    let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
+    operation.nodes.insert(node.into(), successor(edit, name, pool, copy, Source::Peer));
+    begin(edit, name, operation)
+}
+
+/// Plans a new disk for a node that was replaced. While that is impossible, the volume's record says why.
+pub(super) fn refill_missing_disk(edit: &mut Edit<'_>, name: &str, node: &str) {
+    let Some(mut volume) = edit.catalog.volumes.get(name).cloned() else { return };
+    let Some(copy) = volume.copies.get(node).cloned() else { return };
+    // A snapshot or a clone that still needs a part on this node ends by itself, and the step stays due until then.
+    if volume.snapshots.values().any(|it| !is_finished(it) || edit.catalog.reader_of(it).is_some()) {
+        return;
+    }
+    if volume.copies.keys().any(|other| other != node && is_in_sync(edit.state, name, other)) {
+        let pool = copy.disk.pool.clone().unwrap_or_else(|| volume.pool.clone());
+        let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
+        operation.nodes.insert(node.into(), successor(edit, name, &pool, &copy, Source::Peer));
+        discard_parts_on(edit, &mut volume, node);
+        (volume.operation, volume.failure) = (Some(operation), None);
+    } else {
+        let reason = format!("the disk on {node} is missing, and no other copy is in sync");
+        volume.failure = Some(Failure { operation: volume.id, reason });
+    }
+    edit.catalog.volumes.insert(name.into(), volume);
+}
+
+/// Plans `volume delete`, and returns the id of the operation. It ends any other operation. A volume that is still being created is removed
+/// at once, without an operation.
+///
+/// # Errors
+/// A cluster resource or a clone needs the volume, or it cannot be stopped.
+pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result<Option<u64>, CatalogError> {
+    let volume = edit.catalog.volume(name)?.clone();
+    if let Some(operation) = volume.operation.as_ref().filter(|it| it.kind == OperationKind::Delete { keeps_disks }) {
+        return Ok(Some(operation.id));
+    }
+    let users = resources::foreign_users(&edit.configuration(), name, &volume);
+    if !users.is_empty() {
+        let message = format!("cannot delete {name}: it is in use by the cluster resources {}", users.join(", "));
+        return Err(CatalogError::new(message).next(format!("resource delete {}", users.join(" "))));
+    }
+    if let Some(clone) = volume.snapshots.values().filter_map(|it| edit.catalog.reader_of(it)).find(|it| *it != name) {
+        let message = format!("cannot delete {name}: its clone {clone} is still being built");
+        return Err(CatalogError::new(message).next(format!("volume show {clone}")));
+    }
+    let nodes = volume.operation.iter().flat_map(|it| it.nodes.keys()).map(String::as_str).collect::<Vec<_>>().join(", ");
+    undo(edit, name, &nodes, "an operator has deleted the volume");
+    if volume.copies.is_empty() {
+        return Ok(None);
+    }
+    check_managed(edit, name, &volume)?;
+    let mut operation = new_operation(edit, OperationKind::Delete { keeps_disks }, volume.size);
+    let prepared = |node: &String| (node.clone(), Progress { stage: Stage::Prepared, ..Progress::default() });
+    operation.nodes = volume.copies.keys().map(prepared).collect();
+    let id = begin(edit, name, operation)?;
+    advance(edit);
+    Ok(Some(id))
+}
+
+/// Adds a volume whose copies exist already and which is a cluster resource. Fills in its ids and member numbers.
+///
+/// # Errors
+/// The name is taken or not allowed, the pool does not exist, or a node is offline.
+pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> Result<(), CatalogError> {
+    check_unused_name(&edit.catalog, name)?;
+    check_pool(&edit.catalog, &volume.pool)?;
+    for (node, copy) in &mut volume.copies {
+        check_node(edit.state, node)?;
+        check_pool_on(&edit.catalog, &volume.pool, node)?;
+        copy.member = edit.state.members.get(node).map_or(0, |member| member.number);
+        (copy.disk.id, copy.disk.volume, copy.disk.pool) = (DiskId(edit.random()), name.into(), None);
+    }
+    (volume.id, volume.created) = (edit.random(), edit.now);
+    let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+    edit.event(StorageKind::VolumeAdopted, name, &nodes, "");
+    edit.catalog.volumes.insert(name.into(), volume);
+    Ok(())
+}
+
+/// The plan for a new disk that takes the place of `copy`.
+fn successor(edit: &mut Edit<'_>, name: &str, pool: &str, copy: &VolumeCopy, source: Source) -> Progress {
+    Progress { new_disk: Some(edit.new_disk(name, pool)), source, node_id: copy.node_id, minor: copy.minor, ..Progress::default() }
+}
+
+fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Result<u64, CatalogError> {
+    let (id, volume) = (operation.id, edit.volume(name)?);
+    (volume.operation, volume.failure) = (Some(operation), None);
+    Ok(id)
+}
+
+/// A copy of the record of a volume that has no operation and no unfinished snapshot.
+fn idle_volume(edit: &Edit<'_>, name: &str) -> Result<Volume, CatalogError> {
+    let volume = edit.catalog.volume(name)?;
+    let command = match &volume.operation {
+        Some(operation) => operation.kind.command(),
+        None if !volume.snapshots.values().all(is_finished) => "snapshot create",
+        None => return Ok(volume.clone()),
+    };
+    let message = format!("{name} is busy with `shimai {command}`; try again when that has finished");
+    Err(CatalogError::new(message).next(format!("volume show {name}")))
+}
+
+fn check_formatted(name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    match volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted) {
+        true => Err(CatalogError::new(format!("the file system of {name} has not been created yet")).next(format!("why {name}"))),
+        false => Ok(()),
+    }
+}
+
+fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
+    match is_online(edit.state, node) {
+        true => Ok(()),
+        false => Err(CatalogError::new(format!("{node} has a copy of {name} and is offline; start it first")).next("node list")),
+    }
+}
+
+fn check_managed(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    if resources::is_managed(&edit.configuration(), name, volume) {
+        return Ok(());
+    }
+    let message = format!("the cluster cannot stop {name}: it is unmanaged or in maintenance");
+    Err(CatalogError::new(message).next("status"))
+}

@@ -1,0 +1,190 @@
+//! The commands on pools, volumes, snapshots and schedules, as the CLI sends them to the daemon.
+
+use serde::{Deserialize, Serialize};
+
+use super::{JobKind, PoolKind};
+
+/// The first argument of a cluster request whose second argument is a [`StorageCommand`] in JSON.
+pub const STORAGE_COMMAND: &str = "storage-command";
+
+/// A command on the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum StorageCommand {
+    /// A command on a pool.
+    Pool(PoolCommand),
+    /// A command on a volume.
+    Volume(VolumeCommand),
+    /// A command on a snapshot.
+    Snapshot(SnapshotCommand),
+    /// A command on a schedule.
+    Schedule(ScheduleCommand),
+    /// Asks for all pools and volumes in JSON.
+    Show {
+        /// Whether to ask the nodes for the free space of their pools.
+        with_usage: bool,
+    },
+}
+
+/// A command on a pool.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum PoolCommand {
+    /// `pool create`.
+    Create {
+        /// The pool's name.
+        name: String,
+        /// The kind of storage and its location.
+        kind: PoolKind,
+        /// The nodes that have the pool. Empty means all nodes.
+        nodes: Vec<String>,
+    },
+    /// `pool delete`.
+    Delete {
+        /// The pool's name.
+        name: String,
+    },
+}
+
+/// The arguments that `volume create` and `volume clone` share.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct NewVolume {
+    /// The volume's name.
+    pub name: String,
+    /// The pool. `None` means the default pool, or for a clone the pool of its source.
+    pub pool: Option<String>,
+    /// The nodes for the copies. Empty lets the cluster choose.
+    pub nodes: Vec<String>,
+    /// The mount point.
+    pub mount: Option<String>,
+    /// The file system type.
+    pub fs: Option<String>,
+    /// The virtual IP.
+    pub vip: Option<String>,
+    /// The `OPTION=VALUE` pairs.
+    pub options: Vec<(String, String)>,
+}
+
+/// A command on a volume.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum VolumeCommand {
+    /// `volume create`.
+    Create {
+        /// The new volume.
+        volume: NewVolume,
+        /// Its size in bytes.
+        size: u64,
+    },
+    /// `volume clone`.
+    Clone {
+        /// The volume that has the snapshot.
+        source: String,
+        /// The snapshot's name.
+        snapshot: String,
+        /// The new volume.
+        volume: NewVolume,
+    },
+    /// `volume set`.
+    Set {
+        /// The volume's name.
+        name: String,
+        /// The `OPTION=VALUE` pairs. An empty value resets the option.
+        options: Vec<(String, String)>,
+    },
+    /// `volume grow`.
+    Grow {
+        /// The volume's name.
+        name: String,
+        /// The new size in bytes.
+        size: u64,
+    },
+    /// `volume delete`.
+    Delete {
+        /// The volume's name.
+        name: String,
+        /// Whether the disks of the copies stay on their nodes.
+        keeps_disks: bool,
+    },
+    /// `volume adopt`.
+    Adopt {
+        /// The name of the resource in the `.res` files.
+        name: String,
+        /// The pool for snapshots and new disks. `None` means the default pool.
+        pool: Option<String>,
+    },
+    /// `volume replace-disk`.
+    ReplaceDisk {
+        /// The volume's name.
+        name: String,
+        /// The node that gets a new disk.
+        node: String,
+        /// The pool of the new disk. `None` means that of the old one.
+        pool: Option<String>,
+    },
+    /// `snapshot rollback`.
+    Rollback {
+        /// The volume's name.
+        name: String,
+        /// The snapshot to return to.
+        snapshot: String,
+    },
+    /// `dump`: asks for the volume as `.res` text.
+    Dump {
+        /// The volume's name.
+        name: String,
+    },
+}
+
+/// A command on a snapshot.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum SnapshotCommand {
+    /// `snapshot create`.
+    Create {
+        /// The volume's name.
+        volume: String,
+        /// The snapshot's name.
+        name: String,
+    },
+    /// `snapshot delete`.
+    Delete {
+        /// The volume's name.
+        volume: String,
+        /// The snapshot's name.
+        name: String,
+    },
+}
+
+/// A command on a schedule.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum ScheduleCommand {
+    /// `schedule create`.
+    Create {
+        /// The volume's name.
+        volume: String,
+        /// The job to run.
+        job: JobKind,
+        /// The interval between two starts.
+        every_seconds: u64,
+        /// How many snapshots or backups to keep.
+        keep: Option<u32>,
+        /// The directory for backups.
+        directory: Option<String>,
+    },
+    /// `schedule delete`.
+    Delete {
+        /// The volume's name.
+        volume: String,
+        /// The job to stop running.
+        job: JobKind,
+    },
+}

@@ -1,0 +1,398 @@
+//! Plans `volume create` and `volume clone`: checks the request, and chooses the nodes, the minor number and the port.
+
+use core::net::IpAddr;
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::size::checked_size;
+use super::{
+    Catalog, CatalogError, DEFAULT_POOL, Edit, Mount, MountState, NewVolume, Operation, OperationKind, PoolUsage, Progress,
+    Snapshot, SnapshotState, Source, Stage, VOLUMES_MAX, Volume, check_name, format_size, is_online, resources,
+};
+use crate::address::parameters::VipParameters;
+use crate::configuration::Configuration;
+use crate::state::{ClusterState, MemberKind};
+use crate::volume_users;
+use shimai_model::names;
+
+/// The number of copies of a volume.
+const COPIES: usize = 2;
+
+/// A volume in slot N has the minor number `MINOR_BASE + N` and the port `PORT_BASE + N`.
+const SLOTS: u16 = 1000;
+const MINOR_BASE: u32 = 10_000;
+const PORT_BASE: u16 = 17_000;
+
+/// The usage from which a thin pool takes no new disks.
+const THIN_PERCENT_MAX: u8 = 95;
+
+/// The smallest file system that `mkfs.xfs` creates.
+const XFS_BYTES_MIN: u64 = 300 << 20;
+
+/// A node stops working if an empty file system hides one of these.
+const SYSTEM_DIRECTORIES: [&str; 15] = [
+    "/", "/bin", "/boot", "/dev", "/etc", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/tmp", "/usr", "/var", "/var/lib",
+];
+
+/// What a node has replied when it was asked whether it can take a disk of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct NodeOffer {
+    /// The state of the pool there.
+    pub usage: PoolUsage,
+    /// Why the node cannot take the disk at all.
+    pub objection: Option<CatalogError>,
+    /// Whether the node's `.res` files define a resource with the volume's name.
+    pub is_in_files: bool,
+    /// The minor numbers that are taken there.
+    pub minors: Vec<u32>,
+    /// The TCP ports that are taken there.
+    pub ports: Vec<u16>,
+}
+
+/// The offers of the online nodes, by node.
+pub type NodeOffers = BTreeMap<String, NodeOffer>;
+
+/// Where the data of a new volume comes from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Origin<'a> {
+    /// The volume is empty.
+    Blank {
+        /// Its size in bytes.
+        size: u64,
+    },
+    /// The volume is a clone.
+    Snapshot {
+        /// The volume that has the snapshot.
+        volume: &'a str,
+        /// The snapshot's name.
+        snapshot: &'a str,
+    },
+}
+
+/// Checks what can be checked without asking the nodes, and returns the record of the new volume without its disks.
+///
+/// # Errors
+/// The request is invalid, or conflicts with an existing volume or cluster resource.
+pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>) -> Result<Volume, CatalogError> {
+    let (catalog, name) = (&edit.catalog, &request.name);
+    check_unused_name(catalog, name)?;
+    let (mut volume, source) = match origin {
+        Origin::Blank { size } => {
+            (Volume { size: checked_size(size)?, pool: DEFAULT_POOL.into(), uses_member_tls: true, ..Volume::default() }, None)
+        }
+        Origin::Snapshot { volume, snapshot } => {
+            let (size, source) = (finished_snapshot(catalog, volume, snapshot)?.size, catalog.volume(volume)?);
+            // The options of an adopted volume may configure its own TLS.
+            let options = source.options.iter().filter(|(name, _)| *name != "net.tls");
+            let options = options.map(|(name, value)| (name.clone(), value.clone())).collect();
+            (Volume { size, pool: source.pool.clone(), options, uses_member_tls: true, ..Volume::default() }, Some(source))
+        }
+    };
+    volume.pool = request.pool.clone().unwrap_or(volume.pool);
+    check_pool(catalog, &volume.pool)?;
+    (volume.mount, volume.vip) = (new_mount(request, volume.size, source)?, request.vip.clone());
+    check_named_nodes(edit, request, &volume.pool)?;
+    check_resources(edit, name, &volume)?;
+    Ok(volume)
+}
+
+/// Adds a volume with the operation that builds it, and returns the operation's id. `volume` comes from [`check_new_volume`] for the same
+/// edit.
+///
+/// # Errors
+/// There are no two nodes that can take a copy.
+pub fn plan_create(
+    edit: &mut Edit<'_>,
+    request: &NewVolume,
+    origin: Origin<'_>,
+    mut volume: Volume,
+    offers: &NodeOffers,
+) -> Result<u64, CatalogError> {
+    let name = &request.name;
+    if let Some((node, _)) = offers.iter().find(|(_, offer)| offer.is_in_files) {
+        let message = format!("a .res file on {node} defines {name} already; choose another name, or adopt that resource");
+        return Err(CatalogError::new(message).next(format!("volume adopt {name}")));
+    }
+    let snapshot = match origin {
+        Origin::Blank { .. } => None,
+        Origin::Snapshot { volume, snapshot } => Some(finished_snapshot(&edit.catalog, volume, snapshot)?.clone()),
+    };
+    let nodes = choose_nodes(edit, request, &volume, snapshot.as_ref(), offers)?;
+    let slot = free_slot(&edit.catalog, offers)?;
+    let are_equal = nodes.iter().all(|node| offers.get(node).is_some_and(|offer| offer.usage.reads_zeroes));
+    let mut operation = new_operation(edit, OperationKind::Create, volume.size);
+    for (node_id, node) in (0..).zip(nodes) {
+        let source = match &snapshot {
+            Some(snapshot) => source_on(snapshot, &node),
+            None if are_equal || node_id == 0 => Source::Blank,
+            None => Source::Peer,
+        };
+        let (new_disk, minor) = (Some(edit.new_disk(name, &volume.pool)), MINOR_BASE + u32::from(slot));
+        operation.nodes.insert(node, Progress { new_disk, source, node_id, minor, ..Progress::default() });
+    }
+    if let Some(snapshot) = &snapshot {
+        check_has_source(&operation, snapshot)?;
+    }
+    let id = operation.id;
+    (volume.id, volume.port, volume.created, volume.operation) = (id, PORT_BASE + slot, edit.now, Some(operation));
+    edit.catalog.next_slot = (slot + 1) % SLOTS;
+    edit.catalog.volumes.insert(name.clone(), volume);
+    Ok(id)
+}
+
+pub(super) fn new_operation(edit: &mut Edit<'_>, kind: OperationKind, size: u64) -> Operation {
+    // Bit 0 is DRBD's Primary flag, and small values have special meanings.
+    let generation = (edit.random() | 0x100) & !1;
+    Operation { id: edit.random(), kind, size, generation, nodes: BTreeMap::new() }
+}
+
+pub(super) fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
+    check_name("volume", name)?;
+    if catalog.volumes.contains_key(name) {
+        return Err(CatalogError::usage(format!("the volume {name} exists already")).next(format!("volume show {name}")));
+    }
+    if catalog.volumes.len() >= VOLUMES_MAX {
+        let message = format!("cannot add {name}: the cluster has {VOLUMES_MAX} volumes, which is the limit");
+        return Err(CatalogError::new(message).next("volume list"));
+    }
+    Ok(())
+}
+
+pub(super) fn check_pool(catalog: &Catalog, pool: &str) -> Result<(), CatalogError> {
+    if catalog.pool_kind(pool).is_some() {
+        return Ok(());
+    }
+    let message = match names::nearest(pool, catalog.pools.keys().map(String::as_str).chain([DEFAULT_POOL])) {
+        Some(nearest) => format!("there is no pool {pool:?}; did you mean {nearest}?"),
+        None => format!("there is no pool {pool:?}"),
+    };
+    Err(CatalogError::usage(message).next("pool list"))
+}
+
+/// Checks that a name belongs to a member that can have disks, and that this node is online.
+pub(super) fn check_node(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
+    let error = match state.members.get(node) {
+        None => CatalogError::usage(format!("there is no node {node:?} in this cluster")),
+        Some(member) if member.kind == MemberKind::Arbiter => CatalogError::usage(format!("{node} is an arbiter, which has no disks")),
+        Some(_) if !is_online(state, node) => CatalogError::new(format!("{node} is offline")),
+        Some(_) => return Ok(()),
+    };
+    Err(error.next("node list"))
+}
+
+pub(super) fn check_pool_on(catalog: &Catalog, pool: &str, node: &str) -> Result<(), CatalogError> {
+    match catalog.has_pool_on(pool, node) {
+        true => Ok(()),
+        false => Err(CatalogError::usage(format!("the pool {pool} does not include {node}")).next("pool list")),
+    }
+}
+
+pub(super) fn finished_snapshot<'a>(catalog: &'a Catalog, volume: &str, name: &str) -> Result<&'a Snapshot, CatalogError> {
+    let record = catalog.volume(volume)?;
+    let error = match record.snapshots.get(name) {
+        None => CatalogError::usage(format!("the volume {volume} has no snapshot {name:?}")),
+        Some(_) if record.operation.as_ref().is_some_and(|it| matches!(it.kind, OperationKind::Delete { .. })) => {
+            CatalogError::new(format!("the volume {volume} is being deleted"))
+        }
+        Some(snapshot) if is_finished(snapshot) => return Ok(snapshot),
+        Some(_) => CatalogError::new(format!("the snapshot {volume}@{name} is not finished; try again when it is")),
+    };
+    Err(error.next(format!("snapshot list {volume}")))
+}
+
+pub(super) fn is_finished(snapshot: &Snapshot) -> bool {
+    snapshot.state == SnapshotState::Taken && snapshot.parts.values().all(|part| part.is_ready)
+}
+
+/// A node without a part of the snapshot gets the data from its peer.
+pub(super) fn source_on(snapshot: &Snapshot, node: &str) -> Source {
+    snapshot.parts.get(node).map_or(Source::Peer, |part| Source::Snapshot { disk: part.disk.clone(), bytes: snapshot.size })
+}
+
+pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Result<(), CatalogError> {
+    if operation.nodes.values().any(|progress| progress.source != Source::Peer) {
+        return Ok(());
+    }
+    let nodes = snapshot.parts.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
+    Err(CatalogError::new(format!("the snapshot is only on {nodes}, and none of those nodes can get a copy of the volume")).next("node list"))
+}
+
+/// Checks that a pool on a node can take `bytes` more, and returns its free space after the disks that are still to be built.
+pub(super) fn check_room(catalog: &Catalog, offers: &NodeOffers, (pool, node): (&str, &str), bytes: u64) -> Result<u64, CatalogError> {
+    let offer = offers.get(node).ok_or_else(|| CatalogError::new(format!("{node} is offline")).next("node list"))?;
+    if let Some(objection) = &offer.objection {
+        return Err(objection.clone());
+    }
+    let is_unbuilt = |progress: &Progress| {
+        progress.stage == Stage::Planned && progress.new_disk.as_ref().is_some_and(|disk| disk.pool.as_deref() == Some(pool))
+    };
+    let operations = catalog.volumes.values().filter_map(|volume| volume.operation.as_ref());
+    let promised: u64 = operations.filter(|it| it.nodes.get(node).is_some_and(is_unbuilt)).map(|it| it.size).sum();
+    let (free, percent) = (offer.usage.free.saturating_sub(promised), offer.usage.used_percent);
+    // The metadata takes one bit per 4 KiB for each of four peers, and the disk is rounded up.
+    let needed = bytes + bytes / 8192 + (1 << 20);
+    let message = match offer.usage.is_thin {
+        true if percent >= THIN_PERCENT_MAX => format!("the thin pool {pool} on {node} is {percent}% full"),
+        false if free < needed => {
+            format!("the pool {pool} on {node} has {} free, but {} are needed", format_size(free), format_size(needed))
+        }
+        _ => return Ok(free),
+    };
+    Err(CatalogError::new(message).next("pool list"))
+}
+
+fn new_mount(request: &NewVolume, size: u64, source: Option<&Volume>) -> Result<Option<Mount>, CatalogError> {
+    let Some(directory) = &request.mount else {
+        return if request.fs.is_some() { Err(CatalogError::usage("--fs needs --mount DIR")) } else { Ok(None) };
+    };
+    let directory = mount_point(directory)?;
+    let inherited = source.and_then(|source| source.mount.as_ref()).map(|mount| mount.fs.as_str());
+    let fs = match (request.fs.as_deref(), inherited) {
+        (Some(fs), Some(inherited)) if fs != inherited => {
+            return Err(CatalogError::usage(format!("the snapshot has the file system {inherited}; omit --fs")));
+        }
+        (Some(fs), _) | (None, Some(fs)) => fs,
+        (None, None) if source.is_some() => {
+            return Err(CatalogError::usage("the file system in the snapshot is unknown; add --fs ext4 or --fs xfs"));
+        }
+        (None, None) => "ext4",
+    };
+    if !["ext4", "xfs"].contains(&fs) {
+        return Err(CatalogError::usage(format!("unsupported file system {fs:?}: use ext4 or xfs")));
+    }
+    if fs == "xfs" && source.is_none() && size < XFS_BYTES_MIN {
+        return Err(CatalogError::usage("XFS needs a volume of at least 300 MiB; choose a larger size, or ext4"));
+    }
+    // XFS refuses to mount a clone on the node that has its source mounted, because both have the same UUID.
+    let options = (fs == "xfs" && source.is_some()).then(|| "nouuid".to_owned());
+    let state = if source.is_some() { MountState::Ready } else { MountState::Unformatted };
+    Ok(Some(Mount { directory, fs: fs.into(), options, state, ..Mount::default() }))
+}
+
+/// Checks a mount point, and removes repeated and trailing slashes.
+fn mount_point(text: &str) -> Result<String, CatalogError> {
+    let parts: Vec<&str> = text.split('/').filter(|part| !part.is_empty()).collect();
+    let has_bad_part = parts.iter().any(|part| matches!(*part, "." | "..") || part.len() > 255);
+    if !text.starts_with('/') || text.len() > 1024 || text.contains(char::is_control) || has_bad_part {
+        return Err(CatalogError::usage(format!("invalid mount point {text:?}: expected an absolute path such as /srv/data")));
+    }
+    let directory = format!("/{}", parts.join("/"));
+    if SYSTEM_DIRECTORIES.contains(&directory.as_str()) || matches!(parts.first(), Some(&("dev" | "proc" | "sys"))) {
+        return Err(CatalogError::usage(format!("cannot mount a volume on {directory}: the system needs that directory")));
+    }
+    Ok(directory)
+}
+
+fn check_named_nodes(edit: &Edit<'_>, request: &NewVolume, pool: &str) -> Result<(), CatalogError> {
+    if !request.nodes.is_empty() && (request.nodes.len() != COPIES || BTreeSet::from_iter(&request.nodes).len() != COPIES) {
+        return Err(CatalogError::usage("a volume has two copies, so --nodes needs two different nodes"));
+    }
+    request.nodes.iter().try_for_each(|node| check_node(edit.state, node).and_then(|()| check_pool_on(&edit.catalog, pool, node)))
+}
+
+/// The IP address in the text of a virtual IP, which may end with a prefix length.
+fn ip_of(vip: &str) -> Option<IpAddr> {
+    vip.split('/').next()?.parse().ok()
+}
+
+fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip: &str) -> Result<(), CatalogError> {
+    let parameters = BTreeMap::from([("address".to_owned(), vip.to_owned())]);
+    VipParameters::parse(&parameters).map_err(|error| CatalogError::usage(format!("--vip: {error}")))?;
+    let ip = ip_of(vip);
+    let is_same = |other: &str| ip_of(other) == ip;
+    let volume = edit.catalog.volumes.iter().find(|(_, it)| it.vip.as_deref().is_some_and(is_same)).map(|(name, _)| name.clone());
+    let member = edit.state.members.iter().find(|(_, it)| it.addresses.iter().any(|address| Some(address.ip()) == ip));
+    let service = ["address", "ip"].iter().find_map(|parameter| resources::service_with(configuration, parameter, is_same));
+    match volume.or(service).or(member.map(|(name, _)| name.clone())) {
+        Some(owner) => Err(CatalogError::usage(format!("the address {vip} belongs to {owner} already"))),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the cluster resources of a new volume can be created.
+fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), CatalogError> {
+    let configuration = edit.configuration();
+    let provider = volume_users::providers(&configuration).get(name).map(|it| (*it).to_owned());
+    let user = || volume_users::uses(&configuration).into_iter().find(|it| it.resource == name).map(|it| it.user);
+    if let Some(service) = provider.or_else(user) {
+        let message = format!("the cluster resource {service} refers to a volume {name} already; choose another name, or adopt that volume");
+        return Err(CatalogError::usage(message).next(format!("volume adopt {name}")));
+    }
+    if let Some(vip) = &volume.vip {
+        check_address(edit, &configuration, vip)?;
+    }
+    let mut commands = vec![resources::create_commands(name, volume, COPIES)];
+    if let Some(mount) = &volume.mount {
+        let is_same = |other: &str| other.trim_end_matches('/') == mount.directory;
+        let is_unmounted_rival = |it: &Volume| it.mount.as_ref().is_some_and(|it| is_same(&it.directory));
+        let pending = || edit.catalog.volumes.iter().find(|(_, it)| is_unmounted_rival(it)).map(|(name, _)| name.clone());
+        if let Some(owner) = pending().or_else(|| resources::service_with(&configuration, "directory", is_same)) {
+            return Err(CatalogError::usage(format!("{} is the mount point of {owner} already", mount.directory)));
+        }
+        commands.push(resources::mount_command(name, mount));
+    }
+    let trial = Edit::new(edit.state, edit.now, 0).configure(&commands.join("\n"), "");
+    trial.map_err(|error| CatalogError::usage(format!("cannot create the cluster resources of {name}: {error}")).next("resource list"))
+}
+
+/// Prefers nodes that have the snapshot of a clone, then those with the most free space, then those with the fewest volumes.
+fn choose_nodes(
+    edit: &Edit<'_>,
+    request: &NewVolume,
+    volume: &Volume,
+    snapshot: Option<&Snapshot>,
+    offers: &NodeOffers,
+) -> Result<Vec<String>, CatalogError> {
+    let (catalog, configuration) = (&edit.catalog, edit.configuration());
+    let free_space = |node: &str| {
+        check_node(edit.state, node)?;
+        check_pool_on(catalog, &volume.pool, node)?;
+        if resources::has_flag(&configuration, node, "standby") || edit.state.leaving.contains(node) {
+            return Err(CatalogError::new(format!("{node} is in standby or is leaving the cluster")).next("node list"));
+        }
+        if configuration.options.is_maintained || resources::has_flag(&configuration, node, "maintenance") {
+            return Err(CatalogError::new(format!("{node} is in maintenance, so the cluster starts nothing there")).next("node list"));
+        }
+        check_room(catalog, offers, (&volume.pool, node), volume.size)
+    };
+    if !request.nodes.is_empty() {
+        return request.nodes.iter().map(|node| free_space(node).map(|_| node.clone())).collect();
+    }
+    let (mut candidates, mut objections) = (Vec::new(), Vec::new());
+    for node in configuration.nodes.iter().map(|node| &node.name) {
+        let lacks_snapshot = snapshot.is_some_and(|snapshot| !snapshot.parts.contains_key(node));
+        let volumes = catalog.volumes.values().filter(|it| it.copies.contains_key(node)).count();
+        match free_space(node) {
+            // Small differences in free space are noise, and must not outweigh the number of volumes.
+            Ok(free) => candidates.push((lacks_snapshot, Reverse(free >> 26), volumes, node.clone())),
+            Err(objection) => objections.push(objection),
+        }
+    }
+    candidates.sort();
+    if candidates.len() >= COPIES {
+        return Ok(candidates.into_iter().take(COPIES).map(|(.., node)| node).collect());
+    }
+    let name = &request.name;
+    let Some(next) = objections.first().map(|first| first.next.clone()) else {
+        let message = format!("cannot create {name}: a volume needs two nodes, and the cluster has only one");
+        return Err(CatalogError::new(message).next("cluster token"));
+    };
+    let reasons = objections.iter().map(|it| it.message.as_str()).collect::<Vec<_>>().join("\n");
+    Err(CatalogError { next, ..CatalogError::new(format!("cannot create {name}: fewer than two nodes can take a copy\n{reasons}")) })
+}
+
+/// The next slot whose minor number and port are free on all nodes that replied. The search goes round, so that a new volume does not get
+/// the port of one that a node which is down has not stopped yet.
+fn free_slot(catalog: &Catalog, offers: &NodeOffers) -> Result<u16, CatalogError> {
+    let mut ports: BTreeSet<u16> = offers.values().flat_map(|offer| &offer.ports).copied().collect();
+    let mut minors: BTreeSet<u32> = offers.values().flat_map(|offer| &offer.minors).copied().collect();
+    for volume in catalog.volumes.values() {
+        ports.extend(volume.copies.values().filter_map(|copy| Some(copy.address?.port())).chain([volume.port]));
+        minors.extend(volume.copies.values().map(|copy| copy.minor));
+    }
+    let is_free = |slot: &u16| !ports.contains(&(PORT_BASE + slot)) && !minors.contains(&(MINOR_BASE + u32::from(*slot)));
+    let slot = (0..SLOTS).map(|step| (catalog.next_slot % SLOTS + step) % SLOTS).find(is_free);
+    slot.ok_or_else(|| CatalogError::new("no port from 17000 to 17999 is free on all nodes"))
+}

@@ -1,0 +1,132 @@
+//! A change of the catalog in preparation.
+
+use std::collections::BTreeMap;
+
+use super::transaction::{Transaction, grant_version};
+use super::{Catalog, CatalogError, Disk, DiskId, GrantChange, Tombstone, Volume, placement};
+use crate::configuration::Configuration;
+use crate::report::timeline::StorageKind;
+use crate::state::{ClusterState, Entry, Revision};
+use crate::status::Timestamp;
+use crate::storage::StorageEvent;
+use crate::{commands, effective, limits};
+use shimai_model::text::single_line;
+
+/// A working copy of the catalog, with the changes of grant records and cluster resources that belong to it. All of it is committed
+/// in one log entry, or none of it.
+#[derive(Debug)]
+#[non_exhaustive]
+pub struct Edit<'a> {
+    /// The state that the change is based on. It does not show the change.
+    pub state: &'a ClusterState,
+    /// The catalog with the changes so far.
+    pub catalog: Catalog,
+    /// The wall-clock time of the proposing member.
+    pub now: Timestamp,
+    seed: u64,
+    grants: Vec<(String, u64, GrantChange)>,
+    events: Vec<StorageEvent>,
+    configuration: Option<Configuration>,
+    descriptions: Vec<String>,
+}
+
+impl<'a> Edit<'a> {
+    /// Begins a change. `seed` must be random, because the ids of disks come from it.
+    #[must_use]
+    pub fn new(state: &'a ClusterState, now: Timestamp, seed: u64) -> Self {
+        let (grants, events, descriptions) = (Vec::new(), Vec::new(), Vec::new());
+        Self { state, catalog: state.catalog().clone(), now, seed, grants, events, configuration: None, descriptions }
+    }
+
+    /// The next number of a sequence that does not repeat (SplitMix64).
+    pub fn random(&mut self) -> u64 {
+        self.seed = self.seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
+        let mixed = (self.seed ^ (self.seed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+        let mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
+        mixed ^ (mixed >> 31)
+    }
+
+    /// The volume of that name, for modification.
+    ///
+    /// # Errors
+    /// There is none.
+    pub fn volume(&mut self, name: &str) -> Result<&mut Volume, CatalogError> {
+        self.catalog.volume(name)?;
+        Ok(self.catalog.volumes.get_mut(name).expect("it was just found"))
+    }
+
+    /// A disk with a new id, which no node has built yet.
+    pub fn new_disk(&mut self, volume: &str, pool: &str) -> Disk {
+        Disk { id: DiskId(self.random()), volume: volume.into(), pool: Some(pool.into()), ..Disk::default() }
+    }
+
+    /// Orders a node to delete a disk that the caller has taken out of its record. An adopted disk is only forgotten.
+    pub fn discard(&mut self, node: &str, disk: Disk) {
+        if disk.pool.is_some() {
+            self.catalog.tombstones.insert(disk.id, Tombstone { node: node.into(), disk });
+        }
+    }
+
+    /// Changes a grant record. The whole edit is void if that record changes before it is committed.
+    pub fn change_grant(&mut self, resource: &str, change: GrantChange) {
+        self.grants.push((resource.into(), grant_version(self.state, resource), change));
+    }
+
+    /// The cluster configuration with the changes so far.
+    #[must_use]
+    pub fn configuration(&self) -> Configuration {
+        self.configuration.clone().unwrap_or_else(|| effective::written(self.state))
+    }
+
+    /// Changes the cluster configuration with commands, one per line. `description` appears in `config history`.
+    ///
+    /// # Errors
+    /// A command or the resulting configuration is invalid. The edit is then unchanged.
+    pub fn configure(&mut self, commands: &str, description: &str) -> Result<(), CatalogError> {
+        let before = self.configuration();
+        let change = commands::load(&before, commands).map_err(|error| CatalogError::new(error.source.to_string()))?;
+        limits::check_change(Some(&before), &change.configuration).map_err(|excess| CatalogError::new(excess.to_string()))?;
+        self.configuration = Some(change.configuration);
+        self.descriptions.push(single_line(description));
+        Ok(())
+    }
+
+    /// Adds an event to the timeline.
+    pub fn event(&mut self, kind: StorageKind, subject: &str, node: &str, detail: &str) {
+        self.events.push(StorageEvent::new(kind, self.now, subject, node, detail));
+    }
+
+    /// The log entry that commits the change, proposed by `node`. `None` if nothing has changed.
+    #[must_use]
+    pub fn into_entry(self, id: u64, node: &str) -> Option<Entry> {
+        let (before, after) = (self.state.catalog(), &self.catalog);
+        if before == after && self.grants.is_empty() && self.events.is_empty() && self.configuration.is_none() {
+            return None;
+        }
+        let volumes = changes(&before.volumes, &after.volumes);
+        let moves = |name: &String| placement::differs(before.volumes.get(name), after.volumes.get(name));
+        let added = after.tombstones.iter().filter(|(id, _)| !before.tombstones.contains_key(*id));
+        let transaction = Transaction {
+            id,
+            base: before.version,
+            pools: changes(&before.pools, &after.pools),
+            added_tombstones: added.map(|(_, tombstone)| tombstone.clone()).collect(),
+            removed_tombstones: before.tombstones.keys().filter(|id| !after.tombstones.contains_key(*id)).copied().collect(),
+            next_slot: after.next_slot,
+            changes_placement: !self.grants.is_empty() || volumes.keys().any(moves),
+            volumes,
+            grants: self.grants,
+            events: self.events,
+        };
+        let description = limits::truncate_command(self.descriptions.join("; "));
+        let (from, at) = (self.state.revision(), self.now);
+        let revision = |configuration| (from, Revision { number: 0, at, by: node.into(), description, configuration });
+        Some(transaction.to_entry(node, self.configuration.map(revision)))
+    }
+}
+
+/// The records that differ, with `None` for a removed one.
+fn changes<T: Clone + PartialEq>(before: &BTreeMap<String, T>, after: &BTreeMap<String, T>) -> BTreeMap<String, Option<T>> {
+    let changed = before.keys().chain(after.keys()).filter(|name| before.get(*name) != after.get(*name));
+    changed.map(|name| (name.clone(), after.get(name).cloned())).collect()
+}

@@ -1,0 +1,66 @@
+//! The catalog: the pools, volumes, snapshots and schedules that the cluster log defines.
+//!
+//! The catalog holds the desired state, and each node reconciles its disks towards it.
+//!
+//! ```text
+//! command ─▶ plan (`create`, `change`) ─▶ Operation ─▶ due_steps on each node ─▶ record_step ─▶ advance: commit or undo
+//! ```
+//!
+//! Every decision is a pure function on an [`Edit`], which becomes one log entry (`transaction`).
+//!
+//! Invariants: the catalog names a disk before it exists. A finished disk is written only by its replica. A disk is deleted only
+//! because of a tombstone. Every disk id is in exactly one place. Each operation has one commit point.
+//!
+//! Not here: disks and processes (`daemon`), and proposing entries (`manager`). `docs/dev/volumes.md` has the protocol.
+
+mod advance;
+mod change;
+mod command;
+mod create;
+mod edit;
+mod error;
+pub(crate) mod placement;
+mod resources;
+mod size;
+mod steps;
+pub(crate) mod transaction;
+mod types;
+
+pub use advance::advance;
+pub use change::{plan_delete, plan_grow, plan_replace, plan_rollback, record_adoption};
+pub use command::{
+    NewVolume, PoolCommand, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand, VolumeCommand,
+};
+pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
+pub use edit::Edit;
+pub use error::{CatalogError, check_name};
+pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
+pub use size::{format_size, parse_size};
+pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
+pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, GrantChange, can_apply};
+pub use types::{
+    Catalog, DEFAULT_POOL, Disk, DiskId, Failure, JobKind, Mount, MountState, Operation, OperationKind, Pool, PoolKind,
+    PoolUsage, Progress, SNAPSHOTS_MAX, Schedule, Snapshot, SnapshotPart, SnapshotState, Source, Stage, Tombstone,
+    VOLUMES_MAX, Volume, VolumeCopy,
+};
+
+use crate::state::ClusterState;
+
+/// Whether a node is an active member of the cluster.
+#[must_use]
+pub fn is_online(state: &ClusterState, node: &str) -> bool {
+    state.status.nodes.get(node).is_some_and(|status| status.is_member)
+}
+
+/// The node that holds the grant of a volume, unless its daemon has restarted since it got the grant.
+#[must_use]
+pub fn holder<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
+    let holder = state.grants.record(volume)?.holder.as_ref()?;
+    (state.start_of(&holder.node) == Some(holder.incarnation)).then_some(holder.node.as_str())
+}
+
+/// Whether the copy of a volume on a node has every acknowledged write.
+#[must_use]
+pub fn is_in_sync(state: &ClusterState, volume: &str, node: &str) -> bool {
+    state.grants.record(volume).is_some_and(|record| record.in_sync.contains_key(node))
+}

@@ -1,0 +1,147 @@
+//! One change of the catalog as a log entry, and how every member applies it.
+//!
+//! Released entry types carry the transaction as JSON: a node attribute, or the description of a new configuration if the cluster
+//! resources change too. Applying it is a compare-and-swap without any policy, so a later release can change every decision without
+//! changing the result of an entry.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use serde::{Deserialize, Serialize};
+
+use super::{Catalog, DiskId, Pool, Tombstone, Volume};
+use crate::history::Report;
+use crate::state::{ClusterState, Entry, Revision};
+use crate::storage::StorageEvent;
+
+/// The name of the node attribute that carries a transaction. The attribute is never stored.
+pub const CATALOG_ATTRIBUTE: &str = "#catalog";
+
+/// The version of the catalog's format that this program applies. Release 0.1.0 has level 0.
+pub const CATALOG_LEVEL: u32 = 1;
+
+/// Separates the description of a revision from the transaction. No command can produce it: descriptions have one line.
+const SEPARATOR: &str = "\n#catalog ";
+
+/// The number of transaction ids that are kept. A proposer reads the state long before that many others have committed.
+const RECENT_MAX: usize = 256;
+
+/// A change of a grant record that is committed together with a change of the catalog.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum GrantChange {
+    /// Starts the record again for new disks that were built equal.
+    Seed {
+        /// The new in-sync set.
+        nodes: BTreeSet<String>,
+        /// The current UUID on their disks.
+        generation: u64,
+    },
+    /// Empties the record of a deleted volume.
+    Clear,
+    /// Removes a node from the in-sync set. The record must have no holder, because a holder manages the set itself.
+    Uncount {
+        /// The node to remove.
+        node: String,
+    },
+}
+
+/// The changed records of the catalog, with the versions that the change is based on.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub(crate) struct Transaction {
+    pub(super) id: u64,
+    /// The version of the catalog that the change is based on.
+    pub(super) base: u64,
+    /// The changed pools. `None` removes one.
+    pub(super) pools: BTreeMap<String, Option<Pool>>,
+    /// The changed volumes. `None` removes one.
+    pub(super) volumes: BTreeMap<String, Option<Volume>>,
+    pub(super) added_tombstones: Vec<Tombstone>,
+    pub(super) removed_tombstones: Vec<DiskId>,
+    pub(super) next_slot: u16,
+    pub(super) changes_placement: bool,
+    /// Each resource with the version of its grant record that the change is based on.
+    pub(super) grants: Vec<(String, u64, GrantChange)>,
+    pub(super) events: Vec<StorageEvent>,
+}
+
+/// A new configuration that is committed with a transaction, and the revision that it is based on.
+pub(crate) type NewRevision = (u64, Revision);
+
+impl Transaction {
+    pub(super) fn to_entry(&self, node: &str, revision: Option<NewRevision>) -> Entry {
+        let json = serde_json::to_string(self).expect("its keys are strings");
+        match revision {
+            Some((from, revision)) => {
+                let description = [revision.description.as_str(), &json].join(SEPARATOR);
+                Entry::Configure { from, revision: Revision { description, ..revision } }
+            }
+            None => Entry::Report(Report::Attribute { node: node.into(), name: CATALOG_ATTRIBUTE.into(), value: Some(json) }),
+        }
+    }
+
+    /// The transaction in an entry, and the revision without it. `None` for any other entry.
+    pub(crate) fn from_entry(entry: &Entry) -> Option<(Self, Option<NewRevision>)> {
+        match entry {
+            Entry::Report(Report::Attribute { name, value: Some(json), .. }) if name == CATALOG_ATTRIBUTE => {
+                Some((serde_json::from_str(json).ok()?, None))
+            }
+            Entry::Configure { from, revision } => {
+                let (description, json) = revision.description.split_once(SEPARATOR)?;
+                let transaction = serde_json::from_str(json).ok()?;
+                Some((transaction, Some((*from, Revision { description: description.into(), ..revision.clone() }))))
+            }
+            _ => None,
+        }
+    }
+
+    /// Whether the catalog and the grant records still have the versions that the change is based on.
+    pub(crate) fn fits(&self, state: &ClusterState) -> bool {
+        let is_current = |(resource, version, _): &(String, u64, GrantChange)| *version == grant_version(state, resource);
+        self.base == state.catalog().version && self.grants.iter().all(is_current)
+    }
+
+    /// Applies a transaction that [`fits`](Self::fits).
+    pub(crate) fn apply(self, state: &mut ClusterState) {
+        for (resource, _, change) in &self.grants {
+            let members = &state.members;
+            state.grants.change(resource, change, |node| members.get(node)?.incarnation);
+        }
+        self.events.iter().for_each(|event| state.timeline.add_storage(event));
+        let catalog: &mut Catalog = state.grants.catalog_mut();
+        catalog.version += 1;
+        catalog.placement_version += u64::from(self.changes_placement);
+        catalog.next_slot = self.next_slot;
+        catalog.recent.push_back(self.id);
+        if catalog.recent.len() > RECENT_MAX {
+            catalog.recent.pop_front();
+        }
+        update(&mut catalog.pools, self.pools);
+        update(&mut catalog.volumes, self.volumes);
+        catalog.tombstones.retain(|id, _| !self.removed_tombstones.contains(id));
+        catalog.tombstones.extend(self.added_tombstones.into_iter().map(|tombstone| (tombstone.disk.id, tombstone)));
+    }
+}
+
+/// Whether an entry from [`Edit::into_entry`](super::Edit::into_entry) would take effect in this state. Versions only grow, so an entry
+/// that does not has either been applied already or never will be.
+#[must_use]
+pub fn can_apply(state: &ClusterState, entry: &Entry) -> bool {
+    Transaction::from_entry(entry).is_some_and(|(transaction, revision)| {
+        transaction.fits(state) && revision.is_none_or(|(from, _)| from == state.revision())
+    })
+}
+
+pub(super) fn grant_version(state: &ClusterState, resource: &str) -> u64 {
+    state.grants.record(resource).map_or(0, |record| record.version)
+}
+
+fn update<T>(records: &mut BTreeMap<String, T>, changes: BTreeMap<String, Option<T>>) {
+    for (name, record) in changes {
+        match record {
+            Some(record) => records.insert(name, record),
+            None => records.remove(&name),
+        };
+    }
+}

@@ -1,0 +1,165 @@
+//! Commits changes of the catalog of pools and volumes, each exactly once.
+//!
+//! Not here: the decisions and the format of the entries (`cluster::catalog`).
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use rustls::{ClientConfig, ServerConfig};
+use tokio::time::{Instant, sleep, timeout};
+
+use super::Manager;
+use super::consensus::{CallError, ProposeError};
+use super::member::message::ROLLOUT;
+use super::status::now;
+use crate::Boxed;
+use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, can_apply};
+use shimai_cluster::state::{ClusterState, Entry};
+use shimai_io::random::random_u64;
+
+/// The body of a [`ROLLOUT`] call that a daemon answers with its [`CATALOG_LEVEL`] in decimal. Release 0.1.0 refuses the call.
+pub const CATALOG_LEVEL_REQUEST: &str = "catalog-level";
+
+/// How long a member may take to reply with its level.
+const LEVEL_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// No new attempt begins after this time. It covers a few elections.
+const UPDATE_WINDOW: Duration = Duration::from_secs(35);
+
+/// How long a change waits for quorum, which is absent for a moment during an election and after a start.
+const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// How long this member may take to apply an entry that the leader has applied.
+const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(1);
+
+const RETRY_DELAY: Duration = Duration::from_millis(50);
+
+type Change<'a> = &'a mut (dyn FnMut(&mut Edit<'_>) -> Result<(), CatalogError> + Send);
+
+impl Manager {
+    /// Runs `change` on the latest state, and commits the result exactly once. After a conflict with another change, it runs `change`
+    /// again on the newer state. Returns when this member has applied the result.
+    ///
+    /// # Errors
+    /// `change` has failed, there is no quorum, or a member does not support the catalog. The message says so if the outcome is unknown.
+    pub async fn update_catalog<T: Send>(
+        &self,
+        mut change: impl FnMut(&mut Edit<'_>) -> Result<T, CatalogError> + Send,
+    ) -> Result<T, CatalogError> {
+        let mut value = None;
+        let mut run = |edit: &mut Edit<'_>| change(edit).map(|result| value = Some(result));
+        self.update_catalog_boxed(&mut run).await?;
+        Ok(value.expect("the change has succeeded"))
+    }
+
+    fn update_catalog_boxed<'a>(&'a self, change: Change<'a>) -> Boxed<'a, Result<(), CatalogError>> {
+        Box::pin(async move {
+            let _turn = self.catalog_turn.lock().await;
+            let deadline = Instant::now() + UPDATE_WINDOW;
+            let random = || random_u64().map_err(|error| CatalogError::new(format!("cannot get random bytes: {error}")));
+            while Instant::now() < deadline {
+                let (state, id) = (self.wait_for_current_state().await?, random()?);
+                let mut edit = Edit::new(&state, now(), random()?);
+                change(&mut edit)?;
+                let Some(entry) = edit.into_entry(id, self.consensus.node()) else { return Ok(()) };
+                self.check_members_support_catalog(&state).await?;
+                if self.propose_transaction(&entry, deadline).await?.catalog().has_applied(id) {
+                    return Ok(());
+                }
+            }
+            Err(CatalogError::new("other changes of pools and volumes kept conflicting with this one; try again"))
+        })
+    }
+
+    /// Proposes an entry until the local state shows that it was applied or never will be, and returns that state.
+    async fn propose_transaction(&self, entry: &Entry, deadline: Instant) -> Result<Arc<ClusterState>, CatalogError> {
+        let mut may_be_written = false;
+        loop {
+            match self.consensus.propose(entry.clone()).await {
+                Ok(_) | Err(ProposeError::Unknown(_)) => may_be_written = true,
+                Err(_) if !may_be_written => return Err(no_quorum()),
+                Err(_) => {}
+            }
+            let mut states = self.consensus.state();
+            let _ = timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|state| !can_apply(state, entry)).await.is_ok() }).await;
+            let state = self.consensus.latest();
+            if !can_apply(&state, entry) {
+                return Ok(state);
+            }
+            if Instant::now() >= deadline {
+                let error = ProposeError::Unknown("this node has lost its leader".into());
+                return Err(CatalogError::new(error.to_string()).next("quorum status"));
+            }
+        }
+    }
+
+    /// The cluster state, if this member has quorum and has applied the start of its own daemon. Otherwise the state may be an old one
+    /// that was replayed from the local log.
+    #[must_use]
+    pub fn current_state(&self) -> Option<Arc<ClusterState>> {
+        let (state, has_quorum) = (self.consensus.latest(), *self.consensus.has_quorum().borrow());
+        (has_quorum && state.start_of(self.consensus.node()) == Some(self.consensus.incarnation())).then_some(state)
+    }
+
+    async fn wait_for_current_state(&self) -> Result<Arc<ClusterState>, CatalogError> {
+        let deadline = Instant::now() + QUORUM_TIMEOUT;
+        loop {
+            match self.current_state() {
+                Some(state) => return Ok(state),
+                None if Instant::now() >= deadline => return Err(no_quorum()),
+                None => sleep(RETRY_DELAY).await,
+            }
+        }
+    }
+
+    /// Returns the current state if the catalog can be changed. A command calls this before it asks other nodes about their disks.
+    ///
+    /// # Errors
+    /// There is no quorum, or a member does not support the catalog.
+    pub async fn writable_state(&self) -> Result<Arc<ClusterState>, CatalogError> {
+        self.writable_state_boxed().await
+    }
+
+    fn writable_state_boxed(&self) -> Boxed<'_, Result<Arc<ClusterState>, CatalogError>> {
+        Box::pin(async move {
+            let state = self.wait_for_current_state().await?;
+            self.check_members_support_catalog(&state).await?;
+            Ok(state)
+        })
+    }
+
+    /// Asks every member for its level before the first transaction. After that one, the handshake refuses older programs.
+    async fn check_members_support_catalog(&self, state: &ClusterState) -> Result<(), CatalogError> {
+        if state.catalog().version > 0 {
+            return Ok(());
+        }
+        let (mut outdated, mut silent) = (Vec::new(), Vec::new());
+        for member in state.members.keys().map(String::as_str).filter(|member| *member != self.consensus.node()) {
+            match self.consensus.call(member, ROLLOUT, CATALOG_LEVEL_REQUEST.into(), LEVEL_TIMEOUT).await {
+                Ok(reply) if serde_json::from_slice::<u32>(&reply).is_ok_and(|level| level >= CATALOG_LEVEL) => {}
+                Ok(_) | Err(CallError::Failed { .. }) => outdated.push(member),
+                Err(_) => silent.push(member),
+            }
+        }
+        let message = match (outdated.join(", "), silent.join(", ")) {
+            (nodes, _) if !nodes.is_empty() => format!("pools and volumes need a newer shimai on {nodes}; upgrade there first"),
+            (_, nodes) if !nodes.is_empty() => {
+                format!("the first pool or volume needs the version of every member, but there is no reply from {nodes}; start shimaid there")
+            }
+            _ => return Ok(()),
+        };
+        Err(CatalogError::new(message).next("cluster status"))
+    }
+
+    /// The TLS configurations with this member's certificate. The server's also accepts a client without a certificate, so the caller must
+    /// check the peer's name.
+    #[must_use]
+    pub fn member_tls(&self) -> (Arc<ClientConfig>, Arc<ServerConfig>) {
+        let tls = self.consensus.inner().tls();
+        (tls.client, tls.server)
+    }
+}
+
+fn no_quorum() -> CatalogError {
+    CatalogError::new("this partition has no quorum, so it cannot make changes").next("quorum status")
+}
