@@ -8,6 +8,7 @@ use crate::control::Request;
 
 const FORCE: &str = "added-force";
 const FULL: &str = "added-full";
+const KEEP: &str = "added-keep";
 const WAIT: &str = "added-wait";
 
 /// A `--force` flag with this help.
@@ -37,12 +38,19 @@ pub(super) fn full_status() -> Arg {
     Arg::new(FULL).long("full").action(ArgAction::SetTrue).help(help)
 }
 
+/// `backup --keep`.
+pub(super) fn keep_backups() -> Arg {
+    let help = "Keep at least the newest N backups: start a new chain after N, and delete older chains";
+    Arg::new(KEEP).long("keep").value_name("N").value_parser(clap::value_parser!(u32).range(1..)).help(help)
+}
+
 /// The values of these flags.
 #[derive(Clone, Debug, Default)]
 pub(super) struct AddedOptions {
     force: bool,
     wait: bool,
     pub(super) full: bool,
+    pub(super) keep_backups: Option<u32>,
 }
 
 impl AddedOptions {
@@ -56,7 +64,8 @@ impl AddedOptions {
 impl FromArgMatches for AddedOptions {
     fn from_arg_matches(matches: &ArgMatches) -> Result<Self, clap::Error> {
         let is_set = |id| matches.subcommand().is_some_and(|(_, it)| matches!(it.try_get_one(id), Ok(Some(&true))));
-        Ok(Self { force: is_set(FORCE), wait: is_set(WAIT), full: is_set(FULL) })
+        let keep_backups = matches.subcommand().and_then(|(_, it)| it.try_get_one::<u32>(KEEP).ok()?.copied());
+        Ok(Self { force: is_set(FORCE), wait: is_set(WAIT), full: is_set(FULL), keep_backups })
     }
 
     fn update_from_arg_matches(&mut self, matches: &ArgMatches) -> Result<(), clap::Error> {

@@ -258,3 +258,36 @@ fn a_disk_that_is_put_back_to_an_earlier_state_has_no_checkpoints() {
         assert_eq!(checkpoints(&cluster.b, "list").is_empty(), is_restored);
     }
 }
+
+#[test]
+fn keep_deletes_only_whole_old_chains_and_restore_takes_the_same_directory() {
+    let cluster = Cluster::with_primary(Options::default());
+    let (node, scratch) = (&cluster.a, cluster.scratch());
+    let directory = scratch.to_str().unwrap();
+    let kept = || (1..=9).filter(|number| file(&cluster, *number, 0).exists()).collect::<Vec<_>>();
+    let rounds: [(&str, &[usize]); 5] = [
+        ("full", &[1]),
+        ("incremental", &[1, 2]),
+        ("full", &[1, 2, 3]),
+        ("incremental", &[3, 4]),
+        ("full", &[3, 4, 5]),
+    ];
+    for (byte, (kind, expected)) in (1..).zip(rounds) {
+        qemu_io(&node.nbd_uri(0), &[&format!("write -P {byte} 0 4k")]);
+        let output = node.ok(&["backup", "--keep", "2", RESOURCE, directory]);
+        assert!(output.contains(&format!(": {kind}, ")), "{output}");
+        assert_eq!(kept(), expected);
+    }
+    assert_eq!(read_by_qemu(&cluster, 4, 0)[0], 4);
+
+    qemu_io(&node.nbd_uri(0), &["write -P 9 0 4k"]);
+    node.wait("it is closed", LONG, |status| !status.volumes[0].open);
+    node.ok(&["restore", "--yes", RESOURCE, directory]);
+    assert_eq!(contents(node)[0], 5);
+
+    // A backup with a foreign file stays, and so does the backup that it depends on.
+    fs::write(format!("{}/notes", backup_dir(&cluster, 4)), "mine").unwrap();
+    let refused = node.shimai(&["backup", "--keep", "2", RESOURCE, directory]);
+    assert!(refused.err.contains("files that are not part of a backup"), "{refused:?}");
+    assert_eq!(kept(), [3, 4, 5, 6]);
+}

@@ -10,6 +10,7 @@ use nix::fcntl::{Flock, FlockArg};
 
 use super::pipeline::Pipeline;
 use super::qcow2::{CLUSTER_BYTES, ImageLabel, Writer};
+use super::retention::{chain_length, delete_old_backups};
 use super::{Backup, BackupDirectory, CheckpointCommand, CheckpointName, file_name, send_request, status};
 use crate::cli::arguments::Common;
 use crate::cli::nbd::{Connection, ExportAddress};
@@ -41,7 +42,11 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     let (number, resource) = (backup_dir.last_number()? + 1, || status.name.clone());
     let last = (number > 1).then(|| last_checkpoint(common, &status, &backup_dir, number - 1)).transpose();
     let last = last.inspect_err(|why| remark!("{}: taking a full backup: {why:#}", status.name)).unwrap_or(None);
-    let parent = last.filter(|_| !options.full);
+    let keep = common.added.keep_backups;
+    // A chain can only be deleted whole, so it must end.
+    let is_chain_full =
+        keep.is_some_and(|keep| chain_length(&backup_dir, number - 1).is_ok_and(|length| length >= keep));
+    let parent = last.filter(|_| !options.full && !is_chain_full);
     let (named, started) =
         (|name: String| CheckpointName { resource: resource(), name }, backup_dir.0.join("last-begun"));
     if let Some(killed) =
@@ -68,6 +73,13 @@ pub(in crate::cli) fn backup(common: &Common, options: &Backup) -> Result<u8> {
     }
     let kind = if parent.is_some() { "incremental" } else { "full" };
     tell!("{}: {kind}, {} KiB read", backup_dir.backup_dir(number).display(), written? >> 10);
+    if let Some(keep) = keep {
+        let deleted =
+            delete_old_backups(&backup_dir, keep).context("the backup is complete, but old ones were not deleted")?;
+        if deleted > 0 {
+            tell!("{}: old backups deleted: {deleted}", status.name);
+        }
+    }
     Ok(0)
 }
 

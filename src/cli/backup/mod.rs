@@ -12,6 +12,7 @@ mod create;
 mod pipeline;
 pub mod qcow2;
 mod restore;
+mod retention;
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -33,6 +34,7 @@ pub use self::{BackupCommand as Backups, CheckpointCommand as Checkpoint, Checkp
 #[derive(Clone, Debug, Subcommand)]
 pub enum BackupCommand {
     /// Take a full or incremental backup of all volumes, preferably on the Secondary
+    #[command(arg = super::added_options::keep_backups())]
     Backup(Backup),
     /// Overwrite the volumes with a backup; run it on the Primary
     Restore(Restore),
@@ -61,7 +63,7 @@ pub struct Backup {
 pub struct Restore {
     /// The resource to overwrite
     pub resource: String,
-    /// DIRECTORY/RESOURCE/NUMBER, or DIRECTORY/RESOURCE for the latest backup
+    /// DIRECTORY or DIRECTORY/RESOURCE for the latest backup, or DIRECTORY/RESOURCE/NUMBER
     pub backup: PathBuf,
     /// Do not ask for confirmation
     #[arg(long, short = 'y')]

@@ -2,6 +2,7 @@
 //! the Primary's export, which updates both disks.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 
 use anyhow::{Context, Result, ensure};
 
@@ -22,12 +23,18 @@ const WRITES_IN_FLIGHT_MAX: u64 = 32;
 
 pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> {
     let path = options.backup.canonicalize().with_context(|| options.backup.display().to_string())?;
+    let path = resource_directory(path, &options.resource);
     let (backup_dir, number) = match BackupDirectory(path.clone()).last_number()? {
         0 => (BackupDirectory(path.with_file_name("")), path.file_name().and_then(|name| name.to_str()?.parse().ok())),
         last => (BackupDirectory(path.clone()), Some(last)),
     };
-    let number = number
-        .with_context(|| format!("{} is neither DIRECTORY/RESOURCE nor DIRECTORY/RESOURCE/NUMBER", path.display()))?;
+    let number = number.with_context(|| {
+        format!(
+            "{} has no backup of {}; give the DIRECTORY of `backup`, DIRECTORY/RESOURCE or DIRECTORY/RESOURCE/NUMBER",
+            path.display(),
+            options.resource
+        )
+    })?;
     let mut chains = backup_dir.chains(number)?;
     let checkpoint = chains[0].1[0].1.label.checkpoint;
     let (name, backup) = (
@@ -66,6 +73,12 @@ pub(in crate::cli) fn restore(common: &Common, options: &Restore) -> Result<u8> 
     report_to_timeline(common, name, "done", &backup);
     tell!("{name} was restored from {backup}");
     Ok(0)
+}
+
+/// Returns `path/resource` if that has backups, which means that `path` was given to `backup`. Otherwise returns `path`.
+fn resource_directory(path: PathBuf, resource: &str) -> PathBuf {
+    let inner = BackupDirectory(path.join(resource));
+    if inner.last_number().is_ok_and(|last| last > 0) { inner.0 } else { path }
 }
 
 fn report_to_timeline(common: &Common, name: &str, outcome: &str, detail: &str) {
