@@ -48,6 +48,7 @@ mod node_ids;
 mod open_ports;
 mod operate;
 mod options;
+mod pools;
 mod promote_alone;
 mod query;
 mod resource_locks;

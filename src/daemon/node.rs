@@ -60,6 +60,7 @@ pub(super) struct Node {
     pub(super) resource_locks: ResourceLocks,
     pub(super) collector: StatusCollector,
     pub(super) nbd_ports: NbdPorts,
+    pub(super) pool_usage: super::pools::UsageCache,
     pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
     /// The port that serves all resources by export name.
     pub(super) shared_port: Option<SocketAddr>,
@@ -104,6 +105,7 @@ impl Node {
             resource_locks: ResourceLocks::default(),
             collector: StatusCollector::default(),
             nbd_ports: NbdPorts::default(),
+            pool_usage: super::pools::UsageCache::default(),
             storage_reports: Arc::default(),
             shared_port: None,
             starting: tokio::sync::RwLock::default(),

@@ -42,6 +42,7 @@ pub mod priority_thread;
 pub mod process;
 pub mod random;
 pub mod raw_socket;
+pub mod reflink;
 pub mod ring;
 pub mod store_identity;
 pub mod tcp;

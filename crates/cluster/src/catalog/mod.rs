@@ -20,7 +20,9 @@ mod create;
 mod edit;
 mod error;
 pub(crate) mod placement;
+mod pools;
 mod resources;
+mod schedules;
 mod size;
 mod steps;
 pub(crate) mod transaction;
@@ -34,7 +36,12 @@ pub use command::{
 pub use create::{NodeOffer, NodeOffers, Origin, check_new_volume, plan_create};
 pub use edit::Edit;
 pub use error::{CatalogError, check_name};
+pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
+pub use schedules::{
+    claim_job, claimed_by, delete_schedule, expired_snapshots, finish_job, job_name, job_runner, new_schedule, next_job,
+    set_schedule,
+};
 pub use size::{format_size, parse_size};
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, GrantChange, can_apply};

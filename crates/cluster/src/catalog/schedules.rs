@@ -1,0 +1,320 @@
+//! Schedules: when a volume's snapshots, backups and verify runs are due, and which node runs them.
+//!
+//! Runs are due at whole intervals after the schedule's creation, so they do not drift, and missed runs collapse into
+//! one. A node claims a run in a transaction, so only one node starts it. The claim of a daemon that has stopped is
+//! void, and its run is due again.
+
+use super::{CatalogError, Edit, JobKind, Schedule, SnapshotState, Volume, holder, is_online};
+use crate::report::timeline::StorageKind;
+use crate::state::ClusterState;
+use crate::status::Timestamp;
+use shimai_model::member::Incarnation;
+use shimai_model::text::single_line;
+
+/// The longest interval: a leap year.
+const INTERVAL_SECONDS_MAX: u64 = 366 * 24 * 3600;
+/// The number of scheduled snapshots that are kept without `--keep`.
+const SNAPSHOTS_KEPT_DEFAULT: u32 = 24;
+/// The largest `--keep` for snapshots. A volume can have 64, and the oldest is deleted after the new one is taken.
+const SNAPSHOTS_KEPT_MAX: u32 = 63;
+/// The largest `--keep` for backups. A restore opens every file of a chain.
+const BACKUPS_KEPT_MAX: u32 = 1000;
+/// The number of characters of an error that are stored in the log.
+const ERROR_CHARACTERS_MAX: usize = 500;
+
+/// The name of a job on the command line.
+#[must_use]
+pub fn job_name(job: JobKind) -> &'static str {
+    match job {
+        JobKind::Snapshot => "snapshot",
+        JobKind::Backup => "backup",
+        JobKind::Verify => "verify",
+    }
+}
+
+/// Checks the arguments of `schedule create`, and returns the schedule with its defaults filled in.
+///
+/// # Errors
+/// An argument is out of range, missing, or does not apply to the job.
+pub fn new_schedule(
+    job: JobKind,
+    every_seconds: u64,
+    keep: Option<u32>,
+    directory: Option<String>,
+) -> Result<Schedule, CatalogError> {
+    let refuse = |message: &str| Err(CatalogError::usage(message));
+    if !(1..=INTERVAL_SECONDS_MAX).contains(&every_seconds) {
+        return refuse("--every must be between 1 second and 366 days");
+    }
+    let keep_max = if job == JobKind::Snapshot { SNAPSHOTS_KEPT_MAX } else { BACKUPS_KEPT_MAX };
+    match (job, keep, &directory) {
+        (JobKind::Verify, Some(_), _) => refuse("--keep applies only to snapshots and backups"),
+        (_, Some(keep), _) if !(1..=keep_max).contains(&keep) => {
+            refuse(&format!("--keep must be between 1 and {keep_max}"))
+        }
+        (JobKind::Snapshot | JobKind::Verify, _, Some(_)) => refuse("--to applies only to backups"),
+        (JobKind::Backup, _, None) => refuse("a backup schedule needs --to DIRECTORY"),
+        (_, _, Some(path)) if !path.starts_with('/') || path.contains(char::is_control) || path.len() > 1024 => {
+            refuse("--to needs an absolute path of at most 1024 bytes, without control characters")
+        }
+        _ => {
+            let keep = keep.or((job == JobKind::Snapshot).then_some(SNAPSHOTS_KEPT_DEFAULT));
+            Ok(Schedule { every_seconds, keep, directory, ..Schedule::default() })
+        }
+    }
+}
+
+/// Adds a schedule to a volume. If the job has one, only its settings are replaced, and the result is true.
+///
+/// # Errors
+/// There is no such volume.
+pub fn set_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind, new: &Schedule) -> Result<bool, CatalogError> {
+    let created = edit.now;
+    let schedules = &mut edit.volume(volume)?.schedules;
+    let existed = schedules.contains_key(&job);
+    let schedule = schedules.entry(job).or_insert_with(|| Schedule { created, ..Schedule::default() });
+    (schedule.every_seconds, schedule.keep) = (new.every_seconds, new.keep);
+    schedule.directory.clone_from(&new.directory);
+    Ok(existed)
+}
+
+/// Removes a schedule. Its snapshots and backups stay.
+///
+/// # Errors
+/// There is no such volume or schedule.
+pub fn delete_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind) -> Result<(), CatalogError> {
+    let missing = || CatalogError::usage(format!("{volume} has no {} schedule", job_name(job))).next("schedule list");
+    edit.volume(volume)?.schedules.remove(&job).map(drop).ok_or_else(missing)
+}
+
+/// The node that runs a volume's jobs: an in-sync Secondary if there is one, else the Primary. `None` while the volume
+/// has no Primary.
+#[must_use]
+pub fn job_runner<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
+    let primary = holder(state, volume).filter(|node| is_online(state, node))?;
+    let mut in_sync = state.grants.record(volume)?.in_sync.iter();
+    let secondary = in_sync.find(|(node, incarnation)| *node != primary && is_running(state, node, **incarnation));
+    Some(secondary.map_or(primary, |(node, _)| node.as_str()))
+}
+
+fn is_running(state: &ClusterState, node: &str, incarnation: Incarnation) -> bool {
+    is_online(state, node) && state.start_of(node) == Some(incarnation)
+}
+
+/// The node whose running daemon has claimed the schedule's current run.
+#[must_use]
+pub fn claimed_by<'a>(state: &ClusterState, schedule: &'a Schedule) -> Option<&'a str> {
+    let (node, incarnation) = schedule.running_on.as_ref()?;
+    is_running(state, node, *incarnation).then_some(node.as_str())
+}
+
+/// The time at which a schedule's next run is due. It is in the past if a run was missed or interrupted.
+fn due_time(schedule: &Schedule, now: Timestamp) -> Timestamp {
+    let (every, created) = (schedule.every_seconds.max(1), schedule.created.0);
+    let last = schedule.last_start.unwrap_or(schedule.created).0;
+    // A start far in the future was recorded with a wrong clock, and must not suspend the schedule until then.
+    if schedule.running_on.is_some() || last > now.0.saturating_add(every.max(60)) {
+        return Timestamp(last.min(now.0));
+    }
+    let elapsed = (i128::from(last) - i128::from(created)).rem_euclid(every.into()) as u64;
+    Timestamp(last.saturating_add(every - elapsed))
+}
+
+/// The job of a volume that `node` has to start next, with its due time. `None` until the state changes if there is none.
+#[must_use]
+pub fn next_job(state: &ClusterState, volume: &str, node: &str, now: Timestamp) -> Option<(Timestamp, JobKind)> {
+    let record = state.catalog().volumes.get(volume).filter(|it| it.operation.is_none() && !it.needs_resize)?;
+    let runner = job_runner(state, volume).filter(|runner| *runner == node)?;
+    let is_claimed = |job| record.schedules.get(&job).is_some_and(|it| claimed_by(state, it).is_some());
+    let may_start = |job: &JobKind| match job {
+        // Verify needs a peer, and the Primary is the runner only if there is none.
+        JobKind::Verify => !is_claimed(JobKind::Verify) && holder(state, volume) != Some(runner),
+        // Both can need the checkpoint image, of which a volume has one.
+        JobKind::Snapshot | JobKind::Backup => {
+            !is_claimed(JobKind::Snapshot) && !is_claimed(JobKind::Backup) && !has_unfinished_snapshot(record)
+        }
+    };
+    record.schedules.iter().filter(|(job, _)| may_start(job)).map(|(job, it)| (due_time(it, now), *job)).min()
+}
+
+fn has_unfinished_snapshot(volume: &Volume) -> bool {
+    volume.snapshots.values().any(|it| it.state != SnapshotState::Taken || it.parts.values().any(|part| !part.is_ready))
+}
+
+/// Claims the next job of a volume for `node`, if one is due.
+pub fn claim_job(edit: &mut Edit<'_>, volume: &str, node: &str) {
+    let now = edit.now;
+    let Some((_, job)) = next_job(edit.state, volume, node, now).filter(|(due, _)| *due <= now) else { return };
+    let incarnation = edit.state.start_of(node);
+    if let Some(schedule) = edit.catalog.volumes.get_mut(volume).and_then(|it| it.schedules.get_mut(&job)) {
+        schedule.last_start = Some(now);
+        schedule.running_on = incarnation.map(|incarnation| (node.to_owned(), incarnation));
+    }
+}
+
+/// Records the result of a run and releases its claim, unless `node` no longer has the claim.
+pub fn finish_job(edit: &mut Edit<'_>, volume: &str, job: JobKind, node: &str, result: &Result<String, String>) {
+    let Some(schedule) = edit.catalog.volumes.get_mut(volume).and_then(|it| it.schedules.get_mut(&job)) else { return };
+    if schedule.running_on.take_if(|(runner, _)| runner.as_str() == node).is_none() {
+        return;
+    }
+    let (Ok(text) | Err(text)) = result;
+    let detail: String = single_line(text).chars().take(ERROR_CHARACTERS_MAX).collect();
+    schedule.last_error = result.is_err().then(|| detail.clone());
+    if result.is_ok() {
+        schedule.last_success = Some(edit.now);
+    }
+    // Snapshots and verify runs have timeline events of their own.
+    if job == JobKind::Backup {
+        let kind = if result.is_ok() { StorageKind::BackupFinished } else { StorageKind::BackupFailed };
+        edit.event(kind, volume, node, &detail);
+    }
+}
+
+/// The names of a volume's scheduled snapshots beyond the newest `keep`, oldest first.
+#[must_use]
+pub fn expired_snapshots(volume: &Volume, keep: u32) -> Vec<String> {
+    let scheduled = volume.snapshots.iter().filter(|(_, it)| it.is_scheduled && it.state == SnapshotState::Taken);
+    let mut scheduled: Vec<(Timestamp, &String)> = scheduled.map(|(name, it)| (it.at, name)).collect();
+    scheduled.sort_unstable();
+    scheduled.truncate(scheduled.len().saturating_sub(keep as usize));
+    scheduled.into_iter().map(|(_, name)| name.clone()).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeMap;
+
+    use super::*;
+    use crate::catalog::{GrantChange, Operation, Snapshot};
+    use crate::grants::{GrantEntry, Grantee};
+    use crate::state::{Entry, LeaderId, Member, MemberKind};
+
+    const CREATED: u64 = 1000;
+
+    fn change(state: &mut ClusterState, now: u64, change: impl FnOnce(&mut Edit<'_>)) {
+        let mut edit = Edit::new(state, Timestamp(now), now);
+        change(&mut edit);
+        if let Some(entry) = edit.into_entry(state.catalog().version + 1, "a") {
+            state.apply(LeaderId::default(), &entry).unwrap();
+        }
+    }
+
+    /// A volume `data` that is Primary on `a` and in sync on `b`, with each job due every 100 seconds.
+    fn cluster(jobs: &[JobKind]) -> ClusterState {
+        let (mut state, incarnation) = (ClusterState::default(), Incarnation { counter: 1, random: 1 });
+        for (number, node) in (1..).zip(["a", "b", "c"]) {
+            let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
+            let member = Member { number, kind, addresses, fingerprint, incarnation: Some(incarnation) };
+            state.members.insert(node.into(), member);
+            state.status.nodes.entry(node.into()).or_default().is_member = true;
+        }
+        change(&mut state, CREATED, |edit| {
+            edit.catalog.volumes.insert("data".into(), Volume::default());
+            edit.change_grant("data", GrantChange::Seed { nodes: ["a".into(), "b".into()].into(), generation: 0x100 });
+            for job in jobs {
+                set_schedule(edit, "data", *job, &Schedule { every_seconds: 100, ..Schedule::default() }).unwrap();
+            }
+        });
+        let (grantee, after) = (Grantee { node: "a".into(), incarnation }, state.grants.record("data").unwrap().epoch);
+        let entry = GrantEntry::Grant { grantee, after, generations: BTreeMap::from([(0, 0x200)]), judged: None };
+        state.apply(LeaderId::default(), &Entry::Grant { resource: "data".into(), entry }).unwrap();
+        state
+    }
+
+    fn next(state: &ClusterState, node: &str, now: u64) -> Option<(u64, JobKind)> {
+        next_job(state, "data", node, Timestamp(now)).map(|(due, job)| (due.0, job))
+    }
+
+    fn schedule(state: &ClusterState, job: JobKind) -> &Schedule {
+        &state.catalog().volumes["data"].schedules[&job]
+    }
+
+    fn claim_on_all(state: &mut ClusterState, now: u64) {
+        for node in ["a", "b", "c"] {
+            change(state, now, |edit| claim_job(edit, "data", node));
+        }
+    }
+
+    #[test]
+    fn run_is_claimed_once_by_the_secondary_and_missed_runs_collapse() {
+        let mut state = cluster(&[JobKind::Backup]);
+        claim_on_all(&mut state, 1099);
+        assert_eq!((next(&state, "a", 1099), next(&state, "b", 1099)), (None, Some((1100, JobKind::Backup))));
+        claim_on_all(&mut state, 1450);
+        assert_eq!(claimed_by(&state, schedule(&state, JobKind::Backup)), Some("b"));
+        assert_eq!(next(&state, "b", 9999), None);
+        change(&mut state, 1460, |edit| finish_job(edit, "data", JobKind::Backup, "b", &Ok("done".into())));
+        assert_eq!(schedule(&state, JobKind::Backup).last_success, Some(Timestamp(1460)));
+        assert_eq!(next(&state, "b", 1460), Some((1500, JobKind::Backup)));
+    }
+
+    #[test]
+    fn run_of_a_restarted_daemon_moves_to_the_primary_and_its_late_result_is_ignored() {
+        let mut state = cluster(&[JobKind::Backup]);
+        claim_on_all(&mut state, 1100);
+        state.members.get_mut("b").unwrap().incarnation = Some(Incarnation { counter: 2, random: 1 });
+        claim_on_all(&mut state, 1110);
+        change(&mut state, 1120, |edit| finish_job(edit, "data", JobKind::Backup, "b", &Ok("late".into())));
+        assert_eq!(claimed_by(&state, schedule(&state, JobKind::Backup)), Some("a"));
+        change(&mut state, 1130, |edit| finish_job(edit, "data", JobKind::Backup, "a", &Err("é\n".repeat(900))));
+        let Schedule { last_success, last_error, .. } = schedule(&state, JobKind::Backup).clone();
+        assert_eq!((last_success, last_error.unwrap().chars().count()), (None, ERROR_CHARACTERS_MAX));
+    }
+
+    #[test]
+    fn jobs_wait_for_operations_for_each_other_and_for_a_peer() {
+        let mut state = cluster(&[JobKind::Snapshot, JobKind::Backup, JobKind::Verify]);
+        change(&mut state, 1050, |edit| edit.volume("data").unwrap().operation = Some(Operation::default()));
+        assert_eq!(next(&state, "b", 1100), None);
+        change(&mut state, 1050, |edit| edit.volume("data").unwrap().operation = None);
+        claim_on_all(&mut state, 1100);
+        assert_eq!(next(&state, "b", 1100), Some((1100, JobKind::Verify)));
+        change(&mut state, 1300, |edit| finish_job(edit, "data", JobKind::Snapshot, "b", &Ok(String::new())));
+        assert_eq!(next(&state, "b", 1300), Some((1100, JobKind::Backup)));
+
+        let mut state = cluster(&[JobKind::Verify]);
+        state.status.nodes.get_mut("b").unwrap().is_member = false;
+        assert_eq!((job_runner(&state, "data"), next(&state, "a", 1100)), (Some("a"), None));
+    }
+
+    #[test]
+    fn start_recorded_by_a_wrong_clock_does_not_suspend_the_schedule() {
+        let due = |last| {
+            let (created, last_start) = (Timestamp(CREATED), Some(Timestamp(last)));
+            due_time(&Schedule { every_seconds: 100, created, last_start, ..Schedule::default() }, Timestamp(1205)).0
+        };
+        assert_eq!([due(1200), due(1210), due(900_000), due(950)], [1300, 1300, 1205, 1000]);
+    }
+
+    #[test]
+    fn only_the_oldest_scheduled_snapshots_expire() {
+        let snapshot = |(name, at, is_scheduled): (&str, u64, bool)| {
+            let (at, state) = (Timestamp(at), SnapshotState::Taken);
+            (name.to_owned(), Snapshot { at, state, is_scheduled, ..Snapshot::default() })
+        };
+        let snapshots = [("auto-mine", 1, false), ("z", 2, true), ("y", 3, true), ("x", 4, true)].map(snapshot).into();
+        let volume = Volume { snapshots, ..Volume::default() };
+        assert_eq!(expired_snapshots(&volume, 1), ["z", "y"]);
+        assert_eq!(expired_snapshots(&volume, 5), [""; 0]);
+    }
+
+    #[test]
+    fn invalid_schedule_is_refused_with_the_flag() {
+        let cases = [
+            (JobKind::Snapshot, 0, None, None, "--every"),
+            (JobKind::Snapshot, u64::MAX, None, None, "--every"),
+            (JobKind::Snapshot, 60, Some(0), None, "--keep"),
+            (JobKind::Snapshot, 60, Some(64), None, "--keep"),
+            (JobKind::Verify, 60, Some(1), None, "--keep"),
+            (JobKind::Verify, 60, None, Some("/backups"), "--to"),
+            (JobKind::Backup, 60, None, None, "--to"),
+            (JobKind::Backup, 60, None, Some("backups"), "--to"),
+        ];
+        for (job, every, keep, directory, flag) in cases {
+            let error = new_schedule(job, every, keep, directory.map(str::to_owned)).unwrap_err();
+            assert!(error.is_usage && error.message.contains(flag), "{error}");
+        }
+        assert_eq!(new_schedule(JobKind::Snapshot, 60, None, None).unwrap().keep, Some(24));
+    }
+}

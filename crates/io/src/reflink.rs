@@ -1,0 +1,91 @@
+//! Reflinks: files that share extents until one of them is written. XFS and Btrfs support them, ext4 does not.
+
+use std::fs::File;
+use std::io;
+use std::os::fd::AsRawFd;
+use std::os::unix::fs::OpenOptionsExt;
+use std::path::Path;
+
+/// `FIEMAP_EXTENT_LAST` and `FIEMAP_EXTENT_SHARED` of `linux/fiemap.h`.
+const EXTENT_LAST: u32 = 0x1;
+const EXTENT_SHARED: u32 = 0x2000;
+/// The number of extents that one `FS_IOC_FIEMAP` call returns at most.
+const EXTENTS_PER_CALL: usize = 256;
+
+/// `struct fiemap_extent`.
+#[repr(C)]
+#[derive(Clone, Copy, Default)]
+struct Extent {
+    logical: u64,
+    physical: u64,
+    length: u64,
+    reserved: [u64; 2],
+    flags: u32,
+    padding: [u32; 3],
+}
+
+/// `struct fiemap`, followed by its array of extents.
+#[repr(C)]
+struct ExtentMap {
+    start: u64,
+    length: u64,
+    flags: u32,
+    mapped: u32,
+    capacity: u32,
+    reserved: u32,
+    extents: [Extent; EXTENTS_PER_CALL],
+}
+
+const _: () = assert!(size_of::<ExtentMap>() == 32 + 56 * EXTENTS_PER_CALL);
+
+mod calls {
+    nix::ioctl_write_ptr!(clone_range, 0x94, 13, libc::file_clone_range);
+    nix::ioctl_readwrite_bad!(map_extents, nix::request_code_readwrite!(b'f', 11, 32), super::ExtentMap);
+}
+
+/// Makes the first `bytes` of `target` share the extents of `source`. With 0 bytes, it clones the whole file.
+///
+/// # Errors
+/// The file system has no reflinks, the files are on different file systems, or `bytes` is not a multiple of the block
+/// size.
+pub fn clone(source: &File, target: &File, bytes: u64) -> io::Result<()> {
+    let range =
+        libc::file_clone_range { src_fd: source.as_raw_fd().into(), src_offset: 0, src_length: bytes, dest_offset: 0 };
+    // SAFETY: the kernel reads one `file_clone_range`, which lives until the call returns, and so do both descriptors.
+    unsafe { calls::clone_range(target.as_raw_fd(), &raw const range) }?;
+    Ok(())
+}
+
+/// Whether files in `directory` can be cloned. It tries that with two unnamed files, so it leaves nothing behind.
+#[must_use]
+pub fn is_supported(directory: &Path) -> bool {
+    let unnamed = || File::options().read(true).write(true).custom_flags(libc::O_TMPFILE).mode(0o600).open(directory);
+    unnamed().and_then(|source| clone(&source, &unnamed()?, 0)).is_ok()
+}
+
+/// The number of bytes that `file` shares with other files. Overwriting them takes that much new space.
+///
+/// # Errors
+/// The file system cannot list extents.
+pub fn shared_bytes(file: &File) -> io::Result<u64> {
+    let (mut shared, mut start) = (0, 0);
+    loop {
+        let mut map = ExtentMap {
+            start,
+            length: u64::MAX - start,
+            flags: 0,
+            mapped: 0,
+            capacity: EXTENTS_PER_CALL as u32,
+            reserved: 0,
+            extents: [Extent::default(); EXTENTS_PER_CALL],
+        };
+        // SAFETY: the kernel writes the header and at most `capacity` extents, all within `map`, before the call returns.
+        unsafe { calls::map_extents(file.as_raw_fd(), &raw mut map) }?;
+        let extents = &map.extents[..EXTENTS_PER_CALL.min(map.mapped as usize)];
+        shared += extents.iter().filter(|it| it.flags & EXTENT_SHARED != 0).map(|it| it.length).sum::<u64>();
+        match extents.last() {
+            Some(last) if last.flags & EXTENT_LAST == 0 && last.length > 0 => start = last.logical + last.length,
+            _ => return Ok(shared),
+        }
+    }
+}

@@ -1,0 +1,144 @@
+//! The commands `pool create` and `pool delete`.
+//!
+//! `pool create` checks the pool on every node before it sets up any, and removes the markers again if one node fails.
+
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+
+use super::{Backend, PoolStorage};
+use crate::cluster::catalog::{self, CatalogError, PoolCommand, PoolKind};
+use crate::control::Response;
+use crate::daemon::error::RequestError;
+use crate::daemon::node::Node;
+use crate::daemon::server::ReplySink;
+use crate::daemon::{cluster, member_calls};
+use crate::io::device_stack;
+use crate::manager::Manager;
+
+/// The topic of the member call that carries a [`SetupRequest`].
+pub(super) const TOPIC: &str = "pool-setup";
+/// The timeout of that call.
+const CALL_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// A request to one node about a pool that may not be in the catalog. The reply is a [`SetupState`].
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct SetupRequest {
+    pool: String,
+    kind: PoolKind,
+    action: SetupAction,
+}
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+enum SetupAction {
+    Check,
+    SetUp,
+    /// Removes a directory's marker.
+    Release,
+}
+
+/// Whether a pool was ready for use on a node before the request.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(super) enum SetupState {
+    Ready,
+    NotSetUp,
+}
+
+impl SetupRequest {
+    /// Performs the request on this node. It blocks.
+    pub(super) fn carry_out(self, node: &Node) -> Result<SetupState, String> {
+        let state = node.try_manager().ok_or("the cluster manager is not running")?.consensus().latest();
+        let storage = PoolStorage::with_kind(node.state_dir(), state.catalog(), &self.pool, self.kind);
+        let is_ready = match (storage.backend()?, self.action) {
+            (Backend::Directory(pool), SetupAction::Release) => pool.unmark().map(|()| true)?,
+            (Backend::Lvm(_), SetupAction::Release) => true,
+            (Backend::Directory(pool), _) => refuse_replicated(node, &pool.path).and_then(|()| pool.check())?,
+            (Backend::Lvm(pool), _) => pool.usage().map(|_| true)?,
+        };
+        if matches!(self.action, SetupAction::SetUp) {
+            storage.set_up()?;
+        }
+        Ok(if is_ready { SetupState::Ready } else { SetupState::NotSetUp })
+    }
+
+    async fn send(&self, manager: &Manager, node: &str, action: SetupAction) -> Result<SetupState, CatalogError> {
+        let reply = member_calls::ask(manager, node, TOPIC, &Self { action, ..self.clone() }, CALL_TIMEOUT).await;
+        reply.map_err(|why| CatalogError::new(format!("cannot create pool {} on {node}: {why}", self.pool)))
+    }
+
+    /// Removes the pool's markers where that is possible. One that stays does not prevent a later `pool create`.
+    async fn release(&self, manager: &Manager, nodes: &[String]) {
+        let state = manager.consensus().latest();
+        for node in nodes.iter().filter(|node| catalog::is_online(&state, node)) {
+            let _ = self.send(manager, node, SetupAction::Release).await;
+        }
+    }
+}
+
+/// Fails if a directory is on a replicated volume, which is mounted on only one node at a time.
+fn refuse_replicated(node: &Node, path: &Path) -> Result<(), String> {
+    let run_dir = std::fs::canonicalize(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned());
+    let is_replicated = |layer: &device_stack::Layer| {
+        ["nbd", "drbd"].iter().any(|kind| layer.name.starts_with(kind))
+            || layer.file.as_ref().is_some_and(|file| file.starts_with(&run_dir))
+    };
+    let layers = path.ancestors().find(|it| it.exists()).map(device_stack::below).unwrap_or_default();
+    match layers.iter().any(is_replicated) {
+        true => Err(format!("{} is on a replicated volume, but a pool needs a local disk", path.display())),
+        false => Ok(()),
+    }
+}
+
+/// Runs a `pool` command.
+pub(in crate::daemon) async fn perform(
+    node: &Arc<Node>,
+    command: PoolCommand,
+    out: &ReplySink,
+) -> Result<(), RequestError> {
+    let manager = cluster::manager(node).await?;
+    // The task continues if the client disconnects, so that no pool is left half set up.
+    let task = tokio::spawn(async move {
+        match command {
+            PoolCommand::Create { name, kind, nodes } => create(&manager, &name, kind, &nodes).await,
+            PoolCommand::Delete { name } => delete(&manager, &name).await,
+            _ => Err(CatalogError::new("this daemon does not know that pool command; upgrade it")),
+        }
+    });
+    out.send(Response::Text(task.await.map_err(|_| RequestError::Interrupted)??)).await;
+    Ok(())
+}
+
+async fn create(manager: &Manager, name: &str, kind: PoolKind, nodes: &[String]) -> Result<String, CatalogError> {
+    let state = manager.writable_state().await?;
+    let plan = catalog::plan_pool(&state, name, &kind, nodes)?;
+    let request = SetupRequest { pool: name.to_owned(), kind: plan.kind.clone(), action: SetupAction::Check };
+    let mut unprepared = Vec::new();
+    for node in &plan.nodes {
+        if request.send(manager, node, SetupAction::Check).await? == SetupState::NotSetUp {
+            unprepared.push(node.clone());
+        }
+    }
+    if unprepared.is_empty() && !plan.changes_catalog {
+        return Err(CatalogError::new(format!("pool {name} already exists")).next("pool list"));
+    }
+    for node in &unprepared {
+        if let Err(error) = request.send(manager, node, SetupAction::SetUp).await {
+            request.release(manager, &unprepared).await;
+            return Err(error);
+        }
+    }
+    // If the outcome is unknown, the markers must stay, because the pool may exist.
+    manager.update_catalog(|edit| catalog::create_pool(edit, name, &kind, nodes)).await?;
+    Ok(format!("pool {name} is ready on {}", plan.nodes.join(", ")))
+}
+
+async fn delete(manager: &Manager, name: &str) -> Result<String, CatalogError> {
+    let pool = manager.update_catalog(|edit| catalog::delete_pool(edit, name)).await?;
+    let nodes = catalog::pool_nodes(&manager.consensus().latest(), &pool);
+    SetupRequest { pool: name.to_owned(), kind: pool.kind, action: SetupAction::Release }
+        .release(manager, &nodes)
+        .await;
+    Ok(format!("deleted pool {name}; its directory or volume group is unchanged"))
+}

@@ -1,0 +1,256 @@
+//! A pool of logical volumes in an LVM volume group or thin pool, driven through the `lvm` command.
+//!
+//! `lvcreate` gives each volume a tag with the disk's id. A volume without that tag is never changed, whatever its name.
+
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use super::lvm_report::{self, LogicalVolume};
+use super::{Contents, MIB, check_room, copy, extended_bytes, failed, volume_label};
+use crate::cluster::catalog::{Disk, PoolUsage};
+use crate::io::process::{self, Command, Exit};
+
+/// The timeout of one LVM command. It includes the wait for LVM's lock and for udev.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
+/// The used percentage of a thin pool from which it gets no new disks. A full thin pool fails the writes of all volumes.
+const THIN_PERCENT_MAX: u8 = 95;
+/// The number of bytes zeroed at the start of a new volume, so that no old file system is recognized there.
+const HEAD_BYTES: u64 = 4 * MIB;
+
+pub(super) struct LvmPool<'a> {
+    pub(super) name: &'a str,
+    pub(super) group: &'a str,
+    pub(super) thin_pool: Option<&'a str>,
+}
+
+impl LvmPool<'_> {
+    pub(super) fn usage(&self) -> Result<PoolUsage, String> {
+        let mut usage = PoolUsage::default();
+        let Some(thin_pool) = self.thin_pool else {
+            let group = lvm_report::group(&report("vgs", lvm_report::GROUP_COLUMNS, &[self.group])?)?;
+            (usage.total, usage.free) = (group.bytes, group.free_bytes.min(group.bytes));
+            usage.used_percent = (100 - u128::from(usage.free) * 100 / u128::from(usage.total.max(1))) as u8;
+            return Ok(usage);
+        };
+        let mut found = self.thin_pool_report(thin_pool)?;
+        if found.used_percent.is_none() && !found.has_failed {
+            lvm(&["lvchange", "--activate", "y", &self.qualified(thin_pool)])?;
+            found = self.thin_pool_report(thin_pool)?;
+        }
+        let (data, metadata) = found.used_percent.filter(|_| !found.has_failed).unwrap_or((100.0, 100.0));
+        (usage.total, usage.used_percent) = (found.bytes, data.max(metadata) as u8);
+        if usage.used_percent < THIN_PERCENT_MAX {
+            usage.free = (found.bytes as f64 * (100.0 - data) / 100.0) as u64;
+        }
+        (usage.is_thin, usage.has_fast_snapshots, usage.reads_zeroes) = (true, true, found.zeroes_new_chunks);
+        Ok(usage)
+    }
+
+    fn thin_pool_report(&self, thin_pool: &str) -> Result<LogicalVolume, String> {
+        let name = self.qualified(thin_pool);
+        let found = lvm_report::logical_volumes(&report("lvs", lvm_report::VOLUME_COLUMNS, &[&name])?)?;
+        found.into_iter().find(|it| it.is_thin_pool).ok_or_else(|| format!("{name} is not a thin pool"))
+    }
+
+    /// Fails unless the pool can take `bytes` more. A thin pool may be overcommitted until it is nearly full.
+    fn check_room(&self, bytes: u64) -> Result<PoolUsage, String> {
+        let usage = self.usage()?;
+        if !usage.is_thin {
+            check_room(self.name, usage.free, bytes)?;
+        } else if usage.used_percent >= THIN_PERCENT_MAX {
+            let (name, percent) = (self.name, usage.used_percent);
+            return Err(format!(
+                "the thin pool of {name} is {percent}% full; extend it with lvextend, or delete snapshots"
+            ));
+        }
+        Ok(usage)
+    }
+
+    fn qualified(&self, volume: &str) -> String {
+        format!("{}/{volume}", self.group)
+    }
+
+    fn device(&self, volume: &str) -> PathBuf {
+        Path::new("/dev").join(self.group).join(volume)
+    }
+
+    /// Lists the finished and the partial volume of a disk, as far as they exist.
+    fn volumes_of(&self, disk: &Disk) -> Result<Vec<LogicalVolume>, String> {
+        let selection = format!("lv_name=\"{}\" || lv_name=\"{}\"", volume_name(disk), partial_name(disk));
+        let output = report("lvs", lvm_report::VOLUME_COLUMNS, &["--select", &selection, self.group])?;
+        let volumes = lvm_report::logical_volumes(&output)?;
+        if let Some(foreign) = volumes.iter().find(|it| !it.tags.contains(&tag(disk))) {
+            let name = self.qualified(&foreign.name);
+            return Err(format!("{name} is not the logical volume that shimai created; remove or rename it by hand"));
+        }
+        Ok(volumes)
+    }
+
+    fn finished_volume(&self, disk: &Disk) -> Result<Option<LogicalVolume>, String> {
+        Ok(self.volumes_of(disk)?.into_iter().find(|it| it.name == volume_name(disk)))
+    }
+
+    pub(super) fn exists(&self, disk: &Disk) -> Result<bool, String> {
+        self.finished_volume(disk).map(|found| found.is_some())
+    }
+
+    /// Creates the partial volume, active and with its contents in place.
+    pub(super) fn create_partial(
+        &self,
+        disk: &Disk,
+        bytes: u64,
+        contents: Contents<'_>,
+        progress: &dyn Fn(u64) -> bool,
+    ) -> Result<PathBuf, String> {
+        let reads_zeroes = self.check_room(bytes)?.reads_zeroes;
+        let (name, tag, size) = (partial_name(disk), tag(disk), format!("{bytes}b"));
+        let device = self.device(&name);
+        let create = |how: &[&str]| {
+            lvm(&[&["lvcreate", "--yes", "--activate", "y", "--name", &name, "--addtag", &tag], how].concat())
+        };
+        match (self.thin_pool, contents) {
+            (Some(_), Contents::CopyOf { disk: source, .. }) if source.pool == disk.pool => {
+                create(&["--setactivationskip", "n", "--snapshot", &self.qualified(&volume_name(source))])?;
+                let current = File::open(&device).and_then(|mut file| file.seek(SeekFrom::End(0)));
+                if current.map_err(failed("read", &device))? < bytes {
+                    lvm(&["lvextend", "--size", &size, &self.qualified(&name)])?;
+                }
+                return Ok(device);
+            }
+            (Some(thin_pool), _) => create(&["--virtualsize", &size, "--thin", &self.qualified(thin_pool)])?,
+            (None, _) => create(&["--size", &size, self.group])?,
+        };
+        match contents {
+            Contents::CopyOf { disk, bytes } => {
+                copy::copy(Path::new(&disk.path), &device, bytes, reads_zeroes, progress)?
+            }
+            Contents::Blank if reads_zeroes => {}
+            Contents::Blank => zero(&device, 0, HEAD_BYTES.min(bytes))?,
+        }
+        Ok(device)
+    }
+
+    /// Makes the partial volume durable, and gives it its final name.
+    pub(super) fn finish(&self, disk: &Disk) -> Result<(), String> {
+        flush(&self.device(&partial_name(disk)))?;
+        lvm(&["lvrename", self.group, &partial_name(disk), &volume_name(disk)]).map(drop)
+    }
+
+    /// Returns the path of a finished disk, which is activated if necessary.
+    pub(super) fn finished_path(&self, disk: &Disk) -> Result<String, String> {
+        self.activate(disk)?;
+        Ok(self.device(&volume_name(disk)).display().to_string())
+    }
+
+    /// Takes a thin snapshot. Writes are paused meanwhile, so it runs a single command, and does not activate the result.
+    pub(super) fn snapshot(&self, of: &Disk, new: &Disk) -> Result<String, String> {
+        if self.thin_pool.is_none() {
+            return Err(format!("pool {} has no thin snapshots", self.name));
+        }
+        // With `--buffered`, acknowledged writes may still be in the page cache.
+        flush(&self.device(&volume_name(of)))?;
+        let (name, origin) = (volume_name(new), self.qualified(&volume_name(of)));
+        let created = lvm(&[
+            "lvcreate",
+            "--autobackup",
+            "n",
+            "--setactivationskip",
+            "y",
+            "--name",
+            &name,
+            "--addtag",
+            &tag(new),
+            "--snapshot",
+            &origin,
+        ]);
+        match created {
+            Err(error) if self.exists(new) != Ok(true) => Err(error),
+            _ => Ok(self.device(&name).display().to_string()),
+        }
+    }
+
+    pub(super) fn extend(&self, disk: &Disk, bytes: u64) -> Result<(), String> {
+        let name = self.qualified(&volume_name(disk));
+        let current = self.finished_volume(disk)?.ok_or_else(|| format!("the logical volume {name} is missing"))?.bytes;
+        if let Some(bytes) = extended_bytes(current, bytes) {
+            self.check_room(bytes - current)?;
+            lvm(&["lvextend", "--size", &format!("{bytes}b"), &name])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn activate(&self, disk: &Disk) -> Result<(), String> {
+        let name = volume_name(disk);
+        if !self.device(&name).exists() {
+            lvm(&["lvchange", "--activate", "y", "--ignoreactivationskip", &self.qualified(&name)])?;
+        }
+        Ok(())
+    }
+
+    pub(super) fn remove(&self, disk: &Disk) -> Result<(), String> {
+        for volume in self.volumes_of(disk)? {
+            if self.thin_pool.is_none() {
+                // A volume that later grows into these extents would find a second superblock at its new end. This
+                // fails for a volume that is inactive, which is no reason to keep it, or in use, which LVM reports.
+                let _ = zero(&self.device(&volume.name), volume.bytes.saturating_sub(MIB), MIB);
+            }
+            lvm(&["lvremove", "--yes", &self.qualified(&volume.name)])?;
+        }
+        Ok(())
+    }
+}
+
+/// The name of a disk's logical volume. It has no underscores, because LVM reserves parts such as `_tdata`.
+pub(super) fn volume_name(disk: &Disk) -> String {
+    format!("shimai-{}-{}", volume_label(disk, |_| false), disk.id)
+}
+
+fn partial_name(disk: &Disk) -> String {
+    volume_name(disk) + "-partial"
+}
+
+fn tag(disk: &Disk) -> String {
+    format!("shimai_id_{}", disk.id)
+}
+
+/// Overwrites a range of a device with zeroes, unless another program has claimed the device.
+fn zero(device: &Path, offset: u64, bytes: u64) -> Result<(), String> {
+    let file = File::options().write(true).custom_flags(libc::O_EXCL).open(device).map_err(failed("open", device))?;
+    file.write_all_at(&vec![0; bytes as usize], offset).and_then(|()| file.sync_data()).map_err(failed("write", device))
+}
+
+fn flush(device: &Path) -> Result<(), String> {
+    File::open(device).and_then(|file| file.sync_data()).map_err(failed("write", device))
+}
+
+/// Runs a reporting command, with sizes in bytes.
+fn report(command: &str, columns: &str, arguments: &[&str]) -> Result<Vec<u8>, String> {
+    lvm(&[&[command, "--reportformat", "json", "--units", "b", "--nosuffix", "--options", columns], arguments].concat())
+}
+
+/// Runs an LVM command, and returns its standard output.
+fn lvm(arguments: &[&str]) -> Result<Vec<u8>, String> {
+    if !nix::unistd::geteuid().is_root() {
+        return Err("LVM needs root, but shimaid does not run as root; run `shimai run-as-root` on that node".into());
+    }
+    let path = std::env::var_os("PATH").unwrap_or_default();
+    let directories = std::env::split_paths(&path).chain(["/usr/sbin", "/sbin"].map(PathBuf::from));
+    let program = directories.map(|directory| directory.join("lvm")).find(|program| program.is_file());
+    let program = program.ok_or("the program lvm is missing; install the package lvm2")?;
+    let line = std::iter::once(program.into_os_string()).chain(arguments.iter().map(std::ffi::OsString::from));
+    let command = Command::new(line, COMMAND_TIMEOUT).variable("LC_ALL", "C").variable("LVM_SUPPRESS_FD_WARNINGS", "1");
+    let result = process::run(&command).map_err(|error| error.to_string())?;
+    let name = arguments[0];
+    match result.exit {
+        Exit::Code(0) => Ok(result.output),
+        Exit::Deadline => Err(format!("`lvm {name}` did not finish within {} seconds", COMMAND_TIMEOUT.as_secs())),
+        Exit::Code(_) | Exit::Signal(_) => {
+            // Newer versions put the errors of a report into its JSON output.
+            let text = String::from_utf8_lossy(if result.errors.is_empty() { &result.output } else { &result.errors });
+            Err(format!("`lvm {name}` failed: {}", text.split_whitespace().collect::<Vec<_>>().join(" ")))
+        }
+    }
+}

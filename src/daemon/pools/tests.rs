@@ -1,0 +1,225 @@
+use std::cell::Cell;
+use std::fs;
+use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
+
+use tempfile::TempDir;
+
+use super::directory::{MARKER, reserve};
+use super::*;
+use crate::metadata::layout::{Format, Layout, Placement, Striping};
+
+/// A pool `files` in a temporary directory, beside the state directory.
+struct Fixture {
+    dir: TempDir,
+    storage: PoolStorage,
+}
+
+impl Fixture {
+    fn new() -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        fs::create_dir(dir.path().join("state")).unwrap();
+        let storage = pool_at(dir.path(), "files");
+        storage.set_up().unwrap();
+        Self { dir, storage }
+    }
+
+    fn path(&self, name: &str) -> PathBuf {
+        self.dir.path().join("files").join(name)
+    }
+
+    fn names(&self) -> Vec<String> {
+        let names = fs::read_dir(self.path("")).unwrap().map(|it| it.unwrap().file_name().into_string().unwrap());
+        names.filter(|name| name != MARKER).collect::<BTreeSet<_>>().into_iter().collect()
+    }
+
+    /// Builds a blank disk of 4 MiB, and writes `byte` to its second MiB.
+    fn build(&self, id: u64, byte: u8) -> Disk {
+        let mut disk = disk(id);
+        let mut prepare = |path: &Path| {
+            fs::File::options().write(true).open(path).unwrap().write_all_at(&[byte; 4096], MIB).unwrap();
+            Ok(())
+        };
+        disk.path = self.storage.build(&disk, 4 * MIB, Contents::Blank, &|_| true, &mut prepare).unwrap();
+        disk
+    }
+}
+
+fn pool_at(root: &Path, below: &str) -> PoolStorage {
+    let kind = PoolKind::Directory { path: root.join(below).display().to_string() };
+    PoolStorage::with_kind(&root.join("state"), &Catalog::default(), "files", kind)
+}
+
+fn disk(id: u64) -> Disk {
+    let mut disk = Disk::default();
+    (disk.id, disk.volume, disk.pool) = (DiskId(id), "data".into(), Some("files".into()));
+    disk
+}
+
+const FIRST: &str = "data-0000000000000001.img";
+
+#[test]
+fn finished_disk_is_preallocated_private_and_never_built_again() {
+    let fixture = Fixture::new();
+    let disk = fixture.build(1, 7);
+    let found = fs::metadata(&disk.path).unwrap();
+    assert_eq!((found.len(), found.permissions().mode() & 0o777), (4 * MIB, 0o600));
+    assert!(found.blocks() * 512 >= 4 * MIB);
+    assert_eq!(fixture.build(1, 9), disk);
+    assert_eq!(fs::read(&disk.path).unwrap()[MIB as usize], 7);
+    assert_eq!(fixture.names(), [FIRST]);
+}
+
+#[test]
+fn partial_disk_of_a_killed_build_is_replaced_or_removed() {
+    let fixture = Fixture::new();
+    let partial = fixture.path(&format!("{FIRST}.partial"));
+    fs::write(&partial, [5; 4096]).unwrap();
+    assert_eq!(fixture.storage.exists(&disk(1)), Ok(false));
+    assert_eq!(fs::read(fixture.build(1, 7).path).unwrap()[0], 0);
+    assert_eq!(fixture.names(), [FIRST]);
+    fs::write(&partial, [5; 4096]).unwrap();
+    (0..2).for_each(|_| fixture.storage.remove(&disk(1)).unwrap());
+    assert_eq!(fixture.names(), [""; 0]);
+}
+
+#[test]
+fn failed_build_leaves_no_file() {
+    let fixture = Fixture::new();
+    let build = |bytes| fixture.storage.build(&disk(1), bytes, Contents::Blank, &|_| true, &mut |_| Err("no".into()));
+    assert_eq!(build(MIB), Err("no".into()));
+    assert!(build(1 << 50).unwrap_err().contains("but 1024 TiB are needed"));
+    assert_eq!(fixture.names(), [""; 0]);
+}
+
+#[test]
+fn removal_spares_other_files_symlinks_and_adopted_disks() {
+    let fixture = Fixture::new();
+    let other = fixture.build(2, 7);
+    fs::write(fixture.path("data.img"), "foreign").unwrap();
+    std::os::unix::fs::symlink(fixture.path("data.img"), fixture.path(FIRST)).unwrap();
+    assert!(fixture.storage.remove(&disk(1)).unwrap_err().contains("is not the file that shimai created"));
+    let mut adopted = other.clone();
+    adopted.pool = None;
+    assert!(fixture.storage.remove(&adopted).unwrap_err().contains("was not created in pool files"));
+    assert!(fixture.storage.extend(&adopted, 8 * MIB).is_err());
+    // The path in the record is not trusted; the name follows from the id.
+    let mut misdirected = disk(3);
+    (misdirected.path, misdirected.volume) = (other.path, "../files/data".into());
+    fixture.storage.remove(&misdirected).unwrap();
+    assert_eq!(fixture.names(), [FIRST, "data-0000000000000002.img", "data.img"]);
+}
+
+#[test]
+fn unmounted_pool_is_not_mistaken_for_an_empty_one() {
+    let fixture = Fixture::new();
+    fs::remove_file(fixture.path(MARKER)).unwrap();
+    let storage = &fixture.storage;
+    let built = storage.build(&disk(1), MIB, Contents::Blank, &|_| true, &mut |_| Ok(()));
+    for error in [storage.remove(&disk(1)).err(), storage.exists(&disk(1)).err(), storage.usage().err(), built.err()] {
+        assert!(error.unwrap().contains("mount the pool's file system"));
+    }
+}
+
+#[test]
+fn set_up_refuses_the_daemons_directories_and_a_missing_parent() {
+    let fixture = Fixture::new();
+    fs::create_dir(fixture.dir.path().join("state/cluster")).unwrap();
+    std::os::unix::fs::symlink("state/cluster", fixture.dir.path().join("link")).unwrap();
+    let refusal = |below| pool_at(fixture.dir.path(), below).set_up().unwrap_err();
+    for below in ["state", "state/cluster", "state/cluster/disks", "link/disks"] {
+        assert!(refusal(below).contains("keeps its own files"), "{below}");
+    }
+    assert!(refusal("missing/disks").contains("missing is not an existing directory"));
+    assert_eq!(fs::read_dir(fixture.dir.path().join("state/cluster")).unwrap().count(), 0);
+}
+
+#[test]
+fn pool_beside_the_cluster_log_leaves_a_reserve() {
+    assert_eq!([reserve(1 << 30), reserve(20 << 30), reserve(1 << 40)], [256 * MIB, 1024 * MIB, 2048 * MIB]);
+    let fixture = Fixture::new();
+    let found = nix::sys::statvfs::statvfs(fixture.dir.path()).unwrap();
+    let total = found.blocks() * found.fragment_size();
+    let default = PoolStorage::open(&fixture.dir.path().join("state"), &Catalog::default(), DEFAULT_POOL).unwrap();
+    for storage in [&fixture.storage, &default] {
+        assert_eq!(storage.usage().unwrap().total, total - reserve(total));
+    }
+}
+
+#[test]
+fn holes_of_volumes_are_not_free_but_those_of_snapshots_are() {
+    let mut fixture = Fixture::new();
+    let total = fixture.storage.usage().unwrap().total;
+    fs::File::create(fixture.path(FIRST)).unwrap().set_len(total).unwrap();
+    assert_eq!(fixture.storage.usage().map(|usage| (usage.free, usage.used_percent)), Ok((0, 100)));
+    fixture.storage.snapshots.insert(DiskId(1));
+    assert!(fixture.storage.usage().unwrap().free > 0);
+}
+
+#[test]
+fn copy_has_the_sources_data_and_nothing_behind_it() {
+    let fixture = Fixture::new();
+    let source = fixture.build(1, 7);
+    fs::File::options().write(true).open(&source.path).unwrap().write_all_at(&[8; 4096], 3 * MIB).unwrap();
+    let contents = Contents::CopyOf { disk: &source, bytes: 3 * MIB };
+    let path = fixture.storage.build(&disk(2), 5 * MIB, contents, &|_| true, &mut |_| Ok(())).unwrap();
+    let mut expected = vec![0; 5 * MIB as usize];
+    expected[MIB as usize..][..4096].fill(7);
+    assert!(fs::read(path).unwrap() == expected);
+}
+
+#[test]
+fn copy_overwrites_old_data_can_be_cancelled_and_refuses_a_short_source() {
+    let fixture = Fixture::new();
+    let (source, target) = (PathBuf::from(fixture.build(1, 7).path), fixture.path("target"));
+    fs::write(&target, vec![9; 4 * MIB as usize]).unwrap();
+    copy::copy(&source, &target, 4 * MIB, false, &|_| true).unwrap();
+    assert!(fs::read(&target).unwrap() == fs::read(&source).unwrap());
+    let calls = Cell::new(0);
+    let cancelled = copy::copy(&source, &target, 4 * MIB, false, &|_| calls.replace(calls.get() + 1) < 1);
+    assert!(cancelled.unwrap_err().contains("was cancelled") && calls.get() == 2);
+    assert!(copy::copy(&source, &target, 5 * MIB, true, &|_| true).unwrap_err().starts_with("cannot read"));
+}
+
+#[test]
+fn copied_snapshot_takes_only_the_space_of_its_data() {
+    let mut fixture = Fixture::new();
+    fixture.storage.snapshots.insert(DiskId(1));
+    let path = fixture.build(1, 7).path;
+    assert!(fs::metadata(&path).unwrap().blocks() * 512 <= 2 * MIB);
+    assert_eq!(fs::read(&path).unwrap()[MIB as usize], 7);
+}
+
+#[test]
+fn extension_keeps_the_data_and_a_refused_one_keeps_the_length() {
+    let fixture = Fixture::new();
+    let disk = fixture.build(1, 7);
+    for bytes in [8 * MIB, 8 * MIB, 2 * MIB] {
+        fixture.storage.extend(&disk, bytes).unwrap();
+    }
+    assert!(fixture.storage.extend(&disk, 1 << 50).unwrap_err().contains("are needed"));
+    let bytes = fs::read(&disk.path).unwrap();
+    assert_eq!((bytes.len() as u64, bytes[MIB as usize]), (8 * MIB, 7));
+}
+
+#[test]
+fn disk_has_room_for_its_metadata_and_any_growth_lets_the_metadata_move() {
+    let layout = |bytes, peers| Layout::compute(Format::V09, Placement::Internal, bytes, peers, Striping::default());
+    let mut random = fastrand::Rng::with_seed(43);
+    for _ in 0..10_000 {
+        let limit = 1_u64 << random.u32(21..48);
+        let size = random.u64(MIB..limit).next_multiple_of(4096);
+        let current = disk_bytes(size);
+        assert!(layout(current, 4).unwrap().usable_sectors * 512 >= size, "{size}");
+        let wanted = disk_bytes(size + random.u64(1..2000) * 4096);
+        let Some(extended) = extended_bytes(current, wanted) else { continue };
+        assert!(extended >= wanted && extended_bytes(extended, wanted).is_none());
+        assert!(layout(extended, 4).unwrap().bitmap >= current, "{size} {wanted}");
+    }
+}
+
+#[test]
+fn logical_volume_name_has_no_part_that_lvm_reserves() {
+    let mut disk = disk(1);
+    disk.volume = "my_tdata".into();
+    assert_eq!(lvm::volume_name(&disk), "shimai-my-tdata-0000000000000001");
+}

@@ -1,0 +1,91 @@
+//! Writes the first metadata of a disk that a pool has just allocated.
+
+use std::path::Path;
+
+use super::{MetadataLocation, OfflineError, with_device};
+use crate::metadata::layout::{Format, LayoutError, Placement, Striping};
+use crate::metadata::superblock::{DeviceFlags, Superblock};
+use crate::model::generation_id::GenerationId;
+use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
+
+/// Writes internal v09 metadata for one peer behind `size` bytes of data. It blocks.
+///
+/// Unlike `create-md`, it overwrites whatever is in the metadata area, such as the metadata and the label that a
+/// snapshot brought along. With a `generation`, the disk is UpToDate with that current UUID and an empty bitmap, so two
+/// such disks connect without a resync. Without one, the disk is Inconsistent.
+pub(crate) fn create_initial_md(path: &Path, size: u64, generation: Option<u64>) -> Result<(), OfflineError> {
+    let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
+    with_device(&location, false, async |device| {
+        let layout = device.layout(Format::V09, 1, Striping::default(), BLOCK_BYTES as u32)?;
+        let usable_bytes = layout.usable_sectors * SECTOR_BYTES;
+        if usable_bytes < size {
+            let (bytes, minimum) = (device.size(), device.size() + (size - usable_bytes));
+            let reason = LayoutError::DeviceTooSmall { placement: Placement::Internal, bytes, minimum };
+            return Err(OfflineError::Layout { path: device.path(), reason });
+        }
+        let mut superblock = Superblock::fresh(&layout);
+        if let Some(generation) = generation {
+            superblock.generations.current = GenerationId(generation);
+            superblock.effective_size_sectors = size / SECTOR_BYTES;
+            superblock.flags.insert(DeviceFlags::CONSISTENT);
+            superblock.flags.insert(DeviceFlags::WAS_UP_TO_DATE);
+        }
+        device.write_all(&layout, &superblock, &[]).await
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const SIZE: u64 = 4 << 20;
+
+    /// Creates a disk that is full of old data.
+    fn used_disk(bytes: u64) -> tempfile::TempPath {
+        let path = tempfile::NamedTempFile::new().unwrap().into_temp_path();
+        std::fs::write(&path, vec![0xa5; bytes as usize]).unwrap();
+        path
+    }
+
+    /// Returns the superblock, and whether the bitmap is empty.
+    fn read_back(path: &Path) -> (Superblock, bool) {
+        let location = MetadataLocation { path: path.to_owned(), placement: Placement::Internal };
+        let read = with_device(&location, true, async |device| {
+            let (superblock, layout) = device.read_superblock().await?;
+            let is_empty = device.read_bitmap(&superblock, &layout).await?.concat().iter().all(|word| *word == 0);
+            Ok((superblock, is_empty))
+        });
+        read.unwrap()
+    }
+
+    #[test]
+    fn disk_with_a_generation_is_up_to_date_and_keeps_its_data() {
+        let disk = used_disk(SIZE + (1 << 20));
+        create_initial_md(&disk, SIZE, Some(0x1234_5678)).unwrap();
+        let (superblock, is_bitmap_empty) = read_back(&disk);
+        assert_eq!(superblock.generations.current, GenerationId(0x1234_5678));
+        assert_eq!(superblock.effective_size_sectors, SIZE / SECTOR_BYTES);
+        assert!(superblock.flags.contains(DeviceFlags::CONSISTENT));
+        assert!(superblock.flags.contains(DeviceFlags::WAS_UP_TO_DATE));
+        assert!(superblock.is_clean() && is_bitmap_empty);
+        assert!(std::fs::read(&disk).unwrap()[..SIZE as usize].iter().all(|byte| *byte == 0xa5));
+    }
+
+    #[test]
+    fn disk_without_a_generation_is_inconsistent_whatever_metadata_it_had() {
+        let disk = used_disk(SIZE + (1 << 20));
+        create_initial_md(&disk, SIZE, Some(0x1234_5678)).unwrap();
+        create_initial_md(&disk, SIZE, None).unwrap();
+        let (superblock, _) = read_back(&disk);
+        assert!(superblock.generations.current.is_just_created());
+        assert!(!superblock.flags.contains(DeviceFlags::CONSISTENT));
+    }
+
+    #[test]
+    fn metadata_that_would_overlap_the_data_is_refused() {
+        let disk = used_disk(SIZE);
+        let error = create_initial_md(&disk, SIZE, None).unwrap_err();
+        assert!(error.to_string().contains("is too small for internal metadata"), "{error}");
+        assert!(std::fs::read(&disk).unwrap().iter().all(|byte| *byte == 0xa5));
+    }
+}
