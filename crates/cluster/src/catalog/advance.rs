@@ -10,8 +10,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{
-    Edit, Failure, GrantChange, MountState, Operation, OperationKind, Snapshot, SnapshotPart, SnapshotState, Source, Stage,
-    Volume, VolumeCopy, format_size, is_in_sync, is_online, resources,
+    Edit, Failure, GrantChange, MountState, Operation, OperationKind, Snapshot, SnapshotPart, SnapshotState, Source,
+    Stage, Volume, VolumeCopy, format_size, is_in_sync, is_online, resources,
 };
 use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
@@ -40,11 +40,15 @@ fn advance_operation(edit: &mut Edit<'_>, name: &str, volume: Volume, operation:
         return undo(edit, name, node, &format!("{node} went offline"));
     }
     match operation.kind.clone() {
-        OperationKind::Grow if operation.has_reached(Stage::Prepared) => commit_grow(edit, name, volume, operation.size),
+        OperationKind::Grow if operation.has_reached(Stage::Prepared) => {
+            commit_grow(edit, name, volume, operation.size)
+        }
         OperationKind::Replace => advance_replace(edit, name, volume, &operation),
         _ if !operation.has_reached(Stage::Stopped) => {}
         OperationKind::Create => commit_create(edit, name, volume, &operation),
-        OperationKind::Rollback { snapshot, saved_as } => commit_rollback(edit, name, volume, &operation, (&snapshot, saved_as)),
+        OperationKind::Rollback { snapshot, saved_as } => {
+            commit_rollback(edit, name, volume, &operation, (&snapshot, saved_as))
+        }
         OperationKind::Grow | OperationKind::Delete { .. } => {}
     }
 }
@@ -82,7 +86,8 @@ fn new_copies(state: &ClusterState, volume: &Volume, operation: &Operation) -> B
 
 /// Makes the disks that were built with data the in-sync set, so that the ordinary grant promotes one of them.
 fn seed_grant(edit: &mut Edit<'_>, name: &str, operation: &Operation) {
-    let nodes = operation.nodes.iter().filter(|(_, it)| it.source != Source::Peer).map(|(node, _)| node.clone()).collect();
+    let nodes =
+        operation.nodes.iter().filter(|(_, it)| it.source != Source::Peer).map(|(node, _)| node.clone()).collect();
     edit.change_grant(name, GrantChange::Seed { nodes, generation: operation.generation });
 }
 
@@ -112,11 +117,22 @@ fn commit_grow(edit: &mut Edit<'_>, name: &str, mut volume: Volume, size: u64) {
 }
 
 /// The replaced disks become the snapshot `saved_as` without being copied.
-fn commit_rollback(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation, (snapshot, saved_as): (&str, String)) {
+fn commit_rollback(
+    edit: &mut Edit<'_>,
+    name: &str,
+    mut volume: Volume,
+    operation: &Operation,
+    (snapshot, saved_as): (&str, String),
+) {
     let worth_saving = nodes_to_save(edit.state, name, operation);
     let copies = new_copies(edit.state, &volume, operation);
-    let mut saved =
-        Snapshot { id: operation.id, at: edit.now, size: volume.size, state: SnapshotState::Taken, ..Snapshot::default() };
+    let mut saved = Snapshot {
+        id: operation.id,
+        at: edit.now,
+        size: volume.size,
+        state: SnapshotState::Taken,
+        ..Snapshot::default()
+    };
     for (node, copy) in std::mem::replace(&mut volume.copies, copies) {
         match worth_saving.contains(&node) {
             true => _ = saved.parts.insert(node, SnapshotPart { disk: copy.disk, incarnation: None, is_ready: true }),
@@ -146,13 +162,17 @@ fn nodes_to_save(state: &ClusterState, name: &str, operation: &Operation) -> BTr
 }
 
 /// The copy that a new disk on `node` replaces: the node's own, or else one on a node that has left the cluster.
-pub(super) fn replaced_copy<'a>(state: &ClusterState, volume: &'a Volume, node: &str) -> Option<(&'a String, &'a VolumeCopy)> {
+pub(super) fn replaced_copy<'a>(
+    state: &ClusterState,
+    volume: &'a Volume,
+    node: &str,
+) -> Option<(&'a String, &'a VolumeCopy)> {
     volume.copies.get_key_value(node).or_else(|| volume.copies.iter().find(|(it, _)| !state.members.contains_key(*it)))
 }
 
 fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operation: &Operation) {
     let state = edit.state;
-    let Some(node) = operation.nodes.keys().next() else { return };
+    let Some((node, _)) = operation.nodes.iter().find(|(_, it)| it.new_disk.is_some()) else { return };
     let has_other = |old: &String| volume.copies.keys().any(|other| other != old && is_in_sync(state, name, other));
     let Some(old_node) = replaced_copy(state, &volume, node).map(|(old, _)| old.clone()).filter(has_other) else {
         return undo(edit, name, node, &format!("{name} has no other copy that is in sync"));
@@ -194,7 +214,8 @@ fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: b
     }
     let own = resources::own_services(&configuration, name, &volume);
     if !own.is_empty()
-        && let Err(error) = edit.configure(&format!("resource delete {}", own.join(" ")), &format!("volume delete {name}"))
+        && let Err(error) =
+            edit.configure(&format!("resource delete {}", own.join(" ")), &format!("volume delete {name}"))
     {
         return undo(edit, name, &nodes, &error.message);
     }
@@ -203,7 +224,8 @@ fn commit_delete(edit: &mut Edit<'_>, name: &str, volume: Volume, keeps_disks: b
         edit.change_grant(name, GrantChange::Clear);
     }
     let copies = volume.copies.into_iter().filter(|_| !keeps_disks).map(|(node, copy)| (node, copy.disk));
-    let parts = volume.snapshots.into_values().flat_map(|snapshot| snapshot.parts).map(|(node, part)| (node, part.disk));
+    let parts =
+        volume.snapshots.into_values().flat_map(|snapshot| snapshot.parts).map(|(node, part)| (node, part.disk));
     copies.chain(parts).for_each(|(node, disk)| edit.discard(&node, disk));
     edit.event(StorageKind::VolumeDeleted, name, &nodes, "");
     edit.catalog.volumes.remove(name);

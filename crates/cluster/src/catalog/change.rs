@@ -4,13 +4,13 @@
 
 use super::advance::{advance, discard_parts_on, replaced_copy, undo};
 use super::create::{
-    check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot, is_finished,
-    new_operation, source_on,
+    check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot,
+    is_finished, new_operation, source_on,
 };
 use super::size::checked_size;
 use super::{
-    CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress, SNAPSHOTS_MAX, Source, Stage,
-    Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
+    CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress, SNAPSHOTS_MAX,
+    Source, Stage, Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
 };
 use crate::report::timeline::StorageKind;
 use crate::storage::{StorageProblem, StorageReport};
@@ -22,7 +22,10 @@ use crate::storage::{StorageProblem, StorageReport};
 pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers) -> Result<Option<u64>, CatalogError> {
     let (size, volume) = (checked_size(size)?, idle_volume(edit, name)?);
     if size < volume.size {
-        return Err(CatalogError::usage(format!("{name} has {}, and a volume cannot shrink", format_size(volume.size))));
+        return Err(CatalogError::usage(format!(
+            "{name} has {}, and a volume cannot shrink",
+            format_size(volume.size)
+        )));
     }
     check_formatted(name, &volume)?;
     if size == volume.size {
@@ -33,7 +36,8 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
     for (node, copy) in &volume.copies {
         check_copy_is_online(edit, name, node)?;
         if !is_in_sync(edit.state, name, node) {
-            let message = format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
+            let message =
+                format!("the copy of {name} on {node} is not in sync; try again when its resync has finished");
             return Err(CatalogError::new(message).next(format!("why {name}")));
         }
         if let Some(pool) = &copy.disk.pool {
@@ -52,13 +56,20 @@ pub fn plan_grow(edit: &mut Edit<'_>, name: &str, size: u64, offers: &NodeOffers
 ///
 /// # Errors
 /// There is no such snapshot, the volume is busy or cannot be stopped, a node is offline, or a pool has no room.
-pub fn plan_rollback(edit: &mut Edit<'_>, name: &str, snapshot: &str, offers: &NodeOffers) -> Result<(u64, String), CatalogError> {
+pub fn plan_rollback(
+    edit: &mut Edit<'_>,
+    name: &str,
+    snapshot: &str,
+    offers: &NodeOffers,
+) -> Result<(u64, String), CatalogError> {
     let source = finished_snapshot(&edit.catalog, name, snapshot)?.clone();
     let volume = idle_volume(edit, name)?;
     check_formatted(name, &volume)?;
     check_managed(edit, name, &volume)?;
     if volume.snapshots.len() >= SNAPSHOTS_MAX {
-        let message = format!("a rollback first takes a snapshot, but {name} has {SNAPSHOTS_MAX}, which is the limit; delete one");
+        let message = format!(
+            "a rollback first takes a snapshot, but {name} has {SNAPSHOTS_MAX}, which is the limit; delete one"
+        );
         return Err(CatalogError::new(message).next(format!("snapshot list {name}")));
     }
     let last = volume.snapshots.keys().filter_map(|it| it.strip_prefix("before-rollback-")?.parse::<u32>().ok()).max();
@@ -69,7 +80,8 @@ pub fn plan_rollback(edit: &mut Edit<'_>, name: &str, snapshot: &str, offers: &N
         check_copy_is_online(edit, name, node)?;
         let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
         check_room(&edit.catalog, offers, (pool, node), source.size)?;
-        let problems = StorageReport::stored(&edit.state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
+        let problems =
+            StorageReport::stored(&edit.state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
         let was_resync_target = problems.iter().any(|problem| matches!(problem, StorageProblem::Resync { .. }))
             || volume.needs_resize && holder(edit.state, name) != Some(node.as_str());
         let progress = Progress { was_resync_target, ..successor(edit, name, pool, copy, source_on(&source, node)) };
@@ -83,15 +95,24 @@ pub fn plan_rollback(edit: &mut Edit<'_>, name: &str, snapshot: &str, offers: &N
 ///
 /// # Errors
 /// The node has the only good copy or is offline, the volume is busy or cannot be stopped, or the pool has no room.
-pub fn plan_replace(edit: &mut Edit<'_>, name: &str, node: &str, pool: &str, offers: &NodeOffers) -> Result<u64, CatalogError> {
+pub fn plan_replace(
+    edit: &mut Edit<'_>,
+    name: &str,
+    node: &str,
+    pool: &str,
+    offers: &NodeOffers,
+) -> Result<u64, CatalogError> {
     let (state, volume) = (edit.state, idle_volume(edit, name)?);
     check_node(state, node)?;
     let Some((old_node, copy)) = replaced_copy(state, &volume, node) else {
         let nodes = volume.copies.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-        let message = format!("{node} has no copy of {name}, and can only take over from a node that has left the cluster; the copies are on {nodes}");
+        let message = format!(
+            "{node} has no copy of {name}, and can only take over from a node that has left the cluster; the copies are on {nodes}"
+        );
         return Err(CatalogError::usage(message).next(format!("volume show {name}")));
     };
-    if !volume.copies.keys().any(|other| other != old_node && is_in_sync(state, name, other) && is_online(state, other)) {
+    if !volume.copies.keys().any(|other| other != old_node && is_in_sync(state, name, other) && is_online(state, other))
+    {
         let message = format!("cannot replace the disk of {name} on {node}: no other copy is online and in sync");
         return Err(CatalogError::new(message).next(format!("why {name}")));
     }
@@ -101,6 +122,10 @@ pub fn plan_replace(edit: &mut Edit<'_>, name: &str, node: &str, pool: &str, off
     check_room(&edit.catalog, offers, (pool, node), volume.size)?;
     let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
     operation.nodes.insert(node.into(), successor(edit, name, pool, copy, Source::Peer));
+    // A running resource cannot get another peer, so the remaining copy stops too.
+    for other in volume.copies.keys().filter(|other| old_node != node && *other != old_node) {
+        operation.nodes.insert(other.clone(), Progress { stage: Stage::Prepared, ..Progress::default() });
+    }
     begin(edit, name, operation)
 }
 
@@ -144,7 +169,8 @@ pub fn plan_delete(edit: &mut Edit<'_>, name: &str, keeps_disks: bool) -> Result
         let message = format!("cannot delete {name}: its clone {clone} is still being built");
         return Err(CatalogError::new(message).next(format!("volume show {clone}")));
     }
-    let nodes = volume.operation.iter().flat_map(|it| it.nodes.keys()).map(String::as_str).collect::<Vec<_>>().join(", ");
+    let nodes =
+        volume.operation.iter().flat_map(|it| it.nodes.keys()).map(String::as_str).collect::<Vec<_>>().join(", ");
     undo(edit, name, &nodes, "an operator has deleted the volume");
     if volume.copies.is_empty() {
         return Ok(None);
@@ -180,7 +206,13 @@ pub fn record_adoption(edit: &mut Edit<'_>, name: &str, mut volume: Volume) -> R
 
 /// The plan for a new disk that takes the place of `copy`.
 fn successor(edit: &mut Edit<'_>, name: &str, pool: &str, copy: &VolumeCopy, source: Source) -> Progress {
-    Progress { new_disk: Some(edit.new_disk(name, pool)), source, node_id: copy.node_id, minor: copy.minor, ..Progress::default() }
+    Progress {
+        new_disk: Some(edit.new_disk(name, pool)),
+        source,
+        node_id: copy.node_id,
+        minor: copy.minor,
+        ..Progress::default()
+    }
 }
 
 fn begin(edit: &mut Edit<'_>, name: &str, operation: Operation) -> Result<u64, CatalogError> {
@@ -203,7 +235,8 @@ fn idle_volume(edit: &Edit<'_>, name: &str) -> Result<Volume, CatalogError> {
 
 fn check_formatted(name: &str, volume: &Volume) -> Result<(), CatalogError> {
     match volume.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted) {
-        true => Err(CatalogError::new(format!("the file system of {name} has not been created yet")).next(format!("why {name}"))),
+        true => Err(CatalogError::new(format!("the file system of {name} has not been created yet"))
+            .next(format!("why {name}"))),
         false => Ok(()),
     }
 }
@@ -211,7 +244,10 @@ fn check_formatted(name: &str, volume: &Volume) -> Result<(), CatalogError> {
 fn check_copy_is_online(edit: &Edit<'_>, name: &str, node: &str) -> Result<(), CatalogError> {
     match is_online(edit.state, node) {
         true => Ok(()),
-        false => Err(CatalogError::new(format!("{node} has a copy of {name} and is offline; start it first")).next("node list")),
+        false => {
+            Err(CatalogError::new(format!("{node} has a copy of {name} and is offline; start it first"))
+                .next("node list"))
+        }
     }
 }
 
