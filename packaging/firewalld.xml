@@ -1,7 +1,8 @@
 <?xml version="1.0" encoding="utf-8"?>
 <service>
   <short>shimai</short>
-  <description>What the nodes of shimai say to each other: the cluster, and replication on DRBD's usual ports.</description>
+  <description>Traffic between shimai nodes: the cluster, and replication on DRBD's usual ports and on those of volumes.</description>
   <port protocol="tcp" port="7780"/>
   <port protocol="tcp" port="7788-7799"/>
+  <port protocol="tcp" port="17000-17999"/>
 </service>

@@ -191,7 +191,7 @@ fn streams(resource: &Resource) -> Vec<(StreamOptions, bool)> {
 
 /// Handles the `adjust` verb for one resource or for all.
 pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
-    let config = Arc::new(node.config(request.options.config.as_deref())?);
+    let config = Arc::new(node.config_of_request(request, request.resource.as_deref())?);
     let (names, volume) = (names(node, &config, request)?, request.volume);
     let trial = request.options.trial_seconds.map(|seconds| Duration::from_secs(seconds.into()));
     operate::for_each_locked(node, request, names, out, move |node, name, out| {
@@ -209,7 +209,7 @@ pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<ReplyS
 
 /// Handles `adjust --dry-run`. It is read-only, so it does not take the per-resource lock.
 pub(super) async fn dry_run(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
-    let config = node.config(request.options.config.as_deref())?;
+    let config = node.config_of_request(request, request.resource.as_deref())?;
     let mut errors = Vec::new();
     for name in names(node, &config, request)? {
         let result = plan_and_report(node, &config, &name, request.volume, out).await;
@@ -246,7 +246,7 @@ impl AdjustPlan {
     pub(super) async fn validate(&self, node: &Node) -> Result<(), RequestError> {
         let name = &self.wanted.name;
         connections(&self.wanted)?;
-        if node.certificates.link().is_none() && self.wanted.peers.iter().any(|peer| peer.net.tls) {
+        if self.wanted.peers.iter().any(|peer| peer.net.tls) && super::volumes::link_tls(node, name).is_none() {
             return Err(EngineError::NoCertificates.into());
         }
         let of_cluster = |what: &str, next: String| {

@@ -1,7 +1,8 @@
 //! Named points at which a test can make the daemon die.
 //!
 //! They do nothing unless the environment variable `SHIMAI_CRASH_POINT` is set. With the value `trace`, each point that is passed adds its
-//! name to the file `crash-points` in the run directory. With the name of a point, the daemon kills itself there.
+//! name to the file `crash-points` in the run directory, and the daemon kills itself at the point that the file `crash-at` there
+//! names. With the name of a point, the daemon kills itself there.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -29,7 +30,11 @@ pub(super) fn crash_point(name: &str) {
         if let Err(error) = file.and_then(|mut file| file.write_all([name, "\n"].concat().as_bytes())) {
             tracing::warn!("cannot write {}: {error}", trace.display());
         }
-    } else if value == name {
+    }
+    let trigger = trace.with_file_name("crash-at");
+    let is_triggered =
+        || std::fs::read(&trigger).is_ok_and(|it| it == name.as_bytes()) && std::fs::remove_file(&trigger).is_ok();
+    if value == name || value == "trace" && is_triggered() {
         let _ = kill(Pid::this(), Signal::SIGKILL);
     }
 }

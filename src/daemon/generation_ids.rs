@@ -36,7 +36,7 @@ pub(super) async fn show(node: &Node, request: &Request, out: &ReplySink) -> Res
     for name in names {
         let resource = match node.find(&name) {
             Some(running) => running.resource(),
-            None => node.resolve(&node.config(None)?, &name)?,
+            None => node.resolve(&node.config_for(&name)?, &name)?,
         };
         let peer = resource.peers.first().map_or(0, |peer| peer.node_id.index());
         for volume in volumes(&resource, request.volume)?.into_iter().filter_map(|index| resource.volumes.get(index)) {

@@ -98,7 +98,8 @@ fn spawn_and_reply(
 async fn start(node: Arc<Node>, name: String, manager_link: ManagerLink) -> Result<(), RequestError> {
     let out = ReplySink::discarding();
     let _guard = node.resource_locks.acquire(&name, Verb::Up, &out).await;
-    let config = node.config(None)?;
+    super::volumes::before_start(&node, &name).await?;
+    let config = node.config_for(&name)?;
     if node.has_grants(&name) != Some(manager_link.has_grants) {
         // Restart a resource that was brought up manually, because it would reply to clients without checking a grant.
         operate::bring_down(&node, &name, &out).await?;

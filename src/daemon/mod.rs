@@ -66,6 +66,7 @@ mod tests;
 mod trial;
 mod verbs;
 mod volume_definitions;
+mod volumes;
 
 pub use crate::manager::agents::{GROW_DEVICES, IN_CGROUP, run_grow_devices, run_in_cgroup};
 pub use arguments::{Arguments, Invocation, TlsMode};

@@ -9,6 +9,7 @@ use std::time::Duration;
 use tokio::sync::{broadcast, watch};
 
 use crate::config::{Config, ResolveError, Resource};
+use crate::control::Request;
 use crate::control::status::events::HandlerCall;
 use crate::engine::shared_port::ExportSource;
 use crate::engine::specification::Extensions;
@@ -30,6 +31,7 @@ use super::resource_locks::ResourceLocks;
 use super::resync_cycle;
 use super::running::RunningResource;
 use super::settings::{ManagerLink, ResourceContext, digests, extended_specification};
+use super::volumes::{self, LocalVolumes};
 
 /// The number of handler start and exit events buffered for `events` clients. An incident causes a few per resource,
 /// and may hit a hundred resources at once.
@@ -61,6 +63,7 @@ pub(super) struct Node {
     pub(super) collector: StatusCollector,
     pub(super) nbd_ports: NbdPorts,
     pub(super) pool_usage: super::pools::UsageCache,
+    pub(super) volumes: LocalVolumes,
     pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
     /// The port that serves all resources by export name.
     pub(super) shared_port: Option<SocketAddr>,
@@ -106,6 +109,7 @@ impl Node {
             collector: StatusCollector::default(),
             nbd_ports: NbdPorts::default(),
             pool_usage: super::pools::UsageCache::default(),
+            volumes: LocalVolumes::default(),
             storage_reports: Arc::default(),
             shared_port: None,
             starting: tokio::sync::RwLock::default(),
@@ -183,15 +187,17 @@ impl Node {
             return Ok(running);
         }
         // If the configuration has errors, it cannot show whether the resource is unknown.
-        if let Ok(config) = self.config(None) {
+        if let Ok(config) = self.config_for(name) {
             self.resolve(&config, name)?;
         }
         Err(RequestError::NotUp { name: name.to_owned() })
     }
 
-    /// Returns the names that `all` expands to: the resources configured for this node, plus any others that are up.
+    /// Returns the names that `all` expands to: the resources configured for this node, plus its catalog volumes and any
+    /// others that are up.
     pub(super) fn all(&self) -> Result<Vec<String>, RequestError> {
-        let running = self.names();
+        let running =
+            Vec::from_iter(self.names().into_iter().chain(volumes::defined_names(self)).collect::<BTreeSet<_>>());
         match self.config(None).and_then(|config| self.configured(&config)) {
             Ok(mut names) => {
                 names.extend(running.into_iter().filter(|name| !names.contains(name)).collect::<Vec<_>>());
@@ -247,6 +253,22 @@ impl Node {
         Ok(config.at(addresses))
     }
 
+    /// Reads the configuration that defines a resource: the definition of a catalog volume, or else the daemon's file.
+    pub(super) fn config_for(&self, name: &str) -> Result<Config, RequestError> {
+        match volumes::definition_path(self, name) {
+            Some(path) => config_files::load(Some(&path)),
+            None => self.config(None),
+        }
+    }
+
+    /// Like [`Self::config_for`], but a resource that is no catalog volume comes from the file that the request names.
+    pub(super) fn config_of_request(&self, request: &Request, name: Option<&str>) -> Result<Config, RequestError> {
+        match name.and_then(|name| volumes::definition_path(self, name)) {
+            Some(path) => config_files::load(Some(&path)),
+            None => self.config(request.options.config.as_deref()),
+        }
+    }
+
     /// Returns the names of the resources configured for this node, in file order. Fails if there are none.
     pub(super) fn configured(&self, config: &Config) -> Result<Vec<String>, RequestError> {
         let (mut ours, mut others) = (Vec::new(), BTreeSet::new());
@@ -285,8 +307,12 @@ impl Node {
         self.up_failures.lock().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
-    /// Resolves a resource's configuration for this node.
+    /// Resolves a resource's configuration for this node. The definition of a catalog volume takes precedence over
+    /// `config`, which may still have the resource from before it was adopted.
     pub(super) fn resolve(&self, config: &Config, name: &str) -> Result<Resource, RequestError> {
+        let path = volumes::definition_path(self, name).filter(|path| path != Path::new(config.main_file()));
+        let definition = path.map(|path| config_files::load(Some(&path))).transpose()?;
+        let config = definition.as_ref().unwrap_or(config);
         let mut resource = config.resolve(name, &self.name).map_err(|error| {
             let message = error.to_string();
             match error {
@@ -336,11 +362,10 @@ impl Node {
             &resource,
             ResourceContext {
                 nbd,
-                nbd_passed: self
-                    .activated_sockets_for(&resource.name, config.resources().len() == 1 && self.running().is_empty()),
+                nbd_passed: self.activated_sockets_for(&resource.name, self.is_only_resource(config, &resource.name)),
                 nbd_limits: self.arguments.nbd_limits(),
                 nbd_tls: self.certificates.nbd(&self.arguments),
-                link_tls: self.certificates.link(),
+                link_tls: volumes::link_tls(self, &resource.name),
                 busy_poll: Duration::from_micros(self.arguments.busy_poll),
                 configuration,
                 run_dir,
@@ -378,6 +403,16 @@ impl Node {
 
     fn nbd_socket(&self, resource: &str) -> PathBuf {
         self.arguments.run_dir.join(format!("{resource}.nbd"))
+    }
+
+    /// Whether a resource that is about to start is the only one in the user's configuration, and no other one of that
+    /// configuration is up.
+    fn is_only_resource(&self, config: &Config, name: &str) -> bool {
+        let is_only = |config: &Config| matches!(config.resources(), [only] if only.name == name);
+        let is_volume = |name: &str| volumes::definition_path(self, name).is_some();
+        !self.activated_sockets.is_empty()
+            && if is_volume(name) { self.config(None).is_ok_and(|config| is_only(&config)) } else { is_only(config) }
+            && self.names().iter().all(|other| is_volume(other))
     }
 
     /// Returns the activated sockets whose `FileDescriptorName=` is `resource`. An unnamed socket is used only if this

@@ -44,7 +44,7 @@ pub(super) async fn run_on_all(node: &Arc<Node>, request: &Request, out: &Arc<Re
 
 /// Handles `up`, using the configuration as it is at the time of the request.
 pub(super) async fn up(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
-    let config = Arc::new(node.config(request.options.config.as_deref())?);
+    let config = Arc::new(node.config_of_request(request, request.resource.as_deref())?);
     let volume = request.volume;
     let names = match &request.resource {
         Some(name) => vec![name.clone()],
@@ -201,7 +201,7 @@ async fn resize(
     out: &ReplySink,
 ) -> Result<(), RequestError> {
     let (name, number) = (running.name(), number(running, volume));
-    let written = node.config(None).and_then(|config| node.resolve(&config, name)).ok();
+    let written = node.config_for(name).and_then(|config| node.resolve(&config, name)).ok();
     let of_volume = |resource: &Resource| {
         let found = resource.volumes.iter().find(|volume| volume.number.0 == number);
         found.map_or(0, |volume| volume.options.size_sectors)
@@ -235,7 +235,7 @@ fn refuse_partial_down(node: &Node, name: &str, number: Option<u16>) -> Result<(
     let Some(number) = number else { return Ok(()) };
     let resource = match node.find(name) {
         Some(running) => running.resource(),
-        None => node.resolve(&node.config(None)?, name)?,
+        None => node.resolve(&node.config_for(name)?, name)?,
     };
     volumes(&resource, Some(number))?;
     if resource.volumes.len() == 1 {
@@ -377,7 +377,7 @@ pub(super) async fn run_uncancellable(
 
 /// Checks that the configuration defines the resource for this node. If so, `down` succeeds although it is not up.
 fn require_configured(node: &Node, name: &str) -> Result<(), RequestError> {
-    let config = node.config(None)?;
+    let config = node.config_for(name)?;
     node.resolve(&config, name).map(|_| ())
 }
 

@@ -47,7 +47,7 @@ async fn change_one(node: &Node, name: &str, request: &Request, out: &ReplySink)
     running.volumes(request.volume)?;
     let of = settable(request.verb);
     let overrides = merge_overrides(running.overrides(), of, request.volume, &request.options);
-    let config = node.config(request.options.config.as_deref())?;
+    let config = node.config_of_request(request, Some(name))?;
     let config = config.with(name, &overrides).map_err(|error| RequestError::Unknown { message: error.to_string() })?;
     let now = running.resource();
     let wanted = only(of, &now, &node.resolve(&config, name)?);

@@ -28,7 +28,7 @@ pub(super) fn warning(node: &Node) -> Option<String> {
 /// Stops the manager and force-promotes `resource` outside the cluster. `lost` lists the members that the operator
 /// confirms are off.
 pub(super) async fn promote(node: &Arc<Node>, resource: &str, lost: &[String]) -> Result<String, RequestError> {
-    let (config, out) = (node.config(None)?, ReplySink::discarding());
+    let (config, out) = (node.config_for(resource)?, ReplySink::discarding());
     node.resolve(&config, resource)?;
     let manager = node.manager.read().await.clone();
     let empty = match manager {

@@ -100,7 +100,7 @@ pub(super) async fn states(node: &Node, request: &Request, out: &ReplySink) -> R
     let mut lines = Vec::new();
     for name in names {
         let Some(running) = node.find(&name) else {
-            volumes(&node.resolve(&node.config(None)?, &name)?, request.volume)?;
+            volumes(&node.resolve(&node.config_for(&name)?, &name)?, request.volume)?;
             lines.push("Unconfigured".to_owned());
             continue;
         };
@@ -147,7 +147,7 @@ pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Resu
         out.send(Response::Text(placement)).await;
         // A service may have the same name as the volume that it manages.
         let is_volume =
-            node.find(name).is_some() || node.config(None).is_ok_and(|config| config.lookup(name).is_some());
+            node.find(name).is_some() || node.config_for(name).is_ok_and(|config| config.lookup(name).is_some());
         if !is_volume {
             print_cluster_warnings(node, Some(name), true, out).await;
             return Ok(());
@@ -223,7 +223,7 @@ fn why_ended(name: &str) -> Explanation {
 
 /// Explains why a resource is not up: it was never brought up, or it cannot be.
 fn why_not_up(node: &Node, name: &str, volume: Option<u16>) -> Result<Explanation, RequestError> {
-    let config = match node.config(None) {
+    let config = match node.config_for(name) {
         Ok(config) => config,
         Err(problem) => return Ok(unusable_configuration(&problem)),
     };

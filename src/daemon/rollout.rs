@@ -78,7 +78,7 @@ struct Prepared {
 /// Handles `adjust --all-nodes`, with or without `--dry-run`.
 pub(super) async fn adjust(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let consensus = cluster::manager(node).await?.consensus().clone();
-    let config = node.config(None)?;
+    let config = request.resource.as_deref().map_or_else(|| node.config(None), |name| node.config_for(name))?;
     let trial_timeout =
         request.options.trial_seconds.map_or(TRIAL_TIMEOUT_DEFAULT, |seconds| Duration::from_secs(seconds.into()));
     for resource in adjust::names(node, &config, request)? {
@@ -260,7 +260,7 @@ impl Participant {
     async fn run_phases(&mut self) -> Result<(), RequestError> {
         let (node, out) = (Arc::clone(&self.node), ReplySink::discarding());
         let PhaseRequest { resource: name, trial_timeout, .. } = self.phase_request.clone();
-        let config = node.config(None)?;
+        let config = node.config_for(&name)?;
         let adjust_plan = adjust::plan_and_report(&node, &config, &name, None, &out).await?;
         let trial = TrialAdjust::of(&node, &config, &adjust_plan, trial_timeout)
             .ok_or(RequestError::NotUp { name: name.clone() })?;

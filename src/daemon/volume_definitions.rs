@@ -24,7 +24,7 @@ fn definition(node: &Node, name: &str) -> VolumeDefinition {
     if let Some(running) = node.find(name) {
         return here(running.resource());
     }
-    match node.config(None).map(|config| config.resolve(name, node.name())) {
+    match node.config_for(name).map(|config| config.resolve(name, node.name())) {
         Ok(Ok(resource)) => here(resource),
         Ok(Err(ResolveError::UnknownResource { defined, .. })) => VolumeDefinition::Missing(defined),
         Ok(Err(ResolveError::NotForThisNode { hosts, .. })) => VolumeDefinition::Elsewhere(hosts),

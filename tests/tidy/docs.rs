@@ -65,6 +65,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/shared-storage.md", 8),
     ("docs/guide/split-brain.md", 2),
     ("docs/guide/troubleshooting.md", 3),
+    ("docs/guide/volumes.md", 3),
     ("docs/install.md", 3),
     ("docs/reference/commands.md", 2),
     ("docs/reference/nbd.md", 2),

@@ -1,0 +1,201 @@
+//! Performs the steps that the catalog assigns to this node. Each can be repeated after a crash.
+
+use std::fs::File;
+use std::io::{Seek, SeekFrom};
+use std::path::Path;
+use std::sync::Arc;
+
+use super::reconciler::VolumeTask;
+use super::{blocking, file_system, lock};
+use crate::cluster::catalog::{Disk, Source, Step, StepResult};
+use crate::cluster::state::ClusterState;
+use crate::control::Verb;
+use crate::daemon::crash_point::crash_point;
+use crate::daemon::local_devices;
+use crate::daemon::node::{Node, ShutdownPhase};
+use crate::daemon::pools::{Contents, PoolStorage, disk_bytes};
+use crate::daemon::running::RunningResource;
+use crate::daemon::server::ReplySink;
+use crate::engine::offline::create_initial_md;
+use crate::model::state::Role;
+use crate::model::units::SECTOR_BYTES;
+use crate::replica::event::Command;
+
+/// Why a step has no result yet. It is tried again in both cases.
+#[derive(Debug)]
+pub(super) enum Unfinished {
+    /// The step waits for something that is in progress.
+    Waiting,
+    /// The step has failed, for a reason that an operator may have to fix.
+    Failed(String),
+}
+
+impl From<String> for Unfinished {
+    fn from(problem: String) -> Self {
+        Self::Failed(problem)
+    }
+}
+
+/// Returns the name of a step, for the log and for crash points.
+pub(super) fn label(step: &Step) -> &'static str {
+    match step {
+        Step::RemoveDisk { .. } => "remove-disk",
+        Step::BuildDisk { .. } => "build-disk",
+        Step::ExtendDisk { .. } => "extend-disk",
+        Step::ConfirmStopped { .. } => "confirm-stopped",
+        Step::CheckDisk { .. } => "check-disk",
+        Step::Resize { .. } => "resize",
+        Step::Format { .. } => "format",
+        Step::GrowFileSystem { .. } => "grow-file-system",
+        _ => "unknown-step",
+    }
+}
+
+/// Performs one step. A failure that undoes the operation is a result; any other is an error.
+pub(super) async fn perform(
+    task: &VolumeTask,
+    state: &Arc<ClusterState>,
+    step: &Step,
+) -> Result<StepResult, Unfinished> {
+    let failed = |reason| StepResult::Failed { reason };
+    match step.clone() {
+        Step::BuildDisk { operation, disk, source, size, generation } => {
+            let built = build(task, state, disk, NewContents { operation, source, size, generation }).await;
+            return Ok(built.map_or_else(failed, |path| StepResult::Built { path }));
+        }
+        Step::ExtendDisk { disk, size, .. } => {
+            return Ok(extend(task, state, disk, size).await.map_or_else(failed, |()| StepResult::Done));
+        }
+        Step::CheckDisk { disk } => {
+            if !exists(task, state, disk).await? {
+                return Ok(StepResult::DiskMissing);
+            }
+        }
+        Step::RemoveDisk { disk } => remove(task, state, disk).await?,
+        Step::ConfirmStopped { .. } => confirm_stopped(&task.node, &task.name).await?,
+        Step::Resize { size } => resize(&task.node, &task.name, size).await?,
+        Step::Format { fs } => file_system::format(task, &fs).await?,
+        Step::GrowFileSystem { size } => file_system::grow(task, state, size).await?,
+        _ => return Err(format!("this version cannot perform the step {step:?}").into()),
+    }
+    Ok(StepResult::Done)
+}
+
+/// Runs blocking work on a disk that shimai has created, with its pool.
+async fn in_pool<T: Send + 'static>(
+    task: &VolumeTask,
+    state: &Arc<ClusterState>,
+    disk: Disk,
+    work: impl FnOnce(&PoolStorage, &Disk) -> Result<T, String> + Send + 'static,
+) -> Result<T, String> {
+    let guard = task.node.volumes.disk_locks.acquire(&task.name, Verb::Adjust, &ReplySink::discarding()).await;
+    let (state_dir, state) = (task.node.state_dir().to_owned(), Arc::clone(state));
+    blocking(move || {
+        let _guard = guard;
+        let pool = disk.pool.as_ref().ok_or_else(|| format!("{} was not created by shimai", disk.path))?;
+        work(&PoolStorage::open(&state_dir, state.catalog(), pool)?, &disk)
+    })
+    .await
+}
+
+/// What a new disk is to hold, and the operation that wants it.
+struct NewContents {
+    operation: u64,
+    source: Source,
+    size: u64,
+    generation: u64,
+}
+
+async fn build(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, new: NewContents) -> Result<String, String> {
+    let NewContents { operation, source, size, generation } = new;
+    let (node, name, states) = (Arc::clone(&task.node), task.name.clone(), task.manager()?.consensus().state());
+    in_pool(task, state, disk, move |pool, disk| {
+        let (contents, total) = match &source {
+            Source::Snapshot { disk, bytes } => (Contents::CopyOf { disk, bytes: *bytes }, *bytes),
+            _ => (Contents::Blank, size),
+        };
+        let progress = |copied: u64| {
+            let percent = (copied.saturating_mul(100) / total.max(1)).min(100);
+            lock(&node.volumes.build_percents).insert(name.clone(), u8::try_from(percent).unwrap_or(100));
+            let state = Arc::clone(&states.borrow());
+            let current = state.catalog().volumes.get(&name).and_then(|volume| volume.operation.as_ref());
+            current.is_some_and(|it| it.id == operation) && *node.shutdown_phase.borrow() == ShutdownPhase::NotRequested
+        };
+        // A disk without a generation is Inconsistent, so a resync fills it.
+        let generation = (source != Source::Peer).then_some(generation);
+        let mut write_metadata = |path: &Path| {
+            crash_point("build:allocated");
+            create_initial_md(path, size, generation).map_err(|error| error.to_string())?;
+            crash_point("build:prepared");
+            Ok(())
+        };
+        let built = pool.build(disk, disk_bytes(size), contents, &progress, &mut write_metadata);
+        lock(&node.volumes.build_percents).remove(&name);
+        built
+    })
+    .await
+}
+
+async fn extend(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, size: u64) -> Result<(), String> {
+    if disk.pool.is_some() {
+        return in_pool(task, state, disk, move |pool, disk| pool.extend(disk, disk_bytes(size))).await;
+    }
+    blocking(move || {
+        let (path, needed) = (&disk.path, if disk.meta_disk.is_some() { size } else { disk_bytes(size) });
+        match File::open(path).and_then(|mut file| file.seek(SeekFrom::End(0))) {
+            Ok(bytes) if bytes >= needed => Ok(()),
+            Ok(bytes) => Err(format!(
+                "{path} has {bytes} bytes, and shimai does not extend an adopted disk; extend it to {needed} bytes first"
+            )),
+            Err(error) => Err(format!("cannot read the size of {path}: {error}")),
+        }
+    })
+    .await
+}
+
+async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<bool, String> {
+    if disk.pool.is_some() {
+        return in_pool(task, state, disk, |pool, disk| pool.set_up().and_then(|()| pool.exists(disk))).await;
+    }
+    blocking(move || Path::new(&disk.path).try_exists().map_err(|error| format!("{}: {error}", disk.path))).await
+}
+
+async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<(), Unfinished> {
+    // After `volume delete --keep-disks`, a resource of any name can use a disk of a pool.
+    let uses_it = |running: Arc<RunningResource>| {
+        running.resource().volumes.iter().any(|volume| volume.disk.as_ref() == Some(&disk.path))
+    };
+    if let Some(user) = task.node.names().into_iter().find(|name| task.node.find(name).is_some_and(uses_it)) {
+        return Err(format!("cannot remove {}: {user} is still up on this node", disk.path).into());
+    }
+    Ok(in_pool(task, state, disk, PoolStorage::remove).await?)
+}
+
+/// Succeeds once the scheduler has stopped the resource. The lock excludes a start that is in progress, and
+/// `before_start` refuses any later one.
+async fn confirm_stopped(node: &Node, name: &str) -> Result<(), Unfinished> {
+    let _guard = node.resource_locks.acquire(name, Verb::Down, &ReplySink::discarding()).await;
+    if node.find(name).is_none() { Ok(()) } else { Err(Unfinished::Waiting) }
+}
+
+/// Returns the resource and its size in bytes, once this node serves it.
+pub(super) async fn serving(node: &Node, name: &str) -> Result<(Arc<RunningResource>, u64), Unfinished> {
+    let running = node.find(name).ok_or(Unfinished::Waiting)?;
+    let status = running.status().await.map_err(|error| error.to_string())?;
+    let volume = status.volumes.first().filter(|_| status.role == Role::Primary).ok_or(Unfinished::Waiting)?;
+    Ok((running, volume.size_sectors * SECTOR_BYTES))
+}
+
+async fn resize(node: &Node, name: &str, size: u64) -> Result<(), Unfinished> {
+    let (running, bytes) = serving(node, name).await?;
+    if bytes < size {
+        // The added range is resynced, because it holds the old metadata, which differs between the nodes.
+        let sectors = Some(size / SECTOR_BYTES);
+        let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
+        running.command(resize).await.map_err(|error| format!("cannot resize {name}: {error}"))?;
+    }
+    if let Some(warning) = local_devices::grow(node.run_dir(), &running, 0).await {
+        tracing::warn!(resource = name, "{warning}");
+    }
+    Ok(())
+}
