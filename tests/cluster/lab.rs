@@ -356,7 +356,7 @@ impl Drop for Lab {
 }
 
 /// True if a child process has exited, even if it has not been reaped yet.
-fn has_exited(process: u32) -> bool {
+pub(crate) fn has_exited(process: u32) -> bool {
     let stat = fs::read_to_string(format!("/proc/{process}/stat")).unwrap_or_default();
     stat.rsplit(')').next().is_none_or(|rest| rest.trim_start().starts_with('Z'))
 }

@@ -60,6 +60,10 @@ mod topologies;
 mod torture;
 mod two_node;
 mod veth;
+mod volume_crashes;
+mod volume_file_systems;
+mod volume_lab;
+mod volumes;
 mod writer;
 #[path = "../sim/zones.rs"]
 mod zones;

@@ -1,0 +1,170 @@
+//! Volumes with `--mount`, on machines that have their own mount tables.
+
+use crate::doc_cluster::{commands, section};
+use crate::harness::network::address;
+use crate::harness::tools::{assert_root, find};
+use crate::harness::wait::{LONG, until};
+use crate::machine::Machine;
+use crate::network::Network;
+use crate::volume_lab::NAMES;
+use std::fs;
+use tempfile::TempDir;
+
+const GUIDE: &str = include_str!("../../docs/guide/volumes.md");
+
+/// Three machines that form a cluster.
+struct Machines {
+    machines: Vec<Machine>,
+    _network: Network,
+    dir: TempDir,
+}
+
+impl Machines {
+    fn new() -> Self {
+        assert_root();
+        ["nbdfuse", "losetup"].into_iter().for_each(|program| drop(find(program)));
+        let network = Network::new(3);
+        let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().unwrap();
+        let boot = |(name, namespace): (&'static str, &String)| {
+            fs::create_dir_all(dir.path().join(name).join("disks")).unwrap();
+            fs::write(dir.path().join(name).join("drbd.conf"), "").unwrap();
+            Machine::boot(name, namespace, dir.path().join(name))
+        };
+        let machines = NAMES.into_iter().zip(&network.namespaces).map(boot).collect();
+        let cluster = Self { machines, _network: network, dir };
+        cluster.sh(0, &format!("shimai cluster init lab --address {}", address(0)));
+        cluster.sh(0, "shimai resource op defaults timeout=2min");
+        for side in 1..3 {
+            let token = cluster.sh(0, "shimai cluster token");
+            cluster.sh(side, &format!("echo {} | shimai cluster join --address {}", token.trim(), address(side)));
+        }
+        cluster.wait_for_members();
+        cluster
+    }
+
+    fn wait_for_members(&self) {
+        (0..3).for_each(|side| self.wait(side, "shimai status | grep 'Online: . alpha bravo charlie'"));
+    }
+
+    fn try_sh(&self, side: usize, script: &str) -> Result<String, String> {
+        let result = self.machines[side].run(&format!("set -e\n{script}"), &[]);
+        let output = String::from_utf8_lossy(&result.stdout).into_owned();
+        if result.status.success() { Ok(output) } else { Err(format!("{}: {script}: {result:?}", NAMES[side])) }
+    }
+
+    fn sh(&self, side: usize, script: &str) -> String {
+        self.try_sh(side, script).unwrap_or_else(|error| panic!("{error}"))
+    }
+
+    fn wait(&self, side: usize, script: &str) {
+        until(script, LONG, || self.try_sh(side, script));
+    }
+
+    /// Waits until the volume `data` is ready and mounted on `/srv/data`, and returns the machine that has it.
+    fn mounted(&self) -> usize {
+        self.wait(2, "shimai volume show data --json | grep '\"state\": *\"ready\"'");
+        let is_mounted = |side: &usize| self.try_sh(*side, "findmnt /srv/data && touch /srv/data/probe").is_ok();
+        until("the volume is mounted", LONG, || (0..3).find(is_mounted).ok_or("it is not"))
+    }
+
+    /// Returns the size of the file system on `/srv/data`, in MiB.
+    fn file_system_mib(&self) -> u64 {
+        self.sh(self.mounted(), "df -m --output=size /srv/data | tail -1").trim().parse().unwrap()
+    }
+
+    /// Starts a daemon that has exited, so that it dies at the point in `RUN/crash-at`.
+    fn start_daemon(&self, side: usize) {
+        let dir = self.dir.path().join(NAMES[side]).display().to_string();
+        self.wait(side, "! pgrep -r R,S,D -x shimaid");
+        self.sh(
+            side,
+            &format!("SHIMAI_CRASH_POINT=trace setsid shimaid --state-dir {dir}/state >>{dir}/shimaid.log 2>&1 &"),
+        );
+        self.wait_for_members();
+    }
+
+    /// Runs a command on charlie, and kills the first of alpha and bravo that reaches the crash point.
+    fn kill_at(&self, point: &str, command: &str) {
+        let triggers = [0, 1].map(|side: usize| self.dir.path().join(NAMES[side]).join("run/crash-at"));
+        triggers.iter().for_each(|trigger| fs::write(trigger, point).unwrap());
+        std::thread::scope(|scope| {
+            scope.spawn(|| println!("{point}: {:?}", self.try_sh(2, command)));
+            let dead = until(point, LONG, || triggers.iter().position(|it| !it.exists()).ok_or("it was not reached"));
+            // The other node reaches the point only after a failover, which takes more than a lease.
+            let _ = fs::remove_file(&triggers[1 - dead]);
+            self.start_daemon(dead);
+        });
+    }
+
+    fn with_crash_points(self) -> Self {
+        for side in 0..2 {
+            self.sh(side, "shimai shutdown");
+            self.start_daemon(side);
+        }
+        self
+    }
+}
+
+impl Drop for Machines {
+    fn drop(&mut self) {
+        if std::thread::panicking() {
+            eprintln!("{}", self.try_sh(2, "shimai status; shimai volume list").unwrap_or_else(|error| error));
+            self.machines.iter().for_each(|machine| eprintln!("--- {}\n{}", machine.name, machine.log_tail()));
+        }
+    }
+}
+
+#[test]
+fn commands_of_the_guide_create_change_and_delete_a_mounted_volume() {
+    let cluster = Machines::new();
+    let run_section = |title| {
+        for line in commands(section(GUIDE, title)) {
+            cluster.sh(0, &line.replace("10G", "32M").replace("20G", "64M"));
+        }
+    };
+    run_section("Create a volume");
+    let first = (0..3).find(|side| cluster.try_sh(*side, "findmnt /srv/data").is_ok()).expect("create waits for it");
+    cluster.sh(first, "echo kept >/srv/data/file");
+    cluster.sh(0, &format!("shimai node standby {} --wait && shimai node unstandby {0}", NAMES[first]));
+    assert_ne!(cluster.mounted(), first);
+    cluster.sh(cluster.mounted(), "grep kept /srv/data/file");
+    run_section("Change options");
+    run_section("Delete a volume");
+    for side in 0..3 {
+        cluster.sh(side, "! findmnt /srv/data");
+    }
+}
+
+#[test]
+fn file_system_is_created_once_after_a_kill_at_any_step() {
+    let cluster = Machines::new().with_crash_points();
+    for point in ["format:before", "format:begun", "format:after", "format:recorded"] {
+        cluster.kill_at(point, "shimai volume create data --size 16M --nodes alpha,bravo --mount /srv/data");
+        cluster.sh(cluster.mounted(), "echo kept >/srv/data/file; sync /srv/data/file");
+        for side in 0..2 {
+            cluster.wait(side, "! grep /devices/disks/ /proc/mounts");
+        }
+        cluster.sh(cluster.mounted(), "grep kept /srv/data/file");
+        cluster.sh(2, "shimai volume delete data --yes");
+    }
+}
+
+#[test]
+fn mounted_file_system_grows_after_a_kill_at_any_step() {
+    let cluster = Machines::new().with_crash_points();
+    cluster.sh(2, "shimai volume create data --size 300M --nodes alpha,bravo --mount /srv/data --fs xfs");
+    cluster.sh(cluster.mounted(), "echo kept >/srv/data/file; sync /srv/data/file");
+    let points = [None, Some("grow-file-system:before"), Some("grow-file-system:after")];
+    for (size, point) in [316, 332, 348].into_iter().zip(points) {
+        let (before, command) = (cluster.file_system_mib(), format!("shimai volume grow data --size {size}M"));
+        match point {
+            Some(point) => cluster.kill_at(point, &command),
+            None => drop(cluster.sh(2, &command)),
+        }
+        until("the file system has grown", LONG, || {
+            let mib = cluster.file_system_mib();
+            if mib >= before + 15 { Ok(()) } else { Err(mib) }
+        });
+        cluster.sh(cluster.mounted(), "grep kept /srv/data/file");
+    }
+}

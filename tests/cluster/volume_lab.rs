@@ -1,0 +1,282 @@
+//! A test cluster of three nodes with empty configuration files, for volumes that the cluster's catalog defines.
+
+use crate::harness::Node;
+use crate::harness::cluster::{is_idle, is_in_sync};
+use crate::harness::disks::first_difference;
+use crate::harness::nbd::Nbd;
+use crate::harness::network::address;
+use crate::harness::node::summary;
+use crate::harness::tools::assert_root;
+use crate::harness::wait::{SHORT, until};
+use crate::lab::{WAIT_TIMEOUT, has_exited, run_with_input};
+use crate::network::Network;
+use serde_json::Value;
+use shimai::cluster::catalog::{STORAGE_COMMAND, StorageCommand};
+use shimai::control::status::ResourceStatus;
+use shimai::control::{Request, Response, Verb, decode_response, encode};
+use shimai::model::state::Role;
+use std::fs;
+use std::io::{BufRead, BufReader, Write};
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use tempfile::TempDir;
+
+/// The names of the nodes, by side.
+pub(crate) const NAMES: [&str; 3] = ["alpha", "bravo", "charlie"];
+
+/// The number of bytes that `fill` writes.
+const FILL_BYTES: u32 = 1 << 20;
+
+/// Three real daemons that form a cluster without any resource.
+pub(crate) struct VolumeLab {
+    pub(crate) nodes: [Node; 3],
+    pub(crate) network: Network,
+    is_running: [bool; 3],
+    /// Declared last, so that the files are removed after the daemons have stopped.
+    dir: TempDir,
+}
+
+impl VolumeLab {
+    /// Starts the daemons and forms the cluster.
+    pub(crate) fn new() -> Self {
+        Self::with_crash_point(None)
+    }
+
+    /// Like `new`, with `SHIMAI_CRASH_POINT` set for every daemon.
+    pub(crate) fn with_crash_point(crash_point: Option<&str>) -> Self {
+        assert_root();
+        let network = Network::new(3);
+        let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a directory");
+        let nodes = [0, 1, 2].map(|side| {
+            let (name, namespace) = (NAMES[side], network.namespaces[side].clone());
+            let node = Node::new(name, namespace, dir.path().join(name), (Vec::new(), Vec::new()));
+            fs::write(node.config(), "").expect("the directory is ours");
+            node
+        });
+        let mut lab = Self { nodes, network, is_running: [false; 3], dir };
+        (0..3).for_each(|side| lab.start(side, crash_point));
+        lab.ok(0, &format!("cluster init lab --address {}", address(0)));
+        (1..3).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
+        lab.wait_for_members();
+        lab
+    }
+
+    /// Joins a node to the cluster with a token.
+    pub(crate) fn join(&self, side: usize, token: &str) {
+        run_with_input(&self.nodes[side], &["cluster", "join", "--address", &address(side)], token);
+    }
+
+    /// Waits until all running nodes have quorum and see each other online.
+    pub(crate) fn wait_for_members(&self) {
+        let names: Vec<&str> = self.running().map(|side| NAMES[side]).collect();
+        for side in self.running() {
+            self.wait_for_output(side, "status", &format!("Online: [ {} ]", names.join(" ")));
+        }
+    }
+
+    pub(crate) fn node(&self, side: usize) -> &Node {
+        &self.nodes[side]
+    }
+
+    /// Returns a directory for the test's own files.
+    pub(crate) fn scratch(&self) -> &Path {
+        self.dir.path()
+    }
+
+    /// Runs `shimai` with the arguments in `line`, asserts success, and returns the output.
+    pub(crate) fn ok(&self, side: usize, line: &str) -> String {
+        self.nodes[side].ok(&line.split(' ').collect::<Vec<_>>())
+    }
+
+    /// Runs `shimai`, asserts that it fails, and returns its standard error.
+    pub(crate) fn refused(&self, side: usize, line: &str) -> String {
+        let result = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
+        assert!(result.exit.is_some_and(|exit| exit != 0), "{}: shimai {line}: {result:?}", NAMES[side]);
+        result.err
+    }
+
+    /// Repeats a `shimai` command until its output or error message contains `expected`.
+    pub(crate) fn wait_for_output(&self, side: usize, line: &str, expected: &str) {
+        until(&format!("`{line}` on {} prints {expected:?}", NAMES[side]), WAIT_TIMEOUT, || {
+            let result = self.nodes[side].shimai(&line.split(' ').collect::<Vec<_>>());
+            let text = result.out + &result.err;
+            if text.contains(expected) { Ok(()) } else { Err(text) }
+        });
+    }
+
+    /// Kills a node's daemon, or reaps one that has died.
+    pub(crate) fn kill(&mut self, side: usize) {
+        println!("{} is killed", NAMES[side]);
+        self.nodes[side].kill9();
+        self.is_running[side] = false;
+    }
+
+    /// Starts a stopped daemon, with `crash_point` as its `SHIMAI_CRASH_POINT`.
+    pub(crate) fn start(&mut self, side: usize, crash_point: Option<&str>) {
+        let environment = &mut self.nodes[side].environment;
+        environment.retain(|(name, _)| *name != "SHIMAI_CRASH_POINT");
+        environment.extend(crash_point.map(|point| ("SHIMAI_CRASH_POINT", point.to_owned())));
+        self.nodes[side].start();
+        self.is_running[side] = true;
+    }
+
+    /// Whether a daemon that was started has exited.
+    pub(crate) fn has_died(&self, side: usize) -> bool {
+        has_exited(self.nodes[side].process())
+    }
+
+    fn running(&self) -> impl Iterator<Item = usize> {
+        (0..3).filter(|side| self.is_running[*side])
+    }
+
+    /// Returns the status of a resource on a node, or why there is none.
+    pub(crate) fn status(&self, side: usize, volume: &str) -> Result<ResourceStatus, String> {
+        let found =
+            self.nodes[side].request(Verb::Status, Some(volume))?.into_iter().find_map(|response| match response {
+                Response::Status(mut resources) => resources.pop(),
+                _ => None,
+            });
+        found.ok_or_else(|| format!("{volume} is not up on {}", NAMES[side]))
+    }
+
+    /// Waits until a node serves the volume, and returns it.
+    pub(crate) fn primary(&self, volume: &str) -> usize {
+        let serves = |side: &usize| self.status(*side, volume).is_ok_and(|status| status.role == Role::Primary);
+        until(&format!("a node serves {volume}"), WAIT_TIMEOUT, || self.running().find(serves).ok_or("none does"))
+    }
+
+    fn socket(&self, side: usize, export: &str) -> PathBuf {
+        let volume = export.split('@').next().unwrap_or(export);
+        self.nodes[side].run_dir().join(format!("{volume}.nbd"))
+    }
+
+    /// Returns the NBD URI of `VOLUME` or `VOLUME@SNAPSHOT` on a node.
+    pub(crate) fn uri(&self, side: usize, export: &str) -> String {
+        format!("nbd+unix:///{export}?socket={}", self.socket(side, export).display())
+    }
+
+    /// Opens an export on a node, and waits until the node has it.
+    pub(crate) fn open(&self, side: usize, export: &str) -> Nbd {
+        until(&format!("{} exports {export}", NAMES[side]), WAIT_TIMEOUT, || {
+            Nbd::open(&self.socket(side, export), export)
+        })
+    }
+
+    /// Fills the first MiB of a volume with one byte.
+    pub(crate) fn fill(&self, volume: &str, byte: u8) {
+        let mut client = self.open(self.primary(volume), volume);
+        client
+            .write(0, &vec![byte; FILL_BYTES as usize])
+            .and_then(|()| client.flush())
+            .expect("the volume is writable");
+    }
+
+    /// Returns the first byte of an export.
+    pub(crate) fn first_byte(&self, side: usize, export: &str) -> u8 {
+        self.open(side, export).read(0, 4096).expect("the export is readable")[0]
+    }
+
+    /// Returns the size of a volume and the byte that fills its first MiB, as its Primary serves them.
+    pub(crate) fn size_and_fill(&self, volume: &str) -> (u64, u8) {
+        let mut client = self.open(self.primary(volume), volume);
+        let data = client.read(0, FILL_BYTES).expect("the volume is readable");
+        assert!(data.iter().all(|byte| *byte == data[0]), "{volume} has a mixture of old and new data");
+        (client.bytes, data[0])
+    }
+
+    /// Returns the pools, volumes and pending removals as a node sees them.
+    pub(crate) fn view(&self, side: usize) -> Result<Value, String> {
+        let mut request = Request::new(Verb::Cluster, None);
+        let command = serde_json::to_string(&StorageCommand::Show { with_usage: false }).expect("it has no maps");
+        request.options.words = vec![STORAGE_COMMAND.into(), command];
+        let send = || {
+            let mut stream = UnixStream::connect(self.nodes[side].run_dir().join("control.sock"))?;
+            stream.set_read_timeout(Some(SHORT))?;
+            stream.write_all(&encode(&request))?;
+            BufReader::new(stream).split(b'\n').next().unwrap_or_else(|| Err(std::io::ErrorKind::UnexpectedEof.into()))
+        };
+        match decode_response(&send().map_err(|error| format!("{}: {error}", NAMES[side]))?) {
+            Ok(Response::Text(text)) => serde_json::from_str(&text).map_err(|error| format!("{error}: {text}")),
+            other => Err(format!("{}: {other:?}", NAMES[side])),
+        }
+    }
+
+    /// Returns the entry of a volume in the view of a running node, if the volume exists.
+    pub(crate) fn volume(&self, name: &str) -> Option<Value> {
+        let view = self.view(self.running().next().expect("a node runs")).expect("the node replies");
+        items(&view["volumes"]).find(|volume| volume["name"] == name).cloned()
+    }
+
+    /// Waits until no operation or removal is pending, and every volume is served with all copies in sync.
+    pub(crate) fn wait_until_idle(&self) {
+        until("all volumes are ready", WAIT_TIMEOUT, || self.check_idle());
+    }
+
+    /// One check of `wait_until_idle`.
+    pub(crate) fn check_idle(&self) -> Result<(), String> {
+        let mut names = Vec::new();
+        for side in self.running() {
+            let view = self.view(side)?;
+            if view["pending-removals"] != 0 || items(&view["volumes"]).any(|volume| volume["state"] != "ready") {
+                return Err(format!("{}: {view}", NAMES[side]));
+            }
+            names.push(items(&view["volumes"]).map(|volume| volume["name"].clone()).collect::<Vec<_>>());
+            for volume in
+                items(&view["volumes"]).filter(|it| items(&it["copies"]).any(|copy| copy["node"] == NAMES[side]))
+            {
+                let status = self.status(side, volume["name"].as_str().unwrap_or_default())?;
+                if !is_in_sync(&status) || !is_idle(&status) || volume["size"] != status.volumes[0].size_sectors * 512 {
+                    return Err(format!("{}: {} {}", NAMES[side], status.name, summary(&status)));
+                }
+            }
+        }
+        if names.iter().all(|it| *it == names[0]) { Ok(()) } else { Err(format!("the nodes list {names:?}")) }
+    }
+
+    /// Returns the paths of a volume's copies, in the order of the nodes.
+    pub(crate) fn copies(&self, name: &str) -> Vec<PathBuf> {
+        let volume = self.volume(name).expect("the volume exists");
+        items(&volume["copies"]).map(|copy| copy["path"].as_str().expect("it is text").into()).collect()
+    }
+
+    /// Asserts that the files of both copies hold the same data. Clients must have stopped writing.
+    pub(crate) fn assert_copies_equal(&self, name: &str) {
+        let bytes = self.volume(name).and_then(|volume| volume["size"].as_u64()).expect("the volume exists");
+        let [one, other] = &self.copies(name)[..] else { panic!("{name} does not have two copies") };
+        assert_eq!(first_difference(one, other, bytes), None);
+    }
+
+    /// Returns the directory of a node's pool `default`.
+    pub(crate) fn pool_directory(&self, side: usize) -> PathBuf {
+        self.nodes[side].dir.join("state/pools/default")
+    }
+
+    /// Returns the sorted names of the files in a node's pool `default`, except hidden ones.
+    pub(crate) fn pool_files(&self, side: usize) -> Vec<String> {
+        let entries = fs::read_dir(self.pool_directory(side)).into_iter().flatten().flatten();
+        let names = entries.map(|entry| entry.file_name().to_string_lossy().into_owned());
+        let mut names: Vec<String> = names.filter(|name| !name.starts_with('.')).collect();
+        names.sort();
+        names
+    }
+}
+
+impl Drop for VolumeLab {
+    fn drop(&mut self) {
+        if let Some(side) = self.running().next().filter(|_| std::thread::panicking()) {
+            eprintln!("{}", self.nodes[side].shimai(&["status"]).out);
+        }
+        if let Some(keep) = std::env::var_os("SHIMAI_CLUSTER_LOGS").map(PathBuf::from) {
+            let test_name = std::thread::current().name().unwrap_or("test").replace(':', "-");
+            for node in &self.nodes {
+                // A missing log is obvious to its reader.
+                let _ = fs::copy(node.log(), keep.join(format!("{test_name}-{}.log", node.name)));
+            }
+        }
+    }
+}
+
+/// Returns the elements of a JSON array.
+pub(crate) fn items(array: &Value) -> impl Iterator<Item = &Value> {
+    array.as_array().into_iter().flatten()
+}

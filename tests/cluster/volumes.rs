@@ -1,0 +1,145 @@
+//! Volumes that `volume create` defines, through failovers, restarts, lost disks and lost nodes.
+
+use crate::harness::cluster::peer;
+use crate::harness::wait::until;
+use crate::lab::WAIT_TIMEOUT;
+use crate::volume_lab::{NAMES, VolumeLab};
+use shimai::model::state::DiskState;
+use std::fs;
+
+const MIB: u64 = 1 << 20;
+
+/// Returns a cluster with the volume `data` on alpha and bravo, whose first MiB is filled with 7.
+fn lab_with_volume() -> VolumeLab {
+    let lab = VolumeLab::new();
+    lab.ok(2, "volume create data --size 8M --nodes alpha,bravo");
+    lab.fill("data", 7);
+    lab.wait_until_idle();
+    lab
+}
+
+#[test]
+fn created_volume_is_served_over_tls_without_a_resync_and_fails_over() {
+    let mut lab = VolumeLab::new();
+    let output = lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
+    assert!(output.contains("nbd+unix:///data"), "{output}");
+    lab.wait_until_idle();
+    let primary = lab.primary("data");
+    let status = lab.status(primary, "data").unwrap();
+    assert_eq!((peer(&status).path.as_ref().unwrap().has_tls, peer(&status).volumes[0].sent_kib), (true, 0));
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 0));
+    lab.fill("data", 7);
+    lab.kill(primary);
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
+    lab.fill("data", 8);
+    lab.start(primary, None);
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+    (0..3).for_each(|side| lab.kill(side));
+    (0..3).for_each(|side| lab.start(side, None));
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 8));
+}
+
+#[test]
+fn options_and_size_change_while_a_client_stays_connected() {
+    let lab = lab_with_volume();
+    let mut client = lab.open(lab.primary("data"), "data");
+    lab.ok(2, "volume set data protocol=B");
+    for side in 0..2 {
+        until("the option applies", WAIT_TIMEOUT, || {
+            let status = lab.status(side, "data")?;
+            if peer(&status).protocol == Some('B') { Ok(()) } else { Err(format!("{status:?}")) }
+        });
+    }
+    lab.ok(2, "volume grow data --size 16M");
+    client.write(0, &[7; 4096]).unwrap();
+    assert_eq!(lab.size_and_fill("data"), (16 * MIB, 7));
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+    assert_eq!(lab.ok(0, "adjust --dry-run data"), "");
+}
+
+#[test]
+fn errors_in_the_configuration_file_do_not_affect_a_volume() {
+    let mut lab = lab_with_volume();
+    let secondary = 1 - lab.primary("data");
+    lab.kill(secondary);
+    fs::write(lab.node(secondary).config(), "resource {").unwrap();
+    lab.start(secondary, None);
+    lab.wait_until_idle();
+    assert_eq!(lab.status(secondary, "data").unwrap().volumes[0].disk, DiskState::UpToDate);
+}
+
+#[test]
+fn missing_disk_is_not_recreated_until_it_is_replaced() {
+    let mut lab = lab_with_volume();
+    let secondary = 1 - lab.primary("data");
+    let old = lab.copies("data").remove(secondary);
+    lab.kill(secondary);
+    fs::remove_file(&old).unwrap();
+    lab.start(secondary, None);
+    lab.wait_for_output(2, "resource failcount show data", NAMES[secondary]);
+    assert_eq!(lab.pool_files(secondary), Vec::<String>::new());
+    lab.ok(2, &format!("volume replace-disk data {}", NAMES[secondary]));
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+    lab.kill(1 - secondary);
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
+}
+
+#[test]
+fn replaced_node_refills_its_copy() {
+    let mut lab = lab_with_volume();
+    let lost = lab.primary("data");
+    lab.kill(lost);
+    lab.fill("data", 8);
+    fs::remove_dir_all(lab.node(lost).dir.join("state")).unwrap();
+    lab.start(lost, None);
+    lab.join(lost, &lab.ok(2, &format!("cluster token {}", NAMES[lost])));
+    until("the node has a disk", WAIT_TIMEOUT, || lab.pool_files(lost).pop().ok_or("it has none"));
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+    lab.kill(1 - lost);
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 8));
+}
+
+#[test]
+fn another_node_takes_over_the_copy_of_a_node_that_has_left() {
+    let mut lab = lab_with_volume();
+    lab.kill(1);
+    lab.wait_for_members();
+    lab.fill("data", 8);
+    lab.ok(2, "cluster leave bravo --force");
+    lab.ok(2, "volume replace-disk data charlie");
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 8));
+}
+
+#[test]
+fn node_that_was_down_during_a_delete_removes_its_copy_later() {
+    let mut lab = lab_with_volume();
+    lab.kill(1);
+    lab.wait_for_members();
+    lab.ok(2, "volume delete data --yes");
+    lab.ok(2, "volume create data --size 4M");
+    assert_eq!(lab.pool_files(1).len(), 1);
+    lab.start(1, None);
+    lab.wait_until_idle();
+    assert_eq!([0, 1, 2].map(|side| lab.pool_files(side).len()), [1, 0, 1]);
+    assert_eq!(fs::read_dir(lab.node(1).dir.join("state/volumes")).unwrap().count(), 0);
+    assert_eq!(lab.size_and_fill("data"), (4 * MIB, 0));
+}
+
+#[test]
+fn volume_can_be_promoted_alone_without_quorum() {
+    let mut lab = lab_with_volume();
+    (1..3).for_each(|side| lab.kill(side));
+    lab.wait_for_output(0, "cluster promote data --alone bravo charlie", "outside the cluster");
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
+    // No manager runs after this restart, so the certificates come from the state directory.
+    lab.kill(0);
+    lab.start(0, None);
+    lab.ok(0, "cluster promote data --alone bravo charlie");
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
+}
