@@ -16,7 +16,7 @@ use crate::control::status::ResourceStatus;
 use crate::control::vitals::Vitals;
 use crate::engine::shared_port::ExportSource;
 use crate::engine::specification::Extensions;
-use crate::engine::{EngineError, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec};
+use crate::engine::{EngineError, PeerAddresses, ReplyCallback, ResourceHandle, ResourceSpec, SnapshotRequest};
 use crate::model::ids::{CheckpointId, CommandId};
 use crate::replica::digests::Digests;
 use crate::replica::event::{Command, Event};
@@ -366,6 +366,11 @@ impl RunningResource {
 
     pub(super) fn release_images(&self, id: CheckpointId) -> Result<(), RequestError> {
         self.handle.release_images(id).map_err(|error| self.unreachable(error))
+    }
+
+    /// Queues a request about snapshots. If the thread exits first, the request's callbacks are dropped.
+    pub(super) fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), RequestError> {
+        self.handle.request_snapshot(request).map_err(|error| self.unreachable(error))
     }
 
     /// Disconnects the clients, demotes, disconnects from the peer, detaches and stops the thread.

@@ -10,10 +10,10 @@ use std::thread::JoinHandle;
 use std::time::Duration;
 
 use super::disk::backing::OpenStores;
-use super::disk::checkpoint_image::ImageResult;
+use super::disk::copy_before_write::ImageResult;
 use super::disk::snapshot_store::BatchResults;
 use super::disk::store_watch::StoreFinding;
-use super::resource::{ResourceLoop, StoreNote};
+use super::resource::{ResourceLoop, SnapshotMessage, SnapshotRequest, StoreNote};
 use super::shared_port::{ExportSource, SharedPortMessage};
 use super::specification::{Extensions, PeerAddresses, ResourceSpec};
 use crate::control::checkpoint::CheckpointStatus;
@@ -162,6 +162,8 @@ pub(super) enum Control {
     ReleaseImages(CheckpointId),
     /// A result from the thread that maintains a checkpoint image.
     Image { id: CheckpointId, volume: usize, done: ImageResult },
+    /// A request or a helper thread's result for `shimai snapshot`.
+    Snapshot(SnapshotMessage),
     /// Set each peer's addresses and buffer sizes for future connections.
     SetAddresses { peers: Vec<PeerAddresses>, callback: ReplyCallback },
     /// The sender of this command has stopped waiting for it.
@@ -454,6 +456,11 @@ impl ResourceHandle {
     /// As for `command`.
     pub fn release_images(&self, id: CheckpointId) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::ReleaseImages(id))
+    }
+
+    /// Pauses or resumes writes, copies the volume, or exports snapshots.
+    pub(crate) fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Snapshot(SnapshotMessage::Request(request)))
     }
 
     /// Closes the client connections, demotes, disconnects and detaches. Then the thread exits and `callback` is called.

@@ -44,12 +44,14 @@ mod tls_handshakes;
 mod tls_session;
 
 pub use crate::replica::settings::PEERS_MAX;
+pub(crate) use disk::snapshot_copy::CopyTarget;
 pub use disk::snapshot_store::SnapshotHeader;
 pub use handle::{EngineError, ReplyCallback, ResourceHandle};
 pub use manager_events::ManagerEvent;
 pub use nbd::access::{AllowedClient, AllowedClientError, NbdTls};
 pub use nbd::server::{errno, request_kind};
-pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, StoreNote};
+pub(crate) use nbd::snapshot_reader::SnapshotExport;
+pub(crate) use resource::{Observation, ObservedVolume, ObserverCallback, SnapshotRequest, StoreNote};
 pub use resync_order::ResyncOrder;
 pub use specification::{BackingPaths, LinkTls, NbdLimits, NbdListen, PeerAddresses, ResourceSpec, UndoSpec};
 

@@ -21,6 +21,7 @@ mod shared_port;
 mod sizes;
 mod stores;
 mod undo;
+mod volume_snapshots;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
@@ -29,6 +30,8 @@ use bytes::Bytes;
 
 pub(super) use self::checkpoints::Images;
 pub(crate) use self::stores::StoreNote;
+pub(super) use self::volume_snapshots::SnapshotMessage;
+pub(crate) use self::volume_snapshots::SnapshotRequest;
 use super::alarm::DeadlineTimers;
 use super::disk::backing::OpenStores;
 use super::disk::diskless_reasons::{DiskCommand, DiskReasons};
@@ -135,6 +138,7 @@ pub(super) struct ResourceLoop {
     snapshot_expires_at: Option<Instant>,
     /// The volumes whose undo snapshot is exported.
     exported_undo: BTreeSet<usize>,
+    volume_snapshots: volume_snapshots::VolumeSnapshots,
     difference_watcher: Option<differences::DifferenceReporter>,
     size_watcher: Option<sizes::SizeReporter>,
     observer: Option<observer::Observer>,
@@ -192,6 +196,7 @@ impl ResourceLoop {
             snapshots,
             snapshot_expires_at: Some(clock::now()),
             exported_undo: BTreeSet::new(),
+            volume_snapshots: volume_snapshots::VolumeSnapshots::default(),
             difference_watcher: None,
             size_watcher: None,
             observer: None,
@@ -228,6 +233,7 @@ impl ResourceLoop {
             }
             self.advance_block_status();
             self.service_images();
+            self.service_volume_snapshots();
             self.update_resync_order();
             self.report_differences();
             self.report_sizes();
@@ -371,6 +377,7 @@ impl ResourceLoop {
             resource: &self.resource,
             disks: &self.disks,
             exported_undo: &self.exported_undo,
+            snapshots: &self.volume_snapshots.exports,
             images: self.images.as_ref(),
             ended_images: self.ended_images.as_ref(),
             now: self.now,
@@ -398,11 +405,13 @@ impl ResourceLoop {
             (Event::Disk { ticket, result: Err(error) }, _) => {
                 // End the images first, so that a failed sync also fails the writes that they were holding.
                 self.end_images(&error.to_string());
+                self.fail_snapshot_copy(&error.to_string());
                 self.disks.on_failure_reported(*ticket);
                 self.fail_damaged_disks();
             }
-            (Event::Disk { ticket, .. }, Some(images)) => {
-                images.volumes.iter_mut().for_each(|it| it.on_completed(*ticket))
+            (Event::Disk { ticket, .. }, images) => {
+                images.iter_mut().flat_map(|it| &mut it.volumes).for_each(|it| it.on_completed(*ticket));
+                self.volume_snapshots.on_completed(*ticket);
             }
             _ => {}
         }
@@ -428,7 +437,7 @@ impl ResourceLoop {
                     None => Some(operation),
                 };
                 if let Some(operation) = admitted {
-                    self.disks.submit(volume, ticket, operation);
+                    self.submit_to_disk(volume, ticket, operation);
                 }
             }
             Action::Store { volume, ticket, snapshot, operation } => {
@@ -443,6 +452,7 @@ impl ResourceLoop {
                 ));
             }
             Action::ReleaseDisk { volume } => {
+                self.fail_snapshot_copy("the disk was detached or shrunk");
                 self.save_checkpoints(volume);
                 self.events.extend(self.disks.release(volume, &mut self.ring));
             }
@@ -490,6 +500,7 @@ impl ResourceLoop {
         self.links.listen(|peer| resource.expects(peer), self.now, &mut self.ring);
         self.pump_links();
         self.nbd.pump(self.now, &mut self.ring, &mut self.events);
+        self.close_unused_snapshots();
         self.disks.pump(&mut self.ring, &mut self.events);
         self.handshakes.poll(&mut self.ring);
         self.poll_mailbox();
@@ -507,7 +518,7 @@ impl ResourceLoop {
         let quiet = self.ring.has_quiet_sends().then(|| self.now + QUIET_CHECK_INTERVAL);
         let own = [quiet, self.snapshot_expires_at, trim, self.images.as_ref().map(Images::deadline)];
         let parts = [self.resource.next_deadline(), self.links.next_deadline(), self.nbd.next_deadline()];
-        let deadlines = own.into_iter().chain(parts);
+        let deadlines = own.into_iter().chain(parts).chain([self.volume_snapshots.deadline()]);
         let timeout = self.alarm.wait_timeout(self.now, deadlines.flatten().min(), &mut self.ring);
         if self.disks.has_released_descriptors() {
             Some(timeout.map_or(HOUSEKEEPING_INTERVAL, |timeout| timeout.min(HOUSEKEEPING_INTERVAL)))
@@ -604,6 +615,7 @@ impl ResourceLoop {
             }
             Control::ReleaseImages(_) => {}
             Control::Image { id, volume, done } => self.on_image_result(id, volume, done),
+            Control::Snapshot(message) => self.on_snapshot_message(message),
             Control::SetAddresses { peers, callback } => callback(self.set_peer_addresses(peers)),
             Control::Cancel(id) => {
                 self.callbacks.remove(&id);

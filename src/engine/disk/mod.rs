@@ -2,10 +2,12 @@
 
 pub(super) mod backing;
 pub(super) mod checkpoint_image;
+pub(super) mod copy_before_write;
 pub(super) mod diskless_reasons;
 pub(super) mod generations_file;
 pub(super) mod local;
 pub(super) mod owner_record;
 pub(super) mod size_record;
+pub(super) mod snapshot_copy;
 pub(super) mod snapshot_store;
 pub(super) mod store_watch;

@@ -88,10 +88,10 @@ impl ExportLookup for FilteredExports<'_> {
 impl FilteredExports<'_> {
     fn may_open(&self, export: &Export) -> bool {
         let settings = self.exports.settings;
-        let volume = self
-            .exports
-            .resolve(&export.name)
-            .map(|(OpenExport::Volume(it) | OpenExport::Undo(it) | OpenExport::Image(it))| it);
+        let volume = self.exports.resolve(&export.name).map(|open| match open {
+            OpenExport::Volume(volume) | OpenExport::Undo(volume) | OpenExport::Image(volume) => volume,
+            OpenExport::Snapshot(_) => 0,
+        });
         let number = volume.map(|volume| u64::from(settings.volumes[volume].number.0));
         let opens = |client: &AllowedClient| {
             client.resource == settings.name

@@ -47,6 +47,8 @@ pub(in crate::engine) enum OpenExport {
     Undo(usize),
     /// The image of the volume at the last checkpoint.
     Image(usize),
+    /// The snapshot of the first volume with this id.
+    Snapshot(u64),
 }
 
 #[derive(Debug)]

@@ -2,7 +2,7 @@
 //!
 //! Under the cluster manager, either name may end with `@TENURE`. Such a name is valid only during that tenure. So a
 //! client with a cache that reconnects by it cannot write stale pages over data that another node has served in
-//! between.
+//! between. `resource@NAME`, where the name starts with a letter, is a snapshot.
 
 use std::collections::BTreeSet;
 
@@ -16,6 +16,7 @@ use crate::replica::Resource;
 use crate::replica::settings::Settings;
 
 use super::client::OpenExport;
+use super::snapshot_reader::SnapshotExport;
 use crate::engine::disk::local::LocalDisks;
 use crate::engine::resource::Images;
 
@@ -36,6 +37,7 @@ pub(in crate::engine) struct Exports<'a> {
     pub(in crate::engine) disks: &'a LocalDisks,
     /// The volumes whose undo snapshot is exported.
     pub(in crate::engine) exported_undo: &'a BTreeSet<usize>,
+    pub(in crate::engine) snapshots: &'a [SnapshotExport],
     pub(in crate::engine) images: Option<&'a Images>,
     /// The checkpoint whose images ended last, and why.
     pub(in crate::engine) ended_images: Option<&'a (CheckpointId, String)>,
@@ -45,7 +47,8 @@ pub(in crate::engine) struct Exports<'a> {
 impl ExportLookup for Exports<'_> {
     fn exports(&self) -> Vec<Export> {
         let all = [export_names(self.settings), undo_names(self.settings, self.exported_undo), self.image_names()];
-        all.iter().flatten().filter_map(|(name, _)| self.find(name)).collect()
+        let snapshots = self.snapshots.iter().map(|snapshot| format!("{}@{}", self.settings.name, snapshot.name));
+        all.into_iter().flatten().map(|(name, _)| name).chain(snapshots).filter_map(|name| self.find(&name)).collect()
     }
 
     fn find(&self, name: &str) -> Option<Export> {
@@ -59,8 +62,14 @@ impl ExportLookup for Exports<'_> {
             }
             OpenExport::Image(volume) => {
                 let image = &self.images?.volumes[volume];
-                let contexts = [Context::Allocation].into_iter().chain(bitmaps(&image.earlier)).collect();
+                let contexts =
+                    [Context::Allocation].into_iter().chain(bitmaps(&self.images?.earlier[volume])).collect();
                 Export { contexts, ..self.snapshot_export(name, volume, image.bytes, "at a checkpoint") }
+            }
+            OpenExport::Snapshot(id) => {
+                let snapshot = self.snapshots.iter().find(|snapshot| snapshot.id == id)?;
+                let export = self.snapshot_export(name, 0, snapshot.bytes, "at a snapshot");
+                Export { contexts: vec![Context::Allocation], block_bytes_min: 1, ..export }
             }
         })
     }
@@ -93,7 +102,7 @@ impl Exports<'_> {
         self.settings.peers.iter().any(|peer| peer.allow_two_primaries)
     }
 
-    /// Resolves an export name to a volume, an undo snapshot or a checkpoint image.
+    /// Resolves an export name to a volume, an undo snapshot, a checkpoint image or a snapshot.
     pub(in crate::engine) fn resolve(&self, name: &str) -> Option<OpenExport> {
         let among =
             |all: Vec<(String, usize)>| all.into_iter().find(|(known, _)| known == name).map(|(_, volume)| volume);
@@ -102,6 +111,10 @@ impl Exports<'_> {
             .map(OpenExport::Volume)
             .or_else(undo)
             .or_else(|| among(self.image_names()).map(OpenExport::Image))
+            .or_else(|| {
+                let wanted = name.strip_prefix(&self.settings.name)?.strip_prefix('@')?;
+                self.snapshots.iter().find(|it| it.name == wanted).map(|it| OpenExport::Snapshot(it.id))
+            })
     }
 
     /// An image that has ended is refused with the reason: a reader that was cut off has no other way to learn it.

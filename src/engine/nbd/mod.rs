@@ -6,4 +6,6 @@ pub(super) mod client;
 pub(super) mod clients;
 pub(super) mod exports;
 pub(super) mod server;
+pub(super) mod snapshot_reader;
 pub(super) mod unaligned;
+pub(super) mod zeroing;

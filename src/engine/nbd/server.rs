@@ -21,6 +21,7 @@ use super::client::{NbdClient, OpenExport, request_id, split_request_id};
 use super::clients::NbdClients;
 use super::exports::Exports;
 use super::unaligned::{UnalignedWork, WriteSerializer, align};
+use super::zeroing::ZeroingQueue;
 use crate::engine::handle::EngineError;
 use crate::engine::shared_port::Negotiated;
 use crate::engine::specification::{NbdLimits, NbdListen};
@@ -40,10 +41,6 @@ use crate::nbd::session::{CommandKind, Output, Reply};
 use crate::nbd::wire::NbdErrno;
 use crate::replica::action::RequestError;
 use crate::replica::event::{Event, Request, RequestKind};
-
-/// The most that the replica gets at a time of a trim or write-zeroes: 4 GiB, the limit without 64-bit headers. With
-/// them, one command can cover the whole volume, and the replica keeps state for every few MiB.
-const SEGMENT_SECTORS: u64 = (4 << 30) / SECTOR_BYTES;
 
 /// The percentage of the process's file descriptors in use at which new clients are rejected. The rest is reserved for
 /// the admin socket, peers, disks and handlers.
@@ -120,13 +117,14 @@ pub(in crate::engine) struct NbdServer {
     clients: NbdClients,
     /// The number of clients that have each export open.
     open_counts: BTreeMap<OpenExport, u32>,
-    /// The remainders of requests that are longer than [`SEGMENT_SECTORS`].
-    remainders: BTreeMap<RequestId, Request>,
+    pub(in crate::engine) zeroing: ZeroingQueue,
     /// The serialization of sub-sector writes, by volume.
     serializers: BTreeMap<usize, WriteSerializer>,
     pub(in crate::engine) status: BlockStatusQueue,
     /// Commands for a volume's checkpoint image, which the event loop forwards.
     pub(in crate::engine) image_commands: Vec<(usize, RequestId, CommandKind)>,
+    /// Commands for a snapshot, by its id, which the event loop forwards.
+    pub(in crate::engine) snapshot_commands: Vec<(u64, RequestId, CommandKind)>,
     /// An empty vector, kept to reuse its allocation.
     pieces: Vec<Bytes>,
     outputs: Vec<Output>,
@@ -160,10 +158,11 @@ impl NbdServer {
             next_client: 0,
             clients: NbdClients::new(limits),
             open_counts: BTreeMap::new(),
-            remainders: BTreeMap::new(),
+            zeroing: ZeroingQueue::default(),
             serializers: BTreeMap::new(),
             status: BlockStatusQueue::default(),
             image_commands: Vec::new(),
+            snapshot_commands: Vec::new(),
             pieces: Vec::new(),
             outputs: Vec::new(),
         })
@@ -304,7 +303,9 @@ impl NbdServer {
 
     /// Parses the clients' input, and appends the resulting requests to `events`.
     pub(in crate::engine) fn step(&mut self, exports: &Exports<'_>, events: &mut VecDeque<Event>, ring: &mut Ring) {
-        let Self { clients, open_counts, remainders, serializers, status, image_commands, outputs, .. } = self;
+        let Self {
+            clients, open_counts, zeroing, serializers, status, image_commands, snapshot_commands, outputs, ..
+        } = self;
         let mut successors = Vec::new();
         clients.step(|client| {
             client.step(exports, outputs);
@@ -326,17 +327,16 @@ impl NbdServer {
                         }
                         let (id, slot) = (request_id(client.id, &command), command.slot);
                         match translate(id, client.open.expect("it has commands"), command.kind, exports, ring) {
-                            Dispatch::Request(request, remainder) => {
-                                serializers.entry(request.volume).or_default().submit(
-                                    first_segment(remainders, request),
-                                    remainder,
-                                    events,
-                                );
+                            Dispatch::Request(request, unaligned) => {
+                                if let Some((request, unaligned)) = zeroing.submit(request, unaligned) {
+                                    serializers.entry(request.volume).or_default().submit(request, unaligned, events);
+                                }
                             }
                             Dispatch::UndoRead(volume, range) => {
                                 events.push_back(Event::UndoRead { id, volume, range })
                             }
                             Dispatch::Image(volume, command) => image_commands.push((volume, id, command)),
+                            Dispatch::Snapshot(snapshot, command) => snapshot_commands.push((snapshot, id, command)),
                             Dispatch::BlockStatus(pending) => status.enqueue(pending),
                             Dispatch::Reply(reply) => client.reply(slot, reply),
                         }
@@ -381,26 +381,51 @@ impl NbdServer {
             };
             result = outcome;
         }
-        if let Some(rest) = self.remainders.remove(&id).filter(|_| result.is_ok()) {
-            if client.needs_pending_work() {
-                let serializer = self.serializers.entry(rest.volume).or_default();
-                return serializer.submit(first_segment(&mut self.remainders, rest), None, events);
-            }
-            // Do not continue: the client may have reconnected, and be writing to the range that is still to be zeroed.
-            result = Err(RequestError::GoingDown);
+        if !self.zeroing.finish(id, result.is_ok()) {
+            let reply = match result {
+                Ok(pieces) if is_read => Reply::Data(pieces),
+                Ok(_) => Reply::Done,
+                Err(error) => Reply::Error(errno(error), error.to_string()),
+            };
+            client.reply(slot, reply);
         }
-        let reply = match result {
-            Ok(pieces) if is_read => Reply::Data(pieces),
-            Ok(_) => Reply::Done,
-            Err(error) => Reply::Error(errno(error), error.to_string()),
-        };
-        client.reply(slot, reply);
+        self.continue_zeroing(events);
+    }
+
+    /// Starts the waiting segments of trims and write-zeroes for which there is room.
+    fn continue_zeroing(&mut self, events: &mut VecDeque<Event>) {
+        while let Some((request, unaligned)) = self.zeroing.start_next() {
+            let (client, ..) = split_request_id(request.id);
+            if self.clients.mark_for_service(client).is_some_and(|client| client.needs_pending_work()) {
+                self.serializers.entry(request.volume).or_default().submit(request, unaligned, events);
+            } else {
+                // The client may have reconnected, and be writing to the range that is still to be zeroed.
+                self.zeroing.finish(request.id, false);
+                let error = RequestError::GoingDown;
+                self.send_reply(request.id, Reply::Error(errno(error), error.to_string()));
+            }
+        }
+    }
+
+    /// Holds or releases a volume's requests other than reads.
+    pub(in crate::engine) fn set_writes_paused(
+        &mut self,
+        volume: usize,
+        is_paused: bool,
+        events: &mut VecDeque<Event>,
+    ) {
+        self.serializers.entry(volume).or_default().set_paused(is_paused, events);
+    }
+
+    pub(in crate::engine) fn has_writes_in_flight(&self) -> bool {
+        self.serializers.values().any(WriteSerializer::has_writes_in_flight)
     }
 
     /// Closes all clients that have a live volume open.
     pub(in crate::engine) fn close_volume_clients(&mut self, reason: &str) {
-        for id in self.serializers.values_mut().flat_map(WriteSerializer::abandon).collect::<Vec<_>>() {
-            self.remainders.remove(&id);
+        let held = self.serializers.values_mut().flat_map(WriteSerializer::abandon);
+        for id in held.chain(self.zeroing.abandon()).collect::<Vec<_>>() {
+            self.zeroing.finish(id, false);
             self.send_reply(id, Reply::Error(errno(RequestError::NotPrimary), reason.to_owned()));
         }
         for client in self.clients.mark_all_for_service(|client| matches!(client.open, Some(OpenExport::Volume(_)))) {
@@ -408,9 +433,9 @@ impl NbdServer {
         }
     }
 
-    /// Closes all clients that have this volume's undo snapshot open.
-    pub(in crate::engine) fn close_undo(&mut self, volume: usize, reason: &str) {
-        for client in self.clients.mark_all_for_service(|client| client.open == Some(OpenExport::Undo(volume))) {
+    /// Closes all clients that have this export open.
+    pub(in crate::engine) fn close_export(&mut self, export: OpenExport, reason: &str) {
+        for client in self.clients.mark_all_for_service(|client| client.open == Some(export)) {
             client.close_for(reason);
         }
     }
@@ -441,6 +466,10 @@ impl NbdServer {
 
     pub(in crate::engine) fn has_volume_clients(&self) -> bool {
         self.open_counts.keys().any(|open| matches!(open, OpenExport::Volume(_)))
+    }
+
+    pub(in crate::engine) fn is_open(&self, export: OpenExport) -> bool {
+        self.open_counts.contains_key(&export)
     }
 
     pub(in crate::engine) fn has_image_readers(&self) -> bool {
@@ -485,6 +514,8 @@ enum Dispatch {
     UndoRead(usize, SectorRange),
     /// Forward the command to the volume's checkpoint image.
     Image(usize, CommandKind),
+    /// Forward the command to the snapshot with this id.
+    Snapshot(u64, CommandKind),
     /// Queue this block status query.
     BlockStatus(PendingQuery),
     /// Send this reply immediately.
@@ -502,6 +533,7 @@ fn translate(
         // This reply is never sent on the wire.
         (_, CommandKind::Disconnect) => return Dispatch::Reply(Reply::Done),
         (OpenExport::Image(volume), command) => return Dispatch::Image(volume, command),
+        (OpenExport::Snapshot(snapshot), command) => return Dispatch::Snapshot(snapshot, command),
         // The export is read-only and has no metadata contexts, so any other command that gets here is a no-op.
         (OpenExport::Undo(volume), command) => match request_kind(command) {
             Some(RequestKind::Read(range)) => return Dispatch::UndoRead(volume, range),
@@ -534,29 +566,6 @@ fn translate(
         ));
     }
     Dispatch::Request(Request { id, volume, kind }, remainder)
-}
-
-fn first_segment(remainders: &mut BTreeMap<RequestId, Request>, mut request: Request) -> Request {
-    if let Some(kind) = split_off_remainder(&mut request.kind) {
-        remainders.insert(request.id, Request { kind, ..request });
-    }
-    request
-}
-
-/// Truncates a trim or write-zeroes to `SEGMENT_SECTORS`, and returns the remainder, if any.
-fn split_off_remainder(kind: &mut RequestKind) -> Option<RequestKind> {
-    let cut = |range: &mut SectorRange| {
-        let sectors = range.sectors.checked_sub(SEGMENT_SECTORS).filter(|sectors| *sectors > 0)?;
-        range.sectors = SEGMENT_SECTORS;
-        Some(SectorRange { start: range.end(), sectors })
-    };
-    match kind {
-        RequestKind::Trim { range, fua } => Some(RequestKind::Trim { range: cut(range)?, fua: *fua }),
-        RequestKind::WriteZeroes { range, may_unmap, fua } => {
-            Some(RequestKind::WriteZeroes { range: cut(range)?, may_unmap: *may_unmap, fua: *fua })
-        }
-        RequestKind::Read(_) | RequestKind::Write { .. } | RequestKind::Flush => None,
-    }
 }
 
 /// Converts a sector-aligned NBD command into a replica request. Returns `None` for commands that do not involve the

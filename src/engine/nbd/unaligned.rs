@@ -87,11 +87,13 @@ fn span(command: &CommandKind) -> Option<Range<u64>> {
 pub(in crate::engine) struct WriteSerializer {
     /// The number of requests in the replica, other than reads.
     running: usize,
-    /// The held requests with their edges, in order. The first one has edges.
+    /// The held requests with their edges, in order. Unless writes are paused, the first one has edges.
     waiting: VecDeque<(Request, Vec<PartialSector>)>,
     /// The replica operation in flight for the first waiting request's last edge.
     step: Option<Step>,
     read_trims: BTreeMap<RequestId, Range<usize>>,
+    /// Whether all requests other than reads are held, for a snapshot.
+    is_paused: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -162,8 +164,20 @@ impl WriteSerializer {
         self.waiting.drain(usize::from(self.step.is_some())..).map(|(request, _)| request.id).collect()
     }
 
+    /// Holds or releases the requests other than reads. Those in flight complete.
+    pub(in crate::engine) fn set_paused(&mut self, is_paused: bool, events: &mut VecDeque<Event>) {
+        self.is_paused = is_paused;
+        self.advance(events);
+    }
+
+    pub(in crate::engine) fn has_writes_in_flight(&self) -> bool {
+        self.running > 0 || self.step.is_some()
+    }
+
     fn advance(&mut self, events: &mut VecDeque<Event>) {
-        while let Some((request, partial_sectors)) = self.waiting.front().filter(|_| self.step.is_none()) {
+        while let Some((request, partial_sectors)) =
+            self.waiting.front().filter(|_| self.step.is_none() && !self.is_paused)
+        {
             match partial_sectors.last() {
                 Some(_) if self.running > 0 => return,
                 Some(partial) => {
@@ -235,6 +249,30 @@ mod tests {
         assert_eq!(serializer.abandon(), [RequestId(2)]);
         let reply = serializer.on_reply(RequestId(1), false, Ok(vec![vec![0; 512].into()]), &mut events);
         assert_eq!((reply, events.len()), (Some(Err(RequestError::NotPrimary)), 1));
+    }
+
+    #[test]
+    fn a_pause_holds_new_writes_in_order_and_lets_reads_pass() {
+        let (mut serializer, mut events) = (WriteSerializer::default(), VecDeque::new());
+        let request = |id, kind| Request { id: RequestId(id), volume: 0, kind };
+        let write = || RequestKind::Write { start: Sector(0), payload: vec![1; 512].into(), fua: false };
+        let started = |events: &mut VecDeque<Event>| -> Vec<u64> {
+            events.drain(..).filter_map(|it| if let Event::Request(it) = it { Some(it.id.0) } else { None }).collect()
+        };
+        serializer.submit(request(1, write()), None, &mut events);
+        serializer.set_paused(true, &mut events);
+        serializer.submit(request(2, write()), None, &mut events);
+        serializer.submit(
+            request(3, RequestKind::Read(SectorRange { start: Sector(0), sectors: 1 })),
+            None,
+            &mut events,
+        );
+        serializer.submit(request(4, RequestKind::Flush), None, &mut events);
+        assert_eq!((started(&mut events), serializer.has_writes_in_flight()), (vec![1, 3], true));
+        assert!(serializer.on_reply(RequestId(1), false, Ok(Vec::new()), &mut events).is_some());
+        assert_eq!((started(&mut events), serializer.has_writes_in_flight()), (vec![], false));
+        serializer.set_paused(false, &mut events);
+        assert_eq!(started(&mut events), [2, 4]);
     }
 
     fn spans() -> impl Strategy<Value = Range<usize>> {

@@ -12,7 +12,8 @@ use bytes::Bytes;
 use super::ResourceLoop;
 use crate::control::checkpoint::CheckpointStatus;
 use crate::control::refusal::ConfigurationRefusal;
-use crate::engine::disk::checkpoint_image::{Image, ImageResult, ImageSource};
+use crate::engine::disk::checkpoint_image::{self, ImageSource};
+use crate::engine::disk::copy_before_write::{Image, ImageResult, hold_limit};
 use crate::engine::handle::{Control, ReplyCallback};
 use crate::engine::nbd::exports::image_name;
 use crate::model::ids::{CheckpointId, CommandId};
@@ -27,21 +28,19 @@ use crate::replica::refusal::Refusal;
 /// may have died.
 const UNUSED_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The longest that a write waits for its old data to be copied.
-const HOLD_TIMEOUT: Duration = Duration::from_secs(5);
-
 /// The images of all volumes for one checkpoint.
 pub(in crate::engine) struct Images {
     pub(in crate::engine) id: CheckpointId,
     pub(in crate::engine) volumes: Vec<Image>,
+    /// For each volume, the checkpoints that it had before this one.
+    pub(in crate::engine) earlier: Vec<Vec<CheckpointId>>,
     unused_until: Instant,
-    hold_timeout: Duration,
+    hold_limit: Duration,
 }
 
 impl Images {
     pub(super) fn deadline(&self) -> Instant {
-        let oldest = self.volumes.iter().filter_map(|image| image.held.front());
-        oldest.map(|(since, ..)| *since + self.hold_timeout).fold(self.unused_until, Instant::min)
+        self.volumes.iter().filter_map(|image| image.deadline(self.hold_limit)).fold(self.unused_until, Instant::min)
     }
 }
 
@@ -85,22 +84,16 @@ impl ResourceLoop {
         callback(created.try_recv().expect("it is answered at once").and_then(|()| {
             let volumes = (0..self.spec.settings.volumes.len()).map(|volume| self.begin_image(volume, id, since));
             let volumes = volumes.collect::<Result<_, _>>()?;
+            let earlier = |volume| self.resource.checkpoints(volume).keys().copied().filter(|it| *it != id).collect();
             self.images = Some(Images {
                 id,
+                earlier: (0..self.spec.settings.volumes.len()).map(earlier).collect(),
                 volumes,
                 unused_until: self.now + UNUSED_TIMEOUT,
-                hold_timeout: self.hold_timeout(),
+                hold_limit: hold_limit(&self.spec.settings),
             });
             Ok(())
         }));
-    }
-
-    /// Returns how long a write may be held: at most `HOLD_TIMEOUT`, and half of any timeout that would drop the disk
-    /// or the connection.
-    fn hold_timeout(&self) -> Duration {
-        let disks = self.spec.settings.volumes.iter().map(|volume| volume.disk_timeout);
-        let all = disks.chain(self.spec.settings.peers.iter().map(|peer| peer.timeout * peer.ko_count));
-        all.filter(|limit| !limit.is_zero()).map(|limit| limit / 2).fold(HOLD_TIMEOUT, Duration::min)
     }
 
     fn begin_image(&self, volume: usize, id: CheckpointId, since: Option<CheckpointId>) -> Result<Image, Refusal> {
@@ -115,7 +108,9 @@ impl ResourceLoop {
             pool: self.pool.clone(),
         };
         let mailbox = self.mailbox.clone();
-        Image::begin(source, self.disks.tickets_in_flight(volume), move |done| {
+        let mut in_flight = self.disks.tickets_in_flight(volume);
+        in_flight.extend(self.volume_snapshots.held_tickets());
+        checkpoint_image::begin(source, in_flight, move |done| {
             mailbox.send_blocking(Control::Image { id, volume, done })
         })
         .map_err(|error| refusal(format!("cannot start a thread for an image: {error}")))
@@ -128,10 +123,11 @@ impl ResourceLoop {
     pub(super) fn on_image_result(&mut self, id: CheckpointId, volume: usize, done: ImageResult) {
         let Some(images) = self.images.as_mut().filter(|images| images.id == id) else { return };
         match done {
-            ImageResult::Saved => {
-                let (ticket, operation) = images.volumes[volume].on_saved();
-                self.disks.submit(volume, ticket, operation);
+            ImageResult::Saved(length) => {
+                let (ticket, operation) = images.volumes[volume].on_saved(length);
+                self.submit_to_disk(volume, ticket, operation);
             }
+            ImageResult::Complete => unreachable!("a checkpoint's image saves only what is overwritten"),
             ImageResult::Replied(request, reply) => {
                 images.volumes[volume].pending_requests.remove(&request);
                 self.nbd.send_reply(request, reply);
@@ -168,11 +164,11 @@ impl ResourceLoop {
         let reason = format!("the image of checkpoint {id} was closed: {reason}");
         tracing::info!("{reason}");
         let mut commands: Vec<_> = self.nbd.image_commands.drain(..).map(|(_, id, _)| id).collect();
-        for (volume, image) in volumes.into_iter().enumerate() {
-            commands.extend(image.pending_requests);
-            for (_, ticket, operation) in image.held {
-                self.disks.submit(volume, ticket, operation);
+        for (volume, mut image) in volumes.into_iter().enumerate() {
+            for (ticket, operation) in image.take_held() {
+                self.submit_to_disk(volume, ticket, operation);
             }
+            commands.extend(image.pending_requests);
         }
         commands.into_iter().for_each(|id| self.nbd.send_reply(id, Reply::Error(NbdErrno::EIO, reason.clone())));
         self.nbd.close_images(&reason);

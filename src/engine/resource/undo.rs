@@ -6,6 +6,7 @@ use super::ResourceLoop;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::control::split_brain::{Divergence, KeptState, SplitBrainReport, SplitBrainVolume};
 use crate::engine::handle::ReplyCallback;
+use crate::engine::nbd::client::OpenExport;
 use crate::engine::nbd::exports::undo_names;
 use crate::model::ids::Ticket;
 use crate::model::units::{BLOCK_BYTES, BlockIndex};
@@ -46,7 +47,7 @@ impl ResourceLoop {
             if self.resource.snapshot(volume).is_some_and(|snapshot| snapshot.is_whole) {
                 self.exported_undo.insert(volume);
             } else {
-                self.nbd.close_undo(volume, "the undo snapshot was deleted");
+                self.nbd.close_export(OpenExport::Undo(volume), "the undo snapshot was deleted");
             }
         }
     }
@@ -55,7 +56,7 @@ impl ResourceLoop {
     pub(super) fn set_undo_exported(&mut self, volume: usize, show: bool, callback: ReplyCallback) {
         if !show {
             self.exported_undo.remove(&volume);
-            self.nbd.close_undo(volume, "an operator ended the export");
+            self.nbd.close_export(OpenExport::Undo(volume), "an operator ended the export");
             return callback(Ok(()));
         }
         if self.resource.snapshot(volume).is_none_or(|snapshot| !snapshot.is_whole) {
