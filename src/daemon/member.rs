@@ -139,6 +139,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
     if let ended @ 1.. = host.end_leftovers() {
         tracing::warn!("killed {ended} agents that a previous daemon left running");
     }
+    super::snapshots::thaw_leftovers(node.run_dir());
     let installed = std::env::current_exe().and_then(|program| host.provide_tools(&program));
     if let Err(error) = installed {
         tracing::warn!("cannot create the Pacemaker tools for agents in {}: {error}", host.tools.display());
@@ -171,6 +172,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
     }
     tokio::spawn(rollout::serve_calls(Arc::downgrade(node), rollout_calls));
     tokio::spawn(super::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    tokio::spawn(super::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     tokio::spawn(super::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
     Ok(StartOutcome::Running(Arc::downgrade(manager_slot.insert(manager))))
 }

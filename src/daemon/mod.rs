@@ -57,6 +57,7 @@ mod rollout;
 mod running;
 mod server;
 pub mod settings;
+mod snapshots;
 mod split_brain;
 mod start;
 mod storage_reports;

@@ -62,6 +62,7 @@ pub(super) struct Node {
     pub(super) resource_locks: ResourceLocks,
     pub(super) collector: StatusCollector,
     pub(super) nbd_ports: NbdPorts,
+    pub(super) snapshots: super::snapshots::Snapshots,
     pub(super) pool_usage: super::pools::UsageCache,
     pub(super) volumes: LocalVolumes,
     pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
@@ -108,6 +109,7 @@ impl Node {
             resource_locks: ResourceLocks::default(),
             collector: StatusCollector::default(),
             nbd_ports: NbdPorts::default(),
+            snapshots: super::snapshots::Snapshots::default(),
             pool_usage: super::pools::UsageCache::default(),
             volumes: LocalVolumes::default(),
             storage_reports: Arc::default(),
@@ -393,6 +395,7 @@ impl Node {
         let (run_dir, sizes) = (self.run_dir().to_owned(), running.watch_sizes());
         tokio::spawn(super::local_devices::grow_on_resize(run_dir, Arc::downgrade(&running), sizes));
         self.running().insert(name, Arc::clone(&running));
+        self.snapshots.resource_started.notify_one();
         Ok(running)
     }
 

@@ -24,6 +24,7 @@ mod pools;
 mod resources;
 mod schedules;
 mod size;
+mod snapshots;
 mod steps;
 pub(crate) mod transaction;
 mod types;
@@ -39,10 +40,14 @@ pub use error::{CatalogError, check_name};
 pub use pools::{PoolPlan, create_pool, delete_pool, plan_pool, pool_nodes};
 pub use resources::{address_service, check_volumes_are_kept, mount_service, volume_service};
 pub use schedules::{
-    claim_job, claimed_by, delete_schedule, expired_snapshots, finish_job, job_name, job_runner, new_schedule, next_job,
-    set_schedule,
+    claim_job, claimed_by, delete_schedule, expired_snapshots, finish_job, job_name, job_runner, new_schedule,
+    next_job, set_schedule,
 };
 pub use size::{format_size, parse_size};
+pub use snapshots::{
+    Capture, advance_snapshots, begin_snapshot, delete_snapshot, has_stalled_snapshots, record_capture, record_part,
+    request_snapshot,
+};
 pub use steps::{Step, StepResult, begin_format, due_steps, record_step, volumes_of};
 pub use transaction::{CATALOG_ATTRIBUTE, CATALOG_LEVEL, GrantChange, can_apply};
 pub use types::{

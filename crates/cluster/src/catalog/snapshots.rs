@@ -1,0 +1,274 @@
+//! The decisions about snapshots.
+//!
+//! ```text
+//! Requested ─the holder─▶ Taking ─all parts captured at one instant─▶ Taken ─each node─▶ its part is ready
+//! ```
+//!
+//! A *part* is the snapshot's disk on one node. Capturing it cannot be repeated, because the instant has passed. So a part
+//! whose daemon is lost before the part is ready gets a tombstone, and a snapshot without parts is removed.
+
+use std::collections::BTreeMap;
+
+use super::create::is_finished;
+use super::{
+    CatalogError, DiskId, Edit, Failure, MountState, SNAPSHOTS_MAX, Snapshot, SnapshotPart, SnapshotState, check_name,
+    holder, is_in_sync, is_online,
+};
+use crate::report::timeline::StorageKind;
+use crate::state::{ClusterState, Incarnation};
+
+/// What the holder has observed while it captured a snapshot.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Capture {
+    /// The epoch of the grant under which writes were paused.
+    pub epoch: u64,
+    /// The nodes whose parts are not of that instant, each with the reason.
+    pub failures: BTreeMap<String, String>,
+    /// Whether a mounted file system was frozen.
+    pub was_frozen: bool,
+    /// How long writes were paused, in microseconds.
+    pub pause_micros: u64,
+}
+
+/// Plans a snapshot with a part on each online node whose copy is in sync, and returns its id.
+///
+/// # Errors
+/// The name is invalid or in use, the volume is busy or not served, or it has too many snapshots.
+pub fn request_snapshot(
+    edit: &mut Edit<'_>,
+    volume: &str,
+    name: &str,
+    is_scheduled: bool,
+) -> Result<u64, CatalogError> {
+    check_name("snapshot", name)?;
+    let (state, record) = (edit.state, edit.catalog.volume(volume)?.clone());
+    if record.snapshots.contains_key(name) {
+        let message = format!("the snapshot {volume}@{name} already exists");
+        return Err(CatalogError::usage(message).next(format!("snapshot list {volume}")));
+    }
+    let busy_with = match &record.operation {
+        Some(operation) => Some(operation.kind.command()),
+        None if record.mount.as_ref().is_some_and(|mount| mount.state == MountState::Unformatted) => {
+            Some("volume create")
+        }
+        None if record.needs_resize => Some("volume grow"),
+        None if !record.snapshots.values().all(is_finished) => Some("snapshot create"),
+        None => None,
+    };
+    if let Some(command) = busy_with {
+        let message = format!("{volume} is busy with `shimai {command}`; try again when that has finished");
+        return Err(CatalogError::new(message).next(format!("volume show {volume}")));
+    }
+    if record.snapshots.len() >= SNAPSHOTS_MAX {
+        let message = format!("{volume} has {SNAPSHOTS_MAX} snapshots, which is the limit; delete one");
+        return Err(CatalogError::new(message).next(format!("snapshot list {volume}")));
+    }
+    if !holder(state, volume).is_some_and(|node| is_online(state, node)) {
+        return Err(CatalogError::new(no_primary(volume)).next(format!("why {volume}")));
+    }
+    let mut snapshot =
+        Snapshot { id: edit.random(), at: edit.now, size: record.size, is_scheduled, ..Snapshot::default() };
+    for (node, copy) in
+        record.copies.iter().filter(|(node, _)| is_online(state, node) && is_in_sync(state, volume, node))
+    {
+        // An adopted disk is in no pool.
+        let pool = copy.disk.pool.as_ref().unwrap_or(&record.pool);
+        if !edit.catalog.has_pool_on(pool, node) {
+            let message = format!("the snapshots of {volume} need the pool {pool}, which {node} does not have");
+            return Err(CatalogError::new(message).next("pool list"));
+        }
+        let part =
+            SnapshotPart { disk: edit.new_disk(volume, pool), incarnation: state.start_of(node), is_ready: false };
+        snapshot.parts.insert(node.clone(), part);
+    }
+    let (id, record) = (snapshot.id, edit.volume(volume)?);
+    record.snapshots.insert(name.into(), snapshot);
+    record.failure = None;
+    Ok(id)
+}
+
+/// Records that `node` coordinates a requested snapshot. Returns the snapshot and the epoch of the node's grant.
+///
+/// # Errors
+/// The snapshot is gone or has begun, or the node does not hold the grant.
+pub fn begin_snapshot(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str) -> Result<(Snapshot, u64), CatalogError> {
+    let state = edit.state;
+    let grant = held_epoch(state, volume, node).zip(state.start_of(node));
+    let snapshot =
+        find(edit, volume, id).map(|(_, snapshot)| snapshot).filter(|it| it.state == SnapshotState::Requested);
+    let Some((snapshot, (epoch, incarnation))) = snapshot.zip(grant) else {
+        return Err(CatalogError::new(primary_changed(volume)));
+    };
+    snapshot.state = SnapshotState::Taking { node: node.into(), incarnation };
+    Ok((snapshot.clone(), epoch))
+}
+
+/// Records the outcome of the capture that `node` has coordinated, and discards the parts that are not of its instant.
+pub fn record_capture(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, outcome: &Result<Capture, String>) {
+    let (epoch, now) = (held_epoch(edit.state, volume, node), edit.now);
+    let Some((_, snapshot)) = find(edit, volume, id) else { return };
+    if !matches!(&snapshot.state, SnapshotState::Taking { node: coordinator, .. } if coordinator == node) {
+        return;
+    }
+    match outcome {
+        Ok(capture) if epoch == Some(capture.epoch) => {
+            (snapshot.state, snapshot.at) = (SnapshotState::Taken, now);
+            (snapshot.was_frozen, snapshot.pause_micros) = (capture.was_frozen, capture.pause_micros);
+            for (node, reason) in &capture.failures {
+                discard_part(edit, volume, id, node, reason);
+            }
+        }
+        Ok(_) => abandon(edit, volume, id, &primary_changed(volume)),
+        Err(reason) => abandon(edit, volume, id, reason),
+    }
+}
+
+/// Records the path of a part that its node has finished, or why the node could not finish it.
+pub fn record_part(edit: &mut Edit<'_>, volume: &str, disk: DiskId, outcome: &Result<String, String>) {
+    let Some(record) = edit.catalog.volumes.get_mut(volume) else { return };
+    let found = record.snapshots.values_mut().filter(|it| it.state == SnapshotState::Taken).find_map(|snapshot| {
+        let (node, part) = snapshot.parts.iter_mut().find(|(_, part)| part.disk.id == disk && !part.is_ready)?;
+        Some((snapshot.id, node.clone(), part))
+    });
+    let Some((id, node, part)) = found else { return };
+    match outcome {
+        Ok(path) => {
+            (part.disk.path, part.is_ready, part.incarnation) = (path.clone(), true, None);
+            report_if_finished(edit, volume, id);
+        }
+        Err(reason) => discard_part(edit, volume, id, &node, reason),
+    }
+}
+
+/// Removes a snapshot, also an unfinished one, and orders its nodes to delete its disks.
+///
+/// # Errors
+/// There is no such snapshot, or a clone or rollback is reading it.
+pub fn delete_snapshot(edit: &mut Edit<'_>, volume: &str, name: &str) -> Result<Snapshot, CatalogError> {
+    let Some(snapshot) = edit.catalog.volume(volume)?.snapshots.get(name).cloned() else {
+        let message = format!("the volume {volume} has no snapshot {name:?}");
+        return Err(CatalogError::usage(message).next(format!("snapshot list {volume}")));
+    };
+    if let Some(reader) = edit.catalog.reader_of(&snapshot) {
+        let message =
+            format!("the snapshot {volume}@{name} is being copied to {reader}; try again when that has finished");
+        return Err(CatalogError::new(message).next(format!("volume show {reader}")));
+    }
+    edit.volume(volume)?.snapshots.remove(name);
+    for (node, part) in &snapshot.parts {
+        edit.discard(node, part.disk.clone());
+    }
+    edit.event(StorageKind::SnapshotDeleted, volume, &node_list(&snapshot), name);
+    Ok(snapshot)
+}
+
+/// Whether [`advance_snapshots`] has anything to do.
+#[must_use]
+pub fn has_stalled_snapshots(state: &ClusterState) -> bool {
+    !stalled(state).is_empty()
+}
+
+/// Discards the unfinished snapshots and parts whose daemons are offline or have restarted. The leader calls it.
+pub fn advance_snapshots(edit: &mut Edit<'_>) {
+    let state = edit.state;
+    for Stalled { volume, id, part, reason } in stalled(state) {
+        match part {
+            Some(node) => discard_part(edit, volume, id, node, &reason),
+            None => abandon(edit, volume, id, &reason),
+        }
+    }
+}
+
+/// A snapshot, or one part of it, that no daemon can finish.
+struct Stalled<'a> {
+    volume: &'a str,
+    id: u64,
+    part: Option<&'a str>,
+    reason: String,
+}
+
+fn stalled(state: &ClusterState) -> Vec<Stalled<'_>> {
+    let loss = |node: &str, incarnation: Option<Incarnation>| {
+        (!is_online(state, node) || state.start_of(node) != incarnation)
+            .then(|| format!("{node} went offline or restarted before the snapshot was finished"))
+    };
+    let mut found = Vec::new();
+    for (volume, record) in &state.catalog().volumes {
+        for snapshot in record.snapshots.values().filter(|snapshot| !is_finished(snapshot)) {
+            let whole = match &snapshot.state {
+                SnapshotState::Requested => {
+                    holder(state, volume).is_none_or(|node| !is_online(state, node)).then(|| no_primary(volume))
+                }
+                SnapshotState::Taking { node, incarnation } => loss(node, Some(*incarnation)),
+                SnapshotState::Taken => None,
+            };
+            let unready = snapshot.parts.iter().filter(|(_, part)| !part.is_ready);
+            let parts = unready.filter_map(|(node, part)| Some((Some(node.as_str()), loss(node, part.incarnation)?)));
+            let all = whole.map(|reason| (None, reason)).into_iter().chain(parts);
+            found.extend(all.map(|(part, reason)| Stalled { volume, id: snapshot.id, part, reason }));
+        }
+    }
+    found
+}
+
+fn held_epoch(state: &ClusterState, volume: &str, node: &str) -> Option<u64> {
+    state.grants.record(volume).filter(|_| holder(state, volume) == Some(node)).map(|record| record.epoch)
+}
+
+fn find<'e>(edit: &'e mut Edit<'_>, volume: &str, id: u64) -> Option<(String, &'e mut Snapshot)> {
+    let mut snapshots = edit.catalog.volumes.get_mut(volume)?.snapshots.iter_mut();
+    snapshots.find(|(_, snapshot)| snapshot.id == id).map(|(name, snapshot)| (name.clone(), snapshot))
+}
+
+/// Discards one part. Without its last part, the snapshot is removed.
+fn discard_part(edit: &mut Edit<'_>, volume: &str, id: u64, node: &str, reason: &str) {
+    let Some((name, snapshot)) = find(edit, volume, id).filter(|(_, it)| it.parts.contains_key(node)) else { return };
+    if snapshot.parts.len() == 1 {
+        return abandon(edit, volume, id, reason);
+    }
+    let Some(part) = snapshot.parts.remove(node) else { return };
+    edit.discard(node, part.disk);
+    edit.event(
+        StorageKind::SnapshotFailed,
+        volume,
+        node,
+        &format!("{volume}@{name} is not stored on {node}: {reason}"),
+    );
+    report_if_finished(edit, volume, id);
+}
+
+/// Removes an unfinished snapshot, and leaves the reason for the command that waits for it.
+fn abandon(edit: &mut Edit<'_>, volume: &str, id: u64, reason: &str) {
+    let Some((name, _)) = find(edit, volume, id) else { return };
+    let Some(record) = edit.catalog.volumes.get_mut(volume) else { return };
+    let Some(snapshot) = record.snapshots.remove(&name) else { return };
+    let reason = format!("cannot create the snapshot {volume}@{name}: {reason}");
+    record.failure = Some(Failure { operation: id, reason: reason.clone() });
+    edit.event(StorageKind::SnapshotFailed, volume, &node_list(&snapshot), &reason);
+    for (node, part) in snapshot.parts {
+        edit.discard(&node, part.disk);
+    }
+}
+
+fn report_if_finished(edit: &mut Edit<'_>, volume: &str, id: u64) {
+    if let Some((name, snapshot)) = find(edit, volume, id).filter(|(_, snapshot)| is_finished(snapshot)) {
+        let nodes = node_list(snapshot);
+        edit.event(StorageKind::SnapshotCreated, volume, &nodes, &name);
+    }
+}
+
+fn node_list(snapshot: &Snapshot) -> String {
+    snapshot.parts.keys().map(String::as_str).collect::<Vec<_>>().join(", ")
+}
+
+fn no_primary(volume: &str) -> String {
+    format!("a snapshot needs a Primary, and {volume} has none")
+}
+
+fn primary_changed(volume: &str) -> String {
+    format!("the Primary of {volume} has changed meanwhile")
+}
+
+#[cfg(test)]
+mod tests;
