@@ -66,13 +66,12 @@ pub use verify::differences::{DifferenceRequest, DifferenceSample, Differences};
 
 use slab::Slab;
 
-use crate::model::ids::Ticket;
 use crate::model::state::Role;
 use crate::model::time::{Instant, earlier};
 use crate::replica::action::{Action, LogLevel};
 use crate::replica::admin::command::Commands;
 use crate::replica::connection::state::SharedConnectionState;
-use crate::replica::disk::io::{Pending, Ticketed};
+use crate::replica::disk::io::Ticketed;
 use crate::replica::event::Event;
 use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
 use crate::replica::lease::state::LeaseState;
@@ -172,7 +171,7 @@ impl Resource {
             Event::GenerationsNoted { volume, began } => {
                 self.volumes[VolumeIndex(volume)].generations.start_times = began
             }
-            Event::CheckpointsFound { volume, kept } => self.volumes[VolumeIndex(volume)].checkpoints.kept = kept,
+            Event::CheckpointsFound { volume, kept } => self.volumes[VolumeIndex(volume)].checkpoints.load_saved(kept),
             Event::UndoRead { id, volume, range } => self.on_undo_request(id, VolumeIndex(volume), range),
             Event::Dialled { peer, socket } => self.on_dialled(PeerIndex(peer), socket),
             Event::DialFailed { peer, reason } => self.on_dial_failed(PeerIndex(peer), &reason),
@@ -270,10 +269,6 @@ impl Resource {
     /// The only peer, if one is configured. Code that would be wrong with several peers calls this.
     fn sole_peer(&self) -> Option<PeerIndex> {
         self.peers.indices().next()
-    }
-
-    fn ticket(&mut self, pending: Pending) -> Ticket {
-        Ticket(self.pending.insert(Ticketed { pending, since: Some(self.out.now) }) as u64)
     }
 
     fn log(&mut self, level: LogLevel, sentence: impl Into<String>) {

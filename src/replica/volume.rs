@@ -1,7 +1,5 @@
 //! The state of one volume: its disk, its range locks, and its waiting requests.
 
-use std::time::Duration;
-
 use slab::Slab;
 
 use crate::model::state::DiskState;
@@ -24,9 +22,6 @@ use crate::replica::state::disk_record::RecordState;
 use crate::replica::state::tracking::VolumeGenerations;
 use crate::replica::verify::state::VolumeVerify;
 use crate::replica::verify::{ComparisonKey, RunKey};
-
-/// How often changed bitmap pages are written while nothing forces them.
-pub(super) const WRITE_BACK_INTERVAL: Duration = Duration::from_secs(2);
 
 /// The operation that holds a range lock on a volume.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -120,11 +115,16 @@ impl Volume {
 
     /// True if writes completed on the disk still count: it is usable, or being closed cleanly.
     pub(super) fn holds_writes(&self) -> bool {
-        self.has_disk() || self.disk.as_ref().is_some_and(|disk| disk.closing.is_some())
+        self.has_disk() || self.disk.as_ref().is_some_and(Disk::is_closing)
+    }
+
+    /// See [`Store::flushes_data`].
+    pub(super) fn flushes_data(&self) -> bool {
+        self.store.flushes_data(&self.settings)
     }
 
     pub(super) fn next_deadline(&self) -> Option<Instant> {
-        earlier(self.backing.write_back_at, self.generations.peer_uuid_deadline)
+        earlier(self.backing.next_deadline(), self.generations.peer_uuid_deadline)
     }
 
     /// Runs `then` once every bitmap page that is dirty now has been written.
@@ -149,6 +149,7 @@ pub(super) struct VolumeParts<'a> {
     pub(super) locks: RangeLocks<'a>,
     pub(super) snapshots: &'a mut Snapshots,
     pub(super) backing: &'a mut Backing,
+    pub(super) device_sectors: &'a mut u64,
     pub(super) requests: &'a mut VolumeRequests,
     pub(super) receiver: &'a mut VolumeReceiver,
     pub(super) generations: &'a mut VolumeGenerations,
@@ -181,6 +182,7 @@ impl Volume {
             locks: RangeLocks { volume, conflicts: &mut self.conflicts, ready },
             snapshots: &mut self.snapshots,
             backing: &mut self.backing,
+            device_sectors: &mut self.device_sectors,
             requests: &mut self.requests,
             receiver: &mut self.receiver,
             generations: &mut self.generations,

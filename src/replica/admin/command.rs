@@ -234,7 +234,7 @@ impl Resource {
         if let Err(refusal) = self.refuse_without_disk(volume) {
             return self.answer(id, Err(refusal));
         }
-        if !force && self.volumes[volume].backing.attach.is_some() {
+        if !force && self.volumes[volume].backing.is_attaching() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "the disk is being attached; try again");
             return self.answer(id, Err(refusal));
         }
@@ -608,7 +608,7 @@ impl Resource {
         }
         for volume in self.volumes.indices() {
             let state = &self.volumes[volume];
-            if state.disk.as_ref().is_some_and(|disk| disk.closing.is_none()) && state.disk_state > DiskState::Failed {
+            if state.disk.as_ref().is_some_and(|disk| !disk.is_closing()) && state.disk_state > DiskState::Failed {
                 let drained = self.peers.indices().all(|peer| self.is_drained(peer));
                 if drained {
                     self.begin_close(volume);

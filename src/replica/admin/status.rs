@@ -118,7 +118,7 @@ impl Resource {
             open: state.openers > 0,
             nbd: Vec::new(),
             backing_dev: state.settings.backing_device.clone().filter(|_| state.disk.is_some()),
-            reason: state.backing.detach_reason.clone().filter(|_| state.disk_state <= DiskState::Failed),
+            reason: state.backing.detach_reason().map(str::to_owned).filter(|_| state.disk_state <= DiskState::Failed),
         }
     }
 

@@ -251,7 +251,7 @@ impl Resource {
         });
         let sizes = Sizes {
             d_size,
-            u_size: state.backing.user_sectors,
+            u_size: state.backing.size_limit(),
             c_size: c_size.unwrap_or(state.device_sectors),
             max_bio_size: request_bytes_max(version),
             queue_order: 0,
@@ -295,12 +295,12 @@ impl Resource {
         }
         // Both nodes must use the same numbers, and a metadata move may have added room since the size was sent.
         let own = stricter(disk.room(), self.peers[peer].volumes[volume].connection.sent_capacity);
-        let user = stricter(state.backing.user_sectors, theirs.u_size);
+        let user = stricter(state.backing.size_limit(), theirs.u_size);
         let both = if theirs.d_size == 0 { state.device_sectors.min(own) } else { own.min(theirs.d_size) };
         let size = stricter(both, user);
         let valuable = state.disk_state >= DiskState::Outdated;
         // The local operator requested this shrink, and the peer has performed it.
-        let is_wanted = state.backing.unanswered_shrink == Some(size) && (theirs.u_size, theirs.c_size) == (size, size);
+        let is_wanted = state.backing.has_unanswered_shrink(size) && (theirs.u_size, theirs.c_size) == (size, size);
         if valuable && size < state.device_sectors && !is_wanted {
             let reason = format!("The peer's disk size is too small! ({size} < {} sectors)", state.device_sectors);
             self.note_mismatch_with_peer(volume);
@@ -314,8 +314,7 @@ impl Resource {
         if valuable && !first {
             return;
         }
-        self.volumes[volume].backing.user_sectors = user;
-        self.volumes[volume].backing.unanswered_shrink = None;
+        self.volumes[volume].backing.adopt_size_limit(user);
         self.set_size(volume, size, true);
     }
 

@@ -517,11 +517,11 @@ impl Resource {
             return;
         }
         if let Err(refusal) = self.may_show(volume) {
-            self.volumes[volume].backing.detach_reason = Some(refusal.sentence);
+            self.volumes[volume].backing.set_detach_reason(refusal.sentence);
             return self.fail_disk(volume);
         }
         let best = if self.is_known_stale(volume) { DiskState::Outdated } else { DiskState::UpToDate };
-        self.set_disk_state(volume, self.volumes[volume].backing.metadata_disk_state.min(best));
+        self.set_disk_state(volume, self.volumes[volume].backing.metadata_disk_state().min(best));
     }
 
     /// The negotiated protocol version, or the highest supported one without a link.

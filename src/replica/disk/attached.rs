@@ -1,33 +1,53 @@
 //! An attached backing device with its metadata in memory.
 
+use super::detach::Closing;
+use super::metadata_move::Move;
+use super::metadata_writer::MetadataWriter;
 use crate::activity_log::ActivityLog;
 use crate::bitmap::Bitmap;
 use crate::metadata::layout::{Format, Layout};
 use crate::metadata::superblock::Superblock;
-use crate::model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex};
-use crate::replica::disk::metadata_writer::MetadataWriter;
+use crate::model::units::{BlockIndex, EXTENT_BLOCKS, ExtentIndex, SECTOR_BYTES};
 use crate::replica::event::DeviceFacts;
 
 /// An attached (or failing) backing device.
+///
+/// The metadata in memory is shared data: the coordinating code and the other state machines change it, and then ask
+/// `writer` to make the change durable. Its location on the device is private to this folder.
 #[derive(Debug)]
 pub(in crate::replica) struct Disk {
-    pub(in crate::replica) facts: DeviceFacts,
-    pub(in crate::replica) layout: Layout,
     pub(in crate::replica) superblock: Superblock,
     pub(in crate::replica) bitmap: Bitmap,
     pub(in crate::replica) log: ActivityLog,
     pub(in crate::replica) writer: MetadataWriter,
     /// True if the node crashed as Primary and the disks have not been resynced since.
     pub(in crate::replica) crashed_primary: bool,
-    /// The stage of a clean close in progress, if any.
-    pub(in crate::replica) closing: Option<super::attach::Closing>,
     /// Grows with every attach: a pin in the activity log belongs to one incarnation of the disk.
     pub(in crate::replica) incarnation: u64,
     /// The blocks that were out of sync before an `invalidate` set all bits.
     pub(in crate::replica) before_invalidation: Option<Bitmap>,
+    pub(super) facts: DeviceFacts,
+    pub(super) layout: Layout,
+    /// The stage of a clean close in progress, if any.
+    pub(super) closing: Option<Closing>,
+}
+
+/// The size in sectors of the largest replicated device that fits both the data area and the bitmap.
+pub(super) fn capacity(layout: &Layout, facts: &DeviceFacts) -> u64 {
+    layout.usable_sectors.min(facts.data_bytes / SECTOR_BYTES)
 }
 
 impl Disk {
+    /// The largest device that this disk can hold now, in sectors. Added space counts only after a metadata move ends.
+    pub(in crate::replica) fn room(&self) -> u64 {
+        self.writer.moving.as_deref().map_or_else(|| capacity(&self.layout, &self.facts), Move::capacity)
+    }
+
+    /// True from the start of a clean close until the disk fails or is released.
+    pub(in crate::replica) fn is_closing(&self) -> bool {
+        self.closing.is_some()
+    }
+
     /// Saves the currently out-of-sync blocks before an `invalidate`, because they hold data that only this disk has.
     pub(in crate::replica) fn invalidate(&mut self, slot: usize) {
         let mut before = Bitmap::new(self.bitmap.blocks(), 1);

@@ -1,13 +1,25 @@
 //! Submits and completes operations on a volume's local disk.
 //!
-//! Every operation has a ticket, under which its purpose ([`Pending`]) is kept until the completion arrives. An
-//! operation that changes data passes two hooks: the undo snapshot may hold it back, and checkpoints record its range.
+//! A write, from an application or from the peer, takes these steps. The methods below are in the same order.
+//!
+//! 1. [`Disk::pin_extents`] pins its extents in the activity log. If one is not in the log, the write waits until
+//!    `metadata_writer` has made a log record durable.
+//! 2. [`LocalDisk::submit`] gives it a ticket, under which its purpose ([`Pending`]) is kept until the completion
+//!    arrives. The undo snapshot may hold it back until the old data is saved.
+//! 3. [`LocalDisk::issue`] records its range in the checkpoints and emits `Action::Disk`.
+//! 4. [`LocalDisk::complete`] accounts for the completion. `dispatch::services` passes the result on by its purpose.
+//! 5. [`Disk::unpin_extents`] lets its extents leave the log, once the peer has the write or its bits are set.
+//!
+//! Reads, flushes and metadata writes take only steps 2 to 4.
+
+use std::ops::Range;
 
 use slab::Slab;
 
 use super::attached::Disk;
 use super::checkpoints::Checkpoints;
 use super::store::Store;
+use crate::activity_log::{Begin, Mode};
 use crate::model::ids::Ticket;
 use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
@@ -99,24 +111,22 @@ pub(in crate::replica) struct LocalDisk<'a> {
     pub(in crate::replica) pending: &'a mut Slab<Ticketed>,
 }
 
-impl LocalDisk<'_> {
-    /// The disk, if it may be used: attached and not failed.
-    pub(in crate::replica) fn usable(&mut self) -> Option<&mut Disk> {
-        self.attached.as_mut().filter(|_| self.state >= DiskState::Negotiating)
-    }
-
-    /// The number of blocks of the volume, the last of which may be shorter.
-    pub(in crate::replica) fn blocks(&self) -> u64 {
-        self.sectors.div_ceil(BLOCK_SECTORS)
-    }
-
-    /// Registers an operation as in flight, and returns its ticket.
+/// Step 1: the activity log.
+impl Disk {
+    /// Pins the range's extents and returns true if all are in the activity log. Otherwise
+    /// [`Self::on_log_record_written`] returns `token` once they are.
     #[inline]
-    pub(in crate::replica) fn ticket(&mut self, now: Instant, pending: Pending) -> Ticket {
-        *self.in_flight += 1;
-        Ticket(self.pending.insert(Ticketed { pending, since: Some(now) }) as u64)
+    pub(in crate::replica) fn pin_extents(&mut self, token: u64, range: SectorRange) -> bool {
+        let (first, last) = range.extents();
+        if Mutant::WriteWithoutActivityRecord.active() {
+            self.log.set_mode(Mode::Disabled);
+        }
+        self.log.begin(token, first, last) == Begin::Hot
     }
+}
 
+/// Steps 2 to 4: submission and completion.
+impl LocalDisk<'_> {
     /// Submits an operation. One that would overwrite data that the undo snapshot has not saved yet is held back.
     #[inline]
     pub(in crate::replica) fn submit(
@@ -135,17 +145,11 @@ impl LocalDisk<'_> {
         }
     }
 
-    /// Submits an operation that no snapshot can hold back: a read, a flush or a metadata write.
-    pub(in crate::replica) fn submit_direct(&mut self, out: &mut Output, pending: Pending, operation: DiskOperation) {
-        let ticket = self.ticket(out.now, pending);
-        self.issue(out, ticket, operation);
-    }
-
-    /// Submits a read of the data area, and counts its sectors.
-    pub(in crate::replica) fn read(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
-        self.counters.sectors_read += range.sectors;
-        let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
-        self.submit_direct(out, pending, operation);
+    /// Registers an operation as in flight, and returns its ticket.
+    #[inline]
+    pub(in crate::replica) fn ticket(&mut self, now: Instant, pending: Pending) -> Ticket {
+        *self.in_flight += 1;
+        Ticket(self.pending.insert(Ticketed { pending, since: Some(now) }) as u64)
     }
 
     /// Issues an operation that has its ticket, and records the range that it changes. Every operation that changes data
@@ -170,6 +174,56 @@ impl LocalDisk<'_> {
         if let Some(disk) = self.attached.as_mut().filter(|_| has_failed && self.state == DiskState::Failed) {
             // No owner may be left to report whether this was a flush, and superblocks are still being written.
             disk.writer.may_have_lost = true;
+        }
+    }
+}
+
+/// Step 5: the activity log again.
+impl Disk {
+    /// Releases one pin on each extent of the range. Pins from an earlier `incarnation` of the disk no longer exist.
+    #[inline]
+    pub(in crate::replica) fn unpin_extents(&mut self, incarnation: u64, range: SectorRange) {
+        if self.incarnation == incarnation {
+            let (first, last) = range.extents();
+            self.log.complete(first, last);
+        }
+    }
+}
+
+/// Other operations, and queries.
+impl LocalDisk<'_> {
+    /// Submits an operation that no snapshot can hold back: a read, a flush or a metadata write.
+    pub(in crate::replica) fn submit_direct(&mut self, out: &mut Output, pending: Pending, operation: DiskOperation) {
+        let ticket = self.ticket(out.now, pending);
+        self.issue(out, ticket, operation);
+    }
+
+    /// Submits a read of the data area, and counts its sectors.
+    pub(in crate::replica) fn read(&mut self, out: &mut Output, pending: Pending, range: SectorRange) {
+        self.counters.sectors_read += range.sectors;
+        let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
+        self.submit_direct(out, pending, operation);
+    }
+
+    /// The disk, if it may be used: attached and not failed.
+    pub(in crate::replica) fn usable(&mut self) -> Option<&mut Disk> {
+        self.attached.as_mut().filter(|_| self.state >= DiskState::Negotiating)
+    }
+
+    /// The number of blocks of the volume, the last of which may be shorter.
+    pub(in crate::replica) fn blocks(&self) -> u64 {
+        self.sectors.div_ceil(BLOCK_SECTORS)
+    }
+}
+
+impl DiskOperation {
+    /// The byte range of volume data that this operation changes, if any.
+    #[must_use]
+    pub fn changed_data(&self) -> Option<Range<u64>> {
+        match self {
+            Self::Write { area: Area::Data, offset, payload, .. } => Some(*offset..offset + payload.len() as u64),
+            Self::Zero { area: Area::Data, offset, bytes, .. } => Some(*offset..offset + bytes),
+            _ => None,
         }
     }
 }

@@ -24,26 +24,26 @@
 
 use bytes::Bytes;
 
-use super::metadata_writer::PAGES_PER_WRITE;
+use super::attached::Disk;
+use super::context::{Context, Outcome};
+use super::io::Pending;
+use super::metadata_writer::{PAGES_PER_WRITE, Then};
+use super::state::Backing;
 use crate::control::refusal::ConfigurationRefusal;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::layout::{Layout, Placement};
 use crate::metadata::superblock::MAGIC;
 use crate::model::state::DiskState;
 use crate::model::units::SECTOR_BYTES;
-use crate::replica::Resource;
 use crate::replica::action::{Action, Area, DiskOperation, LogLevel};
 use crate::replica::admin::refusal::Refusal;
-use crate::replica::disk::attached::Disk;
-use crate::replica::disk::io::Pending;
 use crate::replica::event::{DeviceFacts, DiskError, RememberedSizes};
-use crate::replica::index::VolumeIndex;
 
 const BLOCK: u64 = METADATA_BLOCK_BYTES as u64;
 
 /// A metadata move in progress.
 #[derive(Debug)]
-pub(in crate::replica) struct Move {
+pub(super) struct Move {
     /// The newly measured device sizes.
     facts: DeviceFacts,
     /// The layout at the new location.
@@ -52,41 +52,52 @@ pub(in crate::replica) struct Move {
     old_superblock: u64,
     /// The disk's usable size in sectors until the move ends. Data beyond it could be overwritten when the old
     /// superblock is zeroed.
-    pub(in crate::replica) room: u64,
+    capacity: u64,
     /// True if bits were set that must be on disk before the superblock, possibly in pages already copied.
-    pub(in crate::replica) has_new_bits: bool,
+    has_new_bits: bool,
     step: Step,
 }
 
+/// The step of a move that is in flight. The numbers are those in the module's description.
 #[derive(Debug)]
 enum Step {
-    /// Waiting for metadata writes in flight to finish.
-    Waiting,
-    BlankNew,
-    RememberBoth,
+    /// 1: waiting for metadata writes in flight to finish.
+    Draining,
+    /// 2
+    ZeroNewSuperblock,
+    /// 3
+    RecordBothSizes,
+    /// 4
     ReadLog,
     WriteLog,
-    /// Writing the bitmap. Holds the next page to write.
-    Pages(usize),
+    /// Holds the next page to write.
+    WriteBitmap(usize),
     /// Waiting until the undo snapshot's store has recorded the contents of the coming superblock.
-    Announcing,
-    /// Writing the superblock without its magic. Holds the complete block to write next, and its version.
-    Unnamed(Box<[u8; METADATA_BLOCK_BYTES]>, u64),
-    Superblock(u64),
-    BlankOld,
-    RememberNew,
+    AwaitSnapshot,
+    /// 5: holds the complete block to write next, and its version.
+    WriteWithoutMagic(Box<[u8; METADATA_BLOCK_BYTES]>, u64),
+    /// 6: holds the superblock's version.
+    WriteSuperblock(u64),
+    /// 7
+    ZeroOldSuperblock,
+    /// 8
+    RecordNewSize,
 }
 
 impl Move {
     /// True while all other metadata writes must wait for the move.
-    pub(in crate::replica) fn holds_writes(&self) -> bool {
-        !matches!(self.step, Step::BlankOld | Step::RememberNew)
+    pub(super) fn holds_writes(&self) -> bool {
+        !matches!(self.step, Step::ZeroOldSuperblock | Step::RecordNewSize)
+    }
+
+    pub(super) fn capacity(&self) -> u64 {
+        self.capacity
     }
 }
 
 /// Whether newly measured device sizes require the metadata to move.
 #[derive(Debug)]
-pub(in crate::replica) enum Place {
+pub(super) enum Place {
     /// The metadata stays in place, possibly with room for a larger bitmap.
     Stays(Layout),
     /// The metadata must move to this layout.
@@ -94,7 +105,7 @@ pub(in crate::replica) enum Place {
 }
 
 /// Computes where a disk's metadata belongs for the device sizes in `facts`, or refuses those sizes.
-pub(in crate::replica) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
+pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
     let old = &disk.layout;
     let too_small = |sentence| Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence);
     if old.placement == Placement::Internal && facts.data_bytes < disk.facts.data_bytes {
@@ -137,221 +148,242 @@ pub(in crate::replica) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place
     Ok(Place::Moves(layout))
 }
 
-impl Resource {
-    /// Starts moving the metadata to `layout`. Ends in `place_is_settled` or `move_failed`.
-    pub(in crate::replica) fn begin_move(&mut self, volume: VolumeIndex, facts: DeviceFacts, layout: Layout) {
-        let number = self.volumes[volume].settings.number;
-        let disk = self.volumes[volume].disk.as_mut().expect("whose metadata moves");
-        let (old_superblock, room) = (disk.layout.superblock, disk.room());
-        disk.writer.moving =
-            Some(Box::new(Move { facts, layout, old_superblock, room, has_new_bits: false, step: Step::Waiting }));
+impl Disk {
+    pub(in crate::replica) fn is_moving_metadata(&self) -> bool {
+        self.writer.moving.is_some()
+    }
+
+    /// Makes the next superblock wait for the bits that are set now, also if a move has copied their pages already.
+    pub(in crate::replica) fn write_bits_before_superblock(&mut self) {
+        self.after_pages(Then::ChangesCounted);
+        if let Some(moving) = &mut self.writer.moving {
+            moving.has_new_bits = true;
+        }
+    }
+
+    /// Cancels a move that has written nothing yet.
+    pub(super) fn cancel_unstarted_move(&mut self) {
+        self.writer.moving.take_if(|moving| matches!(moving.step, Step::Draining));
+    }
+
+    fn start_move(&mut self, facts: DeviceFacts, layout: Layout, old_superblock: u64, step: Step) {
+        let moving = Move { facts, layout, old_superblock, capacity: self.room(), has_new_bits: false, step };
+        self.writer.moving = Some(Box::new(moving));
+    }
+}
+
+impl Backing {
+    /// Continues the move after the disk operation of one step.
+    pub(in crate::replica) fn on_move_io(&mut self, cx: &mut Context<'_>, result: Result<Bytes, DiskError>) -> Outcome {
+        let Some(disk) = cx.disk.attached.as_mut() else { return Outcome::Continue };
+        if cx.disk.state == DiskState::Failed && !disk.is_closing() {
+            // Leave the move pending: the in-memory superblock may describe the new location, and must not be written
+            // to the old one.
+            return Outcome::Continue;
+        }
+        let Some(moving) = disk.writer.moving.as_ref() else { return Outcome::Continue };
+        let result = match (&moving.step, result) {
+            (Step::RecordNewSize, Ok(_)) => Ok(()),
+            // The next attach tries again.
+            (Step::RecordNewSize, Err(error)) => {
+                cx.out.log(LogLevel::Warn, format!("cannot record the location of the metadata: {error}"));
+                Ok(())
+            }
+            // Nothing has taken effect yet.
+            (Step::RecordBothSizes, Err(error)) => {
+                let sentence =
+                    format!("the metadata was not moved, because its new location cannot be recorded: {error}");
+                Err(Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, sentence))
+            }
+            (_, Ok(bytes)) => return cx.take_move_step(bytes),
+            (_, Err(error)) => return Outcome::MetadataError(error),
+        };
+        disk.writer.moving = None;
+        cx.out.needs_another_pass = true;
+        self.on_metadata_placed(cx, result)
+    }
+
+    /// Continues the attach or the resizes that waited for the metadata to be in place. After a refusal the disk's
+    /// capacity is unchanged.
+    pub(super) fn on_metadata_placed(&mut self, cx: &mut Context<'_>, result: Result<(), Refusal>) -> Outcome {
+        match result {
+            Ok(()) if self.is_attaching() => self.place_metadata(cx),
+            Ok(()) => Outcome::CapacityKnown(Ok(())),
+            Err(refusal) => {
+                if let Some(command) = self.take_attach() {
+                    return self.fail_attach(cx, command, refusal);
+                }
+                cx.log(LogLevel::Warn, &format!("no resize: {}", refusal.sentence));
+                Outcome::CapacityKnown(Err(refusal))
+            }
+        }
+    }
+}
+
+impl Context<'_> {
+    /// Applies new device sizes under which the metadata keeps its location.
+    pub(super) fn stay_in_place(&mut self, facts: DeviceFacts, layout: Layout) {
+        let Some(disk) = self.disk.attached.as_mut() else { return };
+        disk.facts = facts;
+        if disk.layout != layout {
+            disk.layout = layout;
+            disk.superblock.move_to(&layout);
+            self.superblock_changed();
+        }
+    }
+
+    /// Starts moving the metadata to `layout`. The move ends in `Backing::on_metadata_placed`.
+    pub(super) fn begin_move(&mut self, facts: DeviceFacts, layout: Layout) {
+        let number = self.facts.number;
+        let disk = self.disk.attached.as_mut().expect("whose metadata moves");
+        let old_superblock = disk.layout.superblock;
+        disk.start_move(facts, layout, old_superblock, Step::Draining);
         let sentence = format!(
             "volume {number}: the disk has grown to {} bytes: its metadata moves from byte {old_superblock} to byte {}",
             facts.data_bytes, layout.superblock
         );
-        self.log(LogLevel::Info, sentence);
+        self.out.log(LogLevel::Info, sentence);
         self.out.needs_another_pass = true;
     }
 
-    /// Runs the last steps of a move that a crash interrupted.
-    pub(in crate::replica) fn finish_earlier_move(&mut self, volume: VolumeIndex, old_superblock: u64) {
-        let disk = self.volumes[volume].disk.as_mut().expect("attached");
+    /// Runs the last steps of a move that a crash interrupted: zeroes the old superblock, if any, and records the
+    /// current location.
+    pub(super) fn finish_interrupted_move(&mut self, old_superblock: Option<u64>) {
+        let disk = self.disk.attached.as_mut().expect("attached");
         let (facts, layout) = (disk.facts, disk.layout);
-        let moving =
-            Move { facts, layout, old_superblock, room: disk.room(), has_new_bits: false, step: Step::BlankOld };
-        disk.writer.moving = Some(Box::new(moving));
-        self.blank(volume, old_superblock);
-    }
-
-    /// Records the metadata's location when it is already in the right place and only the record is outdated.
-    pub(in crate::replica) fn remember_place(&mut self, volume: VolumeIndex) {
-        let disk = self.volumes[volume].disk.as_mut().expect("attached");
-        let (facts, layout) = (disk.facts, disk.layout);
-        let moving = Move {
-            facts,
-            layout,
-            old_superblock: layout.superblock,
-            room: disk.room(),
-            has_new_bits: false,
-            step: Step::RememberNew,
-        };
-        disk.writer.moving = Some(Box::new(moving));
-        self.remember(volume, RememberedSizes::only(facts.data_bytes));
-    }
-
-    /// Advances a waiting move, which starts once no metadata write is in flight.
-    pub(in crate::replica) fn settle_move(&mut self, volume: VolumeIndex) {
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-        if disk.writer.moving.as_ref().is_some_and(|moving| matches!(moving.step, Step::Announcing)) {
-            return self.write_unnamed_superblock(volume);
+        if let Some(offset) = old_superblock {
+            disk.start_move(facts, layout, offset, Step::ZeroOldSuperblock);
+            self.zero_superblock(offset);
+        } else {
+            disk.start_move(facts, layout, layout.superblock, Step::RecordNewSize);
+            self.record_sizes(RememberedSizes::only(facts.data_bytes));
         }
+    }
+
+    /// Advances a move that waits for other metadata writes or for the undo snapshot.
+    pub(in crate::replica) fn advance_move(&mut self) -> Outcome {
+        let Some(disk) = self.disk.attached.as_mut() else { return Outcome::Continue };
         let is_idle = disk.writer.is_idle();
-        let Some(moving) = disk.writer.moving.as_mut().filter(|moving| matches!(moving.step, Step::Waiting)) else {
-            return;
-        };
-        if is_idle {
-            moving.step = Step::BlankNew;
-            let at = moving.layout.superblock;
-            self.blank(volume, at);
-        }
-    }
-
-    /// Cancels a move that has not started. Returns true if one has started, so that the close must wait for it.
-    pub(in crate::replica) fn close_waits_for_move(&mut self, volume: VolumeIndex) -> bool {
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return false };
-        if disk.writer.moving.as_ref().is_some_and(|moving| matches!(moving.step, Step::Waiting)) {
-            disk.writer.moving = None;
-        }
-        disk.writer.moving.is_some()
-    }
-
-    fn blank(&mut self, volume: VolumeIndex, offset: u64) {
-        let payload = Bytes::from_static(&[0; METADATA_BLOCK_BYTES]);
-        self.metadata_write(volume, offset, payload, true, Pending::Move(volume));
-    }
-
-    fn remember(&mut self, volume: VolumeIndex, sizes: RememberedSizes) {
-        let ticket = self.ticket(Pending::Move(volume));
-        // This is not a disk operation, so `disk-timeout` does not apply.
-        self.pending[ticket.0 as usize].since = None;
-        self.volumes[volume].in_flight += 1;
-        self.out.actions.push(Action::Remember { volume: volume.0, ticket, sizes });
-    }
-
-    /// Handles the I/O completion of one step of the move.
-    pub(in crate::replica) fn on_move_io(&mut self, volume: VolumeIndex, result: Result<Bytes, DiskError>) {
-        let is_failed = self.volumes[volume].disk_state == DiskState::Failed;
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-        if is_failed && disk.closing.is_none() {
-            // Leave the move pending: the in-memory superblock may describe the new location, and must not be written
-            // to the old one.
-            return;
-        }
-        let Some(moving) = disk.writer.moving.as_ref() else { return };
-        match result {
-            Ok(bytes) => self.take_step(volume, bytes),
-            Err(error) => match moving.step {
-                // Nothing has taken effect yet.
-                Step::RememberBoth => self.move_failed(volume, &error),
-                // The next attach tries again.
-                Step::RememberNew => {
-                    self.log(LogLevel::Warn, format!("cannot record the location of the metadata: {error}"));
-                    self.end_move(volume);
-                }
-                _ => self.on_metadata(volume, Err(error), |_, _| {}),
-            },
-        }
-    }
-
-    fn take_step(&mut self, volume: VolumeIndex, bytes: Bytes) {
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-        let old_bytes = disk.facts.data_bytes;
-        let Some(moving) = disk.writer.moving.as_mut() else { return };
-        let (new, new_bytes) = (moving.layout, moving.facts.data_bytes);
-        match std::mem::replace(&mut moving.step, Step::Waiting) {
-            Step::Waiting | Step::Announcing => unreachable!("nothing is done while it waits"),
-            Step::BlankNew => {
-                moving.step = Step::RememberBoth;
-                self.remember(volume, RememberedSizes { newest: new_bytes, older: Some(old_bytes) });
+        let Some(moving) = disk.writer.moving.as_mut() else { return Outcome::Continue };
+        match moving.step {
+            Step::AwaitSnapshot => return Outcome::MovedSuperblockDue,
+            Step::Draining if is_idle => {
+                moving.step = Step::ZeroNewSuperblock;
+                let offset = moving.layout.superblock;
+                self.zero_superblock(offset);
             }
-            Step::RememberBoth => self.begin_copy(volume),
+            _ => {}
+        }
+        Outcome::Continue
+    }
+
+    /// Starts the step after the one that has just succeeded and returned `bytes`.
+    fn take_move_step(&mut self, bytes: Bytes) -> Outcome {
+        let Some(disk) = self.disk.attached.as_mut() else { return Outcome::Continue };
+        let Some(moving) = disk.writer.moving.as_mut() else { return Outcome::Continue };
+        let (new, old_bytes, new_bytes) = (moving.layout, disk.facts.data_bytes, moving.facts.data_bytes);
+        match std::mem::replace(&mut moving.step, Step::Draining) {
+            Step::Draining | Step::AwaitSnapshot => unreachable!("no operation is in flight while the move waits"),
+            Step::ZeroNewSuperblock => {
+                moving.step = Step::RecordBothSizes;
+                self.record_sizes(RememberedSizes { newest: new_bytes, older: Some(old_bytes) });
+            }
+            Step::RecordBothSizes => self.begin_copy(),
             Step::ReadLog => {
                 moving.step = Step::WriteLog;
-                self.metadata_write(volume, new.activity_log, bytes, false, Pending::Move(volume));
+                self.write_moved(new.activity_log, bytes, false);
             }
-            Step::WriteLog => self.write_moved_pages(volume, 0),
-            Step::Pages(next) => self.write_moved_pages(volume, next),
-            Step::Unnamed(block, version) => {
-                moving.step = Step::Superblock(version);
-                let payload = Bytes::copy_from_slice(&block[..]);
-                self.metadata_write(volume, new.superblock, payload, true, Pending::Move(volume));
+            Step::WriteLog => return self.write_moved_pages(0),
+            Step::WriteBitmap(next) => return self.write_moved_pages(next),
+            Step::WriteWithoutMagic(block, version) => {
+                moving.step = Step::WriteSuperblock(version);
+                self.write_moved(new.superblock, Bytes::copy_from_slice(&block[..]), true);
             }
-            Step::Superblock(version) => {
-                moving.step = Step::BlankOld;
+            Step::WriteSuperblock(version) => {
+                moving.step = Step::ZeroOldSuperblock;
                 let old_superblock = moving.old_superblock;
                 (disk.layout, disk.facts) = (new, moving.facts);
                 disk.writer.superblock_was_written(version);
-                self.note_disk_mark(volume);
-                self.blank(volume, old_superblock);
-                self.open_gates(volume);
+                self.zero_superblock(old_superblock);
+                return Outcome::MovedSuperblockWritten;
             }
-            Step::BlankOld => {
-                moving.step = Step::RememberNew;
-                self.remember(volume, RememberedSizes::only(new_bytes));
+            Step::ZeroOldSuperblock => {
+                moving.step = Step::RecordNewSize;
+                self.record_sizes(RememberedSizes::only(new_bytes));
             }
-            Step::RememberNew => self.end_move(volume),
+            Step::RecordNewSize => unreachable!("the last step ends the move"),
         }
+        Outcome::Continue
     }
 
     /// Starts step 4, the copy of the log and bitmap. Repeated if a flush fails during it.
-    fn begin_copy(&mut self, volume: VolumeIndex) {
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+    fn begin_copy(&mut self) {
+        let Some(disk) = self.disk.attached.as_mut() else { return };
         let Some(moving) = disk.writer.moving.as_mut() else { return };
         (moving.step, disk.writer.may_have_lost) = (Step::ReadLog, false);
         let (offset, bytes) = (disk.layout.activity_log, u64::from(disk.layout.striping.ring_blocks()) * BLOCK);
-        self.disk_operation(volume, Pending::Move(volume), DiskOperation::Read { area: Area::Metadata, offset, bytes });
+        let operation = DiskOperation::Read { area: Area::Metadata, offset, bytes };
+        self.disk.submit_direct(self.out, Pending::Move(self.disk.volume), operation);
     }
 
     /// Writes the next chunk of the in-memory bitmap to the new location. Pages that change afterwards become dirty
     /// again.
-    fn write_moved_pages(&mut self, volume: VolumeIndex, first: usize) {
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+    fn write_moved_pages(&mut self, first: usize) -> Outcome {
+        let Some(disk) = self.disk.attached.as_mut() else { return Outcome::Continue };
         let end = (first + PAGES_PER_WRITE).min(disk.bitmap.page_count());
         if first >= end {
-            return self.write_unnamed_superblock(volume);
+            return Outcome::MovedSuperblockDue;
         }
-        let mut bytes = vec![0; (end - first) * METADATA_BLOCK_BYTES];
-        for (page, out) in (first..end).zip(bytes.chunks_exact_mut(METADATA_BLOCK_BYTES)) {
-            disk.bitmap.take_page(page);
-            disk.bitmap.encode_page(page, out);
+        let payload = disk.take_pages(first, end - first);
+        if let Some(moving) = disk.writer.moving.as_mut() {
+            moving.step = Step::WriteBitmap(end);
+            let offset = moving.layout.bitmap_page_offset(first);
+            self.write_moved(offset, payload, false);
         }
-        let Some(moving) = disk.writer.moving.as_mut() else { return };
-        moving.step = Step::Pages(end);
-        let offset = moving.layout.bitmap_page_offset(first);
-        self.metadata_write(volume, offset, bytes.into(), false, Pending::Move(volume));
+        Outcome::Continue
     }
 
-    fn write_unnamed_superblock(&mut self, volume: VolumeIndex) {
-        let is_announced = self.snapshot_knows_superblock(volume);
-        let record = self.volumes[volume].record.record();
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+    /// Starts step 5, unless the copy must be repeated or the undo snapshot has not recorded the superblock yet.
+    pub(in crate::replica) fn write_moved_superblock(&mut self, snapshot_is_ready: bool) -> Outcome {
+        let Some(disk) = self.disk.attached.as_mut() else { return Outcome::Continue };
         let version = disk.writer.version();
-        let Some(moving) = disk.writer.moving.as_mut() else { return };
+        let Some(moving) = disk.writer.moving.as_mut() else { return Outcome::Continue };
         if disk.writer.may_have_lost {
-            return self.begin_copy(volume);
+            self.begin_copy();
+        } else if std::mem::take(&mut moving.has_new_bits) {
+            return self.write_moved_pages(0);
+        } else if snapshot_is_ready {
+            disk.superblock.move_to(&moving.layout);
+            self.write_without_magic(version);
+        } else {
+            moving.step = Step::AwaitSnapshot;
         }
-        if std::mem::take(&mut moving.has_new_bits) {
-            return self.write_moved_pages(volume, 0);
-        }
-        if !is_announced {
-            moving.step = Step::Announcing;
-            return;
-        }
-        disk.superblock.move_to(&moving.layout);
-        let Some(mut block) = self.labelled_superblock(volume) else { return };
-        record.stamp(&mut block);
-        let Some(moving) = self.volumes[volume].disk.as_mut().and_then(|disk| disk.writer.moving.as_mut()) else {
-            return;
-        };
-        let mut unnamed = block;
-        unnamed[MAGIC].fill(0);
-        moving.step = Step::Unnamed(Box::new(block), version);
+        Outcome::Continue
+    }
+
+    fn write_without_magic(&mut self, version: u64) {
+        let Some(mut block) = self.encode_superblock() else { return };
+        let Some(moving) = self.disk.attached.as_mut().and_then(|disk| disk.writer.moving.as_mut()) else { return };
+        moving.step = Step::WriteWithoutMagic(Box::new(block), version);
+        block[MAGIC].fill(0);
         let offset = moving.layout.superblock;
-        self.metadata_write(volume, offset, Bytes::copy_from_slice(&unnamed), true, Pending::Move(volume));
+        self.write_moved(offset, Bytes::copy_from_slice(&block), true);
     }
 
-    fn end_move(&mut self, volume: VolumeIndex) {
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-        disk.writer.moving = None;
-        self.out.needs_another_pass = true;
-        self.place_is_settled(volume);
+    fn zero_superblock(&mut self, offset: u64) {
+        self.write_moved(offset, Bytes::from_static(&[0; METADATA_BLOCK_BYTES]), true);
     }
 
-    fn move_failed(&mut self, volume: VolumeIndex, error: &DiskError) {
-        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
-        disk.writer.moving = None;
-        self.out.needs_another_pass = true;
-        let sentence = format!("the metadata was not moved, because its new location cannot be recorded: {error}");
-        self.place_is_refused(volume, Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, sentence));
+    fn write_moved(&mut self, offset: u64, payload: Bytes, stable: bool) {
+        self.disk.write_metadata(self.out, Pending::Move(self.disk.volume), offset, payload, stable);
+    }
+
+    /// Has the engine record the device sizes that locate the metadata, outside the disk.
+    fn record_sizes(&mut self, sizes: RememberedSizes) {
+        let volume = self.disk.volume;
+        let ticket = self.disk.ticket(self.out.now, Pending::Move(volume));
+        // This is not a disk operation, so `disk-timeout` does not apply.
+        self.disk.pending[ticket.0 as usize].since = None;
+        self.out.actions.push(Action::Remember { volume: volume.0, ticket, sizes });
     }
 }

@@ -1,17 +1,45 @@
-//! The local disk of a volume: attach, I/O, metadata and resize.
+//! The local disk of a volume: I/O, metadata, attach, detach and resize.
+//!
+//! For the disk part of one write, read `io` and then `metadata_writer`.
+//!
+//! | File | Subject |
+//! |---|---|
+//! | `io` | activity log pins; submission and completion of disk operations |
+//! | `metadata_writer`, `continuation` | the order of metadata writes, and the work that waits for them |
+//! | `superblock` | the flags and the bytes of the next superblock |
+//! | `marks` | out-of-sync bits |
+//! | `attach`, `detach` | reading and recovering the metadata; closing and releasing the disk |
+//! | `owner`, `node_ids`, `contents` | checks that refuse a wrong disk, or a size that would cut off data |
+//! | `resize`, `metadata_move` | online resize, and moving internal metadata to the new end of the device |
+//! | `error`, `timeout` | `on-io-error` and `disk-timeout` |
+//! | `checkpoints` | changed-block tracking for incremental backups |
+//! | `store` | the engine's reports about the backing files or devices |
+//! | `state`, `attached`, `context` | the state, and the context and outcome of a call |
+//!
+//! Invariants:
+//! - Data is written only to extents that a durable activity log record names.
+//! - An extent leaves the on-disk activity log only after its bitmap pages have been written.
+//! - A superblock records a larger size only after the bits of the added space have been written.
+//! - A disk is released only when no operation is in flight on it.
+//!
+//! This folder never changes the disk state. `state::attach` and `state::detach` do.
 
 pub(super) mod attach;
 pub(super) mod attached;
 pub mod checkpoints;
-pub(super) mod contents;
+mod contents;
+pub(super) mod context;
+mod continuation;
+pub(super) mod detach;
 pub(super) mod error;
 pub(super) mod io;
 mod marks;
-pub(super) mod metadata_move;
+mod metadata_move;
 pub(super) mod metadata_writer;
-pub(super) mod node_ids;
-pub(super) mod owner;
+mod node_ids;
+mod owner;
 pub(super) mod resize;
 pub(super) mod state;
 pub(crate) mod store;
+mod superblock;
 pub(super) mod timeout;

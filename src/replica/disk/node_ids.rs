@@ -1,30 +1,31 @@
-//! Swaps the two node ids in a superblock after the ids derived from the addresses have changed places.
+//! Enters the node ids in a superblock, and swaps them after the ids derived from the addresses have changed places.
 //!
 //! Without `node-id` in the configuration, a checksum of the two IP addresses decides which host is node 0, as in
 //! drbdadm. New addresses can reverse that. The owner permits the swap only for a volume that this node last attached
 //! under the other id, so a disk that belongs to the peer is still refused.
 
+use super::context::Context;
+use super::state::Backing;
 use crate::control::refusal::ConfigurationRefusal;
+use crate::metadata::flags::PeerFlags;
+use crate::metadata::layout::Format;
 use crate::metadata::superblock::Superblock;
 use crate::model::ids::NodeId;
-use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
-use crate::replica::index::VolumeIndex;
+use crate::replica::settings::Settings;
 
-impl Resource {
-    /// Lets the next attach of this volume take over a disk that carries the peer's node id.
-    pub(crate) fn permit_node_id_swap(&mut self, volume: usize) {
-        let volume = VolumeIndex(volume);
-        self.volumes[volume].backing.may_swap_node_ids = true;
+impl Backing {
+    /// Lets the next attach take over a disk that carries the peer's node id.
+    pub(in crate::replica) fn permit_node_id_swap(&mut self) {
+        self.may_swap_node_ids = true;
     }
 
     /// Renumbers a superblock that has just been read, if that is permitted and needed. The attach writes it back.
-    pub(in crate::replica) fn swap_node_ids(&mut self, volume: VolumeIndex, superblock: &mut Superblock) {
-        let own = self.settings.node_id;
-        let [peer] = &self.settings.peers[..] else { return };
-        let other = peer.node_id;
-        if !self.volumes[volume].backing.may_swap_node_ids || superblock.node_id != Some(other) {
+    pub(super) fn swap_node_ids(&self, cx: &mut Context<'_>, superblock: &mut Superblock) {
+        let [peer] = &cx.resource.peers[..] else { return };
+        let (own, other) = (cx.resource.node_id, peer.node_id);
+        if !self.may_swap_node_ids || superblock.node_id != Some(other) {
             return;
         }
         superblock.node_id = Some(own);
@@ -33,11 +34,26 @@ impl Resource {
         if (superblock.members >> own.index() ^ superblock.members >> other.index()) & 1 == 1 {
             superblock.members ^= 1 << own.index() | 1 << other.index();
         }
-        let number = self.volumes[volume].settings.number;
-        self.log(
+        let number = cx.facts.number;
+        cx.out.log(
             LogLevel::Info,
             format!("volume {number}: the new addresses change the node id from {other} to {own}"),
         );
+    }
+}
+
+/// Enters the node IDs in v09 metadata, which lacks them when new. A peer without a bitmap slot gets a free one;
+/// [`Superblock::check_node`] has verified that one exists.
+pub(super) fn assign(settings: &Settings, superblock: &mut Superblock) {
+    if superblock.format == Format::V08 {
+        return;
+    }
+    superblock.node_id = Some(settings.node_id);
+    for peer in &settings.peers {
+        let free = superblock.free_slot();
+        let entry = &mut superblock.peers[peer.node_id.index()];
+        entry.flags.insert(PeerFlags::NODE_EXISTS);
+        entry.bitmap_index = entry.bitmap_index.or(free);
     }
 }
 

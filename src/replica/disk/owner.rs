@@ -13,16 +13,19 @@
 //!
 //! `attach --force` accepts any label.
 
+use super::context::{Facts, PeerFacts};
+use super::store::Store;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::generation::Tuple;
 use crate::metadata::METADATA_BLOCK_BYTES;
 use crate::metadata::flags::DeviceFlags;
 use crate::metadata::label::{Label, Owner};
 use crate::metadata::superblock::Superblock;
 use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
-use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::output::Output;
+use crate::replica::settings::VolumeSettings;
 
 /// What the disk that is being attached should be.
 #[derive(Clone, Debug)]
@@ -75,7 +78,7 @@ impl ExpectedOwner {
 
 /// The state of the owner check of an open disk.
 #[derive(Debug)]
-pub(in crate::replica) struct Ownership {
+pub(super) struct Ownership {
     expected: ExpectedOwner,
     /// The labels at the places where a superblock was looked for, by device size.
     found: Vec<(u64, Label)>,
@@ -86,33 +89,33 @@ pub(in crate::replica) struct Ownership {
 }
 
 impl Ownership {
-    pub(in crate::replica) fn new(expected: ExpectedOwner) -> Self {
+    pub(super) fn new(expected: ExpectedOwner) -> Self {
         Self { expected, found: Vec::new(), is_confirmed: false, mismatches_peer: false }
     }
 }
 
-impl Resource {
+impl Store {
     /// Notes the label of a block that was read as the superblock of a device with this size.
-    pub(in crate::replica) fn note_label(&mut self, volume: VolumeIndex, device_bytes: u64, block: &[u8]) {
-        if let Some(ownership) = self.volumes[volume].store.ownership.as_mut() {
+    pub(super) fn note_label(&mut self, device_bytes: u64, block: &[u8]) {
+        if let Some(ownership) = self.ownership.as_mut() {
             ownership.found.extend(Label::decode(block).map(|label| (device_bytes, label)));
         }
     }
 
-    /// Judges the label of the superblock that is going to be used. Nothing has been written to the disk yet.
-    pub(in crate::replica) fn check_owner(
+    /// Checks the label of the superblock that is going to be used. Nothing has been written to the disk yet.
+    pub(super) fn check_owner(
         &mut self,
-        volume: VolumeIndex,
+        out: &mut Output,
+        settings: &VolumeSettings,
         device_bytes: u64,
         superblock: &mut Superblock,
     ) -> Result<(), Refusal> {
-        let state = &mut self.volumes[volume];
-        let Some(ownership) = state.store.ownership.as_mut() else { return Ok(()) };
+        let Some(ownership) = self.ownership.as_mut() else { return Ok(()) };
         let found = ownership.found.drain(..).find(|(size, _)| *size == device_bytes).map(|(_, label)| label);
         let verdict = ownership.expected.judge(found.as_ref());
         ownership.expected.label.owner.id = ownership.expected.id_for(found.as_ref());
         let Some(Label { owner, .. }) = found else { return Ok(()) };
-        let (target, path) = (ownership.expected.label.owner.to_string(), state.settings.backing_device.clone());
+        let (target, path) = (ownership.expected.label.owner.to_string(), settings.backing_device.clone());
         let path = path.unwrap_or_default();
         ownership.is_confirmed = true;
         let refuse = |sentence: String, next: String| {
@@ -120,14 +123,14 @@ impl Resource {
         };
         match verdict {
             Verdict::Unlabelled | Verdict::Accepted => {}
-            Verdict::Renamed => self.log(LogLevel::Info, format!("{owner} was renamed to {target}")),
+            Verdict::Renamed => out.log(LogLevel::Info, format!("{owner} was renamed to {target}")),
             Verdict::FromAnotherNode => {
                 superblock.flags.remove(DeviceFlags::WAS_UP_TO_DATE);
                 let sentence = format!(
                     "{path} was last used for {target} on another node; it counts as Outdated until the peer has been \
                      compared with it"
                 );
-                self.log(LogLevel::Warn, sentence);
+                out.log(LogLevel::Warn, sentence);
             }
             Verdict::OfAnotherVolume => {
                 return refuse(
@@ -151,55 +154,42 @@ impl Resource {
         Ok(())
     }
 
-    /// The superblock as it is written to the disk. An unlabelled disk may be another volume's, so it gets the label
-    /// only when it is in use as this one.
-    pub(in crate::replica) fn labelled_superblock(
-        &mut self,
-        volume: VolumeIndex,
-    ) -> Option<[u8; METADATA_BLOCK_BYTES]> {
-        let is_compared = |peer: PeerIndex| {
-            let view = self.view(volume, peer);
+    /// Adds the label to an encoded superblock. An unlabelled disk may be another volume's, so it gets the label only
+    /// when it is in use as this one.
+    pub(super) fn write_label(&mut self, facts: &Facts, block: &mut [u8; METADATA_BLOCK_BYTES]) {
+        let Some(ownership) = self.ownership.as_mut() else { return };
+        let is_compared = |PeerFacts { view, .. }: &PeerFacts| {
             view.conn >= ConnectionState::Connected
                 && view.pdsk > DiskState::Negotiating
                 && view.pdsk != DiskState::Unknown
         };
-        let is_in_use = self.volumes[volume].disk_state > DiskState::Negotiating
-            && (self.role == Role::Primary || self.peers.indices().any(is_compared));
-        let state = &mut self.volumes[volume];
-        let mut block = state.disk.as_ref()?.superblock.encode();
-        if let Some(ownership) = state.store.ownership.as_mut() {
-            ownership.is_confirmed |= is_in_use;
-            if ownership.is_confirmed {
-                ownership.expected.label.encode(&mut block);
-            }
+        ownership.is_confirmed |= facts.disk_state > DiskState::Negotiating
+            && (facts.role == Role::Primary || facts.peers().any(is_compared));
+        if ownership.is_confirmed {
+            ownership.expected.label.encode(block);
         }
-        Some(block)
     }
 
     /// The owner to record for the volume's minor, once, if an attach has changed it.
-    pub(crate) fn take_owner_to_record(&mut self, volume: usize) -> Option<Owner> {
-        let volume = VolumeIndex(volume);
-        let state = &mut self.volumes[volume];
-        let is_attached = state.has_disk();
-        let expected = &mut state.store.ownership.as_mut().filter(|_| is_attached)?.expected;
+    pub(in crate::replica) fn take_owner_to_record(&mut self) -> Option<Owner> {
+        let expected = &mut self.ownership.as_mut()?.expected;
         let owner = Some(expected.label.owner.clone());
         (std::mem::replace(&mut expected.recorded, owner.clone()) != owner).then_some(owner)?
     }
 
     /// Notes after a refused handshake if the two disks share no generation. DRBD's rules call that a split brain when both
     /// histories have an empty entry.
-    pub(in crate::replica) fn note_if_unrelated(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Some((own, theirs)) = self.own_tuple(volume, peer).zip(self.peer_tuple(volume, peer)) else { return };
+    pub(in crate::replica) fn note_if_unrelated(&mut self, own: Tuple, theirs: Tuple) {
         let [own, theirs] = [own, theirs].map(|it| [it.current, it.bitmap, it.history[0], it.history[1]]);
         let is_unrelated = !own.iter().any(|id| !id.is_none() && theirs.iter().any(|other| other.same_as(*id)));
         if is_unrelated {
-            self.note_mismatch_with_peer(volume);
+            self.note_mismatch_with_peer();
         }
     }
 
-    /// Notes that the disk does not fit the peer's, which casts doubt on it as long as it has no label.
-    pub(in crate::replica) fn note_mismatch_with_peer(&mut self, volume: VolumeIndex) {
-        if let Some(ownership) = self.volumes[volume].store.ownership.as_mut() {
+    /// Notes that the disk does not fit the peer's, which makes it suspect as long as it has no label.
+    pub(in crate::replica) fn note_mismatch_with_peer(&mut self) {
+        if let Some(ownership) = self.ownership.as_mut() {
             ownership.mismatches_peer = true;
         }
     }
@@ -207,15 +197,15 @@ impl Resource {
     /// Refuses to promote an unlabelled disk that does not fit the peer's: it may be another volume's.
     pub(in crate::replica) fn check_owner_for_promotion(
         &self,
-        volume: VolumeIndex,
+        name: &str,
+        facts: &Facts,
         force: bool,
     ) -> Result<(), Refusal> {
-        let state = &self.volumes[volume];
         let is_suspect = |ownership: &Ownership| ownership.mismatches_peer && !ownership.is_confirmed;
-        if force || !state.has_disk() || !state.store.ownership.as_ref().is_some_and(is_suspect) {
+        if force || !facts.has_disk || !self.ownership.as_ref().is_some_and(is_suspect) {
             return Ok(());
         }
-        let (name, number) = (&self.settings.name, state.settings.number);
+        let number = facts.number;
         let sentence = format!(
             "the data of volume {number} is unrelated to the peer's or larger, and its disk has no owner label; check whether disks \
              have swapped names"

@@ -5,71 +5,47 @@
 //! peer's replica. The operation cannot be cancelled and may still reach the disk. The disk therefore stays Failed and
 //! the buffers stay allocated until it completes, and its result is ignored.
 //!
-//! `disk_error` handles the consequences of losing a disk.
+//! `state::detach` handles the consequences of losing a disk.
 
 use std::time::Duration;
 
+use super::context::Context;
+use super::io::{Pending, Ticketed};
+use super::state::Backing;
 use crate::model::time::Instant;
-use crate::replica::Resource;
 use crate::replica::action::LogLevel;
-use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::VolumeIndex;
 
-impl Resource {
-    /// The earliest time at which a disk operation in flight exceeds `disk-timeout`. Skips the search if no volume sets
-    /// one.
-    pub(in crate::replica) fn disk_deadline(&self) -> Option<Instant> {
-        if self.volumes.iter().all(|volume| volume.settings.disk_timeout.is_zero()) {
-            return None;
-        }
-        self.pending.iter().filter_map(|(_, it)| Some(it.since? + self.disk_patience(&it.pending)?)).min()
+impl Ticketed {
+    /// The time at which the operation exceeds `disk_timeout`, if that applies to it. A zero timeout is none.
+    pub(in crate::replica) fn deadline(&self, disk_timeout: impl FnOnce(&Pending) -> Duration) -> Option<Instant> {
+        let (since, limit) = (self.since?, disk_timeout(&self.pending));
+        (!limit.is_zero() && !self.is_abandoned()).then(|| since + limit)
     }
 
-    fn disk_patience(&self, pending: &Pending) -> Option<Duration> {
-        let limit = self.volumes[self.volume_of_pending(pending)].settings.disk_timeout;
-        (!limit.is_zero() && !matches!(pending, Pending::Abandoned(_))).then_some(limit)
+    pub(in crate::replica) fn is_abandoned(&self) -> bool {
+        matches!(self.pending, Pending::Abandoned(_))
     }
 
-    pub(in crate::replica) fn give_up_silent_disks(&mut self) {
-        if self.disk_deadline().is_none_or(|at| at > self.out.now) {
-            return;
-        }
-        for volume in self.volumes.indices() {
-            let limit = self.volumes[volume].settings.disk_timeout;
-            let is_late = |it: &super::io::Ticketed| {
-                self.volume_of_pending(&it.pending) == volume
-                    && self
-                        .disk_patience(&it.pending)
-                        .zip(it.since)
-                        .is_some_and(|(limit, since)| since + limit <= self.out.now)
-            };
-            if self.pending.iter().any(|(_, it)| is_late(it)) {
-                let number = self.volumes[volume].settings.number;
-                let sentence =
-                    format!("volume {number}: the disk has not responded for {} s (disk-timeout)", limit.as_secs_f32());
-                self.volumes[volume].backing.detach_reason = Some(sentence.clone());
-                self.log(LogLevel::Error, sentence);
-                self.abandon_operations(volume, "the disk timed out");
-            }
-        }
+    /// Has the operation's completion ignored, and returns its former purpose, which the caller must fail.
+    pub(in crate::replica) fn abandon(&mut self, volume: VolumeIndex) -> Pending {
+        std::mem::replace(&mut self.pending, Pending::Abandoned(volume))
     }
+}
 
-    /// Fails the disk and every operation in flight on it, without waiting for their completions.
-    pub(in crate::replica) fn abandon_operations(&mut self, volume: VolumeIndex, reason: &str) {
-        self.fail_disk(volume);
-        let error = || DiskError { operation: "operation", offset: 0, bytes: 0, reason: reason.to_owned() };
-        for ticket in self.volumes[volume].snapshots.take_held() {
-            // These operations were never issued to the disk.
-            self.on_disk(ticket, Err(error()));
-        }
-        let open = self.pending.iter().filter(|(_, it)| {
-            self.volume_of_pending(&it.pending) == volume && !matches!(it.pending, Pending::Abandoned(_))
-        });
-        let tickets: Vec<usize> = open.map(|(ticket, _)| ticket).collect();
-        for ticket in tickets {
-            let pending = std::mem::replace(&mut self.pending[ticket].pending, Pending::Abandoned(volume));
-            self.conclude(pending, Err(error()));
-        }
+/// The error with which an abandoned operation fails.
+pub(in crate::replica) fn abandoned(reason: &str) -> DiskError {
+    DiskError { operation: "operation", offset: 0, bytes: 0, reason: reason.to_owned() }
+}
+
+impl Backing {
+    /// Logs that the disk has exceeded `disk-timeout`, and records that as the reason for the detach.
+    pub(in crate::replica) fn report_timeout(&mut self, cx: &mut Context<'_>) {
+        let (number, limit) = (cx.facts.number, cx.disk.settings.disk_timeout);
+        let sentence =
+            format!("volume {number}: the disk has not responded for {} s (disk-timeout)", limit.as_secs_f32());
+        self.detach_reason = Some(sentence.clone());
+        cx.out.log(LogLevel::Error, sentence);
     }
 }

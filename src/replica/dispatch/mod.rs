@@ -24,5 +24,7 @@
 //! Each file here serves the folder of the same name. `services` gives the coordinating folders (`state`, `request` and
 //! `admin`) the services by index, and routes disk completions.
 
+mod checkpoints;
+mod disk;
 mod services;
 mod verify;

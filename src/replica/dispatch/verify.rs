@@ -33,7 +33,7 @@ impl Resource {
             view: self.view(volume, peer),
             version: self.version(peer),
             has_extension: self.has_extension(peer),
-            is_resizing: self.volumes[volume].backing.size_change.is_some(),
+            is_resizing: self.volumes[volume].backing.is_resizing(),
             is_to_sync_added: self.is_to_sync_added(volume, peer),
         }
     }

@@ -18,7 +18,6 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
-use crate::replica::disk::metadata_writer::Then;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex};
 use crate::replica::request::Content;
@@ -206,8 +205,7 @@ impl Resource {
         };
         self.mark_out_of_sync(volume, SectorRange { start, sectors: 1 });
         if let Some(disk) = self.volumes[volume].usable_disk() {
-            disk.after_pages(Then::ChangesCounted);
-            disk.writer.moving.iter_mut().for_each(|moving| moving.has_new_bits = true);
+            disk.write_bits_before_superblock();
         }
     }
 

@@ -2,8 +2,6 @@
 //!
 //! A token identifies each waiting write. It is an application write, or a write from a diskless peer.
 
-use crate::activity_log::Begin;
-use crate::model::mutants::Mutant;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::index::{PeerWriteKey, VolumeIndex, WriteKey};
@@ -23,19 +21,14 @@ pub(in crate::replica) const fn token_of_peer_write(write: PeerWriteKey) -> u64 
 impl Resource {
     /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `run_admitted`.
     pub(in crate::replica) fn begin_activity(&mut self, volume: VolumeIndex, token: u64, range: SectorRange) -> bool {
-        let (first, last) = range.extents();
         let disk = self.volumes[volume].disk.as_mut().expect("only a volume with a disk has a log");
-        if Mutant::WriteWithoutActivityRecord.active() {
-            disk.log.set_mode(crate::activity_log::Mode::Disabled);
-        }
-        disk.log.begin(token, first, last) == Begin::Hot
+        disk.pin_extents(token, range)
     }
 
     /// Releases one pin on each activity log extent of the range.
     pub(in crate::replica) fn end_activity(&mut self, volume: VolumeIndex, incarnation: u64, range: SectorRange) {
-        let (first, last) = range.extents();
-        if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| disk.incarnation == incarnation) {
-            disk.log.complete(first, last);
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            disk.unpin_extents(incarnation, range);
         }
     }
 

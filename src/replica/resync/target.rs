@@ -85,7 +85,7 @@ impl Resource {
         }
         let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
         let Some(id) = self.peers[peer].volumes[volume].resync.uuid else { return };
-        self.volumes[volume].store.contents.accept_size();
+        self.volumes[volume].store.on_resync_started();
         self.take_their_bits(volume, peer);
         let total = self.bits_left(volume, peer);
         let settings = self.resync_settings(volume, peer);

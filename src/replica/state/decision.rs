@@ -496,7 +496,7 @@ impl Resource {
             && self.view(volume, peer).conn == ConnectionState::Connected
         {
             let sentence = format!("attach refused by the handshake: {sentence}");
-            self.volumes[volume].backing.detach_reason = Some(sentence.clone());
+            self.volumes[volume].backing.set_detach_reason(sentence.clone());
             self.log(LogLevel::Error, sentence);
             self.begin_close(volume);
             return;
@@ -535,7 +535,7 @@ impl Resource {
         let is_compared = theirs.disk >= DiskState::Negotiating;
         if new.disk == DiskState::Negotiating && !is_compared && self.is_passed_by(volume) {
             let sentence = "the disk being attached is outdated, and the disk to compare it with is gone";
-            self.volumes[volume].backing.detach_reason = Some(sentence.to_owned());
+            self.volumes[volume].backing.set_detach_reason(sentence.to_owned());
             self.log(LogLevel::Error, sentence);
             self.fail_disk(volume);
             if self.peers[peer].link().is_none() {
@@ -557,9 +557,9 @@ impl Resource {
             // The peer may have acknowledged the refused writes from its own disk before losing that disk.
             let is_behind = !is_compared && state.receiver.has_refused_writes;
             new.disk = if is_behind {
-                state.backing.metadata_disk_state.min(DiskState::Outdated)
+                state.backing.metadata_disk_state().min(DiskState::Outdated)
             } else {
-                state.backing.metadata_disk_state
+                state.backing.metadata_disk_state()
             };
         }
         if !is_compared {

@@ -21,6 +21,7 @@ use crate::replica::disk::io::LocalDisk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::cluster_handshake::Precedence;
 use crate::replica::output::Output;
+use crate::replica::settings::Settings;
 use crate::replica::verify::is_verify;
 use crate::wire::extension::{Extension, RecordMessage};
 
@@ -107,24 +108,31 @@ impl LocalDisk<'_> {
     }
 }
 
-impl Resource {
-    /// The attach has chosen a superblock: takes its record, or creates one.
-    pub(in crate::replica) fn load_disk_record(&mut self, volume: VolumeIndex, device_bytes: u64) {
-        let node = self.settings.node_id.index() as u64;
-        let state = &mut self.volumes[volume];
-        let found = state.record.candidates.iter().find(|(size, _)| *size == device_bytes);
+impl RecordState {
+    /// The attach has chosen a superblock: takes its record, or creates one. `attaches` counts the volume's earlier ones.
+    pub(in crate::replica) fn load(
+        &mut self,
+        settings: &Settings,
+        volume: VolumeIndex,
+        attaches: u64,
+        device_bytes: u64,
+    ) {
+        let node = settings.node_id.index() as u64;
+        let found = self.candidates.iter().find(|(size, _)| *size == device_bytes);
         let found = found.map(|(_, record)| *record);
         let record = found.unwrap_or_else(|| {
-            let parts = [node, volume.0 as u64, state.backing.incarnations].map(u64::to_be_bytes);
-            let hash = Sha256::new().chain_update(self.settings.seed).chain_update(parts.as_flattened()).finalize();
+            let parts = [node, volume.0 as u64, attaches].map(u64::to_be_bytes);
+            let hash = Sha256::new().chain_update(settings.seed).chain_update(parts.as_flattened()).finalize();
             let id = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes")).max(1);
             DiskRecord { own: DiskVersion { id, counter: 0 }, ..DiskRecord::default() }
         });
         // The attach writes the superblock before the peer learns of the disk.
         let durable_counter = record.own.counter;
-        state.record = RecordState { record, is_new: found.is_none(), durable_counter, ..RecordState::default() };
+        *self = RecordState { record, is_new: found.is_none(), durable_counter, ..RecordState::default() };
     }
+}
 
+impl Resource {
     /// Changes the record, and has the superblock written if that made a difference.
     pub(in crate::replica) fn update_disk_record(&mut self, volume: VolumeIndex, change: impl FnOnce(&mut DiskRecord)) {
         let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;

@@ -14,14 +14,6 @@ use crate::replica::verify::{is_verify, may_stop_early};
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
-/// The inputs from which the superblock's flags are computed.
-pub(in crate::replica) struct FlagFacts {
-    /// True if this node is Primary, or a diskless Primary peer may be writing to this disk.
-    pub(in crate::replica) primary_here: bool,
-    /// Per peer: its node ID, whether it is connected, and whether its disk is Outdated or Inconsistent.
-    pub(in crate::replica) peers: Vec<(usize, bool, bool)>,
-}
-
 impl Resource {
     /// The combined local and peer state of a volume, for one peer.
     #[inline]
@@ -309,24 +301,6 @@ impl Resource {
         if conn < ConnectionState::WfReportParams {
             self.peers[peer].role = Role::Unknown;
         }
-    }
-
-    /// Collects the inputs for the superblock's flags.
-    pub(in crate::replica) fn flag_facts(&self, volume: VolumeIndex) -> FlagFacts {
-        let views = self.peers.indices().map(|peer| self.view(volume, peer));
-        let diskless_primary =
-            views.clone().any(|view| view.pdsk < DiskState::Inconsistent && view.peer == Role::Primary);
-        let peers = self
-            .peers
-            .indices()
-            .zip(views)
-            .map(|(peer, view)| {
-                let outdated = (DiskState::Inconsistent..=DiskState::Outdated).contains(&view.pdsk);
-                let connected = view.conn > ConnectionState::WfReportParams;
-                (self.peers[peer].settings.node_id.index(), connected, outdated)
-            })
-            .collect();
-        FlagFacts { primary_here: self.role == Role::Primary || diskless_primary, peers }
     }
 
     /// Requests a superblock write and runs `then` once it is durable. Without a disk nothing is written, and a waiting

@@ -452,7 +452,7 @@ impl Resource {
         tuple.crashed_primary = disk.crashed_primary || is_marked;
         tuple.discard_my_data = self.peers[peer].split_brain.discard_my_data || self.yields_to_record(peer, &tuple);
         tuple.inconsistent = self.volumes[volume].disk_state == DiskState::Negotiating
-            && self.volumes[volume].backing.metadata_disk_state == DiskState::Inconsistent
+            && self.volumes[volume].backing.metadata_disk_state() == DiskState::Inconsistent
             || self.volumes[volume].disk_state == DiskState::Inconsistent;
         Some(tuple)
     }

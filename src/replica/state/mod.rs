@@ -6,7 +6,9 @@
 //!
 //! `effects` handles the side effects of a change, and `command` decides when the peer must agree.
 
+mod attach;
 pub(super) mod decision;
+mod detach;
 pub(super) mod disk_record;
 pub(super) mod effects;
 pub(super) mod fencing;

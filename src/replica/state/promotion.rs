@@ -462,7 +462,7 @@ impl Resource {
         self.tell_role_of_further_volumes();
         self.peers.iter_mut().for_each(|peer| peer.split_brain.discard_my_data = false);
         // From now on, applications may write beyond the size that the shrink requested.
-        self.volumes.iter_mut().for_each(|volume| volume.backing.unanswered_shrink = None);
+        self.volumes.iter_mut().for_each(|volume| volume.backing.forget_unanswered_shrink());
         self.commands.promotion = Some(promotion);
         for volume in self.volumes.indices().filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
             self.take_role_on_disk(volume);

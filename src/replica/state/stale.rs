@@ -327,7 +327,7 @@ impl Resource {
     pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
         let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
         let sentence =
-            format!("{}: this disk is {}, and this node is Primary", code.text(), state.backing.metadata_disk_state);
+            format!("{}: this disk is {}, and this node is Primary", code.text(), state.backing.metadata_disk_state());
         let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
         Refusal::state(code, sentence).next(next)
     }

@@ -1,0 +1,89 @@
+//! Fits an attaching disk to the size of the replicated device, or refuses the disk.
+
+use crate::control::refusal::ConfigurationRefusal;
+use crate::metadata::flags::DeviceFlags;
+use crate::metadata::superblock::Superblock;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::attached::capacity;
+use crate::replica::disk::context::{Context, PeerFacts};
+use crate::replica::disk::resize::stricter;
+use crate::replica::disk::state::Backing;
+use crate::replica::index::PeerIndex;
+
+/// Why an attaching disk cannot take the size of the replicated device.
+#[derive(Debug)]
+pub(in crate::replica) enum SizeConflict {
+    /// The disk holds a larger device, for which this peer has room: a new handshake must agree on the size.
+    Renegotiate(PeerIndex),
+    Refused(Refusal),
+}
+
+/// The size in sectors that a disk with this superblock and capacity is attached with.
+pub(super) fn initial_sectors(cx: &Context<'_>, superblock: &Superblock, most: u64) -> Result<u64, Refusal> {
+    let agreed = superblock.effective_size_sectors;
+    let wanted = cx.disk.settings.size_sectors;
+    if wanted > most {
+        let sentence = format!("`size` asks for {wanted} sectors, but the disk has room for {most}");
+        return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
+    }
+    let consistent = superblock.flags.contains(DeviceFlags::CONSISTENT);
+    if consistent && agreed > most {
+        let sentence = format!("the replicated device had {agreed} sectors, but the disk has room for {most}");
+        return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
+    }
+    let size = if agreed == 0 { most } else { agreed.min(most) };
+    let size = if wanted == 0 { size } else { size.min(wanted) };
+    Ok(match exposed_sectors(cx) {
+        Some(exposed) => {
+            check_fit(exposed, most)?;
+            if agreed == 0 { size.min(exposed) } else { size }
+        }
+        None => size,
+    })
+}
+
+/// The device size already visible to applications or the peer, if any. An attach must not change it.
+fn exposed_sectors(cx: &Context<'_>) -> Option<u64> {
+    let is_connected = cx.facts.peers().any(|peer| peer.view.conn >= ConnectionState::Connected);
+    (cx.disk.sectors > 0 && (is_connected || cx.facts.role == Role::Primary)).then_some(cx.disk.sectors)
+}
+
+impl Backing {
+    /// Gives the attaching disk and the replicated device the same size. The device may have become visible, or changed
+    /// its visible size, during the attach.
+    pub(in crate::replica) fn fit_attached_size(
+        &mut self,
+        cx: &mut Context<'_>,
+        data_is_reachable: bool,
+    ) -> Result<(), SizeConflict> {
+        let disk = cx.disk.attached.as_ref().expect("attached");
+        let own = disk.superblock.effective_size_sectors;
+        let sectors = exposed_sectors(cx).unwrap_or(own);
+        check_fit(sectors, capacity(&disk.layout, &disk.facts)).map_err(SizeConflict::Refused)?;
+        let has_data = self.metadata_disk_state >= DiskState::Outdated;
+        if sectors < own && has_data && !data_is_reachable && cx.facts.role != Role::Primary {
+            let has_room = |peer: &&PeerFacts| peer.is_linked && stricter(peer.capacity, peer.size_limit) >= own;
+            if let Some(peer) = cx.facts.peers().find(has_room) {
+                return Err(SizeConflict::Renegotiate(peer.index));
+            }
+            // The peer's disk is the smaller one, and holds no usable data.
+            let sentence = format!("this disk holds a device of {own} sectors, but the peer has room for {sectors}");
+            return Err(SizeConflict::Refused(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence)));
+        }
+        cx.set_sectors(sectors);
+        if sectors != own {
+            self.resize_metadata(cx, sectors, true);
+        }
+        Ok(())
+    }
+}
+
+/// Checks that a device of `sectors` fits on a disk with room for `most` sectors.
+fn check_fit(sectors: u64, most: u64) -> Result<(), Refusal> {
+    if sectors <= most {
+        return Ok(());
+    }
+    let sentence = format!("the replicated device has {sectors} sectors, but the disk has room for {most}");
+    Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence))
+}

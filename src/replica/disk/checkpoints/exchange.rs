@@ -1,0 +1,172 @@
+//! Creates and deletes checkpoints, announces them to the peer, and fetches those that only the peer has.
+
+use super::{CHECKPOINTS_MAX, Changes, Checkpoints, NAMES_MAX};
+use crate::model::ids::{CheckpointId, NodeId};
+use crate::model::mutants::Mutant;
+use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
+use crate::replica::action::LogLevel;
+use crate::replica::connection::sender::Sender;
+use crate::replica::disk::attached::Disk;
+use crate::replica::output::Output;
+use crate::replica::receiver::read_queue::SERVING_BYTES_MAX;
+use crate::wire::framing::Stream;
+use crate::wire::packet::{CheckpointWord, Packet, Says};
+
+/// The services and facts for the checkpoints of one volume.
+pub(in crate::replica) struct Context<'a> {
+    pub(in crate::replica) out: &'a mut Output,
+    /// Sends to the peer, if one is configured.
+    pub(in crate::replica) sender: Option<Sender<'a>>,
+    /// The peer, if it supports checkpoints and its disk equals the local one except for writes in flight.
+    pub(in crate::replica) peer_in_sync: Option<NodeId>,
+    /// The bytes of replies that are queued for the peer.
+    pub(in crate::replica) reply_bytes: u64,
+    pub(in crate::replica) disk: Option<&'a Disk>,
+    /// The size of the replicated device.
+    pub(in crate::replica) sectors: u64,
+    /// Lists the ranges of the writes that may have reached only one of the two disks.
+    pub(in crate::replica) writes_in_flight: &'a dyn Fn() -> Vec<SectorRange>,
+}
+
+impl Context<'_> {
+    fn send(&mut self, id: CheckpointId, round: u32, says: Says) {
+        if let Some(sender) = &mut self.sender {
+            sender.send(self.out, Stream::Data, &Packet::Checkpoint(CheckpointWord { id, round, says }));
+        }
+    }
+
+    /// Sends a message if the peer is in sync. Otherwise `Checkpoints::settle` announces the checkpoints once it is.
+    fn send_if_in_sync(&mut self, id: CheckpointId, round: u32, says: Says) {
+        if self.peer_in_sync.is_some() {
+            self.send(id, round, says);
+        }
+    }
+}
+
+/// What the resource must do after a call.
+#[derive(Debug)]
+#[must_use]
+pub(in crate::replica) enum Outcome {
+    /// Nothing.
+    Continue,
+    /// There are too many checkpoints: delete this one on every volume.
+    Evict(CheckpointId),
+    /// Drop the connection for this reason.
+    ProtocolError(&'static str),
+}
+
+impl Checkpoints {
+    /// Creates a checkpoint of the disk as it is now.
+    pub(in crate::replica) fn create(&mut self, cx: &mut Context<'_>, id: CheckpointId) -> Outcome {
+        self.add(cx, id, Changes::new(cx.sectors * SECTOR_BYTES))
+    }
+
+    /// Deletes a checkpoint on both nodes.
+    pub(in crate::replica) fn delete(&mut self, cx: &mut Context<'_>, id: CheckpointId) {
+        self.forget(id);
+        cx.send_if_in_sync(id, 0, Says::Forgot);
+    }
+
+    fn add(&mut self, cx: &mut Context<'_>, id: CheckpointId, changes: Changes) -> Outcome {
+        self.complete.insert(id, changes);
+        cx.send_if_in_sync(id, 0, Says::Has);
+        let Some(&oldest) = self.complete.keys().next().filter(|_| self.complete.len() > CHECKPOINTS_MAX) else {
+            return Outcome::Continue;
+        };
+        cx.out.log(LogLevel::Warn, format!("deleted checkpoint {oldest}: only {CHECKPOINTS_MAX} are kept"));
+        Outcome::Evict(oldest)
+    }
+
+    /// True if [`Self::settle`] has anything to do. Checked after each event.
+    #[inline]
+    pub(in crate::replica) fn has_work(&self, is_peer_in_sync: impl FnOnce() -> bool) -> bool {
+        if self.complete.is_empty() && self.on_peer.is_empty() && self.deleted.is_empty() && !self.was_in_sync {
+            return false;
+        }
+        is_peer_in_sync() != self.was_in_sync || (self.was_in_sync && self.fetching.is_none() && self.may_fetch)
+    }
+
+    /// Announces checkpoints when the peer comes in sync, and starts fetching a missing one.
+    pub(in crate::replica) fn settle(&mut self, cx: &mut Context<'_>) {
+        let is_in_sync = cx.peer_in_sync.is_some();
+        if std::mem::replace(&mut self.was_in_sync, is_in_sync) != is_in_sync {
+            (self.fetching, self.may_fetch) = (None, true);
+            self.deleted.iter().for_each(|id| cx.send_if_in_sync(*id, 0, Says::Forgot));
+            self.complete.keys().for_each(|id| cx.send_if_in_sync(*id, 0, Says::Has));
+        }
+        if is_in_sync
+            && self.fetching.is_none()
+            && std::mem::take(&mut self.may_fetch)
+            && let Some(&id) = self.on_peer.iter().rfind(|id| !self.complete.contains_key(id))
+        {
+            self.round = self.round.wrapping_add(1);
+            self.fetching = Some((id, Changes::new(cx.sectors * SECTOR_BYTES)));
+            self.mark_differences(cx);
+            cx.send(id, self.round, Says::Wants(0));
+        }
+    }
+
+    /// Handles a checkpoint message from the peer.
+    pub(in crate::replica) fn on_message(&mut self, cx: &mut Context<'_>, message: CheckpointWord) -> Outcome {
+        let CheckpointWord { id, round, says } = message;
+        self.may_fetch = true;
+        let fetched = self.fetching.as_mut().filter(|(fetched, _)| (*fetched, self.round) == (id, round));
+        match (says, fetched) {
+            (Says::Has, _) if !self.deleted.contains(&id) => {
+                self.on_peer.insert(id);
+                if self.on_peer.len() > NAMES_MAX {
+                    self.on_peer.pop_first();
+                }
+            }
+            (Says::Forgot, _) => self.forget(id),
+            (Says::Wants(from), _) => return self.send_page(cx, id, round, from),
+            (Says::Page(number, page), Some((_, changes))) => {
+                changes.merge(number, &page);
+                cx.send_if_in_sync(id, round, Says::Wants(number.saturating_add(1)));
+            }
+            (Says::End(known_bytes), Some((_, changes))) => {
+                changes.limit(known_bytes);
+                self.mark_differences(cx);
+                let (_, changes) = self.fetching.take().expect("it was there just now");
+                return self.add(cx, id, changes);
+            }
+            (Says::Lacks, Some(_)) => {
+                self.fetching = None;
+                self.on_peer.remove(&id);
+            }
+            (Says::Has | Says::Page(..) | Says::End(_) | Says::Lacks, _) => {}
+        }
+        Outcome::Continue
+    }
+
+    /// Replies to the peer's request for the first page of a checkpoint at or after page `from`.
+    fn send_page(&mut self, cx: &mut Context<'_>, id: CheckpointId, round: u32, from: u64) -> Outcome {
+        if cx.reply_bytes > 2 * SERVING_BYTES_MAX {
+            return Outcome::ProtocolError("the peer requests checkpoint pages faster than it reads them");
+        }
+        if from == 0 && self.complete.contains_key(&id) {
+            self.on_peer.remove(&id);
+            self.mark_differences(cx);
+        }
+        let says = match self.complete.get(&id).filter(|_| cx.peer_in_sync.is_some()) {
+            None => Says::Lacks,
+            Some(changes) => match changes.pages(from).next() {
+                Some((number, page)) => Says::Page(number, Box::new(*page)),
+                None => Says::End(changes.known_bytes()),
+            },
+        };
+        cx.send(id, round, says);
+        Outcome::Continue
+    }
+
+    /// Marks, in all checkpoints, the ranges where this disk may differ from the peer's.
+    fn mark_differences(&mut self, cx: &Context<'_>) {
+        let Some(peer) = cx.peer_in_sync.filter(|_| !Mutant::CheckpointOmitsWritesInFlight.active()) else { return };
+        for range in (cx.writes_in_flight)() {
+            self.mark(&(range.start.byte()..range.end().byte()));
+        }
+        for blocks in cx.disk.iter().flat_map(|disk| disk.marked_ranges(peer, 0)) {
+            self.mark(&(blocks.start * BLOCK_BYTES..blocks.end * BLOCK_BYTES));
+        }
+    }
+}

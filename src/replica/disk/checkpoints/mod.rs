@@ -1,0 +1,101 @@
+//! Checkpoints: changed-block tracking since a few points in time, for incremental backups.
+//!
+//! A checkpoint stands for an *image*: the contents of one disk once all operations issued until then had completed.
+//! Each node marks every range that it writes, for any reason. A node that lacks a checkpoint, because the peer created
+//! it or after a crash, fetches it:
+//!
+//! ```text
+//!   both UpToDate and Connected ─▶ Has ─▶ mark from now on ─▶ Wants ⇄ Page ─▶ End ─▶ complete
+//!                                                └ no longer the case: restart when it is again
+//! ```
+//!
+//! Two such disks differ only where a write is in flight or an out-of-sync bit is set, and both nodes mark those ranges
+//! too.
+//!
+//! Invariants: the disk differs from the image of a complete checkpoint only in marked ranges. A disk that had an I/O
+//! error or was not closed cleanly has no checkpoints.
+//!
+//! `exchange` has the messages between the nodes, and `saved` the encoding for a closed disk. `engine` preserves the
+//! image itself while a backup reads it.
+
+pub(in crate::replica) mod exchange;
+mod saved;
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::ops::Range;
+
+use bytes::Bytes;
+
+pub use self::saved::decode;
+pub use crate::bitmap::changes::{Changes, GRANULE_BYTES};
+use crate::model::ids::CheckpointId;
+use crate::model::units::SECTOR_BYTES;
+
+/// The most checkpoints per volume; one more deletes the oldest. A backup chain needs one, and each costs every write a
+/// lookup.
+pub const CHECKPOINTS_MAX: usize = 16;
+
+/// The most checkpoint IDs remembered as deleted, or as held by the peer. A dropped ID may come back from the peer, and
+/// that checkpoint is still valid.
+const NAMES_MAX: usize = 256;
+
+/// The checkpoints of one volume.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Checkpoints {
+    complete: BTreeMap<CheckpointId, Changes>,
+    /// The checkpoint that is being fetched from the peer. It already tracks local writes.
+    fetching: Option<(CheckpointId, Changes)>,
+    /// The number of the latest fetch. Replies to an earlier one are ignored.
+    round: u32,
+    /// IDs of deleted checkpoints, most recently deleted last.
+    deleted: VecDeque<CheckpointId>,
+    /// The checkpoints that the peer has announced.
+    on_peer: BTreeSet<CheckpointId>,
+    /// True if both disks were UpToDate and Connected at the last check.
+    was_in_sync: bool,
+    /// True if the peer may have a checkpoint to fetch.
+    may_fetch: bool,
+    /// The encoded checkpoints, held from the close of the disk until its next attach.
+    saved: Option<Bytes>,
+}
+
+impl Checkpoints {
+    /// The complete checkpoints, the oldest first.
+    pub(in crate::replica) fn complete(&self) -> &BTreeMap<CheckpointId, Changes> {
+        &self.complete
+    }
+
+    /// True if the peer is in sync and has announced that it also has the checkpoint.
+    pub(in crate::replica) fn is_on_peer(&self, id: CheckpointId) -> bool {
+        self.was_in_sync && self.on_peer.contains(&id)
+    }
+
+    fn all(&mut self) -> impl Iterator<Item = &mut Changes> {
+        self.complete.values_mut().chain(self.fetching.as_mut().map(|(_, changes)| changes))
+    }
+
+    /// Marks a byte range as changed in all checkpoints.
+    pub(super) fn mark(&mut self, bytes: &Range<u64>) {
+        self.all().for_each(|changes| changes.mark(bytes.clone()));
+    }
+
+    /// Limits all checkpoints to the volume's new size.
+    pub(super) fn limit(&mut self, sectors: u64) {
+        self.all().for_each(|changes| changes.limit(sectors * SECTOR_BYTES));
+    }
+
+    /// Drops all checkpoints, because the disk's contents are no longer known.
+    pub(super) fn lose(&mut self) {
+        (self.complete, self.fetching, self.may_fetch) = (BTreeMap::new(), None, true);
+    }
+
+    fn forget(&mut self, id: CheckpointId) {
+        self.complete.remove(&id);
+        self.on_peer.remove(&id);
+        self.may_fetch |= self.fetching.take_if(|(fetched, _)| *fetched == id).is_some();
+        if !self.deleted.contains(&id) {
+            self.deleted.push_back(id);
+            self.deleted.drain(..self.deleted.len().saturating_sub(NAMES_MAX));
+        }
+    }
+}

@@ -1,0 +1,115 @@
+//! Saves the checkpoints of a cleanly closed disk, and restores them if the same disk is attached unchanged.
+
+use std::collections::BTreeMap;
+
+use bytes::{Buf, BufMut, Bytes};
+
+use super::{CHECKPOINTS_MAX, Changes, Checkpoints};
+use crate::model::ids::CheckpointId;
+use crate::replica::disk::attached::Disk;
+use crate::replica::random::Random;
+
+/// The magic number of the checkpoint data that is saved while a disk is closed.
+const MAGIC: u64 = u64::from_be_bytes(*b"shimaiC1");
+
+/// The upper bytes of the random device UUID that a disk gets when it is closed with checkpoints.
+const SEAL: u64 = 0x73_68_6d << 40;
+const SEAL_MASK: u64 = u64::MAX << 40;
+
+impl Checkpoints {
+    /// The encoded checkpoints of the closed disk, for the engine to store.
+    pub(in crate::replica) fn saved(&self) -> Option<Bytes> {
+        self.saved.clone()
+    }
+
+    /// Takes the encoded checkpoints that the engine has stored, for the next attach.
+    pub(in crate::replica) fn load_saved(&mut self, saved: Option<Bytes>) {
+        self.saved = saved;
+    }
+
+    /// Sets a new random device UUID before the final superblock write, so that the saved checkpoints match no earlier
+    /// or later state of this disk.
+    pub(in crate::replica::disk) fn seal(&self, disk: &mut Disk, random: &mut Random) {
+        if !self.complete.is_empty() {
+            disk.superblock.device_uuid = SEAL | random.next_u64() & !SEAL_MASK;
+        }
+    }
+
+    /// Encodes the checkpoints into `saved` after a clean close.
+    pub(in crate::replica::disk) fn save(&mut self, disk: &Disk) {
+        self.saved = (is_sealed(disk) && !self.complete.is_empty()).then(|| encode(stamp(disk), &self.complete));
+    }
+
+    /// Restores the saved checkpoints if they match the attaching disk. Must run before any write to it.
+    pub(in crate::replica::disk) fn restore(&mut self, disk: &mut Disk) {
+        let saved = self.saved.take().and_then(|bytes| decode(&bytes));
+        self.complete = saved.filter(|(of, _)| *of == stamp(disk)).map(|(_, complete)| complete).unwrap_or_default();
+        self.complete.retain(|id, _| !self.deleted.contains(id));
+        if is_sealed(disk) {
+            disk.superblock.device_uuid = 0;
+        }
+    }
+}
+
+fn is_sealed(disk: &Disk) -> bool {
+    disk.superblock.device_uuid & SEAL_MASK == SEAL
+}
+
+/// Distinguishes a disk from other disks, and from itself after it was used elsewhere.
+type Stamp = [u64; 3];
+
+fn stamp(Disk { superblock, .. }: &Disk) -> Stamp {
+    [superblock.device_uuid, superblock.generations.current.masked(), superblock.generations.history[0].masked()]
+}
+
+/// Encodes checkpoints: magic and stamp; per checkpoint its ID, known bytes, page count and numbered pages; then a
+/// CRC-32C of all that.
+fn encode(stamp: Stamp, complete: &BTreeMap<CheckpointId, Changes>) -> Bytes {
+    let mut out: Vec<u8> = [MAGIC].into_iter().chain(stamp).flat_map(u64::to_be_bytes).collect();
+    for (id, changes) in complete {
+        out.extend([id.0, changes.known_bytes(), changes.pages(0).count() as u64].map(u64::to_be_bytes).concat());
+        for (number, page) in changes.pages(0) {
+            out.put_u64(number);
+            out.put_slice(page);
+        }
+    }
+    out.put_u32(crc32c::crc32c(&out));
+    out.into()
+}
+
+/// Decodes saved checkpoints and the stamp of their disk. `None` if the data is damaged.
+#[must_use]
+pub fn decode(bytes: &[u8]) -> Option<(Stamp, BTreeMap<CheckpointId, Changes>)> {
+    let (mut rest, _) = bytes.split_last_chunk().filter(|(rest, sum)| crc32c::crc32c(rest).to_be_bytes() == **sum)?;
+    let three = |rest: &mut &[u8]| Some([rest.try_get_u64().ok()?, rest.try_get_u64().ok()?, rest.try_get_u64().ok()?]);
+    rest.try_get_u64().ok().filter(|magic| *magic == MAGIC)?;
+    let (stamp, mut complete) = (three(&mut rest)?, BTreeMap::new());
+    while !rest.is_empty() && complete.len() < CHECKPOINTS_MAX {
+        let [id, known_bytes, pages] = three(&mut rest)?;
+        let mut changes = Changes::new(known_bytes);
+        for _ in 0..pages {
+            let (number, page) = (rest.try_get_u64().ok()?, rest.first_chunk()?);
+            changes.merge(number, page);
+            rest.advance(page.len());
+        }
+        complete.insert(CheckpointId(id), changes);
+    }
+    Some((stamp, complete))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn checkpoints_round_trip_and_damaged_data_is_rejected() {
+        let mut changes = Changes::new(1 << 40);
+        [0..1, 5 << 30..7 << 30].into_iter().for_each(|bytes| changes.mark(bytes));
+        let complete = BTreeMap::from([(CheckpointId(1), changes), (CheckpointId(2), Changes::new(512))]);
+        let mut bytes = encode([1, 2, 3], &complete).to_vec();
+        assert_eq!(decode(&bytes), Some(([1, 2, 3], complete)));
+        assert_eq!(decode(&bytes[..bytes.len() - 24]), None);
+        bytes[64] = 0;
+        assert_eq!(decode(&bytes), None);
+    }
+}

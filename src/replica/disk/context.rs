@@ -1,0 +1,126 @@
+//! What attach, detach and resize borrow from the resource for one call, and what they ask it to do afterwards.
+//!
+//! Data I/O, activity log records and bitmap pages need only [`LocalDisk`], so a write builds no context.
+
+use super::attach::LoadedMetadata;
+use super::io::LocalDisk;
+use crate::model::ids::{CommandId, NodeId, VolumeNumber};
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::action::LogLevel;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::event::DiskError;
+use crate::replica::index::PeerIndex;
+use crate::replica::output::Output;
+use crate::replica::random::Random;
+use crate::replica::settings::{PEERS_MAX, Settings};
+use crate::replica::state::View;
+
+/// The services and facts for one volume.
+#[derive(Debug)]
+pub(in crate::replica) struct Context<'a> {
+    pub(in crate::replica) out: &'a mut Output,
+    pub(in crate::replica) disk: LocalDisk<'a>,
+    /// The size of the replicated device, of which `disk.sectors` is a copy. `set_sectors` changes both.
+    pub(in crate::replica) device_sectors: &'a mut u64,
+    pub(in crate::replica) random: &'a mut Random,
+    pub(in crate::replica) resource: &'a Settings,
+    pub(in crate::replica) peer_names: [&'a str; PEERS_MAX],
+    pub(in crate::replica) facts: Facts,
+}
+
+impl Context<'_> {
+    /// Logs a sentence about this volume.
+    pub(super) fn log(&mut self, level: LogLevel, sentence: &str) {
+        self.out.log(level, format!("volume {}: {sentence}", self.facts.number));
+    }
+
+    /// Changes the size of the replicated device in memory.
+    pub(super) fn set_sectors(&mut self, sectors: u64) {
+        (*self.device_sectors, self.disk.sectors) = (sectors, sectors);
+        self.disk.checkpoints.limit(sectors);
+    }
+}
+
+/// A copy of the volume's replication state.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Facts {
+    pub(in crate::replica) number: VolumeNumber,
+    pub(in crate::replica) role: Role,
+    pub(in crate::replica) disk_state: DiskState,
+    /// True if a usable disk is attached.
+    pub(in crate::replica) has_disk: bool,
+    /// The configured peers, by index.
+    pub(in crate::replica) peers: [Option<PeerFacts>; PEERS_MAX],
+}
+
+impl Facts {
+    pub(super) fn peers(&self) -> impl Iterator<Item = &PeerFacts> {
+        self.peers.iter().flatten()
+    }
+
+    pub(super) fn peer(&self, peer: PeerIndex) -> PeerFacts {
+        self.peers[peer].expect("the index of a configured peer")
+    }
+}
+
+/// A copy of the volume's state with one peer.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct PeerFacts {
+    pub(in crate::replica) index: PeerIndex,
+    pub(in crate::replica) node_id: NodeId,
+    pub(in crate::replica) view: View,
+    pub(in crate::replica) is_linked: bool,
+    /// The negotiated protocol version.
+    pub(in crate::replica) version: u32,
+    /// True if the peer is a shimai node (`Features::WORDS`).
+    pub(in crate::replica) is_shimai: bool,
+    /// True if the peer confirms a shrink, and expects the same (`Features::LAST_DISK`).
+    pub(in crate::replica) confirms_shrink: bool,
+    /// True if this node has DRBD's `RESOLVE_CONFLICTS` flag on the connection.
+    pub(in crate::replica) resolves_conflicts: bool,
+    /// True while the handshake of any volume is running.
+    pub(in crate::replica) is_in_handshake: bool,
+    pub(in crate::replica) is_exchanging_bitmap: bool,
+    /// True if the in-sync set has only the Secondary's replica.
+    pub(in crate::replica) only_secondary_is_in_sync: bool,
+    /// The disk capacity and the size limit in the peer's last P_SIZES, in sectors. Both are 0 without one.
+    pub(in crate::replica) capacity: u64,
+    pub(in crate::replica) size_limit: u64,
+}
+
+/// What the resource must do after a call.
+#[derive(Debug)]
+#[must_use]
+pub(in crate::replica) enum Outcome {
+    /// Nothing.
+    Continue,
+    /// The attach has read the superblock: let the other state machines examine it, then call `Backing::read_bitmap`.
+    MetadataLoaded(LoadedMetadata),
+    /// The metadata is recovered and in place: choose the disk state and finish the attach.
+    AttachReady,
+    /// Set the disk to Failed, release it, and refuse the attach command.
+    AttachFailed(CommandId, Refusal),
+    /// The clean close is complete: release the disk.
+    Closed,
+    /// A metadata operation has failed: fail the disk.
+    MetadataError(DiskError),
+    /// Have the undo snapshot record the coming superblock, then call `Context::write_moved_superblock`.
+    MovedSuperblockDue,
+    /// The superblock at the new location is durable: resume the I/O that waited for a superblock.
+    MovedSuperblockWritten,
+    /// The disk's capacity is final, or could not be raised: reply to the peers that wait for it, then call
+    /// `Backing::continue_resize`.
+    CapacityKnown(Result<(), Refusal>),
+    /// Ask the peer to resize: send the UUIDs, then P_SIZES with `c_size` 0 and these flags.
+    RequestResize(PeerIndex, u16),
+    /// Send P_SIZES with the current size and these flags.
+    SendSizes(PeerIndex, u16),
+    /// Send P_SIZES to confirm a shrink, then call `Backing::finish_resize`.
+    ConfirmShrink(PeerIndex),
+    /// Enter WFSyncUUID as the target for the added space.
+    AwaitResyncOfAddedSpace(PeerIndex),
+    /// Drop the connection into this state, for this reason.
+    Disconnect(PeerIndex, ConnectionState, String),
+    /// Drop the connection for this reason, and do not reconnect.
+    StandAlone(PeerIndex, String),
+}

@@ -1,0 +1,161 @@
+//! Closes a healthy disk cleanly, and releases a closed or failed one.
+//!
+//! ```text
+//! wait for I/O ─▶ bitmap pages ─▶ log := empty ─▶ superblock (clean) ─▶ release
+//! ```
+//!
+//! The disk state is Failed throughout; `state::detach` sets it. Kernel DRBD can attach a cleanly closed disk without
+//! `apply-al`.
+
+use super::attached::Disk;
+use super::context::{Context, Outcome};
+use super::io::Pending;
+use super::metadata_writer::Then;
+use super::state::Backing;
+use crate::control::refusal::StateRefusal;
+use crate::metadata::activity_record::initialised_block;
+use crate::metadata::flags::{DeviceFlags, PeerFlags};
+use crate::model::state::{DiskState, Role};
+use crate::replica::action::{Action, Area, DiskOperation};
+use crate::replica::admin::refusal::Refusal;
+
+/// The stage of a clean close.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Closing {
+    /// Waiting for the operations in flight.
+    Draining,
+    /// Writing the bitmap, the empty log and the clean superblock.
+    Writing,
+    Closed,
+}
+
+/// What to do next with a Failed disk that has no operation in flight.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[must_use]
+pub(in crate::replica) enum DetachStep {
+    /// Nothing: a metadata move or the close is still running.
+    Wait,
+    /// Mark the unconfirmed writes out of sync, then call [`Disk::write_final_metadata`].
+    Close,
+    Release,
+}
+
+impl Backing {
+    /// Starts a clean close of a healthy disk, so that shimai or kernel DRBD can attach it again.
+    pub(in crate::replica) fn begin_close(&mut self, cx: &mut Context<'_>) {
+        // A disk that is still attaching or has failed is released as is. Its log may name extents that are not in the
+        // bitmap yet, and failed metadata writes cannot be waited for.
+        if let Some(disk) = cx.disk.attached.as_mut().filter(|_| cx.disk.state > DiskState::Failed) {
+            disk.closing.get_or_insert(Closing::Draining);
+        }
+        if let Some(command) = self.take_attach() {
+            let refusal =
+                Refusal::state(StateRefusal::InTransientState, "the disk was detached while it was being attached");
+            cx.out.answer(command, Err(refusal));
+        }
+    }
+
+    /// Releases the disk. Returns the continuations that still waited for its metadata.
+    pub(in crate::replica) fn release(&mut self, cx: &mut Context<'_>) -> Vec<Then> {
+        let mut waiters = Vec::new();
+        if let Some(mut disk) = cx.disk.attached.take() {
+            waiters = disk.writer.take_waiters();
+            if disk.closing == Some(Closing::Closed) {
+                cx.disk.checkpoints.save(&disk);
+            }
+        }
+        cx.disk.checkpoints.lose();
+        self.write_back_at = None;
+        self.measured = None;
+        cx.out.actions.push(Action::ReleaseDisk { volume: cx.disk.volume.0 });
+        waiters
+    }
+}
+
+impl Disk {
+    /// Advances the detach of a Failed disk that has no operation in flight.
+    pub(in crate::replica) fn on_drained(&mut self) -> DetachStep {
+        match self.closing {
+            Some(Closing::Draining) => {
+                self.cancel_unstarted_move();
+                if self.is_moving_metadata() {
+                    return DetachStep::Wait;
+                }
+                self.closing = Some(Closing::Writing);
+                DetachStep::Close
+            }
+            Some(Closing::Writing) => DetachStep::Wait,
+            Some(Closing::Closed) | None => DetachStep::Release,
+        }
+    }
+
+    /// Starts the metadata writes of a clean close. If the peer lacks writes of this Primary, and its disk fails before it
+    /// starts a new generation, both disks later have the same generation. So this one is flagged as a crashed Primary.
+    pub(in crate::replica) fn write_final_metadata(&mut self, is_primary_ahead_of_peer: bool) {
+        self.crashed_primary |= is_primary_ahead_of_peer;
+        self.after_pages(Then::ClosePages);
+    }
+
+    /// Gives up a clean close because the disk has failed. True if one was in progress.
+    pub(in crate::replica) fn abort_close(&mut self) -> bool {
+        self.closing.take().is_some()
+    }
+
+    /// Writes bitmap pages that were dirtied during the close. Returns true if the close must wait for them.
+    fn writes_late_bits(&mut self) -> bool {
+        let is_late = self.restores_pages() || self.bitmap.dirty_pages().next().is_some();
+        if is_late {
+            self.after_pages(Then::ClosePages);
+        }
+        is_late
+    }
+}
+
+impl Context<'_> {
+    /// Empties the activity log of a closing disk, once the whole bitmap is written.
+    pub(super) fn continue_close(&mut self) {
+        if !self.disk.attached.as_mut().is_some_and(Disk::writes_late_bits) {
+            self.empty_log(Pending::CleanClose(self.disk.volume));
+        }
+    }
+
+    /// Overwrites every block of the activity log with an empty record.
+    pub(super) fn empty_log(&mut self, pending: Pending) {
+        let disk = self.disk.attached.as_ref().expect("only an attached disk has a log to empty");
+        let payload = initialised_block().repeat(disk.layout.striping.ring_blocks() as usize).into();
+        let offset = disk.layout.activity_log;
+        let operation = DiskOperation::Write { area: Area::Metadata, offset, payload, preflush: true, fua: true };
+        self.disk.submit_direct(self.out, pending, operation);
+    }
+
+    /// Writes the clean superblock, now that the activity log of the closing disk is empty.
+    pub(in crate::replica) fn on_log_emptied(&mut self) {
+        let Some(disk) = self.disk.attached.as_mut() else { return };
+        self.disk.checkpoints.seal(disk, self.random);
+        let superblock = &mut disk.superblock;
+        superblock.flags.remove(DeviceFlags::PRIMARY_IND);
+        superblock.flags.set(DeviceFlags::CRASHED_PRIMARY, disk.crashed_primary);
+        if self.facts.role == Role::Primary {
+            // The Primary continues on the peer's disk, so this disk is outdated from now on.
+            superblock.flags.remove(DeviceFlags::WAS_UP_TO_DATE);
+        }
+        superblock.generations.current = superblock.generations.current.with_primary_flag(false);
+        superblock.set_clean(true);
+        // The bitmap pages are on disk.
+        (0..32).for_each(|index| superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, false));
+        disk.writer.superblock_changed();
+        disk.writer.after_superblock(Then::Closed);
+    }
+
+    /// Finishes the close after the clean superblock is written. A newer one may be in flight, because a disconnect
+    /// reverts a resync completion that the source may not have processed.
+    pub(in crate::replica) fn finish_close(&mut self) -> Outcome {
+        if let Some(disk) = self.disk.attached.as_mut() {
+            if disk.writes_late_bits() {
+                return Outcome::Continue;
+            }
+            disk.closing = Some(Closing::Closed);
+        }
+        Outcome::Closed
+    }
+}

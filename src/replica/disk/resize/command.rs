@@ -1,0 +1,285 @@
+//! The local operator's `resize` command: its checks, its stages and its reply.
+
+use super::measure;
+use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::metadata::layout::Placement;
+use crate::model::ids::CommandId;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES};
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::attached::Disk;
+use crate::replica::disk::context::{Context, Outcome};
+use crate::replica::disk::state::Backing;
+use crate::replica::index::PeerIndex;
+use crate::replica::output::Output;
+use crate::wire::packet::Sizes;
+
+/// The first protocol version that supports `--assume-clean`.
+const ASSUME_CLEAN_VERSION: u32 = 93;
+
+/// The arguments of a resize command.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Wanted {
+    pub(in crate::replica) sectors: Option<u64>,
+    pub(in crate::replica) assume_peer_has_space: bool,
+    pub(in crate::replica) assume_clean: bool,
+}
+
+impl Wanted {
+    /// The new size limit in sectors, rounded down to a block. 0 means none.
+    fn limit(self) -> u64 {
+        self.sectors.map_or(0, |sectors| sectors / BLOCK_SECTORS * BLOCK_SECTORS)
+    }
+
+    fn flags(self) -> u16 {
+        let flag = |on, flag| if on { flag } else { 0 };
+        flag(self.assume_peer_has_space, Sizes::FORCE) | flag(self.assume_clean, Sizes::NO_RESYNC)
+    }
+}
+
+/// A resize command in progress.
+#[derive(Debug)]
+pub(super) struct Resize {
+    id: CommandId,
+    wanted: Wanted,
+    /// The new size may cut off the contents.
+    force: bool,
+    stage: Stage,
+    /// For a shrink, the previous size limit.
+    limit_before: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+enum Stage {
+    /// Measuring the local devices and moving the local metadata.
+    Measuring,
+    /// Waiting for this peer's P_SIZES.
+    AwaitingPeer(PeerIndex),
+    /// Both nodes have changed their size, and the local change is being made durable.
+    AwaitingDurability,
+}
+
+impl Backing {
+    /// Starts a resize command, or replies to it at once.
+    pub(in crate::replica) fn begin_resize(&mut self, cx: &mut Context<'_>, id: CommandId, wanted: Wanted) {
+        let store = &mut *cx.disk.store;
+        let force = store.contents.take_force(id);
+        if force && store.check_contents_for_promotion(&cx.resource.name, &cx.facts, cx.disk.sectors).is_err() {
+            store.contents.accept_size();
+            // The volume has this size already, and no node may be Primary yet.
+            if wanted.sectors.is_none_or(|sectors| sectors == cx.disk.sectors) {
+                return cx.out.answer(id, Ok(()));
+            }
+        }
+        if let Err(refusal) = self.check_resize(cx, wanted) {
+            return cx.out.answer(id, Err(refusal));
+        }
+        self.resize.command = Some(Resize { id, wanted, force, stage: Stage::Measuring, limit_before: None });
+        measure(cx);
+    }
+
+    fn check_resize(&self, cx: &Context<'_>, wanted: Wanted) -> Result<(), Refusal> {
+        use ConfigurationRefusal as C;
+        let (name, number) = (&cx.resource.name, cx.facts.number);
+        let transient = |sentence: &str| Err(Refusal::state(StateRefusal::InTransientState, sentence));
+        if self.resize.command.is_some() || self.is_resizing() {
+            return transient("another resize is in progress; try again");
+        }
+        if self.is_attaching() || cx.facts.peers().any(|peer| peer.is_in_handshake) {
+            return transient("the disk is being attached, or compared with the peer's; try again");
+        }
+        if !cx.facts.has_disk {
+            let refusal = Refusal::configuration(C::NoDisk, format!("{}; volume {number}", C::NoDisk.text()));
+            return Err(refusal.next(format!("attach {name}/{number}")));
+        }
+        if wanted.sectors.is_some_and(|_| wanted.limit() == 0) {
+            let sentence = format!("a size of {} sectors is too small: the minimum is 8", wanted.sectors.unwrap_or(0));
+            return Err(Refusal::configuration(C::InvalidRequest, sentence));
+        }
+        for peer in cx.facts.peers() {
+            let view = peer.view;
+            if view.conn > ConnectionState::Connected {
+                let sentence = format!("{}; volume {number} is {}", C::ResizeDuringResync.text(), view.conn);
+                return Err(
+                    Refusal::configuration(C::ResizeDuringResync, sentence).next(format!("wait-sync {name}/{number}"))
+                );
+            }
+            if peer.only_secondary_is_in_sync && !wanted.assume_clean {
+                return transient("only the Secondary's copy is in sync; try again when both copies are");
+            }
+            if view.role == Role::Secondary && view.peer == Role::Secondary {
+                let sentence = format!("{}; both nodes are Secondary", C::ResizeWithoutPrimary.text());
+                return Err(Refusal::configuration(C::ResizeWithoutPrimary, sentence).next(format!("primary {name}")));
+            }
+            if view.conn == ConnectionState::Connected && wanted.assume_clean && peer.version < ASSUME_CLEAN_VERSION {
+                let code = C::AssumeCleanNeedsPeer;
+                return Err(Refusal::configuration(code, code.text()));
+            }
+        }
+        Ok(())
+    }
+
+    /// Continues a command that waited for the devices to be measured and the metadata to be in place.
+    pub(in crate::replica) fn continue_resize(&mut self, cx: &mut Context<'_>, placed: Result<(), Refusal>) -> Outcome {
+        let Some(mut resize) = self.resize.command.take_if(|resize| resize.stage == Stage::Measuring) else {
+            return Outcome::Continue;
+        };
+        let Resize { wanted, force, .. } = resize;
+        // Check again: the state may have changed while the metadata moved.
+        let checked = placed.and_then(|()| self.check_resize(cx, wanted)).and_then(|()| target_size(cx, wanted, force));
+        let sectors = match checked {
+            Ok(sectors) => sectors,
+            Err(refusal) => {
+                cx.out.answer(resize.id, Err(refusal));
+                return Outcome::Continue;
+            }
+        };
+        let peer = cx.facts.peers().find(|peer| peer.view.conn == ConnectionState::Connected).copied();
+        let shrinks = sectors < cx.disk.sectors;
+        resize.limit_before = shrinks.then_some(self.resize.limit);
+        resize.stage = peer.map_or(Stage::AwaitingDurability, |peer| Stage::AwaitingPeer(peer.index));
+        self.resize.command = Some(resize);
+        self.adopt_size_limit(wanted.limit());
+        self.resize.limit_before_shrink = None;
+        if peer.is_none() || (shrinks && cx.facts.role == Role::Primary) {
+            self.set_size(cx, sectors, !wanted.assume_clean);
+        }
+        let Some(peer) = peer else {
+            self.finish_resize(cx);
+            return Outcome::Continue;
+        };
+        Outcome::RequestResize(peer.index, wanted.flags() | cx.disk.store.contents.checked_flag(&peer, force))
+    }
+
+    /// The command, if it waits for this peer's P_SIZES.
+    pub(super) fn resize_awaiting(&self, peer: PeerIndex) -> Option<&Resize> {
+        self.resize.command.as_ref().filter(|resize| resize.stage == Stage::AwaitingPeer(peer))
+    }
+
+    /// True if the command in progress has lowered the size.
+    pub(super) fn is_shrinking(&self) -> bool {
+        self.resize.command.as_ref().is_some_and(|resize| resize.limit_before.is_some())
+    }
+
+    /// Replies to the command once the local size is durable. Both nodes have changed their size by now.
+    pub(in crate::replica) fn finish_resize(&mut self, cx: &mut Context<'_>) {
+        if let Some(resize) = self.resize.command.as_mut() {
+            resize.stage = Stage::AwaitingDurability;
+        }
+        if !self.is_resizing() {
+            self.reply_with_size(cx);
+        }
+    }
+
+    /// Replies to a command that waited only for its size to become durable. It fails if the peer had less room.
+    pub(in crate::replica) fn reply_with_size(&mut self, cx: &mut Context<'_>) {
+        let Some(Resize { wanted, stage: Stage::AwaitingDurability, .. }) = self.resize.command else { return };
+        let (limit, size) = (wanted.limit(), cx.disk.sectors);
+        let requested = if limit == 0 { cx.disk.attached.as_ref().map_or(size, Disk::room) } else { limit };
+        let result = if size == requested {
+            Ok(())
+        } else {
+            let peers: Vec<_> = cx.facts.peers().map(|peer| cx.peer_names[peer.index]).collect();
+            let sentence = format!(
+                "volume {} has {size} sectors, not {requested}: {} has no room for more",
+                cx.facts.number,
+                peers.join(", ")
+            );
+            let refusal = Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence);
+            Err(refusal.next(format!("resize {}    (after growing the peer's disk)", cx.resource.name)))
+        };
+        self.reply_to_resize(cx.out, result);
+    }
+
+    pub(super) fn reply_to_resize(&mut self, out: &mut Output, result: Result<(), Refusal>) {
+        if let Some(resize) = self.resize.command.take() {
+            out.answer(resize.id, result);
+        }
+    }
+
+    /// Fails a command that waits for a peer which has disconnected, and reverts the limit of a shrink.
+    pub(super) fn abort_resize_command(&mut self, out: &mut Output, role: Role, peer: PeerIndex) {
+        let Some(resize) = self.resize_awaiting(peer) else { return };
+        let asked = self.resize.limit;
+        let limit_before = resize.limit_before.filter(|_| resize.wanted.limit() == asked);
+        if let Some(limit) = limit_before {
+            self.resize.limit = limit;
+            self.resize.unanswered_shrink = (role != Role::Primary).then_some(asked);
+        }
+        let sentence = match asked {
+            _ if limit_before.is_some() => {
+                "the connection was lost during the resize; the volume may keep its size, so try again \
+                         after it reconnects"
+            }
+            0 => {
+                "the connection was lost during the resize; the nodes will agree on the size when they \
+                         reconnect"
+            }
+            _ => {
+                "the connection was lost during the resize; set the same size on both nodes, then connect \
+                         them"
+            }
+        };
+        self.reply_to_resize(out, Err(Refusal::state(StateRefusal::NeedConnection, sentence)));
+    }
+
+    /// Fails a command because the peer lost its disk before reporting its capacity.
+    pub(in crate::replica) fn on_peer_disk_lost(&mut self, cx: &mut Context<'_>, peer: PeerIndex) {
+        if self.resize_awaiting(peer).is_some() {
+            let refusal = peer_has_no_disk(cx, peer);
+            self.reply_to_resize(cx.out, Err(refusal));
+        }
+    }
+}
+
+/// The new size in sectors as far as this node can determine it, or why the resize is refused.
+fn target_size(cx: &Context<'_>, wanted: Wanted, force: bool) -> Result<u64, Refusal> {
+    use ConfigurationRefusal as C;
+    let disk = cx.disk.attached.as_ref().expect("`check_resize` has found a disk");
+    let (room, limit, number) = (disk.room(), wanted.limit(), cx.facts.number);
+    let is_short_of_bitmap = disk.layout.usable_sectors < disk.facts.data_bytes / SECTOR_BYTES
+        && disk.layout.placement != Placement::Internal;
+    if limit > room && is_short_of_bitmap || limit == 0 && is_short_of_bitmap && room <= cx.disk.sectors {
+        let sentence = format!(
+            "the external metadata of volume {number} has room for the bitmap of {room} sectors; the disk has {}",
+            disk.facts.data_bytes / SECTOR_BYTES
+        );
+        return Err(Refusal::configuration(C::MetaDiskTooSmall, sentence));
+    }
+    if limit > room {
+        let sentence = format!("volume {number} cannot have {limit} sectors: its disk has room for {room}");
+        return Err(Refusal::configuration(C::DiskTooSmall, sentence));
+    }
+    let sectors = if limit == 0 { room } else { limit };
+    if sectors < cx.disk.sectors && limit == 0 {
+        let sentence = format!("{}; its disk has room for {room} sectors", C::ImplicitShrink.text());
+        return Err(Refusal::configuration(C::ImplicitShrink, sentence));
+    }
+    for peer in cx.facts.peers() {
+        let (view, name) = (peer.view, cx.peer_names[peer.index]);
+        let grows = sectors > cx.disk.sectors;
+        if view.conn == ConnectionState::Connected && view.pdsk < DiskState::Inconsistent {
+            return Err(peer_has_no_disk(cx, peer.index));
+        }
+        if view.conn < ConnectionState::Connected && grows && !wanted.assume_peer_has_space {
+            let sentence = format!(
+                "{name} is not connected, so it is unknown whether it has room for {sectors} sectors (if it \
+                     has, use --assume-peer-has-space)"
+            );
+            return Err(
+                Refusal::configuration(C::InvalidRequest, sentence).next(format!("connect {}", cx.resource.name))
+            );
+        }
+    }
+    if !force {
+        cx.disk.store.contents.check_resize(cx, sectors)?;
+    }
+    Ok(sectors)
+}
+
+fn peer_has_no_disk(cx: &Context<'_>, peer: PeerIndex) -> Refusal {
+    let (name, number) = (cx.peer_names[peer], cx.facts.number);
+    let sentence = format!("{name} has no disk for volume {number}, so its maximum size is unknown");
+    Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence)
+        .next(format!("attach {}/{number}    (on {name})", cx.resource.name))
+}

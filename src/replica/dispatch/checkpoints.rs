@@ -1,0 +1,129 @@
+//! Calls the checkpoints of `disk`, which have their own context, and routes their outcomes.
+
+use std::collections::BTreeMap;
+
+use bytes::Bytes;
+
+use crate::control::refusal::StateRefusal;
+use crate::model::ids::CheckpointId;
+use crate::model::state::{ConnectionState, DiskState};
+use crate::replica::Resource;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::checkpoints::exchange::{Context, Outcome};
+use crate::replica::disk::checkpoints::{Changes, Checkpoints};
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::request::Local;
+use crate::wire::framing::Features;
+use crate::wire::packet::CheckpointWord;
+
+impl Resource {
+    /// The checkpoints of a volume, the oldest first, each with what may have changed since.
+    #[must_use]
+    pub fn checkpoints(&self, volume: usize) -> &BTreeMap<CheckpointId, Changes> {
+        self.volumes[VolumeIndex(volume)].checkpoints.complete()
+    }
+
+    /// True if the peer has announced that it also has the checkpoint.
+    #[must_use]
+    pub fn peer_has_checkpoint(&self, volume: usize, id: CheckpointId) -> bool {
+        self.volumes[VolumeIndex(volume)].checkpoints.is_on_peer(id)
+    }
+
+    /// The encoded checkpoints to save after `ReleaseDisk` and pass back in `Event::CheckpointsFound`.
+    #[must_use]
+    pub fn kept_checkpoints(&self, volume: usize) -> Option<Bytes> {
+        self.volumes[VolumeIndex(volume)].checkpoints.saved()
+    }
+
+    /// The peer, if it supports checkpoints and its disk equals the local one except for writes in flight.
+    fn checkpoint_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
+        self.sole_peer().filter(|peer| {
+            let view = self.view(volume, *peer);
+            let are_good = [view.disk, view.pdsk] == [DiskState::UpToDate; 2];
+            view.conn == ConnectionState::Connected && are_good && self.has_feature(*peer, Features::WORDS)
+        })
+    }
+
+    fn with_checkpoints<T>(
+        &mut self,
+        volume: VolumeIndex,
+        call: impl FnOnce(&mut Checkpoints, &mut Context<'_>) -> T,
+    ) -> T {
+        let peer_in_sync = self.checkpoint_peer(volume).map(|peer| self.peers[peer].settings.node_id);
+        let reply_bytes = self.peers.sole_peer().and_then(|peer| peer.link()).map_or(0, |link| link.reply_bytes);
+        let peer = self.sole_peer().map(|peer| (peer, self.must_throttle(peer)));
+        let writes_in_flight = || {
+            // A write that is already on this disk may be refused by another Primary and resent later.
+            let own = self.requests.writes.iter().map(|(_, write)| write);
+            let own = own.filter(|it| it.volume == volume && (it.local == Local::Running || !it.completed));
+            let received = self.receiver.writes.iter().filter(|(_, it)| it.volume == volume);
+            own.map(|it| it.range).chain(received.map(|(_, it)| it.range)).collect()
+        };
+        let (state, peers) = (&mut self.volumes[volume], &mut self.peers);
+        let mut context = Context {
+            out: &mut self.out,
+            sender: peer.map(|(peer, throttle)| peers[peer].parts(volume, state.settings.number, throttle).sender),
+            peer_in_sync,
+            reply_bytes,
+            disk: state.disk.as_ref(),
+            sectors: state.device_sectors,
+            writes_in_flight: &writes_in_flight,
+        };
+        call(&mut state.checkpoints, &mut context)
+    }
+
+    fn run_checkpoints(
+        &mut self,
+        volume: VolumeIndex,
+        call: impl FnOnce(&mut Checkpoints, &mut Context<'_>) -> Outcome,
+    ) {
+        match self.with_checkpoints(volume, call) {
+            Outcome::Continue => {}
+            Outcome::Evict(oldest) => self.forget_checkpoint(oldest),
+            Outcome::ProtocolError(reason) => {
+                if let Some(peer) = self.sole_peer() {
+                    self.lose_connection(peer, ConnectionState::ProtocolError, reason);
+                }
+            }
+        }
+    }
+
+    /// Creates a checkpoint on all volumes, which must be UpToDate.
+    pub(in crate::replica) fn make_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {
+        if let Some(state) = self.volumes.iter().find(|state| state.disk_state != DiskState::UpToDate) {
+            let sentence = format!("the disk of volume {} is {} here", state.settings.number, state.disk_state);
+            let next = format!("wait-sync {}    (or use the other node)", self.settings.name);
+            return Err(Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(next));
+        }
+        for volume in self.volumes.indices() {
+            self.run_checkpoints(volume, |checkpoints, cx| checkpoints.create(cx, id));
+        }
+        Ok(())
+    }
+
+    pub(in crate::replica) fn forget_checkpoint(&mut self, id: CheckpointId) {
+        for volume in self.volumes.indices() {
+            self.with_checkpoints(volume, |checkpoints, cx| checkpoints.delete(cx, id));
+        }
+    }
+
+    #[inline]
+    pub(in crate::replica) fn settle_checkpoints(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].checkpoints.has_work(|| self.checkpoint_peer(volume).is_some()) {
+            self.with_checkpoints(volume, Checkpoints::settle);
+        }
+    }
+
+    pub(in crate::replica) fn on_checkpoint_word(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        message: CheckpointWord,
+    ) {
+        if self.has_feature(peer, Features::WORDS) {
+            // The previous packet may have changed a state.
+            self.settle_checkpoints(volume);
+            self.run_checkpoints(volume, |checkpoints, cx| checkpoints.on_message(cx, message));
+        }
+    }
+}

@@ -1,0 +1,415 @@
+//! Calls attach, resize and the metadata writer, and routes their outcomes and continuations.
+
+use bytes::Bytes;
+
+use crate::control::refusal::StateRefusal;
+use crate::metadata::flags::DeviceFlags;
+use crate::metadata::label::Owner;
+use crate::model::ids::CommandId;
+use crate::model::state::{ConnectionState, DiskState};
+use crate::model::time::Instant;
+use crate::model::units::SectorRange;
+use crate::replica::Resource;
+use crate::replica::action::Action;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::attached::Disk;
+use crate::replica::disk::context::{Context, Facts, Outcome, PeerFacts};
+use crate::replica::disk::metadata_writer::{MetadataWriter, Then};
+use crate::replica::disk::resize::{FollowUp, Wanted};
+use crate::replica::disk::state::Backing;
+use crate::replica::disk::store::{Store, StoreEvent, StoreUse};
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::state::View;
+use crate::wire::framing::Features;
+use crate::wire::packet::Sizes;
+
+/// The context and the outcomes.
+impl Resource {
+    fn disk_facts(&self, volume: VolumeIndex) -> Facts {
+        let peer_facts = |peer: PeerIndex| {
+            let state = self.peers.get(peer)?;
+            let sizes = state.volumes[volume].connection.sizes.as_ref();
+            Some(PeerFacts {
+                index: peer,
+                node_id: state.settings.node_id,
+                view: self.view(volume, peer),
+                is_linked: state.link().is_some(),
+                version: self.version(peer),
+                is_shimai: self.has_feature(peer, Features::WORDS),
+                confirms_shrink: self.has_feature(peer, Features::LAST_DISK),
+                resolves_conflicts: state.link().is_some_and(|link| link.resolve),
+                is_in_handshake: self.is_shaking_hands(peer),
+                is_exchanging_bitmap: state.volumes[volume].resync.exchange.is_some(),
+                only_secondary_is_in_sync: self.is_secondary_counted_alone(peer),
+                capacity: sizes.map_or(0, |sizes| sizes.d_size),
+                size_limit: sizes.map_or(0, |sizes| sizes.u_size),
+            })
+        };
+        let state = &self.volumes[volume];
+        Facts {
+            number: state.settings.number,
+            role: self.role,
+            disk_state: state.disk_state,
+            has_disk: state.has_disk(),
+            peers: std::array::from_fn(|peer| peer_facts(PeerIndex(peer))),
+        }
+    }
+
+    pub(in crate::replica) fn with_backing<T>(
+        &mut self,
+        volume: VolumeIndex,
+        call: impl FnOnce(&mut Backing, &mut Context<'_>) -> T,
+    ) -> T {
+        let facts = self.disk_facts(volume);
+        let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        let mut context = Context {
+            out: &mut self.out,
+            disk: local.disk,
+            device_sectors: local.device_sectors,
+            random: &mut self.random,
+            resource: &self.settings,
+            peer_names: std::array::from_fn(|peer| self.peers.get(PeerIndex(peer)).map_or("", |it| &it.settings.name)),
+            facts,
+        };
+        call(local.backing, &mut context)
+    }
+
+    /// Calls the backing device's state machine and routes its outcome.
+    pub(in crate::replica) fn run_backing(
+        &mut self,
+        volume: VolumeIndex,
+        call: impl FnOnce(&mut Backing, &mut Context<'_>) -> Outcome,
+    ) {
+        let outcome = self.with_backing(volume, call);
+        self.route_disk(volume, outcome);
+    }
+
+    fn route_disk(&mut self, volume: VolumeIndex, outcome: Outcome) {
+        match outcome {
+            Outcome::Continue => {}
+            Outcome::MetadataLoaded(loaded) => {
+                self.recall_parting(volume);
+                self.recognise_disk(volume);
+                self.record_disk_found(volume);
+                self.with_backing(volume, |backing, cx| backing.read_bitmap(cx, loaded));
+            }
+            Outcome::AttachReady => self.finish_attach(volume),
+            Outcome::AttachFailed(command, refusal) => self.on_attach_failed(volume, command, refusal),
+            Outcome::Closed => self.release_if_drained(volume),
+            Outcome::MetadataError(error) => self.on_metadata_error(volume, &error),
+            Outcome::MovedSuperblockDue => {
+                let snapshot_is_ready = self.snapshot_knows_superblock(volume);
+                self.run_backing(volume, |_, cx| cx.write_moved_superblock(snapshot_is_ready));
+            }
+            Outcome::MovedSuperblockWritten => {
+                self.note_disk_mark(volume);
+                self.open_gates(volume);
+            }
+            Outcome::CapacityKnown(placed) => {
+                self.reply_to_capacity_requests(volume);
+                self.run_backing(volume, |backing, cx| backing.continue_resize(cx, placed));
+            }
+            Outcome::RequestResize(peer, flags) => {
+                self.send_uuids(volume, peer);
+                self.send_sizes(volume, peer, Some(0), flags);
+            }
+            Outcome::SendSizes(peer, flags) => self.send_sizes(volume, peer, None, flags),
+            Outcome::ConfirmShrink(peer) => {
+                self.send_sizes(volume, peer, None, 0);
+                self.with_backing(volume, Backing::finish_resize);
+            }
+            Outcome::AwaitResyncOfAddedSpace(peer) => {
+                self.peers[peer].volumes[volume].resync.sync_added = true;
+                self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
+            }
+            Outcome::Disconnect(peer, conn, reason) => self.lose_connection(peer, conn, &reason),
+            Outcome::StandAlone(peer, reason) => self.stand_alone(peer, &reason),
+        }
+    }
+}
+
+/// Metadata writes.
+impl Resource {
+    /// Starts every metadata write that may start, and runs the continuations that are due.
+    #[inline]
+    pub(in crate::replica) fn settle_disk(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].disk.as_ref().is_some_and(Disk::has_metadata_work) {
+            self.advance_metadata(volume);
+        }
+    }
+
+    fn advance_metadata(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].disk.as_ref().is_some_and(Disk::is_moving_metadata) {
+            self.run_backing(volume, |_, cx| cx.advance_move());
+        }
+        if self.volumes[volume].disk.as_mut().is_some_and(Disk::is_superblock_due)
+            && self.snapshot_knows_superblock(volume)
+        {
+            self.with_backing(volume, |_, cx| cx.write_superblock());
+        }
+        let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
+        disk.write_log_record(&mut self.out);
+        disk.write_bitmap_pages(&mut self.out);
+        for take in [MetadataWriter::take_after_pages, MetadataWriter::take_after_superblock] {
+            while let Some(then) = self.volumes[volume].disk.as_mut().and_then(|disk| take(&mut disk.writer)) {
+                self.continue_with(volume, then);
+            }
+        }
+    }
+
+    /// Runs `then` after a successful metadata write. A failed one fails the disk.
+    pub(super) fn on_metadata(
+        &mut self,
+        volume: VolumeIndex,
+        done: Result<(), DiskError>,
+        then: impl FnOnce(&mut Self, VolumeIndex),
+    ) {
+        match done {
+            Ok(()) => then(self, volume),
+            Err(error) => self.on_metadata_error(volume, &error),
+        }
+    }
+
+    pub(super) fn on_pages_written(&mut self, volume: VolumeIndex, pages: &[usize]) {
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            disk.on_pages_written(pages);
+        }
+    }
+
+    pub(super) fn on_record_written(&mut self, volume: VolumeIndex) {
+        let Some(admitted) = self.volumes[volume].disk.as_mut().map(Disk::on_log_record_written) else { return };
+        if self.volumes[volume].has_disk() {
+            // Otherwise the disk was dropped meanwhile, and the waiting writes continued without it.
+            self.run_admitted(volume, &admitted);
+        }
+    }
+
+    pub(super) fn on_superblock_written(&mut self, volume: VolumeIndex) {
+        let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
+        disk.writer.on_superblock_written();
+        self.note_disk_mark(volume);
+        self.record_own_disk(volume, self.volumes[volume].disk_state);
+        self.open_gates(volume);
+    }
+
+    pub(super) fn on_log_emptied(&mut self, volume: VolumeIndex) {
+        self.with_backing(volume, |_, cx| cx.on_log_emptied());
+    }
+
+    pub(super) fn on_attach_io(&mut self, volume: VolumeIndex, result: Result<Bytes, DiskError>) {
+        self.run_backing(volume, |backing, cx| backing.on_attach_io(cx, result));
+    }
+
+    pub(super) fn on_move_io(&mut self, volume: VolumeIndex, result: Result<Bytes, DiskError>) {
+        self.run_backing(volume, |backing, cx| backing.on_move_io(cx, result));
+    }
+
+    pub(in crate::replica) fn on_write_back_timer(&mut self, volume: VolumeIndex) {
+        let mut local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        local.backing.on_write_back_timer(self.out.now, &mut local.disk);
+    }
+
+    /// See [`Context::superblock_changed`].
+    pub(in crate::replica) fn superblock_changed(&mut self, volume: VolumeIndex) -> Option<u64> {
+        self.with_backing(volume, |_, cx| cx.superblock_changed())
+    }
+
+    /// Makes sure that PRIMARY_IND is set before a diskless Primary writes here. The flags of a Negotiating disk do not
+    /// track its state yet.
+    pub(in crate::replica) fn let_log_count(&mut self, volume: VolumeIndex) {
+        let state = &self.volumes[volume];
+        let counts = state.disk.as_ref().is_some_and(|disk| disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND));
+        if !counts && state.disk_state == DiskState::Negotiating {
+            self.superblock_changed(volume);
+        }
+    }
+
+    /// Handles a continuation whose disk is gone: any command that waits for it gets a reply.
+    pub(in crate::replica) fn do_without_disk(&mut self, then: Then) {
+        match then {
+            Then::Answer(id) | Then::Invalidated(id) => self.answer(id, Err(StateRefusal::IsDiskless.into())),
+            Then::DemotedPages | Then::Demoted => self.demoted_on_disk(),
+            // `promotion_lost_disk` has handled these.
+            Then::Promoted | Then::Forced => {}
+            Then::Attached | Then::ClosePages | Then::Closed | Then::RoleOver(_) => {}
+            Then::ChangesCounted | Then::PagesRestored | Then::TellPeers => {}
+            // `abandon_resize` has handled these.
+            Then::SizePages(_) | Then::SizeDurable(_) => {}
+            Then::SourcePages(_) | Then::SourceReady(_) => {}
+            Then::TargetPages(_) | Then::TargetReady(_) | Then::TargetPagesFinal(_) | Then::TargetFinished(_) => {}
+        }
+    }
+
+    fn continue_with(&mut self, volume: VolumeIndex, then: Then) {
+        self.out.needs_another_pass = true;
+        match then {
+            Then::Answer(id) => self.answer(id, Ok(())),
+            Then::Invalidated(id) => self.after_superblock(volume, Then::Answer(id)),
+            Then::Attached => self.run_backing(volume, Backing::on_marked_in_use),
+            Then::Promoted => self.promoted_on_disk(volume),
+            Then::Forced => self.forced_generation_is_durable(volume),
+            Then::DemotedPages => self.demoted_pages(volume),
+            Then::Demoted => self.demoted_on_disk(),
+            Then::SourcePages(peer) => self.begin_source(volume, peer),
+            Then::SourceReady(peer) => self.source_is_ready(volume, peer),
+            Then::TargetPagesFinal(peer) => self.target_pages_are_final(volume, peer),
+            Then::TargetPages(peer) => self.begin_target(volume, peer),
+            Then::TargetReady(peer) => self.target_is_ready(volume, peer),
+            Then::TargetFinished(peer) => self.target_is_finished(volume, peer),
+            Then::ClosePages => self.with_backing(volume, Backing::on_bitmap_written),
+            Then::Closed => self.run_backing(volume, |_, cx| cx.finish_close()),
+            Then::ChangesCounted | Then::PagesRestored => self.settle_disk(volume),
+            Then::TellPeers => self.tell_generation(volume),
+            Then::SizePages(sectors) => self.with_backing(volume, |_, cx| cx.on_size_pages_written(sectors)),
+            Then::SizeDurable(sectors) => self.on_size_durable(volume, sectors),
+            Then::RoleOver(attempt) => self.with_backing(volume, |_, cx| cx.clear_primary_ind(attempt)),
+        }
+    }
+}
+
+/// Resize.
+impl Resource {
+    pub(in crate::replica) fn resize(&mut self, id: CommandId, volume: VolumeIndex, wanted: Wanted) {
+        self.with_backing(volume, |backing, cx| backing.begin_resize(cx, id, wanted));
+    }
+
+    pub(in crate::replica) fn on_measured(&mut self, volume: VolumeIndex, data_bytes: u64, metadata_bytes: u64) {
+        self.run_backing(volume, |backing, cx| backing.on_measured(cx, data_bytes, metadata_bytes));
+    }
+
+    /// See [`Backing::set_size`].
+    pub(in crate::replica) fn set_size(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
+        self.with_backing(volume, |backing, cx| backing.set_size(cx, sectors, differs));
+    }
+
+    /// See [`Backing::apply_sizes`].
+    pub(in crate::replica) fn on_new_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
+        let (outcome, applied) = self.with_backing(volume, |backing, cx| backing.apply_sizes(cx, peer, theirs));
+        self.route_disk(volume, outcome);
+        if let Some(applied) = applied {
+            self.run_backing(volume, |backing, cx| backing.reply_to_sizes(cx, peer, theirs, applied));
+        }
+    }
+
+    fn reply_to_capacity_requests(&mut self, volume: VolumeIndex) {
+        for (peer, flags) in self.volumes[volume].backing.take_capacity_requests() {
+            if self.view(volume, peer).conn >= ConnectionState::Connected {
+                self.run_backing(volume, |backing, cx| backing.follow_peer(cx, peer, flags, u64::MAX));
+                self.run_backing(volume, |backing, _| backing.announce_size(peer, flags));
+            }
+        }
+    }
+
+    fn on_size_durable(&mut self, volume: VolumeIndex, sectors: u64) {
+        let follow_up = self.with_backing(volume, |backing, cx| backing.on_size_durable(cx, sectors));
+        let Some(FollowUp { notify, resync_target }) = follow_up else { return };
+        self.open_peer_write_gate(volume);
+        for (peer, flags) in notify {
+            if self.view(volume, peer).conn >= ConnectionState::Connected {
+                self.send_sizes(volume, peer, None, flags);
+            }
+        }
+        // A full resync may have begun meanwhile, which includes the added space.
+        if let Some(peer) = resync_target.filter(|peer| self.view(volume, *peer).conn == ConnectionState::Connected) {
+            self.peers[peer].volumes[volume].resync.sync_added = true;
+            self.begin_source(volume, peer);
+        }
+        self.with_backing(volume, Backing::reply_with_size);
+    }
+
+    /// See [`Backing::on_disconnected`].
+    pub(in crate::replica) fn give_up_resizes(&mut self, peer: PeerIndex) {
+        self.volumes.iter_mut().for_each(|volume| volume.backing.on_disconnected(&mut self.out, self.role, peer));
+    }
+
+    pub(in crate::replica) fn peer_lacks_disk_to_resize(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        self.with_backing(volume, |backing, cx| backing.on_peer_disk_lost(cx, peer));
+    }
+
+    /// True if a volume waits for the peer to start the resync of added space.
+    pub(in crate::replica) fn waits_for_added(&self, peer: PeerIndex) -> bool {
+        self.peers[peer].volumes.iter().any(|at| at.resync.sync_added && at.conn == ConnectionState::WfSyncUuid)
+    }
+
+    /// Reconnects after a promotion if a volume waits for the resync of added space. A peer that sees the new role
+    /// before it grows would expect this node to be the source.
+    pub(in crate::replica) fn stop_waiting_for_added(&mut self, peer: PeerIndex) {
+        if self.waits_for_added(peer) {
+            self.part_to_rejoin(peer, "this node's role changed while a volume was growing");
+        }
+    }
+
+    /// True if a resync of added space is about to start, although the state is still Connected.
+    pub(in crate::replica) fn is_to_sync_added(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        self.peers[peer].volumes[volume].resync.sync_added || self.volumes[volume].backing.will_resync_added_space(peer)
+    }
+
+    /// See [`Backing::is_beyond_durable_end`].
+    #[inline]
+    pub(in crate::replica) fn is_beyond_durable_end(&self, volume: VolumeIndex, range: SectorRange) -> bool {
+        self.volumes[volume].backing.is_beyond_durable_end(range)
+    }
+}
+
+/// The backing stores, their owner and their contents.
+impl Resource {
+    /// The entry point for a [`StoreEvent`]; otherwise like [`Resource::handle`].
+    pub(crate) fn handle_store(&mut self, now: Instant, volume: usize, event: StoreEvent, actions: &mut Vec<Action>) {
+        let volume = VolumeIndex(volume);
+        self.out.now = now;
+        std::mem::swap(&mut self.out.actions, actions);
+        match event {
+            StoreEvent::Opened(opened) => self.volumes[volume].store = Store::new(*opened),
+            StoreEvent::Damaged(damage) => self.on_store_damaged(volume, &damage),
+            StoreEvent::ResizeForced(id) => self.volumes[volume].store.force_resize(id),
+        }
+        self.settle();
+        std::mem::swap(&mut self.out.actions, actions);
+    }
+
+    /// The parts of its stores that the volume uses; `None` without a disk. Every change is followed by a metadata write.
+    pub(crate) fn store_use(&self, volume: usize) -> Option<StoreUse> {
+        self.volumes[VolumeIndex(volume)].disk.as_ref().map(Disk::store_use)
+    }
+
+    /// Lets the next attach of this volume take over a disk that carries the peer's node id.
+    pub(crate) fn permit_node_id_swap(&mut self, volume: usize) {
+        self.volumes[VolumeIndex(volume)].backing.permit_node_id_swap();
+    }
+
+    /// The owner to record for the volume's minor, once, if an attach has changed it.
+    pub(crate) fn take_owner_to_record(&mut self, volume: usize) -> Option<Owner> {
+        let state = &mut self.volumes[VolumeIndex(volume)];
+        if state.has_disk() { state.store.take_owner_to_record() } else { None }
+    }
+
+    /// Describes contents that reach past the end of the volume.
+    pub(crate) fn contents_past_end(&self, volume: usize) -> Option<String> {
+        let volume = VolumeIndex(volume);
+        self.volumes[volume].store.contents_past_end(&self.disk_facts(volume), self.volumes[volume].device_sectors)
+    }
+
+    pub(in crate::replica) fn check_contents_for_promotion(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+        let state = &self.volumes[volume];
+        state.store.check_contents_for_promotion(&self.settings.name, &self.disk_facts(volume), state.device_sectors)
+    }
+
+    pub(in crate::replica) fn check_owner_for_promotion(
+        &self,
+        volume: VolumeIndex,
+        force: bool,
+    ) -> Result<(), Refusal> {
+        self.volumes[volume].store.check_owner_for_promotion(&self.settings.name, &self.disk_facts(volume), force)
+    }
+
+    pub(in crate::replica) fn note_if_unrelated(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        if let Some((own, theirs)) = self.own_tuple(volume, peer).zip(self.peer_tuple(volume, peer)) {
+            self.volumes[volume].store.note_if_unrelated(own, theirs);
+        }
+    }
+
+    pub(in crate::replica) fn note_mismatch_with_peer(&mut self, volume: VolumeIndex) {
+        self.volumes[volume].store.note_mismatch_with_peer();
+    }
+}

@@ -1,0 +1,311 @@
+//! Takes a disk out of use, on command or after an error: Failed, then Diskless once no operation is in flight.
+//!
+//! Everything that waited for the disk is aborted, or continues without it. `disk::detach` writes the metadata of a
+//! clean close, and `disk::error` has the `on-io-error` policy.
+
+use crate::control::refusal::ConfigurationRefusal;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::model::time::Instant;
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::admin::handler::Handler;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::disk::attached::Disk;
+use crate::replica::disk::detach::DetachStep;
+use crate::replica::disk::error::{Attempt, ErrorAction, ErrorFacts, error_action};
+use crate::replica::disk::io::Ticketed;
+use crate::replica::disk::state::Backing;
+use crate::replica::disk::store::Damage;
+use crate::replica::disk::timeout;
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::request::Local;
+use crate::replica::resync::Side;
+use crate::replica::settings::OnIoError;
+
+/// Disk errors.
+impl Resource {
+    /// Fails the disk after a failed metadata operation, regardless of `on-io-error`.
+    pub(in crate::replica) fn on_metadata_error(&mut self, volume: VolumeIndex, error: &DiskError) {
+        self.log(LogLevel::Error, format!("metadata: {error}"));
+        // Metadata writes include a flush of the data, so data may be lost too.
+        self.fail_disk_with_lost_writes(volume);
+    }
+
+    /// Fails the disk whatever `on-io-error` says: a truncated file that grows again reads as zeroes without an error.
+    pub(in crate::replica) fn on_store_damaged(&mut self, volume: VolumeIndex, damage: &Damage) {
+        let number = self.volumes[volume].settings.number;
+        self.log(LogLevel::Error, format!("volume {number}: {}", damage.reason));
+        if damage.metadata_is_intact {
+            self.peers.indices().for_each(|peer| self.need_full_sync(volume, peer));
+            self.local_disk(volume).record_damage();
+        }
+        self.fail_disk_with_lost_writes(volume);
+    }
+
+    /// Fails a disk that may have lost writes which it had completed.
+    fn fail_disk_with_lost_writes(&mut self, volume: VolumeIndex) {
+        self.record_lost_cached_writes(volume);
+        self.mark_unflushed_writes(volume);
+        self.fail_disk(volume);
+    }
+
+    /// Handles a failed data operation on the local disk.
+    pub(in crate::replica) fn on_data_error(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
+        let mut to_reconnect = Vec::new();
+        if attempt == Attempt::Flush {
+            self.record_lost_cached_writes(volume);
+            to_reconnect = self.mark_unflushed_writes(volume);
+        }
+        self.apply_error_policy(volume, error, attempt);
+        // A dropped disk confirms nothing more, so it needs no reconnect.
+        for peer in to_reconnect.into_iter().filter(|_| self.volumes[volume].holds_writes()).collect::<Vec<_>>() {
+            self.part_to_rejoin(peer, "the disk could not be flushed");
+        }
+    }
+
+    /// Records that a failed flush may have lost acknowledged writes. If this is the only replica it keeps serving, now
+    /// or after a reattach, and later successful flushes must not hide the loss. If the peer has good data, this disk
+    /// is outdated and does not serve without it.
+    fn record_lost_cached_writes(&mut self, volume: VolumeIndex) {
+        let is_alone = !self.peers.indices().any(|peer| self.is_good_there(volume, peer));
+        let state = &mut self.volumes[volume];
+        if self.role != Role::Primary || state.requests.writes_flushed >= state.requests.writes_cached {
+            return;
+        }
+        if is_alone {
+            // Report the loss only once.
+            state.requests.writes_flushed = state.requests.writes_cached;
+            self.note_missing(volume);
+        } else {
+            state.generations.disk_missed_writes = true;
+        }
+    }
+
+    /// Marks everything that may have been written since the last flush as out of sync.
+    /// Returns the peers to reconnect: those whose writes a later flush must not confirm, and those that are Behind, which
+    /// learn of these marks only in a handshake.
+    fn mark_unflushed_writes(&mut self, volume: VolumeIndex) -> Vec<PeerIndex> {
+        // This disk can no longer justify a reply to these writes. Those that the peer has not confirmed must be
+        // retransmitted, even if this disk returns before the connection ends.
+        let cached = self.requests.writes.iter_mut().map(|(_, write)| write);
+        for write in cached.filter(|write| write.volume == volume && !write.fua) {
+            write.local = if write.local == Local::Done { Local::Failed } else { write.local };
+        }
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            disk.on_flush_failed();
+        }
+        let sends = |peer: &PeerIndex| {
+            let resync = self.peers[*peer].volumes[volume].resync.running.as_ref();
+            !self.peers[*peer].receiver.epochs.is_idle()
+                || resync.is_some_and(|resync| matches!(resync.side, Side::Target(_)))
+        };
+        self.peers
+            .indices()
+            .filter(|peer| sends(peer) || self.view(volume, *peer).conn == ConnectionState::Ahead)
+            .collect()
+    }
+
+    fn apply_error_policy(&mut self, volume: VolumeIndex, error: &DiskError, attempt: Attempt) {
+        let number = self.volumes[volume].settings.number;
+        self.log(LogLevel::Error, format!("volume {number}: local {error}"));
+        let is_resync_source = self.peers.indices().any(|peer| {
+            use ConnectionState as C;
+            let conn = self.view(volume, peer).conn;
+            matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS)
+                || self.is_asked_to_give_up(volume, peer)
+        });
+        let facts = ErrorFacts {
+            is_up_to_date: self.volumes[volume].disk_state == DiskState::UpToDate,
+            is_resync_source,
+            has_good_peer: self.peers.indices().any(|peer| self.is_good_there(volume, peer)),
+            peer_lacks_writes: self.has_left_peer_behind(volume),
+            is_managed: self.lease.gate.is_managed(),
+        };
+        match error_action(self.volumes[volume].settings.on_io_error, attempt, facts) {
+            ErrorAction::Detach => self.fail_disk(volume),
+            ErrorAction::MarkInconsistent => {
+                self.set_disk_state(volume, DiskState::Inconsistent);
+                // Acknowledge writes that only the peer has once the local superblock says Inconsistent.
+                self.volumes[volume].requests.reply_gate = self.superblock_changed(volume);
+            }
+            ErrorAction::Keep => {}
+        }
+    }
+}
+
+/// `disk-timeout` and forced detach.
+impl Resource {
+    /// The earliest time at which a disk operation in flight exceeds `disk-timeout`. Skips the search if no volume sets
+    /// one.
+    pub(in crate::replica) fn disk_deadline(&self) -> Option<Instant> {
+        if self.volumes.iter().all(|volume| volume.settings.disk_timeout.is_zero()) {
+            return None;
+        }
+        self.pending.iter().filter_map(|(_, operation)| self.operation_deadline(operation)).min()
+    }
+
+    fn operation_deadline(&self, operation: &Ticketed) -> Option<Instant> {
+        operation.deadline(|pending| self.volumes[self.volume_of_pending(pending)].settings.disk_timeout)
+    }
+
+    /// Fails every disk with an operation that has exceeded `disk-timeout`.
+    pub(in crate::replica) fn give_up_silent_disks(&mut self) {
+        if self.disk_deadline().is_none_or(|at| at > self.out.now) {
+            return;
+        }
+        for volume in self.volumes.indices() {
+            let is_late = |it: &Ticketed| {
+                self.volume_of_pending(&it.pending) == volume
+                    && self.operation_deadline(it).is_some_and(|at| at <= self.out.now)
+            };
+            if self.pending.iter().any(|(_, it)| is_late(it)) {
+                self.with_backing(volume, Backing::report_timeout);
+                self.abandon_operations(volume, "the disk timed out");
+            }
+        }
+    }
+
+    /// Fails the disk and every operation in flight on it, without waiting for their completions.
+    pub(in crate::replica) fn abandon_operations(&mut self, volume: VolumeIndex, reason: &str) {
+        self.fail_disk(volume);
+        for ticket in self.volumes[volume].snapshots.take_held() {
+            // These operations were never issued to the disk.
+            self.on_disk(ticket, Err(timeout::abandoned(reason)));
+        }
+        let open =
+            self.pending.iter().filter(|(_, it)| self.volume_of_pending(&it.pending) == volume && !it.is_abandoned());
+        let tickets: Vec<usize> = open.map(|(ticket, _)| ticket).collect();
+        for ticket in tickets {
+            let pending = self.pending[ticket].abandon(volume);
+            self.conclude(pending, Err(timeout::abandoned(reason)));
+        }
+    }
+}
+
+/// From attached to Failed, and from Failed to Diskless.
+impl Resource {
+    /// Starts a clean close of a healthy disk.
+    pub(in crate::replica) fn begin_close(&mut self, volume: VolumeIndex) {
+        self.with_backing(volume, Backing::begin_close);
+        self.set_disk_state(volume, DiskState::Failed);
+        self.on_disk_failed(volume);
+        self.release_if_drained(volume);
+    }
+
+    /// Fails the disk immediately. Operations in flight on it still complete normally.
+    pub(in crate::replica) fn fail_disk(&mut self, volume: VolumeIndex) {
+        if let Some(command) = self.volumes[volume].backing.take_attach() {
+            let refusal = Refusal::configuration(
+                ConfigurationRefusal::MetadataUnreadable,
+                "the disk failed while it was being attached",
+            );
+            self.answer(command, Err(refusal));
+            self.volumes[volume].disk = None;
+            self.set_disk_state(volume, DiskState::Failed);
+            return self.release_if_drained(volume);
+        }
+        if self.volumes[volume].disk.is_none() || self.volumes[volume].disk_state == DiskState::Diskless {
+            return;
+        }
+        let was_closing = self.volumes[volume].disk.as_mut().is_some_and(Disk::abort_close);
+        let is_new = self.volumes[volume].disk_state != DiskState::Failed;
+        // Writes that were acknowledged may be lost with the disk's cache, so their epochs must stay unconfirmed. Failing the writes
+        // that still wait for the disk can end such an epoch.
+        let has_open_epoch = |peer: &PeerIndex| (is_new || was_closing) && !self.peers[*peer].receiver.epochs.is_idle();
+        let unconfirmed: Vec<PeerIndex> = self.peers.indices().filter(has_open_epoch).collect();
+        unconfirmed.iter().for_each(|peer| self.peers[*peer].receiver.epochs.withhold_acks(true));
+        if is_new {
+            if self.volumes[volume].settings.on_io_error == OnIoError::CallHandler {
+                self.run_handler(Handler::LocalIoError, Some(volume), None);
+            }
+            self.set_disk_state(volume, DiskState::Failed);
+            self.volumes[volume].requests.reply_gate = None;
+            self.on_disk_failed(volume);
+        }
+        for peer in unconfirmed {
+            self.peers[peer].receiver.epochs.withhold_acks(false);
+            self.part_to_rejoin(peer, "the disk failed with writes from the peer in flight");
+        }
+        self.release_if_drained(volume);
+    }
+
+    /// Aborts or resumes all work that waited for a disk that has just failed.
+    fn on_disk_failed(&mut self, volume: VolumeIndex) {
+        for peer in self.peers.indices() {
+            self.give_up_resync(volume, peer);
+        }
+        self.volumes[volume].backing.abandon_resize(&mut self.out);
+        self.abandon_activity(volume);
+        self.release_frozen(volume);
+        self.open_peer_write_gate(volume);
+    }
+
+    /// Advances the close or release of a Failed disk once no I/O is in flight. Called after each disk completion.
+    #[inline]
+    pub(in crate::replica) fn release_if_drained(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].disk_state == DiskState::Failed && self.volumes[volume].in_flight == 0 {
+            self.continue_detach(volume);
+        }
+    }
+
+    fn continue_detach(&mut self, volume: VolumeIndex) {
+        match self.volumes[volume].disk.as_mut().map_or(DetachStep::Release, Disk::on_drained) {
+            DetachStep::Wait => {}
+            DetachStep::Close => self.close_drained_disk(volume),
+            DetachStep::Release => {
+                if !self.release_waits_for_damage_record(volume) {
+                    self.release_disk(volume);
+                }
+            }
+        }
+    }
+
+    /// Marks writes that the peer has not confirmed as out of sync, before the close empties the activity log that covers
+    /// them.
+    fn close_drained_disk(&mut self, volume: VolumeIndex) {
+        let unconfirmed = self.requests.writes.iter().filter(|(_, write)| write.volume == volume);
+        let ranges: Vec<_> = unconfirmed.map(|(_, write)| write.range).collect();
+        for range in ranges {
+            self.mark_out_of_sync(volume, range);
+        }
+        // Writes from a connection that has already ended are marked already.
+        let differs = self.peers.indices().any(|peer| self.bits_left(volume, peer) > 0);
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            disk.write_final_metadata(self.role == Role::Primary && differs);
+        }
+        self.settle_disk(volume);
+    }
+
+    /// Begins the next write of a failed disk that must record its damage. True if it cannot be released yet.
+    fn release_waits_for_damage_record(&mut self, volume: VolumeIndex) -> bool {
+        let state = &self.volumes[volume];
+        if !state.store.records_damage() || state.disk.is_none() {
+            return false;
+        }
+        self.settle_disk(volume);
+        self.volumes[volume].in_flight > 0 || self.volumes[volume].disk.is_none()
+    }
+
+    fn release_disk(&mut self, volume: VolumeIndex) {
+        let waiters = self.with_backing(volume, Backing::release);
+        self.volumes[volume].requests.reply_gate = None;
+        self.volumes[volume].receiver.write_gate = None;
+        self.set_disk_state(volume, DiskState::Diskless);
+        self.on_disk_released(volume);
+        for then in waiters {
+            self.do_without_disk(then);
+        }
+    }
+
+    /// Aborts or resumes all work that still depended on a disk that is now closed.
+    fn on_disk_released(&mut self, volume: VolumeIndex) {
+        self.promotion_lost_disk(volume);
+        self.abandon_activity(volume);
+        self.release_frozen(volume);
+        self.open_peer_write_gate(volume);
+        if self.role == Role::Primary {
+            self.settle_flushes();
+        }
+    }
+}
