@@ -1,6 +1,6 @@
 //! The type of a step, and the tables of the long runs, the benchmarks and the release files. `tiers` has the test tiers.
 
-use crate::bench::{comparisons, configuration, monitoring, scaling};
+use crate::bench::{comparisons, configuration, monitoring, scaling, volumes};
 use crate::run::Scope;
 use crate::suites::Suite;
 use crate::tiers::{self, ECOSYSTEM_PACKAGES, SKIP_UNITS, SKIP_WORKLOADS};
@@ -325,7 +325,7 @@ const KERNEL_BENCH: Step = cargo(
 /// The benchmarks.
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
-    cargo("build", "the programs that the next eight steps measure", &["build", "--release", "--locked", "--bins"]),
+    cargo("build", "the programs that the next nine steps measure", &["build", "--release", "--locked", "--bins"]),
     function("peers", "a request, here and in other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
     function("threads", "the back end without io_uring, beside the same servers", comparisons::threads),
     function("replication", "what a peer adds, and what options do", comparisons::replication),
@@ -334,6 +334,7 @@ pub(crate) const BENCH: &[Step] = &[
     function("activity-log", "what al-extents buys, and what it costs", scaling::activity_log),
     function("watching", "what health checks and scrapes cost", monitoring::monitoring),
     function("configuration", "990 services and 2,000 constraints beside a volume", configuration::configuration),
+    function("volumes", "volume create, the pause of a snapshot, and the failover of 100 volumes", volumes::volumes),
     KERNEL_BENCH,
     cargo("criterion", "parts of the product, one at a time", &["bench", "--locked"]),
 ];

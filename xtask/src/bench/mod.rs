@@ -4,6 +4,7 @@
 //! The compared sides run in alternating order, and a ratio is the median of the per-round ratios. A missed goal is
 //! marked but does not fail the run, because machines are shared.
 
+mod cluster;
 pub(crate) mod comparisons;
 pub(crate) mod configuration;
 mod latency_floor;
@@ -11,6 +12,7 @@ mod load;
 pub(crate) mod monitoring;
 pub(crate) mod scaling;
 mod servers;
+pub(crate) mod volumes;
 
 use anyhow::{Context, Result};
 
@@ -44,6 +46,11 @@ fn many_rounds<T, const SIDES: usize>(
         }
     }
     Ok(results)
+}
+
+/// Reads a number from the environment.
+fn setting(name: &str, default: usize) -> Result<usize> {
+    std::env::var(name).map_or(Ok(default), |text| text.parse()).with_context(|| format!("{name} is not a number"))
 }
 
 fn median(numbers: impl Iterator<Item = f64>) -> f64 {

@@ -1,0 +1,152 @@
+//! A cluster of three daemons on the loopback interface, and a client that keeps writing to one of its volumes.
+
+#![allow(clippy::disallowed_methods, reason = "the cluster is polled, and the client has a pace")]
+
+use std::fs;
+use std::io::{Read, Write};
+use std::net::SocketAddr;
+use std::os::unix::net::UnixStream;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use tempfile::TempDir;
+
+use super::servers::{Store, program};
+use crate::steps::output;
+
+pub(super) const HOSTS: [&str; 3] = ["alpha", "bravo", "charlie"];
+pub(super) const ARBITER: usize = 2;
+
+/// For anything that the cluster does by itself.
+pub(super) const TIMEOUT: Duration = Duration::from_secs(120);
+const WRITE_INTERVAL: Duration = Duration::from_millis(10);
+
+/// Three members. They are killed on drop.
+pub(super) struct Cluster {
+    daemons: Vec<Child>,
+    has_arbiter: bool,
+    directory: TempDir,
+}
+
+impl Drop for Cluster {
+    fn drop(&mut self) {
+        for daemon in &mut self.daemons {
+            let _ = daemon.kill();
+            let _ = daemon.wait();
+        }
+    }
+}
+
+impl Cluster {
+    pub(super) fn new(has_arbiter: bool) -> Result<Self> {
+        Ok(Self { daemons: Vec::new(), has_arbiter, directory: Store::Cached.temporary_directory()? })
+    }
+
+    /// Starts the daemons with the configuration in `shimai.conf`, and joins them at these addresses.
+    pub(super) fn form(&mut self, addresses: &[SocketAddr]) -> Result<()> {
+        for (node, host) in HOSTS.iter().enumerate() {
+            let mut daemon = self.command("shimaid", node)?;
+            daemon.arg("--state-dir").arg(self.path(&format!("{host}-state"))?).env("SHIMAI_LOG", "warn,openraft=off");
+            daemon.args(self.is_arbiter(node).then_some("--arbiter"));
+            self.daemons.push(daemon.stdin(Stdio::null()).spawn()?);
+            self.wait_for(node, "check liveness", "")?;
+        }
+        self.run_cli(0, &format!("cluster init bench --address {}", addresses[0]))?;
+        for node in 1..HOSTS.len() {
+            let token = self.path("token")?;
+            fs::write(&token, self.run_cli(0, "cluster token")?)?;
+            let mut join = self.command("shimai", node)?;
+            join.args(["cluster", "join", "--address", &addresses[node].to_string()]).stdin(fs::File::open(token)?);
+            let joined = join.output()?;
+            ensure!(joined.status.success(), "{} cannot join: {joined:?}", HOSTS[node]);
+        }
+        Ok(())
+    }
+
+    fn is_arbiter(&self, node: usize) -> bool {
+        self.has_arbiter && node == ARBITER
+    }
+
+    /// Sends SIGKILL to a daemon.
+    pub(super) fn kill(&mut self, node: usize) -> Result<()> {
+        Ok(self.daemons[node].kill()?)
+    }
+
+    pub(super) fn path(&self, name: &str) -> Result<PathBuf> {
+        Ok(std::path::absolute(self.directory.path().join(name))?)
+    }
+
+    fn command(&self, name: &str, node: usize) -> Result<Command> {
+        let mut command = program(name);
+        if name == "shimai" || !self.is_arbiter(node) {
+            command.arg("--config").arg(self.path("shimai.conf")?);
+        }
+        command.args(["--node", HOSTS[node], "--run-dir"]).arg(self.path(HOSTS[node])?);
+        Ok(command)
+    }
+
+    pub(super) fn run_cli(&self, node: usize, arguments: &str) -> Result<String> {
+        output(self.command("shimai", node)?.args(["--timeout", "120"]).args(arguments.split(' ')))
+    }
+
+    /// Repeats a command until it succeeds and prints `expected`.
+    pub(super) fn wait_for(&self, node: usize, arguments: &str, expected: &str) -> Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
+        loop {
+            let reply = self.command("shimai", node)?.args(arguments.split(' ')).output()?;
+            if reply.status.success() && String::from_utf8_lossy(&reply.stdout).contains(expected) {
+                return Ok(());
+            }
+            ensure!(Instant::now() < deadline, "`shimai {arguments}` does not print {expected:?}: {reply:?}");
+            std::thread::sleep(Duration::from_millis(200));
+        }
+    }
+
+    /// The most that a daemon has had resident.
+    pub(super) fn peak_mib(&self, node: usize) -> Result<f64> {
+        let text = fs::read_to_string(format!("/proc/{}/status", self.daemons[node].id()))?;
+        let kib = text.split_once("VmHWM:").and_then(|(_, rest)| rest.split_whitespace().next());
+        Ok(kib.context("the daemon has ended")?.parse::<f64>()? / 1024.0)
+    }
+}
+
+/// What the client has seen.
+#[derive(Default)]
+pub(super) struct WriteStatistics {
+    pub(super) done: u64,
+    pub(super) failed: u64,
+    pub(super) longest: Duration,
+}
+
+/// Writes 4 KiB at a time, and connects again after a failure.
+pub(super) fn keep_writing(socket: &Path, is_done: &AtomicBool) -> WriteStatistics {
+    let (mut writes, mut session) = (WriteStatistics::default(), None);
+    while !is_done.load(Relaxed) {
+        let started_at = Instant::now();
+        session = session.map_or_else(|| open(socket), Ok).and_then(write).ok();
+        *(if session.is_some() { &mut writes.done } else { &mut writes.failed }) += 1;
+        writes.longest = writes.longest.max(started_at.elapsed());
+        std::thread::sleep(WRITE_INTERVAL);
+    }
+    writes
+}
+
+/// Opens the default export with `NBD_OPT_EXPORT_NAME`.
+pub(super) fn open(socket: &Path) -> Result<UnixStream> {
+    let mut volume = UnixStream::connect(socket)?;
+    volume.set_read_timeout(Some(Duration::from_secs(20)))?;
+    volume.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0")?;
+    volume.read_exact(&mut [0; 18 + 10])?;
+    Ok(volume)
+}
+
+pub(super) fn write(mut volume: UnixStream) -> Result<UnixStream> {
+    let (magic_and_write, cookie_and_offset, mut reply) = (&b"\x25\x60\x95\x13\0\0\0\x01"[..], [0; 16], [0; 16]);
+    volume.write_all(&[magic_and_write, &cookie_and_offset, &4096_u32.to_be_bytes(), &[1; 4096]].concat())?;
+    volume.read_exact(&mut reply)?;
+    ensure!(reply[4..8] == [0; 4], "a write has failed: {reply:?}");
+    Ok(volume)
+}

@@ -1,0 +1,188 @@
+//! Measures `volume create`, the pause of a snapshot, and the failover of many volumes, on three members on the loopback
+//! interface. It needs root, for a loop device.
+
+#![allow(clippy::disallowed_methods, reason = "the cluster is polled")]
+
+use std::fs;
+use std::net::{SocketAddr, TcpListener};
+use std::path::PathBuf;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+use tempfile::TempDir;
+
+use super::cluster::{Cluster, TIMEOUT, keep_writing, open, write};
+use super::comparisons::seconds;
+use super::servers::{Store, make_image};
+use super::{format_number, heading, median, setting};
+use crate::steps::output;
+
+const CREATE_SECONDS_MAX: f64 = 3.0;
+const PAUSE_MS_MAX: f64 = 200.0;
+const CREATE_RATIO_MAX: f64 = 2.0;
+const FAILOVER_SECONDS_MAX: f64 = 5.0;
+
+/// The member that runs the commands. It has no copy.
+const CLIENT: usize = 2;
+const NODES: &str = "--nodes alpha,bravo";
+
+/// A sparse XFS file system of 4 TiB on a loop device. It has reflinks, and allocates 1 TiB without writing it.
+struct Xfs(TempDir);
+
+impl Xfs {
+    fn new() -> Result<Self> {
+        let xfs = Self(Store::Cached.temporary_directory()?);
+        let image = xfs.0.path().join("image");
+        make_image(&image, 4 << 40)?;
+        fs::create_dir(xfs.path()?)?;
+        output(Command::new("mkfs.xfs").args(["-q", "-m", "reflink=1", "-l", "size=64m"]).arg(&image))?;
+        output(Command::new("mount").args(["-o", "loop"]).arg(image).arg(xfs.path()?))?;
+        Ok(xfs)
+    }
+
+    fn path(&self) -> Result<PathBuf> {
+        Ok(std::path::absolute(self.0.path().join("mounted"))?)
+    }
+}
+
+impl Drop for Xfs {
+    fn drop(&mut self) {
+        // A lazy unmount completes when the last open file is closed.
+        let _ = self.path().and_then(|path| output(Command::new("umount").arg("--lazy").arg(path)));
+    }
+}
+
+pub(crate) fn volumes() -> Result<()> {
+    let count = setting("SHIMAI_BENCH_VOLUMES", 100)?.max(2);
+    let rounds = setting("SHIMAI_BENCH_ROUNDS", super::ROUNDS)?.max(1);
+    heading(&["measurement", "result", "goal"]);
+    measure_pools(rounds)?;
+    measure_many_volumes(count)
+}
+
+fn print_row(what: &str, value: f64, unit: &str, most: Option<f64>) {
+    let goal = most.map(|most| format!("≤ {most}{unit}{}", if value <= most { "" } else { " **missed**" }));
+    println!("| {what} | {}{unit} | {} |", format_number(value), goal.unwrap_or_default());
+}
+
+/// Starts three nodes. Each has its own address, because both copies of a volume use the same port.
+fn start_cluster() -> Result<Cluster> {
+    let address = |host: u8| TcpListener::bind(SocketAddr::from(([127, 0, 17, host], 0)))?.local_addr();
+    let mut cluster = Cluster::new(false)?;
+    fs::write(cluster.path("shimai.conf")?, "")?;
+    cluster.form(&[address(1)?, address(2)?, address(3)?])?;
+    cluster.wait_for(CLIENT, "status", "Online: [ alpha bravo charlie ]")?;
+    Ok(cluster)
+}
+
+fn measure_pools(rounds: usize) -> Result<()> {
+    let xfs = Xfs::new()?;
+    let cluster = start_cluster()?;
+    cluster.run_cli(CLIENT, &format!("pool create xfs --dir {}", xfs.path()?.join("pool").display()))?;
+    measure_large_create(&cluster, ("xfs", "a directory on XFS"), rounds)?;
+    measure_snapshots(&cluster, ("default", "copy"), rounds)?;
+    measure_snapshots(&cluster, ("xfs", "reflink"), rounds)?;
+    let Ok(thin_pool) = std::env::var("SHIMAI_BENCH_THIN_POOL") else {
+        println!("| a thin pool | not measured: set SHIMAI_BENCH_THIN_POOL=VG/POOL | |");
+        return Ok(());
+    };
+    cluster.run_cli(CLIENT, &format!("pool create thin --lvm-thin {thin_pool}"))?;
+    measure_large_create(&cluster, ("thin", "a thin pool"), rounds)?;
+    measure_snapshots(&cluster, ("thin", "thin snapshot"), rounds)
+}
+
+fn measure_large_create(cluster: &Cluster, (pool, label): (&str, &str), rounds: usize) -> Result<()> {
+    let mut times = Vec::new();
+    for _ in 0..rounds {
+        times.push(seconds(|| {
+            cluster.run_cli(CLIENT, &format!("volume create large --size 1T --pool {pool} {NODES}"))
+        })?);
+        delete(cluster, "large")?;
+    }
+    print_row(
+        &format!("`volume create` of 1 TiB in {label}, median"),
+        median(times.into_iter()),
+        " s",
+        Some(CREATE_SECONDS_MAX),
+    );
+    Ok(())
+}
+
+/// Takes snapshots of a full volume of 256 MiB while a client writes.
+fn measure_snapshots(cluster: &Cluster, (pool, label): (&str, &str), rounds: usize) -> Result<()> {
+    cluster.run_cli(CLIENT, &format!("volume create data --size 256M --pool {pool} {NODES}"))?;
+    let volumes = wait_until_ready(cluster)?;
+    let socket = cluster.path(&format!("{}/data.nbd", volumes[0]["primary"].as_str().context("no Primary")?))?;
+    let uri = format!("nbd+unix:///data?socket={}", socket.display());
+    output(Command::new("qemu-io").args(["-f", "raw", "-c", "write -P 1 0 256M", &uri]))?;
+    let is_done = AtomicBool::new(false);
+    let (taken, writes) = std::thread::scope(|scope| {
+        let client = scope.spawn(|| keep_writing(&socket, &is_done));
+        let taken = (0..rounds)
+            .try_for_each(|round| cluster.run_cli(CLIENT, &format!("snapshot create data s{round}")).map(drop));
+        is_done.store(true, Relaxed);
+        (taken, client.join().expect("the client does not panic"))
+    });
+    taken?;
+    ensure!(writes.failed == 0, "{} writes have failed", writes.failed);
+    let snapshots = wait_until_ready(cluster)?[0]["snapshots"].as_array().cloned().unwrap_or_default();
+    let pauses: Vec<f64> = snapshots.iter().filter_map(|it| Some(it["pause-micros"].as_f64()? / 1e3)).collect();
+    ensure!(pauses.len() == rounds, "unexpected snapshots: {snapshots:?}");
+    let longest = pauses.iter().copied().fold(0.0, f64::max);
+    print_row(&format!("snapshot by {label}: pause, median"), median(pauses.into_iter()), " ms", None);
+    print_row(&format!("snapshot by {label}: pause, longest of {rounds}"), longest, " ms", Some(PAUSE_MS_MAX));
+    print_row(
+        &format!("snapshot by {label}: longest write of a client"),
+        writes.longest.as_secs_f64() * 1e3,
+        " ms",
+        None,
+    );
+    delete(cluster, "data")
+}
+
+/// Deletes a volume once its clients have gone.
+fn delete(cluster: &Cluster, name: &str) -> Result<()> {
+    cluster.wait_for(CLIENT, &format!("volume delete {name} --yes"), "")
+}
+
+fn measure_many_volumes(count: usize) -> Result<()> {
+    let mut cluster = start_cluster()?;
+    let create = |number| seconds(|| cluster.run_cli(CLIENT, &format!("volume create v{number} --size 8M {NODES}")));
+    let times: Vec<f64> = (0..count).map(create).collect::<Result<_>>()?;
+    let (first, last) = (times[0], times[count - 1]);
+    print_row(&format!("first `volume create` of {count}"), first, " s", None);
+    print_row(&format!("last `volume create` of {count}"), last, " s", None);
+    print_row("the last, divided by the first", last / first, "", Some(CREATE_RATIO_MAX));
+
+    // The worst case: the member that fails serves every volume.
+    cluster.run_cli(CLIENT, "node standby bravo --wait=120")?;
+    cluster.run_cli(CLIENT, "node unstandby bravo")?;
+    cluster.wait_for(1, &format!("status v{}", count - 1), "UpToDate")?;
+    let served = wait_until_ready(&cluster)?.iter().filter(|volume| volume["primary"] == "alpha").count();
+    let began = Instant::now();
+    cluster.kill(0)?;
+    for number in 0..count {
+        let socket = cluster.path(&format!("bravo/v{number}.nbd"))?;
+        while let Err(error) = open(&socket).and_then(write) {
+            ensure!(began.elapsed() < TIMEOUT, "bravo does not serve v{number}: {error}");
+            std::thread::sleep(Duration::from_millis(20));
+        }
+    }
+    let what = format!("from the kill of the member that serves {served} of {count} volumes to a write on each");
+    print_row(&what, began.elapsed().as_secs_f64(), " s", Some(FAILOVER_SECONDS_MAX));
+    Ok(())
+}
+
+/// Waits until every volume is served with both copies in sync, and returns the list of volumes.
+fn wait_until_ready(cluster: &Cluster) -> Result<Vec<Value>> {
+    let deadline = Instant::now() + TIMEOUT;
+    loop {
+        let volumes: Vec<Value> = serde_json::from_str(&cluster.run_cli(CLIENT, "volume list --json")?)?;
+        let Some(waiting) = volumes.iter().find(|volume| volume["state"] != "ready") else { return Ok(volumes) };
+        ensure!(Instant::now() < deadline, "a volume does not become ready: {waiting}");
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
