@@ -52,6 +52,8 @@ mod resize;
 mod rollouts;
 mod self_fencing;
 mod services;
+mod snapshot_mounts;
+mod snapshots;
 mod store_faults;
 mod stores;
 mod tenures;

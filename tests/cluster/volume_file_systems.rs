@@ -13,14 +13,14 @@ use tempfile::TempDir;
 const GUIDE: &str = include_str!("../../docs/guide/volumes.md");
 
 /// Three machines that form a cluster.
-struct Machines {
+pub(crate) struct Machines {
     machines: Vec<Machine>,
-    _network: Network,
+    network: Network,
     dir: TempDir,
 }
 
 impl Machines {
-    fn new() -> Self {
+    pub(crate) fn new() -> Self {
         assert_root();
         ["nbdfuse", "losetup"].into_iter().for_each(|program| drop(find(program)));
         let network = Network::new(3);
@@ -31,7 +31,7 @@ impl Machines {
             Machine::boot(name, namespace, dir.path().join(name))
         };
         let machines = NAMES.into_iter().zip(&network.namespaces).map(boot).collect();
-        let cluster = Self { machines, _network: network, dir };
+        let cluster = Self { machines, network, dir };
         cluster.sh(0, &format!("shimai cluster init lab --address {}", address(0)));
         cluster.sh(0, "shimai resource op defaults timeout=2min");
         for side in 1..3 {
@@ -46,29 +46,29 @@ impl Machines {
         (0..3).for_each(|side| self.wait(side, "shimai status | grep 'Online: . alpha bravo charlie'"));
     }
 
-    fn try_sh(&self, side: usize, script: &str) -> Result<String, String> {
+    pub(crate) fn try_sh(&self, side: usize, script: &str) -> Result<String, String> {
         let result = self.machines[side].run(&format!("set -e\n{script}"), &[]);
         let output = String::from_utf8_lossy(&result.stdout).into_owned();
         if result.status.success() { Ok(output) } else { Err(format!("{}: {script}: {result:?}", NAMES[side])) }
     }
 
-    fn sh(&self, side: usize, script: &str) -> String {
+    pub(crate) fn sh(&self, side: usize, script: &str) -> String {
         self.try_sh(side, script).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    fn wait(&self, side: usize, script: &str) {
+    pub(crate) fn wait(&self, side: usize, script: &str) {
         until(script, LONG, || self.try_sh(side, script));
     }
 
     /// Waits until the volume `data` is ready and mounted on `/srv/data`, and returns the machine that has it.
-    fn mounted(&self) -> usize {
+    pub(crate) fn mounted(&self) -> usize {
         self.wait(2, "shimai volume show data --json | grep '\"state\": *\"ready\"'");
         let is_mounted = |side: &usize| self.try_sh(*side, "findmnt /srv/data && touch /srv/data/probe").is_ok();
         until("the volume is mounted", LONG, || (0..3).find(is_mounted).ok_or("it is not"))
     }
 
     /// Returns the size of the file system on `/srv/data`, in MiB.
-    fn file_system_mib(&self) -> u64 {
+    pub(crate) fn file_system_mib(&self) -> u64 {
         self.sh(self.mounted(), "df -m --output=size /srv/data | tail -1").trim().parse().unwrap()
     }
 
@@ -84,7 +84,7 @@ impl Machines {
     }
 
     /// Runs a command on charlie, and kills the first of alpha and bravo that reaches the crash point.
-    fn kill_at(&self, point: &str, command: &str) {
+    pub(crate) fn kill_at(&self, point: &str, command: &str) {
         let triggers = [0, 1].map(|side: usize| self.dir.path().join(NAMES[side]).join("run/crash-at"));
         triggers.iter().for_each(|trigger| fs::write(trigger, point).unwrap());
         std::thread::scope(|scope| {
@@ -96,7 +96,13 @@ impl Machines {
         });
     }
 
-    fn with_crash_points(self) -> Self {
+    /// Cuts the power of a machine, and removes it from the list.
+    pub(crate) fn power_off(&mut self, side: usize) {
+        self.network.unplug(side);
+        drop(self.machines.remove(side));
+    }
+
+    pub(crate) fn with_crash_points(self) -> Self {
         for side in 0..2 {
             self.sh(side, "shimai shutdown");
             self.start_daemon(side);
@@ -108,7 +114,10 @@ impl Machines {
 impl Drop for Machines {
     fn drop(&mut self) {
         if std::thread::panicking() {
-            eprintln!("{}", self.try_sh(2, "shimai status; shimai volume list").unwrap_or_else(|error| error));
+            eprintln!(
+                "{}",
+                self.try_sh(self.machines.len() - 1, "shimai status; shimai volume list").unwrap_or_else(|error| error)
+            );
             self.machines.iter().for_each(|machine| eprintln!("--- {}\n{}", machine.name, machine.log_tail()));
         }
     }

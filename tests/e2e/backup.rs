@@ -136,6 +136,26 @@ fn a_backup_among_writes_is_of_one_instant_on_all_volumes() {
     writer.join().unwrap();
 }
 
+/// The trims cover more than is in flight at a time, and discard data in each of their steps.
+#[test]
+fn large_trims_leave_the_images_of_both_nodes_intact() {
+    const MIB: u64 = 1 << 20;
+    let cluster = Cluster::with_primary(Options { disk_mib: 1100, ..Options::default() });
+    let offsets = || (0..1024).step_by(32).map(|mib| mib * MIB);
+    let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).unwrap();
+    offsets().for_each(|at| client.write(at, &[7; 2 * MIB as usize]).unwrap());
+    let mut images = cluster.nodes().map(|node| {
+        Nbd::open(&node.nbd_socket(), &format!("{RESOURCE}/0/{}", checkpoints(node, "create")[0].name)).unwrap()
+    });
+    qemu_io(&cluster.a.nbd_uri(0), &["aio_write -z -u 0 512M", "discard 512M 512M", "aio_flush"]);
+    for at in offsets() {
+        assert_eq!(client.read(at, 4096).unwrap(), vec![0; 4096]);
+        for image in &mut images {
+            assert!(image.read(at, 2 * MIB as u32).unwrap().iter().all(|byte| *byte == 7), "at {at}");
+        }
+    }
+}
+
 #[test]
 fn chain_survives_restart_and_resize_but_not_a_crash_of_both_nodes() {
     let mut cluster =

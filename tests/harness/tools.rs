@@ -31,6 +31,8 @@ const PACKAGES: &[(&str, &str)] = &[
     ("umount", "mount"),
     ("mkfs.ext4", "e2fsprogs"),
     ("e2fsck", "e2fsprogs"),
+    ("mkfs.xfs", "xfsprogs"),
+    ("xfs_io", "xfsprogs"),
     ("drbdmeta", "drbd-utils"),
     ("postgres", "postgresql-15"),
     ("initdb", "postgresql-15"),

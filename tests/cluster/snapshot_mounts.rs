@@ -1,0 +1,99 @@
+//! Snapshots of volumes with a mounted file system.
+
+use crate::doc_cluster::{commands, section};
+use crate::harness::tools::find;
+use crate::harness::wait::{LONG, until};
+use crate::volume_file_systems::Machines;
+use crate::volume_lab::NAMES;
+
+const GUIDE: &str = include_str!("../../docs/guide/snapshots.md");
+
+const CREATE: &str = "shimai volume create data --size 32M --nodes alpha,bravo --mount /srv/data";
+
+#[test]
+fn commands_of_the_guide_take_read_clone_and_roll_back_a_frozen_file_system() {
+    let cluster = Machines::new();
+    let run_section = |side, title| {
+        for line in commands(section(GUIDE, title)) {
+            cluster.sh(side, &line);
+        }
+    };
+    cluster.sh(2, CREATE);
+    let primary = cluster.mounted();
+    // Only the freeze writes this to the volume.
+    cluster.sh(primary, "echo old >/srv/data/file");
+    run_section(2, "Take a snapshot");
+    cluster.sh(primary, "echo new >/srv/data/file");
+
+    run_section(1 - primary, "Read a snapshot");
+    cluster.sh(1 - primary, "e2fsck -fn /srv/data.img; debugfs -R 'cat /file' /srv/data.img | grep old");
+    let features = cluster.sh(1 - primary, "dumpe2fs -h /srv/data.img | grep features:");
+    assert!(!features.contains("needs_recovery"), "the file system was not frozen: {features}");
+
+    run_section(2, "Clone a snapshot");
+    assert!((0..3).any(|side| cluster.try_sh(side, "grep old /srv/test/file").is_ok()));
+    run_section(2, "Roll back");
+    cluster.sh(cluster.mounted(), "grep old /srv/data/file");
+    cluster.sh(2, "shimai snapshot rollback data before-rollback-1 --yes");
+    cluster.sh(cluster.mounted(), "grep new /srv/data/file");
+    run_section(2, "Delete a snapshot");
+}
+
+#[test]
+fn file_system_is_writable_again_after_a_kill_while_it_is_frozen() {
+    let cluster = Machines::new().with_crash_points();
+    cluster.sh(2, CREATE);
+    for point in ["snapshot:frozen", "snapshot:captured"] {
+        cluster.sh(cluster.mounted(), &format!("echo {point} >/srv/data/file"));
+        cluster.kill_at(point, "shimai snapshot create data lost");
+        cluster.sh(cluster.mounted(), &format!("grep {point} /srv/data/file"));
+        cluster.wait(2, "! shimai snapshot list data | grep lost");
+    }
+    cluster.sh(2, "shimai snapshot create data kept");
+}
+
+#[test]
+fn postgresql_keeps_its_rows_through_snapshot_rollback_grow_and_failover() {
+    const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
+    find("psql");
+    let mut cluster = Machines::new();
+    cluster.sh(2, &CREATE.replace("32M", "160M"));
+    cluster.sh(
+        cluster.mounted(),
+        &format!(
+            "install -d -o postgres -m 700 /srv/data/main
+            runuser -u postgres -- {PROGRAMS}/initdb --no-sync --wal-segsize 1 -D /srv/data/main; sync -f /srv/data"
+        ),
+    );
+    cluster.sh(
+        2,
+        &format!(
+            "shimai resource create server pgsql pgdata=/srv/data/main pgctl={PROGRAMS}/pg_ctl \
+             op start timeout=5min --with data-mount"
+        ),
+    );
+    let query = |cluster: &Machines, sides: &[usize], query: &str| {
+        let command = format!("cd /; runuser -u postgres -- psql -XAtq -c '{query}'");
+        until(query, LONG, || {
+            sides.iter().find_map(|side| cluster.try_sh(*side, &command).ok()).ok_or("no server replies")
+        })
+    };
+    let rows =
+        |cluster: &Machines, sides: &[usize]| query(cluster, sides, "SELECT n FROM t ORDER BY n").replace('\n', " ");
+    query(&cluster, &[0, 1], "CREATE TABLE t AS SELECT 1 AS n");
+    cluster.sh(2, "shimai snapshot create data before-upgrade");
+    query(&cluster, &[0, 1], "INSERT INTO t VALUES (2)");
+    cluster.sh(2, "shimai snapshot rollback data before-upgrade --yes");
+    assert_eq!(rows(&cluster, &[0, 1]), "1 ");
+
+    let before = cluster.file_system_mib();
+    cluster.sh(2, "shimai volume grow data --size 200M");
+    assert!(cluster.file_system_mib() > before + 30);
+    query(&cluster, &[0, 1], "INSERT INTO t VALUES (3)");
+    cluster.wait(2, "shimai status | grep 'up to date on . alpha bravo'");
+    let primary = cluster.mounted();
+    println!("{} loses its power", NAMES[primary]);
+    cluster.power_off(primary);
+    // The machines after it have moved up by one.
+    assert_eq!(rows(&cluster, &[0]), "1 3 ");
+}
