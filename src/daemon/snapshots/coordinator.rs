@@ -53,7 +53,7 @@ pub(super) async fn run(node: &Weak<Node>, manager: &Weak<Manager>) {
         }
         tokio::select! {
             result = states.changed() => if result.is_err() { return },
-            Some(Ok(id)) = tasks.join_next() => _ = active.remove(&id),
+            Some(Ok(id)) = tasks.join_next() => { active.remove(&id); }
         }
     }
 }

@@ -11,11 +11,11 @@ use crate::cluster::catalog::{Disk, Source, Step, StepResult};
 use crate::cluster::state::ClusterState;
 use crate::control::Verb;
 use crate::daemon::crash_point::crash_point;
-use crate::daemon::local_devices;
 use crate::daemon::node::{Node, ShutdownPhase};
 use crate::daemon::pools::{Contents, PoolStorage, disk_bytes};
 use crate::daemon::running::RunningResource;
 use crate::daemon::server::ReplySink;
+use crate::daemon::{local_devices, snapshots};
 use crate::engine::offline::create_initial_md;
 use crate::model::state::Role;
 use crate::model::units::SECTOR_BYTES;
@@ -161,6 +161,9 @@ async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Res
 }
 
 async fn remove(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<(), Unfinished> {
+    if snapshots::is_busy(&task.node, disk.id) {
+        return Err(Unfinished::Waiting);
+    }
     // After `volume delete --keep-disks`, a resource of any name can use a disk of a pool.
     let uses_it = |running: Arc<RunningResource>| {
         running.resource().volumes.iter().any(|volume| volume.disk.as_ref() == Some(&disk.path))
