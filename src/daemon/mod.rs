@@ -55,6 +55,7 @@ mod resource_locks;
 mod resync_cycle;
 mod rollout;
 mod running;
+mod schedules;
 mod server;
 pub mod settings;
 mod snapshots;
