@@ -5,6 +5,7 @@
 
 mod guest;
 mod iscsi;
+mod lvm;
 mod nfs;
 mod ocfs2;
 mod pair;

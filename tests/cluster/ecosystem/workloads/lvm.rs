@@ -1,0 +1,144 @@
+//! Pools on real LVM and dm-thin, with udev, set up with the commands of `docs/guide/pools.md`.
+//!
+//! All three members run in one guest. alpha is the packaged service, and bravo shares its volume group.
+
+use super::super::repo_path;
+use super::guest::{Guest, Template};
+use super::{boot_testbed, install};
+use crate::doc_cluster::{commands, section};
+use serde_json::Value;
+
+const MODULES: &[&str] = &["dm-thin-pool", "dm-snapshot"];
+const RUN_DIRS: [&str; 2] = ["/run/shimai", "/run/bravo"];
+
+/// Creates the volume group `vg0` in memory, with a thin pool and two logical volumes that are not shimai's. The extents
+/// behind those hold old data.
+const SET_UP_LVM: &str = "modprobe brd rd_nr=1 rd_size=262144 && vgcreate vg0 /dev/ram0 && \
+    lvcreate --size 64M --thinpool thin vg0 && lvcreate --virtualsize 64M --name foreign --thin vg0/thin && \
+    lvcreate --size 4M --name shimai-plain-0000000000000001 vg0 && lvcreate --size 32M --name old vg0 && \
+    tr '\\0' x </dev/zero | dd of=/dev/vg0/old bs=1M count=32 iflag=fullblock conv=fsync && lvremove --yes vg0/old";
+
+struct Cluster {
+    guest: Guest,
+    page: String,
+}
+
+impl Cluster {
+    fn start(guest: Guest) -> Self {
+        // The guest's clock runs while it waits for the host's disk. So the logs are in memory, and programs are read early.
+        guest.sh(
+            "cat /usr/bin/shimai /usr/sbin/shimaid /usr/sbin/lvm >/dev/null && mkdir -p /etc/drbd.d /var/lib/shimai",
+        );
+        guest.sh("mount -t tmpfs state /var/lib/shimai && systemctl start shimaid && shimai cluster init lab --address 10.77.0.1");
+        for (name, number, option) in [("bravo", 2, ""), ("charlie", 3, "--arbiter")] {
+            let (address, options) = (format!("10.77.0.{number}"), format!("--node {name} --run-dir /run/{name}"));
+            guest.sh(&format!("ip address add {address}/24 dev eth0"));
+            guest.sh(&format!("systemd-run -u {name} -p Type=notify shimaid {options} --state-dir /run/{name}-state"));
+            guest.sh(&format!("shimai cluster token | shimai {options} cluster join --address {address} {option}"));
+        }
+        guest.wait("shimai status | grep -F 'Online: [ alpha bravo ]'");
+        Self { guest, page: std::fs::read_to_string(repo_path("docs/guide/pools.md")).unwrap() }
+    }
+
+    fn sh(&self, line: &str) -> String {
+        self.guest.sh(line)
+    }
+
+    fn run_section(&self, title: &str) {
+        commands(section(&self.page, title)).iter().for_each(|line| println!("{}", self.sh(line)));
+    }
+
+    fn assert_refused(&self, arguments: &str, cause: &str) {
+        let error = self.sh(&format!("! shimai {arguments} 2>&1"));
+        assert!(error.contains(cause), "{arguments}: {error}");
+    }
+
+    /// Waits until a volume is served with both copies in sync, and returns its record.
+    fn wait_until_ready(&self, volume: &str) -> Value {
+        self.guest.wait(&format!("shimai dstate {volume} | grep UpToDate/UpToDate"));
+        let show = format!("shimai volume show {volume} --json");
+        serde_json::from_str(&self.guest.wait(&format!("{show} | grep -q '\"ready\"' && {show}"))).unwrap()
+    }
+
+    /// Runs a `qemu-io` command on a volume's Primary.
+    fn io(&self, volume: &str, command: &str) {
+        let run_dir = RUN_DIRS[usize::from(self.wait_until_ready(volume)["primary"] == "bravo")];
+        self.sh(&format!("qemu-io -f raw 'nbd+unix:///{volume}?socket={run_dir}/{volume}.nbd' -c '{command}'"));
+    }
+
+    /// Asserts that both nodes export the snapshot `first` of a volume, and that it begins with `byte`.
+    fn assert_snapshot_has(&self, volume: &str, byte: u8) {
+        for run_dir in RUN_DIRS {
+            let uri = format!("nbd+unix:///{volume}@first?socket={run_dir}/{volume}.nbd");
+            self.guest.wait(&format!("qemu-io -r -f raw '{uri}' -c 'read -P {byte} 0 64k'"));
+        }
+    }
+
+    fn assert_copies_equal(&self, volume: &str, bytes: u64) {
+        let record = self.wait_until_ready(volume);
+        let [one, other] = [0, 1].map(|copy| record["copies"][copy]["path"].as_str().unwrap());
+        self.sh(&format!("cmp --bytes {bytes} {one} {other}"));
+    }
+
+    /// Takes a volume through a snapshot, growth and a rollback.
+    fn exercise(&self, volume: &str, grown_mib: u64) {
+        self.io(volume, "write -P 1 0 64k");
+        self.sh(&format!("shimai snapshot create {volume} first && shimai volume grow {volume} --size {grown_mib}M"));
+        self.io(volume, "write -P 2 0 64k");
+        self.io(volume, &format!("write -P 2 {}M 64k", grown_mib - 1));
+        self.assert_snapshot_has(volume, 1);
+        self.sh(&format!("shimai snapshot rollback {volume} first --yes"));
+        self.io(volume, "read -P 1 0 64k");
+        self.assert_copies_equal(volume, 8 << 20);
+    }
+}
+
+#[test]
+fn lvm_and_thin_pools_serve_snapshot_grow_roll_back_and_remove_only_their_own_volumes() {
+    let testbed = boot_testbed(1);
+    install(&testbed, 0, "udev lvm2 thin-provisioning-tools");
+    // The guest takes over this machine's address.
+    testbed.network.unplug(0);
+    let template = Template::new(&testbed, 0, MODULES);
+    let cluster = Cluster::start(template.boot("alpha", 1));
+    cluster.sh(SET_UP_LVM);
+    let list = "lvs --noheadings --options lv_name vg0 | xargs";
+    let foreign = cluster.sh(list);
+
+    cluster.assert_refused("pool create thick --lvm vg0", "shimai run-as-root");
+    cluster.sh("shimai run-as-root");
+    cluster.guest.wait("shimai status | grep -F 'Online: [ alpha bravo ]'");
+    cluster.assert_refused("pool create thick --lvm vg1", "\"vg1\" not found");
+    cluster.assert_refused("pool create thin --lvm-thin vg0/foreign", "is not a thin pool");
+    cluster.run_section("Create a pool");
+    cluster.run_section("Delete a pool");
+
+    // `db` is far larger than the thin pool, which an initial sync would fill.
+    cluster.io("db", "read -P 0 9G 64k");
+    cluster.sh("shimai volume delete db --yes && shimai volume create tdata --size 8M --pool thin");
+    cluster.exercise("tdata", 12);
+    cluster.assert_refused("volume create plain --size 1G --pool thick", "free");
+    cluster.sh("shimai volume create plain --size 8M --pool thick");
+    cluster.io("plain", "read -P 0 0 4M");
+    cluster.assert_copies_equal("plain", 8 << 20);
+    cluster.exercise("plain", 12);
+
+    // Nothing is active after a boot without autoactivation.
+    cluster.sh("shimai node standby alpha --wait && shimai node standby bravo --wait");
+    cluster.guest.wait("vgchange --activate n vg0");
+    cluster.sh("shimai node unstandby alpha && shimai node unstandby bravo");
+    for volume in ["tdata", "plain"] {
+        cluster.io(volume, "read -P 1 0 64k");
+        cluster.assert_snapshot_has(volume, 1);
+    }
+
+    let fill = |mib: u64| format!("dd if=/dev/zero of=/dev/vg0/foreign bs=1M count={mib} conv=fsync");
+    cluster.sh(&format!("lvchange --activate y vg0/foreign && {}", fill(52)));
+    cluster.guest.wait("shimai status | grep 'thin.*% full'");
+    cluster.sh(&fill(61));
+    cluster.assert_refused("volume create more --size 8M --pool thin", "% full");
+    cluster.assert_refused("snapshot create tdata second", "full");
+
+    cluster.sh("shimai volume delete tdata --yes && shimai volume delete plain --yes");
+    cluster.guest.wait(&format!("[ \"$({list})\" = '{foreign}' ] && shimai pool delete thin"));
+}

@@ -1,0 +1,112 @@
+//! Scheduled snapshots, backups and verify runs.
+
+use crate::doc_cluster::{commands, section};
+use crate::harness::disks::write_at;
+use crate::harness::wait::until;
+use crate::lab::WAIT_TIMEOUT;
+use crate::volume_lab::{NAMES, VolumeLab, items};
+use serde_json::Value;
+use std::collections::BTreeSet;
+use std::fs;
+
+/// A volume `data` on alpha and bravo that is filled with 7, and its Primary.
+fn lab_with_volume() -> (VolumeLab, usize) {
+    let lab = VolumeLab::new();
+    lab.ok(2, "volume create data --size 2M --nodes alpha,bravo");
+    lab.fill("data", 7);
+    lab.wait_until_idle();
+    let primary = lab.primary("data");
+    (lab, primary)
+}
+
+/// Waits until the record of `data` satisfies a condition.
+fn wait_for_volume(lab: &VolumeLab, what: &str, mut holds: impl FnMut(&Value) -> bool) {
+    until(what, WAIT_TIMEOUT, || {
+        let volume = lab.volume("data").expect("the volume exists");
+        if holds(&volume) { Ok(()) } else { Err(volume.to_string()) }
+    });
+}
+
+#[test]
+fn snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots() {
+    let (lab, primary) = lab_with_volume();
+    lab.ok(2, "snapshot create data auto-mine");
+    lab.ok(2, "schedule create data snapshot --every 1s --keep 2");
+    let names = |volume: &Value| -> Vec<String> {
+        items(&volume["snapshots"]).map(|it| it["name"].as_str().unwrap().to_owned()).collect()
+    };
+    let mut seen = BTreeSet::new();
+    wait_for_volume(&lab, "two scheduled snapshots have been deleted", |volume| {
+        let names = names(volume);
+        // There is one more between a snapshot and the deletion of the oldest.
+        assert!(names.len() <= 4 && names.contains(&"auto-mine".to_owned()), "{names:?}");
+        seen.extend(names.clone());
+        seen.iter().take(2).all(|oldest| !names.contains(oldest))
+    });
+    // A longer interval ends the series without interrupting a run.
+    lab.ok(2, "schedule create data snapshot --every 1d --keep 2");
+    wait_for_volume(&lab, "the last run has ended", |volume| volume["schedules"]["snapshot"]["running_on"].is_null());
+    let volume = lab.volume("data").unwrap();
+    assert_eq!(names(&volume).len(), 3, "{volume}");
+    assert!(volume["schedules"]["snapshot"]["last_success"].is_u64(), "{volume}");
+    names(&volume).iter().for_each(|name| assert_eq!(lab.first_byte(1 - primary, &format!("data@{name}")), 7));
+}
+
+#[test]
+fn backup_schedule_runs_on_the_secondary_and_moves_when_that_fails() {
+    let (mut lab, primary) = lab_with_volume();
+    let directory = lab.scratch().join("backups");
+    let create = format!("schedule create data backup --every 1s --keep 1 --to {}", directory.display());
+    assert!(lab.refused(2, &create).contains("is not an existing directory"));
+    fs::create_dir(&directory).unwrap();
+    lab.ok(2, &create);
+    let finished_on = |side: usize| format!("backup of data finished on {}", NAMES[side]);
+    lab.wait_for_output(2, "timeline", "old backups deleted");
+    let timeline = lab.ok(2, "timeline");
+    assert!(timeline.contains(&finished_on(1 - primary)) && !timeline.contains(&finished_on(primary)), "{timeline}");
+    assert!(!directory.join("data/000001").exists());
+
+    lab.kill(1 - primary);
+    lab.wait_for_output(2, "timeline", &finished_on(primary));
+    lab.ok(2, &create.replace("1s", "1d"));
+    wait_for_volume(&lab, "the last run has ended", |volume| volume["schedules"]["backup"]["running_on"].is_null());
+    lab.fill("data", 9);
+    lab.wait_for_output(primary, &format!("restore --yes data {}", directory.display()), "data was restored");
+    assert_eq!(lab.size_and_fill("data").1, 7);
+
+    // A directory that has gone may be an unmounted file system, so it is not created again.
+    lab.ok(2, &create.replace("1s", "2s"));
+    until("the directory is moved", WAIT_TIMEOUT, || fs::rename(&directory, lab.scratch().join("moved")));
+    lab.wait_for_output(2, "timeline", "backup of data failed");
+}
+
+#[test]
+fn verify_schedule_fails_when_the_copies_differ() {
+    let (lab, primary) = lab_with_volume();
+    lab.ok(2, "schedule create data verify --every 1s");
+    wait_for_volume(&lab, "a verify succeeds", |volume| volume["schedules"]["verify"]["last_success"].is_u64());
+    write_at(&lab.copies("data")[1 - primary], 8192, &[1; 4096]);
+    wait_for_volume(&lab, "a verify finds the difference", |volume| {
+        volume["schedules"]["verify"]["last_error"].as_str().is_some_and(|error| error.contains("differ"))
+    });
+}
+
+#[test]
+fn documented_schedule_commands_succeed_and_mistakes_are_refused() {
+    let (lab, _) = lab_with_volume();
+    for line in commands(section(include_str!("../../docs/guide/backup.md"), "Schedules")) {
+        let line = line.replace("/mnt/backups", lab.scratch().to_str().unwrap());
+        lab.ok(2, line.strip_prefix("shimai ").expect("it is a shimai command"));
+    }
+    for (line, cause) in [
+        ("schedule create date verify --every 1h", "did you mean data"),
+        ("schedule create data backup --every 1h", "--to"),
+        ("schedule create data snapshot --every 1h --keep 64", "--keep"),
+        ("schedule delete data verify", "data has no verify schedule"),
+    ] {
+        let error = lab.refused(2, line);
+        assert!(error.contains(cause), "{line}: {error}");
+    }
+    let schedules = lab.volume("data").unwrap()["schedules"].clone();
+    assert_eq!(schedules.as_object().unwrap().keys().collect::<Vec<_>>(), ["backup", "snapshot"]);
+}
