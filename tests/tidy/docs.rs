@@ -52,7 +52,7 @@ fn links_lead_to_files_and_headings() {
 const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("README.md", 1),
     ("docs/dev/scheduler.md", 1),
-    ("docs/guide/backup.md", 2),
+    ("docs/guide/backup.md", 3),
     ("docs/guide/clients.md", 7),
     ("docs/guide/cluster.md", 11),
     ("docs/guide/examples.md", 7),
@@ -61,6 +61,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/monitoring.md", 5),
     ("docs/guide/operations.md", 19),
     ("docs/guide/pacemaker.md", 2),
+    ("docs/guide/pools.md", 2),
     ("docs/guide/services.md", 2),
     ("docs/guide/shared-storage.md", 8),
     ("docs/guide/snapshots.md", 5),
