@@ -24,7 +24,7 @@ impl Resource {
             if let Some(disk) = volume.disk.as_ref().filter(|_| volume.has_disk()) {
                 disk.log.check();
                 let running = writes().any(|(_, write)| write.volume == number && write.pin == Some(disk.incarnation));
-                let foreign = || self.receiver.writes.iter().any(|(_, write)| write.pin == Some(disk.incarnation));
+                let foreign = || self.receiver.has_pin(disk.incarnation);
                 assert!(running || disk.log.pinned_count() == 0 || foreign(), "an extent is pinned by nobody");
                 assert!(!running || disk.log.pinned_count() > 0, "every running write is pinned");
             }

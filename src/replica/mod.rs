@@ -256,7 +256,7 @@ impl Resource {
     fn run_owner(&mut self, volume: VolumeIndex, owner: Owner) {
         match owner {
             Owner::Write(write) => self.admit_write(write),
-            Owner::PeerWrite(write) => self.admit_peer_write(write),
+            Owner::PeerWrite(write) => self.advance_peer_write(write, ReceiverState::on_lock_granted),
             Owner::PeerRead(read) => self.start_peer_read(read),
             Owner::ResyncWrite(write) => self.start_resync_write(write),
             Owner::ResyncRead(read) => self.start_source_read(read),

@@ -13,9 +13,11 @@ use crate::replica::disk::store::Store;
 use crate::replica::index::VolumeIndex;
 use crate::replica::index::{PeerWriteKey, WriteKey};
 use crate::replica::range_locks::{RangeLocks, ReadyQueue};
+use crate::replica::receiver::PeerReadKey;
 use crate::replica::receiver::state::VolumeReceiver;
 use crate::replica::request::conflicts::Conflicts;
 use crate::replica::request::state::VolumeRequests;
+use crate::replica::resync::{SourceReadKey, TargetWriteKey};
 use crate::replica::settings::VolumeSettings;
 use crate::replica::split_brain::snapshot::Snapshots;
 use crate::replica::state::disk_record::RecordState;
@@ -28,9 +30,9 @@ use crate::replica::verify::{ComparisonKey, RunKey};
 pub(super) enum Owner {
     Write(WriteKey),
     PeerWrite(PeerWriteKey),
-    ResyncWrite(usize),
-    ResyncRead(usize),
-    PeerRead(usize),
+    ResyncWrite(TargetWriteKey),
+    ResyncRead(SourceReadKey),
+    PeerRead(PeerReadKey),
     /// A range that this resync target requests, identified by its first sector.
     ResyncPending(u64),
     /// A block that a verify compares.

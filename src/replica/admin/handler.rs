@@ -8,10 +8,8 @@
 //! `engine` builds the command and its environment, and `fencing` applies the result of `fence-peer`.
 
 use crate::model::ids::HandlerId;
-use crate::model::state::ConnectionState;
 use crate::replica::Resource;
-use crate::replica::action::{Action, LogLevel};
-use crate::replica::connection::link::BeforeResync;
+use crate::replica::action::Action;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 
 /// The events for which a handler can be configured.
@@ -109,70 +107,12 @@ impl Resource {
                 return self.on_fence_ended(peer, exit);
             }
             for volume in self.volumes.indices() {
-                match self.peers[peer].volumes[volume].resync.before_handler {
-                    BeforeResync::Running(asked, handler) if asked == id => {
-                        return self.on_before_resync_ended(volume, peer, handler, exit);
-                    }
-                    _ => {}
+                if let Some((run, handler)) = self.peers[peer].volumes[volume].resync.running_handler()
+                    && run == id
+                {
+                    return self.on_before_resync_ended(volume, peer, handler, exit);
                 }
             }
-        }
-    }
-
-    /// Like `lets_resync_begin`, but consumes the permission, so that the next resync runs the handler again.
-    pub(in crate::replica) fn may_begin_resync(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        handler: Handler,
-    ) -> bool {
-        let may = self.lets_resync_begin(volume, peer, handler);
-        if may {
-            self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Unasked;
-        }
-        may
-    }
-
-    /// True if the before-resync handler has passed or is not configured. Otherwise starts it if necessary; its
-    /// completion resumes the resync.
-    pub(in crate::replica) fn lets_resync_begin(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        handler: Handler,
-    ) -> bool {
-        match self.peers[peer].volumes[volume].resync.before_handler {
-            BeforeResync::Passed => true,
-            BeforeResync::Running(..) => false,
-            BeforeResync::Unasked => match self.run_handler(handler, Some(volume), Some(peer)) {
-                None => {
-                    self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Passed;
-                    true
-                }
-                Some(id) => {
-                    self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Running(id, handler);
-                    false
-                }
-            },
-        }
-    }
-
-    fn on_before_resync_ended(&mut self, volume: VolumeIndex, peer: PeerIndex, handler: Handler, exit: Option<u8>) {
-        // DRBD's old tools exit with 3 for a handler that they do not know.
-        let passes = exit == Some(0) || (handler == Handler::BeforeResyncSource && exit == Some(3));
-        if !passes {
-            self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Unasked;
-            let sentence = format!("{} handler {}, dropping connection", handler.name(), exit_words(exit));
-            return self.stand_alone(peer, &sentence);
-        }
-        self.peers[peer].volumes[volume].resync.before_handler = BeforeResync::Passed;
-        self.log(LogLevel::Debug, format!("{} handler {}", handler.name(), exit_words(exit)));
-        match handler {
-            Handler::BeforeResyncTarget if self.view(volume, peer).conn == ConnectionState::WfBitMapT => {
-                self.answer_bitmap(volume, peer);
-            }
-            Handler::BeforeResyncTarget => self.begin_target(volume, peer),
-            _ => self.begin_source(volume, peer),
         }
     }
 }

@@ -105,7 +105,10 @@ impl Resource {
             slot: disk.map_or(0, |disk| disk.slot(node)),
             writes_running: state.requests.writes_running,
             writes_kept: self.count_of_volume(&self.requests.writes, |key| self.requests.writes[key].volume == volume),
-            peer_writes: self.count_of_volume(&self.receiver.writes, |key| self.peer_write_volume(key) == volume),
+            peer_writes: match self.volumes.len() {
+                1 => self.receiver.write_count(),
+                _ => self.receiver.write_ranges(volume).count(),
+            },
             pinned: disk.map_or(0, |disk| disk.log.pinned_count()),
             disk_operations: state.in_flight,
         }

@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use crate::control::status::{
-    Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, SyncStatus, VolumeStatus,
+    Parting, PeerStatus, PeerVolumeStatus, ResourceStatus, ResyncSuspended, Suspended, VolumeStatus,
 };
 use crate::control::vitals::{MAP_CELLS, Vitals, VolumeVitals};
 use crate::model::state::{ConnectionState, DiskState};
@@ -11,8 +11,7 @@ use crate::model::time::Instant;
 use crate::model::units::BlockIndex;
 use crate::replica::Resource;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::resync::progress::{BLOCK_KIB, STALLED_AFTER, rate_kib};
-use crate::replica::resync::{Resync, Side};
+use crate::replica::resync::progress::BLOCK_KIB;
 use crate::replica::settings::Fencing;
 use crate::wire::packet::ReplicationProtocol;
 
@@ -141,10 +140,10 @@ impl Resource {
         let state = &self.peers[peer];
         let connection = self.volumes.indices().map(|volume| self.view(volume, peer).conn).min().unwrap_or(state.conn);
         let writes = self.requests.writes.iter().filter(|(_, write)| write.epoch[peer].is_some());
-        let resync = self
+        let resync = state
             .volumes
-            .indices()
-            .map(|volume| self.target_asked(volume, peer).1 + self.served(volume, peer).1)
+            .iter()
+            .map(|at| at.resync.requested().sectors + self.resync.unconfirmed(&at.resync).sectors)
             .sum::<u64>();
         let is_ahead = self.volumes.indices().any(|volume| self.view(volume, peer).conn == ConnectionState::Ahead);
         PeerStatus {
@@ -160,7 +159,7 @@ impl Resource {
             congested: self.backlog(peer) > CONGESTED_BYTES || is_ahead,
             ap_in_flight: writes.map(|(_, write)| write.range.sectors).sum(),
             rs_in_flight: resync,
-            epochs: (state.log.len() + state.receiver.epochs.open_epochs()) as u64,
+            epochs: (state.log.len() + state.receiver.epochs().open_epochs()) as u64,
             reason: state.attempts.reason.clone(),
             away_ms: state
                 .attempts
@@ -172,23 +171,12 @@ impl Resource {
         }
     }
 
-    /// The number of ranges and of sectors that this resync target has requested and not received.
-    fn target_asked(&self, volume: VolumeIndex, peer: PeerIndex) -> (u64, u64) {
-        match self.peers[peer].volumes[volume].resync.running.as_ref().map(|resync| &resync.side) {
-            Some(Side::Target(target)) => {
-                let sent = target.asked.values().filter(|asked| asked.sent.is_some());
-                sent.fold((0, 0), |(ranges, sectors), asked| (ranges + 1, sectors + asked.range.sectors))
-            }
-            Some(Side::Source) | None => (0, 0),
-        }
-    }
-
     fn peer_volume_status(&self, volume: VolumeIndex, peer: PeerIndex, now: Instant) -> PeerVolumeStatus {
         let view = self.view(volume, peer);
         let state = &self.peers[peer].volumes[volume];
-        let resyncing = (self.target_asked(volume, peer).0, self.served(volume, peer).0);
+        let resyncing = state.resync.requested().ranges + self.resync.unconfirmed(&state.resync).ranges;
         let (comparing, digesting) = self.verify.open_comparisons(volume, peer);
-        let answering = self.unserved(volume, peer) + self.unacknowledged_ranges(volume, peer) + digesting;
+        let answering = self.resync.unacknowledged(volume, peer, &state.resync) + digesting;
         PeerVolumeStatus {
             number: self.volumes[volume].settings.number.0,
             replication: view.conn,
@@ -202,48 +190,12 @@ impl Resource {
             received_kib: state.counters.sectors_received / 2,
             sent_kib: state.counters.sectors_sent / 2,
             out_of_sync_kib: self.bits_left(volume, peer) * BLOCK_KIB,
-            pending: state.counters.pending_acks
-                + self.remote_pieces(volume, peer)
-                + resyncing.0
-                + resyncing.1
-                + comparing,
+            pending: state.counters.pending_acks + self.remote_pieces(volume, peer) + resyncing + comparing,
             unacked: state.counters.unacked + self.peer_reads(volume, peer) + answering,
-            sync: match (&state.resync.running, state.verify.status(now)) {
-                (_, Some(verify)) => Some(verify),
-                // A resync whose source has gone Ahead makes no progress, so none is shown.
-                (Some(_), None) if view.conn == ConnectionState::Behind => None,
-                (Some(resync), None) => Some(self.sync_status(volume, peer, now, resync)),
-                (None, None) => None,
-            },
-        }
-    }
-
-    fn sync_status(&self, volume: VolumeIndex, peer: PeerIndex, now: Instant, resync: &Resync) -> SyncStatus {
-        let left = self.bits_left(volume, peer).min(resync.total);
-        let done = resync.total - left;
-        let (since, bits) = resync.marks.oldest();
-        let rate = if resync.is_held() || resync.marks.is_idle(now) {
-            0
-        } else {
-            rate_kib(bits.saturating_sub(left), now.since(since))
-        };
-        let (elapsed, held) = (now.since(resync.started), resync.held(now));
-        SyncStatus {
-            done_percent: if resync.total == 0 { 100.0 } else { done as f64 * 100.0 / resync.total as f64 },
-            total_kib: resync.total * BLOCK_KIB,
-            left_kib: left * BLOCK_KIB,
-            rate_kib_per_s: rate,
-            average_kib_per_s: rate_kib(done, elapsed.saturating_sub(held)),
-            want_kib_per_s: match &resync.side {
-                Side::Target(target) => Some(target.controller.want_kib_per_s()),
-                Side::Source => None,
-            },
-            seconds_left: (left * BLOCK_KIB).checked_div(rate),
-            stalled: !resync.is_held() && now.since(since) > STALLED_AFTER,
-            elapsed_ms: elapsed.as_millis() as u64,
-            paused_ms: held.as_millis() as u64,
-            failed_kib: resync.failed * BLOCK_KIB,
-            same_kib: resync.same * BLOCK_KIB,
+            // A resync whose source has gone Ahead makes no progress, so none is shown.
+            sync: state.verify.status(now).or_else(|| {
+                state.resync.status(now, self.bits_left(volume, peer)).filter(|_| view.conn != ConnectionState::Behind)
+            }),
         }
     }
 }

@@ -6,7 +6,6 @@ use super::why::Explanation;
 use crate::model::state::{ConnectionState, DiskState};
 use crate::model::time::Instant;
 use crate::replica::Resource;
-use crate::replica::connection::link::BeforeResync;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 
 /// The steps before a resync count as stalled after this long without progress.
@@ -39,12 +38,12 @@ impl Resource {
         let (state, at) = (self.view(volume, peer).conn, &self.peers[peer].volumes[volume]);
         let is_starting =
             matches!(state, C::StartingSyncS | C::StartingSyncT | C::WfBitMapS | C::WfBitMapT | C::WfSyncUuid);
-        if !is_starting || now.since(at.resync.exchange_progress) < STALLED_AFTER {
+        if !is_starting || now.since(at.resync.exchange_progress()) < STALLED_AFTER {
             return None;
         }
         let (name, other) = (&self.settings.name, &self.peers[peer].settings.name);
         let (number, on_disk) = (self.volumes[volume].settings.number, self.volumes[volume].in_flight);
-        let cause = if matches!(at.resync.before_handler, BeforeResync::Running(..)) {
+        let cause = if at.resync.running_handler().is_some() {
             "the before-resync handler on this node is still running".to_owned()
         } else if at.split_brain.needs_snapshot && state == C::WfBitMapT {
             "this node is still saving the blocks that the resync will overwrite".to_owned()

@@ -3,6 +3,8 @@
 //! [`PeerSettings`] can name only the algorithms of the public enums. The machine therefore works from [`Digests`], which
 //! is derived from the settings unless the owner supplies it.
 
+use bytes::Bytes;
+
 use crate::model::ids::CommandId;
 use crate::replica::Resource;
 use crate::replica::settings::PeerSettings;
@@ -38,6 +40,14 @@ pub(crate) struct Digests {
 }
 
 impl Digests {
+    /// The `data-integrity-alg` digest for an outgoing payload. Empty if the connection uses none.
+    pub(in crate::replica) fn of_payload(&self, version: u32, payload: &Bytes) -> Bytes {
+        match &self.integrity {
+            Some(integrity) if version >= 87 => integrity.hash.digest(payload),
+            _ => Bytes::new(),
+        }
+    }
+
     pub(crate) fn of(settings: &PeerSettings) -> Self {
         Self {
             authentication: settings.authentication.clone().map(|(algorithm, secret)| (algorithm.into(), secret)),

@@ -26,10 +26,16 @@ impl Resource {
             Connection::Linked(link) => {
                 let of_volume = |volume| {
                     let copying = earlier(
-                        self.resync_deadline(volume, peer),
+                        self.peers[peer].volumes[volume].resync.next_tick(),
                         self.peers[peer].volumes[volume].verify.next_tick(),
                     );
-                    earlier(copying, earlier(self.sparing_deadline(volume, peer), self.ahead_deadline(volume, peer)))
+                    earlier(
+                        copying,
+                        earlier(
+                            self.peers[peer].volumes[volume].receiver.throttle_deadline(),
+                            self.ahead_deadline(volume, peer),
+                        ),
+                    )
                 };
                 let link = [
                     self.handshake_deadline(peer, link),
@@ -107,8 +113,8 @@ impl Resource {
     /// Since when an application write has waited for a resync, verify or repair range that the peer has not finished.
     fn awaited_since(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
         let since = |owner| match owner {
-            Owner::ResyncRead(read) => self.served_since(read, peer),
-            Owner::ResyncPending(first) => self.asked_since(volume, peer, first),
+            Owner::ResyncRead(read) => self.resync.unconfirmed_since(read, peer),
+            Owner::ResyncPending(first) => self.peers[peer].volumes[volume].resync.requested_since(first),
             Owner::Comparison(key) => self.verify.digest_awaited_since(key, peer),
             Owner::Repair(key) => self.verify.run_awaited_since(key, peer),
             Owner::Write(_) | Owner::PeerWrite(_) | Owner::PeerRead(_) | Owner::ResyncWrite(_) => None,
@@ -183,7 +189,6 @@ impl Resource {
             // An unsolicited PingAck does not count.
             link.pings_answered = link.pings.min(link.pings_answered + 1);
         }
-        self.on_ping_ack_for_unheard(peer);
         self.on_ping_ack_for_resync(peer);
         self.on_ping_ack_for_verify(peer);
         self.retry_promotion();

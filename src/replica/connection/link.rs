@@ -2,10 +2,9 @@
 
 use std::collections::{BTreeSet, VecDeque};
 
-use crate::model::ids::{HandlerId, SocketId, VolumeNumber};
+use crate::model::ids::{SocketId, VolumeNumber};
 use crate::model::member::Incarnation;
 use crate::model::time::Instant;
-use crate::replica::admin::handler::Handler;
 use crate::replica::connection::establish::Establish;
 use crate::replica::index::WriteKey;
 use crate::wire::framing::{Features, PacketReader};
@@ -89,14 +88,4 @@ pub(in crate::replica) enum Connection {
     Establishing(Box<Establish>),
     /// Both sockets are up.
     Linked(Box<Link>),
-}
-
-/// The state of the before-resync handler for the next resync.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(in crate::replica) enum BeforeResync {
-    #[default]
-    Unasked,
-    Running(HandlerId, Handler),
-    /// The handler allows the resync, or is not configured.
-    Passed,
 }

@@ -20,7 +20,6 @@ use bytes::Bytes;
 
 use super::Resource;
 use super::action::{Action, Closing, LogLevel};
-use super::receiver::epochs::ReceiveEpochs;
 use super::state::promotion::Promotion;
 use crate::model::ids::{SocketId, VolumeNumber};
 use crate::model::member::Incarnation;
@@ -218,10 +217,7 @@ impl Resource {
         let now = self.out.now;
         let state = &mut self.peers[peer];
         (state.attempts.reason, state.attempts.last_refusal, state.attempts.last_loss) = (None, None, None);
-        state.receiver.epochs = ReceiveEpochs::new();
-        state.receiver.flushes_pending = 0;
-        (state.receiver.received_bytes, state.receiver.serving_bytes) = (0, 0);
-        state.receiver.read_queue.clear();
+        state.receiver.forget_connection();
         state.volumes.iter_mut().for_each(super::peer::PeerVolume::forget_connection);
         state.connection = Connection::Linked(Box::new(Link {
             data: pair.data,
@@ -303,13 +299,13 @@ impl Resource {
     /// The number of waiting peer packets: first writes and barriers, then read requests.
     fn waiting_packets(&self, peer: PeerIndex) -> [u64; 2] {
         let towards = &self.peers[peer];
-        let held: usize = towards.volumes.iter().map(|volume| volume.receiver.throttle.held.len()).sum();
-        [self.receiver.writes.len() + towards.receiver.epochs.barriers(), towards.receiver.read_queue.len() + held]
+        let held: usize = towards.volumes.iter().map(|volume| volume.receiver.throttled_reads()).sum();
+        [self.receiver.write_count() + towards.receiver.epochs().barriers(), towards.receiver.queued_reads() + held]
             .map(|count| count as u64)
     }
 
     fn is_flooded(&self, peer: PeerIndex) -> bool {
-        let is_much = self.peers[peer].receiver.received_bytes > FLOOD_BYTES;
+        let is_much = self.peers[peer].receiver.received_bytes() > FLOOD_BYTES;
         let are_many = self.waiting_packets(peer).iter().any(|count| *count > FLOOD_PACKETS);
         (is_much || are_many) && self.peers[peer].link().is_some()
     }
@@ -329,14 +325,14 @@ impl Resource {
         let writes_max = u64::from(self.peers[peer].settings.buffers_max) * BLOCK_BYTES;
         // Do not throttle while a source's writes wait for the resync UUID: that packet is behind them in the stream,
         // and writes for other volumes may be in a later epoch.
-        let wait_for_name = self.volumes.iter().zip(self.peers[peer].volumes.iter()).any(|(volume, at)| {
-            volume.receiver.write_gate == Some(u64::MAX)
-                && at.resync.uuid.is_none()
-                && !volume.receiver.gated_writes.is_empty()
-        });
+        let wait_for_name = self
+            .volumes
+            .iter()
+            .zip(self.peers[peer].volumes.iter())
+            .any(|(volume, at)| volume.receiver.has_writes_awaiting_uuid() && at.resync.uuid().is_none());
         let [unwritten, wishes] = self.waiting_packets(peer);
         let (received, unwritten) =
-            if wait_for_name { (0, 0) } else { (self.peers[peer].receiver.received_bytes, unwritten) };
+            if wait_for_name { (0, 0) } else { (self.peers[peer].receiver.received_bytes(), unwritten) };
         let loads = [(received, writes_max.max(RECEIVED_BYTES_MIN)), (unwritten, UNWRITTEN_MAX), (wishes, WISHES_MAX)];
         let share = if link.throttled { 2 } else { 1 };
         link.early.is_some() || loads.into_iter().any(|(load, most)| load > most / share) && !self.is_contested(peer)

@@ -6,8 +6,9 @@ use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
-use crate::replica::receiver::read_queue::Wish;
+use crate::replica::receiver::read_queue::QueuedRead;
 use crate::replica::request::Net;
+use crate::replica::resync::EmptyReply;
 use crate::wire::extension::EXTENSION;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, Packet, UuidFlags};
@@ -79,21 +80,23 @@ impl Resource {
             Packet::Trim(trim) => self.on_zeroes(volume, peer, &trim, true),
             Packet::Zeroes(zeroes) => self.on_zeroes(volume, peer, &zeroes, false),
             Packet::WriteSame(pattern) => self.on_write_same(volume, peer, &pattern),
-            Packet::DataRequest(request) => self.on_wish(volume, peer, Wish::Data(request)),
+            Packet::DataRequest(request) => self.on_wish(volume, peer, QueuedRead::Data(request)),
             Packet::DataReply(reply) => self.on_data_reply(volume, peer, reply),
             Packet::ResyncDataRequest(request) => {
-                self.on_wish(volume, peer, Wish::Resync { request, digest: None, thin: false });
+                self.on_wish(volume, peer, QueuedRead::Resync { request, digest: None, thin: false });
             }
             Packet::ThinResyncRequest(request) => {
-                self.on_wish(volume, peer, Wish::Resync { request, digest: None, thin: true });
+                self.on_wish(volume, peer, QueuedRead::Resync { request, digest: None, thin: true });
             }
             Packet::ChecksumResyncRequest { request, digest } => {
-                self.on_wish(volume, peer, Wish::Resync { request, digest: Some(digest), thin: false });
+                self.on_wish(volume, peer, QueuedRead::Resync { request, digest: Some(digest), thin: false });
             }
-            Packet::OnlineVerifyRequest(request) => self.on_wish(volume, peer, Wish::Digest(request)),
+            Packet::OnlineVerifyRequest(request) => self.on_wish(volume, peer, QueuedRead::Verify(request)),
             Packet::OnlineVerifyReply { request, digest } => self.on_verify_reply(volume, peer, request, digest),
             Packet::ResyncDataReply(reply) => self.on_resync_data(volume, peer, reply),
-            Packet::ResyncDeallocated { sector, bytes } => self.on_resync_deallocated(volume, peer, sector.0, bytes),
+            Packet::ResyncDeallocated { sector, bytes } => {
+                self.on_resync_reply(volume, peer, EmptyReply::Deallocated, sector, bytes)
+            }
             Packet::OutOfSync { sector, bytes } => self.on_out_of_sync(volume, peer, sector, bytes),
             Packet::Bitmap(_) | Packet::CompressedBitmap(_) => self.on_bitmap(volume, peer, &packet),
             Packet::SyncParam(parameters) => self.on_sync_parameters(volume, peer, &parameters),
@@ -152,10 +155,14 @@ impl Resource {
                 self.on_verify_refused(volume, peer, ack.sector, ack.bytes);
             }
             Packet::NegResyncDataReply(ack) => {
-                self.on_resync_refused(volume, peer, ack.sector.0, ack.bytes, false);
+                self.on_resync_reply(volume, peer, EmptyReply::Failed, ack.sector, ack.bytes);
             }
-            Packet::ResyncCancel(ack) => self.on_resync_refused(volume, peer, ack.sector.0, ack.bytes, true),
-            Packet::ResyncIsInSync(ack) => self.on_resync_in_sync(volume, peer, ack.sector.0, ack.bytes),
+            Packet::ResyncCancel(ack) => {
+                self.on_resync_reply(volume, peer, EmptyReply::Cancelled, ack.sector, ack.bytes)
+            }
+            Packet::ResyncIsInSync(ack) => {
+                self.on_resync_reply(volume, peer, EmptyReply::InSync, ack.sector, ack.bytes)
+            }
             Packet::OnlineVerifyResult(ack) => self.on_verify_result(volume, peer, &ack),
             Packet::StateChangeReply(code) => self.on_change_reply(peer, code),
             other => {

@@ -106,6 +106,19 @@ impl Sender<'_> {
         }
     }
 
+    /// Stops or resumes reading the data stream, as `send` does after each packet.
+    #[inline]
+    pub(in crate::replica) fn apply_throttle(&mut self, out: &mut Output) {
+        if let Some(link) = &mut self.link {
+            link.set_throttled(out, self.must_throttle);
+        }
+    }
+
+    /// Bytes queued on the data stream that the socket has not accepted yet.
+    pub(in crate::replica) fn backlog(&self) -> u64 {
+        self.link.as_ref().map_or(0, |link| link.data_queued - link.data_sent)
+    }
+
     /// Queues a packet that only shimai nodes understand.
     pub(in crate::replica) fn send_extension(&mut self, out: &mut Output, message: &Extension) {
         if let Some(link) = &mut self.link {

@@ -106,9 +106,7 @@ impl Resource {
         for peer in self.peers.indices() {
             let state = &mut self.peers[peer].volumes[volume];
             state.connection.peer_resync_settings = None;
-            if let Some(target) = state.resync.running.as_mut().and_then(crate::replica::resync::Resync::target) {
-                target.controller.adopt(own);
-            }
+            state.resync.set_rate(own);
             state.verify.set_rate(own);
             if self.view(volume, peer).conn >= ConnectionState::Connected {
                 let parameters = Packet::SyncParam(self.own_sync_parameters(volume, peer));
@@ -123,9 +121,7 @@ impl Resource {
         }
         let state = &mut self.peers[peer].volumes[volume];
         state.connection.peer_resync_settings = Some(told);
-        if let Some(target) = state.resync.running.as_mut().and_then(crate::replica::resync::Resync::target) {
-            target.controller.adopt(told);
-        }
+        state.resync.set_rate(told);
         state.verify.set_rate(told);
         let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
         let pace = format!(

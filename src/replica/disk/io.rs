@@ -28,6 +28,8 @@ use crate::model::units::{BLOCK_SECTORS, SectorRange};
 use crate::replica::action::{Action, Area, DiskOperation};
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
 use crate::replica::output::Output;
+use crate::replica::receiver::PeerReadKey;
+use crate::replica::resync::{SourceReadKey, TargetWriteKey};
 use crate::replica::settings::VolumeSettings;
 use crate::replica::split_brain::snapshot::Snapshots;
 use crate::replica::state::disk_record::RecordState;
@@ -53,9 +55,9 @@ pub(in crate::replica) enum Pending {
     EpochFlush(VolumeIndex, PeerIndex),
     /// The flush of a local write that supersedes a peer write, before Superseded is sent.
     ContestFlush(PeerWriteKey),
-    PeerRead(usize),
-    SourceRead(usize),
-    TargetWrite(usize),
+    PeerRead(PeerReadKey),
+    SourceRead(SourceReadKey),
+    TargetWrite(TargetWriteKey),
     /// The local read for a checksum-based resync request: volume, resync number, first sector.
     TargetChecksum(VolumeIndex, u64, u64),
     /// Flush before resync writes are acknowledged: volume, peer, the resync's number.

@@ -56,8 +56,7 @@ impl Resource {
             // A write that is already on this disk may be refused by another Primary and resent later.
             let own = self.requests.writes.iter().map(|(_, write)| write);
             let own = own.filter(|it| it.volume == volume && (it.local == Local::Running || !it.completed));
-            let received = self.receiver.writes.iter().filter(|(_, it)| it.volume == volume);
-            own.map(|it| it.range).chain(received.map(|(_, it)| it.range)).collect()
+            own.map(|it| it.range).chain(self.receiver.write_ranges(volume)).collect()
         };
         let (state, peers) = (&mut self.volumes[volume], &mut self.peers);
         let mut context = Context {

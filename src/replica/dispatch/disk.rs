@@ -40,7 +40,7 @@ impl Resource {
                 confirms_shrink: self.has_feature(peer, Features::LAST_DISK),
                 resolves_conflicts: state.link().is_some_and(|link| link.resolve),
                 is_in_handshake: self.is_shaking_hands(peer),
-                is_exchanging_bitmap: state.volumes[volume].resync.exchange.is_some(),
+                is_exchanging_bitmap: state.volumes[volume].resync.is_exchanging_bitmaps(),
                 only_secondary_is_in_sync: self.is_secondary_counted_alone(peer),
                 capacity: sizes.map_or(0, |sizes| sizes.d_size),
                 size_limit: sizes.map_or(0, |sizes| sizes.u_size),
@@ -120,7 +120,7 @@ impl Resource {
                 self.with_backing(volume, Backing::finish_resize);
             }
             Outcome::AwaitResyncOfAddedSpace(peer) => {
-                self.peers[peer].volumes[volume].resync.sync_added = true;
+                self.peers[peer].volumes[volume].resync.set_due_after_grow(true);
                 self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
             }
             Outcome::Disconnect(peer, conn, reason) => self.lose_connection(peer, conn, &reason),
@@ -312,7 +312,7 @@ impl Resource {
         }
         // A full resync may have begun meanwhile, which includes the added space.
         if let Some(peer) = resync_target.filter(|peer| self.view(volume, *peer).conn == ConnectionState::Connected) {
-            self.peers[peer].volumes[volume].resync.sync_added = true;
+            self.peers[peer].volumes[volume].resync.set_due_after_grow(true);
             self.begin_source(volume, peer);
         }
         self.with_backing(volume, Backing::reply_with_size);
@@ -329,7 +329,10 @@ impl Resource {
 
     /// True if a volume waits for the peer to start the resync of added space.
     pub(in crate::replica) fn waits_for_added(&self, peer: PeerIndex) -> bool {
-        self.peers[peer].volumes.iter().any(|at| at.resync.sync_added && at.conn == ConnectionState::WfSyncUuid)
+        self.peers[peer]
+            .volumes
+            .iter()
+            .any(|at| at.resync.is_due_after_grow() && at.conn == ConnectionState::WfSyncUuid)
     }
 
     /// Reconnects after a promotion if a volume waits for the resync of added space. A peer that sees the new role
@@ -342,7 +345,8 @@ impl Resource {
 
     /// True if a resync of added space is about to start, although the state is still Connected.
     pub(in crate::replica) fn is_to_sync_added(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.peers[peer].volumes[volume].resync.sync_added || self.volumes[volume].backing.will_resync_added_space(peer)
+        self.peers[peer].volumes[volume].resync.is_due_after_grow()
+            || self.volumes[volume].backing.will_resync_added_space(peer)
     }
 
     /// See [`Backing::is_beyond_durable_end`].

@@ -26,5 +26,7 @@
 
 mod checkpoints;
 mod disk;
+mod receiver;
+mod resync;
 mod services;
 mod verify;

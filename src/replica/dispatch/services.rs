@@ -11,10 +11,10 @@ use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::range_locks::RangeLocks;
 use crate::replica::request::conflicts::Held;
-use crate::replica::volume::Owner;
+use crate::wire::auth::Hash;
 use crate::wire::extension::Extension;
 use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, BlockId, Packet};
+use crate::wire::packet::Packet;
 
 impl Resource {
     /// Queues a packet for a volume on the given stream.
@@ -38,19 +38,19 @@ impl Resource {
         }
     }
 
+    /// True if the payload matches the sender's data integrity digest, or has none.
+    pub(in crate::replica) fn digest_is_right(&self, peer: PeerIndex, digest: &Bytes, payload: &Bytes) -> bool {
+        if digest.is_empty() {
+            return true;
+        }
+        let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol.as_ref());
+        let algorithm = theirs.and_then(|protocol| Hash::from_name(&protocol.integrity_alg));
+        algorithm.is_none_or(|algorithm| algorithm.digest(payload) == *digest)
+    }
+
     /// Sends a ping and returns its number, for [`Self::is_answered`]. Returns 0 without a link.
     pub(in crate::replica) fn numbered_ping(&mut self, peer: PeerIndex) -> u64 {
         self.peers[peer].link_mut().map_or(0, |link| link.numbered_ping(&mut self.out))
-    }
-
-    pub(in crate::replica) fn block_ack(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        range: SectorRange,
-        block_id: BlockId,
-    ) -> BlockAck {
-        self.peers[peer].volumes[volume].connection.block_ack(range, block_id)
     }
 
     #[inline]
@@ -60,11 +60,6 @@ impl Resource {
 
     pub(in crate::replica) fn release_interval(&mut self, volume: VolumeIndex, held: Held) {
         self.range_locks(volume).release(held);
-    }
-
-    /// True if the owner has been granted its range and waits in `ready`.
-    pub(in crate::replica) fn is_ready_to_run(&mut self, volume: VolumeIndex, owner: Owner) -> bool {
-        self.range_locks(volume).is_ready(owner)
     }
 
     #[inline]
@@ -177,10 +172,10 @@ impl Resource {
             Pending::UndoRead(read, _) => self.split_brain.undo_reads[*read].volume,
             Pending::LocalWrite(write) => self.requests.writes[*write].volume,
             Pending::LocalRead(key) => self.read_volume(*key),
-            Pending::PeerWrite(write) | Pending::ContestFlush(write) => self.peer_write_volume(*write),
-            Pending::PeerRead(read) => self.peer_read_volume(*read),
-            Pending::SourceRead(read) => self.source_read_volume(*read),
-            Pending::TargetWrite(write) => self.target_write_volume(*write),
+            Pending::PeerWrite(write) | Pending::ContestFlush(write) => self.receiver.write(*write).header().volume,
+            Pending::PeerRead(read) => self.receiver.read_owner(*read).0,
+            Pending::SourceRead(read) => self.resync.source_read_owner(*read).0,
+            Pending::TargetWrite(write) => self.resync.target_write_owner(*write).0,
             Pending::Comparison(key) => self.verify.comparison_volume(*key),
             Pending::Repair(key) => self.verify.run_volume(*key),
         }

@@ -33,7 +33,7 @@ struct Epoch {
 pub(in crate::replica) enum Step {
     /// Begin this write.
     Start(PeerWriteKey),
-    /// Flush every disk of the resource, then call [`ReceiveEpochs::flushed`].
+    /// Flush every disk of the resource, then report the flushes to `PeerReceiver`.
     Flush,
     /// Send a BarrierAck with this barrier and write count.
     Acknowledge(BarrierId, u32),
@@ -50,17 +50,17 @@ pub(in crate::replica) struct ReceiveEpochs {
 }
 
 impl ReceiveEpochs {
-    pub(in crate::replica) fn new() -> Self {
+    pub(super) fn new() -> Self {
         Self { epochs: VecDeque::from([Epoch::default()]), front: 0, withholds_acks: false }
     }
 
     /// Stops or resumes acknowledging epochs.
-    pub(in crate::replica) fn withhold_acks(&mut self, withholds: bool) {
+    pub(super) fn withhold_acks(&mut self, withholds: bool) {
         self.withholds_acks = withholds;
     }
 
     /// A write has arrived. Returns the epoch it belongs to and whether it may begin now.
-    pub(in crate::replica) fn add(&mut self, write: PeerWriteKey) -> (u64, bool) {
+    pub(super) fn add(&mut self, write: PeerWriteKey) -> (u64, bool) {
         let now = self.epochs.len() == 1;
         let number = self.front + self.epochs.len() as u64 - 1;
         let epoch = self.epochs.back_mut().expect("one epoch is always open");
@@ -72,14 +72,14 @@ impl ReceiveEpochs {
     }
 
     /// A barrier has arrived: the open epoch is complete.
-    pub(in crate::replica) fn barrier(&mut self, barrier: BarrierId, steps: &mut Vec<Step>) {
+    pub(super) fn barrier(&mut self, barrier: BarrierId, steps: &mut Vec<Step>) {
         self.epochs.back_mut().expect("one epoch is always open").barrier = Some(barrier);
         self.epochs.push_back(Epoch::default());
         self.advance(steps);
     }
 
     /// Records that a write of epoch `number` has completed or failed.
-    pub(in crate::replica) fn ended(&mut self, number: u64, steps: &mut Vec<Step>) {
+    pub(super) fn ended(&mut self, number: u64, steps: &mut Vec<Step>) {
         let epoch = &mut self.epochs[(number - self.front) as usize];
         epoch.done += 1;
         assert!(epoch.done <= epoch.writes, "a write ends once");
@@ -87,12 +87,12 @@ impl ReceiveEpochs {
     }
 
     /// Prevents a received write from being started. It still counts as outstanding in its epoch.
-    pub(in crate::replica) fn will_not_start(&mut self, number: u64, write: PeerWriteKey) {
+    pub(super) fn will_not_start(&mut self, number: u64, write: PeerWriteKey) {
         self.epochs[(number - self.front) as usize].waiting.retain(|other| *other != write);
     }
 
     /// Removes a write that never started from its epoch's count, because the sender has withdrawn it.
-    pub(in crate::replica) fn withdraw(&mut self, number: u64, steps: &mut Vec<Step>) {
+    pub(super) fn withdraw(&mut self, number: u64, steps: &mut Vec<Step>) {
         let epoch = &mut self.epochs[(number - self.front) as usize];
         epoch.writes -= 1;
         assert!(epoch.done <= epoch.writes, "one that has ended is not taken back");
@@ -100,7 +100,7 @@ impl ReceiveEpochs {
     }
 
     /// Acknowledges the front epoch after the requested flush, and starts the next epoch's writes.
-    pub(in crate::replica) fn flushed(&mut self, steps: &mut Vec<Step>) {
+    pub(super) fn flushed(&mut self, steps: &mut Vec<Step>) {
         let epoch = self.epochs.pop_front().expect("the flushed epoch is there");
         assert!(epoch.flushing && epoch.done == epoch.writes, "only a complete epoch is flushed");
         self.front += 1;
@@ -113,7 +113,7 @@ impl ReceiveEpochs {
     }
 
     /// Closes the open epoch when the stream ends, so that the waiting writes still run in order.
-    pub(in crate::replica) fn end_of_stream(&mut self, steps: &mut Vec<Step>) {
+    pub(super) fn end_of_stream(&mut self, steps: &mut Vec<Step>) {
         if self.epochs.back().is_some_and(|epoch| epoch.writes > 0) {
             // The acknowledgement is never read; this barrier only closes the epoch.
             self.barrier(BarrierId([0; 4]), steps);

@@ -5,13 +5,13 @@
 
 use bytes::Bytes;
 
-use crate::model::state::{ConnectionState, DiskState};
+use super::PeerReadKey;
+use super::context::Context;
+use super::state::ReceiverState;
+use crate::model::ids::SocketId;
+use crate::model::state::DiskState;
 use crate::model::units::SectorRange;
-use crate::replica::Resource;
-use crate::replica::action::{Area, DiskOperation};
-use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
-use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::conflicts::{Held, Kind};
 use crate::replica::volume::Owner;
@@ -20,100 +20,72 @@ use crate::wire::packet::{BlockId, BlockRequest, Packet, REQUEST_BYTES_MAX, Read
 
 /// A read for the peer, from its arrival until the local disk completes it.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct PeerRead {
+pub(super) struct PeerRead {
     volume: VolumeIndex,
     peer: PeerIndex,
     range: SectorRange,
     block_id: BlockId,
     /// The data socket of the connection that the read came from.
-    socket: crate::model::ids::SocketId,
-    held: Option<Held>,
+    socket: SocketId,
+    held: Held,
 }
 
-impl Resource {
-    pub(in crate::replica) fn on_data_request(&mut self, volume: VolumeIndex, peer: PeerIndex, request: BlockRequest) {
+impl ReceiverState {
+    /// The volume and the peer of a read.
+    pub(in crate::replica) fn read_owner(&self, key: PeerReadKey) -> (VolumeIndex, PeerIndex) {
+        (self.reads[key].volume, self.reads[key].peer)
+    }
+
+    /// The number of a volume's reads in progress that came from the connection with this data socket.
+    pub(in crate::replica) fn read_count(&self, volume: VolumeIndex, peer: PeerIndex, socket: Option<SocketId>) -> u64 {
+        let is_counted = |read: &PeerRead| (read.volume, read.peer, Some(read.socket)) == (volume, peer, socket);
+        self.reads.iter().filter(|(_, read)| is_counted(read)).count() as u64
+    }
+
+    /// Handles P_DATA_REQUEST. The error is the reason for dropping the connection.
+    pub(in crate::replica) fn on_read_request(
+        &mut self,
+        context: &mut Context<'_>,
+        request: BlockRequest,
+    ) -> Result<(), String> {
         let range = SectorRange::from_bytes(request.sector, u64::from(request.bytes));
-        let device = self.volumes[volume].device_sectors;
-        if range.sectors == 0 || range.end().0 > device || request.bytes > REQUEST_BYTES_MAX {
-            let reason = format!("a read request for {range}, beyond the device or above 1 MiB");
-            return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+        if range.sectors == 0 || range.end().0 > context.disk.sectors || request.bytes > REQUEST_BYTES_MAX {
+            return Err(format!("a read request for {range}, beyond the device or above 1 MiB"));
         }
-        let Some(socket) = self.peers[peer].link().map(|link| link.data) else { return };
-        let read = PeerRead { volume, peer, range, block_id: request.block_id, socket, held: None };
-        let key = self.receiver.reads.insert(read);
-        self.peers[peer].receiver.serving_bytes += range.bytes();
-        let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::PeerRead, Owner::PeerRead(key));
-        self.receiver.reads[key].held = Some(held);
-        if now {
-            self.start_peer_read(key);
+        let Some(socket) = context.socket else { return Ok(()) };
+        context.of_peer.begin_serving(range.bytes());
+        let (held, is_granted) = context.locks.hold(range, Kind::PeerRead, Owner::PeerRead(self.reads.vacant_key()));
+        let (volume, peer) = (context.disk.volume, context.peer);
+        let key = self.reads.insert(PeerRead { volume, peer, range, block_id: request.block_id, socket, held });
+        if is_granted {
+            self.start_read(context, key);
         }
+        Ok(())
     }
 
-    /// The number of the peer's non-resync reads on this connection that are queued or running.
-    pub(in crate::replica) fn peer_reads(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        let is_counted = |read: &PeerRead| (read.volume, read.peer) == (volume, peer) && self.is_awaited(*read);
-        let wishes =
-            self.peers[peer].receiver.read_queue.iter().filter(|(of, wish)| *of == volume && !wish.is_for_resync());
-        (self.receiver.reads.iter().filter(|(_, read)| is_counted(read)).count() + wishes.count()) as u64
-    }
-
-    /// Starts a peer read once its range is free, unless its connection has ended.
-    pub(in crate::replica) fn start_peer_read(&mut self, key: usize) {
-        let read = self.receiver.reads[key];
-        let (volume, range) = (read.volume, read.range);
-        if !self.is_awaited(read) {
-            self.forget_peer_read(key);
-        } else if self.volumes[volume].disk_state != DiskState::UpToDate {
-            self.forget_peer_read(key);
-            self.refuse_peer_read(read);
+    /// Starts a read once its range is free, unless its connection has ended.
+    pub(in crate::replica) fn start_read(&mut self, context: &mut Context<'_>, key: PeerReadKey) {
+        let read = self.reads[key];
+        if context.socket == Some(read.socket) && context.disk.state == DiskState::UpToDate {
+            context.disk.read(context.out, Pending::PeerRead(key), read.range);
         } else {
-            self.volumes[volume].counters.sectors_read += range.sectors;
-            let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
-            self.disk_operation(volume, Pending::PeerRead(key), operation);
+            self.finish_read(context, key, None);
         }
     }
 
-    pub(in crate::replica) fn peer_read_volume(&self, key: usize) -> VolumeIndex {
-        self.receiver.reads[key].volume
-    }
-
-    fn is_awaited(&self, read: PeerRead) -> bool {
-        self.peers[read.peer].link().is_some_and(|link| link.data == read.socket)
-    }
-
-    fn forget_peer_read(&mut self, key: usize) {
-        let read = self.receiver.reads.remove(key);
-        if self.is_awaited(read) {
-            self.peers[read.peer].receiver.count_served(read.range.bytes());
+    /// Removes a read and replies with its data, or refuses it if there is none. After its connection has ended, there is
+    /// no reply.
+    pub(in crate::replica) fn finish_read(&mut self, context: &mut Context<'_>, key: PeerReadKey, data: Option<Bytes>) {
+        let PeerRead { range, block_id, socket, held, .. } = self.reads.remove(key);
+        context.locks.release(held);
+        if context.socket != Some(socket) {
+            return;
         }
-        if let Some(held) = read.held {
-            self.release_interval(read.volume, held);
-        }
-    }
-
-    fn refuse_peer_read(&mut self, read: PeerRead) {
-        let ack = self.block_ack(read.volume, read.peer, read.range, read.block_id);
-        self.send(read.peer, Stream::Meta, read.volume, &Packet::NegDataReply(ack));
-    }
-
-    pub(in crate::replica) fn on_peer_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
-        let read = self.receiver.reads[key];
-        self.forget_peer_read(key);
-        let (volume, peer, alive) = (read.volume, read.peer, self.is_awaited(read));
-        match result {
-            Ok(payload) if alive => {
-                let digest = self.digest_for(peer, &payload);
-                self.peers[peer].volumes[volume].counters.sectors_sent += read.range.sectors;
-                let reply = ReadReply { sector: read.range.start, block_id: read.block_id, digest, payload };
-                self.send(peer, Stream::Data, volume, &Packet::DataReply(reply));
-            }
-            Ok(_) => {}
-            Err(error) => {
-                if alive {
-                    self.refuse_peer_read(read);
-                }
-                self.on_data_error(volume, &error, Attempt::Read);
-            }
-        }
+        context.of_peer.count_served(range.bytes());
+        let Some(payload) = data else { return context.send_ack(Packet::NegDataReply, range, block_id) };
+        context.counters.sectors_sent += range.sectors;
+        let digest = context.digests.of_payload(context.version, &payload);
+        let reply = ReadReply { sector: range.start, block_id, digest, payload };
+        context.sender.send(context.out, Stream::Data, &Packet::DataReply(reply));
     }
 }

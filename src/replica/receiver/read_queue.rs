@@ -11,11 +11,15 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use super::state::{PeerReceiver, PeerVolumeReceiver};
 use crate::model::state::{ConnectionState, Role};
 use crate::model::time::Instant;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::index::VolumeIndex;
+use crate::replica::peer::PeerCounters;
 use crate::replica::resync::rate::TICK;
+use crate::replica::resync::state::PeerVolumeResync;
+use crate::replica::settings::ResyncSettings;
+use crate::replica::state::View;
 use crate::wire::packet::BlockRequest;
 
 /// The limit on bytes that are being read for a peer, or wait to be sent or confirmed.
@@ -23,7 +27,7 @@ pub(in crate::replica) const SERVING_BYTES_MAX: u64 = 128 << 20;
 
 /// A queued peer read that has not started.
 #[derive(Debug)]
-pub(in crate::replica) enum Wish {
+pub(in crate::replica) enum QueuedRead {
     /// A read for the peer's applications.
     Data(BlockRequest),
     /// A resync request.
@@ -35,105 +39,134 @@ pub(in crate::replica) enum Wish {
         thin: bool,
     },
     /// A verify request, which needs only the digest.
-    Digest(BlockRequest),
+    Verify(BlockRequest),
 }
 
-impl Wish {
-    pub(in crate::replica) fn is_for_resync(&self) -> bool {
+impl QueuedRead {
+    fn is_for_resync(&self) -> bool {
         matches!(self, Self::Resync { .. })
     }
 
-    pub(in crate::replica) fn is_for_verify(&self) -> bool {
-        matches!(self, Self::Digest(_))
+    fn is_for_verify(&self) -> bool {
+        matches!(self, Self::Verify(_))
     }
 }
 
 /// The source-side throttle that makes a resync yield to applications.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct Sparing {
+pub(super) struct ResyncThrottle {
     /// When the need to throttle was last checked, and the result.
-    looked: Option<(Instant, bool)>,
+    last_check: Option<(Instant, bool)>,
     /// The resync requests that the throttle holds back.
-    pub(in crate::replica) held: VecDeque<Wish>,
+    held: VecDeque<QueuedRead>,
 }
 
-impl Resource {
-    pub(in crate::replica) fn on_wish(&mut self, volume: VolumeIndex, peer: PeerIndex, wish: Wish) {
-        self.peers[peer].receiver.read_queue.push_back((volume, wish));
-        self.grant_wishes(peer);
-        self.regulate(peer);
-    }
+/// What the resync throttle needs to check whether applications keep the disk busy.
+#[derive(Debug)]
+pub(in crate::replica) struct ThrottleContext<'a> {
+    pub(in crate::replica) now: Instant,
+    pub(in crate::replica) view: View,
+    /// The number of blocks out of sync.
+    pub(in crate::replica) left: u64,
+    pub(in crate::replica) settings: &'a ResyncSettings,
+    pub(in crate::replica) resync: &'a PeerVolumeResync,
+    pub(in crate::replica) counters: &'a mut PeerCounters,
+}
 
-    /// Starts queued peer reads as far as the memory limit and the resync throttle allow.
-    pub(in crate::replica) fn grant_wishes(&mut self, peer: PeerIndex) {
-        for volume in self.volumes.indices() {
-            while !self.peers[peer].volumes[volume].receiver.throttle.held.is_empty()
-                && self.may_serve(peer)
-                && !self.spares_applications(volume, peer)
-                && let Some(wish) = self.peers[peer].volumes[volume].receiver.throttle.held.pop_front()
-            {
-                self.grant(volume, peer, wish);
-            }
-        }
-        while !self.peers[peer].receiver.read_queue.is_empty()
-            && self.may_serve(peer)
-            && let Some((volume, wish)) = self.peers[peer].receiver.read_queue.pop_front()
-        {
-            let is_behind = !self.peers[peer].volumes[volume].receiver.throttle.held.is_empty();
-            if wish.is_for_resync() && (is_behind || self.spares_applications(volume, peer)) {
-                self.peers[peer].volumes[volume].receiver.throttle.held.push_back(wish);
-            } else {
-                self.grant(volume, peer, wish);
-            }
-        }
-    }
-
-    fn grant(&mut self, volume: VolumeIndex, peer: PeerIndex, wish: Wish) {
-        match wish {
-            Wish::Data(request) => self.on_data_request(volume, peer, request),
-            Wish::Digest(request) => self.on_verify_request(volume, peer, request),
-            Wish::Resync { request, digest, thin } => self.on_resync_request(volume, peer, request, digest, thin),
-        }
-    }
-
+impl ResyncThrottle {
     /// True if the next resync request must wait for applications. The need is checked once per tick, and one request
     /// then passes.
-    fn spares_applications(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let now = self.out.now;
-        if let Some((at, is_needed)) = self.peers[peer].volumes[volume].receiver.throttle.looked
+    fn must_wait(&mut self, context: &mut ThrottleContext<'_>) -> bool {
+        let ThrottleContext { now, view, left, settings, resync, .. } = *context;
+        if let Some((at, is_needed)) = self.last_check
             && now < at + TICK
         {
             return is_needed;
         }
-        let view = self.view(volume, peer);
         // Do not throttle a Primary target: its writes to a requested range wait for the reply.
         let is_source = view.conn == ConnectionState::SyncSource && view.peer != Role::Primary;
-        let is_needed = is_source && self.is_busy_with_applications(volume, peer);
-        self.peers[peer].volumes[volume].receiver.throttle.looked = Some((now, is_needed));
+        let is_needed = is_source && resync.must_yield_to_applications(settings, context.counters, now, left);
+        self.last_check = Some((now, is_needed));
         false
+    }
+}
+
+impl PeerVolumeReceiver {
+    /// The number of resync requests that the throttle holds back.
+    #[inline]
+    pub(in crate::replica) fn throttled_reads(&self) -> usize {
+        self.throttle.held.len()
     }
 
     /// When the next held resync request may start.
-    pub(in crate::replica) fn sparing_deadline(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
-        let Sparing { looked, held } = &self.peers[peer].volumes[volume].receiver.throttle;
-        looked.filter(|_| !held.is_empty()).map(|(at, _)| at + TICK)
+    pub(in crate::replica) fn throttle_deadline(&self) -> Option<Instant> {
+        let ResyncThrottle { last_check, held } = &self.throttle;
+        last_check.filter(|_| !held.is_empty()).map(|(at, _)| at + TICK)
     }
 
-    /// The number of resync requests that are queued or held.
-    pub(in crate::replica) fn resync_wishes(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
-        let queued =
-            self.peers[peer].receiver.read_queue.iter().filter(|(of, wish)| *of == volume && wish.is_for_resync());
-        (queued.count() + self.peers[peer].volumes[volume].receiver.throttle.held.len()) as u64
+    /// Removes the oldest held resync request, if the throttle lets it start.
+    pub(in crate::replica) fn release_throttled(&mut self, context: &mut ThrottleContext<'_>) -> Option<QueuedRead> {
+        if self.throttle.must_wait(context) { None } else { self.throttle.held.pop_front() }
     }
 
-    /// Drops a volume's queued resync requests after the resync, the connection or the disk has ended.
-    pub(in crate::replica) fn forget_resync_wishes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.peers[peer].receiver.read_queue.retain(|(of, wish)| *of != volume || !wish.is_for_resync());
-        self.peers[peer].volumes[volume].receiver.throttle = Sparing::default();
+    /// Returns a read that may start now. A resync request that may not is held back.
+    pub(in crate::replica) fn pass_throttle(
+        &mut self,
+        context: &mut ThrottleContext<'_>,
+        read: QueuedRead,
+    ) -> Option<QueuedRead> {
+        if read.is_for_resync() && (!self.throttle.held.is_empty() || self.throttle.must_wait(context)) {
+            self.throttle.held.push_back(read);
+            return None;
+        }
+        Some(read)
+    }
+}
+
+impl PeerReceiver {
+    pub(in crate::replica) fn queue_read(&mut self, volume: VolumeIndex, read: QueuedRead) {
+        self.read_queue.push_back((volume, read));
     }
 
-    fn may_serve(&self, peer: PeerIndex) -> bool {
-        let peer = &self.peers[peer];
-        peer.link().is_some_and(|link| peer.receiver.serving_bytes + link.reply_bytes < SERVING_BYTES_MAX)
+    /// Removes the oldest queued read.
+    pub(in crate::replica) fn pop_read(&mut self) -> Option<(VolumeIndex, QueuedRead)> {
+        self.read_queue.pop_front()
+    }
+
+    /// The number of queued reads of all volumes.
+    #[inline]
+    pub(in crate::replica) fn queued_reads(&self) -> usize {
+        self.read_queue.len()
+    }
+
+    /// The number of one volume's queued reads.
+    pub(in crate::replica) fn queued_reads_on(&self, volume: VolumeIndex) -> usize {
+        self.read_queue.iter().filter(|(of, _)| *of == volume).count()
+    }
+
+    /// True if the memory limit allows another read, while replies of `reply_bytes` wait for the socket.
+    pub(in crate::replica) fn may_serve(&self, reply_bytes: u64) -> bool {
+        self.serving_bytes + reply_bytes < SERVING_BYTES_MAX
+    }
+
+    /// Adds a read that starts to `serving_bytes`.
+    pub(in crate::replica) fn begin_serving(&mut self, bytes: u64) {
+        self.serving_bytes += bytes;
+    }
+
+    /// Subtracts a finished read from `serving_bytes`.
+    pub(in crate::replica) fn count_served(&mut self, bytes: u64) {
+        self.serving_bytes = self.serving_bytes.saturating_sub(bytes);
+    }
+
+    /// Drops a volume's queued verify requests.
+    pub(in crate::replica) fn drop_verify_requests(&mut self, volume: VolumeIndex) {
+        self.read_queue.retain(|(of, read)| *of != volume || !read.is_for_verify());
+    }
+
+    /// Drops a volume's queued and held resync requests after the resync, the connection or the disk has ended.
+    pub(in crate::replica) fn drop_resync_requests(&mut self, volume: VolumeIndex, of_volume: &mut PeerVolumeReceiver) {
+        self.read_queue.retain(|(of, read)| *of != volume || !read.is_for_resync());
+        of_volume.throttle = ResyncThrottle::default();
     }
 }

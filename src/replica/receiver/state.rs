@@ -1,44 +1,56 @@
-//! The state of the receiving side, as the resource, its volumes and its peers hold it.
+//! The state of the receiving side, and the questions that other code may ask about it.
 
 use std::collections::VecDeque;
 
-use slab::Slab;
-
-use crate::model::units::Sector;
+use super::PeerReadKey;
+use super::epochs::{ReceiveEpochs, Step};
+use super::peer_read::PeerRead;
+use super::peer_write::PeerWrite;
+use super::read_queue::{QueuedRead, ResyncThrottle};
+use super::write_gate::WriteGate;
+use crate::model::units::{Sector, SectorRange};
 use crate::replica::index::{KeyedSlab, PeerWriteKey, VolumeIndex};
-use crate::replica::receiver::epochs::ReceiveEpochs;
-use crate::replica::receiver::read_queue::{Sparing, Wish};
+use crate::replica::settings::PeerSettings;
+use crate::wire::packet::{AfterSplitBrain, BarrierId};
 
 /// The peers' writes and reads in progress.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct ReceiverState {
-    pub(in crate::replica) writes: KeyedSlab<PeerWriteKey, crate::replica::receiver::peer_write::PeerWrite>,
-    pub(in crate::replica) reads: Slab<crate::replica::receiver::peer_read::PeerRead>,
+    pub(super) writes: KeyedSlab<PeerWriteKey, PeerWrite>,
+    pub(super) reads: KeyedSlab<PeerReadKey, PeerRead>,
 }
 
 /// Whether one volume accepts peer writes.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct VolumeReceiver {
-    /// The superblock version that must be durable before peer writes start, so that a resync target is Inconsistent
-    /// first.
-    pub(in crate::replica) write_gate: Option<u64>,
-    pub(in crate::replica) gated_writes: Vec<PeerWriteKey>,
+    pub(super) gate: WriteGate,
+    pub(super) gated_writes: Vec<PeerWriteKey>,
+    pub(super) has_refused_writes: bool,
+}
+
+impl VolumeReceiver {
     /// True if a peer write was refused because no local disk could accept it, and no disk has been compared since.
-    pub(in crate::replica) has_refused_writes: bool,
+    pub(in crate::replica) fn has_refused_writes(&self) -> bool {
+        self.has_refused_writes
+    }
+
+    /// Records that a handshake has compared the disk, which accounts for the refused writes.
+    pub(in crate::replica) fn on_disk_compared(&mut self) {
+        self.has_refused_writes = false;
+    }
 }
 
 /// The work received from one peer.
 #[derive(Debug)]
 pub(in crate::replica) struct PeerReceiver {
-    pub(in crate::replica) epochs: ReceiveEpochs,
-    /// Bytes of peer writes received and not yet written to disk.
-    pub(in crate::replica) received_bytes: u64,
+    pub(super) epochs: ReceiveEpochs,
+    pub(super) received_bytes: u64,
     /// The peer's queued reads that have not started, each with its volume.
-    pub(in crate::replica) read_queue: VecDeque<(VolumeIndex, Wish)>,
+    pub(super) read_queue: VecDeque<(VolumeIndex, QueuedRead)>,
     /// Bytes being read for the peer. Resync reads count until they are confirmed, others until the reply is sent.
-    pub(in crate::replica) serving_bytes: u64,
+    pub(super) serving_bytes: u64,
     /// The number of disks still flushing for the oldest receive epoch.
-    pub(in crate::replica) flushes_pending: usize,
+    flushes_pending: usize,
 }
 
 impl PeerReceiver {
@@ -52,19 +64,51 @@ impl PeerReceiver {
         }
     }
 
-    /// Adds a read that starts to `serving_bytes`.
-    pub(in crate::replica) fn begin_serving(&mut self, bytes: u64) {
-        self.serving_bytes += bytes;
+    /// Resets the state for a new connection.
+    pub(in crate::replica) fn forget_connection(&mut self) {
+        *self = Self::new();
     }
 
-    /// Drops a volume's queued verify requests.
-    pub(in crate::replica) fn drop_verify_requests(&mut self, volume: VolumeIndex) {
-        self.read_queue.retain(|(of, read)| *of != volume || !read.is_for_verify());
+    /// Bytes of peer writes received and not yet written to disk.
+    pub(in crate::replica) fn received_bytes(&self) -> u64 {
+        self.received_bytes
     }
 
-    /// Subtracts a finished read from `serving_bytes`.
-    pub(in crate::replica) fn count_served(&mut self, bytes: u64) {
-        self.serving_bytes = self.serving_bytes.saturating_sub(bytes);
+    pub(in crate::replica) fn epochs(&self) -> &ReceiveEpochs {
+        &self.epochs
+    }
+
+    /// Stops or resumes acknowledging epochs.
+    pub(in crate::replica) fn withhold_acks(&mut self, withholds: bool) {
+        self.epochs.withhold_acks(withholds);
+    }
+
+    /// Handles P_BARRIER, which closes the open epoch.
+    pub(in crate::replica) fn on_barrier(&mut self, barrier: BarrierId) -> Vec<Step> {
+        self.collect_steps(|epochs, steps| epochs.barrier(barrier, steps))
+    }
+
+    /// Closes the open epoch after the connection has ended.
+    pub(in crate::replica) fn on_end_of_stream(&mut self) -> Vec<Step> {
+        self.collect_steps(ReceiveEpochs::end_of_stream)
+    }
+
+    /// Records that the oldest epoch waits for a flush of this many disks. Returns the next steps if there are none.
+    pub(in crate::replica) fn await_flushes(&mut self, disks: usize) -> Option<Vec<Step>> {
+        self.flushes_pending = disks;
+        (disks == 0).then(|| self.collect_steps(ReceiveEpochs::flushed))
+    }
+
+    /// Records that one disk is flushed. Returns the next steps if it was the last.
+    pub(in crate::replica) fn on_flushed(&mut self) -> Option<Vec<Step>> {
+        self.await_flushes(self.flushes_pending - 1)
+    }
+
+    #[inline]
+    pub(super) fn collect_steps(&mut self, change: impl FnOnce(&mut ReceiveEpochs, &mut Vec<Step>)) -> Vec<Step> {
+        let mut steps = Vec::new();
+        change(&mut self.epochs, &mut steps);
+        steps
     }
 }
 
@@ -72,13 +116,25 @@ impl PeerReceiver {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct PeerVolumeReceiver {
     /// The first sector of the peer's last write.
-    pub(in crate::replica) last_write: Option<Sector>,
-    pub(in crate::replica) throttle: Sparing,
+    pub(super) last_write: Option<Sector>,
+    pub(super) throttle: ResyncThrottle,
 }
 
 impl PeerVolumeReceiver {
+    /// The sector to mark when the peer loses its disk: the start of its last write. `None` unless `after-sb-0pri` may
+    /// resolve a split brain.
+    pub(in crate::replica) fn take_last_write(
+        &mut self,
+        settings: &PeerSettings,
+        device_sectors: u64,
+    ) -> Option<SectorRange> {
+        let has_policy = settings.after_split_brain[0] != AfterSplitBrain::Disconnect;
+        let start = self.last_write.take().filter(|start| has_policy && start.0 < device_sectors)?;
+        Some(SectorRange { start, sectors: 1 })
+    }
+
     /// Resets the state that belongs to one connection.
     pub(in crate::replica) fn forget_connection(&mut self) {
-        self.throttle = Sparing::default();
+        self.throttle = ResyncThrottle::default();
     }
 }

@@ -42,9 +42,7 @@ impl Resource {
                 self.requests.writes[key].pin = incarnation;
                 self.submit_write(key);
             } else {
-                let key = PeerWriteKey(key);
-                self.receiver.writes[key].pin = incarnation;
-                self.start_peer_write(key);
+                self.start_pinned_peer_write(PeerWriteKey(key));
             }
         }
     }

@@ -34,7 +34,7 @@ impl Resource {
         let disk = state.disk.as_ref().filter(|_| serves && state.disk_state == DiskState::UpToDate)?;
         Some(DiskStamp {
             incarnation: disk.incarnation,
-            resyncs: self.resync.started,
+            resyncs: self.resync.started(),
             tenure: self.lease.gate.tenure(),
         })
     }

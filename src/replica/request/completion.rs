@@ -10,12 +10,13 @@
 use super::{Local, Net};
 use crate::model::member::Incarnation;
 use crate::model::mutants::Mutant;
-use crate::model::state::DiskState;
+use crate::model::state::{ConnectionState, DiskState};
 use crate::replica::Resource;
 use crate::replica::action::{LogLevel, RequestError};
 use crate::replica::disk::error::Attempt;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 use crate::wire::framing::Features;
+use crate::wire::packet::BarrierId;
 use crate::wire::packet::ReplicationProtocol;
 
 /// A request whose reply is held back until the reply gate opens.
@@ -253,6 +254,14 @@ impl Resource {
         let state = self.requests.writes.remove(write);
         if let Some(incarnation) = state.pin {
             self.end_activity(state.volume, incarnation, state.range);
+        }
+    }
+
+    /// Handles P_BARRIER_ACK, which confirms one of this node's write epochs.
+    pub(in crate::replica) fn on_barrier_ack(&mut self, peer: PeerIndex, barrier: BarrierId, writes: u32) {
+        match self.peers[peer].log.confirm(barrier, writes) {
+            Ok(writes) => self.on_epoch_confirmed(peer, writes),
+            Err(error) => self.lose_connection(peer, ConnectionState::ProtocolError, &error.to_string()),
         }
     }
 

@@ -49,27 +49,14 @@ use crate::model::ids::VolumeNumber;
 use crate::model::state::Role;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
-use crate::replica::action::{Area, DiskOperation};
 use crate::replica::connection::link::Phase;
 use crate::replica::disk::error::Attempt;
-use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
+use crate::replica::receiver::peer_write::WriteHeader;
 use crate::replica::volume::Owner;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, Packet, ReplicationProtocol};
-
-/// The progress of a peer write that conflicts with a local write.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Contest {
-    /// The local write has not completed on disk yet.
-    Undecided,
-    /// The local write covers the peer write and is being flushed. `is_over` is true if the local write has completed
-    /// meanwhile.
-    Flushing { is_over: bool },
-    /// Superseded or RetryWrite has been sent to the peer.
-    Told,
-}
 
 /// The first protocol version that supports RetryWrite.
 const VERSION_MIN: u32 = 100;
@@ -168,17 +155,14 @@ impl Resource {
     /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
     /// acknowledges the local write, which may depend on a packet that this node has not read yet.
     pub(in crate::replica) fn is_contested(&self, peer: PeerIndex) -> bool {
-        self.role == Role::Primary
-            && self.receiver.writes.iter().any(|(_, write)| write.peer == peer && write.contest.is_some())
+        self.role == Role::Primary && self.receiver.conflicting_writes(peer).next().is_some()
     }
 
     /// Registers peer write `write` as conflicting with local write `own`. The peer write is not performed here.
     pub(in crate::replica) fn contest(&mut self, write: PeerWriteKey, own: WriteKey) {
-        let state = &mut self.receiver.writes[write];
-        state.contest = Some(Contest::Undecided);
-        let (peer, epoch) = (state.peer, state.epoch);
-        self.peers[peer].receiver.epochs.will_not_start(epoch, write);
-        self.drop_content(write);
+        let peer = self.receiver.write(write).header().peer;
+        self.receiver.begin_conflict(&mut self.peers[peer].receiver, write);
+        self.regulate(peer);
         self.requests.writes[own].contenders.push(write);
         if self.requests.writes[own].local != Local::Running {
             self.judge_conflict(write, own);
@@ -194,16 +178,14 @@ impl Resource {
 
     fn judge_conflict(&mut self, write: PeerWriteKey, own: WriteKey) {
         let rival = &self.requests.writes[own];
-        let theirs = &self.receiver.writes[write];
-        let (volume, range) = (theirs.volume, theirs.range);
+        let WriteHeader { volume, peer, range, .. } = self.receiver.write(write).header();
         let is_covered = rival.range.contains(range);
         if rival.local != Local::Done || !self.volumes[volume].has_disk() {
             self.fail_contender(write);
         } else if !is_covered {
             self.tell_contender(write, Packet::RetryWrite);
         } else if self.volumes[volume].flushes_data() {
-            self.receiver.writes[write].contest = Some(Contest::Flushing { is_over: false });
-            self.disk_operation(volume, Pending::ContestFlush(write), DiskOperation::Flush { area: Area::Data });
+            self.with_receiver(volume, peer, |receiver, context| receiver.flush_covering_write(context, write));
         } else {
             self.tell_contender(write, Packet::Superseded);
         }
@@ -213,27 +195,21 @@ impl Resource {
     /// be written.
     fn fail_contender(&mut self, write: PeerWriteKey) {
         self.requests.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
-        let range = self.receiver.writes[write].range;
+        let range = self.receiver.write(write).header().range;
         let (offset, bytes) = (range.start.byte(), range.bytes());
         let reason = "the write that was to come first has failed".into();
         self.finish_peer_write(write, Err(DiskError { operation: "write", offset, bytes, reason }));
     }
 
     fn tell_contender(&mut self, write: PeerWriteKey, word: fn(BlockAck) -> Packet) {
-        let state = &mut self.receiver.writes[write];
-        state.contest = Some(Contest::Told);
-        let (volume, peer, range, block_id) = (state.volume, state.peer, state.range, state.block_id);
-        let ack = self.block_ack(volume, peer, range, block_id);
-        self.send(peer, Stream::Meta, volume, &word(ack));
-        let at = &mut self.peers[peer].volumes[volume];
-        at.counters.unacked = at.counters.unacked.saturating_sub(1);
+        let WriteHeader { volume, peer, .. } = self.receiver.write(write).header();
+        self.with_receiver(volume, peer, |receiver, context| receiver.reject_write(context, write, word));
     }
 
     /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
     pub(in crate::replica) fn on_contest_flushed(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
-        let state = &self.receiver.writes[write];
-        let (volume, is_over) = (state.volume, state.contest == Some(Contest::Flushing { is_over: true }));
-        let is_wanted = !state.orphaned;
+        let state = self.receiver.write(write);
+        let (volume, is_over, is_wanted) = (state.header().volume, state.is_conflict_over(), !state.is_orphaned());
         let failed = result.is_err();
         if let Err(error) = result {
             self.on_data_error(volume, &error, Attempt::Flush);
@@ -258,23 +234,20 @@ impl Resource {
     }
 
     fn end_contest(&mut self, write: PeerWriteKey) {
-        match &mut self.receiver.writes[write].contest {
-            Some(Contest::Flushing { is_over }) => *is_over = true,
-            _ => self.withdraw_peer_write(write),
+        if self.receiver.end_conflict(write) {
+            self.withdraw_peer_write(write);
         }
     }
 
     fn withdraw_peer_write(&mut self, write: PeerWriteKey) {
-        let state = self.receiver.writes.remove(write);
-        let mut steps = Vec::new();
-        self.peers[state.peer].receiver.epochs.withdraw(state.epoch, &mut steps);
-        self.perform_epoch_steps(state.peer, steps);
+        let peer = self.receiver.write(write).header().peer;
+        let steps = self.receiver.withdraw_write(&mut self.peers[peer].receiver, write);
+        self.perform_epoch_steps(peer, steps);
     }
 
     /// Drops a lost peer's conflicting writes, since no decision can be sent any more.
     pub(in crate::replica) fn forget_contenders(&mut self, peer: PeerIndex) {
-        let writes = self.receiver.writes.iter().filter(|(_, write)| write.contest.is_some() && write.peer == peer);
-        for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
+        for write in self.receiver.conflicting_writes(peer).collect::<Vec<_>>() {
             self.requests.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
             self.end_contest(write);
         }
@@ -282,14 +255,10 @@ impl Resource {
 
     /// Lets a blocked peer write pass overlapping local writes that are not yet submitted or must be retried.
     pub(in crate::replica) fn pass_local_writes(&mut self, write: PeerWriteKey) {
-        let (volume, peer, range) = {
-            let state = &self.receiver.writes[write];
-            (state.volume, state.peer, state.range)
-        };
+        let WriteHeader { volume, peer, range, for_diskless: needs_log } = self.receiver.write(write).header();
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite);
         let own: Vec<WriteKey> =
             own.into_iter().filter_map(|it| if let Owner::Write(own) = it { Some(own) } else { None }).collect();
-        let needs_log = self.receiver.writes[write].for_diskless;
         let waiting = own.iter().copied().filter(|own| self.requests.writes[*own].local == Local::Waiting);
         let waiting: Vec<WriteKey> = waiting.collect();
         self.go_behind(volume, &waiting);

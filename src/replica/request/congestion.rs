@@ -15,7 +15,7 @@
 //! For the data, going Ahead equals losing the peer: a new generation is durable before the first reply to a write that
 //! the peer lacks (`generations`).
 //!
-//! `state` and `request` decide which writes are sent. `resync_source` and `resync_target` run the resync that follows.
+//! `state` and `request` decide which writes are sent. `resync` runs the resync that follows.
 
 use std::time::Duration;
 
@@ -25,16 +25,11 @@ use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::resync::Resync;
 use crate::replica::settings::OnCongestion;
 use crate::replica::state::View;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockId, Packet};
 
 /// The first protocol version with the Ahead and Behind states.
 const VERSION_MIN: u32 = 96;
-/// The first protocol version that can cancel a resync request.
-const VERSION_OF_CANCEL: u32 = 97;
 /// The pause between the last confirmation and the resync, which lets the link drain.
 const BREATH: Duration = Duration::from_secs(1);
 
@@ -92,8 +87,7 @@ impl Resource {
         // Keep the resync UUID: a new one each time would push the target's UUID out of the history.
         at.requests.reuses_resync_uuid =
             matches!(view.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
-        // The target still writes and confirms data already sent. Its other requests are cancelled.
-        at.resync.running = None;
+        at.resync.pull_ahead();
         self.change_fact(volume, peer, View { conn: ConnectionState::Ahead, ..view });
         if !self.peers[peer].volumes[volume].requests.reuses_resync_uuid {
             self.announce_marks(volume, peer);
@@ -108,23 +102,6 @@ impl Resource {
             self.send_out_of_sync(volume, peer, range);
             from = range.blocks_touched().1.0;
         }
-    }
-
-    /// True if resync requests are cancelled rather than served, because this source is Ahead.
-    pub(in crate::replica) fn puts_off(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.view(volume, peer).conn == ConnectionState::Ahead && self.version(peer) >= VERSION_OF_CANCEL
-    }
-
-    /// Cancels a resync request. The target may request the range again later.
-    pub(in crate::replica) fn cancel_resync_read(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        range: SectorRange,
-        block_id: BlockId,
-    ) {
-        let ack = self.block_ack(volume, peer, range, block_id);
-        self.send(peer, Stream::Meta, volume, &Packet::ResyncCancel(ack));
     }
 
     /// Announces a range again if it is marked locally. The target cleared its bits for a mirrored write, but the range
@@ -161,7 +138,7 @@ impl Resource {
     }
 
     fn is_calm(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let serves = self.resync.source_reads.iter().any(|(_, read)| read.is_for(volume, peer));
+        let serves = self.resync.active_source_reads(volume, peer).next().is_some();
         self.peers[peer].volumes[volume].requests.in_flight_sectors == 0 && !serves
     }
 
@@ -170,16 +147,5 @@ impl Resource {
             CatchUp::At(due) if self.view(volume, peer).conn == ConnectionState::Ahead => Some(due),
             _ => None,
         }
-    }
-
-    /// Handles the source going Ahead. Resync data already sent is still written and confirmed, but the resync does not
-    /// finish, and the source's next resync UUID replaces the current one.
-    pub(in crate::replica) fn fall_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let at = &mut self.peers[peer].volumes[volume];
-        at.resync.uuid_is_obsolete = true;
-        if let Some(target) = at.resync.running.as_mut().and_then(Resync::target) {
-            target.ending = None;
-        }
-        self.mark_unheard(volume, peer);
     }
 }

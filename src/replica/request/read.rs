@@ -167,7 +167,9 @@ impl Resource {
             }
             ReadBalancing::LeastPending => {
                 let at = &self.peers[peer].volumes[volume];
-                let there = at.counters.pending_acks + self.remote_pieces(volume, peer) + self.served(volume, peer).0;
+                let there = at.counters.pending_acks
+                    + self.remote_pieces(volume, peer)
+                    + self.resync.unconfirmed(&at.resync).ranges;
                 self.volumes[volume].in_flight as u64 > there
             }
             ReadBalancing::Striping(shift) => range.start.0 >> shift & 1 == 1,

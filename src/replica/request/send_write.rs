@@ -84,7 +84,7 @@ impl Resource {
                 }
             },
         };
-        let digest = self.integrity_digest(peer, &payload);
+        let digest = self.peers[peer].digests.of_payload(self.version(peer), &payload);
         Packet::Data(Data { sector: range.start, block_id, sequence, flags, digest, payload })
     }
 

@@ -8,18 +8,17 @@
 //! process ends earlier, the nodes choose the source again. If they choose by the number of changes, the target must
 //! not count blocks that it never wrote.
 
+use super::Syncer;
+use super::context::{Context, Outcome};
+use super::state::PeerVolumeResync;
 use crate::bitmap::Bitmap;
 use crate::model::mutants::Mutant;
 use crate::model::state::ConnectionState;
+use crate::model::time::Instant;
 use crate::model::units::{BlockIndex, SectorRange};
-use crate::replica::Resource;
-use crate::replica::admin::handler::Handler;
 use crate::replica::disk::metadata_writer::Then;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::state::View;
 use crate::wire::bitmap_rle::BitSource;
 use crate::wire::bitmap_transfer::{BitSink, BitmapReceiver, BitmapSender, WordSource};
-use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::Packet;
 
 /// The most bytes queued on the socket before sending of bitmap packets pauses.
@@ -27,12 +26,12 @@ const QUEUED_BYTES_MAX: u64 = 1 << 20;
 
 /// A bitmap exchange in progress.
 #[derive(Debug)]
-pub(in crate::replica) struct Exchange {
+pub(super) struct Exchange {
     sender: Option<BitmapSender>,
     receiver: Option<BitmapReceiver>,
     /// True if the source's bitmap has arrived and this volume needs no further undo snapshot work, so the local bitmap
     /// may be sent.
-    may_answer: bool,
+    may_reply: bool,
 }
 
 /// A bitmap slot as the source of an outgoing bitmap.
@@ -81,189 +80,180 @@ impl BitSink for Merge<'_> {
     }
 }
 
-impl Resource {
-    /// Starts the bitmap exchange on entering `WfBitMapS` or `WfBitMapT`.
-    pub(in crate::replica) fn begin_exchange(&mut self, volume: VolumeIndex, peer: PeerIndex, old: ConnectionState) {
-        let conn = self.view(volume, peer).conn;
-        if conn >= ConnectionState::Connected
-            && !matches!(conn, ConnectionState::WfBitMapT | ConnectionState::WfSyncUuid)
-        {
-            self.take_their_bits(volume, peer);
+impl PeerVolumeResync {
+    pub(in crate::replica) fn is_exchanging_bitmaps(&self) -> bool {
+        self.exchange.is_some()
+    }
+
+    pub(in crate::replica) fn is_sending_bitmap(&self) -> bool {
+        self.exchange.as_ref().is_some_and(|exchange| exchange.sender.is_some())
+    }
+
+    /// The bits received from the source of the next resync, in slot 0, while they are kept separate.
+    pub(in crate::replica) fn source_bitmap(&self) -> Option<&Bitmap> {
+        self.source_bitmap.as_deref()
+    }
+
+    /// When the start of a resync last made progress.
+    pub(in crate::replica) fn exchange_progress(&self) -> Instant {
+        self.exchange_progress
+    }
+
+    pub(in crate::replica) fn note_exchange_progress(&mut self, now: Instant) {
+        self.exchange_progress = now;
+    }
+
+    /// Allows the target's bitmap reply, because its undo snapshot is complete or not needed.
+    pub(in crate::replica) fn allow_bitmap_reply(&mut self) {
+        if let Some(exchange) = &mut self.exchange {
+            exchange.may_reply = true;
         }
-        if conn == old || !matches!(conn, ConnectionState::WfBitMapS | ConnectionState::WfBitMapT) {
-            return;
+    }
+}
+
+impl Syncer<'_> {
+    /// Starts the bitmap exchange on entering `WfBitMapS` or `WfBitMapT` from the state `old`.
+    pub(in crate::replica) fn begin_exchange(&mut self, context: &mut Context<'_>, old: ConnectionState) -> Outcome {
+        use ConnectionState as C;
+        let conn = context.facts.view.conn;
+        if conn >= C::Connected && !matches!(conn, C::WfBitMapT | C::WfSyncUuid) {
+            self.merge_source_bitmap(context);
         }
-        let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
-        let (bits, version) = (disk.bitmap.blocks(), self.version(peer));
-        if conn == ConnectionState::WfBitMapT {
-            let is_full = self.bits_left(volume, peer) == bits;
-            self.peers[peer].volumes[volume].resync.source_bitmap = (!is_full).then(|| Box::new(Bitmap::new(bits, 1)));
+        if conn == old || !matches!(conn, C::WfBitMapS | C::WfBitMapT) {
+            return Outcome::Continue;
         }
-        let receiver = Some(BitmapReceiver::new(bits, version));
-        self.peers[peer].volumes[volume].resync.exchange = Some(Exchange { sender: None, receiver, may_answer: false });
-        if conn == ConnectionState::WfBitMapS {
-            self.send_bitmap(volume, peer);
-        } else if !Mutant::TargetNotInconsistentFirst.active() {
-            // The source may send writes before Inconsistent is durable here.
-            self.hold_peer_writes(volume, peer);
+        let Some(bits) = context.disk.attached.as_ref().map(|disk| disk.bitmap.blocks()) else {
+            return Outcome::Continue;
+        };
+        if conn == C::WfBitMapT {
+            let is_full = context.bits_left() == bits;
+            self.state.source_bitmap = (!is_full).then(|| Box::new(Bitmap::new(bits, 1)));
+        }
+        let receiver = Some(BitmapReceiver::new(bits, context.facts.version));
+        self.state.exchange = Some(Exchange { sender: None, receiver, may_reply: false });
+        if conn == C::WfBitMapS {
+            self.send_bitmap(context)
+        } else if Mutant::TargetNotInconsistentFirst.active() {
+            Outcome::Continue
+        } else {
+            Outcome::HoldPeerWrites
         }
     }
 
-    pub(in crate::replica) fn send_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
-        let use_rle = self.peers[peer].settings.use_rle;
-        let sender = BitmapSender::new(disk.bitmap.blocks(), self.version(peer), use_rle);
-        if let Some(exchange) = self.peers[peer].volumes[volume].resync.exchange.as_mut() {
-            exchange.sender = Some(sender);
-        }
-        self.pump_bitmap(volume, peer);
+    /// Sends the target's bitmap, if that has been allowed and has not begun.
+    pub(in crate::replica) fn send_bitmap_reply(&mut self, context: &mut Context<'_>) -> Outcome {
+        let may_reply = self.state.exchange.as_mut().is_some_and(|exchange| std::mem::take(&mut exchange.may_reply));
+        if may_reply { self.send_bitmap(context) } else { Outcome::Continue }
+    }
+
+    fn send_bitmap(&mut self, context: &mut Context<'_>) -> Outcome {
+        let (Some(disk), Some(exchange)) = (context.disk.attached.as_ref(), &mut self.state.exchange) else {
+            return Outcome::Continue;
+        };
+        let use_rle = context.peer_settings.use_rle;
+        exchange.sender = Some(BitmapSender::new(disk.bitmap.blocks(), context.facts.version, use_rle));
+        self.pump_bitmap(context)
     }
 
     /// Sends bitmap packets until the bitmap ends or the socket's queue is full.
-    pub(in crate::replica) fn pump_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let node = self.peers[peer].settings.node_id.index();
-        let most = if self.has_feature(peer, Features::WORDS) { QUEUED_BYTES_MAX } else { u64::MAX };
-        while self.backlog(peer) < most {
-            let Some(exchange) = self.peers[peer].volumes[volume].resync.exchange.as_mut() else { return };
-            let Some(sender) = exchange.sender.as_mut() else { return };
-            let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
-            let slot = Slot { bitmap: &disk.bitmap, slot: disk.slot(node) };
-            match sender.next(&slot) {
-                Some(packet) => {
-                    self.peers[peer].volumes[volume].resync.exchange_progress = self.out.now;
-                    self.send(peer, Stream::Data, volume, &packet);
-                }
-                None => {
-                    exchange.sender = None;
-                    return self.on_bitmap_sent(volume, peer);
-                }
-            }
+    pub(in crate::replica) fn pump_bitmap(&mut self, context: &mut Context<'_>) -> Outcome {
+        let most = if context.facts.peer_is_shimai { QUEUED_BYTES_MAX } else { u64::MAX };
+        while context.sender.backlog() < most
+            && let Some(exchange) = &mut self.state.exchange
+            && let Some(sender) = &mut exchange.sender
+            && let Some(disk) = context.disk.attached.as_ref()
+        {
+            let slot = Slot { bitmap: &disk.bitmap, slot: disk.slot(context.peer_settings.node_id.index()) };
+            let Some(packet) = sender.next(&slot) else {
+                exchange.sender = None;
+                return self.on_bitmap_sent(context);
+            };
+            self.state.exchange_progress = context.out.now;
+            context.send(&packet);
         }
+        Outcome::Continue
     }
 
-    pub(in crate::replica) fn is_sending_bitmap(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.peers[peer].volumes[volume].resync.exchange.as_ref().is_some_and(|exchange| exchange.sender.is_some())
-    }
-
-    /// Moves a target to `WfSyncUuid` after its whole bitmap is queued.
-    fn on_bitmap_sent(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let view = self.view(volume, peer);
-        if view.conn == ConnectionState::WfBitMapT {
-            self.peers[peer].volumes[volume].resync.exchange = None;
-            self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
+    fn on_bitmap_sent(&mut self, context: &Context<'_>) -> Outcome {
+        if context.facts.view.conn != ConnectionState::WfBitMapT {
+            return Outcome::Continue;
         }
+        self.state.exchange = None;
+        Outcome::BitmapSent
     }
 
     /// Merges one packet of the peer's bitmap.
-    pub(in crate::replica) fn on_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: &Packet) {
-        let node = self.peers[peer].settings.node_id.index();
-        self.peers[peer].volumes[volume].resync.exchange_progress = self.out.now;
-        let at = &self.peers[peer].volumes[volume];
-        // A peer whose attach has no reply yet decided from an older state packet, and would not send the bitmap again.
-        let is_late =
-            (at.resync.was_aborted && at.handshake.deferred_state.is_none()) || !self.volumes[volume].has_disk();
-        let super::state::PeerVolumeResync { exchange, source_bitmap: their_bits, .. } =
-            &mut self.peers[peer].volumes[volume].resync;
-        let Some(exchange) = exchange.as_mut() else {
-            if is_late {
+    pub(in crate::replica) fn on_bitmap(&mut self, context: &mut Context<'_>, packet: &Packet) -> Outcome {
+        self.state.exchange_progress = context.out.now;
+        let Some(exchange) = &mut self.state.exchange else {
+            // A peer whose attach has no reply yet decided from an older state packet, and would not send the bitmap
+            // again.
+            let is_late = self.state.was_aborted && context.handshake.deferred_state.is_none();
+            if is_late || !context.has_disk() {
                 // The packet was in flight when the local disk was lost.
-                return;
+                return Outcome::Continue;
             }
-            return self.lose_connection(peer, ConnectionState::ProtocolError, "unexpected bitmap packet");
+            return Outcome::ProtocolError("unexpected bitmap packet".into());
         };
-        let (Some(receiver), Some(disk)) = (exchange.receiver.as_mut(), self.volumes[volume].disk.as_mut()) else {
-            return self.lose_connection(
-                peer,
-                ConnectionState::ProtocolError,
-                "bitmap data after the end of the bitmap",
-            );
+        let (Some(receiver), Some(disk)) = (exchange.receiver.as_mut(), context.disk.attached.as_mut()) else {
+            return Outcome::ProtocolError("bitmap data after the end of the bitmap".into());
         };
-        let mut merge = match their_bits.as_mut() {
+        let mut merge = match self.state.source_bitmap.as_mut() {
             Some(bitmap) => Merge { bitmap, slot: 0 },
-            None => Merge { slot: disk.slot(node), bitmap: &mut disk.bitmap },
+            None => Merge { slot: disk.slot(context.peer_settings.node_id.index()), bitmap: &mut disk.bitmap },
         };
         match receiver.receive(packet, &mut merge) {
-            Ok(false) => {}
+            Ok(false) => Outcome::Continue,
             Ok(true) => {
                 exchange.receiver = None;
-                self.on_bitmap_received(volume, peer);
+                self.on_bitmap_received(context)
             }
-            Err(error) => self.lose_connection(peer, ConnectionState::ProtocolError, &error.to_string()),
+            Err(error) => Outcome::ProtocolError(error.to_string()),
         }
     }
 
-    /// Records a range that the source writes without replicating it to this node.
-    pub(in crate::replica) fn note_their_change(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        match self.peers[peer].volumes[volume].resync.source_bitmap.as_mut() {
+    fn on_bitmap_received(&mut self, context: &mut Context<'_>) -> Outcome {
+        let conn = context.facts.view.conn;
+        if conn == ConnectionState::WfBitMapT {
+            return Outcome::BitmapReceived;
+        }
+        self.state.exchange = None;
+        if conn == ConnectionState::WfBitMapS
+            && let Some(disk) = context.disk.attached.as_mut()
+        {
+            disk.after_pages(Then::SourcePages(context.peer));
+        }
+        Outcome::Continue
+    }
+
+    /// Handles P_OUT_OF_SYNC: the peer wrote a range that it will not replicate. The error is a protocol violation.
+    pub(in crate::replica) fn on_out_of_sync(
+        &mut self,
+        context: &mut Context<'_>,
+        range: SectorRange,
+    ) -> Result<(), String> {
+        if range.end().0 > context.disk.sectors {
+            return Err(format!("an out-of-sync range {range} beyond the device"));
+        }
+        if let Some(target) = self.state.target_mut() {
+            target.mark_requests_stale(range);
+        }
+        match &mut self.state.source_bitmap {
             Some(bitmap) => {
                 let (first, end) = range.blocks_touched();
                 bitmap.set_range(0, first, end);
             }
-            None => self.set_bits(volume, peer, range),
+            None => context.disk.set_bits(context.peer_settings.node_id, range),
         }
+        Ok(())
     }
 
     /// Merges the source's bits, held separately so far, into the local bitmap. They need not be durable before this
     /// node becomes the target: the source has them on disk and resends them on every connect.
-    pub(in crate::replica) fn take_their_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let node = self.peers[peer].settings.node_id.index();
-        let theirs = self.peers[peer].volumes[volume].resync.source_bitmap.take();
-        if let (Some(theirs), Some(disk)) = (theirs, self.volumes[volume].disk.as_mut()) {
-            let slot = disk.slot(node);
+    pub(super) fn merge_source_bitmap(&mut self, context: &mut Context<'_>) {
+        if let (Some(theirs), Some(disk)) = (self.state.source_bitmap.take(), context.disk.attached.as_mut()) {
+            let slot = disk.slot(context.peer_settings.node_id.index());
             disk.bitmap.merge(slot, &theirs, 0);
-        }
-    }
-
-    /// Handles the source's complete bitmap: runs `before-resync-target`, takes the undo snapshot if required, then
-    /// replies. Until the reply the source only marks its writes and overwrites nothing here, so these steps may take
-    /// long.
-    pub(in crate::replica) fn answer_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        if !self.lets_resync_begin(volume, peer, Handler::BeforeResyncTarget) {
-            return;
-        }
-        match self.peers[peer].volumes[volume].split_brain.needs_snapshot {
-            true => self.begin_snapshot(volume, peer),
-            false => self.has_kept(volume, peer),
-        }
-    }
-
-    /// Allows the bitmap reply for a volume whose undo snapshot is complete or not needed.
-    pub(in crate::replica) fn has_kept(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.note_differences_kept(volume);
-        let at = &mut self.peers[peer].volumes[volume];
-        at.split_brain.needs_snapshot = false;
-        at.resync.exchange.iter_mut().for_each(|exchange| exchange.may_answer = true);
-        self.answer_bitmaps(peer);
-    }
-
-    /// Sends the bitmap replies once every volume has its undo snapshot. Otherwise, if one snapshot ran out of space,
-    /// the other volumes would be overwritten and belong to a different history.
-    pub(in crate::replica) fn answer_bitmaps(&mut self, peer: PeerIndex) {
-        let keeps = |volume: VolumeIndex| {
-            self.peers[peer].volumes[volume].split_brain.needs_snapshot
-                && self.view(volume, peer).conn == ConnectionState::WfBitMapT
-        };
-        if self.volumes.indices().any(keeps) {
-            return;
-        }
-        for volume in self.volumes.indices() {
-            let exchange = self.peers[peer].volumes[volume].resync.exchange.as_mut();
-            if exchange.is_some_and(|exchange| std::mem::take(&mut exchange.may_answer)) {
-                self.send_bitmap(volume, peer);
-            }
-        }
-    }
-
-    fn on_bitmap_received(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        match self.view(volume, peer).conn {
-            ConnectionState::WfBitMapT => self.answer_bitmap(volume, peer),
-            ConnectionState::WfBitMapS => {
-                self.peers[peer].volumes[volume].resync.exchange = None;
-                if let Some(disk) = self.volumes[volume].disk.as_mut() {
-                    disk.after_pages(Then::SourcePages(peer));
-                }
-            }
-            _ => self.peers[peer].volumes[volume].resync.exchange = None,
         }
     }
 }

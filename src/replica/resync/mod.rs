@@ -1,4 +1,4 @@
-//! The resync state shared by source and target, and how a resync ends.
+//! Resync: copies the out-of-sync blocks of one volume from the source to the target.
 //!
 //! ```text
 //! source: bitmaps merged ─▶ pages written ─▶ SyncSource, id durable ─ P_SYNC_UUID ─▶ serve reads ─▶ target's state ends it
@@ -6,335 +6,231 @@
 //!                                                              └ no bits left ─▶ generation durable ─▶ P_STATE UpToDate
 //! ```
 //!
-//! The target clears a bit only when the block is durable there, and the source only on the target's acknowledgement.
+//! Invariants: the target clears a bit only when the block is durable there, and the source only on the target's
+//! acknowledgement. The target writes no data from the source before its superblock says Inconsistent and has the resync
+//! UUID. A source read or a target write is not removed while the disk or the ready queue has its key.
+//!
+//! `state` holds the state, and `context` what a call borrows and returns. `bitmap_exchange` and `handler` precede a
+//! resync. `source` starts and ends it on the source, and `source_read` serves one request. `target` starts and ends it on
+//! the target, `target_request` requests ranges, `target_write` writes and acknowledges them, and `pending_acks` covers a
+//! race with kernel DRBD. `rate` paces the requests, and `progress` measures them.
+//!
+//! Not here: the changes of generations and states at the start and the end (`replica::state::resync`).
 
-pub(super) mod bitmap_exchange;
-pub(super) mod pending_acks;
+mod bitmap_exchange;
+pub(super) mod context;
+mod handler;
+mod pending_acks;
 pub(super) mod progress;
 pub(super) mod rate;
-pub(super) mod source;
+mod source;
+mod source_read;
 pub(super) mod state;
-pub(super) mod target;
+mod target;
+mod target_request;
+mod target_write;
 
-use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::Resource;
-use super::connection::link::BeforeResync;
-use super::request::conflicts::Held;
-use super::state::View;
-use crate::generation;
-use crate::metadata::flags::PeerFlags;
-use crate::model::state::{ConnectionState, DiskState, StateWord};
+use super::action::LogLevel;
+use super::disk::attached::Disk;
+use super::index::key;
+use super::output::Output;
+use crate::control::status::SyncStatus;
+use crate::model::ids::{NodeId, VolumeNumber};
 use crate::model::time::Instant;
-use crate::model::units::{BlockIndex, SectorRange};
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::wire::framing::Stream;
-use crate::wire::packet::Packet;
-use progress::Marks;
-use rate::Controller;
+use crate::model::units::{BLOCK_SECTORS, BlockIndex, SectorRange};
+use context::Context;
+use progress::{BLOCK_KIB, Marks, STALLED_AFTER, rate_kib};
+use source::FinalState;
+pub(super) use source::is_source;
+use state::{PeerVolumeResync, ResyncState};
+use target::Target;
+pub(super) use target::expects_uuid;
+pub(super) use target_request::EmptyReply;
 
-/// A range that the target has requested, or is about to request.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Asked {
-    pub(super) range: SectorRange,
-    pub(super) held: Held,
-    /// When the request was sent, if it has been.
-    pub(super) sent: Option<Instant>,
-    /// True for a thin request: the source may reply that the range is all zeroes.
-    pub(super) thin: bool,
-    /// True if the source has since announced a write to this range, so the reply is stale.
-    pub(super) is_old: bool,
+key! {
+    /// A resync request that the source serves.
+    SourceReadKey
+}
+key! {
+    /// A write of resync data on the target.
+    TargetWriteKey
 }
 
-/// A resync of one volume with one peer.
+/// The resync of one volume with one peer, together with the resync I/O, borrowed for one call.
 #[derive(Debug)]
-pub(super) struct Resync {
+pub(super) struct Syncer<'a> {
+    shared: &'a mut ResyncState,
+    state: &'a mut PeerVolumeResync,
+}
+
+impl<'a> Syncer<'a> {
+    pub(super) fn new(shared: &'a mut ResyncState, state: &'a mut PeerVolumeResync) -> Self {
+        Self { shared, state }
+    }
+
+    /// Clears the bits of an in-sync range, and records the progress.
+    fn clear_bits(&mut self, context: &mut Context<'_>, range: SectorRange) {
+        if let Some(left) = context.disk.clear_bits(context.peer_settings.node_id, range) {
+            self.state.note_progress(context.out.now, left);
+        }
+    }
+
+    /// Counts a range that could not be synced.
+    fn count_failed(&mut self, range: SectorRange) {
+        if let Some(resync) = &mut self.state.running {
+            resync.failed += range.sectors.div_ceil(BLOCK_SECTORS);
+        }
+    }
+
+    /// Counts a range whose checksums were equal, so that it needed no transfer.
+    fn count_same(&mut self, range: SectorRange) {
+        if let Some(resync) = &mut self.state.running {
+            resync.same += range.sectors.div_ceil(BLOCK_SECTORS);
+        }
+    }
+}
+
+/// A running resync of one volume with one peer.
+#[derive(Debug)]
+struct Resync {
     /// A number unique in this process, so that disk operations of an aborted resync are not attributed to another.
-    pub(super) number: u64,
-    pub(super) started: Instant,
-    /// The target's report that it is done, if it arrived before all of the target's acknowledgements.
-    pub(super) last_word: Option<LastWord>,
+    number: u64,
+    started: Instant,
     /// The number of out-of-sync blocks at the start.
-    pub(super) total: u64,
+    total: u64,
     /// Blocks that could not be synced.
-    pub(super) failed: u64,
+    failed: u64,
     /// Blocks found equal by their checksums.
-    pub(super) same: u64,
-    /// The total duration of finished pauses. `held_since` is the start of the current one.
-    held: Duration,
-    held_since: Option<Instant>,
-    pub(super) side: Side,
+    same: u64,
+    /// The total duration of finished pauses. `paused_since` is the start of the current one.
+    paused: Duration,
+    paused_since: Option<Instant>,
+    /// The target's report that it is done, if it arrived before all of the target's acknowledgements.
+    final_state: Option<FinalState>,
+    side: Side,
     /// Progress samples for the rate.
-    pub(super) marks: Marks,
-}
-
-/// The P_STATE in which a target ends the resync, saved while its acknowledgements still arrive on the meta stream.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct LastWord {
-    /// The ping whose ack shows that no more acknowledgements will come.
-    pub(super) ping: u64,
-    pub(super) word: StateWord,
-    /// True if the target reported UpToDate. Otherwise some blocks failed, or its disk failed after it finished.
-    pub(super) is_good: bool,
-}
-
-/// A range on the target that has the source's data but may not be durable yet.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Written {
-    pub(super) range: SectorRange,
-    /// True if the checksums were equal, so the source expects no ack. An earlier resync may still have left unflushed
-    /// writes here.
-    pub(super) was_equal: bool,
+    marks: Marks,
 }
 
 /// This node's role in a resync.
 #[derive(Debug)]
-pub(super) enum Side {
+enum Side {
     Source,
     Target(Box<Target>),
 }
 
-/// The resync state that only the target needs.
-#[derive(Debug)]
-pub(super) struct Target {
-    pub(super) controller: Controller,
-    /// The block at which the search for the next out-of-sync bit starts.
-    pub(super) cursor: u64,
-    /// The outstanding requests, by first sector.
-    pub(super) asked: BTreeMap<u64, Asked>,
-    pub(super) asked_sectors: u64,
-    /// True once the superblock with this resync's UUID is durable.
-    pub(super) is_named: bool,
-    /// The time of the next controller tick, which requests more ranges.
-    pub(super) tick_at: Option<Instant>,
-    /// Ranges that wait for a flush before their bits are cleared and they are acknowledged.
-    pub(super) written: Vec<Written>,
-    pub(super) flushing: Vec<Written>,
-    /// The sectors that may still be requested before the next tick without exceeding `c-max-rate`.
-    pub(super) allowance: u64,
-    /// The ping sent after the last acknowledgement, once no blocks are left.
-    pub(super) ending: Option<u64>,
-    /// The ping whose ack must arrive before the first request, because replies to an aborted resync may still come.
-    pub(super) begins_after: Option<u64>,
-}
-
-impl Target {
-    /// The sectors received and not durable yet.
-    pub(super) fn unflushed_sectors(&self) -> u64 {
-        self.written.iter().chain(&self.flushing).map(|written| written.range.sectors).sum()
-    }
-}
-
 impl Resync {
-    pub(super) fn new(number: u64, now: Instant, total: u64, side: Side) -> Self {
+    fn new(number: u64, now: Instant, total: u64, side: Side) -> Self {
         Self {
             number,
             started: now,
-            last_word: None,
             total,
             failed: 0,
             same: 0,
-            held: Duration::ZERO,
-            held_since: None,
+            paused: Duration::ZERO,
+            paused_since: None,
+            final_state: None,
             side,
             marks: Marks::new(now, total),
         }
     }
 
     /// Records the start or end of a pause. Rate measurement restarts when it ends.
-    fn set_held(&mut self, now: Instant, is_held: bool, left: u64) {
-        match (self.held_since, is_held) {
-            (None, true) => self.held_since = Some(now),
+    fn set_paused(&mut self, now: Instant, is_paused: bool, left: u64) {
+        match (self.paused_since, is_paused) {
+            (None, true) => self.paused_since = Some(now),
             (Some(since), false) => {
-                self.held += now.since(since);
-                self.held_since = None;
+                self.paused += now.since(since);
+                self.paused_since = None;
                 self.marks = Marks::new(now, left);
             }
             _ => {}
         }
     }
 
-    /// The total time paused up to `now`.
-    pub(super) fn held(&self, now: Instant) -> Duration {
-        self.held + self.held_since.map_or(Duration::ZERO, |since| now.since(since))
-    }
-
-    pub(super) fn is_held(&self) -> bool {
-        self.held_since.is_some()
-    }
-
-    pub(super) fn target(&mut self) -> Option<&mut Target> {
-        match &mut self.side {
-            Side::Source => None,
-            Side::Target(target) => Some(target),
+    fn status(&self, now: Instant, left: u64) -> SyncStatus {
+        let left = left.min(self.total);
+        let done = self.total - left;
+        let is_paused = self.paused_since.is_some();
+        let (since, bits) = self.marks.oldest();
+        let rate = if is_paused || self.marks.is_idle(now) {
+            0
+        } else {
+            rate_kib(bits.saturating_sub(left), now.since(since))
+        };
+        let elapsed = now.since(self.started);
+        let paused = self.paused + self.paused_since.map_or(Duration::ZERO, |since| now.since(since));
+        SyncStatus {
+            done_percent: if self.total == 0 { 100.0 } else { done as f64 * 100.0 / self.total as f64 },
+            total_kib: self.total * BLOCK_KIB,
+            left_kib: left * BLOCK_KIB,
+            rate_kib_per_s: rate,
+            average_kib_per_s: rate_kib(done, elapsed.saturating_sub(paused)),
+            want_kib_per_s: match &self.side {
+                Side::Target(target) => Some(target.controller.want_kib_per_s()),
+                Side::Source => None,
+            },
+            seconds_left: (left * BLOCK_KIB).checked_div(rate),
+            stalled: !is_paused && now.since(since) > STALLED_AFTER,
+            elapsed_ms: elapsed.as_millis() as u64,
+            paused_ms: paused.as_millis() as u64,
+            failed_kib: self.failed * BLOCK_KIB,
+            same_kib: self.same * BLOCK_KIB,
         }
     }
 }
 
-impl Resource {
-    /// Updates the pause accounting after a state change, and restarts the ticks of a resumed target.
-    pub(super) fn pause_changed(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
-        use ConnectionState as C;
-        let now = self.out.now;
-        let goes_on = old.conn == C::PausedSyncT && new.conn == C::SyncTarget;
-        let left = self.bits_left(volume, peer);
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
-            resync.set_held(now, matches!(new.conn, C::PausedSyncS | C::PausedSyncT), left);
-        }
-        if let Some(target) = self.peers[peer].volumes[volume].resync.running.as_mut().and_then(Resync::target)
-            && goes_on
-            && target.is_named
-            && target.begins_after.is_none()
-        {
-            target.tick_at = Some(now);
-        }
+/// The totals of a resync that has ended.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct Summary {
+    seconds: u64,
+    total: u64,
+    failed: u64,
+}
+
+impl Summary {
+    /// True if no block failed.
+    pub(super) fn is_clean(self) -> bool {
+        self.failed == 0
     }
 
-    /// Handles the target's report that it has finished, successfully or not. Returns true if the resync is over.
-    /// Otherwise a ping reveals whether acknowledgements are still to come on the meta stream.
-    pub(super) fn source_is_finished(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        word: StateWord,
-        is_good: bool,
-    ) -> bool {
-        if is_good && self.judge_end_of_source(volume, peer) {
-            return true;
-        }
-        let resync = self.peers[peer].volumes[volume].resync.running.as_ref();
-        let asked = resync.and_then(|resync| resync.last_word).map(|last| last.ping);
-        let ping = asked.unwrap_or_else(|| self.numbered_ping(peer));
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
-            resync.last_word = Some(LastWord { ping, word, is_good });
-        }
-        false
+    pub(super) fn log_on_source(self, out: &mut Output, number: VolumeNumber) {
+        let (total, seconds) = (self.total * BLOCK_KIB, self.seconds);
+        out.log(LogLevel::Info, format!("volume {number}: resync done ({total} KiB in {seconds} s)"));
     }
 
-    /// Ends the resync on the source and returns true if every block is synced or has failed.
-    fn judge_end_of_source(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        let failed = self.peers[peer].volumes[volume].resync.running.as_ref().map_or(0, |resync| resync.failed);
-        let left = self.bits_left(volume, peer);
-        let is_over = left <= failed;
-        if is_over {
-            // A refused block may have been accepted later.
-            self.end_resync(volume, peer, left == 0);
-        }
-        is_over
+    pub(super) fn log_on_target(self, out: &mut Output, number: VolumeNumber) {
+        let Self { seconds, failed, .. } = self;
+        out.log(LogLevel::Info, format!("volume {number}: resync done in {seconds} s, {failed} blocks failed"));
     }
+}
 
-    /// Checks again whether a target that reported completion is done, after an acknowledgement or a ping ack.
-    pub(super) fn rejudge_end_of_source(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let resync = self.peers[peer].volumes[volume].resync.running.as_ref();
-        let Some(LastWord { ping, is_good, .. }) = resync.and_then(|resync| resync.last_word) else { return };
-        if !is_good {
-            if self.is_answered(peer, ping) {
-                self.peers[peer].volumes[volume].handshake.target_may_be_done = true;
-                self.end_resync(volume, peer, false);
-            }
-            return;
-        }
-        if !self.judge_end_of_source(volume, peer) && self.is_answered(peer, ping) {
-            // The target stopped early: what is left stays out of sync.
-            let left = self.bits_left(volume, peer);
-            let reason = format!("the resync target reported completion with {left} blocks left");
-            self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
-        }
-    }
+/// A number of ranges and their total size.
+#[derive(Clone, Copy, Debug, Default)]
+pub(super) struct InFlight {
+    pub(super) ranges: u64,
+    pub(super) sectors: u64,
+}
 
-    /// Allocates the number for a new resync.
-    pub(super) fn next_resync(&mut self) -> u64 {
-        self.resync.started += 1;
-        self.resync.started
+impl FromIterator<SectorRange> for InFlight {
+    fn from_iter<I: IntoIterator<Item = SectorRange>>(ranges: I) -> Self {
+        let add = |sum: Self, range: SectorRange| Self { ranges: sum.ranges + 1, sectors: sum.sectors + range.sectors };
+        ranges.into_iter().fold(Self::default(), add)
     }
+}
 
-    /// Ends a resync on the source: updates the generations if it was `clean`, then the state.
-    pub(super) fn end_resync(&mut self, volume: VolumeIndex, peer: PeerIndex, clean: bool) {
-        let (rules, index) = (self.history_rules(volume), self.generation_index(volume, peer));
-        let resync = self.peers[peer].volumes[volume].resync.running.take();
-        self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed = false;
-        // The target will confirm nothing more.
-        self.give_up_source_reads(volume, peer);
-        if clean && let Some(disk) = self.volumes[volume].disk.as_mut() {
-            generation::resync_finished_source(&mut disk.superblock.generations, index, rules);
-            self.equate_generations(volume, peer);
-        }
-        let view = self.view(volume, peer);
-        let pdsk = if clean { DiskState::UpToDate } else { view.pdsk };
-        let seconds = resync.as_ref().map_or(0, |resync| self.out.now.since(resync.started).as_secs());
-        let total = resync.as_ref().map_or(0, |resync| resync.total) * 4;
-        let number = self.volumes[volume].settings.number;
-        self.log(super::action::LogLevel::Info, format!("volume {number}: resync done ({total} KiB in {seconds} s)"));
-        self.change_fact(volume, peer, View { conn: ConnectionState::Connected, pdsk, ..view });
-        self.superblock_changed(volume);
-        self.tell_unfenced(peer);
-    }
-
-    /// Aborts the resync after the connection or a disk is lost. The remaining bits stay set.
-    pub(super) fn give_up_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let at = &mut self.peers[peer].volumes[volume];
-        at.resync.exchange = None;
-        // The source keeps these bits and resends them before the next resync.
-        at.resync.source_bitmap = None;
-        at.resync.start_after_ping = None;
-        at.resync.before_handler = BeforeResync::Unasked;
-        at.resync.sync_added = false;
-        if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            disk.writer.forget_resync(peer);
-        }
-        self.give_up_unnamed_resync(volume, peer);
-        self.give_up_target(volume, peer);
-        self.give_up_source_reads(volume, peer);
-    }
-
-    /// Drops the resync state, releasing the target's outstanding requests and abandoning its writes.
-    pub(super) fn give_up_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let at = &mut self.peers[peer].volumes[volume];
-        let Some(mut resync) = at.resync.running.take() else { return };
-        at.resync.was_aborted = true;
-        if let Some(LastWord { word, .. }) = resync.last_word {
-            // The target's reported state still applies without the resync.
-            self.resync.deferred_states.push_back((volume, peer, word));
-        }
-        if let Some(target) = resync.target() {
-            let asked = std::mem::take(&mut target.asked);
-            asked.into_values().for_each(|asked| self.release_interval(volume, asked.held));
-            self.give_up_target_writes(volume);
-        }
-    }
-
-    /// Sets the superblock's full-sync flag, which stands for all bits: the bitmap takes longer to write than the
-    /// superblock that says Inconsistent.
-    pub(super) fn need_full_sync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let index = self.generation_index(volume, peer);
-        if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, true);
-        }
-    }
-
-    /// The next run of out-of-sync blocks at or after block `from`, limited to `most` sectors.
-    pub(super) fn next_range(&self, volume: VolumeIndex, peer: PeerIndex, from: u64, most: u64) -> Option<SectorRange> {
-        let node = self.peers[peer].settings.node_id.index();
-        let disk = self.volumes[volume].disk.as_ref()?;
-        let slot = disk.slot(node);
-        let first = disk.bitmap.next_set(slot, BlockIndex(from))?;
-        let most_blocks = (most / crate::model::units::BLOCK_SECTORS).max(1);
-        // Do not cross a 16 MiB boundary: both nodes lock in units of that size.
-        let boundary = (first.0 / 4096 + 1) * 4096;
-        let clear = disk.bitmap.next_clear(slot, first).map_or(disk.bitmap.blocks(), |block| block.0);
-        let end = clear.min(boundary).min(first.0 + most_blocks);
-        let start = first.sector();
-        let last = BlockIndex(end).sector().0.min(self.volumes[volume].device_sectors);
-        Some(SectorRange { start, sectors: last - start.0 })
-    }
-
-    pub(super) fn send_sync_uuid(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        id: crate::model::generation_id::GenerationId,
-    ) {
-        self.send(peer, Stream::Data, volume, &Packet::SyncUuid(id));
-    }
+/// The next run of blocks that are out of sync with `peer`, at or after block `from` and limited to `most` sectors.
+pub(super) fn next_range(disk: &Disk, peer: NodeId, device_sectors: u64, from: u64, most: u64) -> Option<SectorRange> {
+    let slot = disk.slot(peer.index());
+    let first = disk.bitmap.next_set(slot, BlockIndex(from))?;
+    let most_blocks = (most / BLOCK_SECTORS).max(1);
+    // Do not cross a 16 MiB boundary: both nodes lock in units of that size.
+    let boundary = (first.0 / 4096 + 1) * 4096;
+    let clear = disk.bitmap.next_clear(slot, first).map_or(disk.bitmap.blocks(), |block| block.0);
+    let end = clear.min(boundary).min(first.0 + most_blocks);
+    let start = first.sector();
+    let last = BlockIndex(end).sector().0.min(device_sectors);
+    Some(SectorRange { start, sectors: last - start.0 })
 }

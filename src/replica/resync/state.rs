@@ -1,58 +1,113 @@
-//! The state of resync, as the resource, its volumes and its peers hold it.
+//! The state of resync, the questions that other code may ask about it, and the changes that need no services.
 
 use std::collections::{BTreeMap, VecDeque};
 
-use slab::Slab;
-
+use super::bitmap_exchange::Exchange;
+use super::handler::HandlerState;
+use super::pending_acks::PendingAcks;
+use super::source_read::SourceRead;
+use super::target::Target;
+use super::target_write::TargetWrite;
+use super::{Resync, Side, SourceReadKey, Summary, TargetWriteKey, rate};
 use crate::bitmap::Bitmap;
+use crate::control::status::SyncStatus;
 use crate::model::generation_id::GenerationId;
-use crate::model::state::StateWord;
+use crate::model::state::{ConnectionState, StateWord};
 use crate::model::time::Instant;
-use crate::replica::connection::link::BeforeResync;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::resync::Resync;
-use crate::replica::resync::bitmap_exchange::Exchange;
-use crate::replica::resync::pending_acks::Unheard;
+use crate::replica::index::{KeyedSlab, PeerIndex, VolumeIndex};
+use crate::replica::peer::PeerCounters;
+use crate::replica::settings::ResyncSettings;
 
 /// The resync I/O of all volumes.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct ResyncState {
-    pub(in crate::replica) source_reads: Slab<crate::replica::resync::source::SourceRead>,
-    pub(in crate::replica) target_writes: Slab<crate::replica::resync::target::TargetWrite>,
+    pub(super) source_reads: KeyedSlab<SourceReadKey, SourceRead>,
+    pub(super) target_writes: KeyedSlab<TargetWriteKey, TargetWrite>,
+    started: u64,
+    /// Deferred peer states from aborted resyncs, still to be applied.
+    pub(super) deferred_states: VecDeque<(VolumeIndex, PeerIndex, StateWord)>,
+}
+
+impl ResyncState {
     /// The number of resyncs started so far.
-    pub(in crate::replica) started: u64,
-    /// Deferred peer states from aborted resyncs, still to be applied: volume, peer, state.
-    pub(in crate::replica) deferred_states: VecDeque<(VolumeIndex, PeerIndex, StateWord)>,
+    pub(in crate::replica) fn started(&self) -> u64 {
+        self.started
+    }
+
+    /// Allocates the number for a new resync.
+    pub(super) fn next_number(&mut self) -> u64 {
+        self.started += 1;
+        self.started
+    }
+
+    /// Removes the oldest state that a target reported for a resync that was then aborted.
+    pub(in crate::replica) fn pop_deferred_state(&mut self) -> Option<(VolumeIndex, PeerIndex, StateWord)> {
+        self.deferred_states.pop_front()
+    }
 }
 
 /// The resync of one volume with one peer, and the steps before and after it.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct PeerVolumeResync {
-    pub(in crate::replica) running: Option<Resync>,
+    pub(super) running: Option<Resync>,
     /// The bits from the source of the next resync, kept separate until that resync has its UUID.
-    pub(in crate::replica) source_bitmap: Option<Box<Bitmap>>,
+    pub(super) source_bitmap: Option<Box<Bitmap>>,
     /// True if a resync was aborted on this link, so its late packets may still arrive on either stream.
-    pub(in crate::replica) was_aborted: bool,
+    pub(super) was_aborted: bool,
     /// The ping whose ack must arrive before the resync UUID is sent, so that no old packet is mistaken for a reply.
-    pub(in crate::replica) start_after_ping: Option<u64>,
+    pub(super) start_after_ping: Option<u64>,
     /// The bitmap exchange in progress, if any.
-    pub(in crate::replica) exchange: Option<Exchange>,
-    pub(in crate::replica) before_handler: BeforeResync,
+    pub(super) exchange: Option<Exchange>,
+    pub(super) before_handler: HandlerState,
     /// True if the device has grown and the added space awaits its resync. That starts from Connected without a bitmap
     /// exchange, so writes stay mirrored. Until it has its UUID, the target is as good as the source.
-    pub(in crate::replica) sync_added: bool,
+    pub(super) after_grow: bool,
     /// The UUID of the resync that is about to begin here.
-    pub(in crate::replica) uuid: Option<GenerationId>,
+    pub(super) uuid: Option<GenerationId>,
     /// Ranges sent to the target and not confirmed, by first sector.
-    pub(in crate::replica) serving: BTreeMap<u64, usize>,
+    pub(super) unconfirmed: BTreeMap<u64, SourceReadKey>,
     /// True if the source went Ahead after it sent its resync UUID, so adopting that UUID starts no resync.
-    pub(in crate::replica) uuid_is_obsolete: bool,
-    pub(in crate::replica) pending_acks: Unheard,
+    pub(super) uuid_is_obsolete: bool,
+    pub(super) pending_acks: PendingAcks,
     /// When the replication state last changed, or a piece of the bitmap was sent or received.
-    pub(in crate::replica) exchange_progress: Instant,
+    pub(super) exchange_progress: Instant,
 }
 
 impl PeerVolumeResync {
+    pub(super) fn target(&self) -> Option<&Target> {
+        match &self.running.as_ref()?.side {
+            Side::Source => None,
+            Side::Target(target) => Some(target),
+        }
+    }
+
+    pub(super) fn target_mut(&mut self) -> Option<&mut Target> {
+        match &mut self.running.as_mut()?.side {
+            Side::Source => None,
+            Side::Target(target) => Some(target),
+        }
+    }
+
+    /// The number of the running resync.
+    pub(super) fn number(&self) -> Option<u64> {
+        self.running.as_ref().map(|resync| resync.number)
+    }
+
+    /// The number of blocks that the running resync could not sync.
+    pub(super) fn failed(&self) -> u64 {
+        self.running.as_ref().map_or(0, |resync| resync.failed)
+    }
+
+    /// True if this node is the target of a running resync.
+    pub(in crate::replica) fn is_target(&self) -> bool {
+        self.target().is_some()
+    }
+
+    /// The progress of the running resync, which has `left` blocks to do.
+    pub(in crate::replica) fn status(&self, now: Instant, left: u64) -> Option<SyncStatus> {
+        self.running.as_ref().map(|resync| resync.status(now, left))
+    }
+
     /// Records the number of blocks left, if a resync is running.
     pub(in crate::replica) fn note_progress(&mut self, now: Instant, left: u64) {
         if let Some(resync) = &mut self.running {
@@ -60,15 +115,85 @@ impl PeerVolumeResync {
         }
     }
 
+    /// True if the resync must be throttled: applications keep the disk busy, and it runs above `c-min-rate`.
+    pub(in crate::replica) fn must_yield_to_applications(
+        &self,
+        settings: &ResyncSettings,
+        counters: &mut PeerCounters,
+        now: Instant,
+        left: u64,
+    ) -> bool {
+        let mark = self.running.as_ref().map(|resync| resync.marks.recent());
+        mark.is_some_and(|mark| rate::must_throttle(settings, counters, now, mark, left))
+    }
+
+    /// Applies new rate settings to a running resync, if this node is its target.
+    pub(in crate::replica) fn set_rate(&mut self, settings: ResyncSettings) {
+        if let Some(target) = self.target_mut() {
+            target.controller.adopt(settings);
+        }
+    }
+
+    /// Updates the pause accounting after a state change, and restarts the ticks of a resumed target.
+    pub(in crate::replica) fn on_state_change(
+        &mut self,
+        now: Instant,
+        old: ConnectionState,
+        new: ConnectionState,
+        left: u64,
+    ) {
+        use ConnectionState as C;
+        if let Some(resync) = &mut self.running {
+            resync.set_paused(now, matches!(new, C::PausedSyncS | C::PausedSyncT), left);
+        }
+        if let Some(target) = self.target_mut()
+            && (old, new) == (C::PausedSyncT, C::SyncTarget)
+            && target.is_uuid_durable
+            && target.start_after_ping.is_none()
+        {
+            target.tick_at = Some(now);
+        }
+    }
+
+    /// True if the space that a resize has added awaits its resync.
+    pub(in crate::replica) fn is_due_after_grow(&self) -> bool {
+        self.after_grow
+    }
+
+    /// Schedules or cancels the resync of the space that a resize has added.
+    pub(in crate::replica) fn set_due_after_grow(&mut self, is_due: bool) {
+        self.after_grow = is_due;
+    }
+
+    /// Removes the running resync and returns its totals.
+    pub(in crate::replica) fn finish(&mut self, now: Instant) -> Summary {
+        self.running.take().map_or_else(Summary::default, |Resync { started, total, failed, .. }| Summary {
+            seconds: now.since(started).as_secs(),
+            total,
+            failed,
+        })
+    }
+
+    /// Records that a resync was aborted, so that its late packets are not protocol errors.
+    pub(in crate::replica) fn expect_late_packets(&mut self) {
+        self.was_aborted = true;
+    }
+
+    /// Cancels the steps that precede a resync.
+    pub(in crate::replica) fn cancel_start(&mut self) {
+        self.exchange = None;
+        // The source keeps these bits and resends them before the next resync.
+        self.source_bitmap = None;
+        self.start_after_ping = None;
+        self.before_handler = HandlerState::NotRun;
+        self.after_grow = false;
+    }
+
     /// Resets the state that belongs to one connection.
     pub(in crate::replica) fn forget_connection(&mut self) {
-        self.source_bitmap = None;
+        self.cancel_start();
         self.was_aborted = false;
-        self.start_after_ping = None;
-        self.exchange = None;
-        self.before_handler = BeforeResync::Unasked;
-        self.sync_added = false;
         self.uuid_is_obsolete = false;
-        self.pending_acks = Unheard::default();
+        self.pending_acks = PendingAcks::default();
     }
 }

@@ -455,8 +455,8 @@ impl Resource {
     fn data_writes(&self, volume: VolumeIndex) -> usize {
         let writes = self.pending.iter().filter(|(_, ticketed)| match &ticketed.pending {
             Pending::LocalWrite(write) => self.requests.writes[*write].volume == volume,
-            Pending::PeerWrite(write) => self.peer_write_volume(*write) == volume,
-            Pending::TargetWrite(write) => self.target_write_volume(*write) == volume,
+            Pending::PeerWrite(write) => self.receiver.write(*write).header().volume == volume,
+            Pending::TargetWrite(write) => self.resync.target_write_owner(*write).0 == volume,
             Pending::Repair(run) => self.verify.run_volume(*run) == volume,
             _ => false,
         });
@@ -469,7 +469,7 @@ impl Resource {
         let (Some(making), Some(disk)) = (state.snapshots.making.as_mut(), state.disk.as_ref()) else { return };
         let source = &self.peers[making.peer];
         let slot = disk.slot(source.settings.node_id.index());
-        let theirs = source.volumes[volume].resync.source_bitmap.as_deref().map(|bits| (bits, 0));
+        let theirs = source.volumes[volume].resync.source_bitmap().map(|bits| (bits, 0));
         let differing = match making.is_invalidated {
             _ if making.online == Some(Online::Resync) => [None, None],
             true => [disk.before_invalidation.as_ref().map(|before| (before, 0)), None],

@@ -35,7 +35,7 @@ impl Resource {
         // The attach may have failed while the superblock was being written.
         let Some(command) = self.volumes[volume].backing.take_attach() else { return };
         // Refuse writes for the previous disk first: the peer must mark them out of sync before the disks are compared.
-        let has_peer_writes = self.receiver.writes.iter().any(|(_, write)| write.volume == volume);
+        let has_peer_writes = self.receiver.has_writes_on(volume);
         if self.peers.indices().any(|peer| self.is_shaking_hands(peer)) || self.must_stay_whole() || has_peer_writes {
             return self.volumes[volume].backing.defer_attach(command);
         }

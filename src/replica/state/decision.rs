@@ -110,7 +110,7 @@ impl Resource {
             let reason = format!("invalid state word: {:#010x}", word.0);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
-        if self.peers[peer].volumes[volume].resync.sync_added
+        if self.peers[peer].volumes[volume].resync.is_due_after_grow()
             && self.view(volume, peer).conn == ConnectionState::WfSyncUuid
             && theirs.role != self.peers[peer].role
         {
@@ -182,7 +182,7 @@ impl Resource {
     /// True if the local disk can be compared: all received writes are done, and the superblock that would be reported
     /// is durable.
     fn is_at_rest(&self, volume: VolumeIndex) -> bool {
-        let is_written = self.receiver.writes.iter().any(|(_, write)| write.volume == volume);
+        let is_written = self.receiver.has_writes_on(volume);
         let state = &self.volumes[volume];
         // A disk that is also attaching has already been announced to the peer.
         state.disk_state == DiskState::Negotiating
@@ -237,10 +237,7 @@ impl Resource {
             }
             return;
         }
-        if let Some(resync) = self.peers[peer].volumes[volume].resync.running.as_mut() {
-            // A newer P_STATE supersedes the saved one.
-            resync.last_word = None;
-        }
+        self.peers[peer].volumes[volume].resync.discard_final_state();
         if old.pdsk == DiskState::UpToDate
             && theirs.real_disk == DiskState::Inconsistent
             && old.conn == C::Connected
@@ -264,7 +261,7 @@ impl Resource {
     /// Applies deferred peer states: those of attaching peers, then those of targets whose resync was aborted.
     pub(in crate::replica) fn settle_late_words(&mut self) {
         self.answer_deferred();
-        while let Some((volume, peer, word)) = self.resync.deferred_states.pop_front() {
+        while let Some((volume, peer, word)) = self.resync.pop_deferred_state() {
             let is_heard = self.view(volume, peer).conn >= ConnectionState::Connected;
             if is_heard && self.peers[peer].link().is_some() {
                 self.on_state(volume, peer, word);
@@ -555,7 +552,7 @@ impl Resource {
         if new.disk == DiskState::Negotiating && matches!(new.conn, C::Connected | C::WfBitMapS) && !waits {
             let state = &self.volumes[volume];
             // The peer may have acknowledged the refused writes from its own disk before losing that disk.
-            let is_behind = !is_compared && state.receiver.has_refused_writes;
+            let is_behind = !is_compared && state.receiver.has_refused_writes();
             new.disk = if is_behind {
                 state.backing.metadata_disk_state().min(DiskState::Outdated)
             } else {
@@ -582,7 +579,7 @@ impl Resource {
             self.volumes[volume].generations.disk_missed_writes = false;
         }
         if is_compared && (old.conn < C::Connected || old.disk == DiskState::Negotiating && new.disk != old.disk) {
-            self.volumes[volume].receiver.has_refused_writes = false;
+            self.volumes[volume].receiver.on_disk_compared();
         }
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
             // The peer did not ask before its promotion, or did not wait for the reply.

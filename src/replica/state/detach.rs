@@ -20,7 +20,6 @@ use crate::replica::disk::timeout;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::Local;
-use crate::replica::resync::Side;
 use crate::replica::settings::OnIoError;
 
 /// Disk errors.
@@ -96,9 +95,7 @@ impl Resource {
             disk.on_flush_failed();
         }
         let sends = |peer: &PeerIndex| {
-            let resync = self.peers[*peer].volumes[volume].resync.running.as_ref();
-            !self.peers[*peer].receiver.epochs.is_idle()
-                || resync.is_some_and(|resync| matches!(resync.side, Side::Target(_)))
+            !self.peers[*peer].receiver.epochs().is_idle() || self.peers[*peer].volumes[volume].resync.is_target()
         };
         self.peers
             .indices()
@@ -212,9 +209,10 @@ impl Resource {
         let is_new = self.volumes[volume].disk_state != DiskState::Failed;
         // Writes that were acknowledged may be lost with the disk's cache, so their epochs must stay unconfirmed. Failing the writes
         // that still wait for the disk can end such an epoch.
-        let has_open_epoch = |peer: &PeerIndex| (is_new || was_closing) && !self.peers[*peer].receiver.epochs.is_idle();
+        let has_open_epoch =
+            |peer: &PeerIndex| (is_new || was_closing) && !self.peers[*peer].receiver.epochs().is_idle();
         let unconfirmed: Vec<PeerIndex> = self.peers.indices().filter(has_open_epoch).collect();
-        unconfirmed.iter().for_each(|peer| self.peers[*peer].receiver.epochs.withhold_acks(true));
+        unconfirmed.iter().for_each(|peer| self.peers[*peer].receiver.withhold_acks(true));
         if is_new {
             if self.volumes[volume].settings.on_io_error == OnIoError::CallHandler {
                 self.run_handler(Handler::LocalIoError, Some(volume), None);
@@ -224,7 +222,7 @@ impl Resource {
             self.on_disk_failed(volume);
         }
         for peer in unconfirmed {
-            self.peers[peer].receiver.epochs.withhold_acks(false);
+            self.peers[peer].receiver.withhold_acks(false);
             self.part_to_rejoin(peer, "the disk failed with writes from the peer in flight");
         }
         self.release_if_drained(volume);
@@ -290,7 +288,7 @@ impl Resource {
     fn release_disk(&mut self, volume: VolumeIndex) {
         let waiters = self.with_backing(volume, Backing::release);
         self.volumes[volume].requests.reply_gate = None;
-        self.volumes[volume].receiver.write_gate = None;
+        self.volumes[volume].receiver.await_superblock(None);
         self.set_disk_state(volume, DiskState::Diskless);
         self.on_disk_released(volume);
         for then in waiters {

@@ -45,7 +45,7 @@ impl Resource {
             suspend_without_data: may_wait && !self.lease.gate.is_over(),
             fencing: self.fencing_rule(volume),
             other_volume_peer_primary: false,
-            differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].resync.sync_added),
+            differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].resync.is_due_after_grow()),
             uses_last_disk: self.peers.indices().any(|peer| self.exchanges_last_disk(peer)),
         }
     }
@@ -105,7 +105,7 @@ impl Resource {
         }
         let at = &mut towards.volumes[volume];
         if old.conn == ConnectionState::WfSyncUuid && new.conn != ConnectionState::WfSyncUuid {
-            at.resync.sync_added = false;
+            at.resync.set_due_after_grow(false);
         }
         at.pdsk = new.pdsk;
         at.user_isp = new.user_isp;
@@ -171,7 +171,7 @@ impl Resource {
         }
         let aborted = old.conn > ConnectionState::Connected && new.conn == ConnectionState::Connected;
         if aborted && (new.disk <= DiskState::Failed || new.pdsk <= DiskState::Failed) {
-            self.peers[peer].volumes[volume].resync.was_aborted = true;
+            self.peers[peer].volumes[volume].resync.expect_late_packets();
             self.give_up_resync(volume, peer);
         }
         if old.conn == ConnectionState::WfBitMapT && new.conn == ConnectionState::Connected {
@@ -182,7 +182,8 @@ impl Resource {
             self.peer_lacks_disk_to_resize(volume, peer);
             self.mark_unacknowledged(volume, peer);
         }
-        self.pause_changed(volume, peer, old, new);
+        let left = self.bits_left(volume, peer);
+        self.peers[peer].volumes[volume].resync.on_state_change(self.out.now, old.conn, new.conn, left);
         if old.susp_nod && !new.susp_nod {
             self.release_frozen(volume);
         }
@@ -300,6 +301,18 @@ impl Resource {
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
         if conn < ConnectionState::WfReportParams {
             self.peers[peer].role = Role::Unknown;
+        }
+    }
+
+    /// Marks one block out of sync when the Primary loses its disk, so that no split-brain policy treats this replica
+    /// as unchanged. That disk may have failed writes that were acknowledged from this one, and only its activity log
+    /// knows which. The bit is durable before the new generation.
+    fn count_as_changed(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        let (from, sectors) = (&mut self.peers[peer], self.volumes[volume].device_sectors);
+        let Some(range) = from.volumes[volume].receiver.take_last_write(&from.settings, sectors) else { return };
+        self.mark_out_of_sync(volume, range);
+        if let Some(disk) = self.volumes[volume].usable_disk() {
+            disk.write_bits_before_superblock();
         }
     }
 

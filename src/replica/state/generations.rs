@@ -84,7 +84,7 @@ impl Resource {
         }
         self.record_state_change(volume, peer, old, new);
         if old.conn != new.conn {
-            self.peers[peer].volumes[volume].resync.exchange_progress = self.out.now;
+            self.peers[peer].volumes[volume].resync.note_exchange_progress(self.out.now);
         }
         if old.pdsk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate && new.disk < DiskState::Inconsistent
         {
@@ -363,7 +363,7 @@ impl Resource {
     pub(in crate::replica) fn settle_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         let follows = view.conn == ConnectionState::WfBitMapS && view.pdsk <= DiskState::Outdated;
-        if follows && !self.is_sending_bitmap(volume, peer) {
+        if follows && !self.peers[peer].volumes[volume].resync.is_sending_bitmap() {
             self.part_from_target(volume, peer);
         }
     }

@@ -17,6 +17,7 @@ pub(super) mod known_generations;
 pub(super) mod managed_invalidate;
 pub(super) mod peer_request;
 pub(super) mod promotion;
+pub(super) mod resync;
 pub(super) mod stale;
 pub(super) mod stale_disk;
 pub(super) mod tracking;

@@ -1,0 +1,348 @@
+//! Calls the receiving side, and routes its outcomes.
+
+use bytes::Bytes;
+
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, DiskState};
+use crate::replica::Resource;
+use crate::replica::action::{Area, DiskOperation};
+use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex};
+use crate::replica::receiver::PeerReadKey;
+use crate::replica::receiver::context::{Context, Outcome, SubmitContext};
+use crate::replica::receiver::epochs::Step;
+use crate::replica::receiver::incoming::IncomingWrite;
+use crate::replica::receiver::peer_write::WriteHeader;
+use crate::replica::receiver::read_queue::{QueuedRead, ThrottleContext};
+use crate::replica::receiver::state::{PeerVolumeReceiver, ReceiverState};
+use crate::replica::request::activity::token_of_peer_write;
+use crate::wire::framing::Stream;
+use crate::wire::packet::{BarrierId, Data, Packet, Pattern, Trim};
+
+/// The contexts and outcomes.
+impl Resource {
+    #[inline]
+    pub(in crate::replica) fn with_receiver<T>(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        call: impl FnOnce(&mut ReceiverState, &mut Context<'_>) -> T,
+    ) -> T {
+        let (must_throttle, version) = (self.must_throttle(peer), self.version(peer));
+        let socket = self.peers[peer].link().map(|link| link.data);
+        let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
+        let mut context = Context {
+            out: &mut self.out,
+            disk: local.disk,
+            locks: local.locks,
+            sender: remote.sender,
+            counters: remote.counters,
+            digests: remote.digests,
+            peer,
+            of_peer: remote.receiver,
+            version,
+            socket,
+        };
+        call(&mut self.receiver, &mut context)
+    }
+
+    /// Runs one step of a peer write towards the disk, and routes its outcome.
+    #[inline]
+    pub(in crate::replica) fn advance_peer_write(
+        &mut self,
+        key: PeerWriteKey,
+        step: impl FnOnce(&mut ReceiverState, &mut SubmitContext<'_>, PeerWriteKey) -> Outcome,
+    ) {
+        let WriteHeader { volume, peer, range, .. } = self.receiver.write(key).header();
+        let is_beyond_durable_end = self.is_beyond_durable_end(volume, range);
+        let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        let mut context = SubmitContext {
+            out: &mut self.out,
+            disk: local.disk,
+            locks: local.locks,
+            snapshots: local.snapshots,
+            of_volume: local.receiver,
+            is_beyond_durable_end,
+        };
+        match step(&mut self.receiver, &mut context, key) {
+            Outcome::Continue => {}
+            Outcome::Blocked => self.pass_local_writes(key),
+            Outcome::NeedsExtents => {
+                if self.begin_activity(volume, token_of_peer_write(key), range) {
+                    self.start_pinned_peer_write(key);
+                }
+            }
+            Outcome::Refused(reason) => {
+                let tracks_last_disk = self.exchanges_last_disk(peer);
+                let error =
+                    self.receiver.write(key).refuse(&mut self.volumes[volume].receiver, reason, tracks_last_disk);
+                self.finish_peer_write(key, Err(error));
+            }
+        }
+    }
+
+    fn with_resync_throttle<T>(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        call: impl FnOnce(&mut PeerVolumeReceiver, &mut ThrottleContext<'_>) -> T,
+    ) -> T {
+        let (now, view, left) = (self.out.now, self.view(volume, peer), self.bits_left(volume, peer));
+        let (settings, at) = (&self.volumes[volume].settings.resync, &mut self.peers[peer].volumes[volume]);
+        let mut context = ThrottleContext { now, view, left, settings, resync: &at.resync, counters: &mut at.counters };
+        call(&mut at.receiver, &mut context)
+    }
+}
+
+/// Writes.
+impl Resource {
+    pub(in crate::replica) fn on_data(&mut self, volume: VolumeIndex, peer: PeerIndex, data: Data) {
+        let is_intact = self.digest_is_right(peer, &data.digest, &data.payload);
+        self.receive_write(volume, peer, IncomingWrite::from_data(data, is_intact));
+    }
+
+    pub(in crate::replica) fn on_zeroes(&mut self, volume: VolumeIndex, peer: PeerIndex, zeroes: &Trim, is_trim: bool) {
+        self.receive_write(volume, peer, IncomingWrite::from_zeroes(zeroes, is_trim));
+    }
+
+    pub(in crate::replica) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
+        let is_intact = self.digest_is_right(peer, &pattern.digest, &pattern.block);
+        let incoming = IncomingWrite::from_pattern(pattern, is_intact, self.volumes[volume].device_sectors);
+        self.receive_write(volume, peer, incoming);
+    }
+
+    fn receive_write(&mut self, volume: VolumeIndex, peer: PeerIndex, incoming: Result<IncomingWrite, String>) {
+        let (view, capacity) = (self.view(volume, peer), self.volumes[volume].device_sectors);
+        let incoming =
+            match incoming.and_then(|it| it.validate(capacity, view, &self.peers[peer].settings, self.version(peer))) {
+                Ok(incoming) => incoming,
+                Err(reason) => return self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
+            };
+        let range = incoming.range();
+        let for_diskless = view.pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
+        if for_diskless {
+            self.mark_out_of_sync(volume, range);
+            self.let_log_count(volume);
+        }
+        let (from, header) = (&mut self.peers[peer], WriteHeader { volume, peer, range, for_diskless });
+        let key =
+            self.receiver.accept_write(&mut from.receiver, &mut from.volumes[volume].receiver, header, incoming, view);
+        self.with_receiver(volume, peer, |receiver, context| receiver.acknowledge_receipt(context, key));
+        match self.rival(volume, peer, range) {
+            Some(own) => self.contest(key, own),
+            None => self.advance_peer_write(key, ReceiverState::lock_range),
+        }
+    }
+
+    pub(in crate::replica) fn start_pinned_peer_write(&mut self, key: PeerWriteKey) {
+        self.advance_peer_write(key, ReceiverState::on_extents_pinned);
+    }
+
+    pub(in crate::replica) fn on_peer_written(&mut self, key: PeerWriteKey, result: Result<(), DiskError>) {
+        if let Err(error) = &result {
+            let write = self.receiver.write(key);
+            self.on_data_error(write.header().volume, error, Attempt::write(write.is_stable()));
+        }
+        self.finish_peer_write(key, result);
+    }
+
+    pub(in crate::replica) fn finish_peer_write(&mut self, key: PeerWriteKey, result: Result<(), DiskError>) {
+        let WriteHeader { volume, peer, range, .. } = self.receiver.write(key).header();
+        let write = self.receiver.remove_write(&mut self.peers[peer].receiver, key);
+        if let Some(incarnation) = write.pin() {
+            self.end_activity(volume, incarnation, range);
+        }
+        if result.is_err() {
+            self.regulate(peer);
+            self.mark_out_of_sync(volume, range);
+        }
+        let steps = self.with_receiver(volume, peer, |_, context| write.complete(context, result.is_ok()));
+        self.perform_epoch_steps(peer, steps);
+    }
+
+    /// Fails the peer writes that waited for the activity log of a disk that is gone.
+    pub(in crate::replica) fn fail_waiting_peer_writes(&mut self, volume: VolumeIndex) {
+        for key in self.receiver.writes_awaiting_extents(volume) {
+            let error = DiskError { operation: "write", offset: 0, bytes: 0, reason: "the disk is gone".into() };
+            self.finish_peer_write(key, Err(error));
+        }
+    }
+
+    /// Lets a lost peer's writes finish without acknowledgements.
+    pub(in crate::replica) fn give_up_peer_writes(&mut self, peer: PeerIndex) {
+        self.receiver.orphan_writes(peer);
+        self.forget_contenders(peer);
+        for volume in self.volumes.indices() {
+            self.fail_writes_awaiting_uuid(volume, peer);
+            self.open_peer_write_gate(volume);
+        }
+        let steps = self.peers[peer].receiver.on_end_of_stream();
+        self.perform_epoch_steps(peer, steps);
+    }
+
+    /// True if every write received from this peer has been written.
+    pub(in crate::replica) fn is_drained(&self, peer: PeerIndex) -> bool {
+        self.peers[peer].receiver.epochs().is_idle() && !self.receiver.has_writes_from(peer)
+    }
+}
+
+/// The write gate.
+impl Resource {
+    pub(in crate::replica) fn gate_holds_peer_writes(&self, volume: VolumeIndex) -> bool {
+        let state = &self.volumes[volume];
+        state.receiver.is_gate_closed(state.disk.as_ref().filter(|_| state.has_disk()))
+    }
+
+    /// Holds back the source's writes until the superblock has the resync UUID, which is still to arrive.
+    pub(in crate::replica) fn hold_peer_writes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        self.volumes[volume].receiver.await_uuid();
+        self.peers[peer].volumes[volume].resync.await_uuid();
+        self.regulate(peer);
+    }
+
+    /// Resumes peer writes that waited for a superblock, if it is durable or no longer needed.
+    pub(in crate::replica) fn open_peer_write_gate(&mut self, volume: VolumeIndex) {
+        if !self.gate_holds_peer_writes(volume) {
+            for key in self.volumes[volume].receiver.open_gate() {
+                self.advance_peer_write(key, ReceiverState::on_gate_opened);
+            }
+        }
+    }
+
+    /// Fails the source's held writes when the resync UUID will never arrive.
+    pub(in crate::replica) fn fail_writes_awaiting_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        if self.receiver.cancel_uuid_wait(&mut self.volumes[volume].receiver, volume, peer) {
+            self.open_peer_write_gate(volume);
+        }
+    }
+}
+
+/// Epochs.
+impl Resource {
+    pub(in crate::replica) fn on_barrier(&mut self, peer: PeerIndex, barrier: BarrierId) {
+        let steps = self.peers[peer].receiver.on_barrier(barrier);
+        self.perform_epoch_steps(peer, steps);
+    }
+
+    pub(in crate::replica) fn perform_epoch_steps(&mut self, peer: PeerIndex, steps: Vec<Step>) {
+        for step in steps {
+            match step {
+                Step::Start(key) => self.advance_peer_write(key, ReceiverState::on_epoch_started),
+                Step::Flush => self.flush_epoch(peer),
+                Step::Acknowledge(barrier, writes) => {
+                    self.send_connection(peer, Stream::Meta, &Packet::BarrierAck { barrier, writes });
+                }
+            }
+        }
+        if self.peers[peer].receiver.epochs().is_idle() {
+            self.after_receive_drained(peer);
+        }
+    }
+
+    /// Flushes every disk of the resource, because an epoch spans volumes. That includes a closing disk, which holds
+    /// writes too.
+    fn flush_epoch(&mut self, peer: PeerIndex) {
+        let mut disks = 0;
+        for volume in self.volumes.indices().filter(|_| !Mutant::BarrierAckWithoutFlush.active()) {
+            if self.volumes[volume].holds_writes() && self.volumes[volume].flushes_data() {
+                disks += 1;
+                self.disk_operation(
+                    volume,
+                    Pending::EpochFlush(volume, peer),
+                    DiskOperation::Flush { area: Area::Data },
+                );
+            }
+        }
+        if let Some(steps) = self.peers[peer].receiver.await_flushes(disks) {
+            self.perform_epoch_steps(peer, steps);
+        }
+    }
+
+    pub(in crate::replica) fn on_epoch_flushed(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        result: Result<(), DiskError>,
+    ) {
+        if let Err(error) = result {
+            // This ends the connection: the epoch stays unconfirmed.
+            self.on_data_error(volume, &error, Attempt::Flush);
+        }
+        if let Some(steps) = self.peers[peer].receiver.on_flushed() {
+            self.perform_epoch_steps(peer, steps);
+        }
+    }
+}
+
+/// Reads.
+impl Resource {
+    pub(in crate::replica) fn on_wish(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
+        self.peers[peer].receiver.queue_read(volume, read);
+        self.grant_wishes(peer);
+        self.regulate(peer);
+    }
+
+    /// Starts queued peer reads as far as the memory limit and the resync throttle allow.
+    pub(in crate::replica) fn grant_wishes(&mut self, peer: PeerIndex) {
+        for volume in self.volumes.indices() {
+            while self.peers[peer].volumes[volume].receiver.throttled_reads() > 0
+                && self.may_serve(peer)
+                && let Some(read) = self.with_resync_throttle(volume, peer, PeerVolumeReceiver::release_throttled)
+            {
+                self.serve_read(volume, peer, read);
+            }
+        }
+        while self.peers[peer].receiver.queued_reads() > 0
+            && self.may_serve(peer)
+            && let Some((volume, read)) = self.peers[peer].receiver.pop_read()
+        {
+            if let Some(read) = self.with_resync_throttle(volume, peer, |it, context| it.pass_throttle(context, read)) {
+                self.serve_read(volume, peer, read);
+            }
+        }
+    }
+
+    fn may_serve(&self, peer: PeerIndex) -> bool {
+        self.peers[peer].link().is_some_and(|link| self.peers[peer].receiver.may_serve(link.reply_bytes))
+    }
+
+    fn serve_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
+        match read {
+            QueuedRead::Data(request) => {
+                if let Err(reason) =
+                    self.with_receiver(volume, peer, |it, context| it.on_read_request(context, request))
+                {
+                    self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+                }
+            }
+            QueuedRead::Verify(request) => self.on_verify_request(volume, peer, request),
+            QueuedRead::Resync { request, digest, thin } => {
+                self.run_syncer(volume, peer, |syncer, context| syncer.on_request(context, request, digest, thin));
+            }
+        }
+    }
+
+    pub(in crate::replica) fn start_peer_read(&mut self, key: PeerReadKey) {
+        let (volume, peer) = self.receiver.read_owner(key);
+        self.with_receiver(volume, peer, |receiver, context| receiver.start_read(context, key));
+    }
+
+    pub(in crate::replica) fn on_peer_read(&mut self, key: PeerReadKey, result: Result<Bytes, DiskError>) {
+        let (volume, peer) = self.receiver.read_owner(key);
+        let error = result.as_ref().err().cloned();
+        self.with_receiver(volume, peer, |receiver, context| receiver.finish_read(context, key, result.ok()));
+        if let Some(error) = error {
+            self.on_data_error(volume, &error, Attempt::Read);
+        }
+    }
+
+    /// The number of the peer's reads on this connection that are queued or running, except running resync and verify reads.
+    pub(in crate::replica) fn peer_reads(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
+        let from = &self.peers[peer];
+        let queued = from.receiver.queued_reads_on(volume) + from.volumes[volume].receiver.throttled_reads();
+        self.receiver.read_count(volume, peer, from.link().map(|link| link.data)) + queued as u64
+    }
+}

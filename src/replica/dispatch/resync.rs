@@ -1,0 +1,287 @@
+//! Calls resync, and routes its outcomes.
+
+use bytes::Bytes;
+
+use crate::model::generation_id::GenerationId;
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, StateWord};
+use crate::model::units::{Sector, SectorRange};
+use crate::replica::Resource;
+use crate::replica::disk::error::Attempt;
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::resync::context::{Context, Facts, Outcome};
+use crate::replica::resync::{self, EmptyReply, SourceReadKey, Syncer, TargetWriteKey};
+use crate::replica::state::View;
+use crate::wire::framing::Features;
+use crate::wire::packet::{BlockAck, Packet, ReadReply};
+
+/// The context and the outcomes.
+impl Resource {
+    fn resync_facts(&self, volume: VolumeIndex, peer: PeerIndex) -> Facts {
+        let tuples = [self.own_tuple(volume, peer), self.peer_tuple(volume, peer)];
+        Facts {
+            view: self.view(volume, peer),
+            version: self.version(peer),
+            peer_is_shimai: self.has_feature(peer, Features::WORDS),
+            has_thin_resync: self.has_feature(peer, Features::THIN_RESYNC),
+            has_lz4: self.has_feature(peer, Features::LZ4),
+            max_request_bytes: self.peers[peer].volumes[volume].connection.max_request_bytes,
+            acked_pings: self.peers[peer].link().map(|link| link.pings_answered),
+            has_crashed_primary: tuples.iter().flatten().any(|tuple| tuple.crashed_primary),
+            is_detaching: self.commands.detaches(volume),
+        }
+    }
+
+    pub(in crate::replica) fn with_syncer<T>(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        call: impl FnOnce(&mut Syncer<'_>, &mut Context<'_>) -> T,
+    ) -> T {
+        let (facts, must_throttle) = (self.resync_facts(volume, peer), self.must_throttle(peer));
+        let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
+        let mut context = Context {
+            out: &mut self.out,
+            disk: local.disk,
+            locks: local.locks,
+            sender: remote.sender,
+            snapshots: local.snapshots,
+            receiver: remote.receiver,
+            peer_writes: &self.receiver,
+            handshake: remote.handshake,
+            counters: remote.counters,
+            peer,
+            peer_settings: remote.settings,
+            digests: remote.digests,
+            facts,
+        };
+        call(&mut Syncer::new(&mut self.resync, remote.resync), &mut context)
+    }
+
+    /// Calls the syncer and routes its outcome.
+    pub(in crate::replica) fn run_syncer(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        call: impl FnOnce(&mut Syncer<'_>, &mut Context<'_>) -> Outcome,
+    ) {
+        let outcome = self.with_syncer(volume, peer, call);
+        self.route_resync(volume, peer, outcome);
+    }
+
+    fn route_resync(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
+        match outcome {
+            Outcome::Continue => {}
+            Outcome::HoldPeerWrites => self.hold_peer_writes(volume, peer),
+            Outcome::BitmapReceived => self.answer_bitmap(volume, peer),
+            Outcome::BitmapSent => {
+                self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
+            }
+            Outcome::UuidReceived(uuid) => {
+                if !Mutant::TargetNotInconsistentFirst.active() {
+                    self.hold_peer_writes(volume, peer);
+                }
+                self.peers[peer].volumes[volume].resync.accept_uuid(uuid);
+                self.regulate(peer);
+            }
+            Outcome::Acknowledged => {
+                self.run_syncer(volume, peer, |syncer, context| syncer.recheck_final_state(context));
+                self.run_syncer(volume, peer, |syncer, context| syncer.finish_without_final_state(context));
+            }
+            Outcome::SourceFinished { is_clean } => self.finish_source(volume, peer, is_clean),
+            Outcome::TargetFinished => self.finish_target(volume, peer),
+            Outcome::DiskFailed(error, attempt) => self.on_data_error(volume, &error, attempt),
+            Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
+        }
+    }
+}
+
+/// Both sides.
+impl Resource {
+    pub(in crate::replica) fn begin_exchange(&mut self, volume: VolumeIndex, peer: PeerIndex, old: ConnectionState) {
+        self.run_syncer(volume, peer, |syncer, context| syncer.begin_exchange(context, old));
+    }
+
+    pub(in crate::replica) fn pump_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        if self.peers[peer].volumes[volume].resync.is_sending_bitmap() {
+            self.run_syncer(volume, peer, |syncer, context| syncer.pump_bitmap(context));
+        }
+    }
+
+    pub(in crate::replica) fn on_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex, packet: &Packet) {
+        self.run_syncer(volume, peer, |syncer, context| syncer.on_bitmap(context, packet));
+    }
+
+    pub(in crate::replica) fn on_out_of_sync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        sector: Sector,
+        bytes: u32,
+    ) {
+        let range = SectorRange::from_bytes(sector, u64::from(bytes));
+        match self.with_syncer(volume, peer, |syncer, context| syncer.on_out_of_sync(context, range)) {
+            Ok(()) => self.spoil_resync_writes(volume, range),
+            Err(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
+        }
+    }
+
+    pub(in crate::replica) fn on_ping_ack_for_resync(&mut self, peer: PeerIndex) {
+        for volume in self.volumes.indices() {
+            let ping = self.peers[peer].volumes[volume].resync.source_start_ping();
+            if ping.is_some_and(|ping| self.is_answered(peer, ping)) {
+                self.source_is_ready(volume, peer);
+            }
+            self.run_syncer(volume, peer, |syncer, context| syncer.on_ping_ack(context));
+        }
+    }
+
+    /// See [`resync::next_range`].
+    pub(in crate::replica) fn next_range(
+        &self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        from: u64,
+        most: u64,
+    ) -> Option<SectorRange> {
+        let (state, node) = (&self.volumes[volume], self.peers[peer].settings.node_id);
+        resync::next_range(state.disk.as_ref()?, node, state.device_sectors, from, most)
+    }
+}
+
+/// The source.
+impl Resource {
+    pub(in crate::replica) fn start_source_read(&mut self, key: SourceReadKey) {
+        let (volume, peer) = self.resync.source_read_owner(key);
+        self.run_syncer(volume, peer, |syncer, context| syncer.start_read(context, key));
+    }
+
+    pub(in crate::replica) fn on_source_read(&mut self, key: SourceReadKey, result: Result<Bytes, DiskError>) {
+        let (volume, peer) = self.resync.source_read_owner(key);
+        self.run_syncer(volume, peer, |syncer, context| syncer.on_read(context, key, result));
+    }
+
+    pub(in crate::replica) fn on_resync_ack(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        ack: &BlockAck,
+        is_positive: bool,
+    ) {
+        self.run_syncer(volume, peer, |syncer, context| syncer.on_ack(context, ack, is_positive));
+    }
+
+    /// Handles the target's report that it has finished. Returns true if the resync is over.
+    pub(in crate::replica) fn source_is_finished(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        state: StateWord,
+        is_up_to_date: bool,
+    ) -> bool {
+        let outcome = self.with_syncer(volume, peer, |it, context| it.on_final_state(context, state, is_up_to_date));
+        let is_over = matches!(outcome, Outcome::SourceFinished { .. });
+        self.route_resync(volume, peer, outcome);
+        is_over
+    }
+
+    /// Drops a volume's resync reads and queued resync requests.
+    pub(in crate::replica) fn abort_source_reads(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        let state = &mut self.peers[peer];
+        state.receiver.drop_resync_requests(volume, &mut state.volumes[volume].receiver);
+        self.with_syncer(volume, peer, |syncer, context| syncer.abort_reads(context));
+    }
+}
+
+/// The target.
+impl Resource {
+    pub(in crate::replica) fn on_sync_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex, uuid: GenerationId) {
+        self.overtake_answer(volume, peer);
+        self.run_syncer(volume, peer, |syncer, context| syncer.on_sync_uuid(context, uuid));
+    }
+
+    pub(in crate::replica) fn on_resync_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        if self.peers[peer].volumes[volume].resync.next_tick().is_some() {
+            self.with_syncer(volume, peer, |syncer, context| syncer.on_tick(context));
+        }
+    }
+
+    pub(in crate::replica) fn send_resync_request(&mut self, volume: VolumeIndex, first: u64) {
+        for peer in self.peers.indices() {
+            self.with_syncer(volume, peer, |syncer, context| syncer.send_request(context, first));
+        }
+    }
+
+    pub(in crate::replica) fn on_target_checksum(
+        &mut self,
+        volume: VolumeIndex,
+        number: u64,
+        first: u64,
+        result: Result<Bytes, DiskError>,
+    ) {
+        let own = result.as_ref().ok();
+        for peer in self.peers.indices() {
+            self.with_syncer(volume, peer, |syncer, context| syncer.on_checksum_read(context, number, first, own));
+        }
+        if let Err(error) = result {
+            self.on_data_error(volume, &error, Attempt::Read);
+        }
+    }
+
+    pub(in crate::replica) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
+        let is_intact = self.digest_is_right(peer, &reply.digest, &reply.payload);
+        self.run_syncer(volume, peer, |syncer, context| syncer.on_data(context, reply, is_intact));
+    }
+
+    pub(in crate::replica) fn on_resync_reply(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        reply: EmptyReply,
+        at: Sector,
+        bytes: u32,
+    ) {
+        self.run_syncer(volume, peer, |syncer, context| syncer.on_empty_reply(context, reply, at.0, bytes));
+    }
+
+    pub(in crate::replica) fn start_resync_write(&mut self, key: TargetWriteKey) {
+        let (volume, peer) = self.resync.target_write_owner(key);
+        self.with_syncer(volume, peer, |syncer, context| syncer.start_write(context, key));
+    }
+
+    pub(in crate::replica) fn on_target_written(&mut self, key: TargetWriteKey, result: Result<(), DiskError>) {
+        let (volume, peer) = self.resync.target_write_owner(key);
+        self.run_syncer(volume, peer, |syncer, context| syncer.on_written(context, key, result));
+    }
+
+    pub(in crate::replica) fn on_target_flushed(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        number: u64,
+        result: Result<(), DiskError>,
+    ) {
+        match result {
+            Ok(()) => self.with_syncer(volume, peer, |syncer, context| syncer.on_flushed(context, number)),
+            // The disk was already dropped, which aborted the resync, and the peer knows.
+            Err(_) if !self.volumes[volume].holds_writes() => {}
+            // This ends the connection. If the disk stays attached, the resync restarts.
+            Err(error) => self.on_data_error(volume, &error, Attempt::Flush),
+        }
+    }
+
+    /// See [`Syncer::fail_unflushed`].
+    pub(in crate::replica) fn spoil_resync_writes(&mut self, volume: VolumeIndex, range: SectorRange) {
+        for peer in self.peers.indices() {
+            if self.peers[peer].volumes[volume].resync.has_unflushed() {
+                self.with_syncer(volume, peer, |syncer, context| syncer.fail_unflushed(context, range));
+            }
+        }
+    }
+
+    pub(in crate::replica) fn fall_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        self.with_syncer(volume, peer, |syncer, context| syncer.fall_behind(context));
+    }
+}

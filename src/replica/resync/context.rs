@@ -1,0 +1,126 @@
+//! What a resync borrows from the resource for one call, and what it asks the resource to do afterwards.
+
+use crate::model::generation_id::GenerationId;
+use crate::model::units::SectorRange;
+use crate::replica::connection::digests::Digests;
+use crate::replica::connection::sender::Sender;
+use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::LocalDisk;
+use crate::replica::event::DiskError;
+use crate::replica::index::PeerIndex;
+use crate::replica::output::Output;
+use crate::replica::peer::PeerCounters;
+use crate::replica::range_locks::RangeLocks;
+use crate::replica::receiver::state::{PeerReceiver, ReceiverState};
+use crate::replica::settings::{PeerSettings, VolumeSettings};
+use crate::replica::split_brain::snapshot::Snapshots;
+use crate::replica::state::View;
+use crate::replica::state::tracking::PeerVolumeHandshake;
+use crate::wire::framing::Stream;
+use crate::wire::packet::{BlockAck, BlockId, Packet};
+
+/// The services and facts for one volume with one peer.
+#[derive(Debug)]
+pub(in crate::replica) struct Context<'a> {
+    pub(in crate::replica) out: &'a mut Output,
+    pub(in crate::replica) disk: LocalDisk<'a>,
+    pub(in crate::replica) locks: RangeLocks<'a>,
+    pub(in crate::replica) sender: Sender<'a>,
+    /// Saves the blocks that the target overwrites.
+    pub(in crate::replica) snapshots: &'a mut Snapshots,
+    /// Limits the bytes that are being read for the peer, which include the source's reads.
+    pub(in crate::replica) receiver: &'a mut PeerReceiver,
+    /// The peer writes in progress, whose ranges the target must not compare by checksum.
+    pub(in crate::replica) peer_writes: &'a ReceiverState,
+    /// Records what the target's packets prove about its generation.
+    pub(in crate::replica) handshake: &'a mut PeerVolumeHandshake,
+    pub(in crate::replica) counters: &'a mut PeerCounters,
+    pub(in crate::replica) peer: PeerIndex,
+    pub(in crate::replica) peer_settings: &'a PeerSettings,
+    pub(in crate::replica) digests: &'a Digests,
+    pub(in crate::replica) facts: Facts,
+}
+
+/// A copy of the state that a resync depends on.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Facts {
+    pub(in crate::replica) view: View,
+    /// The negotiated protocol version.
+    pub(in crate::replica) version: u32,
+    /// True if the peer runs shimai, and false for kernel DRBD.
+    pub(in crate::replica) peer_is_shimai: bool,
+    pub(in crate::replica) has_thin_resync: bool,
+    pub(in crate::replica) has_lz4: bool,
+    pub(in crate::replica) max_request_bytes: u32,
+    /// The number of pings that the peer has acknowledged. `None` without a link.
+    pub(in crate::replica) acked_pings: Option<u64>,
+    /// True if either node crashed as Primary.
+    pub(in crate::replica) has_crashed_primary: bool,
+    /// True if this node has asked the peer to agree to a detach of the volume.
+    pub(in crate::replica) is_detaching: bool,
+}
+
+impl Context<'_> {
+    /// The number of blocks out of sync with the peer.
+    pub(super) fn bits_left(&self) -> u64 {
+        self.disk.bits_left(self.peer_settings.node_id)
+    }
+
+    pub(super) fn has_disk(&mut self) -> bool {
+        self.disk.usable().is_some()
+    }
+
+    pub(super) fn send(&mut self, packet: &Packet) {
+        self.sender.send(self.out, Stream::Data, packet);
+    }
+
+    /// Sends an acknowledgement of the given kind on the meta stream.
+    pub(super) fn send_ack(&mut self, kind: fn(BlockAck) -> Packet, range: SectorRange, block_id: BlockId) {
+        let ack = self.sender.block_ack(range, block_id);
+        self.sender.send(self.out, Stream::Meta, &kind(ack));
+    }
+
+    /// Sends a ping and returns its number.
+    pub(super) fn send_ping(&mut self) -> u64 {
+        self.sender.numbered_ping(self.out)
+    }
+
+    /// True if the ping with this number has been acknowledged.
+    pub(super) fn is_acked(&self, ping: u64) -> bool {
+        self.facts.acked_pings.is_some_and(|acked| acked >= ping)
+    }
+
+    /// Whether resync requests are thin, so that zeroed ranges become holes on the target. This is the default between
+    /// two shimai nodes. Request sizes, pacing and the sent and received counters are those of an ordinary resync.
+    pub(super) fn preserves_holes(&self) -> bool {
+        self.disk.settings.discard_granularity == VolumeSettings::AUTOMATIC_DISCARD
+            && self.facts.peer_is_shimai
+            && self.facts.has_thin_resync
+    }
+}
+
+/// What the resource must do after a call.
+#[derive(Debug)]
+#[must_use]
+pub(in crate::replica) enum Outcome {
+    /// Nothing.
+    Continue,
+    /// Hold back the source's writes: it may send some before Inconsistent is durable here.
+    HoldPeerWrites,
+    /// The target has the source's whole bitmap: prepare the reply.
+    BitmapReceived,
+    /// The target has queued its whole bitmap: enter `WfSyncUuid`.
+    BitmapSent,
+    /// The target has received the resync UUID, and adopts it once its bitmap is written.
+    UuidReceived(GenerationId),
+    /// The source has processed an acknowledgement: check whether the resync is over.
+    Acknowledged,
+    /// End the resync on the source. It is clean if the target has every block.
+    SourceFinished { is_clean: bool },
+    /// End the resync on the target.
+    TargetFinished,
+    /// Apply the I/O error policy.
+    DiskFailed(DiskError, Attempt),
+    /// Drop the connection for this reason.
+    ProtocolError(String),
+}

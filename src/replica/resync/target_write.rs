@@ -1,0 +1,212 @@
+//! Writes the source's data on the target, flushes it and acknowledges it.
+//!
+//! Written ranges are flushed in batches, and only then are their bits cleared and acknowledged.
+
+use super::context::{Context, Outcome};
+use super::state::{PeerVolumeResync, ResyncState};
+use super::target::Target;
+use super::target_request::Request;
+use super::{Syncer, TargetWriteKey};
+use crate::model::mutants::Mutant;
+use crate::model::units::SectorRange;
+use crate::replica::action::{Area, DiskOperation};
+use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::request::Content;
+use crate::replica::request::conflicts::Held;
+use crate::replica::volume::Owner;
+use crate::wire::packet::{BlockId, Packet};
+
+/// A write of resync data on the target.
+#[derive(Debug)]
+pub(super) struct TargetWrite {
+    volume: VolumeIndex,
+    peer: PeerIndex,
+    range: SectorRange,
+    content: Content,
+    held: Held,
+    /// True if the write's resync has been aborted.
+    abandoned: bool,
+}
+
+/// A range on the target that has the source's data but may not be durable yet.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Written {
+    pub(super) range: SectorRange,
+    /// True if the checksums were equal, so the source expects no ack. An earlier resync may still have left unflushed
+    /// writes here.
+    pub(super) was_equal: bool,
+}
+
+impl Target {
+    pub(super) fn has_unflushed(&self) -> bool {
+        !(self.written.is_empty() && self.flushing.is_empty())
+    }
+
+    /// The sectors received and not durable yet.
+    pub(super) fn unflushed_sectors(&self) -> u64 {
+        self.written.iter().chain(&self.flushing).map(|written| written.range.sectors).sum()
+    }
+}
+
+impl PeerVolumeResync {
+    /// True if this target has resync data that is written and not durable yet.
+    pub(in crate::replica) fn has_unflushed(&self) -> bool {
+        self.target().is_some_and(Target::has_unflushed)
+    }
+}
+
+impl ResyncState {
+    /// The volume and the peer of a target write.
+    pub(in crate::replica) fn target_write_owner(&self, key: TargetWriteKey) -> (VolumeIndex, PeerIndex) {
+        (self.target_writes[key].volume, self.target_writes[key].peer)
+    }
+
+    /// The number of ranges that the peer has sent or requested in the resync `of`, and that this node has started on
+    /// but neither acknowledged nor replied to.
+    pub(in crate::replica) fn unacknowledged(
+        &self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        of: &PeerVolumeResync,
+    ) -> u64 {
+        let reads = self.active_source_reads(volume, peer).count().saturating_sub(of.unconfirmed.len());
+        let is_active = |write: &TargetWrite| write.volume == volume && write.peer == peer && !write.abandoned;
+        let writes = self.target_writes.iter().filter(|(_, write)| is_active(write)).count();
+        let written = of.target().map_or(0, |target| target.written.len() + target.flushing.len());
+        (reads + writes + written) as u64
+    }
+
+    pub(super) fn has_target_writes(&self, volume: VolumeIndex) -> bool {
+        self.target_writes.iter().any(|(_, write)| write.volume == volume && !write.abandoned)
+    }
+
+    /// Abandons the writes of an aborted resync. Those already submitted still complete.
+    pub(super) fn abandon_target_writes(&mut self, volume: VolumeIndex) {
+        for (_, write) in self.target_writes.iter_mut().filter(|(_, write)| write.volume == volume) {
+            write.abandoned = true;
+        }
+    }
+}
+
+impl Syncer<'_> {
+    /// Writes a resync reply. Local writes that waited for it keep waiting until it is written, because it is older
+    /// than they are.
+    pub(super) fn write_reply(&mut self, context: &mut Context<'_>, request: Request, content: Content) {
+        let Request { range, held, is_stale, .. } = request;
+        if is_stale {
+            context.locks.release(held);
+            self.rewind_to(range);
+            return context.send_ack(Packet::NegAck, range, BlockId::RESYNC);
+        }
+        if matches!(content, Content::Data(_)) || context.preserves_holes() {
+            context.counters.sectors_received += range.sectors;
+        }
+        let (volume, peer) = (context.disk.volume, context.peer);
+        let key =
+            self.shared.target_writes.insert(TargetWrite { volume, peer, range, content, held, abandoned: false });
+        if context.locks.turn(held, Owner::ResyncWrite(key)) {
+            self.start_write(context, key);
+        }
+    }
+
+    /// Submits a write whose range lock has been granted.
+    pub(in crate::replica) fn start_write(&mut self, context: &mut Context<'_>, key: TargetWriteKey) {
+        let write = &self.shared.target_writes[key];
+        if write.abandoned || !context.has_disk() {
+            return context.locks.release(self.shared.target_writes.remove(key).held);
+        }
+        let offset = write.range.start.byte();
+        let operation = match &write.content {
+            Content::Data(payload) => {
+                DiskOperation::Write { area: Area::Data, offset, payload: payload.clone(), preflush: false, fua: false }
+            }
+            Content::Zeroes { unmap } => {
+                DiskOperation::Zero { area: Area::Data, offset, bytes: write.range.bytes(), unmap: *unmap, fua: false }
+            }
+        };
+        context.disk.counters.sectors_written += write.range.sectors;
+        context.disk.submit(context.out, context.snapshots, Pending::TargetWrite(key), operation);
+    }
+
+    /// Handles the completion of a write.
+    pub(in crate::replica) fn on_written(
+        &mut self,
+        context: &mut Context<'_>,
+        key: TargetWriteKey,
+        result: Result<(), DiskError>,
+    ) -> Outcome {
+        let TargetWrite { range, held, abandoned, .. } = self.shared.target_writes.remove(key);
+        context.locks.release(held);
+        let written = Written { range, was_equal: false };
+        match result {
+            _ if abandoned => {}
+            Ok(()) => self.queue_for_flush(context, written),
+            Err(_) => self.fail_range(context, written),
+        }
+        result.map_or_else(|error| Outcome::DiskFailed(error, Attempt::Write), |()| Outcome::Continue)
+    }
+
+    /// Fails unflushed writes that overlap a range which is out of sync again, so that they are not confirmed.
+    pub(in crate::replica) fn fail_unflushed(&mut self, context: &mut Context<'_>, range: SectorRange) {
+        let Some(target) = self.state.target_mut() else { return };
+        let mut overlapping = Vec::new();
+        for list in [&mut target.written, &mut target.flushing] {
+            overlapping.extend(list.extract_if(.., |written| written.range.overlaps(range)));
+        }
+        overlapping.into_iter().for_each(|written| self.fail_range(context, written));
+    }
+
+    /// Counts a range as failed, and sends a negative ack if the source expects one.
+    fn fail_range(&mut self, context: &mut Context<'_>, Written { range, was_equal }: Written) {
+        self.count_failed(range);
+        if !was_equal {
+            context.send_ack(Packet::NegAck, range, BlockId::RESYNC);
+        }
+    }
+
+    pub(super) fn queue_for_flush(&mut self, context: &mut Context<'_>, written: Written) {
+        if let Some(target) = self.state.target_mut() {
+            target.written.push(written);
+        }
+        self.flush_written(context);
+    }
+
+    /// Flushes the ranges written so far, one flush at a time.
+    fn flush_written(&mut self, context: &mut Context<'_>) {
+        let (Some(number), Some(target)) = (self.state.number(), self.state.target_mut()) else { return };
+        if target.written.is_empty() || !target.flushing.is_empty() {
+            return;
+        }
+        target.flushing = std::mem::take(&mut target.written);
+        let operation = match Mutant::ClearBitsBeforeResyncFlush.active() {
+            true => DiskOperation::Read { area: Area::Data, offset: 0, bytes: 4096 },
+            false => DiskOperation::Flush { area: Area::Data },
+        };
+        let pending = Pending::TargetFlush(context.disk.volume, context.peer, number);
+        context.disk.submit_direct(context.out, pending, operation);
+    }
+
+    /// Clears and acknowledges the ranges that a successful flush of resync `number` has made durable.
+    pub(in crate::replica) fn on_flushed(&mut self, context: &mut Context<'_>, number: u64) {
+        if self.state.number() != Some(number) {
+            return;
+        }
+        let Some(target) = self.state.target_mut() else { return };
+        for Written { range, was_equal } in std::mem::take(&mut target.flushing) {
+            if was_equal {
+                // The source cleared its bits before it reported equal checksums.
+                self.clear_bits(context, range);
+            } else {
+                self.clear_synced(context, range);
+                context.send_ack(Packet::ResyncWriteAck, range, BlockId::RESYNC);
+            }
+        }
+        self.state.pending_acks.send_ping(context);
+        self.flush_written(context);
+        self.refill(context);
+        self.try_finish_target(context);
+    }
+}
