@@ -44,6 +44,11 @@ const INITIAL_COMMANDS: &[&str] =
 /// Handles the `cluster` verb: runs membership commands here, and passes the others to the manager.
 pub(super) async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> Result<(), RequestError> {
     let arguments = &request.options.words;
+    if let [word, json] = arguments.as_slice()
+        && word == crate::cluster::catalog::STORAGE_COMMAND
+    {
+        return super::storage_commands::perform(node, json, out).await;
+    }
     if let [note, resource, outcome, detail] = arguments.as_slice()
         && note == RESTORE_NOTE
     {

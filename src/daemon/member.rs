@@ -174,6 +174,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
     tokio::spawn(super::volumes::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     tokio::spawn(super::snapshots::run(Arc::downgrade(node), Arc::downgrade(&manager)));
     tokio::spawn(super::schedules::run(Arc::downgrade(node), Arc::downgrade(&manager)));
+    tokio::spawn(super::storage_commands::advance_operations(Arc::downgrade(&manager)));
     tokio::spawn(super::nbd_ports::share(Arc::downgrade(node), Arc::downgrade(&manager)));
     Ok(StartOutcome::Running(Arc::downgrade(manager_slot.insert(manager))))
 }

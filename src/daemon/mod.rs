@@ -61,6 +61,7 @@ pub mod settings;
 mod snapshots;
 mod split_brain;
 mod start;
+mod storage_commands;
 mod storage_reports;
 mod telemetry;
 #[cfg(test)]

@@ -115,7 +115,11 @@ async fn adjust_running(node: &Node, name: &str, out: &ReplySink) -> Result<(), 
     let config = node.config_for(name)?;
     // Options that an operator has set on this node with `net-options` and the like stay in effect.
     let config = config.with(name, &running.overrides()).unwrap_or(config);
-    let (now, wanted) = (running.resource(), node.resolve(&config, name)?);
+    let (now, mut wanted) = (running.resource(), node.resolve(&config, name)?);
+    // An adopted volume may have been started with a device name, which the catalog does not keep.
+    for (wanted, now) in wanted.volumes.iter_mut().zip(&now.volumes) {
+        wanted.device_name.clone_from(&now.device_name);
+    }
     // What needs a restart applies from the next start.
     if now == wanted || adjust::needs_restart(&now, &wanted).is_some() {
         return Ok(());

@@ -1,0 +1,95 @@
+//! Handles the commands on pools, volumes, snapshots and schedules.
+//!
+//! ```text
+//!   check the request ──► probe the nodes ──► commit an operation ──► wait
+//! ```
+//!
+//! Bad input is refused before anything is committed. After that, the command only waits, so the client or this daemon may die without
+//! affecting the operation.
+//!
+//! Not here: the decisions (`cluster::catalog`), and the work on the nodes (`volumes`, `pools`, `snapshots`).
+
+mod adopt;
+pub(super) mod probe;
+mod volume;
+mod wait;
+
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use super::error::RequestError;
+use super::node::Node;
+use super::server::ReplySink;
+use super::{cluster, member_calls, pools, schedules, snapshots};
+use crate::cluster::catalog::{self, CatalogError, Edit, StorageCommand};
+use crate::manager::Manager;
+use crate::manager::consensus::MemberCall;
+
+/// The pause before the leader tries again to commit or undo operations.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// Runs a [`StorageCommand`] that is given in JSON.
+pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) -> Result<(), RequestError> {
+    let command = serde_json::from_str(json).map_err(|error| CatalogError::usage(format!("cannot decode the request: {error}")))?;
+    if let StorageCommand::Snapshot(_) | StorageCommand::Schedule(_) = command {
+        cluster::manager(node).await?.writable_state().await?;
+    }
+    match command {
+        StorageCommand::Pool(command) => pools::perform(node, command, out).await,
+        StorageCommand::Volume(command) => volume::perform(node, command, out).await,
+        StorageCommand::Snapshot(command) => snapshots::perform(node, command, out).await,
+        StorageCommand::Schedule(command) => schedules::perform(node, command, out).await,
+        _ => Err(unsupported()),
+    }
+}
+
+fn unsupported() -> RequestError {
+    CatalogError::usage("this version does not support the request").into()
+}
+
+/// Handles another member's question about a volume. Returns the call if it has another topic.
+pub(super) fn serve_call(node: &Arc<Node>, call: MemberCall) -> Option<MemberCall> {
+    let node = Arc::clone(node);
+    if let Some(name) = member_calls::parse::<String>(&call.body, probe::STATUS_TOPIC) {
+        tokio::spawn(async move { member_calls::reply(call, Ok(probe::local_status(&node, &name).await)) });
+    } else if let Some(name) = member_calls::parse::<String>(&call.body, probe::USERS_TOPIC) {
+        tokio::spawn(async move { member_calls::reply(call, Ok(probe::local_users(&node, &name).await)) });
+    } else if let Some(needs) = member_calls::parse::<probe::Needs>(&call.body, probe::HOST_TOPIC) {
+        tokio::task::spawn_blocking(move || member_calls::reply(call, Ok(probe::local_host(&node, &needs))));
+    } else if let Some(name) = member_calls::parse::<String>(&call.body, adopt::TOPIC) {
+        tokio::spawn(async move { member_calls::reply(call, adopt::local_copy(&node, &name).await) });
+    } else {
+        return Some(call);
+    }
+    None
+}
+
+/// While this member is the leader, commits or undoes the operations that a change of the cluster has made due, such as the loss of a
+/// node. Runs until the manager ends.
+pub(super) async fn advance_operations(manager: Weak<Manager>) {
+    let Some(consensus) = manager.upgrade().map(|manager| manager.consensus().clone()) else { return };
+    let (mut states, mut leadership) = (consensus.state(), consensus.leadership());
+    drop(consensus);
+    loop {
+        let (state, is_leader) = (Arc::clone(&states.borrow_and_update()), leadership.borrow_and_update().reign.is_some());
+        let catalog = state.catalog();
+        let has_work = catalog.volumes.values().any(|volume| volume.operation.is_some())
+            || catalog.tombstones.values().any(|tombstone| !state.members.contains_key(&tombstone.node));
+        if is_leader && has_work {
+            let Some(manager) = manager.upgrade() else { return };
+            let advance = |edit: &mut Edit<'_>| {
+                catalog::advance(edit);
+                Ok(())
+            };
+            if manager.update_catalog(advance).await.is_err() {
+                drop(manager);
+                tokio::time::sleep(RETRY_DELAY).await;
+                continue;
+            }
+        }
+        tokio::select! {
+            result = states.changed() => if result.is_err() { return },
+            result = leadership.changed() => if result.is_err() { return },
+        }
+    }
+}

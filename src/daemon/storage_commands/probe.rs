@@ -1,0 +1,234 @@
+//! What a command asks the nodes about a volume: whether they can take it, whether it is in use, and how far they are.
+
+use std::fs;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use serde::{Deserialize, Serialize};
+use tokio::task::JoinSet;
+
+use crate::cluster::catalog::{self, CatalogError, MountState, NodeOffer, NodeOffers, Volume};
+use crate::cluster::state::{ClusterState, MemberKind};
+use crate::config::Resource;
+use crate::daemon::node::Node;
+use crate::daemon::{member_calls, pools, volumes};
+use crate::manager::agents::{mount_users, mounted_at};
+use crate::manager::{Device, Manager};
+use crate::model::state::Role;
+
+pub(super) const STATUS_TOPIC: &str = "volume-status";
+pub(super) const USERS_TOPIC: &str = "volume-users";
+pub(super) const HOST_TOPIC: &str = "volume-host";
+
+/// The timeout of a question for which the node reads files.
+pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// The timeout of a question about the status, which the node answers from memory.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The directories in which agents and `volumes` look for programs.
+const PROGRAM_DIRECTORIES: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin", "/sbin", "/bin"];
+
+/// The capabilities that a virtual IP needs: `CAP_NET_ADMIN` and `CAP_NET_RAW`.
+const ADDRESS_CAPABILITIES: u64 = 1 << 12 | 1 << 13;
+
+/// The state of a volume on one node, beyond what the log has.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(in crate::daemon) struct VolumeProbe {
+    /// Whether the node is the Primary.
+    pub(in crate::daemon) is_serving: bool,
+    /// The NBD URIs of the volume there.
+    pub(in crate::daemon) uris: Vec<String>,
+    /// The last error of a step that the node is retrying.
+    pub(in crate::daemon) problem: Option<String>,
+    /// The progress of a disk that the node is copying.
+    pub(in crate::daemon) percent: Option<u8>,
+}
+
+/// Asks a node, which may be this one, for the state of a volume there.
+pub(in crate::daemon) async fn probe(manager: &Manager, node: &str, volume: &str) -> Result<VolumeProbe, String> {
+    member_calls::ask(manager, node, STATUS_TOPIC, &volume, STATUS_TIMEOUT).await
+}
+
+pub(super) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
+    let mut probe = VolumeProbe { problem: volumes::problem(node, name), percent: volumes::percent(node, name), ..VolumeProbe::default() };
+    if let Some(running) = node.find(name)
+        && let Ok(status) = running.status().await
+    {
+        probe.is_serving = status.role == Role::Primary;
+        probe.uris = status.volumes.into_iter().flat_map(|volume| volume.nbd).collect();
+    }
+    probe
+}
+
+/// What uses a volume on one node, apart from the cluster's own mount.
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Users {
+    /// The processes in the mounted file system.
+    processes: Vec<String>,
+    has_device: bool,
+    has_client: bool,
+}
+
+/// Fails if a process, a block device or an NBD client uses the volume on a node.
+pub(super) async fn check_unused(manager: &Manager, node: &str, name: &str) -> Result<(), CatalogError> {
+    let users: Users = member_calls::ask(manager, node, USERS_TOPIC, &name, CALL_TIMEOUT)
+        .await
+        .map_err(|why| CatalogError::new(format!("cannot ask {node} whether {name} is in use: {why}")).next("node list"))?;
+    let processes = users.processes.join(", ");
+    Err(CatalogError::new(match users {
+        _ if !processes.is_empty() => format!("{name} is in use on {node} by {processes}; stop those processes first"),
+        Users { has_device: true, .. } => format!("{name} is in use on {node} as a block device; run `shimai detach-device {name}` there first"),
+        Users { has_client: true, .. } => format!("{name} is in use on {node} by an NBD client; disconnect the client first"),
+        _ => return Ok(()),
+    }))
+}
+
+pub(super) async fn local_users(node: &Node, name: &str) -> Users {
+    let Some(running) = node.find(name) else { return Users::default() };
+    let is_open = running.status().await.is_ok_and(|status| status.volumes.iter().any(|volume| volume.open));
+    let state = node.try_manager().map(|manager| manager.consensus().latest());
+    let mount = state.as_ref().and_then(|state| state.catalog().volumes.get(name)?.mount.as_ref());
+    // The device for mkfs is the cluster's own.
+    if mount.is_some_and(|mount| mount.state == MountState::Unformatted) {
+        return Users::default();
+    }
+    let (run_dir, name) = (std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned()), name.to_owned());
+    let inspect = move || {
+        let mounted = mounted_at(&run_dir, &name);
+        Users {
+            has_device: !Device::volumes(&run_dir, &name).is_empty(),
+            // The connections of the mount cannot be distinguished from those of other clients.
+            has_client: is_open && mounted.is_none(),
+            processes: mounted.map(|(_, directory)| mount_users(&directory)).unwrap_or_default(),
+        }
+    };
+    tokio::task::spawn_blocking(inspect).await.unwrap_or_default()
+}
+
+/// What a new volume needs on a node.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Needs {
+    name: String,
+    /// The file system, if the volume is to be mounted.
+    fs: Option<String>,
+    has_address: bool,
+}
+
+impl Needs {
+    pub(super) fn of(name: &str, volume: &Volume) -> Self {
+        Self { name: name.into(), fs: volume.mount.as_ref().map(|mount| mount.fs.clone()), has_address: volume.vip.is_some() }
+    }
+}
+
+/// A node's reply to [`Needs`].
+#[derive(Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub(super) struct Host {
+    objection: Option<CatalogError>,
+    is_in_files: bool,
+    minors: Vec<u32>,
+    ports: Vec<u16>,
+}
+
+/// Asks all online nodes at once whether they can take a disk. `pool_on` names the pool for a node, or `None` if it gets no disk.
+pub(super) async fn offers(
+    manager: &Arc<Manager>,
+    state: &ClusterState,
+    needs: Option<&Needs>,
+    pool_on: impl Fn(&str) -> Option<String>,
+) -> NodeOffers {
+    let mut calls = JoinSet::new();
+    for (node, _) in state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node)) {
+        let pool = pool_on(node).filter(|pool| state.catalog().has_pool_on(pool, node));
+        let (manager, node, needs) = (Arc::clone(manager), node.clone(), needs.cloned());
+        calls.spawn(async move { (offer(&manager, &node, needs, pool).await, node) });
+    }
+    calls.join_all().await.into_iter().map(|(offer, node)| (node, offer)).collect()
+}
+
+async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option<String>) -> NodeOffer {
+    let mut offer = NodeOffer::default();
+    if let Some(needs) = needs {
+        match member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
+            Ok(host) => (offer.objection, offer.is_in_files, offer.minors, offer.ports) = (host.objection, host.is_in_files, host.minors, host.ports),
+            Err(why) => offer.objection = Some(CatalogError::new(why).next("node list")),
+        }
+    }
+    if let Some(pool) = pool.filter(|_| offer.objection.is_none()) {
+        match pools::usage_on(manager, node, &pool).await {
+            Ok(usage) => offer.usage = usage,
+            Err(why) => offer.objection = Some(CatalogError::new(format!("cannot use the pool {pool} on {node}: {why}")).next("pool list")),
+        }
+    }
+    offer
+}
+
+/// Inspects this node for a new volume. It blocks.
+pub(super) fn local_host(node: &Node, needs: &Needs) -> Host {
+    let mut host = Host { objection: objection(node.name(), needs).map(CatalogError::new), ..Host::default() };
+    let own = volumes::defined_names(node);
+    let running = node.names().into_iter().filter(|name| own.binary_search(name).is_err());
+    let mut resources: Vec<Resource> = running.filter_map(|name| Some(node.find(&name)?.resource())).collect();
+    // Files with errors define nothing that could start.
+    if let Ok(config) = node.config(None) {
+        resources.extend(config.resources().iter().filter_map(|it| config.resolve(&it.name, node.name()).ok()));
+    }
+    for resource in resources {
+        host.is_in_files |= resource.name == needs.name;
+        host.minors.extend(resource.volumes.iter().map(|volume| volume.minor));
+        host.ports.extend(resource.peers.iter().map(|peer| peer.my_address.port));
+    }
+    for table in ["/proc/net/tcp", "/proc/net/tcp6"] {
+        host.ports.extend(listening_ports(&fs::read_to_string(table).unwrap_or_default()));
+    }
+    host
+}
+
+/// Why this node could not mount the volume or hold its address.
+fn objection(node: &str, needs: &Needs) -> Option<String> {
+    if needs.has_address && effective_capabilities() & ADDRESS_CAPABILITIES != ADDRESS_CAPABILITIES {
+        return Some(format!("a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"));
+    }
+    let file_system = match needs.fs.as_deref()? {
+        "xfs" => ("mkfs.xfs", "xfsprogs"),
+        _ => ("mkfs.ext4", "e2fsprogs"),
+    };
+    if !nix::unistd::geteuid().is_root() {
+        return Some(format!("mounting needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"));
+    }
+    let is_installed = |program: &str| PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).exists());
+    let (program, package) = [("nbdfuse", "libnbd-bin"), ("losetup", "mount"), file_system].into_iter().find(|(it, _)| !is_installed(it))?;
+    Some(format!("mounting needs {program}, which is not installed on {node}; install the package {package} there"))
+}
+
+fn effective_capabilities() -> u64 {
+    let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
+    status.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapEff:")?.trim(), 16).ok()).unwrap_or(0)
+}
+
+/// The ports in the state LISTEN, from the text of `/proc/net/tcp`. Binding each port instead could make another program's bind fail.
+fn listening_ports(table: &str) -> Vec<u16> {
+    let port = |line: &str| match line.split_whitespace().take(4).collect::<Vec<_>>()[..] {
+        [_, local, _, "0A"] => u16::from_str_radix(local.rsplit(':').next()?, 16).ok(),
+        _ => None,
+    };
+    table.lines().filter_map(port).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn port_is_taken_only_by_a_listener() {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        assert!(listening_ports(&fs::read_to_string("/proc/net/tcp").unwrap()).contains(&listener.local_addr().unwrap().port()));
+        let table = "sl local_address rem_address st\n0: 0100007F:4268 00000000:0000 0A 0\n1: 0100007F:4269 0100007F:1 01 0\n2: x:y z 0A\n3:";
+        assert_eq!(listening_ports(table), [17_000]);
+    }
+}

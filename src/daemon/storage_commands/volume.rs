@@ -1,0 +1,238 @@
+//! The `volume` commands, and `snapshot rollback`.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::time::{Instant, sleep};
+
+use super::probe::{self, Needs};
+use super::wait::Waiter;
+use super::{adopt, unsupported};
+use crate::cluster::catalog::{
+    self, CatalogError, Edit, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume, VolumeCommand, format_size,
+};
+use crate::cluster::state::ClusterState;
+use crate::cluster::status::Timestamp;
+use crate::control::Response;
+use crate::daemon::cluster;
+use crate::daemon::crash_point::crash_point;
+use crate::daemon::error::RequestError;
+use crate::daemon::node::Node;
+use crate::daemon::server::ReplySink;
+use crate::daemon::volumes::definition;
+use crate::manager::Manager;
+
+/// How long `volume delete` waits for a client that has just disconnected to be gone.
+const DISCONNECT_TIMEOUT: Duration = Duration::from_secs(1);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
+
+/// The lines that a command prints.
+type Outcome = Result<Vec<String>, RequestError>;
+
+pub(super) async fn perform(node: &Arc<Node>, command: VolumeCommand, out: &ReplySink) -> Result<(), RequestError> {
+    let manager = cluster::manager(node).await?;
+    let state = match command {
+        VolumeCommand::Dump { .. } => manager.consensus().latest(),
+        _ => manager.writable_state().await?,
+    };
+    let run = |name| Run { manager: Arc::clone(&manager), waiter: Waiter { node, out, name, before: Arc::clone(&state) } };
+    let lines = match &command {
+        VolumeCommand::Create { volume, size } => run(&volume.name).create(volume, Origin::Blank { size: *size }).await?,
+        VolumeCommand::Clone { source, snapshot, volume } => {
+            run(&volume.name).create(volume, Origin::Snapshot { volume: source, snapshot }).await?
+        }
+        VolumeCommand::Set { name, options } => run(name).set(options).await?,
+        VolumeCommand::Grow { name, size } => run(name).grow(*size).await?,
+        VolumeCommand::Delete { name, keeps_disks } => run(name).delete(*keeps_disks).await?,
+        VolumeCommand::ReplaceDisk { name, node, pool } => run(name).replace_disk(node, pool.as_deref()).await?,
+        VolumeCommand::Rollback { name, snapshot } => run(name).roll_back(snapshot).await?,
+        VolumeCommand::Adopt { name, pool } => adopt::adopt(&manager, &state, name, pool.as_deref()).await?,
+        VolumeCommand::Dump { name } => vec![dump(&state, name)?],
+        _ => return Err(unsupported()),
+    };
+    for line in lines {
+        out.send(Response::Text(line)).await;
+    }
+    Ok(())
+}
+
+fn dump(state: &ClusterState, name: &str) -> Result<String, CatalogError> {
+    let volume = state.catalog().volume(name)?;
+    if volume.copies.is_empty() {
+        return Err(CatalogError::new(format!("{name} is still being created")).next(format!("volume show {name}")));
+    }
+    Ok(definition::render(state, name, volume).trim_end().to_owned())
+}
+
+/// One run of a command on one volume.
+struct Run<'a> {
+    manager: Arc<Manager>,
+    waiter: Waiter<'a>,
+}
+
+impl Run<'_> {
+    async fn create(&self, request: &NewVolume, origin: Origin<'_>) -> Outcome {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let checked = |edit: &Edit<'_>| {
+            let mut volume = catalog::check_new_volume(edit, request, origin)?;
+            definition::apply_options(&mut volume, &request.options)?;
+            definition::check(name, &volume).map(|()| volume)
+        };
+        let volume = checked(&Edit::new(before, Timestamp::default(), 0))?;
+        let is_candidate = |node: &str| request.nodes.is_empty() || request.nodes.iter().any(|it| it == node);
+        let pool_on = |node: &str| is_candidate(node).then(|| volume.pool.clone());
+        let offers = probe::offers(&self.manager, before, Some(&Needs::of(name, &volume)), pool_on).await;
+        let plan = |edit: &mut Edit<'_>| {
+            let volume = checked(edit)?;
+            let id = catalog::plan_create(edit, request, origin, volume, &offers)?;
+            Ok((id, resync_targets(edit.volume(name)?)))
+        };
+        let (id, targets) = self.manager.update_catalog(plan).await?;
+        self.finish(id, &OperationKind::Create).await?;
+        let state = self.waiter.until_served().await?;
+        let volume = state.catalog().volume(name)?;
+        let mut lines = vec![format!("created the volume {name} with {} on {}", format_size(volume.size), node_list(volume.copies.keys()))];
+        lines.extend(targets.iter().map(|node| format!("a resync is filling the copy on {node}")));
+        lines.extend(self.where_served(&state, volume).await);
+        Ok(lines)
+    }
+
+    async fn set(&self, options: &[(String, String)]) -> Outcome {
+        let name = self.waiter.name;
+        let change = |edit: &mut Edit<'_>| {
+            let volume = edit.volume(name)?;
+            definition::apply_options(volume, options)?;
+            definition::check(name, volume)
+        };
+        self.manager.update_catalog(change).await?;
+        Ok(vec![format!("saved the options of {name}, which its nodes now apply")])
+    }
+
+    async fn grow(&self, size: u64) -> Outcome {
+        let name = self.waiter.name;
+        let offers = self.offers_for_copies(false).await?;
+        if let Some(id) = self.manager.update_catalog(|edit| catalog::plan_grow(edit, name, size, &offers)).await? {
+            self.finish(id, &OperationKind::Grow).await?;
+        }
+        let state = self.waiter.until_served().await?;
+        let volume = state.catalog().volume(name)?;
+        let mut lines = vec![format!("the size of {name} is {}", format_size(volume.size))];
+        lines.extend(volume.mount.as_ref().map(|mount| match mount.state {
+            MountState::Ready => format!("the file system on {} has grown too", mount.directory),
+            _ => format!("the file system of {name} grows when it is mounted at {}", mount.directory),
+        }));
+        Ok(lines)
+    }
+
+    async fn roll_back(&self, snapshot: &str) -> Outcome {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let offers = self.offers_for_copies(true).await?;
+        let plan = |edit: &mut Edit<'_>| {
+            let (id, saved_as) = catalog::plan_rollback(edit, name, snapshot, &offers)?;
+            Ok((id, saved_as, resync_targets(edit.volume(name)?)))
+        };
+        let (id, saved_as, targets) = self.manager.update_catalog(plan).await?;
+        let mut state = self.finish(id, &OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() }).await?;
+        if catalog::holder(before, name).is_some() {
+            state = self.waiter.until_served().await?;
+        }
+        let volume = state.catalog().volume(name)?;
+        let mut lines = vec![format!("rolled {name} back to the snapshot {snapshot}")];
+        if volume.snapshots.contains_key(&saved_as) {
+            lines.push(format!("the replaced data is in the snapshot {name}@{saved_as}"));
+        }
+        lines.extend(targets.iter().map(|node| format!("a resync is filling the copy on {node}")));
+        lines.extend(self.where_served(&state, volume).await);
+        Ok(lines)
+    }
+
+    async fn replace_disk(&self, node: &str, pool: Option<&str>) -> Outcome {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let volume = before.catalog().volume(name)?;
+        let old = volume.copies.get(node);
+        let pool = pool.or_else(|| old?.disk.pool.as_deref()).unwrap_or(&volume.pool);
+        // A node without a copy must also be able to mount the volume.
+        let needs = old.is_none().then(|| Needs::of(name, volume));
+        let offers = probe::offers(&self.manager, before, needs.as_ref(), |it| (it == node).then(|| pool.to_owned())).await;
+        let id = self.manager.update_catalog(|edit| catalog::plan_replace(edit, name, node, pool, &offers)).await?;
+        self.finish(id, &OperationKind::Replace).await?;
+        let mut lines = vec![format!("{name} has a new disk on {node}, which a resync is filling; `shimai status` shows the progress")];
+        let adopted = old.filter(|copy| copy.disk.pool.is_none());
+        lines.extend(adopted.map(|copy| format!("kept the disk {} on {node}", copy.disk.path)));
+        Ok(lines)
+    }
+
+    async fn delete(&self, keeps_disks: bool) -> Outcome {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        // A cluster resource that depends on the volume is a better explanation than its processes.
+        catalog::plan_delete(&mut Edit::new(before, Timestamp::default(), 0), name, keeps_disks)?;
+        let volume = before.catalog().volume(name)?;
+        for node in volume.copies.keys().filter(|node| catalog::is_online(before, node)) {
+            self.check_unused(node).await?;
+        }
+        let plan = |edit: &mut Edit<'_>| match edit.volume(name)?.id == volume.id {
+            true => catalog::plan_delete(edit, name, keeps_disks),
+            false => Err(CatalogError::new(format!("the volume {name} was deleted in the meantime"))),
+        };
+        if let Some(id) = self.manager.update_catalog(plan).await? {
+            self.finish(id, &OperationKind::Delete { keeps_disks }).await?;
+        }
+        let state = self.waiter.until_disks_are_removed().await?;
+        let mut lines = vec![format!("deleted the volume {name}")];
+        let kept = volume.copies.iter().filter(|(_, copy)| keeps_disks || copy.disk.pool.is_none());
+        lines.extend(kept.map(|(node, copy)| format!("kept the disk {} on {node}", copy.disk.path)));
+        let absent: BTreeSet<&String> = state.catalog().tombstones.values().filter(|it| it.disk.volume == name).map(|it| &it.node).collect();
+        lines.extend(absent.iter().map(|node| format!("{node} is offline, and deletes its disks when it returns")));
+        Ok(lines)
+    }
+
+    async fn check_unused(&self, node: &str) -> Result<(), CatalogError> {
+        let deadline = Instant::now() + DISCONNECT_TIMEOUT;
+        loop {
+            match probe::check_unused(&self.manager, node, self.waiter.name).await {
+                Err(_) if Instant::now() < deadline => sleep(POLL_INTERVAL).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Asks the nodes of the copies for the room in their pools. With `needs_new_disks`, an adopted copy needs room in the volume's pool.
+    async fn offers_for_copies(&self, needs_new_disks: bool) -> Result<NodeOffers, CatalogError> {
+        let volume = self.waiter.before.catalog().volume(self.waiter.name)?;
+        let pool_on = |node: &str| volume.copies.get(node)?.disk.pool.clone().or_else(|| needs_new_disks.then(|| volume.pool.clone()));
+        Ok(probe::offers(&self.manager, &self.waiter.before, None, pool_on).await)
+    }
+
+    /// Waits for an operation that has just been planned. If it is undone, also waits until its new disks are gone.
+    async fn finish(&self, id: u64, kind: &OperationKind) -> Result<Arc<ClusterState>, RequestError> {
+        crash_point("command:planned");
+        let result = self.waiter.until_committed(id, kind).await;
+        if result.is_err() && self.manager.current_state().is_some() {
+            // The first error is the one that the operator needs.
+            let _ = self.waiter.until_disks_are_removed().await;
+        }
+        result
+    }
+
+    /// The lines that say where clients find the volume.
+    async fn where_served(&self, state: &ClusterState, volume: &Volume) -> Vec<String> {
+        let name = self.waiter.name;
+        let Some(primary) = catalog::holder(state, name) else { return Vec::new() };
+        let uris = probe::probe(&self.manager, primary, name).await.map(|probe| probe.uris).unwrap_or_default();
+        let mut lines: Vec<String> = uris.iter().map(|uri| format!("served by {primary} at {uri}")).collect();
+        lines.extend(volume.mount.as_ref().map(|mount| format!("mounted on {primary} at {}", mount.directory)));
+        lines.extend(volume.vip.as_ref().map(|vip| format!("the address {vip} is on {primary}")));
+        lines
+    }
+}
+
+/// The nodes whose new disks get their data from the peer.
+fn resync_targets(volume: &Volume) -> Vec<String> {
+    let nodes = volume.operation.iter().flat_map(|operation| &operation.nodes);
+    nodes.filter(|(_, progress)| progress.source == Source::Peer).map(|(node, _)| node.clone()).collect()
+}
+
+pub(super) fn node_list<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
+    nodes.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+}
