@@ -12,6 +12,8 @@ use super::lvm_report::{self, LogicalVolume};
 use super::{Contents, MIB, check_room, copy, extended_bytes, failed, volume_label};
 use crate::cluster::catalog::{Disk, PoolUsage};
 use crate::io::process::{self, Command, Exit};
+use crate::metadata::METADATA_BLOCK_BYTES;
+use crate::metadata::superblock::UnverifiedSuperblock;
 
 /// The timeout of one LVM command. It includes the wait for LVM's lock and for udev.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(120);
@@ -193,9 +195,8 @@ impl LvmPool<'_> {
     pub(super) fn remove(&self, disk: &Disk) -> Result<(), String> {
         for volume in self.volumes_of(disk)? {
             if self.thin_pool.is_none() {
-                // A volume that later grows into these extents would find a second superblock at its new end. This
-                // fails for a volume that is inactive, which is no reason to keep it, or in use, which LVM reports.
-                let _ = zero(&self.device(&volume.name), volume.bytes.saturating_sub(MIB), MIB);
+                // This fails for an inactive volume, which is no reason to keep it.
+                let _ = erase_superblock(&self.device(&volume.name), volume.bytes);
             }
             lvm(&["lvremove", "--yes", &self.qualified(&volume.name)])?;
         }
@@ -220,6 +221,14 @@ fn tag(disk: &Disk) -> String {
 fn zero(device: &Path, offset: u64, bytes: u64) -> Result<(), String> {
     let file = File::options().write(true).custom_flags(libc::O_EXCL).open(device).map_err(failed("open", device))?;
     file.write_all_at(&vec![0; bytes as usize], offset).and_then(|()| file.sync_data()).map_err(failed("write", device))
+}
+
+/// Erases the superblock at the end of a device, if it has one. Otherwise a volume that later grows into these extents
+/// could find a second superblock at its new end.
+fn erase_superblock(device: &Path, bytes: u64) -> Result<(), String> {
+    let (mut block, offset) = ([0; METADATA_BLOCK_BYTES], bytes.saturating_sub(METADATA_BLOCK_BYTES as u64));
+    File::open(device).and_then(|file| file.read_exact_at(&mut block, offset)).map_err(failed("read", device))?;
+    if UnverifiedSuperblock::is_metadata(&block) { zero(device, offset, block.len() as u64) } else { Ok(()) }
 }
 
 fn flush(device: &Path) -> Result<(), String> {
