@@ -52,13 +52,14 @@ mod tests;
 
 pub use crate::model::mutants::mutant;
 pub(crate) use admin::status::VolumeCondition;
+pub use admin::tenure_facts::{TenureFacts, VolumeTenure};
 pub use admin::{handler, inspect, refusal, why};
 pub(crate) use connection::digests;
 pub use disk::checkpoints;
 pub(crate) use disk::store;
 pub use lease::cluster_handshake::{Expectation, Precedence};
+pub use lease::in_sync_set::LostCopy;
 pub use lease::reply_gate::Grant;
-pub use lease::tenure::{LostCopy, TenureFacts, VolumeTenure};
 pub use request::block_status;
 pub use split_brain::{divergence, snapshot};
 pub use state::known_generations::KnownGenerations;
@@ -143,7 +144,7 @@ impl Resource {
             resync: ResyncState::default(),
             verify: VerifyState::default(),
             split_brain: SplitBrainState::default(),
-            lease: LeaseState::new(settings.is_managed),
+            lease: LeaseState::new(settings.is_managed, settings.peers.len()),
             connection: SharedConnectionState::default(),
             settings,
         }
@@ -187,7 +188,7 @@ impl Resource {
             Event::HandlerEnded { id, exit } => self.on_handler_ended(id, exit),
             Event::Permitted(grant) => self.on_permitted(grant),
             Event::Advance(generations) => self.on_advance(generations),
-            Event::Standing(counts) => self.on_standing(counts),
+            Event::Standing(counts) => self.lease.on_membership(counts),
             Event::Acquainted(expected) => self.on_acquainted(expected),
             Event::Timer => self.on_timer(),
         }

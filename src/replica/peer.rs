@@ -8,7 +8,6 @@ use crate::replica::connection::link::{Connection, Link};
 use crate::replica::connection::sender::Sender;
 use crate::replica::connection::state::{ConnectionAttempts, PeerVolumeConnection};
 use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
-use crate::replica::lease::state::PeerLease;
 use crate::replica::receiver::state::{PeerReceiver, PeerVolumeReceiver};
 use crate::replica::request::state::PeerVolumeRequests;
 use crate::replica::request::transfer::TransferLog;
@@ -36,7 +35,6 @@ pub(super) struct Peer {
     pub(super) split_brain: PeerSplitBrain,
     pub(super) receiver: PeerReceiver,
     pub(super) changes: PeerChanges,
-    pub(super) lease: PeerLease,
 }
 
 impl Peer {
@@ -54,7 +52,6 @@ impl Peer {
             split_brain: PeerSplitBrain::default(),
             receiver: PeerReceiver::new(),
             changes: PeerChanges::default(),
-            lease: PeerLease::default(),
         }
     }
 

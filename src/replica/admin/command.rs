@@ -411,13 +411,13 @@ impl Resource {
     }
 
     fn set_suspended(&mut self, suspended: bool) -> Result<(), Refusal> {
-        if !suspended && self.awaits_manager() {
+        if !suspended && self.lease.awaits_manager() {
             let sentence = "an in-sync copy was lost, and could be promoted without new writes: I/O resumes automatically \
                  once a majority of the cluster has recorded the loss";
             let refusal = Refusal::state(StateRefusal::PrimaryNop, sentence);
             return Err(Refusal { next: Some("quorum status".into()), ..refusal });
         }
-        if !suspended && self.lease.gate.is_frozen() {
+        if !suspended && self.lease.gate().is_frozen() {
             self.peers.indices().for_each(|peer| self.end_silent_handshake(peer));
             if self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
                 // Resuming would start a new generation while the handshake is comparing generations.
@@ -486,7 +486,7 @@ impl Resource {
     fn begin_down(&mut self, id: CommandId) {
         // The manager has already demoted this node. Any remaining client belongs to a tenure that has ended.
         let has_stepped_down =
-            self.lease.gate.is_managed() && (self.role == Role::Secondary || self.commands.demotion.is_some());
+            self.lease.gate().is_managed() && (self.role == Role::Secondary || self.commands.demotion.is_some());
         if let Some(refusal) = self.refuse_while_open().filter(|_| !has_stepped_down) {
             return self.answer(id, Err(refusal));
         }

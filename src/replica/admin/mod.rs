@@ -6,6 +6,7 @@ pub mod handler;
 pub mod inspect;
 pub mod refusal;
 pub(super) mod status;
+pub(super) mod tenure_facts;
 pub(super) mod warnings;
 pub mod why;
 pub(super) mod why_causes;

@@ -54,9 +54,9 @@ impl Resource {
             suspended: Suspended {
                 user: self.suspended,
                 no_data: self.suspended_no_data,
-                fencing: self.lease.gate.is_frozen(),
+                fencing: self.lease.gate().is_frozen(),
             },
-            is_granted: self.lease.gate.is_managed(),
+            is_granted: self.lease.gate().is_managed(),
             write_ordering: if self.volumes.iter().all(|volume| volume.settings.disk_flushes) {
                 "flush"
             } else {
@@ -81,7 +81,7 @@ impl Resource {
             map: self.map(volume).unwrap_or_default(),
         };
         Vitals {
-            lacks_lease: self.lease.gate.is_lapsed(now) || self.lease.gate.is_over(),
+            lacks_lease: self.lease.gate().is_lapsed(now) || self.lease.gate().is_over(),
             has_fencing: self.peers.iter().all(|peer| peer.settings.fencing != Fencing::DontCare),
             volumes: self.volumes.indices().map(of_volume).collect(),
             ..Vitals::default()

@@ -37,7 +37,7 @@ const fn request_bytes_max(version: u32) -> u32 {
 impl Resource {
     pub(in crate::replica) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
         let protocol_max = self.peers[peer].settings.version_max;
-        let managed = if self.lease.gate.is_managed() { Features::GRANTS } else { Features::NONE };
+        let managed = if self.lease.gate().is_managed() { Features::GRANTS } else { Features::NONE };
         let packed = if self.peers[peer].settings.compresses_resync { Features::LZ4 } else { Features::NONE };
         ConnectionFeatures {
             protocol_min: PROTOCOL_MIN,

@@ -87,8 +87,8 @@ impl Resource {
         let drained = drained && self.commands.promotion.as_ref().is_none_or(Promotion::is_fencing);
         // A peer being removed from the in-sync set may reconnect only after that is committed. It then finds a newer
         // generation.
-        let is_welcome = !self.awaits_manager() || self.peers[peer].kept.is_some();
-        let drained = drained && is_welcome && !self.lease.gate.is_over() && self.can_judge(peer);
+        let is_welcome = !self.lease.awaits_manager() || self.peers[peer].kept.is_some();
+        let drained = drained && is_welcome && self.lease.allows_connection(peer);
         let Connection::Establishing(establish) = &mut self.peers[peer].connection else { return };
         step(establish, &mut steps);
         // The previous connection's writes must be on disk before a new one compares generations, and nothing that it

@@ -26,6 +26,7 @@
 
 mod checkpoints;
 mod disk;
+mod lease;
 mod receiver;
 mod resync;
 mod services;

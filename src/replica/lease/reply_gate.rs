@@ -1,4 +1,4 @@
-//! The reply gate (`Door`), which every acknowledgement to a client passes.
+//! The reply gate, which every acknowledgement to a client passes.
 //!
 //! Without a cluster manager, DRBD's rules decide which node may write. The gate closes while a Primary with
 //! `resource-and-stonith` does not know the state of its lost peer (`fencing`). Under a manager, a reply needs a grant
@@ -23,14 +23,14 @@ pub struct Grant {
 }
 
 impl Grant {
-    pub(in crate::replica) const fn counts(self, peer: PeerIndex) -> bool {
+    const fn counts(self, peer: PeerIndex) -> bool {
         self.counted_peers >> peer.0 & 1 == 1
     }
 }
 
 /// The reply gate: decides whether this node may acknowledge requests, and until when.
 #[derive(Clone, Copy, Debug, Default)]
-pub(in crate::replica) struct Door {
+pub(in crate::replica) struct ReplyGate {
     /// True under a cluster manager, where no reply is sent without a grant.
     is_managed: bool,
     grant: Option<Grant>,
@@ -40,8 +40,8 @@ pub(in crate::replica) struct Door {
     is_over: bool,
 }
 
-impl Door {
-    pub(in crate::replica) fn new(is_managed: bool) -> Self {
+impl ReplyGate {
+    pub(super) fn new(is_managed: bool) -> Self {
         Self { is_managed, ..Self::default() }
     }
 
@@ -74,7 +74,7 @@ impl Door {
     }
 
     /// Closes the gate until the peer is fenced, or reopens it.
-    pub(in crate::replica) fn freeze(&mut self, frozen: bool) {
+    pub(super) fn set_frozen(&mut self, frozen: bool) {
         self.frozen = frozen;
     }
 
@@ -93,12 +93,12 @@ impl Door {
     }
 
     /// Stores the cluster manager's current grant.
-    pub(in crate::replica) fn grant(&mut self, grant: Option<Grant>) {
+    pub(super) fn set_grant(&mut self, grant: Option<Grant>) {
         self.grant = grant;
     }
 
     /// Ends the tenure, which drops the grant and any freeze. `false` allows the next tenure.
-    pub(in crate::replica) fn set_over(&mut self, is_over: bool) {
+    pub(super) fn set_over(&mut self, is_over: bool) {
         self.is_over = is_over;
         if is_over {
             (self.grant, self.frozen) = (None, false);
@@ -115,24 +115,24 @@ mod tests {
 
     #[test]
     fn unmanaged_reply_gate_closes_only_for_fencing() {
-        let mut door = Door::new(false);
-        assert!(door.is_open(LATE) && !door.is_lapsed(LATE));
-        door.freeze(true);
-        assert!(!door.is_open(LATE));
+        let mut gate = ReplyGate::new(false);
+        assert!(gate.is_open(LATE) && !gate.is_lapsed(LATE));
+        gate.set_frozen(true);
+        assert!(!gate.is_open(LATE));
     }
 
     #[test]
     fn managed_reply_gate_is_open_only_during_the_lease() {
-        let mut door = Door::new(true);
-        assert!(!door.is_open(EARLY));
-        door.grant(Some(Grant { tenure: 1, lease_end: LATE, counts_own: true, counted_peers: 1 }));
-        assert!(door.counts(PeerIndex(0)) && !door.counts(PeerIndex(1)) && door.counts_own());
-        assert!(door.is_open(EARLY) && !door.is_open(LATE), "its end is not in it");
-        door.freeze(true);
-        assert!(!door.is_open(EARLY));
-        door.set_over(true);
-        assert!(door.is_open(LATE) && !door.is_frozen(), "errors leave");
-        door.set_over(false);
-        assert!(!door.is_open(EARLY), "the grant went with the tenure");
+        let mut gate = ReplyGate::new(true);
+        assert!(!gate.is_open(EARLY));
+        gate.set_grant(Some(Grant { tenure: 1, lease_end: LATE, counts_own: true, counted_peers: 1 }));
+        assert!(gate.counts(PeerIndex(0)) && !gate.counts(PeerIndex(1)) && gate.counts_own());
+        assert!(gate.is_open(EARLY) && !gate.is_open(LATE), "the end of the lease is exclusive");
+        gate.set_frozen(true);
+        assert!(!gate.is_open(EARLY));
+        gate.set_over(true);
+        assert!(gate.is_open(LATE) && !gate.is_frozen(), "errors may be sent");
+        gate.set_over(false);
+        assert!(!gate.is_open(EARLY), "the grant ended with the tenure");
     }
 }

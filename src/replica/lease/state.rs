@@ -1,43 +1,42 @@
-//! The state of the lease, as the resource, its volumes and its peers hold it.
+//! The state of the lease.
 
-use bytes::Bytes;
+use super::cluster_handshake::Expectation;
+use super::reply_gate::ReplyGate;
+use super::tenure::Reply;
+use crate::replica::index::{IndexVec, PeerIndex};
 
-use crate::model::ids::RequestId;
-use crate::replica::action::RequestError;
-use crate::replica::lease::cluster_handshake::Expectation;
-use crate::replica::lease::reply_gate::Door;
-
-/// What the cluster manager has granted and reported.
+/// What the cluster manager has granted and reported, and what this node has reported to it.
 #[derive(Debug)]
 pub(in crate::replica) struct LeaseState {
-    pub(in crate::replica) gate: Door,
+    pub(super) gate: ReplyGate,
     /// True if the cluster manager was notified that the local disk lacks writes, and has not yet removed it from the
     /// in-sync set.
-    pub(in crate::replica) own_loss_reported: bool,
+    pub(super) own_loss_reported: bool,
+    /// The same for each peer's replica.
+    pub(super) peer_loss_reported: IndexVec<PeerIndex, bool>,
     /// The cluster manager's data about each peer. Empty until `Event::Acquainted`.
-    pub(in crate::replica) expected: Vec<Expectation>,
-    /// Whether the local replica is in the in-sync set. `None` until the cluster manager has said.
-    pub(in crate::replica) is_in_sync_set: Option<bool>,
+    pub(super) expected: Vec<Expectation>,
+    /// Whether the local replica is in the in-sync set. `None` until the cluster manager has reported it.
+    pub(super) is_in_sync_set: Option<bool>,
     /// Replies that wait for the lease to be renewed.
-    pub(in crate::replica) held_replies: Vec<(RequestId, Result<Vec<Bytes>, RequestError>)>,
+    pub(super) held_replies: Vec<Reply>,
 }
 
 impl LeaseState {
-    pub(in crate::replica) fn new(is_managed: bool) -> Self {
+    pub(in crate::replica) fn new(is_managed: bool, peers: usize) -> Self {
         Self {
-            gate: Door::new(is_managed),
+            gate: ReplyGate::new(is_managed),
             own_loss_reported: false,
+            peer_loss_reported: (0..peers).map(|_| false).collect(),
             expected: Vec::new(),
             is_in_sync_set: None,
             held_replies: Vec::new(),
         }
     }
-}
 
-/// What the cluster manager knows about one peer.
-#[derive(Debug, Default)]
-pub(in crate::replica) struct PeerLease {
-    /// True if the cluster manager was notified that this peer lacks writes, and has not yet removed it from the
-    /// in-sync set.
-    pub(in crate::replica) loss_reported: bool,
+    /// The reply gate, for queries.
+    #[inline]
+    pub(in crate::replica) fn gate(&self) -> &ReplyGate {
+        &self.gate
+    }
 }

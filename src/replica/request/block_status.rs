@@ -29,13 +29,13 @@ impl Resource {
     pub fn disk_stamp(&self, now: Instant, volume: usize) -> Option<DiskStamp> {
         let volume = VolumeIndex(volume);
         let state = &self.volumes[volume];
-        let has_lease = !self.lease.gate.is_over() && !self.lease.gate.is_lapsed(now);
+        let has_lease = !self.lease.gate().is_over() && !self.lease.gate().is_lapsed(now);
         let serves = self.role == Role::Primary && has_lease && !self.is_blocked(volume);
         let disk = state.disk.as_ref().filter(|_| serves && state.disk_state == DiskState::UpToDate)?;
         Some(DiskStamp {
             incarnation: disk.incarnation,
             resyncs: self.resync.started(),
-            tenure: self.lease.gate.tenure(),
+            tenure: self.lease.gate().tenure(),
         })
     }
 

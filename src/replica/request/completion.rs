@@ -75,7 +75,7 @@ impl Resource {
                 self.note_missing(volume);
             }
         }
-        if net == Net::Refused && !self.lease.gate.is_managed() {
+        if net == Net::Refused && !self.lease.gate().is_managed() {
             self.part_from_refuser(volume, peer);
         }
         if matches!(old, Net::Sent | Net::Accepted) && !matches!(net, Net::Sent | Net::Accepted) {
@@ -111,7 +111,7 @@ impl Resource {
         if self.is_in_the_way(write) {
             return self.restart_behind(write);
         }
-        if self.lease.gate.is_managed() && self.is_saved(write) && !Mutant::ReplyAfterInSyncCopyRefused.active() {
+        if self.lease.gate().is_managed() && self.is_saved(write) && !Mutant::ReplyAfterInSyncCopyRefused.active() {
             self.notice_lack(write);
         }
         let starves = self.suspended_no_data && !self.is_saved(write);
@@ -147,7 +147,7 @@ impl Resource {
     pub(in crate::replica) fn gate_is_open(&self, volume: VolumeIndex) -> bool {
         let is_named = self.volumes[volume].generations.peer_uuid_deadline.is_none() && !self.is_yet_to_part(volume);
         (!self.is_gated(volume) && is_named || Mutant::ReplyBeforeGenerationDurable.active())
-            && self.lease.gate.is_open(self.out.now)
+            && self.lease.gate().is_open(self.out.now)
     }
 
     /// True if replies wait for a superblock write that is not durable yet.

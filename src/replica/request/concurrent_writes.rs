@@ -69,7 +69,7 @@ impl Resource {
             let is_agreed = matches!(link.phase, Phase::Up);
             !is_agreed || link.version >= VERSION_MIN
         });
-        let is_allowed = settings.allow_two_primaries && !self.lease.gate.is_managed();
+        let is_allowed = settings.allow_two_primaries && !self.lease.gate().is_managed();
         is_allowed && settings.protocol == ReplicationProtocol::C && is_new_enough
     }
 

@@ -178,8 +178,8 @@ impl Resource {
     pub(super) fn is_blocked(&self, volume: VolumeIndex) -> bool {
         self.suspended
             || self.suspended_no_data
-            || self.lease.gate.is_frozen()
-            || self.lease.gate.is_lapsed(self.out.now)
+            || self.lease.gate().is_frozen()
+            || self.lease.gate().is_lapsed(self.out.now)
             || self.promotion_is_pending(volume)
             || self.is_undecided(volume)
     }
@@ -250,14 +250,7 @@ impl Resource {
     /// Replies to an application. A successful reply is held while the lease is expired, and becomes an error after the
     /// tenure.
     pub(super) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
-        let is_lapsed = self.lease.gate.is_lapsed(self.out.now);
-        // A Secondary's lease is never renewed, so I/O that was in flight at the demotion would wait forever.
-        let is_over = self.lease.gate.is_over() || (is_lapsed && self.role != Role::Primary);
-        let result = if is_over { result.and(Err(RequestError::NotPrimary)) } else { result };
-        if result.is_ok() && is_lapsed {
-            return self.lease.held_replies.push((id, result));
-        }
-        self.out.actions.push(Action::Reply { id, result });
+        self.lease.reply(&mut self.out, self.role, id, result);
     }
 
     fn begin_write(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange, content: &Content, fua: bool) {

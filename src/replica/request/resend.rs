@@ -38,7 +38,7 @@ impl Resource {
     /// before the link ends.
     pub(in crate::replica) fn start_in_step(&self, peer: PeerIndex, link: &Link) -> Option<Incarnation> {
         let has_all = self.volumes.indices().all(|volume| self.is_in_step(volume, peer));
-        link.start.filter(|_| has_all && !link.leaving && !self.awaits_manager())
+        link.start.filter(|_| has_all && !link.leaving && !self.lease.awaits_manager())
     }
 
     pub(in crate::replica) fn is_in_step(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
@@ -55,7 +55,8 @@ impl Resource {
                 && state.disk.as_ref().is_some_and(|disk| !disk.crashed_primary)
                 && self.own_tuple(volume, peer).is_some_and(is_equal)
         };
-        let waits = self.role == Role::Primary && self.peers[peer].lease.loss_reported && !self.lease.own_loss_reported;
+        let waits =
+            self.role == Role::Primary && self.lease.is_peer_loss_reported(peer) && !self.lease.is_own_loss_reported();
         waits && self.commands.demotion.is_none() && self.volumes.indices().all(is_unchanged)
     }
 
@@ -89,7 +90,7 @@ impl Resource {
     /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
     /// set, so it may need no resync or UUID repair.
     pub(in crate::replica) fn may_go_on_with(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
-        !self.peers[peer].lease.loss_reported || outcome == Outcome::NoSync && verdict.repair.is_none()
+        !self.lease.is_peer_loss_reported(peer) || outcome == Outcome::NoSync && verdict.repair.is_none()
     }
 
     /// Resends the kept writes once the same peer is back in sync, or stops keeping them if anything has changed.
@@ -126,7 +127,7 @@ impl Resource {
         }
         self.send_in_order(peer, writes);
         self.peers[peer].volumes.iter_mut().for_each(|at| at.handshake.generation_due = false);
-        self.peers[peer].lease.loss_reported = false;
+        self.lease.clear_peer_loss(peer);
         self.out.actions.push(Action::TellReturn { peer: peer.0 });
         self.out.needs_another_pass = true;
     }

@@ -230,7 +230,7 @@ impl Resource {
             }
             Err(error) if self.saves_only_differences(volume, number) => self.skip_unreadable_snapshot(volume, &error),
             // No operator is present to reconnect, but the manager periodically reattaches a dropped disk.
-            Err(error) if self.lease.gate.is_managed() && self.volumes[volume].snapshots.holds_up_resync(number) => {
+            Err(error) if self.lease.gate().is_managed() && self.volumes[volume].snapshots.holds_up_resync(number) => {
                 let volume_number = self.volumes[volume].settings.number;
                 self.volumes[volume].backing.set_detach_reason(error.to_string());
                 self.log(LogLevel::Error, format!("volume {volume_number}: local {error}"));

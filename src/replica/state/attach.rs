@@ -55,7 +55,7 @@ impl Resource {
             (false, _) => DiskState::Inconsistent,
             (true, false) => DiskState::Outdated,
             // A diskless Primary compares no generations, and would continue from this disk's old data.
-            (true, true) if self.lease.is_in_sync_set == Some(false) && self.role == Role::Secondary => {
+            (true, true) if self.lease.is_in_sync_set() == Some(false) && self.role == Role::Secondary => {
                 DiskState::Outdated
             }
             (true, true) if self.role == Role::Secondary && self.is_known_stale(volume) => {
@@ -100,7 +100,7 @@ impl Resource {
             let is_alone = self.view(volume, peer).conn < ConnectionState::Connected;
             let at = &mut self.peers[peer].volumes[volume];
             at.handshake.target_may_be_done |= may_be_done;
-            at.handshake.peer_may_have_read |= is_alone && !self.lease.gate.is_managed();
+            at.handshake.peer_may_have_read |= is_alone && !self.lease.gate().is_managed();
         }
         // The handshake must compare the UUIDs that the peer sends in reply to the attach, not earlier ones.
         self.peers.indices().for_each(|peer| self.peers[peer].volumes[volume].handshake.forget_uuids());

@@ -14,6 +14,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
 use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::lease::in_sync_set::Roles;
 use crate::replica::split_brain::divergence::SplitBrain;
 use crate::replica::split_brain::snapshot::discards;
 use crate::wire::framing::Features;
@@ -292,7 +293,7 @@ impl Resource {
     /// Compares generations, prepares the outcome (UUID repairs, all bits set for a full resync), and returns the new
     /// connection state.
     fn decide(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Theirs) -> Result<ConnectionState, NoWay> {
-        if self.peers[peer].lease.loss_reported && self.peers[peer].kept.is_none() {
+        if self.lease.is_peer_loss_reported(peer) && self.peers[peer].kept.is_none() {
             // The peer's disk must stay consistent while it is in the in-sync set.
             return Err(NoWay::AgainstRecord(
                 "the peer's disk is back, and will be compared once the cluster has recorded its loss",
@@ -334,9 +335,10 @@ impl Resource {
         }
         // An attaching disk is simply refused. Operators resolve only split brains found on connect.
         let meets = self.view(volume, peer).conn < ConnectionState::Connected;
+        let roles = Roles { own: self.role, peer: theirs.role };
         let objection = match decision.outcome {
-            Outcome::Target { .. } => self.objection_to_resync(volume, peer, theirs.role),
-            Outcome::Source { .. } => self.objection_to_source(peer, theirs.role, &other),
+            Outcome::Target { .. } => self.lease.refusal_as_target(peer, roles, self.own_tuple(volume, peer).as_ref()),
+            Outcome::Source { .. } => self.lease.refusal_as_source(peer, roles, &other),
             _ => None,
         };
         // When both attach at once, neither may be Negotiating any more.
@@ -419,7 +421,7 @@ impl Resource {
 
     /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
     fn policies(&self, peer: PeerIndex, own_disk: DiskState, theirs: Theirs) -> Policies {
-        if self.lease.gate.is_managed() {
+        if self.lease.gate().is_managed() {
             // Under the cluster manager, only a manual override can cause a split brain, and no policy knows which
             // replica is right.
             return Policies::default();
@@ -507,7 +509,7 @@ impl Resource {
             return;
         }
         let retries =
-            self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect || self.lease.gate.is_managed();
+            self.peers[peer].settings.role_conflict == RoleConflict::RetryConnect || self.lease.gate().is_managed();
         // While frozen, this node continued under the generation of a peer that may still see it as its resync target.
         if reason == RefuseReason::PrimaryWouldBecomeTarget
             && (retries || self.begin_due_generations_if_equal(volume, peer))

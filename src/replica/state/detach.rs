@@ -117,7 +117,7 @@ impl Resource {
             is_resync_source,
             has_good_peer: self.peers.indices().any(|peer| self.is_good_there(volume, peer)),
             peer_lacks_writes: self.has_left_peer_behind(volume),
-            is_managed: self.lease.gate.is_managed(),
+            is_managed: self.lease.gate().is_managed(),
         };
         match error_action(self.volumes[volume].settings.on_io_error, attempt, facts) {
             ErrorAction::Detach => self.fail_disk(volume),

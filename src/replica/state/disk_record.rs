@@ -19,7 +19,6 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::io::LocalDisk;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::cluster_handshake::Precedence;
 use crate::replica::output::Output;
 use crate::replica::settings::Settings;
 use crate::replica::verify::is_verify;
@@ -187,20 +186,16 @@ impl Resource {
                 stale_disk::staleness(&own, &theirs).is_some() && stale_disk::staleness(&theirs, &own).is_none();
             // A peer in the in-sync set has every acknowledged write, unless this disk has been used alone since.
             let is_behind =
-                self.are_both_in_sync_set(peer) && self.own_tuple(volume, peer).is_some_and(|it| it.bitmap.is_none());
+                self.lease.are_both_in_sync(peer) && self.own_tuple(volume, peer).is_some_and(|it| it.bitmap.is_none());
             self.volumes[volume].record.is_stale = (is_equal || is_behind) && is_only_stale_one && theirs.is_consistent;
         }
-    }
-
-    fn are_both_in_sync_set(&self, peer: PeerIndex) -> bool {
-        self.lease.expected.get(peer.0).is_some_and(|expected| expected.precedence == Precedence::NextHolder)
     }
 
     /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
     /// not promote it until this has happened.
     pub(in crate::replica) fn note_records_compared(&mut self, peer: PeerIndex) {
-        if self.are_both_in_sync_set(peer) && self.volumes.iter().all(|volume| !volume.record.is_stale) {
-            self.lease.is_in_sync_set.get_or_insert(true);
+        if self.volumes.iter().all(|volume| !volume.record.is_stale) {
+            self.lease.confirm_membership(peer);
         }
     }
 
@@ -333,7 +328,7 @@ impl Resource {
     /// So a stale disk whose handshake has ended without a resync makes itself Inconsistent.
     fn invalidate_stale_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let is_candidate = self.role == Role::Secondary && self.volumes[volume].disk_state > DiskState::Inconsistent;
-        if !is_candidate || !self.lease.gate.is_managed() {
+        if !is_candidate || !self.lease.gate().is_managed() {
             self.volumes[volume].record.is_stale = false;
         } else if self.peers[peer].link().is_none() && self.commands.promotion.is_none() {
             self.volumes[volume].record.is_stale = false;

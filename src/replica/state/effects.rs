@@ -32,7 +32,7 @@ impl Resource {
             aftr_isp: at.aftr_isp,
             susp: self.suspended,
             susp_nod: self.suspended_no_data,
-            susp_fen: self.lease.gate.is_frozen(),
+            susp_fen: self.lease.gate().is_frozen(),
         }
     }
 
@@ -42,7 +42,7 @@ impl Resource {
             allow_two_primaries: self.peers.indices().all(|peer| self.allows_two_primaries(peer)),
             openers: self.volumes[volume].openers,
             // No data can arrive after the tenure ends, and I/O waiting for it would keep this node Primary.
-            suspend_without_data: may_wait && !self.lease.gate.is_over(),
+            suspend_without_data: may_wait && !self.lease.gate().is_over(),
             fencing: self.fencing_rule(volume),
             other_volume_peer_primary: false,
             differs_in_added_only: self.peers.iter().any(|peer| peer.volumes[volume].resync.is_due_after_grow()),
@@ -153,7 +153,7 @@ impl Resource {
         let went_ahead = &mut self.peers[peer].volumes[volume].handshake.went_ahead;
         let is_uncompared = new.conn == ConnectionState::Connected && new.disk < DiskState::Inconsistent;
         *went_ahead = new.conn == ConnectionState::Ahead || (*went_ahead && is_uncompared);
-        self.notice_own_loss(old, new);
+        self.lease.on_state_change(&mut self.out, old, new);
         let disk_went = old.pdsk == DiskState::UpToDate && new.pdsk <= DiskState::Inconsistent;
         if disk_went
             && (new.conn, new.peer, new.disk) == (ConnectionState::Connected, Role::Primary, DiskState::UpToDate)

@@ -63,7 +63,7 @@ impl Resource {
     /// UpToDate.
     pub(in crate::replica) fn needs_fence(&self, volume: VolumeIndex) -> bool {
         let awaits_record =
-            self.lease.gate.is_managed() && self.role == Role::Secondary && self.lease.is_in_sync_set.is_none();
+            self.lease.gate().is_managed() && self.role == Role::Secondary && self.lease.is_in_sync_set().is_none();
         awaits_record
             || self
                 .peers
@@ -113,8 +113,7 @@ impl Resource {
 
     /// Freezes replies. This must happen before any work in flight on the lost link is abandoned.
     pub(in crate::replica) fn freeze_for_fencing(&mut self, peer: PeerIndex) {
-        if !self.lease.gate.is_frozen() {
-            self.lease.gate.freeze(true);
+        if self.lease.freeze() {
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Warn, format!("I/O is suspended until {name} is fenced"));
         }
@@ -130,12 +129,12 @@ impl Resource {
 
     /// Runs `fence-peer` unless it is already running. Under a cluster manager, reports the lost replica instead.
     pub(in crate::replica) fn begin_fence(&mut self, peer: PeerIndex) {
-        let is_asked = self.lease.gate.is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
+        let is_asked = self.lease.gate().is_managed() || self.peers[peer].settings.fencing != Fencing::DontCare;
         if self.peers[peer].changes.fence.is_some() || !is_asked {
             return;
         }
-        if self.lease.gate.is_managed() {
-            if !self.tell_loss(peer) {
+        if self.lease.gate().is_managed() {
+            if !self.lease.report_peer_loss(&mut self.out, peer) {
                 self.on_struck_off(peer);
             }
             return;
@@ -173,7 +172,7 @@ impl Resource {
     /// Handles the removal of the peer from the in-sync set: its disk is Outdated while it is disconnected.
     pub(in crate::replica) fn on_struck_off(&mut self, peer: PeerIndex) {
         self.stop_keeping(peer);
-        let was_told = std::mem::take(&mut self.peers[peer].lease.loss_reported);
+        let was_told = self.lease.clear_peer_loss(peer);
         self.out.needs_another_pass = true;
         if was_told && self.volumes.indices().any(|volume| self.begins_without_handshake(volume, peer)) {
             // The peer was only about to join the in-sync set, so the cluster log did not advance, which would have
@@ -222,10 +221,10 @@ impl Resource {
 
     /// Thaws I/O once the peer is known to be fenced or back. Called after each event.
     pub(in crate::replica) fn settle_fencing(&mut self) {
-        if !self.lease.gate.is_frozen() || self.awaits_manager() {
+        if !self.lease.gate().is_frozen() || self.lease.awaits_manager() {
             return;
         }
-        if self.lease.gate.is_managed() {
+        if self.lease.gate().is_managed() {
             return self.thaw("every in-sync copy has all acknowledged writes");
         }
         let pairs = || self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |volume| (volume, peer)));
@@ -251,11 +250,11 @@ impl Resource {
     /// Ends a fencing freeze. Volumes that continue without the peer first start a new generation, and their replies
     /// wait until it is durable.
     pub(in crate::replica) fn thaw(&mut self, why: &str) {
-        if !self.lease.gate.is_frozen() {
+        if !self.lease.gate().is_frozen() {
             return;
         }
         self.peers.indices().for_each(|peer| self.stop_keeping(peer));
-        self.lease.gate.freeze(false);
+        self.lease.thaw();
         self.log(LogLevel::Info, format!("I/O is no longer suspended by fencing: {why}"));
         for peer in self.peers.indices() {
             for volume in self.volumes.indices() {

@@ -16,7 +16,7 @@ use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::lease::tenure::OnLoss;
+use crate::replica::state::tenure::OnLoss;
 use crate::replica::verify::is_verify;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
@@ -406,7 +406,7 @@ impl Resource {
         {
             return;
         }
-        if self.lease.gate.is_managed() || self.needs_generation(volume, peer) {
+        if self.lease.gate().is_managed() || self.needs_generation(volume, peer) {
             self.peers[peer].volumes[volume].handshake.target_may_be_done = true;
             return;
         }
@@ -450,7 +450,8 @@ impl Resource {
         // While frozen, no generation was started, but the bitmap still records what the peer may lack.
         let is_marked = self.peers[peer].volumes[volume].handshake.generation_due && self.peers[peer].kept.is_none();
         tuple.crashed_primary = disk.crashed_primary || is_marked;
-        tuple.discard_my_data = self.peers[peer].split_brain.discard_my_data || self.yields_to_record(peer, &tuple);
+        tuple.discard_my_data =
+            self.peers[peer].split_brain.discard_my_data || self.lease.may_discard_interim(peer, self.role, &tuple);
         tuple.inconsistent = self.volumes[volume].disk_state == DiskState::Negotiating
             && self.volumes[volume].backing.metadata_disk_state() == DiskState::Inconsistent
             || self.volumes[volume].disk_state == DiskState::Inconsistent;

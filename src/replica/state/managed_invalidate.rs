@@ -23,7 +23,7 @@ const RECONNECT_REASON: &str = "the invalidated copy leaves the cluster's in-syn
 impl Resource {
     /// Whether a full resync to the peer must wait until the record has dropped the peer's copy.
     pub(in crate::replica) fn must_drop_peer_first(&self, peer: PeerIndex) -> bool {
-        self.role == Role::Primary && self.lease.gate.counts(peer) && !Mutant::InvalidateInSyncCopy.active()
+        self.role == Role::Primary && self.lease.gate().counts(peer) && !Mutant::InvalidateInSyncCopy.active()
     }
 
     /// Marks every block for the peer, unless the peer's copy is the only one in the set.
@@ -32,7 +32,7 @@ impl Resource {
         volume: VolumeIndex,
         peer: PeerIndex,
     ) -> Result<(), StateRefusal> {
-        if !self.lease.gate.counts_own() || self.awaits_manager() {
+        if !self.lease.gate().counts_own() || self.lease.awaits_manager() {
             return Err(StateRefusal::InTransientState);
         }
         self.set_all_bits(volume, peer);

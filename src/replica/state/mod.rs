@@ -20,6 +20,7 @@ pub(super) mod promotion;
 pub(super) mod resync;
 pub(super) mod stale;
 pub(super) mod stale_disk;
+pub(super) mod tenure;
 pub(super) mod tracking;
 
 use super::settings::Fencing;

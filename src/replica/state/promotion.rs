@@ -350,7 +350,7 @@ impl Resource {
         let waits = self.commands.promotion.as_ref();
         let fenced = waits.is_some_and(Promotion::is_fencing)
             && self.peers.iter().all(|peer| peer.changes.fence.is_none())
-            && !self.awaits_manager();
+            && !self.lease.awaits_manager();
         let drain = waits.is_some_and(|promotion| promotion.waiting_for_drain);
         let ping = waits.is_some_and(|promotion| promotion.waiting_for_ping)
             && self.peers.iter().all(|peer| peer.link().is_none());
@@ -467,7 +467,7 @@ impl Resource {
         for volume in self.volumes.indices().filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
             self.take_role_on_disk(volume);
         }
-        if self.lease.gate.is_frozen() {
+        if self.lease.gate().is_frozen() {
             // The peer was lost while the promotion was being prepared.
             self.peers.indices().for_each(|peer| self.fence_lost_peer(peer));
         }
@@ -482,7 +482,7 @@ impl Resource {
             let view = self.view(volume, peer);
             if view.conn < ConnectionState::Connected || view.pdsk <= DiskState::Failed {
                 self.part_from_reader(volume, peer);
-                if self.lease.gate.counts(peer) {
+                if self.lease.gate().counts(peer) {
                     // The peer may hold a newer grant by now, so the cluster log decides whether this node continues.
                     self.go_on_alone(volume, peer);
                 } else {
@@ -548,9 +548,9 @@ impl Resource {
 
     /// Performs the pending demotion once no I/O is in flight. Called at the end of each event.
     pub(in crate::replica) fn settle_demotion(&mut self) {
-        let is_stuck = self.has_lost_every_copy();
+        let is_stuck = self.lease.has_lost_every_copy();
         let has_a_successor =
-            self.lease.gate.is_managed() && !self.lease.gate.is_over() && (is_stuck || !self.reaches_all_data());
+            self.lease.gate().is_managed() && !self.lease.gate().is_over() && (is_stuck || !self.reaches_all_data());
         let left = self.commands.leaving_clients.filter(|_| has_a_successor);
         if let Some(id) = self.commands.demotion.take_if(|id| left == Some(*id)) {
             // Requests that wait for data can never complete here, and the successor has the data.
@@ -561,7 +561,7 @@ impl Resource {
         self.volumes.indices().for_each(|volume| self.give_up_owed(volume));
         // The role must not change during a handshake.
         let busy = self.peers.indices().any(|peer| self.is_shaking_hands(peer))
-            || self.awaits_manager()
+            || self.lease.awaits_manager()
             || self.volumes.indices().any(|volume| !self.is_quiet(volume))
             || self.peers.iter().any(|peer| peer.log.len() > 0)
             || !self.requests.writes.is_empty();
@@ -570,7 +570,7 @@ impl Resource {
             return;
         }
         self.commands.demotion = None;
-        let leaves_clients = self.lease.gate.is_over() || self.commands.leaving_clients == Some(id);
+        let leaves_clients = self.lease.gate().is_over() || self.commands.leaving_clients == Some(id);
         if let Some(refusal) = self.refuse_while_open().filter(|_| !leaves_clients) {
             // A client opened a volume meanwhile. A Primary's data is never discarded.
             self.peers.iter_mut().for_each(|peer| peer.split_brain.discard_my_data = false);
@@ -582,7 +582,7 @@ impl Resource {
     fn demote(&mut self, id: CommandId) {
         self.thaw_for_demotion();
         for volume in self.volumes.indices() {
-            if self.lease.gate.is_over() {
+            if self.lease.gate().is_over() {
                 // Writes that waited for the log or for each other have since reached only this disk.
                 self.mark_unanswered(volume);
             }

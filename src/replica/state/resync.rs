@@ -90,7 +90,7 @@ impl Resource {
         if !self.is_about_to_be_source(volume, peer) {
             return;
         }
-        let both_count = self.role == Role::Primary && self.lease.gate.counts_own() && self.lease.gate.counts(peer);
+        let both_count = self.role == Role::Primary && self.lease.gate().counts_own() && self.lease.gate().counts(peer);
         if both_count && self.begins_without_handshake(volume, peer) {
             // If the local disk failed during the resync, only an Inconsistent replica would remain in the in-sync set.
             // So the peer is removed from the set first. That ends the connection, and the next handshake starts the

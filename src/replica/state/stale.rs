@@ -92,7 +92,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn tracks_last_disks(&self) -> bool {
-        !self.lease.gate.is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
+        !self.lease.gate().is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
     }
 
     fn own_identifiers(&self, volume: VolumeIndex) -> Option<Tuple> {

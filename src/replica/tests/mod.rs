@@ -39,7 +39,7 @@ use super::admin::handler::Handler;
 use super::admin::refusal::Refusal;
 use super::event::{Command, DeviceFacts, DiskError, Event, RememberedSizes, Request, RequestKind};
 use super::lease::cluster_handshake::{Expectation, Precedence};
-use super::lease::tenure::LostCopy;
+use super::lease::in_sync_set::LostCopy;
 use super::settings::{PeerSettings, ResyncSettings, Settings, VolumeSettings};
 use super::split_brain::snapshot::StoreOperation;
 use super::state::View;

@@ -304,7 +304,7 @@ fn snapshot_read_error_detaches_the_disk_under_a_manager() {
         scene.write_alone();
         scene.holds_back = |operation| matches!(operation, DiskOperation::Read { area: Area::Data, .. });
         scene.meet_again(false);
-        scene.machine.lease.gate = crate::replica::lease::reply_gate::Door::new(is_managed);
+        scene.machine.lease = crate::replica::lease::state::LeaseState::new(is_managed, 1);
         scene.fail_held();
         let state = scene.state();
         assert_eq!(

@@ -1,0 +1,70 @@
+//! The state of a resource as it is reported to the cluster manager.
+
+use crate::generation;
+use crate::model::generation_id::GenerationId;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::index::VolumeIndex;
+
+/// The state of a resource as reported to the cluster manager.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct TenureFacts {
+    /// True if this node is Primary for the resource.
+    pub is_primary: bool,
+    /// The resource's volumes, in configuration order.
+    pub volumes: Vec<VolumeTenure>,
+}
+
+/// The state of one volume as reported to the cluster manager.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct VolumeTenure {
+    /// The volume number.
+    pub number: u16,
+    /// The local disk state.
+    pub disk: DiskState,
+    /// The first peer's disk state.
+    pub peer_disk: DiskState,
+    /// True if that peer is connected and the handshake has compared the disks.
+    pub is_connected: bool,
+    /// The local disk's current generation, if the disk is at least Consistent and its superblock is durable.
+    pub generation: Option<GenerationId>,
+    /// The generations that the current one descends from, newest first.
+    pub ancestors: [GenerationId; 3],
+}
+
+impl Resource {
+    /// The current tenure, in which requests are executed. `None` without a cluster manager or a grant.
+    #[must_use]
+    pub fn tenure(&self) -> Option<u64> {
+        self.lease.gate().tenure()
+    }
+
+    /// The resource's state for the cluster manager. Cheap, because it is called after each pass of the event loop.
+    #[must_use]
+    pub fn tenure_facts(&self) -> TenureFacts {
+        let volumes = self.volumes.indices().map(|volume| self.volume_tenure(volume)).collect();
+        TenureFacts { is_primary: self.role == Role::Primary, volumes }
+    }
+
+    fn volume_tenure(&self, volume: VolumeIndex) -> VolumeTenure {
+        let state = &self.volumes[volume];
+        let view = self.sole_peer().map(|peer| self.view(volume, peer));
+        let disk = state.disk.as_ref().filter(|_| state.disk_state >= DiskState::Consistent);
+        // A generation that is still being written may never reach the disk.
+        let durable = disk.filter(|disk| disk.writer.superblock_is_durable());
+        let generation = durable.map(|disk| disk.superblock.generations.current);
+        let ancestors = disk.zip(self.peers.sole_peer()).map_or([GenerationId::NONE; 3], |(disk, peer)| {
+            let place = disk.peer_index(peer.settings.node_id.index());
+            let tuple = generation::tuple_of(&disk.superblock.generations, place);
+            [tuple.bitmap, tuple.history[0], tuple.history[1]]
+        });
+        VolumeTenure {
+            ancestors,
+            number: state.settings.number.0,
+            disk: state.disk_state,
+            peer_disk: view.map_or(DiskState::Unknown, |view| view.pdsk),
+            is_connected: view.is_some_and(|view| view.conn >= ConnectionState::Connected),
+            generation,
+        }
+    }
+}

@@ -1,0 +1,64 @@
+//! Passes the cluster manager's events and the peer's cluster handshake to the lease, and acts on the results.
+
+use crate::model::member::Introduction;
+use crate::model::state::{DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::index::PeerIndex;
+use crate::replica::lease::cluster_handshake::Expectation;
+use crate::replica::lease::in_sync_set::Roles;
+use crate::replica::lease::reply_gate::Grant;
+use crate::wire::framing::{Features, Stream};
+use crate::wire::packet::Packet;
+
+impl Resource {
+    /// Applies a new grant or lease from the cluster manager, and releases the replies that it allows.
+    pub(in crate::replica) fn on_permitted(&mut self, grant: Option<Grant>) {
+        let before = self.lease.replace_grant(grant);
+        for peer in self.peers.indices() {
+            let is_behind = || self.volumes.indices().any(|volume| self.view(volume, peer).pdsk != DiskState::UpToDate);
+            if !before.counts(peer) && self.lease.gate().counts(peer) && is_behind() {
+                // The peer was lost while this grant was in flight.
+                self.on_replica_lost(peer);
+            }
+            if self.lease.is_peer_loss_reported(peer) && !self.lease.gate().counts(peer) {
+                self.on_struck_off(peer);
+            }
+        }
+        let is_behind = self.role == Role::Primary && !self.are_disks_up_to_date();
+        self.lease.update_own_loss(&mut self.out, before, is_behind);
+        self.lease.release_replies(&mut self.out, self.role);
+        if self.lease.gate().is_open(self.out.now) {
+            self.volumes.indices().for_each(|volume| self.release_frozen(volume));
+        }
+        self.out.needs_another_pass = true;
+    }
+
+    /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
+    pub(in crate::replica) fn on_acquainted(&mut self, expected: Vec<Expectation>) {
+        for peer in self.lease.replace_expectations(expected) {
+            if self.peers[peer].link().is_some_and(|link| link.phase.is_authenticated()) {
+                self.introduce(peer);
+            }
+        }
+        self.out.needs_another_pass = true;
+    }
+
+    /// Sends this node's cluster handshake, if the peer supports grants.
+    pub(in crate::replica) fn introduce(&mut self, peer: PeerIndex) {
+        if let Some(own) = self.lease.own_handshake(peer).filter(|_| self.has_feature(peer, Features::GRANTS)) {
+            self.send_connection(peer, Stream::Data, &Packet::Introduction(own.clone()));
+        }
+    }
+
+    /// Checks the peer's cluster handshake (`None` if it sends none), and disconnects if it is refused. Returns true if
+    /// the connection continues.
+    pub(in crate::replica) fn on_introduction(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {
+        let result = self.lease.check_handshake(&mut self.out, peer, found);
+        result.map_err(|reason| self.turn_away(peer, &reason)).is_ok()
+    }
+
+    /// True if only the Secondary's replica is in the in-sync set while the other node is Primary.
+    pub(in crate::replica) fn is_secondary_counted_alone(&self, peer: PeerIndex) -> bool {
+        self.lease.is_only_secondary_in_sync(peer, Roles { own: self.role, peer: self.peers[peer].role })
+    }
+}

@@ -1,0 +1,246 @@
+//! The role, disk and connection changes that a cluster manager's grants cause, up to the end of a tenure.
+//!
+//! `lease` holds the grant and the loss reports, and describes the protocol.
+
+use std::time::Duration;
+
+use crate::control::refusal::StateRefusal;
+use crate::model::generation_id::GenerationId;
+use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::RequestError;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::lease::in_sync_set::{disk_state_from_membership, is_diskless_secondary};
+use crate::replica::request::{Local, Net, Write};
+
+/// The delay before reconnecting to a refused peer, whose manager may start or catch up with the log meanwhile.
+const RETRY_DELAY: Duration = Duration::from_secs(1);
+
+/// Whether this node may continue alone after losing a peer's replica.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum OnLoss {
+    /// Make the new generation durable, then continue alone.
+    GoOn,
+    /// Wait. The new generation starts when the reply gate reopens.
+    Wait,
+}
+
+impl Resource {
+    /// Starts the generations that the cluster log has assigned to the volumes.
+    pub(in crate::replica) fn on_advance(&mut self, generations: Vec<GenerationId>) {
+        self.peers.indices().for_each(|peer| self.stop_keeping(peer));
+        for (volume, generation) in self.volumes.indices().zip(generations.into_iter()) {
+            for peer in self.peers.indices() {
+                if self.volumes[volume].disk_state >= DiskState::Consistent {
+                    self.volumes[volume].generations.next_uuid = Some(generation);
+                    self.begin_generation(volume, peer);
+                    let at = &mut self.peers[peer].volumes[volume];
+                    (at.handshake.generation_due, at.handshake.target_may_be_done) = (false, false);
+                }
+            }
+        }
+        // A connected peer would keep the old generation and not match the log later. Reconnecting sends it the new
+        // one.
+        for peer in self.peers.indices() {
+            self.lose_connection(peer, ConnectionState::NetworkFailure, "a new data generation was started");
+        }
+    }
+
+    /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
+    /// it late, or never.
+    pub(in crate::replica) fn interim_generation(&mut self, volume: VolumeIndex) -> Option<GenerationId> {
+        let is_interim = self.lease.gate().is_managed() && !self.is_being_forced(volume);
+        let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
+        Some(disk.superblock.generations.current.interim(self.random.next_u64(), self.role == Role::Primary))
+    }
+
+    /// Makes a Secondary's disk UpToDate or Outdated according to the in-sync set, if no peer disk can be compared.
+    /// Called after each event.
+    pub(in crate::replica) fn settle_standing(&mut self) {
+        let Some(is_in_sync) = self.lease.is_in_sync_set().filter(|_| self.role == Role::Secondary) else { return };
+        for volume in self.volumes.indices() {
+            let has_no_disk_to_compare = |peer: PeerIndex| {
+                self.peers[peer].link().is_none() || is_in_sync && is_diskless_secondary(self.view(volume, peer))
+            };
+            if self.peers.indices().all(has_no_disk_to_compare)
+                && let Some(state) = disk_state_from_membership(self.volumes[volume].disk_state, is_in_sync)
+            {
+                self.set_disk_state(volume, state);
+            }
+        }
+    }
+
+    /// Handles the loss of a peer's replica: freezes I/O and reports it if the peer is in the in-sync set. Returns
+    /// whether this node may continue alone now.
+    pub(in crate::replica) fn on_replica_lost(&mut self, peer: PeerIndex) -> OnLoss {
+        if self.lease.gate().is_over() {
+            // The tenure has ended: a local generation beside the successor's would be a split brain.
+            return OnLoss::Wait;
+        }
+        if self.role == Role::Primary && self.lease.gate().counts(peer) && !Mutant::ContinueAloneWithoutGrant.active() {
+            self.freeze_for_fencing(peer);
+            self.begin_fence(peer);
+        }
+        if self.lease.gate().is_frozen() { OnLoss::Wait } else { OnLoss::GoOn }
+    }
+
+    /// Reports every in-sync replica that lacks a write about to be acknowledged, even if its disk state does not show
+    /// that yet.
+    pub(in crate::replica) fn notice_lack(&mut self, write: WriteKey) {
+        for peer in self.peers.indices() {
+            if self.lease.gate().counts(peer)
+                && matches!(self.requests.writes[write].net[peer], Net::NotSent | Net::Refused | Net::Lost)
+            {
+                self.on_replica_lost(peer);
+            }
+        }
+        if !self.is_saved_here(write) {
+            self.lease.report_own_loss(&mut self.out);
+        }
+    }
+
+    pub(in crate::replica) fn are_disks_up_to_date(&self) -> bool {
+        self.volumes.iter().all(|volume| volume.disk_state == DiskState::UpToDate)
+    }
+
+    /// Confirms to the manager that the local replica (`is_own`) or every peer's has all acknowledged writes.
+    pub(in crate::replica) fn vouch(&self, is_own: bool) -> Result<(), Refusal> {
+        let mut views = self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |it| self.view(it, peer)));
+        let has_everything = if is_own {
+            // Only a Primary reports the loss of its disk.
+            self.role == Role::Primary
+                && self.lease.gate().counts_own()
+                && !self.lease.is_own_loss_reported()
+                && self.are_disks_up_to_date()
+        } else {
+            views.all(|view| view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
+        };
+        let refusal = || Refusal::state(StateRefusal::InTransientState, "that copy has fallen behind again");
+        has_everything.then_some(()).ok_or_else(refusal)
+    }
+
+    /// True if a reattached local disk must not be compared yet, which could make it a resync target. It may be the
+    /// last in-sync replica, since the log can have dropped a peer that is still connected.
+    pub(in crate::replica) fn must_stay_whole(&self) -> bool {
+        self.lease.is_own_loss_reported()
+            && self.role == Role::Primary
+            && self.peers.iter().any(|peer| peer.link().is_some())
+    }
+
+    /// Ends the tenure: pending requests fail, and this node becomes Secondary once its disk I/O has drained.
+    pub(in crate::replica) fn abdicate(&mut self, id: CommandId) {
+        if !self.lease.gate().is_managed() {
+            let refusal = Refusal::state(StateRefusal::InTransientState, "this resource has no manager");
+            return self.answer(id, Err(refusal));
+        }
+        if self.role == Role::Secondary && self.commands.promotion.is_none() && self.commands.demotion.is_none() {
+            // Already demoted: keep the connection to replicate from the successor.
+            self.end_tenure();
+            return self.answer(id, Ok(()));
+        }
+        let reason = "the manager has taken the grant back";
+        self.fail_promotion(Refusal::state(StateRefusal::InTransientState, reason));
+        self.peers.indices().for_each(|peer| self.stop_keeping(peer));
+        self.lease.revoke();
+        for peer in self.peers.indices() {
+            self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+        }
+        self.forget_due_generations();
+        self.suspended_no_data = false;
+        self.fail_waiting_requests();
+        for volume in self.volumes.indices() {
+            self.mark_unanswered(volume);
+            self.release_frozen(volume);
+        }
+        if self.role != Role::Primary {
+            self.end_tenure();
+            return self.answer(id, Ok(()));
+        }
+        if let Some(earlier) = self.commands.demotion.replace(id) {
+            self.answer(earlier, Ok(()));
+        }
+    }
+
+    /// Fails all reads, held replies and blocked requests of a tenure that has ended.
+    fn fail_waiting_requests(&mut self) {
+        self.fail_reads();
+        self.lease.release_replies(&mut self.out, self.role);
+        let blocked: Vec<_> =
+            self.volumes.iter_mut().flat_map(|volume| std::mem::take(&mut volume.requests.blocked)).collect();
+        blocked.into_iter().for_each(|request| self.reply(request.id, Err(RequestError::NotPrimary)));
+    }
+
+    /// Resets the reply gate once this node is Secondary. The next tenure needs a new grant, and executes no request
+    /// from this one.
+    pub(in crate::replica) fn end_tenure(&mut self) {
+        if !self.lease.gate().is_managed() {
+            return;
+        }
+        if self.lease.gate().is_over() {
+            self.forget_due_generations();
+        }
+        self.lease.end_tenure();
+        self.fail_waiting_requests();
+        self.lease.await_next_grant();
+    }
+
+    /// Cancels the deferred generations, because the local data is outdated from now on.
+    fn forget_due_generations(&mut self) {
+        let all = self.peers.iter_mut().flat_map(|peer| peer.volumes.iter_mut());
+        all.for_each(|at| at.handshake.generation_due = false);
+    }
+
+    /// Marks submitted but unacknowledged writes out of sync, because it is unknown which disks have them.
+    pub(in crate::replica) fn mark_unanswered(&mut self, volume: VolumeIndex) {
+        let is_in_doubt = |write: &Write| write.volume == volume && !write.completed && write.local != Local::Waiting;
+        let in_doubt = self.requests.writes.iter().filter(|(_, write)| is_in_doubt(write));
+        let ranges: Vec<_> = in_doubt.map(|(_, write)| write.range).collect();
+        for range in ranges {
+            self.mark_out_of_sync(volume, range);
+        }
+        let has_marks = self.peers.indices().any(|peer| self.bits_left(volume, peer) > 0);
+        if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| has_marks && self.role == Role::Primary) {
+            // Between equal generations, the bitmap is used only for a crashed Primary.
+            disk.crashed_primary = true;
+        }
+    }
+
+    /// Ends the connection to the previous grant holder. Replies when all writes received on it are on disk.
+    pub(in crate::replica) fn part(&mut self, id: CommandId, keeps_secondary: bool) {
+        let is_kept = |peer: &PeerIndex| keeps_secondary && self.peers[*peer].role == Role::Secondary;
+        for peer in self.peers.indices().filter(|peer| !is_kept(peer)).collect::<Vec<_>>() {
+            self.lose_connection(
+                peer,
+                ConnectionState::NetworkFailure,
+                "this node takes over from the previous Primary",
+            );
+        }
+        self.commands.parting.push(id);
+    }
+
+    /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
+    pub(in crate::replica) fn settle_parting(&mut self) {
+        if !self.commands.parting.is_empty() && self.peers.indices().all(|peer| self.is_drained(peer)) {
+            for id in std::mem::take(&mut self.commands.parting) {
+                self.answer(id, Ok(()));
+            }
+        }
+    }
+
+    /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
+    /// StandAlone until an operator intervenes.
+    pub(in crate::replica) fn refuse_as_we_are(&mut self, peer: PeerIndex, reason: &str) {
+        if self.lease.gate().is_managed() { self.turn_away(peer, reason) } else { self.stand_alone(peer, reason) }
+    }
+
+    /// Ends a connection that the cluster log currently forbids, and retries after `RETRY_DELAY` because the log may change.
+    pub(in crate::replica) fn turn_away(&mut self, peer: PeerIndex, reason: &str) {
+        self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+        if !self.going_down {
+            self.start_connecting(peer, RETRY_DELAY);
+        }
+    }
+}
