@@ -166,14 +166,18 @@ impl Resource {
             Event::CommandGivenUp(id) => self.give_up_command(id),
             Event::Disk { ticket, result } => self.on_disk(ticket, result),
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
-            Event::SnapshotFound { volume, found } => self.on_snapshot_found(VolumeIndex(volume), found),
+            Event::SnapshotFound { volume, found } => self.volumes[VolumeIndex(volume)].snapshots.on_found(found),
             Event::SnapshotNumbersTaken { volume, last } => self.volumes[VolumeIndex(volume)].snapshots.skip_to(last),
-            Event::SnapshotExpired { volume, number } => self.on_snapshot_expired(VolumeIndex(volume), number),
+            Event::SnapshotExpired { volume, number } => {
+                self.with_snapshots(VolumeIndex(volume), |snapshots, context| snapshots.on_expired(context, number));
+            }
             Event::GenerationsNoted { volume, began } => {
                 self.volumes[VolumeIndex(volume)].generations.start_times = began
             }
             Event::CheckpointsFound { volume, kept } => self.volumes[VolumeIndex(volume)].checkpoints.load_saved(kept),
-            Event::UndoRead { id, volume, range } => self.on_undo_request(id, VolumeIndex(volume), range),
+            Event::UndoRead { id, volume, range } => {
+                self.with_snapshots(VolumeIndex(volume), |snapshots, context| snapshots.read_image(context, id, range));
+            }
             Event::Dialled { peer, socket } => self.on_dialled(PeerIndex(peer), socket),
             Event::DialFailed { peer, reason } => self.on_dial_failed(PeerIndex(peer), &reason),
             Event::Accepted { peer, socket } => self.on_accepted(PeerIndex(peer), socket),

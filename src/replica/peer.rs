@@ -3,7 +3,6 @@
 use crate::model::ids::VolumeNumber;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::connection::digests::Digests;
-use crate::replica::connection::establish::Times;
 use crate::replica::connection::link::{Connection, Link};
 use crate::replica::connection::sender::Sender;
 use crate::replica::connection::state::{ConnectionAttempts, PeerVolumeConnection};
@@ -67,10 +66,6 @@ impl Peer {
             Connection::Linked(link) => Some(link),
             Connection::Off | Connection::Establishing(_) => None,
         }
-    }
-
-    pub(super) fn times(&self) -> Times {
-        Times { connect_interval: self.settings.connect_interval, first_packet: 4 * self.settings.ping_timeout }
     }
 }
 

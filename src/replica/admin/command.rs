@@ -160,8 +160,7 @@ impl Resource {
             ));
         }
         for peer in idle {
-            self.peers[peer].split_brain.discard_my_data = discard_my_data;
-            self.peers[peer].split_brain.without_undo = without_undo;
+            self.peers[peer].split_brain.set_connect_options(discard_my_data, without_undo);
             (self.peers[peer].attempts.reason, self.peers[peer].attempts.last_loss) = (None, None);
             self.start_connecting(peer, std::time::Duration::ZERO);
         }

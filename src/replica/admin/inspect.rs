@@ -6,6 +6,8 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::connection::link::Connection;
 use crate::replica::index::{Key, KeyedSlab, PeerIndex, VolumeIndex};
+use crate::replica::split_brain::divergence::SplitBrain;
+use crate::replica::split_brain::snapshot::SnapshotView;
 
 /// Facts about one volume.
 #[derive(Clone, Copy, Debug)]
@@ -52,7 +54,7 @@ impl Resource {
     #[must_use]
     pub fn expects(&self, peer: usize) -> bool {
         let peer = PeerIndex(peer);
-        self.peers[peer].split_brain.is_listening || !matches!(self.peers[peer].connection, Connection::Off)
+        self.peers[peer].split_brain.is_listening() || !matches!(self.peers[peer].connection, Connection::Off)
     }
 
     /// The resource's name.
@@ -112,5 +114,28 @@ impl Resource {
             pinned: disk.map_or(0, |disk| disk.log.pinned_count()),
             disk_operations: state.in_flight,
         }
+    }
+
+    /// When the current data generation began, in seconds since 1970, if that was recorded.
+    #[must_use]
+    pub fn generation_began(&self, volume: usize) -> Option<u64> {
+        let volume = VolumeIndex(volume);
+        let state = &self.volumes[volume];
+        let current = state.disk.as_ref()?.superblock.generations.current;
+        let mut youngest_first = state.generations.start_times.iter().rev();
+        youngest_first.find(|(generation, _)| generation.same_as(current)).map(|(_, seconds)| *seconds)
+    }
+
+    /// The peer's side of the volume's unresolved split brain, if there is one.
+    #[must_use]
+    pub fn split_brain(&self, volume: usize) -> Option<&SplitBrain> {
+        let volume = VolumeIndex(volume);
+        self.peers.iter().find_map(|peer| peer.volumes[volume].split_brain.unresolved())
+    }
+
+    /// The volume's snapshot, or the one that is being made.
+    #[must_use]
+    pub fn snapshot(&self, volume: usize) -> Option<SnapshotView> {
+        self.volumes[VolumeIndex(volume)].snapshots.view()
     }
 }

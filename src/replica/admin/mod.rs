@@ -5,6 +5,7 @@ pub(super) mod command;
 pub mod handler;
 pub mod inspect;
 pub mod refusal;
+mod resolve;
 pub(super) mod status;
 pub(super) mod tenure_facts;
 pub(super) mod warnings;

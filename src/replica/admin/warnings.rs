@@ -45,7 +45,7 @@ impl Resource {
         let (number, on_disk) = (self.volumes[volume].settings.number, self.volumes[volume].in_flight);
         let cause = if at.resync.running_handler().is_some() {
             "the before-resync handler on this node is still running".to_owned()
-        } else if at.split_brain.needs_snapshot && state == C::WfBitMapT {
+        } else if at.split_brain.needs_snapshot() && state == C::WfBitMapT {
             "this node is still saving the blocks that the resync will overwrite".to_owned()
         } else if on_disk > 0 {
             format!("the local disk has not completed {on_disk} requests")

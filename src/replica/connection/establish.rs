@@ -19,9 +19,13 @@ use std::time::Duration;
 
 use bytes::Bytes;
 
-use crate::model::ids::SocketId;
+use crate::model::ids::{SocketId, VolumeNumber};
 use crate::model::time::Instant;
-use crate::wire::framing::{PacketReader, Stream};
+use crate::replica::action::{Action, Closing};
+use crate::replica::index::PeerIndex;
+use crate::replica::output::Output;
+use crate::replica::settings::PeerSettings;
+use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader, Stream};
 use crate::wire::packet::Packet;
 
 /// Accepted sockets that may wait for identification: a peer needs two, one more for each of a few crossed attempts.
@@ -31,9 +35,15 @@ const META_PATIENCE: Duration = Duration::from_millis(150);
 
 /// The configured timeouts for establishing a connection.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Times {
-    pub(in crate::replica) connect_interval: Duration,
-    pub(in crate::replica) first_packet: Duration,
+pub(in crate::replica) struct Timeouts {
+    connect_interval: Duration,
+    first_packet: Duration,
+}
+
+impl Timeouts {
+    pub(in crate::replica) fn of(settings: &PeerSettings) -> Self {
+        Self { connect_interval: settings.connect_interval, first_packet: 4 * settings.ping_timeout }
+    }
 }
 
 /// One socket of the connection being established.
@@ -58,7 +68,7 @@ pub(in crate::replica) struct Pair {
 }
 
 /// A socket action that `Establish` asks its caller to perform.
-#[derive(Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Step {
     Dial,
     /// Send "initial data" or "initial meta".
@@ -76,7 +86,7 @@ struct Stranger {
 /// The state machine that establishes the two sockets to one peer.
 #[derive(Debug)]
 pub(in crate::replica) struct Establish {
-    times: Times,
+    times: Timeouts,
     address_is_lower: bool,
     data: Option<Half>,
     meta: Option<Half>,
@@ -92,7 +102,7 @@ pub(in crate::replica) struct Establish {
 
 impl Establish {
     /// Starts establishing a connection, with the first dial after `pause`.
-    pub(in crate::replica) fn begin(now: Instant, pause: Duration, times: Times, address_is_lower: bool) -> Self {
+    pub(in crate::replica) fn begin(now: Instant, pause: Duration, times: Timeouts, address_is_lower: bool) -> Self {
         Self {
             times,
             address_is_lower,
@@ -107,7 +117,7 @@ impl Establish {
     }
 
     /// Starts establishing a connection from accepted sockets only, without dialling.
-    pub(in crate::replica) fn begin_accepting(now: Instant, times: Times) -> Self {
+    pub(in crate::replica) fn begin_accepting(now: Instant, times: Timeouts) -> Self {
         Self { dial_at: None, only_accepts: true, ..Self::begin(now, Duration::ZERO, times, false) }
     }
 
@@ -279,6 +289,29 @@ impl Establish {
         let halves = [self.data, self.meta].into_iter().flatten().map(|half| half.socket);
         steps.extend(halves.chain(self.strangers.into_iter().map(|stranger| stranger.socket)).map(Step::Close));
     }
+}
+
+/// Runs one call of an [`Establish`] with the current time, and turns its steps into actions.
+pub(in crate::replica) fn perform<T>(
+    out: &mut Output,
+    peer: PeerIndex,
+    call: impl FnOnce(Instant, &mut Vec<Step>) -> T,
+) -> T {
+    let mut steps = Vec::new();
+    let result = call(out.now, &mut steps);
+    for step in steps {
+        let action = match step {
+            Step::Dial => Action::Dial { peer: peer.0 },
+            Step::Close(socket) => Action::Close { socket, how: Closing::AtOnce },
+            Step::Introduce(socket, stream) => {
+                let packet = if stream == Stream::Data { Packet::InitialData } else { Packet::InitialMeta };
+                packet.encode(PROTOCOL_BEFORE_AGREEMENT, Features::default(), VolumeNumber(0), &mut out.heads);
+                Action::Send { socket, head: out.heads.split().freeze(), payload: None }
+            }
+        };
+        out.actions.push(action);
+    }
+    result
 }
 
 enum Identity {

@@ -180,7 +180,7 @@ impl Resource {
             after_sb_0pri,
             after_sb_1pri,
             after_sb_2pri,
-            discard_my_data: self.peers[peer].split_brain.discard_my_data,
+            discard_my_data: self.peers[peer].split_brain.discards_my_data(),
             dry_run: false,
             word: self.own_word(peer),
             allow_two_primaries: settings.allow_two_primaries,

@@ -21,7 +21,7 @@ use crate::wire::framing::PROTOCOL_MIN;
 impl Resource {
     pub(in crate::replica) fn peer_deadline(&self, peer: PeerIndex) -> Option<Instant> {
         match &self.peers[peer].connection {
-            Connection::Off => self.audience_deadline(peer),
+            Connection::Off => self.peers[peer].split_brain.resolution_deadline(),
             Connection::Establishing(establish) => establish.next_deadline(),
             Connection::Linked(link) => {
                 let of_volume = |volume| {
@@ -125,7 +125,10 @@ impl Resource {
 
     pub(in crate::replica) fn on_peer_timer(&mut self, peer: PeerIndex) {
         match &self.peers[peer].connection {
-            Connection::Off => self.on_audience_timer(peer),
+            Connection::Off => {
+                let state = &mut self.peers[peer];
+                state.split_brain.on_timer(&mut self.out, peer, &state.settings.name);
+            }
             Connection::Establishing(_) => self.on_establish_timer(peer),
             Connection::Linked(_) => self.on_link_timer(peer),
         }

@@ -21,7 +21,7 @@ use bytes::Bytes;
 use super::Resource;
 use super::action::{Action, Closing, LogLevel};
 use super::state::promotion::Promotion;
-use crate::model::ids::{SocketId, VolumeNumber};
+use crate::model::ids::SocketId;
 use crate::model::member::Incarnation;
 use crate::model::mutants::Mutant;
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -29,8 +29,8 @@ use crate::model::units::BLOCK_BYTES;
 use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, Stream};
-use crate::wire::packet::{Packet, Word};
-use establish::{Establish, Pair, Step};
+use crate::wire::packet::Word;
+use establish::{Establish, Pair, Step, Timeouts};
 use link::{Connection, Link, Phase};
 
 /// Pause before the first attempt after a connection was lost, so that the peer has noticed too.
@@ -63,7 +63,7 @@ impl Resource {
         let now = self.out.now;
         let state = &mut self.peers[peer];
         let pause = if pause.is_zero() { pause } else { pause + jitter };
-        let times = state.times();
+        let times = Timeouts::of(&state.settings);
         let establish = Establish::begin(now, pause, times, state.settings.address_is_lower);
         state.connection = Connection::Establishing(Box::new(establish));
         self.set_connection(peer, ConnectionState::Unconnected);
@@ -136,19 +136,39 @@ impl Resource {
         })
     }
 
-    pub(super) fn perform_establish(&mut self, peer: PeerIndex, steps: &[Step]) {
-        for step in steps {
-            match *step {
-                Step::Dial => self.out.actions.push(Action::Dial { peer: peer.0 }),
-                Step::Close(socket) => self.out.actions.push(Action::Close { socket, how: Closing::AtOnce }),
-                Step::Introduce(socket, stream) => {
-                    let packet = if stream == Stream::Data { Packet::InitialData } else { Packet::InitialMeta };
-                    let features = Features::default();
-                    packet.encode(PROTOCOL_BEFORE_AGREEMENT, features, VolumeNumber(0), &mut self.out.heads);
-                    let head = self.out.heads.split().freeze();
-                    self.out.actions.push(Action::Send { socket, head, payload: None });
-                }
-            }
+    fn perform_establish(&mut self, peer: PeerIndex, steps: &[Step]) {
+        establish::perform(&mut self.out, peer, |_, all| all.extend_from_slice(steps));
+    }
+
+    /// Waits for the peer's reaction after the handshake found a split brain. The peer finds it too, and has received
+    /// the decision.
+    pub(in crate::replica) fn await_verdict(&mut self, peer: PeerIndex) {
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.awaits_verdict = true;
+        }
+    }
+
+    /// Goes StandAlone, but accepts resolution connections so that an operator on either node can resolve the split
+    /// brain.
+    pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: &str) {
+        let supports_resolution = self.has_feature(peer, Features::WORDS);
+        self.stand_alone(peer, reason);
+        if supports_resolution && !self.going_down {
+            self.peers[peer].split_brain.listen();
+        }
+    }
+
+    /// Accepts no more resolution connections from the peer.
+    pub(in crate::replica) fn stop_listening(&mut self, peer: PeerIndex) {
+        self.peers[peer].split_brain.stop_listening(&mut self.out, peer);
+    }
+
+    /// Starts connecting again after `pause`, or goes StandAlone if the resource is going down.
+    pub(in crate::replica) fn reconnect(&mut self, peer: PeerIndex, pause: Duration) {
+        if self.going_down {
+            self.set_connection(peer, ConnectionState::StandAlone);
+        } else {
+            self.start_connecting(peer, pause);
         }
     }
 
@@ -177,8 +197,9 @@ impl Resource {
     }
 
     pub(super) fn on_accepted(&mut self, peer: PeerIndex, socket: SocketId) {
-        if self.peers[peer].split_brain.is_listening {
-            return self.give_audience(peer, socket);
+        if self.peers[peer].split_brain.is_listening() {
+            let state = &mut self.peers[peer];
+            return state.split_brain.on_accepted(&mut self.out, peer, &state.settings, socket);
         }
         if !matches!(self.peers[peer].connection, Connection::Establishing(_)) {
             self.out.actions.push(Action::Close { socket, how: Closing::AtOnce });
@@ -207,7 +228,7 @@ impl Resource {
                     let (now, bytes) = (self.out.now, bytes.clone());
                     self.establish(peer, |establish, steps| establish.on_received(now, socket, bytes, steps));
                 }
-                Connection::Off => self.on_audience_received(peer, socket, &bytes),
+                Connection::Off => self.on_resolution_received(peer, socket, &bytes),
                 Connection::Linked(_) => {}
             }
         }
@@ -385,7 +406,7 @@ impl Resource {
                 let sentence = format!("the {stream} connection ended: {reason}");
                 return self.lose_connection(peer, state, &sentence);
             }
-            self.on_audience_closed(peer, socket);
+            self.peers[peer].split_brain.on_closed(&mut self.out, peer, socket);
             self.establish(peer, |establish, steps| {
                 establish.on_closed(now, socket, steps);
             });
@@ -403,11 +424,7 @@ impl Resource {
         self.end_link(peer, state);
         self.peers[peer].attempts.reason = Some(reason.to_owned());
         self.peers[peer].attempts.last_loss = Some(reason.to_owned());
-        if !self.going_down {
-            self.start_connecting(peer, RECONNECT_PAUSE);
-        } else {
-            self.set_connection(peer, ConnectionState::StandAlone);
-        }
+        self.reconnect(peer, RECONNECT_PAUSE);
     }
 
     /// Goes StandAlone until an operator reconnects. The sockets linger so that the peer can reach the same result from

@@ -32,6 +32,7 @@ use crate::replica::receiver::PeerReadKey;
 use crate::replica::resync::{SourceReadKey, TargetWriteKey};
 use crate::replica::settings::VolumeSettings;
 use crate::replica::split_brain::snapshot::Snapshots;
+use crate::replica::split_brain::snapshot_read::UndoReadKey;
 use crate::replica::state::disk_record::RecordState;
 use crate::replica::verify::{ComparisonKey, RunKey};
 use crate::replica::volume::Counters;
@@ -76,7 +77,7 @@ pub(in crate::replica) enum Pending {
     /// The flush that makes the uncopied part of a snapshot's image durable: volume, snapshot number.
     SnapshotFlush(VolumeIndex, u64),
     /// A part of a read of a snapshot's image.
-    UndoRead(usize, SectorRange),
+    UndoRead(UndoReadKey, SectorRange),
     /// An operation abandoned by `disk-timeout`. Its result is ignored, but the disk is not released until it
     /// completes.
     Abandoned(VolumeIndex),

@@ -103,7 +103,7 @@ impl Resource {
                 self.run_backing(volume, |_, cx| cx.write_moved_superblock(snapshot_is_ready));
             }
             Outcome::MovedSuperblockWritten => {
-                self.note_disk_mark(volume);
+                self.volumes[volume].snapshots.on_superblock_written();
                 self.open_gates(volume);
             }
             Outcome::CapacityKnown(placed) => {
@@ -188,7 +188,7 @@ impl Resource {
     pub(super) fn on_superblock_written(&mut self, volume: VolumeIndex) {
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         disk.writer.on_superblock_written();
-        self.note_disk_mark(volume);
+        self.volumes[volume].snapshots.on_superblock_written();
         self.record_own_disk(volume, self.volumes[volume].disk_state);
         self.open_gates(volume);
     }

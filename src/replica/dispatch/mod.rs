@@ -30,4 +30,5 @@ mod lease;
 mod receiver;
 mod resync;
 mod services;
+mod split_brain;
 mod verify;

@@ -101,17 +101,6 @@ impl Resource {
         parts.disk.submit(&mut self.out, parts.snapshots, pending, operation);
     }
 
-    /// Issues a disk operation that was held back; see [`LocalDisk::issue`].
-    pub(in crate::replica) fn issue_disk_operation(
-        &mut self,
-        volume: VolumeIndex,
-        ticket: Ticket,
-        operation: DiskOperation,
-    ) {
-        let mut parts = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
-        parts.disk.issue(&mut self.out, ticket, operation);
-    }
-
     pub(in crate::replica) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
         let pending = self.pending.remove(ticket.0 as usize).pending;
         let volume = self.volume_of_pending(&pending);
@@ -146,10 +135,15 @@ impl Resource {
             Pending::Comparison(key) => self.on_comparison_read(key, result),
             Pending::Repair(key) => self.on_repair_io(key, result),
             Pending::SnapshotRead { volume, number, first, end } => {
-                self.on_snapshot_read(volume, number, (first, end), result);
+                self.run_snapshots(volume, |snapshots, context| {
+                    snapshots.on_blocks_read(context, number, (first, end), result)
+                });
             }
             Pending::SnapshotFlush(volume, number) => self.on_snapshot_flushed(volume, number, done),
-            Pending::UndoRead(read, range) => self.on_undo_disk_read(read, range, result),
+            Pending::UndoRead(read, range) => {
+                let volume = self.split_brain.undo_read_volume(read);
+                self.with_snapshots(volume, |snapshots, context| snapshots.on_image_read(context, read, range, result));
+            }
             Pending::Abandoned(_) => {}
         }
     }
@@ -169,7 +163,7 @@ impl Resource {
             | Pending::TargetFlush(volume, ..)
             | Pending::SnapshotRead { volume, .. }
             | Pending::SnapshotFlush(volume, _) => *volume,
-            Pending::UndoRead(read, _) => self.split_brain.undo_reads[*read].volume,
+            Pending::UndoRead(read, _) => self.split_brain.undo_read_volume(*read),
             Pending::LocalWrite(write) => self.requests.writes[*write].volume,
             Pending::LocalRead(key) => self.read_volume(*key),
             Pending::PeerWrite(write) | Pending::ContestFlush(write) => self.receiver.write(*write).header().volume,

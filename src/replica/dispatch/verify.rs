@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use crate::control::refusal::StateRefusal;
-use crate::generation;
 use crate::metadata::disk_record::DifferenceState;
 use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, StateWord};
@@ -15,7 +14,7 @@ use crate::replica::admin::handler::Handler;
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::split_brain::snapshot::Online;
+use crate::replica::split_brain::snapshot_create::Purpose;
 use crate::replica::state::peer_request::Agreement;
 use crate::replica::state::{Origin, View};
 use crate::replica::verify::context::{Context, Facts, Outcome};
@@ -104,7 +103,7 @@ impl Resource {
                 }
                 self.change_fact(volume, peer, View { conn: ConnectionState::Connected, ..self.view(volume, peer) });
             }
-            Outcome::NeedsSnapshot => self.begin_online_snapshot(volume, peer, Online::Repair),
+            Outcome::NeedsSnapshot => self.begin_snapshot(volume, peer, Purpose::Repair),
             Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
         }
     }
@@ -335,34 +334,20 @@ impl Resource {
     }
 
     /// Whether a resync onto this disk has to make a snapshot first.
-    fn must_keep_differences(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn must_keep_differences(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let peer_has_differences = self.peers[peer].volumes[volume].handshake.records.peer_has_differences();
         differences::needs_snapshot(&self.volumes[volume], self.view(volume, peer).conn, peer_has_differences)
-            && !self.peers[peer].split_brain.without_undo
-    }
-
-    /// Applies the handshake's decision: the target of a resync saves its differing blocks before it sends its bitmap.
-    pub(in crate::replica) fn plan_snapshot_of_differences(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        outcome: generation::Outcome,
-    ) {
-        let must_keep =
-            matches!(outcome, generation::Outcome::Target { .. }) && self.must_keep_differences(volume, peer);
-        let state = &mut self.peers[peer].volumes[volume].split_brain;
-        state.snapshot_is_for_differences = must_keep && !state.needs_snapshot;
-        state.needs_snapshot |= must_keep;
+            && self.peers[peer].split_brain.wants_undo()
     }
 
     /// For a resync that begins without a bitmap exchange: true if it has to wait for a snapshot.
     pub(in crate::replica) fn awaits_snapshot_of_differences(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        if self.volumes[volume].snapshots.is_making(Online::Resync) {
+        if self.volumes[volume].snapshots.is_creating(Purpose::OnlineResync) {
             return true;
         }
         let must_keep = self.must_keep_differences(volume, peer);
         if must_keep {
-            self.begin_online_snapshot(volume, peer, Online::Resync);
+            self.begin_snapshot(volume, peer, Purpose::OnlineResync);
         }
         must_keep
     }

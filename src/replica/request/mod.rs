@@ -28,7 +28,7 @@ pub(super) mod transfer;
 use bytes::Bytes;
 
 use super::Resource;
-use super::action::{Action, Area, DiskOperation, RequestError};
+use super::action::{Area, DiskOperation, RequestError};
 use super::event::{Request, RequestKind};
 use super::settings::PEERS_MAX;
 use super::volume::Owner;

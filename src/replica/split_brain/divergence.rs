@@ -8,12 +8,11 @@
 //!
 //! `generation` detects the split brain, and `engine` records when a generation began.
 
+use super::state::PeerVolumeSplitBrain;
 use crate::generation::Tuple;
-use crate::model::state::ConnectionState;
-use crate::replica::Resource;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{Divergence, Packet};
+use crate::model::ids::NodeId;
+use crate::replica::disk::attached::Disk;
+use crate::wire::packet::Divergence;
 
 /// The peer's side of a split brain, as it reported it in the handshake.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -24,45 +23,43 @@ pub struct SplitBrain {
     pub divergence: Option<Divergence>,
 }
 
-impl Resource {
-    pub(in crate::replica) fn send_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        let Some(own) = self.own_tuple(volume, peer).filter(|_| self.has_feature(peer, Features::WORDS)) else {
-            return;
-        };
-        if own.bitmap.is_none() && own.changed_blocks == 0 {
-            return;
-        }
-        let since = self.generation_began(volume.0);
-        let node = self.peers[peer].settings.node_id.index();
-        let Some(disk) = self.volumes[volume].disk.as_ref() else { return };
-        let (ranges, ranges_left) = disk.bitmap.ranges(disk.slot(node), Divergence::RANGES_MAX);
-        let divergence = Divergence { since, ranges, ranges_left };
-        self.send(peer, Stream::Data, volume, &Packet::Divergence(divergence));
+/// The report of the local changes for a peer, or `None` without any. `since` is when the current generation began.
+pub(in crate::replica) fn own_divergence(
+    disk: &Disk,
+    peer: NodeId,
+    own: &Tuple,
+    since: Option<u64>,
+) -> Option<Divergence> {
+    if own.bitmap.is_none() && own.changed_blocks == 0 {
+        return None;
+    }
+    let (ranges, ranges_left) = disk.bitmap.ranges(disk.slot(peer.index()), Divergence::RANGES_MAX);
+    Some(Divergence { since, ranges, ranges_left })
+}
+
+impl PeerVolumeSplitBrain {
+    /// Stores the peer's divergence report until the generations are compared.
+    pub(in crate::replica) fn on_divergence(&mut self, theirs: Divergence) {
+        self.divergence = Some(theirs);
     }
 
-    /// Stores the peer's divergence report. Ignored after the handshake, when its generations have already been
-    /// compared.
-    pub(in crate::replica) fn on_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Divergence) {
-        let is_compared = self.view(volume, peer).conn >= ConnectionState::Connected;
-        if !is_compared && self.has_feature(peer, Features::WORDS) {
-            self.peers[peer].volumes[volume].split_brain.divergence = Some(theirs);
-        }
+    /// Drops the peer's divergence report, which belongs to the UUIDs that it sent before.
+    pub(in crate::replica) fn on_new_uuids(&mut self) {
+        self.divergence = None;
     }
 
-    /// When the current data generation began, in seconds since 1970, if that was recorded.
-    #[must_use]
-    pub fn generation_began(&self, volume: usize) -> Option<u64> {
-        let volume = VolumeIndex(volume);
-        let state = &self.volumes[volume];
-        let current = state.disk.as_ref()?.superblock.generations.current;
-        let mut youngest_first = state.generations.start_times.iter().rev();
-        youngest_first.find(|(generation, _)| generation.same_as(current)).map(|(_, seconds)| *seconds)
+    /// Records the result of comparing generations: the peer's tuple if there is a split brain, otherwise `None`.
+    pub(in crate::replica) fn record(&mut self, theirs: Option<Tuple>) {
+        self.unresolved = theirs.map(|theirs| SplitBrain { theirs, divergence: self.divergence.clone() });
     }
 
-    /// The peer's side of the volume's unresolved split brain, if there is one.
-    #[must_use]
-    pub fn split_brain(&self, volume: usize) -> Option<&SplitBrain> {
-        let volume = VolumeIndex(volume);
-        self.peers.iter().find_map(|peer| peer.volumes[volume].split_brain.unresolved.as_ref())
+    /// The peer's side of the unresolved split brain, if there is one.
+    pub(in crate::replica) fn unresolved(&self) -> Option<&SplitBrain> {
+        self.unresolved.as_ref()
+    }
+
+    #[cfg(test)]
+    pub(in crate::replica) fn divergence(&self) -> Option<&Divergence> {
+        self.divergence.as_ref()
     }
 }

@@ -7,117 +7,143 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::snapshot::{StoreOperation, StorePending};
+use super::context::Context;
+use super::snapshot::{Snapshots, StoreOperation};
+use super::snapshot_store::StoreStep;
+use super::state::SplitBrainState;
 use crate::model::ids::RequestId;
 use crate::model::units::{BLOCK_SECTORS, SECTOR_BYTES, Sector, SectorRange};
-use crate::replica::Resource;
-use crate::replica::action::{Action, Area, DiskOperation, RequestError};
+use crate::replica::action::{Action, Area, DiskOperation, LogLevel, RequestError};
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
-use crate::replica::index::VolumeIndex;
+use crate::replica::index::{VolumeIndex, key};
+use crate::replica::output::Output;
 
 /// The largest piece of a snapshot read, in sectors.
 const PIECE_SECTORS: u64 = 2048;
 
-/// A read of an undo snapshot's image in progress.
-#[derive(Debug)]
-pub(in crate::replica) struct UndoRead {
-    id: RequestId,
-    pub(in crate::replica) volume: VolumeIndex,
-    number: u64,
-    parts: BTreeMap<u64, Bytes>,
-    left: usize,
-    failed: Option<RequestError>,
+key! {
+    /// A read of an undo snapshot's image.
+    UndoReadKey
 }
 
-impl Resource {
+/// A read of an undo snapshot's image in progress.
+#[derive(Debug)]
+pub(super) struct UndoRead {
+    id: RequestId,
+    volume: VolumeIndex,
+    /// The snapshot's number.
+    number: u64,
+    /// The data read so far, by first sector.
+    parts: BTreeMap<u64, Bytes>,
+    /// The number of parts in flight, plus one while they are being submitted.
+    parts_left: usize,
+    error: Option<RequestError>,
+}
+
+impl Snapshots {
     /// Starts a client's read of the undo snapshot: the data that this node had before it was discarded.
-    pub(in crate::replica) fn on_undo_request(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange) {
-        let live = self.volumes[volume].snapshots.live.as_ref();
-        let Some(live) = live.filter(|live| range.end().0 <= live.sectors) else {
-            return self.out.actions.push(Action::Reply { id, result: Err(RequestError::NoData) });
+    pub(in crate::replica) fn read_image(&self, context: &mut Context<'_>, id: RequestId, range: SectorRange) {
+        let Some(live) = self.live.as_ref().filter(|live| range.end().0 <= live.sectors) else {
+            return context.out.actions.push(Action::Reply { id, result: Err(RequestError::NoData) });
         };
-        let number = live.number;
-        let read = UndoRead { id, volume, number, parts: BTreeMap::new(), left: 1, failed: None };
-        let read = self.split_brain.undo_reads.insert(read);
+        let (volume, number) = (context.disk.volume, live.number);
+        let read = UndoRead { id, volume, number, parts: BTreeMap::new(), parts_left: 1, error: None };
+        let read = context.io.undo_reads.insert(read);
         let mut start = range.start.0;
         while start < range.end().0 {
             let sectors = PIECE_SECTORS.min(range.end().0 - start);
-            self.read_old(read, SectorRange { start: Sector(start), sectors }, None);
+            self.read_piece(context, read, SectorRange { start: Sector(start), sectors }, None);
             start += sectors;
         }
-        self.end_undo_part(read);
+        context.io.finish_part(context.out, read);
     }
 
-    /// Reads a range of the image from the store or the disk. `found` is the range's disk data, if it has been read
+    /// Reads a range of the image from the store or the disk. `from_disk` is the range's disk data, if it has been read
     /// already.
-    fn read_old(&mut self, read: usize, range: SectorRange, found: Option<&Bytes>) {
-        let (volume, number) = (self.split_brain.undo_reads[read].volume, self.split_brain.undo_reads[read].number);
+    fn read_piece(&self, context: &mut Context<'_>, read: UndoReadKey, range: SectorRange, from_disk: Option<&Bytes>) {
+        let number = context.io.undo_reads[read].number;
         let mut start = range.start.0;
         while start < range.end().0 {
-            let Some(live) = self.volumes[volume].snapshots.live(number) else {
-                self.split_brain.undo_reads[read].failed = Some(RequestError::NoData);
+            let state = &mut context.io.undo_reads[read];
+            let Some(live) = self.live.as_ref().filter(|live| live.number == number) else {
+                state.error = Some(RequestError::NoData);
                 return;
             };
             let block = start / BLOCK_SECTORS;
-            let (blocks, is_saved) = live.copies.alike(block, range.end().0.div_ceil(BLOCK_SECTORS));
+            let (blocks, is_saved) = live.copies.uniform_run(block, range.end().0.div_ceil(BLOCK_SECTORS));
             let stop = ((block + blocks) * BLOCK_SECTORS).min(range.end().0);
             let bytes = (stop - start) * SECTOR_BYTES;
-            match found {
+            match from_disk {
                 _ if is_saved => {
-                    self.split_brain.undo_reads[read].left += 1;
+                    state.parts_left += 1;
                     let operation = StoreOperation::Read { start: Sector(start), bytes };
-                    self.store(volume, number, StorePending::Undo { read, start }, operation);
+                    context.store(number, StoreStep::Read { read, start }, operation);
                 }
-                Some(found) => {
+                Some(data) => {
                     let at = ((start - range.start.0) * SECTOR_BYTES) as usize;
-                    let part = found.slice(at..at + bytes as usize);
-                    self.split_brain.undo_reads[read].parts.insert(start, part);
+                    state.parts.insert(start, data.slice(at..at + bytes as usize));
                 }
-                None if self.volumes[volume].has_disk() => {
-                    self.split_brain.undo_reads[read].left += 1;
+                None if context.disk.usable().is_some() => {
+                    state.parts_left += 1;
                     let range = SectorRange { start: Sector(start), sectors: stop - start };
                     let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes };
-                    self.disk_operation(volume, Pending::UndoRead(read, range), operation);
+                    context.disk.submit_direct(context.out, Pending::UndoRead(read, range), operation);
                 }
-                None => self.split_brain.undo_reads[read].failed = Some(RequestError::NoData),
+                None => state.error = Some(RequestError::NoData),
             }
             start = stop;
         }
     }
 
-    pub(in crate::replica) fn on_undo_disk_read(
-        &mut self,
-        read: usize,
+    /// Handles the disk read of a part of the image. Blocks that were saved meanwhile are read from the store instead.
+    pub(in crate::replica) fn on_image_read(
+        &self,
+        context: &mut Context<'_>,
+        read: UndoReadKey,
         range: SectorRange,
         result: Result<Bytes, DiskError>,
     ) {
         match result {
-            Ok(bytes) => self.read_old(read, range, Some(&bytes)),
-            Err(_) => self.split_brain.undo_reads[read].failed = Some(RequestError::Disk),
+            Ok(bytes) => self.read_piece(context, read, range, Some(&bytes)),
+            Err(_) => context.io.undo_reads[read].error = Some(RequestError::Disk),
         }
-        self.end_undo_part(read);
+        context.io.finish_part(context.out, read);
+    }
+}
+
+impl SplitBrainState {
+    /// The volume whose snapshot is being read.
+    pub(in crate::replica) fn undo_read_volume(&self, read: UndoReadKey) -> VolumeIndex {
+        self.undo_reads[read].volume
     }
 
-    pub(in crate::replica) fn on_undo_stored(&mut self, read: usize, start: u64, result: Result<Bytes, String>) {
+    pub(super) fn on_store_read(
+        &mut self,
+        out: &mut Output,
+        read: UndoReadKey,
+        start: u64,
+        result: Result<Bytes, String>,
+    ) {
         match result {
-            Ok(bytes) => _ = self.split_brain.undo_reads[read].parts.insert(start, bytes),
+            Ok(bytes) => _ = self.undo_reads[read].parts.insert(start, bytes),
             Err(reason) => {
-                self.split_brain.undo_reads[read].failed = Some(RequestError::Disk);
-                self.log(crate::replica::action::LogLevel::Error, format!("a snapshot cannot be read: {reason}"));
+                self.undo_reads[read].error = Some(RequestError::Disk);
+                out.log(LogLevel::Error, format!("a snapshot cannot be read: {reason}"));
             }
         }
-        self.end_undo_part(read);
+        self.finish_part(out, read);
     }
 
-    fn end_undo_part(&mut self, read: usize) {
-        let state = &mut self.split_brain.undo_reads[read];
-        state.left -= 1;
-        if state.left > 0 {
+    /// Counts one part as done, and replies after the last.
+    fn finish_part(&mut self, out: &mut Output, read: UndoReadKey) {
+        let state = &mut self.undo_reads[read];
+        state.parts_left -= 1;
+        if state.parts_left > 0 {
             return;
         }
-        let UndoRead { id, parts, failed, .. } = self.split_brain.undo_reads.remove(read);
-        let result = failed.map_or_else(|| Ok(parts.into_values().collect()), Err);
-        self.out.actions.push(Action::Reply { id, result });
+        let UndoRead { id, parts, error, .. } = self.undo_reads.remove(read);
+        let result = error.map_or_else(|| Ok(parts.into_values().collect()), Err);
+        out.actions.push(Action::Reply { id, result });
     }
 }

@@ -15,8 +15,7 @@ use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::Handler;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::lease::in_sync_set::Roles;
-use crate::replica::split_brain::divergence::SplitBrain;
-use crate::replica::split_brain::snapshot::discards;
+use crate::replica::split_brain::snapshot_create::discards;
 use crate::wire::framing::Features;
 use crate::wire::packet::AfterSplitBrain;
 
@@ -328,8 +327,7 @@ impl Resource {
         self.log(LogLevel::Info, format!("volume {number}: {verdict}: {}", decision.sentence()));
         let at = &mut self.peers[peer].volumes[volume];
         at.handshake.refused_attach = None;
-        at.split_brain.unresolved =
-            decision.split_brain.then(|| SplitBrain { theirs: other, divergence: at.split_brain.divergence.clone() });
+        at.split_brain.record(decision.split_brain.then_some(other));
         if decision.split_brain {
             self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
         }
@@ -381,13 +379,14 @@ impl Resource {
             self.run_handler(Handler::SplitBrain, Some(volume), Some(peer));
             return Err(NoWay::Refused(RefuseReason::LoserInUse));
         }
-        let discards = matches!(decision.outcome, Outcome::Target { .. }) && discards(verdict.strategy, &own);
-        self.peers[peer].volumes[volume].split_brain.needs_snapshot =
-            discards && self.volumes[volume].settings.split_brain_undo && !self.peers[peer].split_brain.without_undo;
-        self.plan_snapshot_of_differences(volume, peer, decision.outcome);
+        let is_target = matches!(decision.outcome, Outcome::Target { .. });
+        let wants_undo = self.volumes[volume].settings.split_brain_undo && self.peers[peer].split_brain.wants_undo();
+        let for_writes = is_target && wants_undo && discards(verdict.strategy, &own);
+        let for_differences = is_target && self.must_keep_differences(volume, peer);
+        self.peers[peer].volumes[volume].split_brain.plan_snapshot(for_writes, for_differences);
         self.accept_peer_disk(volume, peer, decision.outcome);
         // The split brain, if any, is resolved.
-        self.peers[peer].volumes[volume].split_brain.unresolved = None;
+        self.peers[peer].volumes[volume].split_brain.record(None);
         if let Some(repair) = verdict.repair {
             self.repair(volume, peer, repair, &mut other);
         }
@@ -416,7 +415,7 @@ impl Resource {
             }
             self.commands.demotion = Some(CommandId::OF_THE_MACHINE);
         }
-        self.peers[peer].split_brain.discard_my_data = true;
+        self.peers[peer].split_brain.discard_my_data();
     }
 
     /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
@@ -639,7 +638,7 @@ impl Resource {
     fn forget_terms_if_all_connected(&mut self, peer: PeerIndex) {
         let all = self.volumes.indices().all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if all {
-            self.peers[peer].split_brain.discard_my_data = false;
+            self.peers[peer].split_brain.keep_my_data();
             self.peers[peer].attempts.has_new_options = false;
         }
     }

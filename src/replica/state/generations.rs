@@ -451,7 +451,7 @@ impl Resource {
         let is_marked = self.peers[peer].volumes[volume].handshake.generation_due && self.peers[peer].kept.is_none();
         tuple.crashed_primary = disk.crashed_primary || is_marked;
         tuple.discard_my_data =
-            self.peers[peer].split_brain.discard_my_data || self.lease.may_discard_interim(peer, self.role, &tuple);
+            self.peers[peer].split_brain.discards_my_data() || self.lease.may_discard_interim(peer, self.role, &tuple);
         tuple.inconsistent = self.volumes[volume].disk_state == DiskState::Negotiating
             && self.volumes[volume].backing.metadata_disk_state() == DiskState::Inconsistent
             || self.volumes[volume].disk_state == DiskState::Inconsistent;
@@ -529,7 +529,7 @@ impl Resource {
             self.forget_owed(volume);
         }
         self.peers[peer].volumes[volume].handshake.uuids = Some(uuids);
-        self.peers[peer].volumes[volume].split_brain.divergence = None;
+        self.peers[peer].volumes[volume].split_brain.on_new_uuids();
         let view = self.view(volume, peer);
         if view.disk < DiskState::Inconsistent && self.role == Role::Primary {
             let exposed = self.volumes[volume].generations.exposed;

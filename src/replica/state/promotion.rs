@@ -460,7 +460,7 @@ impl Resource {
         }
         self.role = Role::Primary;
         self.tell_role_of_further_volumes();
-        self.peers.iter_mut().for_each(|peer| peer.split_brain.discard_my_data = false);
+        self.peers.iter_mut().for_each(|peer| peer.split_brain.keep_my_data());
         // From now on, applications may write beyond the size that the shrink requested.
         self.volumes.iter_mut().for_each(|volume| volume.backing.forget_unanswered_shrink());
         self.commands.promotion = Some(promotion);
@@ -573,7 +573,7 @@ impl Resource {
         let leaves_clients = self.lease.gate().is_over() || self.commands.leaving_clients == Some(id);
         if let Some(refusal) = self.refuse_while_open().filter(|_| !leaves_clients) {
             // A client opened a volume meanwhile. A Primary's data is never discarded.
-            self.peers.iter_mut().for_each(|peer| peer.split_brain.discard_my_data = false);
+            self.peers.iter_mut().for_each(|peer| peer.split_brain.keep_my_data());
             return self.answer(id, Err(refusal));
         }
         self.demote(id);

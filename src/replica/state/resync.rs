@@ -176,7 +176,7 @@ impl Resource {
         if !self.peers[peer].volumes[volume].resync.has_handler_passed() {
             return;
         }
-        match self.peers[peer].volumes[volume].split_brain.needs_snapshot {
+        match self.peers[peer].volumes[volume].split_brain.needs_snapshot() {
             true => self.begin_snapshot(volume, peer),
             false => self.has_kept(volume, peer),
         }
@@ -186,7 +186,7 @@ impl Resource {
     pub(in crate::replica) fn has_kept(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.note_differences_kept(volume);
         let at = &mut self.peers[peer].volumes[volume];
-        at.split_brain.needs_snapshot = false;
+        at.split_brain.needs_snapshot() = false;
         at.resync.allow_bitmap_reply();
         self.answer_bitmaps(peer);
     }
@@ -195,7 +195,7 @@ impl Resource {
     /// the other volumes would be overwritten and belong to a different history.
     pub(in crate::replica) fn answer_bitmaps(&mut self, peer: PeerIndex) {
         let awaits_snapshot = |volume: VolumeIndex| {
-            self.peers[peer].volumes[volume].split_brain.needs_snapshot
+            self.peers[peer].volumes[volume].split_brain.needs_snapshot()
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapT
         };
         if self.volumes.indices().any(awaits_snapshot) {

@@ -115,8 +115,8 @@ fn standalone_node_applies_the_peers_resolution_and_reconnects() {
     assert_eq!(scene.answer(), Some(Word::Heard));
     assert_eq!(scene.state().conn, ConnectionState::WfConnection);
     assert!(
-        scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data
-            && !scene.machine.peers[PeerIndex(0)].split_brain.without_undo
+        scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data()
+            && scene.machine.peers[PeerIndex(0)].split_brain.wants_undo()
     );
     // Conversely, if the peer discards its data, this node connects and keeps its own.
     let mut scene = Scene::split(settings());
@@ -124,7 +124,7 @@ fn standalone_node_applies_the_peers_resolution_and_reconnects() {
     scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), true)));
     assert_eq!(scene.answer(), Some(Word::Heard));
     assert_eq!(scene.state().conn, ConnectionState::WfConnection);
-    assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data);
+    assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data());
 }
 
 #[test]
@@ -137,12 +137,12 @@ fn connection_without_a_resolution_leaves_the_node_standalone() {
         scene.come(ConnectionFeatures::OURS);
         scene.say(Stream::Data, &Packet::Protocol(rules(word, word.is_none())));
         assert_eq!(scene.answer(), Some(Word::Undecided), "{word:?}");
-        assert!(scene.listens() && !scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data);
+        assert!(scene.listens() && !scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data());
     }
     // A silent resolution connection times out.
     scene.come(ConnectionFeatures::OURS);
     scene.pass(Duration::from_secs(6));
-    assert!(scene.machine.peers[PeerIndex(0)].split_brain.resolution_connection.is_none() && scene.listens());
+    assert!(scene.machine.peers[PeerIndex(0)].split_brain.resolution_deadline().is_none() && scene.listens());
     scene.machine.check();
 }
 
@@ -180,11 +180,11 @@ fn unauthenticated_peer_cannot_resolve_a_split_brain() {
         } else {
             // Skipping authentication fails.
             scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
-            assert!(scene.listens() && scene.machine.peers[PeerIndex(0)].split_brain.resolution_connection.is_none());
+            assert!(scene.listens() && scene.machine.peers[PeerIndex(0)].split_brain.resolution_deadline().is_none());
             // So does a wrong secret.
             scene.come(ConnectionFeatures::OURS);
             scene.authenticate(secret);
-            assert!(scene.listens() && scene.machine.peers[PeerIndex(0)].split_brain.resolution_connection.is_none());
+            assert!(scene.listens() && scene.machine.peers[PeerIndex(0)].split_brain.resolution_deadline().is_none());
             continue;
         }
         scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
@@ -219,7 +219,7 @@ fn standalone_node_listens_only_after_a_split_brain() {
     scene.come(ConnectionFeatures::OURS);
     scene.command(Command::Disconnect { force: false });
     assert!(
-        !scene.machine.expects(0) && scene.machine.peers[PeerIndex(0)].split_brain.resolution_connection.is_none(),
+        !scene.machine.expects(0) && scene.machine.peers[PeerIndex(0)].split_brain.resolution_deadline().is_none(),
         "who wants to hear nothing any more"
     );
 }
@@ -242,7 +242,7 @@ fn resolve_command_reports_the_peers_reply() {
             assert_eq!((state, answered), (ConnectionState::WfConnection, None), "it comes by itself");
             // Once the operator stops waiting, this is an ordinary connection attempt.
             scene.event(Event::CommandGivenUp(CommandId(id)));
-            assert_eq!(scene.machine.peers[PeerIndex(0)].split_brain.decision, None);
+            assert_eq!(scene.machine.peers[PeerIndex(0)].split_brain.decision(), None);
         } else {
             assert_eq!((state, answered), (ConnectionState::StandAlone, Some(false)), "{answer:?}");
             assert!(scene.listens());
@@ -261,8 +261,8 @@ fn connecting_node_receives_the_resolution_in_the_handshake() {
     scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
     scene.say(Stream::Data, &Packet::Sizes(sizes));
     scene.say_uuids(&RIVAL);
-    assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data, "only if there is a split brain");
+    assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data(), "only if there is a split brain");
     scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     assert_eq!(scene.state().conn, ConnectionState::WfConnection);
-    assert!(scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data);
+    assert!(scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data());
 }

@@ -81,5 +81,5 @@ fn divergence_after_the_handshake_is_ignored() {
     scene.shake_hands(&EQUAL);
     scene.say(Stream::Data, &Packet::Divergence(divergence(&[(2, 4)], 0)));
     assert_eq!(scene.state().conn, ConnectionState::Connected);
-    assert_eq!(scene.machine.peers[PeerIndex(0)].volumes[VolumeIndex(0)].split_brain.divergence, None);
+    assert_eq!(scene.machine.peers[PeerIndex(0)].volumes[VolumeIndex(0)].split_brain.divergence(), None);
 }

@@ -75,10 +75,10 @@ fn losing_primary_of_two_is_demoted_and_sets_discard_my_data() {
         assert_eq!([Handler::PriLostAfterSb, Handler::SplitBrain].map(is_called), [has_users; 2]);
         let expected = if has_users { Role::Primary } else { Role::Secondary };
         assert_eq!(scene.machine.role(), expected);
-        assert_eq!(scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data, !has_users);
+        assert_eq!(scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data(), !has_users);
         if !has_users {
             scene.promote();
-            assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discard_my_data);
+            assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data());
         }
     }
 }

@@ -1,0 +1,110 @@
+//! The `split-brain resolve` command. `split_brain::resolution` describes how the decision reaches the peer.
+
+use std::time::Duration;
+
+use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::model::ids::CommandId;
+use crate::model::state::ConnectionState;
+use crate::replica::Resource;
+use crate::replica::admin::refusal::Refusal;
+use crate::replica::connection::link::Connection;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::split_brain::resolution::Decision;
+
+impl Resource {
+    /// Connects with the operator's decision. `settle_resolving` replies.
+    pub(in crate::replica) fn resolve(&mut self, id: CommandId, keeps_ours: bool, without_undo: bool) {
+        if let Err(refusal) = self.begin_resolving(keeps_ours, without_undo) {
+            return self.answer(id, Err(refusal));
+        }
+        if let Some(before) = self.commands.resolving.replace(id) {
+            let refusal = Refusal::state(StateRefusal::InTransientState, "another command replaced it");
+            self.answer(before, Err(refusal));
+        }
+    }
+
+    fn begin_resolving(&mut self, keeps_ours: bool, without_undo: bool) -> Result<(), Refusal> {
+        if self.peers.is_empty() {
+            return Err(StateRefusal::NoNetConfig.into());
+        }
+        if !keeps_ours {
+            self.refuse_to_discard()?;
+        }
+        let volumes = self.volumes.indices();
+        let is_connected =
+            |peer: PeerIndex| volumes.clone().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
+        if self.peers.indices().any(is_connected) {
+            let sentence = format!("{} is connected: there is no split brain to resolve", self.settings.name);
+            let refusal = Refusal::configuration(ConfigurationRefusal::AlreadyConnected, sentence);
+            return Err(refusal.next(format!("status {}", self.settings.name)));
+        }
+        for peer in self.peers.indices() {
+            if !matches!(self.peers[peer].connection, Connection::Off) {
+                self.end_link(peer, ConnectionState::Disconnecting);
+            }
+            let state = &mut self.peers[peer];
+            state.split_brain.decide(if keeps_ours { Decision::KeepOurs } else { Decision::KeepTheirs }, without_undo);
+            state.attempts.reason = None;
+            self.start_connecting(peer, Duration::ZERO);
+        }
+        Ok(())
+    }
+
+    /// Replies to the resolve command once the resync runs, or once the connection attempt has stopped.
+    pub(in crate::replica) fn settle_resolving(&mut self) {
+        use ConnectionState as C;
+        let Some(id) = self.commands.resolving else { return };
+        let volumes = self.volumes.indices();
+        // The loser saves its data before it replies to the source's bitmap. Until then it can still back out.
+        let is_under_way = |conn: C| conn >= C::Connected && !(C::StartingSyncS..=C::WfSyncUuid).contains(&conn);
+        let agrees = |peer: PeerIndex| {
+            let is_solved = |volume: VolumeIndex| self.peers[peer].volumes[volume].split_brain.unresolved().is_none();
+            volumes.clone().all(|volume| is_under_way(self.view(volume, peer).conn) && is_solved(volume))
+        };
+        let result = if self.peers.indices().all(agrees) {
+            Ok(())
+        } else if let Some(alone) = self.peers.iter().find(|peer| matches!(peer.connection, Connection::Off)) {
+            let reason = alone.attempts.reason.clone().unwrap_or_else(|| "the connection attempt was cancelled".into());
+            let refusal = Refusal::state(StateRefusal::NeedConnection, reason);
+            Err(refusal.next(format!("split-brain show {}", self.settings.name)))
+        } else {
+            return;
+        };
+        self.forget_decision();
+        self.answer(id, result);
+    }
+
+    /// Abandons a command whose operator no longer waits. A split-brain decision is dropped, because a peer that
+    /// connects later may have written more since.
+    pub(in crate::replica) fn give_up_command(&mut self, id: CommandId) {
+        self.commands.give_up(id);
+        if self.commands.resolving != Some(id) {
+            return;
+        }
+        self.forget_decision();
+        for peer in self.peers.indices() {
+            if self.peers[peer].link().is_some_and(|link| link.awaits_verdict) {
+                self.stand_alone_and_listen(peer, "the peer did not reply to the split-brain resolution");
+            }
+        }
+    }
+
+    fn forget_decision(&mut self) {
+        self.commands.resolving = None;
+        self.peers.iter_mut().for_each(|peer| peer.split_brain.forget_decision());
+    }
+
+    /// True if this node's data can be discarded now: no client has a volume open and no role change is in progress.
+    pub(in crate::replica) fn may_give_up(&self) -> bool {
+        let is_changing = self.commands.promotion.is_some() || self.commands.demotion.is_some();
+        !is_changing && self.volumes.iter().all(|volume| volume.openers == 0)
+    }
+
+    /// Disconnects and reconnects with discard-my-data, after the handshake found a split brain that the peer's
+    /// operator resolved against this node.
+    pub(in crate::replica) fn give_up_and_meet_again(&mut self, peer: PeerIndex) {
+        let sentence = "the peer's operator chose the peer's data, so this node's data is discarded";
+        self.lose_connection(peer, ConnectionState::NetworkFailure, sentence);
+        self.give_up_own(peer);
+    }
+}

@@ -1,0 +1,218 @@
+//! Calls the undo snapshots and the split-brain resolution, and routes their outcomes.
+
+use bytes::Bytes;
+
+use crate::model::ids::{SocketId, Ticket};
+use crate::model::state::ConnectionState;
+use crate::replica::Resource;
+use crate::replica::connection::RECONNECT_PAUSE;
+use crate::replica::disk::error::Attempt;
+use crate::replica::disk::io::Pending;
+use crate::replica::disk::metadata_writer::Then;
+use crate::replica::event::DiskError;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::split_brain::context::{Context, Outcome, Source};
+use crate::replica::split_brain::divergence::own_divergence;
+use crate::replica::split_brain::listener;
+use crate::replica::split_brain::resolution::{Disconnect, peer_keeps_its_data};
+use crate::replica::split_brain::snapshot::Snapshots;
+use crate::replica::split_brain::snapshot_create::{Progress, Purpose, Request};
+use crate::wire::framing::{Features, Stream};
+use crate::wire::packet::{Divergence, Packet, Protocol, Word};
+
+/// Undo snapshots.
+impl Resource {
+    pub(in crate::replica) fn with_snapshots<T>(
+        &mut self,
+        volume: VolumeIndex,
+        call: impl FnOnce(&mut Snapshots, &mut Context<'_>) -> T,
+    ) -> T {
+        let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
+        let source = local.snapshots.draft_peer().map(|peer| &self.peers[peer]).map(|peer| Source {
+            node_id: peer.settings.node_id,
+            bitmap: peer.volumes[volume].resync.source_bitmap.as_deref(),
+            split_brain: &peer.volumes[volume].split_brain,
+        });
+        let mut context = Context {
+            out: &mut self.out,
+            disk: local.disk,
+            io: &mut self.split_brain,
+            resource_name: &self.settings.name,
+            is_managed: self.lease.gate().is_managed(),
+            source,
+        };
+        call(local.snapshots, &mut context)
+    }
+
+    /// Calls the snapshots of a volume and routes the outcome.
+    pub(super) fn run_snapshots(
+        &mut self,
+        volume: VolumeIndex,
+        call: impl FnOnce(&mut Snapshots, &mut Context<'_>) -> Outcome,
+    ) {
+        match self.with_snapshots(volume, call) {
+            Outcome::Continue => {}
+            Outcome::Proceed(peer, Purpose::Resync) => {
+                if self.view(volume, peer).conn == ConnectionState::WfBitMapT {
+                    self.has_kept(volume, peer);
+                }
+            }
+            Outcome::Proceed(peer, Purpose::OnlineResync) => {
+                self.note_differences_kept(volume);
+                self.volumes[volume].after_pages(Then::TargetPages(peer));
+            }
+            Outcome::Proceed(_, Purpose::Repair) => self.on_repair_snapshot(volume, Ok(())),
+            Outcome::FailRepair(reason) => self.on_repair_snapshot(volume, Err(&reason)),
+            Outcome::RefuseResync(peer, reason) => self.stand_alone(peer, &reason),
+            Outcome::FailDisk(reason) => {
+                self.volumes[volume].backing.set_detach_reason(reason);
+                self.fail_disk(volume);
+            }
+            Outcome::FailWrites(tickets, error) => {
+                tickets.into_iter().for_each(|ticket| self.on_disk(ticket, Err(error.clone())));
+            }
+        }
+    }
+
+    /// Starts the undo snapshot of the local data that a resync or repair is about to overwrite.
+    pub(in crate::replica) fn begin_snapshot(&mut self, volume: VolumeIndex, peer: PeerIndex, purpose: Purpose) {
+        let request = Request {
+            purpose,
+            peer,
+            peer_name: self.peers[peer].settings.name.clone(),
+            own: self.own_tuple(volume, peer).unwrap_or_default(),
+            peer_generation: self.peer_tuple(volume, peer).unwrap_or_default().current,
+            sent_changed_blocks: self.peers[peer].volumes[volume].handshake.sent_changed_blocks,
+        };
+        self.with_snapshots(volume, |snapshots, context| snapshots.create(context, request));
+    }
+
+    /// Abandons the undo snapshot if the attached disk is not as this node left it.
+    pub(in crate::replica) fn recognise_disk(&mut self, volume: VolumeIndex) {
+        self.with_snapshots(volume, Snapshots::check_attached_disk);
+    }
+
+    /// True if the current superblock may be written; see [`Snapshots::prepare_superblock_write`].
+    pub(in crate::replica) fn snapshot_knows_superblock(&mut self, volume: VolumeIndex) -> bool {
+        self.with_snapshots(volume, Snapshots::prepare_superblock_write)
+    }
+
+    /// Deletes the complete snapshot, and returns false if there is none.
+    pub(in crate::replica) fn remove_snapshot(&mut self, volume: VolumeIndex) -> bool {
+        self.with_snapshots(volume, Snapshots::remove)
+    }
+
+    /// Advances the volume's snapshot creation and copy-on-write as far as possible.
+    pub(in crate::replica) fn settle_snapshot(&mut self, volume: VolumeIndex) {
+        let state = &self.volumes[volume];
+        if !state.snapshots.has_work() {
+            return;
+        }
+        if let Some(peer) = state.snapshots.draft_peer() {
+            let progress = Progress {
+                conn: self.view(volume, peer).conn,
+                repair_waits: state.verify.awaits_snapshot(),
+                data_writes: if state.snapshots.is_draining() { self.data_writes(volume) } else { 0 },
+            };
+            self.with_snapshots(volume, |snapshots, context| snapshots.advance(context, progress));
+        }
+        self.with_snapshots(volume, Snapshots::start_copies);
+    }
+
+    /// The number of writes to the data that are in flight or held.
+    fn data_writes(&self, volume: VolumeIndex) -> usize {
+        let is_write = |pending: &&Pending| {
+            matches!(
+                pending,
+                Pending::LocalWrite(_) | Pending::PeerWrite(_) | Pending::TargetWrite(_) | Pending::Repair(_)
+            )
+        };
+        let writes = self.pending.iter().map(|(_, ticketed)| &ticketed.pending).filter(is_write);
+        writes.filter(|pending| self.volume_of_pending(pending) == volume).count()
+    }
+
+    pub(super) fn on_snapshot_flushed(&mut self, volume: VolumeIndex, number: u64, result: Result<(), DiskError>) {
+        self.run_snapshots(volume, |snapshots, context| snapshots.on_flushed(context, number, &result));
+        if let Err(error) = result {
+            self.on_data_error(volume, &error, Attempt::Flush);
+        }
+    }
+
+    pub(in crate::replica) fn on_stored(&mut self, ticket: Ticket, result: Result<Bytes, String>) {
+        let volume = self.split_brain.store_volume(ticket);
+        self.run_snapshots(volume, |snapshots, context| snapshots.on_stored(context, ticket, result));
+    }
+}
+
+/// Divergence reports and the resolution.
+impl Resource {
+    pub(in crate::replica) fn send_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        let own = self.own_tuple(volume, peer).filter(|_| self.has_feature(peer, Features::WORDS));
+        let Some((own, disk)) = own.zip(self.volumes[volume].disk.as_ref()) else { return };
+        let since = self.generation_began(volume.0);
+        if let Some(divergence) = own_divergence(disk, self.peers[peer].settings.node_id, &own, since) {
+            self.send(peer, Stream::Data, volume, &Packet::Divergence(divergence));
+        }
+    }
+
+    /// Stores the peer's divergence report. Ignored after the handshake, when its generations have already been
+    /// compared.
+    pub(in crate::replica) fn on_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Divergence) {
+        let is_compared = self.view(volume, peer).conn >= ConnectionState::Connected;
+        if !is_compared && self.has_feature(peer, Features::WORDS) {
+            self.peers[peer].volumes[volume].split_brain.on_divergence(theirs);
+        }
+    }
+
+    /// The resolution field for the local `Protocol` packet, if the peer supports it.
+    pub(in crate::replica) fn own_word(&self, peer: PeerIndex) -> Option<Word> {
+        self.peers[peer].split_brain.resolution_field().filter(|_| self.has_feature(peer, Features::WORDS))
+    }
+
+    /// Handles the resolution field of the peer's `Protocol` packet. Returns true if it ends the connection.
+    pub(in crate::replica) fn ends_with_word(&mut self, peer: PeerIndex, theirs: &Protocol) -> bool {
+        if !self.has_feature(peer, Features::WORDS) {
+            return false;
+        }
+        let state = &self.peers[peer];
+        match state.split_brain.on_resolution_field(&mut self.out, &self.settings.name, &state.settings.name, theirs) {
+            None => return false,
+            Some(Disconnect::Reconnect(reason)) => self.lose_connection(peer, ConnectionState::NetworkFailure, &reason),
+            Some(Disconnect::StandAlone(reason)) => self.stand_alone_and_listen(peer, &reason),
+            Some(Disconnect::RetryLater(reason)) => {
+                if let Some(link) = self.peers[peer].link_mut() {
+                    link.peer_protocol = Some(theirs.clone());
+                }
+                self.end_link(peer, ConnectionState::NetworkFailure);
+                self.peers[peer].attempts.reason = Some(reason);
+                self.reconnect(peer, self.peers[peer].settings.connect_interval);
+            }
+        }
+        true
+    }
+
+    /// True if the peer's operator has chosen to keep the peer's data.
+    pub(in crate::replica) fn is_told_to_give_up(&self, peer: PeerIndex) -> bool {
+        let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol.as_ref());
+        self.has_feature(peer, Features::WORDS) && theirs.is_some_and(peer_keeps_its_data)
+    }
+
+    /// Passes bytes that arrive while this node is StandAlone to the resolution connection, if there is one.
+    pub(in crate::replica) fn on_resolution_received(&mut self, peer: PeerIndex, socket: SocketId, bytes: &Bytes) {
+        if self.peers[peer].split_brain.resolution_deadline().is_none() {
+            return;
+        }
+        let (own_features, own_protocol) = (self.own_features(peer), self.own_protocol(peer));
+        let may_discard = self.may_give_up();
+        let (out, random, state) = (&mut self.out, &mut self.random, &mut self.peers[peer]);
+        let (settings, digests) = (&state.settings, &state.digests);
+        let mut context =
+            listener::Context { out, random, peer, settings, digests, own_features, own_protocol, may_discard };
+        let Some(accepted) = state.split_brain.on_received(&mut context, socket, bytes.clone()) else { return };
+        self.peers[peer].attempts.reason = None;
+        self.start_connecting(peer, RECONNECT_PAUSE);
+        if accepted.discards_own {
+            self.give_up_own(peer);
+        }
+    }
+}

@@ -1,0 +1,56 @@
+//! What the undo snapshots borrow from the resource for one call, and what they ask it to do afterwards.
+
+use super::snapshot_create::Purpose;
+use super::state::{PeerVolumeSplitBrain, SplitBrainState};
+use crate::bitmap::Bitmap;
+use crate::model::ids::{NodeId, Ticket};
+use crate::replica::disk::io::LocalDisk;
+use crate::replica::event::DiskError;
+use crate::replica::index::PeerIndex;
+use crate::replica::output::Output;
+
+/// The services and facts for the snapshots of one volume.
+#[derive(Debug)]
+pub(in crate::replica) struct Context<'a> {
+    pub(in crate::replica) out: &'a mut Output,
+    pub(in crate::replica) disk: LocalDisk<'a>,
+    pub(in crate::replica) io: &'a mut SplitBrainState,
+    pub(in crate::replica) resource_name: &'a str,
+    pub(in crate::replica) is_managed: bool,
+    /// Present if a snapshot was in creation when the call began.
+    pub(in crate::replica) source: Option<Source<'a>>,
+}
+
+/// The peer whose data replaces the local data that a new snapshot saves.
+#[derive(Clone, Copy, Debug)]
+pub(in crate::replica) struct Source<'a> {
+    pub(in crate::replica) node_id: NodeId,
+    /// The bitmap that the peer sent for the coming resync.
+    pub(in crate::replica) bitmap: Option<&'a Bitmap>,
+    pub(in crate::replica) split_brain: &'a PeerVolumeSplitBrain,
+}
+
+impl Context<'_> {
+    /// The source, if the new snapshot is made only for blocks that a verify found to differ.
+    pub(super) fn source_of_differences(&self) -> Option<Source<'_>> {
+        self.source.filter(|source| source.split_brain.snapshot_is_for_differences)
+    }
+}
+
+/// What the resource must do after a call.
+#[derive(Debug)]
+#[must_use]
+pub(in crate::replica) enum Outcome {
+    /// Nothing.
+    Continue,
+    /// Start the resync or repair: its snapshot is complete, or it proceeds without one.
+    Proceed(PeerIndex, Purpose),
+    /// Fail the repair, whose snapshot cannot be made for this reason.
+    FailRepair(String),
+    /// Go StandAlone for this reason, so that the resync discards nothing.
+    RefuseResync(PeerIndex, String),
+    /// Detach the disk, which cannot be read for this reason.
+    FailDisk(String),
+    /// Complete these held writes with the error.
+    FailWrites(Vec<Ticket>, DiskError),
+}
