@@ -230,7 +230,7 @@ impl Resource {
                 self.volumes.indices().for_each(|volume| self.settle_ahead(volume, peer));
                 self.regulate(peer);
             }
-            self.settle_links();
+            self.peers.indices().for_each(|peer| self.link_if_ready(peer));
             self.settle_commands();
             if self.ready.is_empty() && !self.out.needs_another_pass && self.out.actions.len() == before {
                 return;
@@ -241,7 +241,7 @@ impl Resource {
     /// The latest time at which the caller must deliver [`Event::Timer`].
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        let own = earlier(self.disk_deadline(), self.rejoin_deadline());
+        let own = earlier(self.disk_deadline(), self.connection.rejoin_deadline());
         let with_volumes = self.volumes.iter().map(Volume::next_deadline).fold(own, earlier);
         self.peers.indices().map(|peer| self.peer_deadline(peer)).fold(with_volumes, earlier)
     }

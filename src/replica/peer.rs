@@ -3,9 +3,9 @@
 use crate::model::ids::VolumeNumber;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::connection::digests::Digests;
-use crate::replica::connection::link::{Connection, Link};
+use crate::replica::connection::link::Link;
 use crate::replica::connection::sender::Sender;
-use crate::replica::connection::state::{ConnectionAttempts, PeerVolumeConnection};
+use crate::replica::connection::state::{Connection, PeerVolumeConnection};
 use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
 use crate::replica::receiver::state::{PeerReceiver, PeerVolumeReceiver};
 use crate::replica::request::state::PeerVolumeRequests;
@@ -30,7 +30,6 @@ pub(super) struct Peer {
     pub(super) log: TransferLog,
     /// The writes kept for retransmission in case the peer returns before the manager replies.
     pub(super) kept: Option<crate::replica::request::resend::Kept>,
-    pub(super) attempts: ConnectionAttempts,
     pub(super) split_brain: PeerSplitBrain,
     pub(super) receiver: PeerReceiver,
     pub(super) changes: PeerChanges,
@@ -42,12 +41,11 @@ impl Peer {
             digests: Digests::of(&settings),
             settings,
             conn: ConnectionState::StandAlone,
-            connection: Connection::Off,
+            connection: Connection::default(),
             role: Role::Unknown,
             volumes: (0..volumes).map(|_| PeerVolume::new()).collect(),
             log: TransferLog::default(),
             kept: None,
-            attempts: ConnectionAttempts::default(),
             split_brain: PeerSplitBrain::default(),
             receiver: PeerReceiver::new(),
             changes: PeerChanges::default(),
@@ -55,17 +53,11 @@ impl Peer {
     }
 
     pub(super) fn link(&self) -> Option<&Link> {
-        match &self.connection {
-            Connection::Linked(link) => Some(link),
-            Connection::Off | Connection::Establishing(_) => None,
-        }
+        self.connection.link()
     }
 
     pub(super) fn link_mut(&mut self) -> Option<&mut Link> {
-        match &mut self.connection {
-            Connection::Linked(link) => Some(link),
-            Connection::Off | Connection::Establishing(_) => None,
-        }
+        self.connection.link_mut()
     }
 }
 
@@ -168,10 +160,7 @@ impl Peer {
     #[inline]
     pub(super) fn parts(&mut self, volume: VolumeIndex, number: VolumeNumber, must_throttle: bool) -> PeerParts<'_> {
         let at = &mut self.volumes[volume];
-        let link = match &mut self.connection {
-            Connection::Linked(link) => Some(&mut **link),
-            Connection::Off | Connection::Establishing(_) => None,
-        };
+        let link = self.connection.link_mut();
         PeerParts {
             settings: &self.settings,
             digests: &self.digests,

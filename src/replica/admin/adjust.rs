@@ -12,17 +12,15 @@ use std::time::Duration;
 
 use super::refusal::Refusal;
 use crate::control::refusal::{ConfigurationRefusal, StateRefusal};
+use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, Role};
 use crate::replica::Resource;
-use crate::replica::action::LogLevel;
 use crate::replica::connection::digests::Digests;
-use crate::replica::connection::link::{Connection, Phase};
 use crate::replica::index::PeerIndex;
 use crate::replica::peer::Peer;
 use crate::replica::settings::{PeerSettings, VolumeSettings};
-use crate::wire::auth::Hash;
 use crate::wire::framing::Stream;
-use crate::wire::packet::{Packet, Protocol, ReplicationProtocol};
+use crate::wire::packet::{Packet, ReplicationProtocol};
 
 /// The first protocol version that allows an online change of the replication protocol, data integrity digest or
 /// `allow-two-primaries`.
@@ -74,18 +72,14 @@ impl Resource {
         if is_same {
             return false;
         }
-        self.peers[peer].attempts.has_new_options = true;
+        self.peers[peer].connection.set_new_options(true);
         let after = self.own_protocol(peer);
-        match &self.peers[peer].connection {
-            Connection::Linked(_) if before != after && self.version(peer) >= VERSION_MIN => {
-                self.send_connection(peer, Stream::Data, &Packet::ProtocolUpdate(after));
-            }
+        if self.peers[peer].connection.is_establishing() {
             // Retry now: the last attempt may have failed on an option that was just corrected.
-            Connection::Establishing(_) => {
-                self.end_link(peer, ConnectionState::Unconnected);
-                self.start_connecting(peer, Duration::ZERO);
-            }
-            _ => {}
+            self.end_link(peer, ConnectionState::Unconnected);
+            self.start_connecting(peer, Duration::ZERO);
+        } else if before != after && self.version(peer) >= VERSION_MIN {
+            self.send_connection(peer, Stream::Data, &Packet::ProtocolUpdate(after));
         }
         true
     }
@@ -95,7 +89,7 @@ impl Resource {
         let Some(link) = self.peers[peer].link().filter(|_| !agree(&self.peers[peer], wanted, digests)) else {
             return Ok(());
         };
-        if !matches!(link.phase, Phase::Up) || self.is_shaking_hands(peer) {
+        if !link.is_up() || self.is_shaking_hands(peer) {
             let sentence = "a handshake is in progress; try again";
             return Err(Refusal::state(StateRefusal::InTransientState, sentence));
         }
@@ -107,7 +101,7 @@ impl Resource {
         let name = &self.settings.name;
         let rows = [
             (
-                link.version < VERSION_MIN
+                link.version() < VERSION_MIN
                     && (is_told(now) != is_told(wanted) || in_use.integrity != digests.integrity),
                 ConfigurationRefusal::OnlineChangeNeedsPeer,
                 format!("disconnect {name}    (then adjust on both nodes)"),
@@ -139,34 +133,20 @@ impl Resource {
         }
     }
 
-    /// Handles P_PROTOCOL_UPDATE: the peer's new options apply to everything it sends from here on.
-    pub(in crate::replica) fn on_protocol_update(&mut self, peer: PeerIndex, theirs: Protocol) {
-        let digest = Hash::from_name(&theirs.integrity_alg).map_or(0, Hash::bytes);
-        self.peers[peer].attempts.has_new_options = true;
-        let Some(link) = self.peers[peer].link_mut() else { return };
-        link.data_reader.set_digest_bytes(digest);
-        // Fields that only matter during the handshake keep their original values.
-        let said = link.peer_protocol.take();
-        link.peer_protocol = Some(match said {
-            Some(Protocol { discard_my_data, dry_run, word, .. }) => {
-                Protocol { discard_my_data, dry_run, word, ..theirs }
-            }
-            None => theirs,
-        });
+    /// Replaces the digests that [`Resource::new`] derived from the settings, one for each peer.
+    pub(crate) fn set_digests(&mut self, digests: Vec<Digests>) {
+        for (peer, digests) in self.peers.iter_mut().zip(digests) {
+            peer.digests = digests;
+        }
     }
 
-    /// Disconnects because options that must match on both nodes differ. Retries if they changed recently, since the
-    /// other node is probably about to be adjusted.
-    pub(in crate::replica) fn refuse_terms(&mut self, peer: PeerIndex, reason: &str) {
-        self.stand_alone(peer, reason);
-        if !self.peers[peer].attempts.has_new_options || self.going_down {
-            return;
-        }
-        let pause = self.peers[peer].settings.connect_interval;
-        let name = self.peers[peer].settings.name.clone();
-        let sentence =
-            format!("connection to {name}: reconnecting, because the options changed and the peer may change them too");
-        self.log(LogLevel::Info, sentence);
-        self.start_connecting(peer, pause);
+    /// Supplies the digests for the `Adjust` command with this id, which must follow.
+    pub(crate) fn stage_digests(&mut self, adjust: CommandId, digests: Vec<Digests>) {
+        self.commands.staged_digests.insert(adjust, digests);
+    }
+
+    /// Sets the NBD port offset that the handshake sends. Call it before the first event.
+    pub(crate) fn set_nbd_port_offset(&mut self, offset: Option<u32>) {
+        self.connection.set_own_nbd_port(offset);
     }
 }

@@ -9,7 +9,6 @@ use crate::model::ids::CommandId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::connection::digests::Digests;
-use crate::replica::connection::link::Connection;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::disk::resize::Wanted;
 use crate::replica::event::Command;
@@ -151,8 +150,7 @@ impl Resource {
         if discard_my_data {
             self.refuse_to_discard()?;
         }
-        let idle: Vec<PeerIndex> =
-            self.peers.indices().filter(|peer| matches!(self.peers[*peer].connection, Connection::Off)).collect();
+        let idle: Vec<PeerIndex> = self.peers.indices().filter(|peer| self.peers[*peer].connection.is_off()).collect();
         if idle.is_empty() {
             return Err(Refusal::configuration(
                 ConfigurationRefusal::AlreadyConnected,
@@ -161,7 +159,7 @@ impl Resource {
         }
         for peer in idle {
             self.peers[peer].split_brain.set_connect_options(discard_my_data, without_undo);
-            (self.peers[peer].attempts.reason, self.peers[peer].attempts.last_loss) = (None, None);
+            self.peers[peer].connection.forget_loss();
             self.start_connecting(peer, std::time::Duration::ZERO);
         }
         Ok(())
@@ -226,7 +224,7 @@ impl Resource {
 
     fn leave(&mut self, peer: PeerIndex) {
         self.end_link(peer, ConnectionState::Disconnecting);
-        self.peers[peer].attempts.reason = Some("disconnected by the operator".into());
+        self.peers[peer].connection.set_reason(Some("disconnected by the operator".into()));
     }
 
     pub(in crate::replica) fn detach(&mut self, id: CommandId, volume: VolumeIndex, force: bool) {

@@ -4,7 +4,6 @@ use crate::bitmap::Bitmap;
 use crate::model::generation_id::GenerationSet;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
-use crate::replica::connection::link::Connection;
 use crate::replica::index::{Key, KeyedSlab, PeerIndex, VolumeIndex};
 use crate::replica::split_brain::divergence::SplitBrain;
 use crate::replica::split_brain::snapshot::SnapshotView;
@@ -54,7 +53,7 @@ impl Resource {
     #[must_use]
     pub fn expects(&self, peer: usize) -> bool {
         let peer = PeerIndex(peer);
-        self.peers[peer].split_brain.is_listening() || !matches!(self.peers[peer].connection, Connection::Off)
+        self.peers[peer].split_brain.is_listening() || !self.peers[peer].connection.is_off()
     }
 
     /// The resource's name.

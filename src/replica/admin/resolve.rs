@@ -7,7 +7,6 @@ use crate::model::ids::CommandId;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::admin::refusal::Refusal;
-use crate::replica::connection::link::Connection;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::split_brain::resolution::Decision;
 
@@ -39,12 +38,12 @@ impl Resource {
             return Err(refusal.next(format!("status {}", self.settings.name)));
         }
         for peer in self.peers.indices() {
-            if !matches!(self.peers[peer].connection, Connection::Off) {
+            if !self.peers[peer].connection.is_off() {
                 self.end_link(peer, ConnectionState::Disconnecting);
             }
             let state = &mut self.peers[peer];
             state.split_brain.decide(if keeps_ours { Decision::KeepOurs } else { Decision::KeepTheirs }, without_undo);
-            state.attempts.reason = None;
+            state.connection.set_reason(None);
             self.start_connecting(peer, Duration::ZERO);
         }
         Ok(())
@@ -63,8 +62,8 @@ impl Resource {
         };
         let result = if self.peers.indices().all(agrees) {
             Ok(())
-        } else if let Some(alone) = self.peers.iter().find(|peer| matches!(peer.connection, Connection::Off)) {
-            let reason = alone.attempts.reason.clone().unwrap_or_else(|| "the connection attempt was cancelled".into());
+        } else if let Some(alone) = self.peers.iter().find(|peer| peer.connection.is_off()) {
+            let reason = alone.connection.reason().unwrap_or_else(|| "the connection attempt was cancelled".into());
             let refusal = Refusal::state(StateRefusal::NeedConnection, reason);
             Err(refusal.next(format!("split-brain show {}", self.settings.name)))
         } else {
@@ -83,7 +82,7 @@ impl Resource {
         }
         self.forget_decision();
         for peer in self.peers.indices() {
-            if self.peers[peer].link().is_some_and(|link| link.awaits_verdict) {
+            if self.peers[peer].link().is_some_and(|link| link.awaits_resolution()) {
                 self.stand_alone_and_listen(peer, "the peer did not reply to the split-brain resolution");
             }
         }
@@ -106,5 +105,13 @@ impl Resource {
         let sentence = "the peer's operator chose the peer's data, so this node's data is discarded";
         self.lose_connection(peer, ConnectionState::NetworkFailure, sentence);
         self.give_up_own(peer);
+    }
+
+    /// Waits for the peer's reaction after the handshake found a split brain. The peer finds it too, and has received
+    /// the decision.
+    pub(in crate::replica) fn await_peer_resolution(&mut self, peer: PeerIndex) {
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.await_resolution();
+        }
     }
 }

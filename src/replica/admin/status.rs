@@ -160,12 +160,8 @@ impl Resource {
             ap_in_flight: writes.map(|(_, write)| write.range.sectors).sum(),
             rs_in_flight: resync,
             epochs: (state.log.len() + state.receiver.epochs().open_epochs()) as u64,
-            reason: state.attempts.reason.clone(),
-            away_ms: state
-                .attempts
-                .last_seen
-                .filter(|_| state.link().is_none())
-                .map(|seen| now.since(seen).as_millis() as u64),
+            reason: state.connection.reason(),
+            away_ms: state.connection.away_since().map(|seen| now.since(seen).as_millis() as u64),
             path: None,
             volumes: self.volumes.indices().map(|volume| self.peer_volume_status(volume, peer, now)).collect(),
         }

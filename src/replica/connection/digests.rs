@@ -5,8 +5,6 @@
 
 use bytes::Bytes;
 
-use crate::model::ids::CommandId;
-use crate::replica::Resource;
 use crate::replica::settings::PeerSettings;
 use crate::wire::auth::Hash;
 
@@ -54,19 +52,5 @@ impl Digests {
             integrity: settings.integrity.and_then(|algorithm| NamedHash::from_name(algorithm.name())),
             csums: settings.csums.and_then(|algorithm| NamedHash::from_name(algorithm.name())),
         }
-    }
-}
-
-impl Resource {
-    /// Replaces the digests that [`Resource::new`] derived from the settings, one for each peer.
-    pub(crate) fn set_digests(&mut self, digests: Vec<Digests>) {
-        for (peer, digests) in self.peers.iter_mut().zip(digests) {
-            peer.digests = digests;
-        }
-    }
-
-    /// Supplies the digests for the `Adjust` command with this id, which must follow.
-    pub(crate) fn stage_digests(&mut self, adjust: CommandId, digests: Vec<Digests>) {
-        self.commands.staged_digests.insert(adjust, digests);
     }
 }

@@ -10,7 +10,7 @@
 //!                    └ failed ─▶ wait connect-int (and accept meanwhile) ─▶ dialling
 //! ```
 //!
-//! Limits: at most [`STRANGERS_MAX`] accepted sockets may be unidentified, and each has 4 ping timeouts to name its
+//! Limits: at most [`UNIDENTIFIED_MAX`] accepted sockets may be unidentified, and each has 4 ping timeouts to name its
 //! stream.
 //!
 //! `handshake` takes over once both sockets exist.
@@ -29,9 +29,9 @@ use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader, St
 use crate::wire::packet::Packet;
 
 /// Accepted sockets that may wait for identification: a peer needs two, one more for each of a few crossed attempts.
-const STRANGERS_MAX: usize = 8;
+const UNIDENTIFIED_MAX: usize = 8;
 /// How long the node that accepted data waits for the peer to dial meta before it dials meta itself.
-const META_PATIENCE: Duration = Duration::from_millis(150);
+const META_DIAL_DELAY: Duration = Duration::from_millis(150);
 
 /// The configured timeouts for establishing a connection.
 #[derive(Clone, Copy, Debug)]
@@ -48,7 +48,7 @@ impl Timeouts {
 
 /// One socket of the connection being established.
 #[derive(Debug)]
-struct Half {
+struct StreamSocket {
     socket: SocketId,
     reader: PacketReader,
     accepted: bool,
@@ -64,20 +64,21 @@ pub(in crate::replica) struct Pair {
     /// The peer dialled the data stream.
     pub(in crate::replica) data_accepted: bool,
     /// The resolve-conflicts flag: true if this node accepted meta. Ties are decided against this node.
-    pub(in crate::replica) resolve: bool,
+    pub(in crate::replica) resolves_conflicts: bool,
 }
 
 /// A socket action that `Establish` asks its caller to perform.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Step {
     Dial,
     /// Send "initial data" or "initial meta".
-    Introduce(SocketId, Stream),
+    SendInitial(SocketId, Stream),
     Close(SocketId),
 }
 
+/// An accepted socket that has not named its stream yet.
 #[derive(Debug)]
-struct Stranger {
+struct Unidentified {
     socket: SocketId,
     bytes: Vec<Bytes>,
     deadline: Instant,
@@ -88,9 +89,9 @@ struct Stranger {
 pub(in crate::replica) struct Establish {
     times: Timeouts,
     address_is_lower: bool,
-    data: Option<Half>,
-    meta: Option<Half>,
-    strangers: Vec<Stranger>,
+    data: Option<StreamSocket>,
+    meta: Option<StreamSocket>,
+    unidentified: Vec<Unidentified>,
     dialling: bool,
     /// When to dial (again).
     dial_at: Option<Instant>,
@@ -108,7 +109,7 @@ impl Establish {
             address_is_lower,
             data: None,
             meta: None,
-            strangers: Vec::new(),
+            unidentified: Vec::new(),
             dialling: false,
             dial_at: Some(now + pause),
             hold_off: None,
@@ -122,20 +123,20 @@ impl Establish {
     }
 
     pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
-        let strangers = self.strangers.iter().map(|stranger| stranger.deadline).min();
+        let unidentified = self.unidentified.iter().map(|candidate| candidate.deadline).min();
         // A dial in progress must finish before the next one is due.
         let dial_at = self.dial_at.filter(|_| !self.dialling && !self.only_accepts);
-        [dial_at, strangers].into_iter().flatten().min()
+        [dial_at, unidentified].into_iter().flatten().min()
     }
 
     pub(in crate::replica) fn on_timer(&mut self, now: Instant, steps: &mut Vec<Step>) {
         if self.dial_at.is_some_and(|at| at <= now) && !self.dialling && !self.only_accepts {
             self.dial(steps);
         }
-        self.strangers.retain(|stranger| {
-            let keep = stranger.deadline > now;
+        self.unidentified.retain(|candidate| {
+            let keep = candidate.deadline > now;
             if !keep {
-                steps.push(Step::Close(stranger.socket));
+                steps.push(Step::Close(candidate.socket));
             }
             keep
         });
@@ -149,21 +150,21 @@ impl Establish {
 
     pub(in crate::replica) fn on_dialled(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
         self.dialling = false;
-        let half = |stream| Some(Half { socket, reader: PacketReader::new(stream), accepted: false });
+        let end = |stream| Some(StreamSocket { socket, reader: PacketReader::new(stream), accepted: false });
         if let Some(until) = self.hold_off.filter(|until| *until > now && self.data.is_none()) {
             steps.push(Step::Close(socket));
             self.dial_at = Some(until);
         } else if self.data.is_none() {
-            self.data = half(Stream::Data);
-            steps.push(Step::Introduce(socket, Stream::Data));
+            self.data = end(Stream::Data);
+            steps.push(Step::SendInitial(socket, Stream::Data));
             self.dial(steps);
         } else if self.meta.is_none() && (self.data_is_ours() || self.dial_at.is_none()) {
-            self.meta = half(Stream::Meta);
-            steps.push(Step::Introduce(socket, Stream::Meta));
+            self.meta = end(Stream::Meta);
+            steps.push(Step::SendInitial(socket, Stream::Meta));
         } else {
             steps.push(Step::Close(socket));
             if self.meta.is_none() {
-                self.dial_at = Some(now + META_PATIENCE);
+                self.dial_at = Some(now + META_DIAL_DELAY);
             }
         }
     }
@@ -177,12 +178,12 @@ impl Establish {
     }
 
     pub(in crate::replica) fn on_accepted(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) {
-        if self.strangers.len() == STRANGERS_MAX {
+        if self.unidentified.len() == UNIDENTIFIED_MAX {
             steps.push(Step::Close(socket));
             return;
         }
         let deadline = now + self.times.first_packet;
-        self.strangers.push(Stranger { socket, bytes: Vec::new(), deadline });
+        self.unidentified.push(Unidentified { socket, bytes: Vec::new(), deadline });
     }
 
     /// Buffers bytes received on a socket, and identifies an accepted socket by its first packet.
@@ -193,26 +194,26 @@ impl Establish {
         bytes: Bytes,
         steps: &mut Vec<Step>,
     ) {
-        if let Some(half) = [&mut self.data, &mut self.meta].into_iter().flatten().find(|half| half.socket == socket) {
-            half.reader.push(bytes);
+        if let Some(end) = [&mut self.data, &mut self.meta].into_iter().flatten().find(|end| end.socket == socket) {
+            end.reader.push(bytes);
             return;
         }
-        let Some(index) = self.strangers.iter().position(|stranger| stranger.socket == socket) else { return };
-        self.strangers[index].bytes.push(bytes);
-        match identify(&self.strangers[index].bytes) {
+        let Some(index) = self.unidentified.iter().position(|candidate| candidate.socket == socket) else { return };
+        self.unidentified[index].bytes.push(bytes);
+        match identify(&self.unidentified[index].bytes) {
             Identity::Unknown => {}
             Identity::Wrong => {
-                self.strangers.remove(index);
+                self.unidentified.remove(index);
                 steps.push(Step::Close(socket));
             }
             Identity::Stream(reader, stream) => {
-                self.strangers.remove(index);
-                self.introduce(now, Half { socket, reader: *reader, accepted: true }, stream, steps);
+                self.unidentified.remove(index);
+                self.adopt(now, StreamSocket { socket, reader: *reader, accepted: true }, stream, steps);
             }
         }
     }
 
-    fn introduce(&mut self, now: Instant, half: Half, stream: Stream, steps: &mut Vec<Step>) {
+    fn adopt(&mut self, now: Instant, end: StreamSocket, stream: Stream, steps: &mut Vec<Step>) {
         let ours_wins = self.address_is_lower;
         let place = match stream {
             Stream::Data => &mut self.data,
@@ -222,42 +223,42 @@ impl Establish {
             // Crossed attempts. A newly accepted socket replaces an older accepted one; against a dialled one, the
             // lower address wins.
             if !old.accepted && ours_wins {
-                steps.push(Step::Close(half.socket));
+                steps.push(Step::Close(end.socket));
                 *place = Some(old);
                 return;
             }
             steps.push(Step::Close(old.socket));
         }
-        *place = Some(half);
+        *place = Some(end);
         if stream == Stream::Data && self.meta.as_ref().is_some_and(|meta| !meta.accepted) {
             // The dialled meta socket belonged to the dialled data socket.
             let meta = self.meta.take().expect("just seen");
             steps.push(Step::Close(meta.socket));
         }
         if self.meta.is_none() {
-            self.dial_at = Some(now + META_PATIENCE);
+            self.dial_at = Some(now + META_DIAL_DELAY);
         }
     }
 
     /// Handles a closed socket. Returns true if it belonged to this connection attempt.
     pub(in crate::replica) fn on_closed(&mut self, now: Instant, socket: SocketId, steps: &mut Vec<Step>) -> bool {
-        let strangers = self.strangers.len();
-        self.strangers.retain(|stranger| stranger.socket != socket);
-        let is = |half: &Option<Half>| half.as_ref().is_some_and(|half| half.socket == socket);
+        let unidentified = self.unidentified.len();
+        self.unidentified.retain(|candidate| candidate.socket != socket);
+        let is = |end: &Option<StreamSocket>| end.as_ref().is_some_and(|end| end.socket == socket);
         if is(&self.data) || is(&self.meta) {
-            for half in [self.data.take(), self.meta.take()].into_iter().flatten() {
-                if half.socket != socket {
-                    steps.push(Step::Close(half.socket));
+            for end in [self.data.take(), self.meta.take()].into_iter().flatten() {
+                if end.socket != socket {
+                    steps.push(Step::Close(end.socket));
                 }
             }
-            let until = now + Duration::from_millis(100) + META_PATIENCE;
+            let until = now + Duration::from_millis(100) + META_DIAL_DELAY;
             self.hold_off = Some(until);
             if !self.dialling {
                 self.dial_at = Some(until);
             }
             return true;
         }
-        strangers != self.strangers.len()
+        unidentified != self.unidentified.len()
     }
 
     fn data_is_ours(&self) -> bool {
@@ -273,21 +274,21 @@ impl Establish {
     pub(in crate::replica) fn finish(mut self, steps: &mut Vec<Step>) -> Pair {
         let data = self.data.take().expect("asked when complete");
         let meta = self.meta.take().expect("asked when complete");
-        steps.extend(self.strangers.iter().map(|stranger| Step::Close(stranger.socket)));
+        steps.extend(self.unidentified.iter().map(|candidate| Step::Close(candidate.socket)));
         Pair {
             data: data.socket,
             meta: meta.socket,
             data_reader: data.reader,
             meta_reader: meta.reader,
             data_accepted: data.accepted,
-            resolve: meta.accepted,
+            resolves_conflicts: meta.accepted,
         }
     }
 
     /// Closes all sockets of this connection attempt.
     pub(in crate::replica) fn abandon(self, steps: &mut Vec<Step>) {
-        let halves = [self.data, self.meta].into_iter().flatten().map(|half| half.socket);
-        steps.extend(halves.chain(self.strangers.into_iter().map(|stranger| stranger.socket)).map(Step::Close));
+        let ends = [self.data, self.meta].into_iter().flatten().map(|end| end.socket);
+        steps.extend(ends.chain(self.unidentified.into_iter().map(|candidate| candidate.socket)).map(Step::Close));
     }
 }
 
@@ -303,7 +304,7 @@ pub(in crate::replica) fn perform<T>(
         let action = match step {
             Step::Dial => Action::Dial { peer: peer.0 },
             Step::Close(socket) => Action::Close { socket, how: Closing::AtOnce },
-            Step::Introduce(socket, stream) => {
+            Step::SendInitial(socket, stream) => {
                 let packet = if stream == Stream::Data { Packet::InitialData } else { Packet::InitialMeta };
                 packet.encode(PROTOCOL_BEFORE_AGREEMENT, Features::default(), VolumeNumber(0), &mut out.heads);
                 Action::Send { socket, head: out.heads.split().freeze(), payload: None }

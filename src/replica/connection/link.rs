@@ -1,14 +1,19 @@
-//! The sockets of a connection to a peer, and the parameters negotiated on them.
+//! The sockets of an established connection, and the parameters negotiated on them.
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::BTreeSet;
 
-use crate::model::ids::{SocketId, VolumeNumber};
+use super::Failure;
+use super::establish::Pair;
+use super::keepalive::Keepalive;
+use super::reader::DeferredWrite;
+use super::sender::SendQueue;
+use crate::model::ids::SocketId;
 use crate::model::member::Incarnation;
+use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
-use crate::replica::connection::establish::Establish;
-use crate::replica::index::WriteKey;
-use crate::wire::framing::{Features, PacketReader};
-use crate::wire::packet::{Packet, Protocol};
+use crate::wire::extension::EXTENSION_VERSION_MIN;
+use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
+use crate::wire::packet::Protocol;
 
 /// The handshake phase: which packet is expected next on the data stream.
 #[derive(Debug)]
@@ -18,74 +23,161 @@ pub(in crate::replica) enum Phase {
     Response([u8; 64]),
     Protocol,
     /// The cluster handshake, used only between cluster members.
-    Introduction,
+    Cluster,
     /// The handshake packets are done, and replication packets flow.
     Up,
-}
-
-impl Phase {
-    /// True if the peer has authenticated and the local connection options have been sent.
-    pub(in crate::replica) const fn is_authenticated(&self) -> bool {
-        matches!(self, Self::Protocol | Self::Introduction | Self::Up)
-    }
 }
 
 /// An established connection: both sockets and the parameters negotiated on them.
 #[derive(Debug)]
 pub(in crate::replica) struct Link {
-    pub(in crate::replica) data: SocketId,
-    pub(in crate::replica) meta: SocketId,
-    pub(in crate::replica) data_reader: PacketReader,
-    pub(in crate::replica) meta_reader: PacketReader,
-    pub(in crate::replica) phase: Phase,
-    pub(in crate::replica) version: u32,
-    pub(in crate::replica) features: Features,
-    /// The resolve-conflicts flag: this node accepted the meta socket, and ties are decided against it.
-    pub(in crate::replica) resolve: bool,
-    /// The peer's settings as it sent them.
-    pub(in crate::replica) peer_protocol: Option<Protocol>,
-    /// The incarnation of the peer's daemon, if it sent a cluster handshake.
-    pub(in crate::replica) start: Option<Incarnation>,
-    pub(in crate::replica) opened: Instant,
-    pub(in crate::replica) last_received: Instant,
-    pub(in crate::replica) ping_sent: Option<Instant>,
-    /// The number of pings sent. Pings carry no number, but are acknowledged in order.
-    pub(in crate::replica) pings: u64,
-    pub(in crate::replica) pings_answered: u64,
-    /// Total bytes queued on the data socket. `data_sent` counts those that it has accepted.
-    pub(in crate::replica) data_queued: u64,
-    pub(in crate::replica) data_sent: u64,
-    /// Total bytes queued on the meta socket. `meta_sent` counts those that it has accepted.
-    pub(in crate::replica) meta_queued: u64,
-    pub(in crate::replica) meta_sent: u64,
-    pub(in crate::replica) data_progress: Instant,
-    pub(in crate::replica) throttled: bool,
-    /// Replies that the socket has not accepted yet: the end offset in the stream and the size of each. `reply_bytes`
-    /// is their sum.
-    pub(in crate::replica) replies: VecDeque<(u64, u64)>,
-    pub(in crate::replica) reply_bytes: u64,
+    pub(super) data: SocketId,
+    pub(super) meta: SocketId,
+    pub(super) data_reader: PacketReader,
+    pub(super) meta_reader: PacketReader,
+    pub(super) phase: Phase,
+    pub(super) version: u32,
+    pub(super) features: Features,
+    resolves_conflicts: bool,
+    pub(super) peer_protocol: Option<Protocol>,
+    pub(super) incarnation: Option<Incarnation>,
+    pub(super) keepalive: Keepalive,
+    pub(super) queue: SendQueue,
+    /// True while the data stream is not read.
+    pub(super) is_throttled: bool,
     /// The read pieces requested from the peer, with the time of each request.
-    pub(in crate::replica) reads_asked: BTreeSet<(Instant, usize)>,
-    /// For protocol A: the value of `data_sent` at which each write counts as handed to the socket.
-    pub(in crate::replica) handed: VecDeque<(u64, WriteKey)>,
-    /// A write that overtook an earlier packet of the meta stream, with its arrival time. The data stream behind it
-    /// waits too.
-    pub(in crate::replica) early: Option<(Instant, VolumeNumber, Packet)>,
-    /// True if the peer has announced a disconnect and will close the streams.
-    pub(in crate::replica) leaving: bool,
+    pub(super) open_reads: BTreeSet<(Instant, usize)>,
+    pub(super) deferred: Option<DeferredWrite>,
+    peer_is_leaving: bool,
     /// True if the peer has agreed to outdate its disks on disconnect.
-    pub(in crate::replica) outdated: bool,
-    /// True if a split brain was found and the peer must act on the local operator's decision by ending the connection.
-    pub(in crate::replica) awaits_verdict: bool,
+    pub(super) peer_is_outdated: bool,
+    awaits_resolution: bool,
 }
 
-/// The socket-level state of the connection to a peer.
-#[derive(Debug)]
-pub(in crate::replica) enum Connection {
-    /// Not connected and not trying to connect.
-    Off,
-    /// Dialling and accepting sockets.
-    Establishing(Box<Establish>),
-    /// Both sockets are up.
-    Linked(Box<Link>),
+impl Link {
+    pub(super) fn new(now: Instant, pair: Pair) -> Self {
+        Self {
+            data: pair.data,
+            meta: pair.meta,
+            data_reader: pair.data_reader,
+            meta_reader: pair.meta_reader,
+            phase: Phase::Features,
+            version: PROTOCOL_BEFORE_AGREEMENT,
+            features: Features::default(),
+            resolves_conflicts: pair.resolves_conflicts,
+            peer_protocol: None,
+            incarnation: None,
+            keepalive: Keepalive::new(now),
+            queue: SendQueue::new(now, pair.data_accepted),
+            is_throttled: false,
+            open_reads: BTreeSet::new(),
+            deferred: None,
+            peer_is_leaving: false,
+            peer_is_outdated: false,
+            awaits_resolution: false,
+        }
+    }
+
+    /// The data socket, which also identifies the link.
+    pub(in crate::replica) fn data_socket(&self) -> SocketId {
+        self.data
+    }
+
+    /// True once the handshake packets are done.
+    #[inline]
+    pub(in crate::replica) fn is_up(&self) -> bool {
+        matches!(self.phase, Phase::Up)
+    }
+
+    /// True if the peer has authenticated and the local connection options have been sent.
+    pub(in crate::replica) fn is_authenticated(&self) -> bool {
+        matches!(self.phase, Phase::Protocol | Phase::Cluster | Phase::Up)
+    }
+
+    /// The negotiated protocol version.
+    pub(in crate::replica) fn version(&self) -> u32 {
+        self.version
+    }
+
+    /// True if both nodes support `feature`.
+    pub(in crate::replica) fn has_feature(&self, feature: Features) -> bool {
+        self.features.contains(feature)
+    }
+
+    /// True if the peer understands the packet that only shimai nodes exchange (`wire::extension`).
+    pub(in crate::replica) fn has_extension(&self) -> bool {
+        self.has_feature(Features::REPAIR) && self.version >= EXTENSION_VERSION_MIN
+    }
+
+    /// The resolve-conflicts flag: this node accepted the meta socket, and ties are decided against it.
+    pub(in crate::replica) fn resolves_conflicts(&self) -> bool {
+        self.resolves_conflicts
+    }
+
+    /// The peer's options as it sent them.
+    pub(in crate::replica) fn peer_protocol(&self) -> Option<&Protocol> {
+        self.peer_protocol.as_ref()
+    }
+
+    /// The incarnation of the peer's daemon, if it sent a cluster handshake.
+    pub(in crate::replica) fn incarnation(&self) -> Option<Incarnation> {
+        self.incarnation
+    }
+}
+
+/// The end of a link.
+impl Link {
+    /// Records that the peer has announced a disconnect and will close the streams.
+    pub(in crate::replica) fn note_peer_leaving(&mut self) {
+        self.peer_is_leaving = true;
+    }
+
+    pub(in crate::replica) fn peer_is_leaving(&self) -> bool {
+        self.peer_is_leaving
+    }
+
+    /// Records whether the peer has agreed to outdate its disks on disconnect.
+    pub(in crate::replica) fn set_peer_outdated(&mut self, is_outdated: bool) {
+        self.peer_is_outdated = is_outdated;
+    }
+
+    /// Records that a split brain was found, and that the peer must act on the local operator's decision by ending the
+    /// connection.
+    pub(in crate::replica) fn await_resolution(&mut self) {
+        self.awaits_resolution = true;
+    }
+
+    pub(in crate::replica) fn awaits_resolution(&self) -> bool {
+        self.awaits_resolution
+    }
+
+    /// The failure that a closed socket means, if it belongs to this link.
+    pub(in crate::replica) fn on_closed(&self, socket: SocketId, reason: &str) -> Option<Failure> {
+        if self.data != socket && self.meta != socket {
+            return None;
+        }
+        let state = if self.peer_is_leaving { ConnectionState::TearDown } else { ConnectionState::NetworkFailure };
+        let stream = if self.data == socket { "data" } else { "meta" };
+        Some(Failure::Transient(state, format!("the {stream} connection ended: {reason}")))
+    }
+}
+
+/// Lets tests set up a link that the scripted peer does not negotiate.
+#[cfg(test)]
+impl Link {
+    pub(in crate::replica) fn set_version(&mut self, version: u32) {
+        self.version = version;
+    }
+
+    pub(in crate::replica) fn set_features(&mut self, features: Features) {
+        self.features = features;
+    }
+
+    pub(in crate::replica) fn set_resolves_conflicts(&mut self, flag: bool) {
+        self.resolves_conflicts = flag;
+    }
+
+    pub(in crate::replica) fn is_throttled(&self) -> bool {
+        self.is_throttled
+    }
 }

@@ -1,18 +1,134 @@
 //! Encodes packets, queues them on a link's sockets, and counts the queued bytes.
 
+use std::collections::VecDeque;
+
 use bytes::Bytes;
 
 use super::link::Link;
 use super::state::PeerVolumeConnection;
-use crate::model::ids::VolumeNumber;
+use crate::model::ids::{SocketId, VolumeNumber};
+use crate::model::time::Instant;
 use crate::model::units::SectorRange;
 use crate::replica::action::Action;
+use crate::replica::index::WriteKey;
 use crate::replica::output::Output;
 use crate::wire::extension::Extension;
 use crate::wire::framing::Stream;
 use crate::wire::packet::{BlockAck, BlockId, Packet};
 
+/// The size of the "initial data" packet: one header in the oldest format.
+const INITIAL_PACKET_BYTES: u64 = 8;
+
+/// The bytes queued on a link's sockets, and how many of them the sockets have accepted.
+#[derive(Debug)]
+pub(super) struct SendQueue {
+    /// Total bytes queued on the data socket. `data_sent` counts those that it has accepted.
+    data_queued: u64,
+    data_sent: u64,
+    /// Total bytes queued on the meta socket. `meta_sent` counts those that it has accepted.
+    meta_queued: u64,
+    meta_sent: u64,
+    /// When the data socket last accepted bytes, or got new ones while it was idle.
+    data_progress: Instant,
+    /// Replies that the socket has not accepted yet: the end offset in the stream and the size of each. `reply_bytes`
+    /// is their sum.
+    replies: VecDeque<(u64, u64)>,
+    reply_bytes: u64,
+    /// For protocol A: the value of `data_sent` at which each write counts as handed to the socket.
+    unsent_writes: VecDeque<(u64, WriteKey)>,
+}
+
+impl SendQueue {
+    pub(super) fn new(now: Instant, is_data_accepted: bool) -> Self {
+        Self {
+            // On a dialled socket, the initial packet was sent before counting began.
+            data_queued: if is_data_accepted { 0 } else { INITIAL_PACKET_BYTES },
+            data_sent: 0,
+            meta_queued: 0,
+            meta_sent: 0,
+            data_progress: now,
+            replies: VecDeque::new(),
+            reply_bytes: 0,
+            unsent_writes: VecDeque::new(),
+        }
+    }
+
+    #[inline]
+    fn push(&mut self, now: Instant, stream: Stream, head_bytes: usize, payload_bytes: usize, is_reply: bool) {
+        if stream == Stream::Meta {
+            return self.meta_queued += head_bytes as u64;
+        }
+        if self.data_queued == self.data_sent {
+            self.data_progress = now;
+        }
+        let bytes = (head_bytes + payload_bytes) as u64;
+        self.data_queued += bytes;
+        if is_reply {
+            self.replies.push_back((self.data_queued, bytes));
+            self.reply_bytes += bytes;
+        }
+    }
+
+    /// Accounts for `total` bytes accepted by the data socket, and returns the protocol A writes that this completes.
+    fn on_data_sent(&mut self, now: Instant, total: u64) -> Vec<WriteKey> {
+        if total > self.data_sent {
+            (self.data_sent, self.data_progress) = (total, now);
+        }
+        while let Some((_, bytes)) = self.replies.front().copied().filter(|(end, _)| *end <= total) {
+            self.replies.pop_front();
+            self.reply_bytes -= bytes;
+        }
+        let mut sent = Vec::new();
+        while let Some((_, write)) = self.unsent_writes.front().copied().filter(|(end, _)| *end <= total) {
+            self.unsent_writes.pop_front();
+            sent.push(write);
+        }
+        sent
+    }
+
+    /// Since when the data socket has accepted nothing although bytes are queued.
+    pub(super) fn stalled_since(&self) -> Option<Instant> {
+        (self.data_queued > self.data_sent).then_some(self.data_progress)
+    }
+
+    /// Bytes queued on the meta stream that the socket has not accepted yet.
+    pub(super) fn meta_backlog(&self) -> u64 {
+        self.meta_queued.saturating_sub(self.meta_sent)
+    }
+}
+
 impl Link {
+    /// Bytes queued on the data stream that the socket has not accepted yet.
+    pub(in crate::replica) fn backlog(&self) -> u64 {
+        self.queue.data_queued - self.queue.data_sent
+    }
+
+    /// The part of the backlog that consists of replies to the peer's requests.
+    pub(in crate::replica) fn reply_bytes(&self) -> u64 {
+        self.queue.reply_bytes
+    }
+
+    /// Makes `on_sent` report this write once the socket has accepted everything queued so far (protocol A).
+    pub(in crate::replica) fn track_until_sent(&mut self, write: WriteKey) {
+        self.queue.unsent_writes.push_back((self.queue.data_queued, write));
+    }
+
+    /// Records that a socket has accepted `total` bytes. For the data socket, returns the tracked writes that are now
+    /// sent; for any other, `None`.
+    pub(in crate::replica) fn on_sent(&mut self, now: Instant, socket: SocketId, total: u64) -> Option<Vec<WriteKey>> {
+        if socket == self.meta {
+            self.queue.meta_sent = total;
+            return None;
+        }
+        (socket == self.data).then(|| self.queue.on_data_sent(now, total))
+    }
+
+    /// Simulates a socket that lags behind.
+    #[cfg(test)]
+    pub(in crate::replica) fn add_backlog(&mut self, bytes: u64) {
+        self.queue.data_queued += bytes;
+    }
+
     /// Queues a packet for a volume. The caller then updates the receive throttle.
     #[inline]
     pub(in crate::replica) fn send(&mut self, out: &mut Output, stream: Stream, number: VolumeNumber, packet: &Packet) {
@@ -25,55 +141,27 @@ impl Link {
                 | Packet::PackedResyncDataReply(_)
                 | Packet::Checkpoint(_)
         );
-        self.queue(out, stream, payload, is_reply);
+        self.enqueue(out, stream, payload, is_reply);
     }
 
     /// Queues a packet that belongs to the connection rather than to a volume.
     pub(in crate::replica) fn send_connection(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
         packet.encode(self.version, self.features, VolumeNumber(0), &mut out.heads);
-        self.queue(out, stream, None, false);
+        self.enqueue(out, stream, None, false);
     }
 
     /// Queues a packet that only shimai nodes understand, on the data stream.
     pub(in crate::replica) fn send_extension(&mut self, out: &mut Output, number: VolumeNumber, message: &Extension) {
         let payload = message.encode(self.version, number, &mut out.heads);
-        self.queue(out, Stream::Data, payload, matches!(message, Extension::Repair(..)));
-    }
-
-    /// Sends a ping and returns its number. Once it is acknowledged, the peer has read all earlier packets on the meta
-    /// stream, and this node has read all that the peer sent there before the ack.
-    pub(in crate::replica) fn numbered_ping(&mut self, out: &mut Output) -> u64 {
-        self.pings += 1;
-        self.send_connection(out, Stream::Meta, &Packet::Ping);
-        self.pings
-    }
-
-    /// Stops or resumes reading the data stream.
-    pub(in crate::replica) fn set_throttled(&mut self, out: &mut Output, stop: bool) {
-        if stop != self.throttled {
-            self.throttled = stop;
-            out.actions.push(Action::Throttle { socket: self.data, stop });
-        }
+        self.enqueue(out, Stream::Data, payload, matches!(message, Extension::Repair(..)));
     }
 
     /// Queues the header that was just encoded into `out.heads`, with its payload.
     #[inline]
-    fn queue(&mut self, out: &mut Output, stream: Stream, payload: Option<Bytes>, is_reply: bool) {
+    fn enqueue(&mut self, out: &mut Output, stream: Stream, payload: Option<Bytes>, is_reply: bool) {
         let head = out.heads.split().freeze();
         let socket = if stream == Stream::Data { self.data } else { self.meta };
-        if stream == Stream::Data {
-            if self.data_queued == self.data_sent {
-                self.data_progress = out.now;
-            }
-            let bytes = (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;
-            self.data_queued += bytes;
-            if is_reply {
-                self.replies.push_back((self.data_queued, bytes));
-                self.reply_bytes += bytes;
-            }
-        } else {
-            self.meta_queued += head.len() as u64;
-        }
+        self.queue.push(out.now, stream, head.len(), payload.as_ref().map_or(0, Bytes::len), is_reply);
         out.actions.push(Action::Send { socket, head, payload });
     }
 }
@@ -81,8 +169,7 @@ impl Link {
 impl PeerVolumeConnection {
     /// Builds an acknowledgement with the next sequence number.
     pub(in crate::replica) fn block_ack(&mut self, range: SectorRange, block_id: BlockId) -> BlockAck {
-        self.sequence = self.sequence.wrapping_add(1);
-        BlockAck { sector: range.start, block_id, bytes: range.bytes() as u32, sequence: self.sequence }
+        BlockAck { sector: range.start, block_id, bytes: range.bytes() as u32, sequence: self.next_sequence() }
     }
 }
 
@@ -116,7 +203,7 @@ impl Sender<'_> {
 
     /// Bytes queued on the data stream that the socket has not accepted yet.
     pub(in crate::replica) fn backlog(&self) -> u64 {
-        self.link.as_ref().map_or(0, |link| link.data_queued - link.data_sent)
+        self.link.as_ref().map_or(0, |link| link.backlog())
     }
 
     /// Queues a packet that only shimai nodes understand.

@@ -1,5 +1,9 @@
-//! The state of connections, as the resource, its volumes and its peers hold it.
+//! The state of connections, as the resource, its peers and their volumes hold it.
 
+use super::establish::Establish;
+use super::link::Link;
+use super::nbd_port::NbdPort;
+use super::rejoin::Rejoin;
 use crate::model::time::Instant;
 use crate::replica::settings::ResyncSettings;
 use crate::wire::packet::Sizes;
@@ -8,39 +12,120 @@ use crate::wire::packet::Sizes;
 #[derive(Debug, Default)]
 pub(in crate::replica) struct SharedConnectionState {
     /// Set after this Primary has disconnected from a peer with the data, and expects to reconnect soon.
-    pub(in crate::replica) rejoin: Option<crate::replica::connection::rejoin::Rejoin>,
-    pub(in crate::replica) nbd_port: crate::replica::connection::nbd_port::NbdPort,
+    pub(super) rejoin: Option<Rejoin>,
+    pub(super) nbd_port: NbdPort,
 }
 
-/// How the earlier connections to a peer, and the attempts to connect, ended.
+/// The sockets to a peer.
 #[derive(Debug, Default)]
-pub(in crate::replica) struct ConnectionAttempts {
+pub(super) enum Sockets {
+    /// Not connected and not trying to connect.
+    #[default]
+    Off,
+    /// Dialling and accepting sockets.
+    Establishing(Box<Establish>),
+    /// Both sockets are up.
+    Linked(Box<Link>),
+}
+
+/// The connection to a peer, and how the earlier connections and attempts ended.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct Connection {
+    pub(super) sockets: Sockets,
     /// Why this node is StandAlone, or why the last connection attempt failed.
-    pub(in crate::replica) reason: Option<String>,
+    pub(super) reason: Option<String>,
     /// Why the last incoming connection was refused. If it came from the peer, the peer may have stopped trying since.
-    pub(in crate::replica) last_refusal: Option<String>,
+    pub(super) last_refusal: Option<String>,
     /// Why the last connection ended. It is added to the reason of each failed attempt to connect again.
-    pub(in crate::replica) last_loss: Option<String>,
+    pub(super) last_loss: Option<String>,
     /// When data was last received on the previous connection.
-    pub(in crate::replica) last_seen: Option<Instant>,
+    pub(super) last_seen: Option<Instant>,
     /// True if either node has changed an option that the handshake compares, and no handshake has succeeded since.
-    pub(in crate::replica) has_new_options: bool,
+    pub(super) has_new_options: bool,
+}
+
+impl Connection {
+    #[inline]
+    pub(in crate::replica) fn link(&self) -> Option<&Link> {
+        match &self.sockets {
+            Sockets::Linked(link) => Some(link),
+            Sockets::Off | Sockets::Establishing(_) => None,
+        }
+    }
+
+    #[inline]
+    pub(in crate::replica) fn link_mut(&mut self) -> Option<&mut Link> {
+        match &mut self.sockets {
+            Sockets::Linked(link) => Some(link),
+            Sockets::Off | Sockets::Establishing(_) => None,
+        }
+    }
+
+    /// True if this node is neither connected nor trying to connect.
+    pub(in crate::replica) fn is_off(&self) -> bool {
+        matches!(self.sockets, Sockets::Off)
+    }
+
+    /// True while the sockets are being dialled and accepted.
+    pub(in crate::replica) fn is_establishing(&self) -> bool {
+        matches!(self.sockets, Sockets::Establishing(_))
+    }
+
+    /// Why this node is StandAlone, or why the last connection attempt failed.
+    pub(in crate::replica) fn reason(&self) -> Option<String> {
+        self.reason.clone()
+    }
+
+    /// Sets or clears the reason that the status shows.
+    pub(in crate::replica) fn set_reason(&mut self, reason: Option<String>) {
+        self.reason = reason;
+    }
+
+    /// Records why the connection ended.
+    pub(in crate::replica) fn record_loss(&mut self, reason: &str) {
+        (self.reason, self.last_loss) = (Some(reason.to_owned()), Some(reason.to_owned()));
+    }
+
+    /// Forgets why the last connection ended, because the operator connects again.
+    pub(in crate::replica) fn forget_loss(&mut self) {
+        (self.reason, self.last_loss) = (None, None);
+    }
+
+    /// Records why a remote end was refused before it had authenticated.
+    pub(in crate::replica) fn record_refusal(&mut self, reason: &str) {
+        self.last_refusal = Some(reason.to_owned());
+    }
+
+    /// When data was last received from a peer that is now disconnected.
+    pub(in crate::replica) fn away_since(&self) -> Option<Instant> {
+        self.last_seen.filter(|_| self.link().is_none())
+    }
+
+    /// True if either node has changed an option that the handshake compares, and no handshake has succeeded since.
+    pub(in crate::replica) fn has_new_options(&self) -> bool {
+        self.has_new_options
+    }
+
+    /// Records a change of such an option (`true`), or a successful handshake (`false`).
+    pub(in crate::replica) fn set_new_options(&mut self, has_new_options: bool) {
+        self.has_new_options = has_new_options;
+    }
 }
 
 /// The parameters and sequence numbers exchanged with a peer for one volume.
 #[derive(Debug)]
 pub(in crate::replica) struct PeerVolumeConnection {
-    pub(in crate::replica) sizes: Option<Sizes>,
+    pub(super) sizes: Option<Sizes>,
     /// The resync controller parameters that the peer last sent.
-    pub(in crate::replica) peer_resync_settings: Option<ResyncSettings>,
+    pub(super) peer_resync_settings: Option<ResyncSettings>,
     /// The local disk's capacity in sectors, as last reported to the peer. 0 without a disk.
-    pub(in crate::replica) sent_capacity: u64,
+    pub(super) sent_capacity: u64,
     /// The counter for the sequence numbers of outgoing packets.
-    pub(in crate::replica) sequence: u32,
+    pub(super) sequence: u32,
     /// The highest sequence number received from the peer.
-    pub(in crate::replica) peer_sequence: u32,
+    pub(super) peer_sequence: u32,
     /// Largest request to send, bytes.
-    pub(in crate::replica) max_request_bytes: u32,
+    pub(super) max_request_bytes: u32,
 }
 
 impl PeerVolumeConnection {
@@ -62,5 +147,42 @@ impl PeerVolumeConnection {
         self.sequence = 0;
         self.peer_sequence = 0;
         self.max_request_bytes = 4096;
+    }
+
+    /// The sequence number for the next outgoing write or acknowledgement.
+    #[inline]
+    pub(in crate::replica) fn next_sequence(&mut self) -> u32 {
+        self.sequence = self.sequence.wrapping_add(1);
+        self.sequence
+    }
+
+    /// Records the highest sequence number received from the peer.
+    #[inline]
+    pub(in crate::replica) fn note_peer_sequence(&mut self, sequence: u32) {
+        if is_after(sequence, self.peer_sequence) {
+            self.peer_sequence = sequence;
+        }
+    }
+
+    /// True if the packet with this sequence number has overtaken an earlier one on the other stream.
+    #[inline]
+    pub(in crate::replica) fn has_overtaken(&self, sequence: u32) -> bool {
+        is_after(sequence.wrapping_sub(1), self.peer_sequence)
+    }
+}
+
+/// True if sequence number `number` is later than `other`, allowing for wraparound.
+const fn is_after(number: u32, other: u32) -> bool {
+    (number.wrapping_sub(other) as i32) > 0
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn sequence_number_comparison_handles_wraparound() {
+        assert!(is_after(1, 0) && !is_after(0, 0) && !is_after(0, 1));
+        assert!(is_after(3, u32::MAX - 3) && !is_after(u32::MAX - 3, 3));
     }
 }

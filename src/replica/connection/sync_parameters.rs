@@ -8,14 +8,13 @@
 //! `verify-alg` and `csums-alg` must match during the handshake. A later change by the peer is adopted into the local
 //! settings, so that the next handshake matches too.
 
-use super::digests::NamedHash;
-use crate::model::state::ConnectionState;
-use crate::replica::Resource;
+use super::Failure;
+use super::digests::{Digests, NamedHash};
+use super::state::PeerVolumeConnection;
 use crate::replica::action::LogLevel;
-use crate::replica::index::{PeerIndex, VolumeIndex};
-use crate::replica::settings::ResyncSettings;
-use crate::wire::framing::Stream;
-use crate::wire::packet::{Packet, SyncParam};
+use crate::replica::output::Output;
+use crate::replica::settings::{PeerSettings, ResyncSettings, VolumeSettings};
+use crate::wire::packet::SyncParam;
 
 /// The upper limits of the options, also enforced on the peer's values: the plan allocates one slot per step of
 /// `c-plan-ahead`.
@@ -26,112 +25,109 @@ const FILL_TARGET_MAX: u32 = 1 << 20;
 const MAX_RATE_KIB_MAX: u32 = 4 << 20;
 
 /// The local parameters overridden by those that the peer sent, clamped to their valid ranges.
-fn as_told(own: ResyncSettings, theirs: &SyncParam, version: u32) -> ResyncSettings {
-    let told = ResyncSettings { rate_kib: theirs.resync_rate.clamp(1, RATE_KIB_MAX), ..own };
+fn overridden_by(own: ResyncSettings, theirs: &SyncParam, version: u32) -> ResyncSettings {
+    let received = ResyncSettings { rate_kib: theirs.resync_rate.clamp(1, RATE_KIB_MAX), ..own };
     if version < 95 {
-        return told;
+        return received;
     }
     ResyncSettings {
         plan_ahead: theirs.c_plan_ahead.min(PLAN_AHEAD_MAX),
         delay_target: theirs.c_delay_target.clamp(1, DELAY_TARGET_MAX),
         fill_target: theirs.c_fill_target.min(FILL_TARGET_MAX),
         max_rate_kib: theirs.c_max_rate.min(MAX_RATE_KIB_MAX),
-        ..told
+        ..received
     }
 }
 
-impl Resource {
-    /// The resync controller parameters in effect: the peer's if it sent some, otherwise the configured ones.
-    pub(in crate::replica) fn resync_settings(&self, volume: VolumeIndex, peer: PeerIndex) -> ResyncSettings {
-        self.peers[peer].volumes[volume].connection.peer_resync_settings.unwrap_or(self.volumes[volume].settings.resync)
+/// The parameters that this node sends.
+pub(in crate::replica) fn own_parameters(
+    resync: &ResyncSettings,
+    settings: &PeerSettings,
+    digests: &Digests,
+) -> SyncParam {
+    SyncParam {
+        resync_rate: resync.rate_kib,
+        verify_alg: settings.verify_alg.clone(),
+        csums_alg: NamedHash::wire_name(digests.csums.as_ref()),
+        c_plan_ahead: resync.plan_ahead,
+        c_delay_target: resync.delay_target,
+        c_fill_target: resync.fill_target,
+        // DRBD 8.4 would read 0 as a rate of zero rather than as unlimited.
+        c_max_rate: if resync.max_rate_kib == 0 { MAX_RATE_KIB_MAX } else { resync.max_rate_kib },
     }
+}
 
-    pub(in crate::replica) fn own_sync_parameters(&self, volume: VolumeIndex, peer: PeerIndex) -> SyncParam {
-        let resync = &self.volumes[volume].settings.resync;
-        let settings = &self.peers[peer].settings;
-        SyncParam {
-            resync_rate: resync.rate_kib,
-            verify_alg: settings.verify_alg.clone(),
-            csums_alg: NamedHash::wire_name(self.peers[peer].digests.csums.as_ref()),
-            c_plan_ahead: resync.plan_ahead,
-            c_delay_target: resync.delay_target,
-            c_fill_target: resync.fill_target,
-            // DRBD 8.4 would read 0 as a rate of zero rather than as unlimited.
-            c_max_rate: if resync.max_rate_kib == 0 { MAX_RATE_KIB_MAX } else { resync.max_rate_kib },
+/// Checks the peer's `verify-alg` and `csums-alg` during the handshake, and adopts a change once connected. An empty name
+/// then changes nothing.
+pub(in crate::replica) fn on_peer_algorithms(
+    out: &mut Output,
+    (settings, digests): (&mut PeerSettings, &mut Digests),
+    theirs: &SyncParam,
+    version: u32,
+    is_connected: bool,
+) -> Result<(), Failure> {
+    let rows = [
+        ("verify-alg", settings.verify_alg.clone(), &theirs.verify_alg, 88),
+        ("csums-alg", NamedHash::wire_name(digests.csums.as_ref()), &theirs.csums_alg, 89),
+    ];
+    for (option, own, theirs, since) in rows {
+        if version < since || own == *theirs {
+            continue;
         }
-    }
-
-    pub(in crate::replica) fn on_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &SyncParam) {
-        let own = self.own_sync_parameters(volume, peer);
-        let version = self.version(peer);
-        let rows = [
-            ("verify-alg", own.verify_alg, &theirs.verify_alg, 88),
-            ("csums-alg", own.csums_alg, &theirs.csums_alg, 89),
-        ];
-        for (option, own, theirs, since) in rows {
-            if version < since || own == *theirs {
-                continue;
-            }
-            if self.view(volume, peer).conn < ConnectionState::Connected {
-                let reason = format!("Different {option} settings. me=\"{own}\" peer=\"{theirs}\"");
-                return self.refuse_terms(peer, &reason);
-            }
-            if !self.take_over_digest(peer, option, theirs) {
-                let reason = format!("the peer switched to {option} \"{theirs}\", which this node does not support");
-                return self.stand_alone(peer, &reason);
-            }
+        if !is_connected {
+            return Err(Failure::OptionMismatch(format!(
+                "Different {option} settings. me=\"{own}\" peer=\"{theirs}\""
+            )));
         }
-        self.take_over_pace(volume, peer, as_told(self.volumes[volume].settings.resync, theirs, version));
-    }
-
-    /// Adopts a digest that the peer changed while connected; an empty name changes nothing. Returns false if the
-    /// algorithm is unknown.
-    fn take_over_digest(&mut self, peer: PeerIndex, option: &str, name: &str) -> bool {
-        if name.is_empty() {
-            return true;
+        if theirs.is_empty() {
+            continue;
         }
-        let Some(algorithm) = NamedHash::from_name(name) else { return false };
+        let Some(algorithm) = NamedHash::from_name(theirs) else {
+            let reason = format!("the peer switched to {option} \"{theirs}\", which this node does not support");
+            return Err(Failure::Fatal(reason));
+        };
         match option {
-            "csums-alg" => self.peers[peer].digests.csums = Some(algorithm),
-            _ => name.clone_into(&mut self.peers[peer].settings.verify_alg),
+            "csums-alg" => digests.csums = Some(algorithm),
+            _ => settings.verify_alg.clone_from(theirs),
         }
-        let peer = self.peers[peer].settings.name.clone();
-        self.log(LogLevel::Info, format!("peer {peer}: using {option}: \"{name}\""));
-        true
+        let (peer, name) = (&settings.name, theirs);
+        out.log(LogLevel::Info, format!("peer {peer}: using {option}: \"{name}\""));
+    }
+    Ok(())
+}
+
+impl PeerVolumeConnection {
+    /// The resync controller parameters in effect: the peer's if it sent some, otherwise the configured ones.
+    pub(in crate::replica) fn resync_settings(&self, volume: &VolumeSettings) -> ResyncSettings {
+        self.peer_resync_settings.unwrap_or(volume.resync)
     }
 
-    /// Applies the locally changed resync rate settings, replacing the peer's, and sends them to the peer.
-    pub(in crate::replica) fn tell_pace(&mut self, volume: VolumeIndex) {
-        let own = self.volumes[volume].settings.resync;
-        for peer in self.peers.indices() {
-            let state = &mut self.peers[peer].volumes[volume];
-            state.connection.peer_resync_settings = None;
-            state.resync.set_rate(own);
-            state.verify.set_rate(own);
-            if self.view(volume, peer).conn >= ConnectionState::Connected {
-                let parameters = Packet::SyncParam(self.own_sync_parameters(volume, peer));
-                self.send(peer, Stream::Data, volume, &parameters);
-            }
-        }
+    /// Returns to the configured parameters, because they have changed.
+    pub(in crate::replica) fn forget_peer_rate(&mut self) {
+        self.peer_resync_settings = None;
     }
 
-    fn take_over_pace(&mut self, volume: VolumeIndex, peer: PeerIndex, told: ResyncSettings) {
-        if told == self.resync_settings(volume, peer) {
-            return;
+    /// Adopts the rate parameters of the peer `name`. Returns them if they differ from those in effect.
+    pub(in crate::replica) fn on_peer_rate(
+        &mut self,
+        out: &mut Output,
+        volume: &VolumeSettings,
+        name: &str,
+        theirs: &SyncParam,
+        version: u32,
+    ) -> Option<ResyncSettings> {
+        let received = overridden_by(volume.resync, theirs, version);
+        if received == self.resync_settings(volume) {
+            return None;
         }
-        let state = &mut self.peers[peer].volumes[volume];
-        state.connection.peer_resync_settings = Some(told);
-        state.resync.set_rate(told);
-        state.verify.set_rate(told);
-        let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
+        self.peer_resync_settings = Some(received);
+        let number = volume.number;
         let pace = format!(
             "resync-rate {}, c-plan-ahead {}, c-delay-target {}, c-fill-target {}s, c-max-rate {}",
-            told.rate_kib, told.plan_ahead, told.delay_target, told.fill_target, told.max_rate_kib
+            received.rate_kib, received.plan_ahead, received.delay_target, received.fill_target, received.max_rate_kib
         );
-        self.log(
-            LogLevel::Info,
-            format!("volume {number}, peer {name}: using the peer's resync rate settings: {pace}"),
-        );
+        out.log(LogLevel::Info, format!("volume {number}, peer {name}: using the peer's resync rate settings: {pace}"));
+        Some(received)
     }
 }
 
@@ -148,7 +144,7 @@ mod tests {
         min_rate_kib: 99,
     };
 
-    fn told() -> SyncParam {
+    fn received() -> SyncParam {
         SyncParam {
             resync_rate: 5000,
             c_plan_ahead: 0,
@@ -161,7 +157,7 @@ mod tests {
 
     #[test]
     fn peer_parameters_override_local_ones_by_protocol_version() {
-        let whole = ResyncSettings {
+        let all = ResyncSettings {
             rate_kib: 5000,
             plan_ahead: 0,
             delay_target: 7,
@@ -169,19 +165,19 @@ mod tests {
             max_rate_kib: 900,
             min_rate_kib: 99,
         };
-        assert_eq!(as_told(OWN, &told(), 95), whole);
-        assert_eq!(as_told(OWN, &told(), 94), ResyncSettings { rate_kib: 5000, ..OWN });
+        assert_eq!(overridden_by(OWN, &received(), 95), all);
+        assert_eq!(overridden_by(OWN, &received(), 94), ResyncSettings { rate_kib: 5000, ..OWN });
     }
 
     #[test]
     fn out_of_range_peer_parameters_are_clamped() {
-        let most = u32::MAX;
-        let wild = SyncParam {
+        let max = u32::MAX;
+        let extreme = SyncParam {
             resync_rate: 0,
-            c_plan_ahead: most,
+            c_plan_ahead: max,
             c_delay_target: 0,
-            c_fill_target: most,
-            c_max_rate: most,
+            c_fill_target: max,
+            c_max_rate: max,
             ..SyncParam::default()
         };
         let expected = ResyncSettings {
@@ -192,6 +188,6 @@ mod tests {
             max_rate_kib: 4 << 20,
             min_rate_kib: 99,
         };
-        assert_eq!(as_told(OWN, &wild, 101), expected);
+        assert_eq!(overridden_by(OWN, &extreme, 101), expected);
     }
 }

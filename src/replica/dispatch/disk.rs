@@ -29,7 +29,7 @@ impl Resource {
     fn disk_facts(&self, volume: VolumeIndex) -> Facts {
         let peer_facts = |peer: PeerIndex| {
             let state = self.peers.get(peer)?;
-            let sizes = state.volumes[volume].connection.sizes.as_ref();
+            let sizes = state.volumes[volume].connection.sizes();
             Some(PeerFacts {
                 index: peer,
                 node_id: state.settings.node_id,
@@ -38,7 +38,7 @@ impl Resource {
                 version: self.version(peer),
                 is_shimai: self.has_feature(peer, Features::WORDS),
                 confirms_shrink: self.has_feature(peer, Features::LAST_DISK),
-                resolves_conflicts: state.link().is_some_and(|link| link.resolve),
+                resolves_conflicts: state.link().is_some_and(|link| link.resolves_conflicts()),
                 is_in_handshake: self.is_shaking_hands(peer),
                 is_exchanging_bitmap: state.volumes[volume].resync.is_exchanging_bitmaps(),
                 only_secondary_is_in_sync: self.is_secondary_counted_alone(peer),

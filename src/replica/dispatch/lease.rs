@@ -36,7 +36,7 @@ impl Resource {
     /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
     pub(in crate::replica) fn on_acquainted(&mut self, expected: Vec<Expectation>) {
         for peer in self.lease.replace_expectations(expected) {
-            if self.peers[peer].link().is_some_and(|link| link.phase.is_authenticated()) {
+            if self.peers[peer].link().is_some_and(|link| link.is_authenticated()) {
                 self.introduce(peer);
             }
         }

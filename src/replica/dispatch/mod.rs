@@ -21,12 +21,16 @@
 //! can be borrowed at once. A function that `settle` calls on every pass first checks whether there is work, and builds
 //! a context only then.
 //!
-//! Each file here serves the folder of the same name. `services` gives the coordinating folders (`state`, `request` and
+//! Each file here serves the folder of the same name; `handshake` serves `connection` too, and `packet` routes each
+//! received packet. `services` gives the coordinating folders (`state`, `request` and
 //! `admin`) the services by index, and routes disk completions.
 
 mod checkpoints;
+mod connection;
 mod disk;
+mod handshake;
 mod lease;
+mod packet;
 mod receiver;
 mod resync;
 mod services;

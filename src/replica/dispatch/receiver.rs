@@ -31,7 +31,7 @@ impl Resource {
         call: impl FnOnce(&mut ReceiverState, &mut Context<'_>) -> T,
     ) -> T {
         let (must_throttle, version) = (self.must_throttle(peer), self.version(peer));
-        let socket = self.peers[peer].link().map(|link| link.data);
+        let socket = self.peers[peer].link().map(|link| link.data_socket());
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         let remote = self.peers[peer].parts(volume, local.disk.settings.number, must_throttle);
         let mut context = Context {
@@ -238,7 +238,7 @@ impl Resource {
             }
         }
         if self.peers[peer].receiver.epochs().is_idle() {
-            self.after_receive_drained(peer);
+            self.link_if_ready(peer);
         }
     }
 
@@ -306,7 +306,7 @@ impl Resource {
     }
 
     fn may_serve(&self, peer: PeerIndex) -> bool {
-        self.peers[peer].link().is_some_and(|link| self.peers[peer].receiver.may_serve(link.reply_bytes))
+        self.peers[peer].link().is_some_and(|link| self.peers[peer].receiver.may_serve(link.reply_bytes()))
     }
 
     fn serve_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
@@ -343,6 +343,6 @@ impl Resource {
     pub(in crate::replica) fn peer_reads(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let from = &self.peers[peer];
         let queued = from.receiver.queued_reads_on(volume) + from.volumes[volume].receiver.throttled_reads();
-        self.receiver.read_count(volume, peer, from.link().map(|link| link.data)) + queued as u64
+        self.receiver.read_count(volume, peer, from.link().map(|link| link.data_socket())) + queued as u64
     }
 }

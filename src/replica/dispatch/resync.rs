@@ -26,8 +26,8 @@ impl Resource {
             peer_is_shimai: self.has_feature(peer, Features::WORDS),
             has_thin_resync: self.has_feature(peer, Features::THIN_RESYNC),
             has_lz4: self.has_feature(peer, Features::LZ4),
-            max_request_bytes: self.peers[peer].volumes[volume].connection.max_request_bytes,
-            acked_pings: self.peers[peer].link().map(|link| link.pings_answered),
+            max_request_bytes: self.peers[peer].volumes[volume].connection.max_request_bytes(),
+            acked_pings: self.peers[peer].link().map(|link| link.pings_acked()),
             has_crashed_primary: tuples.iter().flatten().any(|tuple| tuple.crashed_primary),
             is_detaching: self.commands.detaches(volume),
         }

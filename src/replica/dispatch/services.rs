@@ -43,7 +43,7 @@ impl Resource {
         if digest.is_empty() {
             return true;
         }
-        let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol.as_ref());
+        let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol());
         let algorithm = theirs.and_then(|protocol| Hash::from_name(&protocol.integrity_alg));
         algorithm.is_none_or(|algorithm| algorithm.digest(payload) == *digest)
     }

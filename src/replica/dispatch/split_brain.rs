@@ -30,7 +30,7 @@ impl Resource {
         let local = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready);
         let source = local.snapshots.draft_peer().map(|peer| &self.peers[peer]).map(|peer| Source {
             node_id: peer.settings.node_id,
-            bitmap: peer.volumes[volume].resync.source_bitmap.as_deref(),
+            bitmap: peer.volumes[volume].resync.source_bitmap(),
             split_brain: &peer.volumes[volume].split_brain,
         });
         let mut context = Context {
@@ -181,10 +181,10 @@ impl Resource {
             Some(Disconnect::StandAlone(reason)) => self.stand_alone_and_listen(peer, &reason),
             Some(Disconnect::RetryLater(reason)) => {
                 if let Some(link) = self.peers[peer].link_mut() {
-                    link.peer_protocol = Some(theirs.clone());
+                    link.store_options(theirs.clone());
                 }
                 self.end_link(peer, ConnectionState::NetworkFailure);
-                self.peers[peer].attempts.reason = Some(reason);
+                self.peers[peer].connection.set_reason(Some(reason));
                 self.reconnect(peer, self.peers[peer].settings.connect_interval);
             }
         }
@@ -193,7 +193,7 @@ impl Resource {
 
     /// True if the peer's operator has chosen to keep the peer's data.
     pub(in crate::replica) fn is_told_to_give_up(&self, peer: PeerIndex) -> bool {
-        let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol.as_ref());
+        let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol());
         self.has_feature(peer, Features::WORDS) && theirs.is_some_and(peer_keeps_its_data)
     }
 
@@ -209,7 +209,7 @@ impl Resource {
         let mut context =
             listener::Context { out, random, peer, settings, digests, own_features, own_protocol, may_discard };
         let Some(accepted) = state.split_brain.on_received(&mut context, socket, bytes.clone()) else { return };
-        self.peers[peer].attempts.reason = None;
+        self.peers[peer].connection.set_reason(None);
         self.start_connecting(peer, RECONNECT_PAUSE);
         if accepted.discards_own {
             self.give_up_own(peer);

@@ -49,7 +49,8 @@ use crate::model::ids::VolumeNumber;
 use crate::model::state::Role;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
-use crate::replica::connection::link::Phase;
+use crate::replica::connection::link::Link;
+use crate::replica::connection::reader::DeferredWrite;
 use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
@@ -66,8 +67,8 @@ impl Resource {
     pub(in crate::replica) fn allows_two_primaries(&self, peer: PeerIndex) -> bool {
         let settings = &self.peers[peer].settings;
         let is_new_enough = self.peers[peer].link().is_none_or(|link| {
-            let is_agreed = matches!(link.phase, Phase::Up);
-            !is_agreed || link.version >= VERSION_MIN
+            let is_agreed = link.is_up();
+            !is_agreed || link.version() >= VERSION_MIN
         });
         let is_allowed = settings.allow_two_primaries && !self.lease.gate().is_managed();
         is_allowed && settings.protocol == ReplicationProtocol::C && is_new_enough
@@ -87,7 +88,7 @@ impl Resource {
     }
 
     fn decides(&self, peer: PeerIndex) -> bool {
-        self.allows_two_primaries(peer) && self.peers[peer].link().is_some_and(|link| link.resolve)
+        self.allows_two_primaries(peer) && self.peers[peer].link().is_some_and(|link| link.resolves_conflicts())
     }
 
     /// Processes a data stream packet in sequence. On the deciding node, a write waits until the peer's earlier packets
@@ -101,12 +102,11 @@ impl Resource {
         };
         let volume = self.volumes.position(|volume| volume.settings.number == number);
         if let (Some(sequence), Some(volume)) = (sequence, volume) {
-            let is_early =
-                is_after(sequence.wrapping_sub(1), self.peers[peer].volumes[volume].connection.peer_sequence);
+            let is_early = self.peers[peer].volumes[volume].connection.has_overtaken(sequence);
             if is_early && self.decides(peer) {
                 let now = self.out.now;
                 if let Some(link) = self.peers[peer].link_mut() {
-                    link.early = Some((now, number, packet));
+                    link.defer(DeferredWrite { since: now, number, packet });
                 }
                 return self.regulate(peer);
             }
@@ -117,25 +117,23 @@ impl Resource {
 
     /// Records the highest sequence number received from the peer.
     pub(in crate::replica) fn note_sequence(&mut self, volume: VolumeIndex, peer: PeerIndex, sequence: u32) {
-        let known = &mut self.peers[peer].volumes[volume].connection.peer_sequence;
-        if is_after(sequence, *known) {
-            *known = sequence;
-        }
+        self.peers[peer].volumes[volume].connection.note_peer_sequence(sequence);
     }
 
     /// Retries the write held back by `take_in_turn`, after a packet arrived on the meta stream.
     pub(in crate::replica) fn resume_early(&mut self, peer: PeerIndex) {
-        let Some((since, number, packet)) = self.peers[peer].link_mut().and_then(|link| link.early.take()) else {
+        let Some(DeferredWrite { since, number, packet }) = self.peers[peer].link_mut().and_then(Link::take_deferred)
+        else {
             return;
         };
         self.take_in_turn(peer, number, packet);
-        match self.peers[peer].link_mut().and_then(|link| link.early.as_mut()) {
-            Some(early) => early.0 = since,
-            None => {
-                self.regulate(peer);
-                self.read_packets(peer, Stream::Data);
-            }
+        if let Some(link) = self.peers[peer].link_mut()
+            && let Some(again) = link.take_deferred()
+        {
+            return link.defer(DeferredWrite { since, ..again });
         }
+        self.regulate(peer);
+        self.read_packets(peer, Stream::Data);
     }
 
     /// The unacknowledged local write that conflicts with a peer write to `range`. Always `None` except on the deciding
@@ -399,21 +397,5 @@ impl Resource {
             self.on_net(write, peer, Net::Lost);
             self.retire(write);
         }
-    }
-}
-
-/// True if sequence number `number` is later than `other`, allowing for wraparound.
-const fn is_after(number: u32, other: u32) -> bool {
-    (number.wrapping_sub(other) as i32) > 0
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn sequence_number_comparison_handles_wraparound() {
-        assert!(is_after(1, 0) && !is_after(0, 0) && !is_after(0, 1));
-        assert!(is_after(3, u32::MAX - 3) && !is_after(u32::MAX - 3, 3));
     }
 }

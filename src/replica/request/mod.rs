@@ -11,6 +11,7 @@
 //!
 //! `completion` handles the results.
 
+mod acks;
 pub(super) mod activity;
 pub mod block_status;
 pub(super) mod completion;
@@ -284,7 +285,7 @@ impl Resource {
     /// The most bytes of this kind of content that the peer accepts in one packet.
     pub(super) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
         match content {
-            Content::Data(_) => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes),
+            Content::Data(_) => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()),
             Content::Zeroes { unmap } => self.zero_piece_bytes(volume, peer, *unmap),
         }
     }

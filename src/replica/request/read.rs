@@ -101,7 +101,7 @@ impl Resource {
     fn remote_read_bytes(&self, volume: VolumeIndex) -> u64 {
         let connected = self.peers.indices().filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
         connected
-            .map(|peer| u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes))
+            .map(|peer| u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()))
             .min()
             .map_or(PIECE_BYTES, |bytes| bytes.max(32 << 10))
     }
@@ -232,7 +232,7 @@ impl Resource {
         let since = self.out.now;
         self.requests.reads[read].pieces[piece].1 = Piece::Remote { peer, since };
         if let Some(link) = self.peers[peer].link_mut() {
-            link.reads_asked.insert((since, key(read, piece)));
+            link.begin_read(since, key(read, piece));
         }
     }
 
@@ -241,7 +241,7 @@ impl Resource {
         if let Piece::Remote { peer, since } = self.requests.reads[read].pieces[piece].1
             && let Some(link) = self.peers[peer].link_mut()
         {
-            link.reads_asked.remove(&(since, key(read, piece)));
+            link.end_read(since, key(read, piece));
         }
     }
 

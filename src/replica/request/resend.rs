@@ -38,7 +38,7 @@ impl Resource {
     /// before the link ends.
     pub(in crate::replica) fn start_in_step(&self, peer: PeerIndex, link: &Link) -> Option<Incarnation> {
         let has_all = self.volumes.indices().all(|volume| self.is_in_step(volume, peer));
-        link.start.filter(|_| has_all && !link.leaving && !self.lease.awaits_manager())
+        link.incarnation().filter(|_| has_all && !link.peer_is_leaving() && !self.lease.awaits_manager())
     }
 
     pub(in crate::replica) fn is_in_step(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
@@ -98,7 +98,8 @@ impl Resource {
     pub(in crate::replica) fn settle_kept(&mut self, peer: PeerIndex) {
         let Some(kept) = &self.peers[peer].kept else { return };
         let volumes = || self.volumes.indices();
-        let is_other = self.peers[peer].link().and_then(|link| link.start).is_some_and(|start| start != kept.start);
+        let is_other =
+            self.peers[peer].link().and_then(|link| link.incarnation()).is_some_and(|start| start != kept.start);
         let has_changed = |volume: VolumeIndex| {
             self.view(volume, peer).conn >= ConnectionState::Connected && !self.is_in_step(volume, peer)
         };

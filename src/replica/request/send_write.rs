@@ -17,7 +17,7 @@ impl Resource {
     /// How many bytes of zeroes one packet to this peer may cover.
     pub(in crate::replica) fn zero_piece_bytes(&self, volume: VolumeIndex, peer: PeerIndex, unmap: bool) -> u64 {
         match self.zero_packet(peer, unmap) {
-            ZeroPacket::Data => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes),
+            ZeroPacket::Data => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()),
             ZeroPacket::Trim | ZeroPacket::Zeroes if self.has_feature(peer, Features::WSAME) => 64 << 20,
             ZeroPacket::Trim | ZeroPacket::Zeroes => ZERO_PIECE_BYTES_OLD,
         }
@@ -46,12 +46,11 @@ impl Resource {
         state.net[peer] = Net::Sent;
         let (range, fua, content) = (state.range, state.fua, state.content.clone());
         let at = &mut self.peers[peer].volumes[volume];
-        at.connection.sequence = at.connection.sequence.wrapping_add(1);
+        let sequence = at.connection.next_sequence();
         at.counters.pending_acks += 1;
         at.requests.in_flight_sectors += range.sectors;
         at.counters.sectors_sent += range.sectors;
         at.counters.application_sectors += range.sectors;
-        let sequence = at.connection.sequence;
         let flags = self.data_flags(volume, peer, fua);
         let packet = self.write_packet(write, peer, range, content, flags, sequence);
         self.send(peer, Stream::Data, volume, &packet);
@@ -119,8 +118,7 @@ impl Resource {
             return;
         }
         if let Some(link) = self.peers[peer].link_mut() {
-            let mark = link.data_queued;
-            link.handed.push_back((mark, write));
+            link.track_until_sent(write);
         }
     }
 

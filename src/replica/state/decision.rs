@@ -169,7 +169,7 @@ impl Resource {
                 Err(NoWay::GiveUpFirst) => return self.give_up_and_meet_again(peer),
                 Err(NoWay::AgainstRecord(why)) => return self.turn_away(peer, why),
                 Err(NoWay::NotAsItLeft) => return self.stop_keeping(peer),
-                Err(NoWay::PeerFirst) => return self.await_verdict(peer),
+                Err(NoWay::PeerFirst) => return self.await_peer_resolution(peer),
             }
             // If the peer may have the current generation while the bitmap is relative to another, continuing alone
             // needs a new one.
@@ -305,14 +305,14 @@ impl Resource {
         let mut other = self.peer_tuple(volume, peer).expect("asked only with the peer's tuple");
         let link = self.peers[peer].link().expect("a packet came from it");
         let context = Context {
-            version: link.version,
-            wsame: link.features.contains(Features::WSAME),
+            version: link.version(),
+            wsame: link.has_feature(Features::WSAME),
             role: self.role,
             peer_role: theirs.role,
-            resolve: link.resolve,
+            resolve: link.resolves_conflicts(),
         };
         let verdict = generation::compare(&own, &other, &context);
-        let dry_run = link.peer_protocol.as_ref().is_some_and(|protocol| protocol.dry_run);
+        let dry_run = link.peer_protocol().is_some_and(|protocol| protocol.dry_run);
         let verdict = self.check_disk_records(volume, peer, verdict, (own, other), (theirs.role, theirs.disk));
         self.note_records_compared(peer);
         let own_disk = self.volumes[volume].disk_state;
@@ -604,7 +604,7 @@ impl Resource {
             return self.refuse_as_we_are(peer, &format!("{refusal}: the states of the two nodes conflict"));
         }
         if old.conn < C::Connected {
-            self.peers[peer].attempts.reason = None;
+            self.peers[peer].connection.set_reason(None);
             self.forget_terms_if_all_connected(peer);
             self.exchange_generations(volume, peer);
         }
@@ -639,7 +639,7 @@ impl Resource {
         let all = self.volumes.indices().all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if all {
             self.peers[peer].split_brain.keep_my_data();
-            self.peers[peer].attempts.has_new_options = false;
+            self.peers[peer].connection.set_new_options(false);
         }
     }
 

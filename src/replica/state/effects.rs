@@ -37,7 +37,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn rules(&self, volume: VolumeIndex) -> Rules {
-        let may_wait = self.settings.suspend_without_data || self.rejoin_deadline().is_some();
+        let may_wait = self.settings.suspend_without_data || self.connection.rejoin_deadline().is_some();
         Rules {
             allow_two_primaries: self.peers.indices().all(|peer| self.allows_two_primaries(peer)),
             openers: self.volumes[volume].openers,
@@ -204,10 +204,10 @@ impl Resource {
 
     /// Resumes I/O that was suspended for lack of data, once all data is reachable again.
     fn thaw_with_data(&mut self) {
-        if !(self.suspended_no_data || self.connection.rejoin.is_some()) || !self.reaches_all_data() {
+        if !(self.suspended_no_data || self.connection.is_rejoining()) || !self.reaches_all_data() {
             return;
         }
-        self.connection.rejoin = None;
+        self.connection.end_rejoin();
         if std::mem::take(&mut self.suspended_no_data) {
             self.log(LogLevel::Info, "UpToDate data is reachable again: I/O resumes");
             self.volumes.indices().for_each(|volume| self.release_frozen(volume));

@@ -22,7 +22,6 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::admin::handler::{Handler, exit_words};
-use crate::replica::connection::link::Phase;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
 
@@ -213,7 +212,7 @@ impl Resource {
     /// Drops a link whose handshake is unfinished. A hung peer's kernel still accepts connections, so such a peer does
     /// not count as back, and must delay neither the `fence-peer` result nor an operator.
     pub(in crate::replica) fn end_silent_handshake(&mut self, peer: PeerIndex) {
-        if self.peers[peer].link().is_some_and(|link| !matches!(link.phase, Phase::Up)) {
+        if self.peers[peer].link().is_some_and(|link| !link.is_up()) {
             let reason = "the peer accepted the connection but did not send its state";
             self.lose_connection(peer, ConnectionState::Timeout, reason);
         }

@@ -522,7 +522,7 @@ impl Resource {
             self.volumes[volume].generations.exposed = current;
             self.stop_waiting_for_name(volume);
         }
-        let has_gone_on = self.has_gone_on_from(self.volumes[volume].generations.exposed, &uuids);
+        let has_gone_on = self.connection.peer_continued_from(self.volumes[volume].generations.exposed, &uuids);
         if self.peers[peer].volumes[volume].requests.peer_was_primary
             && !uuids.flags.contains(UuidFlags::CRASHED_PRIMARY)
         {

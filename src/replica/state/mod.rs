@@ -7,6 +7,7 @@
 //! `effects` handles the side effects of a change, and `command` decides when the peer must agree.
 
 mod attach;
+mod connection;
 pub(super) mod decision;
 mod detach;
 pub(super) mod disk_record;

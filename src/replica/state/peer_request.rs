@@ -182,10 +182,10 @@ impl Resource {
             Agreement::Detach(_) => {}
             Agreement::Disconnect(id, how) => {
                 if let Some(link) = self.peers[peer].link_mut() {
-                    link.outdated = how == Leaving::OutdatesPeer;
+                    link.set_peer_outdated(how == Leaving::OutdatesPeer);
                 }
                 self.end_link(peer, ConnectionState::Disconnecting);
-                self.peers[peer].attempts.reason = Some("disconnected by the operator".into());
+                self.peers[peer].connection.set_reason(Some("disconnected by the operator".into()));
                 if how == Leaving::OutdatesUs {
                     self.outdate_us();
                 }
@@ -289,8 +289,8 @@ impl Resource {
     }
 
     fn agree(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) -> i32 {
-        let busy =
-            self.peers[peer].changes.request.is_some() && self.peers[peer].link().is_some_and(|link| link.resolve);
+        let busy = self.peers[peer].changes.request.is_some()
+            && self.peers[peer].link().is_some_and(|link| link.resolves_conflicts());
         // A local P_STATE that crossed the peer's reply may have made it forget that it agreed to this node's
         // promotion.
         let is_contested = change.mask.role() == ROLE_MASK && self.volumes.indices().any(|it| self.is_being_forced(it));
@@ -434,7 +434,7 @@ impl Resource {
         if outdates(change.mask.disk(), change.value.disk()) {
             // Its data is gone at once, with a new generation before the next answer, not when its streams end.
             if let Some(link) = self.peers[peer].link_mut() {
-                link.outdated = true;
+                link.set_peer_outdated(true);
             }
             self.lose_connection(peer, ConnectionState::TearDown, "the peer disconnected and outdated itself");
         } else if outdates(change.mask.pdsk(), change.value.pdsk()) {
@@ -456,7 +456,7 @@ impl Resource {
 
     fn note_leaving(&mut self, peer: PeerIndex) {
         if let Some(link) = self.peers[peer].link_mut() {
-            link.leaving = true;
+            link.note_peer_leaving();
         }
     }
 }

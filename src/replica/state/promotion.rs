@@ -599,7 +599,7 @@ impl Resource {
         self.role = Role::Secondary;
         self.end_tenure();
         self.outdate_stale_disks();
-        self.connection.rejoin = None;
+        self.connection.end_rejoin();
         self.volumes.iter_mut().for_each(|volume| volume.requests.is_missing_writes = false);
         self.tell_role_of_further_volumes();
         self.log(LogLevel::Info, "this node is Secondary");

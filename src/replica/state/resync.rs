@@ -13,6 +13,7 @@ use crate::replica::admin::handler::Handler;
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::resync::{expects_uuid, is_source};
+use crate::replica::split_brain::snapshot_create::Purpose;
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
@@ -177,7 +178,7 @@ impl Resource {
             return;
         }
         match self.peers[peer].volumes[volume].split_brain.needs_snapshot() {
-            true => self.begin_snapshot(volume, peer),
+            true => self.begin_snapshot(volume, peer, Purpose::Resync),
             false => self.has_kept(volume, peer),
         }
     }
@@ -186,7 +187,7 @@ impl Resource {
     pub(in crate::replica) fn has_kept(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.note_differences_kept(volume);
         let at = &mut self.peers[peer].volumes[volume];
-        at.split_brain.needs_snapshot() = false;
+        at.split_brain.finish_snapshot();
         at.resync.allow_bitmap_reply();
         self.answer_bitmaps(peer);
     }

@@ -146,7 +146,7 @@ impl Resource {
     pub(in crate::replica) fn record_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: &Uuids) {
         self.peers[peer].volumes[volume].handshake.detached_disk = LastDisk::Unknown;
         let link = self.peers[peer].link();
-        if link.and_then(|link| link.peer_protocol.as_ref()).is_some_and(|protocol| protocol.dry_run) {
+        if link.and_then(|link| link.peer_protocol()).is_some_and(|protocol| protocol.dry_run) {
             return;
         }
         let counts = self.tracks_last_disks()

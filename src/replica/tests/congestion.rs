@@ -272,7 +272,7 @@ fn sync_uuid_overtaken_by_ahead_admits_writes_but_starts_no_resync() {
 fn targeted_by_a_kernel(settings: Settings, blocks: &[u64]) -> Scene {
     let mut scene = Scene::begin_with(settings);
     scene.become_target(blocks);
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").features = Features(0xf);
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").set_features(Features(0xf));
     scene.say(Stream::Data, &Packet::SyncUuid(NAME));
     scene
 }

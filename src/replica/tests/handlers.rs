@@ -136,7 +136,7 @@ fn source_is_throttled_after_sync_uuid_while_the_target_handler_runs() {
     scene.say_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
     scene.say(Stream::Data, &Packet::SyncUuid(GenerationId(THEIRS.0 + 0x10)));
     assert_eq!(scene.handler(), Some(Handler::BeforeResyncTarget));
-    let is_throttled = |scene: &Scene| scene.machine.peers[PeerIndex(0)].link().expect("it is up").throttled;
+    let is_throttled = |scene: &Scene| scene.machine.peers[PeerIndex(0)].link().expect("it is up").is_throttled();
     let data = Data {
         sector: Sector(0),
         block_id: BlockId::from_u64(1),

@@ -1,7 +1,7 @@
 //! Tests against a malicious peer, before and after authentication.
 
 use super::*;
-use crate::replica::connection::{ANSWERS_BYTES_MAX, FLOOD_BYTES, FLOOD_PACKETS};
+use crate::replica::connection::reader::{FLOOD_BYTES, FLOOD_PACKETS, META_BACKLOG_MAX};
 use crate::replica::index::PeerIndex;
 use crate::wire::auth::{HmacAlgorithm, hmac};
 
@@ -112,7 +112,7 @@ fn peer_that_pings_without_reading_is_disconnected() {
         scene.shake_hands(&EQUAL);
         let socket = scene.link[1];
         scene.mouths.remove(&socket);
-        for total in (0..ANSWERS_BYTES_MAX + (1 << 20)).step_by(flood.len()) {
+        for total in (0..META_BACKLOG_MAX + (1 << 20)).step_by(flood.len()) {
             scene.event(Event::Sent { socket, total: if reads { total } else { 0 } });
             scene.event(Event::Received { socket, bytes: flood.clone() });
         }

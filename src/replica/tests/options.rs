@@ -90,7 +90,7 @@ fn automatic_discard_makes_requests_thin_only_towards_shimai() {
         settings.volumes[0].discard_granularity = VolumeSettings::AUTOMATIC_DISCARD;
         let mut scene = Scene::begin_with(settings);
         scene.become_target(&[2, 10, 11, 12]);
-        scene.machine.peers[PeerIndex(0)].link_mut().unwrap().features = features;
+        scene.machine.peers[PeerIndex(0)].link_mut().unwrap().set_features(features);
         scene.say(Stream::Data, &Packet::SyncUuid(NAME));
         assert_eq!(scene.heard_all(wanted_of), [(16, 4096, false), (80, 3 * 4096, thin)]);
     }
@@ -353,7 +353,7 @@ fn peers_new_integrity_digest_applies_to_its_following_packets() {
 fn refused_adjust_changes_no_option() {
     let refusal = |scene: &Scene| scene.refusals.values().last().map(|refusal| refusal.code);
     let mut scene = Scene::serving(settings());
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is there").version = 99;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is there").set_version(99);
     let change = |settings: &mut Settings| {
         settings.peers[0].protocol = ReplicationProtocol::B;
         settings.peers[0].use_rle = true;

@@ -29,7 +29,7 @@ fn answers(scene: &Scene) -> Vec<i32> {
 #[test]
 fn agreeing_to_the_peers_promotion_fails_the_local_one() {
     let mut scene = connected();
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").resolve = false;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").set_resolves_conflicts(false);
     let id = scene.command(Command::Primary { force: false });
     scene.ask_for_promotion();
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
@@ -75,7 +75,7 @@ fn no_generation_begins_before_a_primary_says_that_its_disk_is_gone() {
 fn detaching_primary_refuses_the_peers_detach() {
     let mut scene = connected();
     scene.promote();
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").resolve = false;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").set_resolves_conflicts(false);
     scene.command(Command::Detach { volume: 0, force: false });
     ask_to_detach(&mut scene);
     assert_eq!(answers(&scene), [StateRefusal::ConcurrentStateChange.number()]);

@@ -218,7 +218,7 @@ fn target_of_added_space_reconnects_if_its_source_is_demoted() {
 fn target_of_added_space_reconnects_if_it_is_promoted() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").resolve = false;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").set_resolves_conflicts(false);
     scene.command(Command::Primary { force: false });
     scene.grow_disk(GROWN);
     scene.say_sizes(new_size(), 0, 0, 0);
@@ -231,7 +231,7 @@ fn target_of_added_space_reconnects_if_it_is_promoted() {
 fn target_of_added_space_is_not_promoted_on_the_peers_data() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").resolve = false;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("connected").set_resolves_conflicts(false);
     let id = scene.command(Command::Primary { force: false });
     scene.machine.set_disk_state(VolumeIndex(0), DiskState::Inconsistent);
     scene.grow_disk(GROWN);

@@ -38,7 +38,7 @@ fn settings_for_two() -> Settings {
 fn two_primaries(flag: bool) -> Scene {
     let mut scene = Scene::begin_with(settings_for_two());
     scene.shake_hands(&EQUAL);
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").resolve = flag;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").set_resolves_conflicts(flag);
     scene.promote();
     promote_theirs(&mut scene);
     assert_eq!(scene.heard(reply_of), 1, "a second Primary is allowed");
@@ -84,7 +84,7 @@ fn a_second_primary_is_refused_where_it_is_not_allowed_everywhere() {
         scene.shake_hands(&EQUAL);
         scene.machine.peers[PeerIndex(0)].settings.allow_two_primaries = allow;
         scene.machine.peers[PeerIndex(0)].settings.protocol = protocol;
-        scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").version = version;
+        scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").set_version(version);
         assert!(!scene.machine.rules(VolumeIndex(0)).allow_two_primaries, "{allow} {protocol:?} {version}");
     }
 }
@@ -367,7 +367,7 @@ fn retry_write_closes_the_epoch() {
 fn enabling_two_primaries_online_holds_back_no_write() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").resolve = true;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").set_resolves_conflicts(true);
     promote_theirs(&mut scene);
     (1..4).for_each(|sequence| scene.say(Stream::Data, &theirs(sequence, 70, block(3), 4096)));
     scene.machine.peers[PeerIndex(0)].settings.allow_two_primaries = true;
@@ -429,10 +429,10 @@ fn other_primarys_new_generation_is_accepted_after_several_disk_failures() {
         dirty_bits: 0,
         flags: UuidFlags::default(),
     };
-    assert!(scene.machine.has_gone_on_from(COMMON, &theirs));
+    assert!(scene.machine.connection.peer_continued_from(COMMON, &theirs));
     let of_a_source = Uuids { bitmap: GenerationId(0x3000), history: [COMMON, GenerationId::NONE], ..theirs };
-    assert!(scene.machine.has_gone_on_from(COMMON, &of_a_source));
-    assert!(!scene.machine.has_gone_on_from(GenerationId(0x4000), &of_a_source));
+    assert!(scene.machine.connection.peer_continued_from(COMMON, &of_a_source));
+    assert!(!scene.machine.connection.peer_continued_from(GenerationId(0x4000), &of_a_source));
 }
 
 #[test]

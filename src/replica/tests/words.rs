@@ -81,7 +81,7 @@ fn a_size_that_changes_while_our_bitmap_is_on_its_way_ends_the_connection() {
     scene.write(3, 1);
     scene.greet(&EQUAL);
     // A long bitmap would have filled the socket.
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("there is a link").data_queued += 2 << 20;
+    scene.machine.peers[PeerIndex(0)].link_mut().expect("there is a link").add_backlog(2 << 20);
     scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
     let (sizes, before) = (scene.heard(sizes_of), scene.machine.device_sectors(0));
@@ -121,9 +121,9 @@ fn nothing_comes_between_the_pieces_of_a_bitmap_for_a_kernel() {
         scene.write(5, 1);
         scene.greet(&EQUAL);
         let link = scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up");
-        link.features = features;
+        link.set_features(features);
         // Simulate a full socket.
-        link.data_queued += 2 << 20;
+        link.add_backlog(2 << 20);
         scene.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
         assert_eq!(scene.heard_all(bitmap_of).is_empty(), waits);
     }

@@ -90,9 +90,9 @@ impl Backing {
         self.resize.limit
     }
 
-    /// True if this node has asked the peer to shrink to this size, and the reply was lost.
-    pub(in crate::replica) fn has_unanswered_shrink(&self, sectors: u64) -> bool {
-        self.resize.unanswered_shrink == Some(sectors)
+    /// The size to which this node has asked the peer to shrink, if the reply was lost.
+    pub(in crate::replica) fn unanswered_shrink(&self) -> Option<u64> {
+        self.resize.unanswered_shrink
     }
 
     /// Stops following a shrink whose reply was lost, because applications may now write beyond that size.

@@ -1,17 +1,16 @@
 //! Dispatches each packet from the peer to its handler.
 
-use super::link::Phase;
 use crate::model::ids::VolumeNumber;
 use crate::model::state::ConnectionState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::receiver::read_queue::QueuedRead;
 use crate::replica::request::Net;
 use crate::replica::resync::EmptyReply;
-use crate::wire::extension::EXTENSION;
+use crate::wire::extension::{EXTENSION, Extension};
 use crate::wire::framing::Stream;
-use crate::wire::packet::{BlockAck, BlockId, Packet, UuidFlags};
+use crate::wire::packet::{BlockId, Packet, UuidFlags};
 
 impl Resource {
     pub(in crate::replica) fn on_packet(
@@ -27,7 +26,7 @@ impl Resource {
         match stream {
             Stream::Meta => self.on_meta_packet(peer, number, packet),
             Stream::Data => {
-                let up = self.peers[peer].link().is_some_and(|link| matches!(link.phase, Phase::Up));
+                let up = self.peers[peer].link().is_some_and(|link| link.is_up());
                 if up { self.on_data_packet(peer, number, packet) } else { self.on_handshake_packet(peer, packet) }
             }
         }
@@ -42,7 +41,7 @@ impl Resource {
             Packet::Barrier(barrier) => return self.on_barrier(peer, barrier),
             Packet::Ignored(EXTENSION) => return self.on_extension(peer, number),
             Packet::UnplugRemote | Packet::DelayProbe | Packet::Ignored(_) => return,
-            Packet::ProtocolUpdate(theirs) => return self.on_protocol_update(peer, theirs),
+            Packet::ProtocolUpdate(theirs) => return self.peers[peer].connection.on_protocol_update(theirs),
             Packet::Introduction(theirs) => {
                 self.on_introduction(peer, Some(&theirs));
                 return;
@@ -100,7 +99,7 @@ impl Resource {
             Packet::OutOfSync { sector, bytes } => self.on_out_of_sync(volume, peer, sector, bytes),
             Packet::Bitmap(_) | Packet::CompressedBitmap(_) => self.on_bitmap(volume, peer, &packet),
             Packet::SyncParam(parameters) => self.on_sync_parameters(volume, peer, &parameters),
-            Packet::Sizes(sizes) => self.on_sizes(volume, peer, sizes),
+            Packet::Sizes(sizes) => self.on_sizes(volume, peer, &sizes),
             Packet::Uuids(uuids) if uuids.flags.contains(UuidFlags::DETACHED) && self.exchanges_last_disk(peer) => {
                 self.on_last_disk(volume, peer, &uuids);
             }
@@ -172,46 +171,25 @@ impl Resource {
         }
     }
 
-    /// Handles the peer's positive or negative acknowledgement of a local write.
-    fn on_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, net: Net) {
-        if let Some(write) = self.acknowledged_write(volume, peer, ack) {
-            self.on_net(write, peer, net);
-            self.retire(write);
+    /// Handles the packet that only shimai nodes exchange.
+    fn on_extension(&mut self, peer: PeerIndex, number: VolumeNumber) {
+        let volume = self.volume_of(number);
+        let Some(link) = self.peers[peer].link_mut() else { return };
+        match link.take_extension(volume.is_some()).map(|message| volume.zip(message)) {
+            Ok(None) => {}
+            Ok(Some((volume, Extension::Record(theirs)))) => self.on_record_message(volume, peer, theirs),
+            Ok(Some((_, Extension::NbdPortOffset(offset)))) => self.on_nbd_port_offset(peer, offset),
+            Ok(Some((volume, Extension::Repair(id, step)))) => self.on_repair_step(volume, peer, id, step),
+            Err(failure) => self.fail_link(peer, failure),
         }
     }
 
-    /// Handles the ack of an application write during a resync, which also makes its blocks in sync.
-    fn on_write_in_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
-        if let Some(write) = self.acknowledged_write(volume, peer, ack) {
-            let range = self.requests.writes[write].range;
-            match self.requests.writes[write].local {
-                _ if self.view(volume, peer).conn == ConnectionState::Ahead => self.announce_again(volume, peer, range),
-                crate::replica::request::Local::Done => self.clear_bits(volume, peer, range),
-                // Clear the bits once the local write is done too.
-                crate::replica::request::Local::Running => self.requests.writes[write].in_sync_with = Some(peer),
-                _ => {}
-            }
-            self.on_net(write, peer, Net::Written);
-            self.retire(write);
+    fn on_ping_ack(&mut self, peer: PeerIndex) {
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.on_ping_ack();
         }
-    }
-
-    pub(in crate::replica) fn acknowledged_write(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        ack: &BlockAck,
-    ) -> Option<WriteKey> {
-        let key = WriteKey(usize::try_from(ack.block_id.to_u64()).unwrap_or(usize::MAX));
-        let found =
-            self.requests.writes.get(key).filter(|write| {
-                write.volume == volume && write.range.start == ack.sector && write.epoch[peer].is_some()
-            });
-        if found.is_none() {
-            let reason = format!("failed to find request {:#x}, sector {}", ack.block_id.to_u64(), ack.sector);
-            self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
-            return None;
-        }
-        Some(key)
+        self.on_ping_ack_for_resync(peer);
+        self.on_ping_ack_for_verify(peer);
+        self.retry_promotion();
     }
 }

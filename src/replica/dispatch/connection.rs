@@ -1,0 +1,258 @@
+//! Passes socket events and timers to the connections, and gives them the load and the waits of the other folders.
+
+use bytes::Bytes;
+
+use crate::model::ids::SocketId;
+use crate::model::time::{Instant, earlier};
+use crate::replica::Resource;
+use crate::replica::connection::link::Link;
+use crate::replica::connection::reader::ReceiveLoad;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::volume::Owner;
+use crate::wire::framing::{Features, PROTOCOL_MAX, Stream};
+
+/// Socket events.
+impl Resource {
+    pub(in crate::replica) fn on_dialled(&mut self, peer: PeerIndex, socket: SocketId) {
+        self.peers[peer].connection.on_dialled(&mut self.out, peer, socket);
+        self.link_if_ready(peer);
+    }
+
+    pub(in crate::replica) fn on_dial_failed(&mut self, peer: PeerIndex, reason: &str) {
+        let state = &mut self.peers[peer];
+        state.connection.on_dial_failed(self.out.now, &mut self.random, &state.settings, reason);
+        self.link_if_ready(peer);
+    }
+
+    pub(in crate::replica) fn on_accepted(&mut self, peer: PeerIndex, socket: SocketId) {
+        let state = &mut self.peers[peer];
+        if state.split_brain.is_listening() {
+            return state.split_brain.on_accepted(&mut self.out, peer, &state.settings, socket);
+        }
+        state.connection.on_accepted(&mut self.out, peer, socket);
+        self.link_if_ready(peer);
+    }
+
+    pub(in crate::replica) fn on_received(&mut self, socket: SocketId, bytes: Bytes) {
+        for peer in self.peers.indices() {
+            let connection = &mut self.peers[peer].connection;
+            if let Some(link) = connection.link_mut() {
+                let Some(stream) = link.stream_of(socket) else { continue };
+                link.on_received(self.out.now, stream, bytes);
+                return self.read_packets(peer, stream);
+            }
+            if connection.is_off() {
+                self.on_resolution_received(peer, socket, &bytes);
+            } else {
+                connection.on_attempt_received(&mut self.out, peer, socket, bytes.clone());
+                self.link_if_ready(peer);
+            }
+        }
+    }
+
+    /// Processes all complete packets buffered for a stream. This may end the link.
+    pub(in crate::replica) fn read_packets(&mut self, peer: PeerIndex, stream: Stream) {
+        loop {
+            let load = if stream == Stream::Data { self.receive_load(peer).check() } else { Ok(()) };
+            let Some(link) = self.peers[peer].link_mut() else { return };
+            if let Err(failure) = load {
+                return self.fail_link(peer, failure);
+            }
+            match link.next_packet(stream) {
+                Ok(Some((volume, packet))) if stream == Stream::Data => self.take_in_turn(peer, volume, packet),
+                Ok(Some((volume, packet))) => {
+                    self.on_packet(peer, stream, volume, packet);
+                    self.resume_early(peer);
+                }
+                Ok(None) => return,
+                Err(failure) => return self.fail_link(peer, failure),
+            }
+        }
+    }
+
+    pub(in crate::replica) fn on_sent(&mut self, socket: SocketId, total: u64) {
+        let now = self.out.now;
+        let mut peers = self.peers.indices();
+        let sent = |peer: PeerIndex| Some((peer, self.peers[peer].link_mut()?.on_sent(now, socket, total)?));
+        let Some((peer, writes)) = peers.find_map(sent) else { return };
+        for write in writes {
+            if self.requests.writes.contains(write) {
+                self.on_handed_to_socket(write, peer);
+            }
+        }
+        self.regulate(peer);
+        // Resume any bitmap transfer that waited for the socket.
+        for volume in self.volumes.indices() {
+            self.pump_bitmap(volume, peer);
+        }
+    }
+
+    pub(in crate::replica) fn on_closed(&mut self, socket: SocketId, reason: &str) {
+        for peer in self.peers.indices() {
+            let state = &mut self.peers[peer];
+            if let Some(failure) = state.link().and_then(|link| link.on_closed(socket, reason)) {
+                return self.fail_link(peer, failure);
+            }
+            state.split_brain.on_closed(&mut self.out, peer, socket);
+            state.connection.on_attempt_closed(&mut self.out, peer, socket);
+            self.link_if_ready(peer);
+        }
+    }
+}
+
+/// Flow control.
+impl Resource {
+    #[inline]
+    fn receive_load(&self, peer: PeerIndex) -> ReceiveLoad {
+        let towards = &self.peers[peer];
+        let held: usize = towards.volumes.iter().map(|volume| volume.receiver.throttled_reads()).sum();
+        ReceiveLoad {
+            bytes: towards.receiver.received_bytes(),
+            writes: (self.receiver.write_count() + towards.receiver.epochs().barriers()) as u64,
+            reads: (towards.receiver.queued_reads() + held) as u64,
+        }
+    }
+
+    /// Pauses or resumes reading the data stream; see [`Link::must_throttle`].
+    pub(in crate::replica) fn regulate(&mut self, peer: PeerIndex) {
+        let stop = self.must_throttle(peer);
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.set_throttled(&mut self.out, stop);
+        }
+    }
+
+    /// True if the data stream must not be read now.
+    pub(in crate::replica) fn must_throttle(&self, peer: PeerIndex) -> bool {
+        let Some(link) = self.peers[peer].link() else { return false };
+        // Do not throttle while a source's writes wait for the resync UUID: that packet is behind them in the stream,
+        // and writes for other volumes may be in a later epoch.
+        let awaits_uuid = self
+            .volumes
+            .iter()
+            .zip(self.peers[peer].volumes.iter())
+            .any(|(volume, at)| volume.receiver.has_writes_awaiting_uuid() && at.resync.uuid().is_none());
+        let load = self.receive_load(peer);
+        let load = if awaits_uuid { ReceiveLoad { bytes: 0, writes: 0, ..load } } else { load };
+        link.must_throttle(load, self.peers[peer].settings.buffers_max, || self.is_contested(peer))
+    }
+}
+
+/// Timers.
+impl Resource {
+    pub(in crate::replica) fn peer_deadline(&self, peer: PeerIndex) -> Option<Instant> {
+        let state = &self.peers[peer];
+        if state.connection.is_off() {
+            return state.split_brain.resolution_deadline();
+        }
+        let Some(link) = state.link() else { return state.connection.attempt_deadline() };
+        let of_volume = |volume: VolumeIndex| {
+            let at = &state.volumes[volume];
+            let tick = earlier(at.resync.next_tick(), at.verify.next_tick());
+            earlier(tick, earlier(at.receiver.throttle_deadline(), self.ahead_deadline(volume, peer)))
+        };
+        let lacks_volume = state.volumes.iter().any(|at| at.connection.sizes().is_none());
+        let of_link = link.next_deadline(self.out.now, &state.settings, self.oldest_wait(peer), lacks_volume);
+        self.volumes.indices().map(of_volume).fold(earlier(of_link, self.epoch_deadline(peer)), earlier)
+    }
+
+    /// When to close the open epoch, so that a healthy peer can confirm it in time for any `ko-count`.
+    fn epoch_deadline(&self, peer: PeerIndex) -> Option<Instant> {
+        let towards = &self.peers[peer];
+        earlier(towards.log.due(), towards.log.open_since().map(|since| since + towards.settings.timeout / 2))
+    }
+
+    /// The start of the oldest wait of an application write for the peer, if `ko-count` limits it.
+    fn oldest_wait(&self, peer: PeerIndex) -> Option<Instant> {
+        if self.peers[peer].settings.ko_count == 0 {
+            return None;
+        }
+        self.volumes
+            .indices()
+            .map(|volume| self.awaited_since(volume, peer))
+            .fold(self.peers[peer].log.oldest(), earlier)
+    }
+
+    /// Since when an application write has waited for a resync, verify or repair range that the peer has not finished.
+    fn awaited_since(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<Instant> {
+        let since = |owner| match owner {
+            Owner::ResyncRead(read) => self.resync.unconfirmed_since(read, peer),
+            Owner::ResyncPending(first) => self.peers[peer].volumes[volume].resync.requested_since(first),
+            Owner::Comparison(key) => self.verify.digest_awaited_since(key, peer),
+            Owner::Repair(key) => self.verify.run_awaited_since(key, peer),
+            Owner::Write(_) | Owner::PeerWrite(_) | Owner::PeerRead(_) | Owner::ResyncWrite(_) => None,
+        };
+        let awaited = self.volumes[volume].conflicts.awaited();
+        awaited.filter_map(|(owner, waited)| Some(since(owner)?.max(waited))).min()
+    }
+
+    pub(in crate::replica) fn on_peer_timer(&mut self, peer: PeerIndex) {
+        let state = &mut self.peers[peer];
+        if state.connection.is_off() {
+            state.split_brain.on_timer(&mut self.out, peer, &state.settings.name);
+        } else if state.connection.is_establishing() {
+            state.connection.on_attempt_timer(&mut self.out, peer);
+            self.link_if_ready(peer);
+        } else {
+            self.on_link_timer(peer);
+        }
+    }
+
+    fn on_link_timer(&mut self, peer: PeerIndex) {
+        let (now, oldest_wait) = (self.out.now, self.oldest_wait(peer));
+        let state = &mut self.peers[peer];
+        let Some(link) = state.connection.link_mut() else { return };
+        if let Err(failure) = link.on_timer(&mut self.out, &state.settings, oldest_wait) {
+            return self.fail_link(peer, failure);
+        }
+        if self.epoch_deadline(peer).is_some_and(|at| at <= now) {
+            self.close_epoch(peer);
+        }
+        for volume in self.volumes.indices() {
+            self.on_resync_tick(volume, peer);
+            self.on_verify_tick(volume, peer);
+        }
+    }
+}
+
+/// The link by index, for the coordinating code.
+impl Resource {
+    /// Sends a keepalive ping and starts its timeout.
+    pub(in crate::replica) fn ping(&mut self, peer: PeerIndex) {
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.ping(&mut self.out);
+        }
+    }
+
+    /// True if the ping with this number has been acknowledged.
+    pub(in crate::replica) fn is_answered(&self, peer: PeerIndex, ping: u64) -> bool {
+        self.peers[peer].link().is_some_and(|link| link.pings_acked() >= ping)
+    }
+
+    /// Bytes queued on the data stream that the socket has not accepted yet.
+    pub(in crate::replica) fn backlog(&self, peer: PeerIndex) -> u64 {
+        self.peers[peer].link().map_or(0, Link::backlog)
+    }
+
+    /// The negotiated protocol version, or the highest supported one without a link.
+    pub(in crate::replica) fn version(&self, peer: PeerIndex) -> u32 {
+        self.peers[peer].link().map_or(PROTOCOL_MAX, Link::version)
+    }
+
+    /// True if the link to the peer has negotiated `feature`.
+    pub(in crate::replica) fn has_feature(&self, peer: PeerIndex, feature: Features) -> bool {
+        self.peers[peer].link().is_some_and(|link| link.has_feature(feature))
+    }
+
+    /// True if the peer understands the packet that only shimai nodes exchange.
+    pub(in crate::replica) fn has_extension(&self, peer: PeerIndex) -> bool {
+        self.peers[peer].link().is_some_and(Link::has_extension)
+    }
+
+    /// True if the peer has not announced this volume by the handshake deadline, so it is not configured there.
+    pub(in crate::replica) fn is_unknown_to_peer(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        let state = &self.peers[peer];
+        state.link().is_some_and(|link| {
+            state.volumes[volume].connection.is_unknown_to_peer(self.out.now, link, &state.settings)
+        })
+    }
+}

@@ -1,0 +1,224 @@
+//! Calls the parts of `connection` that exchange options, sizes and resync parameters, and routes their outcomes.
+
+use crate::model::state::ConnectionState;
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::admin::why::Explanation;
+use crate::replica::connection::handshake::{self, Context, Outcome};
+use crate::replica::connection::sizes::{self, LocalSizes};
+use crate::replica::connection::sync_parameters;
+use crate::replica::disk::attached::Disk;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::settings::ResyncSettings;
+use crate::wire::extension::Extension;
+use crate::wire::framing::{Features, Stream};
+use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, Sizes, SyncParam};
+
+/// Features, authentication and options.
+impl Resource {
+    pub(in crate::replica) fn own_features(&self, peer: PeerIndex) -> ConnectionFeatures {
+        handshake::own_features(&self.peers[peer].settings, self.lease.gate().is_managed())
+    }
+
+    pub(in crate::replica) fn own_protocol(&self, peer: PeerIndex) -> Protocol {
+        let state = &self.peers[peer];
+        handshake::own_protocol(
+            &state.settings,
+            &state.digests,
+            state.split_brain.discards_my_data(),
+            self.own_word(peer),
+        )
+    }
+
+    /// Handles a data stream packet that arrives before the link is up.
+    pub(super) fn on_handshake_packet(&mut self, peer: PeerIndex, packet: Packet) {
+        let (own_features, volumes) = (self.own_features(peer), self.volumes.len());
+        let state = &mut self.peers[peer];
+        let Some(link) = state.connection.link_mut() else { return };
+        let mut context =
+            Context { out: &mut self.out, random: &mut self.random, digests: &state.digests, own_features, volumes };
+        match link.on_handshake_packet(&mut context, packet) {
+            Ok(Outcome::Continue) => {}
+            Ok(Outcome::Authenticated) => self.send_configuration(peer),
+            Ok(Outcome::Options(theirs)) => self.on_options(peer, theirs),
+            Ok(Outcome::ClusterHandshake(theirs)) => {
+                if self.on_introduction(peer, Some(&theirs)) {
+                    self.peers[peer]
+                        .link_mut()
+                        .expect("a packet came from it")
+                        .accept_cluster_handshake(theirs.incarnation);
+                    self.settle_kept(peer);
+                }
+            }
+            Err(failure) => self.fail_link(peer, failure),
+        }
+    }
+
+    /// Sends the connection options, then every volume's parameters, sizes, UUIDs and state, without waiting for
+    /// replies.
+    fn send_configuration(&mut self, peer: PeerIndex) {
+        if !self.has_feature(peer, Features::WSAME) && self.begin_due_generations(peer) {
+            let reason = "a peer of this version can follow a frozen Primary only under a new generation";
+            return self.lose_connection(peer, ConnectionState::ProtocolError, reason);
+        }
+        let own = self.own_protocol(peer);
+        self.peers[peer].link_mut().expect("a packet came from it").send_options(&mut self.out, own);
+        self.introduce(peer);
+        if let Some(offset) = self.connection.begin_nbd_port_exchange()
+            && self.has_extension(peer)
+            && !self.volumes.is_empty()
+        {
+            self.send_extension(VolumeIndex::FIRST, peer, &Extension::NbdPortOffset(offset));
+        }
+        // For all volumes first: the comparison of one may end the connection before the next is read.
+        self.volumes.indices().skip(1).for_each(|volume| self.send_record_for_comparison(volume, peer));
+        for volume in self.volumes.indices() {
+            self.send_sync_parameters(volume, peer);
+            self.send_sizes(volume, peer, None, 0);
+            self.send_uuids(volume, peer);
+            self.send_divergence(volume, peer);
+            self.send_state(volume, peer);
+        }
+    }
+
+    fn on_options(&mut self, peer: PeerIndex, theirs: Protocol) {
+        if self.ends_with_word(peer, &theirs) {
+            return;
+        }
+        let own = self.own_protocol(peer);
+        if let Err(failure) = self.peers[peer].link_mut().expect("a packet came from it").accept_options(&own, theirs) {
+            return self.fail_link(peer, failure);
+        }
+        // The peer now reports its own state, so the result of a running `fence-peer` no longer applies.
+        self.peers[peer].changes.fence = None;
+        if !self.has_feature(peer, Features::GRANTS) {
+            self.on_introduction(peer, None);
+        }
+    }
+
+    pub(super) fn on_nbd_port_offset(&mut self, peer: PeerIndex, offset: u32) {
+        self.connection.on_peer_nbd_port(peer, offset);
+        if let Some(Explanation { fact, .. }) = self.nbd_port_mismatch() {
+            self.log(LogLevel::Error, fact);
+        }
+    }
+
+    /// The warning if the nodes serve this resource on different ports.
+    pub(in crate::replica) fn nbd_port_mismatch(&self) -> Option<Explanation> {
+        self.connection.nbd_port_mismatch(|peer| &self.peers[peer].settings.name)
+    }
+}
+
+/// Sizes.
+impl Resource {
+    fn local_sizes(&self, volume: VolumeIndex, peer: PeerIndex) -> LocalSizes {
+        let state = &self.volumes[volume];
+        LocalSizes {
+            capacity: state.disk.as_ref().filter(|_| state.has_disk()).map(Disk::room),
+            user: state.backing.size_limit(),
+            device: state.device_sectors,
+            requested_shrink: state.backing.unanswered_shrink(),
+            disk_state: state.disk_state,
+            version: self.version(peer),
+        }
+    }
+
+    /// Sends P_SIZES. A `c_size` of 0 asks the peer for its own.
+    pub(in crate::replica) fn send_sizes(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        c_size: Option<u64>,
+        flags: u16,
+    ) {
+        let (local, has_limits) = (self.local_sizes(volume, peer), self.has_feature(peer, Features::WSAME));
+        let sizes = self.peers[peer].volumes[volume].connection.announce_sizes(local, has_limits, c_size, flags);
+        self.send(peer, Stream::Data, volume, &Packet::Sizes(sizes));
+    }
+
+    pub(super) fn on_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
+        if self.is_unknown_to_peer(volume, peer) {
+            // The role and disk state may have changed since they were sent.
+            return self.lose_connection(
+                peer,
+                ConnectionState::NetworkFailure,
+                "the peer announced a volume after the handshake",
+            );
+        }
+        let (local, is_connected) =
+            (self.local_sizes(volume, peer), self.view(volume, peer).conn >= ConnectionState::Connected);
+        match self.peers[peer].volumes[volume].connection.on_sizes(&mut self.out, local, is_connected, theirs) {
+            sizes::Outcome::Continue => {}
+            sizes::Outcome::Diskless { sectors, must_reply } => {
+                self.volumes[volume].device_sectors = sectors;
+                if must_reply {
+                    self.send_sizes(volume, peer, None, theirs.flags);
+                }
+            }
+            sizes::Outcome::Resize => self.on_new_sizes(volume, peer, theirs),
+            sizes::Outcome::PeerTooSmall(reason) => {
+                self.note_mismatch_with_peer(volume);
+                self.stand_alone(peer, &reason);
+            }
+            sizes::Outcome::Agreed { sectors, user } => {
+                self.volumes[volume].backing.adopt_size_limit(user);
+                self.set_size(volume, sectors, true);
+            }
+        }
+    }
+
+    /// Sends the sizes, UUIDs and state of a disk that was attached while connected.
+    pub(in crate::replica) fn send_attach_offer(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        if self.view(volume, peer).conn >= ConnectionState::Connected {
+            self.send_sizes(volume, peer, None, 0);
+            self.send_uuids(volume, peer);
+            self.send_state(volume, peer);
+        }
+    }
+}
+
+/// Resync parameters.
+impl Resource {
+    /// The resync controller parameters in effect: the peer's if it sent some, otherwise the configured ones.
+    pub(in crate::replica) fn resync_settings(&self, volume: VolumeIndex, peer: PeerIndex) -> ResyncSettings {
+        self.peers[peer].volumes[volume].connection.resync_settings(&self.volumes[volume].settings)
+    }
+
+    fn send_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        let state = &self.peers[peer];
+        let own =
+            sync_parameters::own_parameters(&self.volumes[volume].settings.resync, &state.settings, &state.digests);
+        self.send(peer, Stream::Data, volume, &Packet::SyncParam(own));
+    }
+
+    pub(super) fn on_sync_parameters(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &SyncParam) {
+        let (version, is_connected) = (self.version(peer), self.view(volume, peer).conn >= ConnectionState::Connected);
+        let (out, state) = (&mut self.out, &mut self.peers[peer]);
+        let options = (&mut state.settings, &mut state.digests);
+        if let Err(failure) = sync_parameters::on_peer_algorithms(out, options, theirs, version, is_connected) {
+            return self.fail_link(peer, failure);
+        }
+        let (settings, name) = (&self.volumes[volume].settings, &state.settings.name);
+        if let Some(rate) = state.volumes[volume].connection.on_peer_rate(out, settings, name, theirs, version) {
+            self.set_sync_rate(volume, peer, rate);
+        }
+    }
+
+    /// Applies the locally changed resync rate settings, replacing the peer's, and sends them to the peer.
+    pub(in crate::replica) fn tell_pace(&mut self, volume: VolumeIndex) {
+        for peer in self.peers.indices() {
+            self.peers[peer].volumes[volume].connection.forget_peer_rate();
+            self.set_sync_rate(volume, peer, self.volumes[volume].settings.resync);
+            if self.view(volume, peer).conn >= ConnectionState::Connected {
+                self.send_sync_parameters(volume, peer);
+            }
+        }
+    }
+
+    /// Applies rate settings to a running resync or verify.
+    fn set_sync_rate(&mut self, volume: VolumeIndex, peer: PeerIndex, rate: ResyncSettings) {
+        let state = &mut self.peers[peer].volumes[volume];
+        state.resync.set_rate(rate);
+        state.verify.set_rate(rate);
+    }
+}

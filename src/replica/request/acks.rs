@@ -1,0 +1,53 @@
+//! Matches the peer's acknowledgements to the application writes that they name.
+
+use super::{Local, Net};
+use crate::model::state::ConnectionState;
+use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::wire::packet::BlockAck;
+
+impl Resource {
+    /// Handles the peer's positive or negative acknowledgement of a local write.
+    pub(in crate::replica) fn on_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, net: Net) {
+        if let Some(write) = self.acknowledged_write(volume, peer, ack) {
+            self.on_net(write, peer, net);
+            self.retire(write);
+        }
+    }
+
+    /// Handles the ack of an application write during a resync, which also makes its blocks in sync.
+    pub(in crate::replica) fn on_write_in_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+        if let Some(write) = self.acknowledged_write(volume, peer, ack) {
+            let range = self.requests.writes[write].range;
+            match self.requests.writes[write].local {
+                _ if self.view(volume, peer).conn == ConnectionState::Ahead => self.announce_again(volume, peer, range),
+                Local::Done => self.clear_bits(volume, peer, range),
+                // Clear the bits once the local write is done too.
+                Local::Running => self.requests.writes[write].in_sync_with = Some(peer),
+                _ => {}
+            }
+            self.on_net(write, peer, Net::Written);
+            self.retire(write);
+        }
+    }
+
+    /// The write that an acknowledgement names. Ends the connection if there is none.
+    pub(in crate::replica) fn acknowledged_write(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        ack: &BlockAck,
+    ) -> Option<WriteKey> {
+        let key = WriteKey(usize::try_from(ack.block_id.to_u64()).unwrap_or(usize::MAX));
+        let found =
+            self.requests.writes.get(key).filter(|write| {
+                write.volume == volume && write.range.start == ack.sector && write.epoch[peer].is_some()
+            });
+        if found.is_none() {
+            let reason = format!("failed to find request {:#x}, sector {}", ack.block_id.to_u64(), ack.sector);
+            self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
+            return None;
+        }
+        Some(key)
+    }
+}

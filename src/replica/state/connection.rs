@@ -1,0 +1,258 @@
+//! The changes of the connection state: connecting, opening a link, and ending it with all work in flight.
+//!
+//! `connection` owns the sockets and reports failures. This file decides between reconnecting and StandAlone.
+
+use std::time::Duration;
+
+use super::promotion::Promotion;
+use crate::model::member::Incarnation;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::replica::Resource;
+use crate::replica::action::{Closing, LogLevel};
+use crate::replica::connection::{Failure, RECONNECT_PAUSE};
+use crate::replica::disk::io::Pending;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::peer::PeerVolume;
+use crate::replica::volume::Volume;
+use crate::wire::framing::{Features, Stream};
+
+/// Connecting.
+impl Resource {
+    /// Starts connecting to the peer, with the first dial after `pause`.
+    pub(in crate::replica) fn start_connecting(&mut self, peer: PeerIndex, pause: Duration) {
+        self.stop_listening(peer);
+        let state = &mut self.peers[peer];
+        state.connection.connect(self.out.now, &mut self.random, &state.settings, pause);
+        self.set_connection(peer, ConnectionState::Unconnected);
+        self.set_connection(peer, ConnectionState::WfConnection);
+        self.peers[peer].connection.on_attempt_timer(&mut self.out, peer);
+        self.link_if_ready(peer);
+    }
+
+    /// Starts connecting again after `pause`, or goes StandAlone if the resource is going down.
+    pub(in crate::replica) fn reconnect(&mut self, peer: PeerIndex, pause: Duration) {
+        if self.going_down {
+            self.set_connection(peer, ConnectionState::StandAlone);
+        } else {
+            self.start_connecting(peer, pause);
+        }
+    }
+
+    /// Opens the link if the connection attempt has both sockets and nothing delays the handshake.
+    #[inline]
+    pub(in crate::replica) fn link_if_ready(&mut self, peer: PeerIndex) {
+        if self.peers[peer].connection.has_socket_pair() && self.may_open_link(peer) {
+            self.open_link(peer);
+        }
+    }
+
+    /// True if a handshake may start. The previous connection's writes must be on disk before a new one compares
+    /// generations, and nothing that it compares may be changing.
+    fn may_open_link(&self, peer: PeerIndex) -> bool {
+        // A peer being removed from the in-sync set may reconnect only after that is committed. It then finds a newer
+        // generation.
+        let may_return = !self.lease.awaits_manager() || self.peers[peer].kept.is_some();
+        self.is_drained(peer)
+            && self.resync_is_drained(peer)
+            && self.volumes.iter().all(Volume::superblock_is_durable)
+            && self.commands.promotion.as_ref().is_none_or(Promotion::is_fencing)
+            && may_return
+            && self.lease.allows_connection(peer)
+    }
+
+    /// True if no flush or checksum from the previous connection's resync is in flight. Its completion would be
+    /// attributed to the next resync.
+    fn resync_is_drained(&self, peer: PeerIndex) -> bool {
+        !self.pending.iter().any(|(_, ticketed)| match &ticketed.pending {
+            Pending::TargetFlush(_, of, _) => *of == peer,
+            Pending::TargetChecksum(..) => true,
+            _ => false,
+        })
+    }
+
+    fn open_link(&mut self, peer: PeerIndex) {
+        let state = &mut self.peers[peer];
+        state.connection.open_link(&mut self.out, peer);
+        state.receiver.forget_connection();
+        state.volumes.iter_mut().for_each(PeerVolume::forget_connection);
+        self.set_connection(peer, ConnectionState::WfReportParams);
+        let own = self.own_features(peer);
+        if let Some(link) = self.peers[peer].link_mut() {
+            link.begin_handshake(&mut self.out, own);
+        }
+        self.read_packets(peer, Stream::Data);
+        self.read_packets(peer, Stream::Meta);
+    }
+
+    /// True while the handshake compares the nodes' states. No request may change the role or a disk meanwhile.
+    pub(in crate::replica) fn is_shaking_hands(&self, peer: PeerIndex) -> bool {
+        self.volumes.indices().any(|volume| {
+            self.view(volume, peer).conn == ConnectionState::WfReportParams && !self.is_unknown_to_peer(volume, peer)
+        })
+    }
+}
+
+/// Disconnecting.
+impl Resource {
+    /// Ends the link for a failure that `connection` has found.
+    pub(in crate::replica) fn fail_link(&mut self, peer: PeerIndex, failure: Failure) {
+        match failure {
+            Failure::Transient(state, reason) => self.lose_connection(peer, state, &reason),
+            Failure::Refused(reason) => self.refuse_remote(peer, &reason),
+            Failure::OptionMismatch(reason) => self.refuse_options(peer, &reason),
+            Failure::Fatal(reason) => self.stand_alone(peer, &reason),
+        }
+    }
+
+    /// Ends the connection after a failure that may be transient, and starts reconnecting.
+    pub(in crate::replica) fn lose_connection(&mut self, peer: PeerIndex, state: ConnectionState, reason: &str) {
+        if self.peers[peer].link().is_none() {
+            return;
+        }
+        let name = self.peers[peer].settings.name.clone();
+        let level = if state == ConnectionState::TearDown { LogLevel::Info } else { LogLevel::Warn };
+        self.log(level, format!("connection to {name}: {reason}"));
+        self.end_link(peer, state);
+        self.peers[peer].connection.record_loss(reason);
+        self.reconnect(peer, RECONNECT_PAUSE);
+    }
+
+    /// Goes StandAlone until an operator reconnects. The sockets linger so that the peer can reach the same result from
+    /// the packets already sent: kernel DRBD treats a closed meta stream as a network failure and ignores the rest of
+    /// the data stream.
+    pub(in crate::replica) fn stand_alone(&mut self, peer: PeerIndex, reason: &str) {
+        let name = self.peers[peer].settings.name.clone();
+        self.log(LogLevel::Error, format!("connection to {name}: {reason}"));
+        self.close_link(peer, ConnectionState::Disconnecting, Closing::Lingering);
+        self.peers[peer].connection.record_loss(reason);
+    }
+
+    /// Goes StandAlone, but accepts resolution connections so that an operator on either node can resolve the split
+    /// brain.
+    pub(in crate::replica) fn stand_alone_and_listen(&mut self, peer: PeerIndex, reason: &str) {
+        let supports_resolution = self.has_feature(peer, Features::WORDS);
+        self.stand_alone(peer, reason);
+        if supports_resolution && !self.going_down {
+            self.peers[peer].split_brain.listen();
+        }
+    }
+
+    /// Accepts no more resolution connections from the peer.
+    pub(in crate::replica) fn stop_listening(&mut self, peer: PeerIndex) {
+        self.peers[peer].split_brain.stop_listening(&mut self.out, peer);
+    }
+
+    /// Like `stand_alone`, but keeps reconnecting if the remote end has not authenticated yet, so that an unknown host
+    /// cannot make this node StandAlone.
+    fn refuse_remote(&mut self, peer: PeerIndex, reason: &str) {
+        let state = &self.peers[peer];
+        let is_unauthenticated = state.link().is_some_and(|link| link.awaits_authentication(&state.digests));
+        self.stand_alone(peer, reason);
+        if is_unauthenticated && !self.going_down {
+            self.peers[peer].connection.record_refusal(reason);
+            self.start_connecting(peer, self.peers[peer].settings.connect_interval);
+        }
+    }
+
+    /// Disconnects because options that must match on both nodes differ. Retries if they changed recently, since the
+    /// other node is probably about to be adjusted.
+    fn refuse_options(&mut self, peer: PeerIndex, reason: &str) {
+        self.stand_alone(peer, reason);
+        if !self.peers[peer].connection.has_new_options() || self.going_down {
+            return;
+        }
+        let pause = self.peers[peer].settings.connect_interval;
+        let name = self.peers[peer].settings.name.clone();
+        let sentence =
+            format!("connection to {name}: reconnecting, because the options changed and the peer may change them too");
+        self.log(LogLevel::Info, sentence);
+        self.start_connecting(peer, pause);
+    }
+
+    /// Ends the connection or connection attempt. `state` gives the cause; Disconnecting ends in StandAlone.
+    pub(in crate::replica) fn end_link(&mut self, peer: PeerIndex, state: ConnectionState) {
+        // The node that asked to disconnect closes the sockets. If this node closed right after its reply, kernel DRBD
+        // might see the close first, treat it as a failure, and fence this node.
+        let how = if state == ConnectionState::TearDown { Closing::Lingering } else { Closing::Drained };
+        self.close_link(peer, state, how);
+    }
+
+    fn close_link(&mut self, peer: PeerIndex, state: ConnectionState, how: Closing) {
+        self.stop_listening(peer);
+        if self.peers[peer].link().is_some_and(|link| link.is_up()) {
+            let is_dual_primary = self.may_write_beside(peer);
+            for (at, volume) in self.peers[peer].volumes.iter_mut().zip(self.volumes.iter()) {
+                // A connection too short to learn the peer's role changes nothing for writes still awaiting
+                // retransmission.
+                at.requests.peer_was_primary =
+                    is_dual_primary || at.requests.peer_was_primary && !volume.requests.to_retransmit.is_empty();
+            }
+        }
+        let incarnation = self.peers[peer].link().and_then(|link| self.start_in_step(peer, link));
+        if let Some(closed) = self.peers[peer].connection.close(&mut self.out, peer, how) {
+            self.set_connection_with(peer, state, closed.peer_is_outdated);
+            self.on_link_ended(peer, closed.was_connected, incarnation);
+        }
+        if state == ConnectionState::Disconnecting {
+            self.set_connection(peer, ConnectionState::StandAlone);
+        }
+    }
+
+    /// Abandons all work in flight on an ended link, after the new state and any I/O freeze are in effect. `incarnation` is
+    /// the peer's incarnation, if it was in sync.
+    fn on_link_ended(&mut self, peer: PeerIndex, was_connected: bool, incarnation: Option<Incarnation>) {
+        self.peers[peer].role = Role::Unknown;
+        for volume in self.volumes.indices() {
+            self.end_negotiation(volume);
+        }
+        self.give_up_unconfirmed(peer, incarnation);
+        self.give_up_remote_reads(peer);
+        self.give_up_peer_writes(peer);
+        self.make_way();
+        for volume in self.volumes.indices() {
+            self.peers[peer].volumes[volume].forget_connection();
+            self.give_up_resync(volume, peer);
+            self.stop_waiting_for_name(volume);
+        }
+        self.outdate_stale_disks();
+        self.give_up_peer_request(peer);
+        self.give_up_resizes(peer);
+        if was_connected {
+            self.fence_lost_peer(peer);
+        }
+    }
+
+    /// Resolves a Negotiating disk after the connection is lost. Its state comes from its own metadata, unless it
+    /// missed writes.
+    fn end_negotiation(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].disk_state != DiskState::Negotiating {
+            return;
+        }
+        if let Err(refusal) = self.may_show(volume) {
+            self.volumes[volume].backing.set_detach_reason(refusal.sentence);
+            return self.fail_disk(volume);
+        }
+        let best = if self.is_known_stale(volume) { DiskState::Outdated } else { DiskState::UpToDate };
+        self.set_disk_state(volume, self.volumes[volume].backing.metadata_disk_state().min(best));
+    }
+
+    /// Forces a reconnect, for example because the disk lost cached peer writes. On a Primary, I/O waits for it.
+    pub(in crate::replica) fn part_to_rejoin(&mut self, peer: PeerIndex, reason: &str) {
+        if self.role == Role::Primary {
+            self.connection.begin_rejoin(self.out.now, self.may_write_beside(peer));
+        }
+        self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
+    }
+
+    /// Applies `on-no-data-accessible` to waiting I/O if the peer has not reconnected in time.
+    pub(in crate::replica) fn settle_rejoin(&mut self) {
+        if !self.connection.expire_rejoin(self.out.now) {
+            return;
+        }
+        if self.suspended_no_data && !self.settings.suspend_without_data {
+            self.suspended_no_data = false;
+            self.log(LogLevel::Error, "the disk has failed, and the peer has not come back: I/O fails");
+            self.volumes.indices().for_each(|volume| self.release_frozen(volume));
+        }
+    }
+}
