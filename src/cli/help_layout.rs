@@ -37,6 +37,7 @@ const GROUPS: &[(&str, &[&str])] = &[
             "shutdown",
         ],
     ),
+    ("Volumes on a cluster", &["volume", "snapshot", "pool", "schedule"]),
     (
         "Cluster commands",
         &[

@@ -63,6 +63,7 @@ mod poll;
 pub mod progress;
 mod simulate;
 mod status_watch;
+mod storage;
 mod target;
 mod target_forms;
 mod timeline;

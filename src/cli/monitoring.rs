@@ -14,6 +14,7 @@ use super::client::collect_responses;
 use super::differences::DifferenceCommand;
 use super::language::translated;
 use super::progress::truncate_to_width;
+use super::storage::StorageArguments;
 use crate::control::{Request, Response, Verb};
 use crate::io::{clock, files, terminal};
 use crate::model::text::printable;
@@ -33,6 +34,9 @@ pub enum MonitoringCommand {
     /// What a verify has found
     #[command(flatten)]
     Differences(DifferenceCommand),
+    /// Pools, volumes, snapshots and schedules
+    #[command(flatten)]
+    Storage(StorageArguments),
     /// Run a health check; exit with 0 if it passes, or print the reason and exit with 1
     Check {
         /// The check to run
@@ -81,7 +85,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
             Ok(io::stdout().write_all(printable(&runbook::render(&report(common)?)).as_bytes()).map(|()| 0)?)
         }
         MonitoringCommand::Snmp => serve_snmpd(common),
-        MonitoringCommand::Differences(_) => unreachable!("the daemon carries it out"),
+        MonitoringCommand::Differences(_) | MonitoringCommand::Storage(_) => unreachable!("the daemon carries it out"),
     }
 }
 

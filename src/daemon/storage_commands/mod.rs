@@ -11,6 +11,7 @@
 
 mod adopt;
 pub(super) mod probe;
+pub(super) mod show;
 mod volume;
 mod wait;
 
@@ -22,6 +23,7 @@ use super::node::Node;
 use super::server::ReplySink;
 use super::{cluster, member_calls, pools, schedules, snapshots};
 use crate::cluster::catalog::{self, CatalogError, Edit, StorageCommand};
+use crate::control::Response;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
@@ -39,6 +41,11 @@ pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) 
         StorageCommand::Volume(command) => volume::perform(node, command, out).await,
         StorageCommand::Snapshot(command) => snapshots::perform(node, command, out).await,
         StorageCommand::Schedule(command) => schedules::perform(node, command, out).await,
+        StorageCommand::Show { with_usage } => {
+            let view = show::view(&cluster::manager(node).await?, with_usage).await;
+            out.send(Response::Text(serde_json::to_string(&view).expect("all keys are text"))).await;
+            Ok(())
+        }
         _ => Err(unsupported()),
     }
 }

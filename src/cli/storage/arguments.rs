@@ -1,0 +1,303 @@
+//! The command lines of `pool`, `volume`, `snapshot` and `schedule`.
+
+use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+
+use crate::cluster::catalog::parse_size;
+
+/// Commands on the storage that the cluster's log defines.
+#[derive(Clone, Debug, Subcommand)]
+pub enum StorageArguments {
+    /// Create and manage replicated volumes on a cluster
+    #[command(subcommand)]
+    Volume(VolumeArguments),
+    /// Take, list and delete snapshots of a volume, or return to one
+    #[command(subcommand)]
+    Snapshot(SnapshotArguments),
+    /// Manage the directories and LVM pools that hold the disks of volumes
+    #[command(subcommand)]
+    Pool(PoolArguments),
+    /// Run snapshots, backups or a verify at an interval
+    #[command(subcommand)]
+    Schedule(ScheduleArguments),
+}
+
+/// The output format of a list.
+#[derive(Clone, Copy, Debug, Args)]
+pub struct Format {
+    /// Print JSON
+    #[arg(long, short = 'j')]
+    pub(super) json: bool,
+}
+
+/// The options that `volume create` and `volume clone` share.
+#[derive(Clone, Debug, Args)]
+pub struct NewVolumeArguments {
+    /// The pool for the disks
+    #[arg(long)]
+    pub(super) pool: Option<String>,
+    /// The two nodes for the copies; by default those with the most free space
+    #[arg(long, value_delimiter = ',', value_name = "A,B")]
+    pub(super) nodes: Vec<String>,
+    /// Keep a file system on the volume mounted at this directory on the Primary
+    #[arg(long, value_name = "DIR")]
+    pub(super) mount: Option<String>,
+    /// The file system for --mount; ext4 by default
+    #[arg(long, value_parser = ["ext4", "xfs"], requires = "mount")]
+    pub(super) fs: Option<String>,
+    /// A virtual IP that follows the Primary
+    #[arg(long, value_name = "ADDRESS")]
+    pub(super) vip: Option<String>,
+}
+
+/// The subcommands of `volume`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum VolumeArguments {
+    /// Allocate, replicate and serve a new volume
+    Create {
+        /// Name of the volume
+        name: String,
+        /// The size with its unit, such as 10G
+        #[arg(long, value_parser = parse_size)]
+        size: u64,
+        #[command(flatten)]
+        new: NewVolumeArguments,
+        /// Options of a .res file, such as protocol=A, or tls=no
+        #[arg(value_name = "OPTION=VALUE", value_parser = parse_option)]
+        options: Vec<(String, String)>,
+    },
+    /// List the volumes
+    List(Format),
+    /// Show one volume with its copies, snapshots and schedules
+    Show {
+        /// Name of the volume
+        name: String,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Change options of a volume; an empty value restores the default
+    Set {
+        /// Name of the volume
+        name: String,
+        /// Options of a .res file, such as c-max-rate=500M
+        #[arg(value_name = "OPTION=VALUE", value_parser = parse_option, required = true)]
+        options: Vec<(String, String)>,
+    },
+    /// Enlarge a volume and its file system while they are in use
+    Grow {
+        /// Name of the volume
+        name: String,
+        /// The new size with its unit, such as 20G
+        #[arg(long, value_parser = parse_size)]
+        size: u64,
+    },
+    /// Delete a volume with its data and snapshots
+    Delete {
+        /// Name of the volume
+        name: String,
+        /// Leave the disks of the copies on their nodes
+        #[arg(long)]
+        keep_disks: bool,
+        /// Do not ask for confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
+    /// Create a volume from a snapshot
+    Clone {
+        /// The snapshot to copy
+        #[arg(value_name = "VOLUME@SNAPSHOT", value_parser = parse_snapshot)]
+        source: (String, String),
+        /// Name of the new volume
+        name: String,
+        #[command(flatten)]
+        new: NewVolumeArguments,
+        /// Options of a .res file, such as protocol=A, or tls=no
+        #[arg(value_name = "OPTION=VALUE", value_parser = parse_option)]
+        options: Vec<(String, String)>,
+    },
+    /// Take over a resource of the .res files without copying its data
+    Adopt {
+        /// Name of the resource
+        name: String,
+        /// The pool for its snapshots and later disks
+        #[arg(long)]
+        pool: Option<String>,
+    },
+    /// Give a node a new disk for a volume, and fill it from the other copy
+    ReplaceDisk {
+        /// Name of the volume
+        name: String,
+        /// The node that gets the new disk
+        node: String,
+        /// The pool for the new disk; by default that of the old one
+        #[arg(long)]
+        pool: Option<String>,
+    },
+}
+
+/// The name of a snapshot and of its volume.
+#[derive(Clone, Debug, Args)]
+pub struct SnapshotName {
+    /// Name of the volume
+    pub(super) volume: String,
+    /// Name of the snapshot
+    pub(super) name: String,
+}
+
+/// The subcommands of `snapshot`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum SnapshotArguments {
+    /// Take a snapshot on every copy at the same instant
+    Create(SnapshotName),
+    /// List the snapshots of one volume, or of all
+    List {
+        /// Name of the volume
+        volume: Option<String>,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Delete a snapshot
+    Delete(SnapshotName),
+    /// Return a volume to a snapshot, keeping its current data as a new snapshot
+    Rollback {
+        #[command(flatten)]
+        snapshot: SnapshotName,
+        /// Do not ask for confirmation
+        #[arg(long, short = 'y')]
+        yes: bool,
+    },
+}
+
+/// The subcommands of `pool`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum PoolArguments {
+    /// Define a pool on existing storage
+    #[command(group(ArgGroup::new("storage").required(true)))]
+    Create {
+        /// Name of the pool
+        name: String,
+        /// A directory for preallocated files
+        #[arg(long, value_name = "PATH", group = "storage")]
+        dir: Option<String>,
+        /// An LVM volume group
+        #[arg(long, value_name = "VG", group = "storage")]
+        lvm: Option<String>,
+        /// An LVM thin pool
+        #[arg(long, value_name = "VG/POOL", group = "storage", value_parser = parse_thin_pool)]
+        lvm_thin: Option<(String, String)>,
+        /// The nodes that have this storage; by default all
+        #[arg(long, value_delimiter = ',', value_name = "A,B")]
+        nodes: Vec<String>,
+    },
+    /// List the pools with their free space on each node
+    List(Format),
+    /// Remove the definition of an empty pool
+    Delete {
+        /// Name of the pool
+        name: String,
+    },
+}
+
+/// The job that a schedule runs.
+#[derive(Clone, Copy, Debug, ValueEnum)]
+pub enum Job {
+    Snapshot,
+    Backup,
+    Verify,
+}
+
+/// The subcommands of `schedule`.
+#[derive(Clone, Debug, Subcommand)]
+pub enum ScheduleArguments {
+    /// Run a job at an interval, or change its schedule
+    Create {
+        /// Name of the volume
+        volume: String,
+        /// The job to run
+        job: Job,
+        /// The interval with its unit, such as 15m, 1h or 7d
+        #[arg(long, value_name = "INTERVAL", value_parser = parse_interval)]
+        every: u64,
+        /// How many snapshots or backups to keep
+        #[arg(long, value_name = "N")]
+        keep: Option<u32>,
+        /// The directory for backups
+        #[arg(long, value_name = "DIR")]
+        to: Option<String>,
+    },
+    /// List the schedules of one volume, or of all, with their last results
+    List {
+        /// Name of the volume
+        volume: Option<String>,
+        #[command(flatten)]
+        format: Format,
+    },
+    /// Stop running a job
+    Delete {
+        /// Name of the volume
+        volume: String,
+        /// The job to stop running
+        job: Job,
+    },
+}
+
+fn parse_option(text: &str) -> Result<(String, String), &'static str> {
+    let (name, value) = text.split_once('=').filter(|(name, _)| !name.is_empty()).ok_or("expected OPTION=VALUE")?;
+    Ok((name.to_owned(), value.to_owned()))
+}
+
+fn parse_snapshot(text: &str) -> Result<(String, String), &'static str> {
+    split_names(text, '@').ok_or("expected VOLUME@SNAPSHOT, such as data@before-upgrade")
+}
+
+fn parse_thin_pool(text: &str) -> Result<(String, String), &'static str> {
+    split_names(text, '/').ok_or("expected a volume group and its thin pool, such as vg0/thin")
+}
+
+fn split_names(text: &str, separator: char) -> Option<(String, String)> {
+    let (first, second) = text.split_once(separator)?;
+    let is_valid = !first.is_empty() && !second.is_empty() && !second.contains(separator);
+    is_valid.then(|| (first.to_owned(), second.to_owned()))
+}
+
+/// The units of an interval with their lengths in seconds, longest first.
+const INTERVAL_UNITS: [(&str, u64); 5] = [("w", 7 * 86_400), ("d", 86_400), ("h", 3600), ("m", 60), ("s", 1)];
+
+fn parse_interval(text: &str) -> Result<u64, &'static str> {
+    let with_unit = |(unit, seconds): &(&str, u64)| text.strip_suffix(unit)?.parse::<u64>().ok()?.checked_mul(*seconds);
+    INTERVAL_UNITS.iter().find_map(with_unit).ok_or("expected a number with the unit s, m, h, d or w, such as 1h")
+}
+
+/// Formats an interval in the longest unit that divides it.
+pub(super) fn format_interval(seconds: u64) -> String {
+    let (unit, length) = INTERVAL_UNITS.into_iter().find(|(_, length)| seconds.is_multiple_of(*length)).unwrap_or(("s", 1));
+    format!("{}{unit}", seconds / length)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn interval_needs_a_unit_and_must_not_overflow() {
+        assert_eq!(["90s", "15m", "1h", "7d"].map(parse_interval), [90, 900, 3600, 604_800].map(Ok));
+        for text in ["", "5", "h", "-1h", "1.5h", "1y", "18446744073709551615w"] {
+            assert!(parse_interval(text).is_err(), "{text}");
+        }
+    }
+
+    #[test]
+    fn formatted_interval_parses_to_the_same_value() {
+        let mut random = fastrand::Rng::with_seed(1);
+        for _ in 0..1000 {
+            let seconds = random.u64(1..1000) * INTERVAL_UNITS[random.usize(..INTERVAL_UNITS.len())].1;
+            assert_eq!(parse_interval(&format_interval(seconds)), Ok(seconds));
+        }
+    }
+
+    #[test]
+    fn snapshot_and_thin_pool_need_exactly_two_names() {
+        assert_eq!(parse_snapshot("data@old"), Ok(("data".into(), "old".into())));
+        assert!(["data", "data@", "@old", "a@b@c"].iter().all(|text| parse_snapshot(text).is_err()));
+        assert!(parse_thin_pool("/dev/vg0/thin").is_err());
+    }
+}

@@ -1,0 +1,185 @@
+//! The commands `volume`, `snapshot`, `pool` and `schedule`. The daemon performs every change; lists are formatted here, from
+//! one view of the catalog.
+
+mod arguments;
+mod output;
+
+use anyhow::Context;
+use serde::Serialize;
+
+pub(super) use self::arguments::StorageArguments;
+use self::arguments::{
+    Format, Job, NewVolumeArguments, PoolArguments, ScheduleArguments, SnapshotArguments, SnapshotName, VolumeArguments,
+};
+use super::administer::{print_failure, run_admin_command};
+use super::arguments::{Arguments, Common};
+use super::client::{manager_request, send_request};
+use super::confirmation::require_confirmation;
+use crate::cluster::catalog::{
+    JobKind, NewVolume, PoolCommand, PoolKind, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand,
+    VolumeCommand,
+};
+use crate::control::{Request, Response};
+use crate::watch::storage_view::{StorageView, VolumeView};
+
+/// Exit code: the command names a volume that does not exist.
+const EXIT_USAGE: u8 = 1;
+
+/// The outcome of a step. The inner error is the exit code of a refusal that has been printed.
+type Outcome<T> = anyhow::Result<Result<T, u8>>;
+
+/// Runs the command and returns its exit code.
+pub(super) fn perform(arguments: &Arguments, command: &StorageArguments) -> anyhow::Result<u8> {
+    let common = &arguments.common;
+    let Some(change) = change(command.clone()) else { return list(common, command) };
+    if let Err(exit) = confirm(common, command)? {
+        return Ok(exit);
+    }
+    Ok(run_admin_command(arguments, request(&change))?.unwrap_or(EXIT_USAGE))
+}
+
+/// Whether a request takes as long as there is data to copy, and so has no default timeout.
+pub(super) fn is_long_running(request: &Request) -> bool {
+    request.options.words.first().is_some_and(|word| word == STORAGE_COMMAND)
+}
+
+pub(super) fn request(command: &StorageCommand) -> Request {
+    manager_request([STORAGE_COMMAND, &serde_json::to_string(command).expect("a command has no maps")])
+}
+
+/// The change that a command line asks for. `None` if it only lists.
+fn change(command: StorageArguments) -> Option<StorageCommand> {
+    Some(match command {
+        StorageArguments::Volume(command) => StorageCommand::Volume(volume_change(command)?),
+        StorageArguments::Snapshot(SnapshotArguments::Create(SnapshotName { volume, name })) => {
+            StorageCommand::Snapshot(SnapshotCommand::Create { volume, name })
+        }
+        StorageArguments::Snapshot(SnapshotArguments::Delete(SnapshotName { volume, name })) => {
+            StorageCommand::Snapshot(SnapshotCommand::Delete { volume, name })
+        }
+        StorageArguments::Snapshot(SnapshotArguments::Rollback { snapshot, .. }) => {
+            StorageCommand::Volume(VolumeCommand::Rollback { name: snapshot.volume, snapshot: snapshot.name })
+        }
+        StorageArguments::Pool(PoolArguments::Create { name, dir, lvm, lvm_thin, nodes }) => {
+            let kind = (dir.map(|path| PoolKind::Directory { path }))
+                .or(lvm.map(|group| PoolKind::Lvm { group }))
+                .or(lvm_thin.map(|(group, pool)| PoolKind::LvmThin { group, pool }));
+            StorageCommand::Pool(PoolCommand::Create { name, kind: kind.expect("clap requires one"), nodes })
+        }
+        StorageArguments::Pool(PoolArguments::Delete { name }) => StorageCommand::Pool(PoolCommand::Delete { name }),
+        StorageArguments::Schedule(ScheduleArguments::Create { volume, job, every, keep, to }) => {
+            let job = job_kind(job);
+            StorageCommand::Schedule(ScheduleCommand::Create { volume, job, every_seconds: every, keep, directory: to })
+        }
+        StorageArguments::Schedule(ScheduleArguments::Delete { volume, job }) => {
+            StorageCommand::Schedule(ScheduleCommand::Delete { volume, job: job_kind(job) })
+        }
+        StorageArguments::Snapshot(SnapshotArguments::List { .. })
+        | StorageArguments::Pool(PoolArguments::List(_))
+        | StorageArguments::Schedule(ScheduleArguments::List { .. }) => return None,
+    })
+}
+
+fn volume_change(command: VolumeArguments) -> Option<VolumeCommand> {
+    Some(match command {
+        VolumeArguments::Create { name, size, new, options } => {
+            VolumeCommand::Create { volume: new_volume(name, new, options), size }
+        }
+        VolumeArguments::Clone { source: (source, snapshot), name, new, options } => {
+            VolumeCommand::Clone { source, snapshot, volume: new_volume(name, new, options) }
+        }
+        VolumeArguments::Set { name, options } => VolumeCommand::Set { name, options },
+        VolumeArguments::Grow { name, size } => VolumeCommand::Grow { name, size },
+        VolumeArguments::Delete { name, keep_disks, .. } => VolumeCommand::Delete { name, keeps_disks: keep_disks },
+        VolumeArguments::Adopt { name, pool } => VolumeCommand::Adopt { name, pool },
+        VolumeArguments::ReplaceDisk { name, node, pool } => VolumeCommand::ReplaceDisk { name, node, pool },
+        VolumeArguments::List(_) | VolumeArguments::Show { .. } => return None,
+    })
+}
+
+fn new_volume(name: String, new: NewVolumeArguments, options: Vec<(String, String)>) -> NewVolume {
+    let mut volume = NewVolume::default();
+    NewVolumeArguments { pool: volume.pool, nodes: volume.nodes, mount: volume.mount, fs: volume.fs, vip: volume.vip } = new;
+    (volume.name, volume.options) = (name, options);
+    volume
+}
+
+fn job_kind(job: Job) -> JobKind {
+    match job {
+        Job::Snapshot => JobKind::Snapshot,
+        Job::Backup => JobKind::Backup,
+        Job::Verify => JobKind::Verify,
+    }
+}
+
+/// Asks for confirmation of a delete or a rollback without `--yes`.
+fn confirm(common: &Common, command: &StorageArguments) -> Outcome<()> {
+    let (name, warning, again) = match command {
+        StorageArguments::Volume(VolumeArguments::Delete { name, keep_disks: false, yes: false }) => {
+            (name, format!("this deletes {name} with all its data and snapshots"), "volume delete --yes")
+        }
+        StorageArguments::Volume(VolumeArguments::Delete { name, keep_disks: true, yes: false }) => {
+            (name, format!("this stops {name} and deletes its snapshots; its disks stay"), "volume delete --keep-disks --yes")
+        }
+        StorageArguments::Snapshot(SnapshotArguments::Rollback { snapshot: SnapshotName { volume, name }, yes: false }) => {
+            let warning = format!("this stops the services on {volume} and returns its data to the snapshot {name}");
+            (volume, warning, "snapshot rollback --yes")
+        }
+        _ => return Ok(Ok(())),
+    };
+    let found = fetch_view(common, false)?.and_then(|view| select(view, Some(name)));
+    Ok(found.and_then(|_| require_confirmation(&[warning], "Continue?", again)))
+}
+
+/// Prints what a `list` or `show` command asks for.
+fn list(common: &Common, command: &StorageArguments) -> anyhow::Result<u8> {
+    let asks_nodes = matches!(command, StorageArguments::Pool(_) | StorageArguments::Volume(_));
+    let text = fetch_view(common, asks_nodes)?.and_then(|view| match command {
+        StorageArguments::Pool(PoolArguments::List(format)) => Ok(render(*format, &view.pools[..], output::pools)),
+        StorageArguments::Volume(VolumeArguments::List(format)) => Ok(render(*format, &view.volumes[..], output::volumes)),
+        StorageArguments::Volume(VolumeArguments::Show { name, format }) => {
+            Ok(render(*format, &select(view, Some(name))?[0], output::volume))
+        }
+        StorageArguments::Snapshot(SnapshotArguments::List { volume, format }) => {
+            let all: Vec<_> = select(view, volume.as_ref())?.into_iter().flat_map(|volume| volume.snapshots).collect();
+            Ok(render(*format, &all[..], output::snapshots))
+        }
+        StorageArguments::Schedule(ScheduleArguments::List { volume, format }) => {
+            let all: Vec<_> = select(view, volume.as_ref())?.into_iter().flat_map(|volume| volume.schedules).collect();
+            Ok(render(*format, &all[..], output::schedules))
+        }
+        _ => unreachable!("the other commands are changes"),
+    });
+    Ok(text.map(|text| emit!("{text}")).err().unwrap_or(0))
+}
+
+fn render<T: Serialize + ?Sized>(format: Format, value: &T, as_text: fn(&T) -> String) -> String {
+    if format.json { serde_json::to_string_pretty(value).expect("all keys are text") } else { as_text(value) }
+}
+
+/// Returns the named volume, or all without a name. Prints an error and returns the exit code if there is no such volume.
+fn select(mut view: StorageView, name: Option<&String>) -> Result<Vec<VolumeView>, u8> {
+    let Some(name) = name else { return Ok(view.volumes) };
+    view.volumes.retain(|volume| volume.name == *name);
+    if view.volumes.is_empty() {
+        remark!("shimai: there is no volume {name:?}");
+        remark!("next: shimai volume list");
+        return Err(EXIT_USAGE);
+    }
+    Ok(view.volumes)
+}
+
+fn fetch_view(common: &Common, asks_nodes: bool) -> Outcome<StorageView> {
+    let request = request(&StorageCommand::Show { with_usage: asks_nodes });
+    let mut reply = send_request(&common.socket(), request, common.deadline(false))?;
+    while let Some(response) = reply.next_response()? {
+        match response {
+            Response::Text(json) => return serde_json::from_str(&json).map(Ok).context("cannot decode shimaid's reply"),
+            Response::Refused { .. } | Response::Failed { .. } => {
+                return Ok(Err(print_failure(&mut std::io::stderr(), "shimai", response)));
+            }
+            _ => {}
+        }
+    }
+    anyhow::bail!("shimaid's reply is incomplete")
+}

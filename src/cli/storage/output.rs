@@ -1,0 +1,127 @@
+//! Formats pools, volumes, snapshots and schedules as text.
+
+use unicode_width::UnicodeWidthStr;
+
+use super::arguments::format_interval;
+use crate::cluster::catalog::{PoolKind, format_size, job_name};
+use crate::io::date::date;
+use crate::model::text::printable;
+use crate::watch::storage_view::{CopyView, PoolView, ScheduleView, SnapshotView, VolumeView};
+
+/// The cell of a value that does not exist.
+const NONE: &str = "-";
+
+pub(super) fn pools(pools: &[PoolView]) -> String {
+    let row = |pool: &PoolView| {
+        let storage = match &pool.kind {
+            PoolKind::Directory { path } => format!("dir:{path}"),
+            PoolKind::Lvm { group } => format!("lvm:{group}"),
+            PoolKind::LvmThin { group, pool } => format!("lvm-thin:{group}/{pool}"),
+            _ => "dir".to_owned(),
+        };
+        let [size, free, used] = pool.usage.as_ref().map_or_else(
+            || [NONE; 3].map(str::to_owned),
+            |usage| [format_size(usage.total), format_size(usage.free), format!("{}%", usage.used_percent)],
+        );
+        [pool.name.clone(), pool.node.clone(), storage, size, free, used, or_none(&pool.error)]
+    };
+    table(["POOL", "NODE", "STORAGE", "SIZE", "FREE", "USED", "ERROR"], pools.iter().map(row))
+}
+
+pub(super) fn volumes(volumes: &[VolumeView]) -> String {
+    let row = |volume: &VolumeView| {
+        let nodes: Vec<&str> = volume.copies.iter().map(|copy| copy.node.as_str()).collect();
+        [
+            volume.name.clone(),
+            format_size(volume.size),
+            volume.pool.clone(),
+            volume.state.clone(),
+            or_none(&volume.primary),
+            nodes.join(","),
+            or_none(&volume.mount),
+        ]
+    };
+    table(["VOLUME", "SIZE", "POOL", "STATE", "PRIMARY", "NODES", "MOUNT"], volumes.iter().map(row))
+}
+
+pub(super) fn volume(volume: &VolumeView) -> String {
+    let optional = [
+        ("primary", &volume.primary),
+        ("uri", &volume.uri),
+        ("mount", &volume.mount),
+        ("vip", &volume.vip),
+        ("problem", &volume.problem),
+    ];
+    let mut rows = vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.clone())];
+    rows.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))));
+    rows.extend(volume.options.iter().map(|(name, value)| (name.as_str(), value.clone())));
+    let copy = |copy: &CopyView| {
+        let yes_no = |value| if value { "yes" } else { "no" }.to_owned();
+        [copy.node.clone(), yes_no(copy.is_online), yes_no(copy.is_in_sync), copy.path.clone()]
+    };
+    let mut sections = vec![
+        table(["volume", &volume.name], rows.into_iter().map(|(name, value)| [name.to_owned(), value])),
+        table(["NODE", "ONLINE", "IN-SYNC", "DISK"], volume.copies.iter().map(copy)),
+    ];
+    sections.extend((!volume.snapshots.is_empty()).then(|| snapshots(&volume.snapshots)));
+    sections.extend((!volume.schedules.is_empty()).then(|| schedules(&volume.schedules)));
+    sections.join("\n\n")
+}
+
+pub(super) fn snapshots(snapshots: &[SnapshotView]) -> String {
+    let row = |snapshot: &SnapshotView| {
+        [
+            snapshot.volume.clone(),
+            snapshot.name.clone(),
+            date(snapshot.at),
+            format_size(snapshot.size),
+            if snapshot.is_ready { "ready" } else { "copying" }.to_owned(),
+            snapshot.nodes.join(","),
+        ]
+    };
+    table(["VOLUME", "SNAPSHOT", "TAKEN", "SIZE", "STATE", "NODES"], snapshots.iter().map(row))
+}
+
+pub(super) fn schedules(schedules: &[ScheduleView]) -> String {
+    let row = |schedule: &ScheduleView| {
+        [
+            schedule.volume.clone(),
+            job_name(schedule.job).to_owned(),
+            format_interval(schedule.every_seconds),
+            or_none(&schedule.keep),
+            or_none(&schedule.directory),
+            or_none(&schedule.last_success.map(date)),
+            or_none(&schedule.last_error),
+        ]
+    };
+    table(["VOLUME", "JOB", "EVERY", "KEEP", "DIRECTORY", "LAST-SUCCESS", "ERROR"], schedules.iter().map(row))
+}
+
+fn or_none(value: &Option<impl ToString>) -> String {
+    value.as_ref().map_or_else(|| NONE.to_owned(), ToString::to_string)
+}
+
+/// Aligns rows under a header. Control characters in the cells are escaped.
+fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
+    let escape = |cell: String| printable(&cell).replace('\n', " ");
+    let rows: Vec<[String; N]> = std::iter::once(header.map(str::to_owned)).chain(rows).map(|row| row.map(escape)).collect();
+    let widths: [usize; N] = std::array::from_fn(|column| rows.iter().map(|row| row[column].width()).max().unwrap_or(0));
+    let line = |row: &[String; N]| {
+        let cells = row.iter().zip(widths).map(|(cell, width)| cell.clone() + &" ".repeat(width + 2 - cell.width()));
+        cells.collect::<String>().trim_end().to_owned()
+    };
+    rows.iter().map(line).collect::<Vec<_>>().join("\n")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn table_aligns_wide_characters_and_escapes_control_characters() {
+        let rows = [["日本", "a"], ["x", "\x1b[2J"]].map(|row| row.map(str::to_owned));
+        let text = table(["A", "B"], rows.into_iter());
+        assert!(text.starts_with("A     B\n日本  a\nx     "), "{text}");
+        assert!(!text.contains('\x1b'), "{text}");
+    }
+}

@@ -1,0 +1,200 @@
+//! The pools and volumes of the cluster as operators see them. The JSON form is the output of `--json`.
+
+use std::collections::BTreeMap;
+
+use serde::{Deserialize, Serialize};
+
+use crate::cluster::catalog::{
+    self, JobKind, MountState, OperationKind, PoolKind, PoolUsage, Schedule, Snapshot, SnapshotState, Volume,
+};
+use crate::cluster::state::ClusterState;
+
+/// The catalog, with the status of each volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct StorageView {
+    pub(crate) pools: Vec<PoolView>,
+    pub(crate) volumes: Vec<VolumeView>,
+    /// The number of disks that their nodes have yet to delete.
+    pub(crate) pending_removals: usize,
+}
+
+/// One pool on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct PoolView {
+    pub(crate) name: String,
+    pub(crate) kind: PoolKind,
+    pub(crate) node: String,
+    pub(crate) usage: Option<PoolUsage>,
+    /// Why the usage is unknown.
+    pub(crate) error: Option<String>,
+}
+
+/// One volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct VolumeView {
+    pub(crate) name: String,
+    /// The size in bytes.
+    pub(crate) size: u64,
+    pub(crate) pool: String,
+    /// `creating`, `growing`, `rolling-back`, `replacing`, `deleting`, `stopped`, `formatting`, `degraded` or `ready`.
+    pub(crate) state: String,
+    pub(crate) primary: Option<String>,
+    /// The NBD URI on the Primary.
+    pub(crate) uri: Option<String>,
+    pub(crate) copies: Vec<CopyView>,
+    /// The mount point.
+    pub(crate) mount: Option<String>,
+    pub(crate) vip: Option<String>,
+    /// The options that differ from the defaults. A secret is masked.
+    pub(crate) options: BTreeMap<String, String>,
+    /// The snapshots, oldest first.
+    pub(crate) snapshots: Vec<SnapshotView>,
+    pub(crate) schedules: Vec<ScheduleView>,
+    /// Why the last operation was undone, or why a step keeps failing.
+    pub(crate) problem: Option<String>,
+}
+
+/// The copy of a volume on one node.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct CopyView {
+    pub(crate) node: String,
+    pub(crate) path: String,
+    pub(crate) is_online: bool,
+    /// Whether the copy has every acknowledged write.
+    pub(crate) is_in_sync: bool,
+}
+
+/// One snapshot of a volume.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct SnapshotView {
+    pub(crate) volume: String,
+    pub(crate) name: String,
+    /// When it was taken, in seconds since 1970.
+    pub(crate) at: u64,
+    pub(crate) size: u64,
+    /// The nodes that have a complete copy of it.
+    pub(crate) nodes: Vec<String>,
+    pub(crate) is_ready: bool,
+    /// How long writes were paused.
+    pub(crate) pause_micros: u64,
+}
+
+/// One schedule of a volume. Times are in seconds since 1970.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub(crate) struct ScheduleView {
+    pub(crate) volume: String,
+    pub(crate) job: JobKind,
+    pub(crate) every_seconds: u64,
+    pub(crate) keep: Option<u32>,
+    pub(crate) directory: Option<String>,
+    pub(crate) created: u64,
+    pub(crate) running_on: Option<String>,
+    pub(crate) last_success: Option<u64>,
+    pub(crate) last_error: Option<String>,
+}
+
+impl StorageView {
+    /// Builds the view from the log alone, so without the usage of pools and without URIs.
+    pub(crate) fn of(state: &ClusterState) -> Self {
+        let catalog = state.catalog();
+        let default = catalog::Pool::default();
+        let pools = catalog.pools.iter().map(|(name, pool)| (name.as_str(), pool));
+        let pools = std::iter::once((catalog::DEFAULT_POOL, &default)).chain(pools).flat_map(|(name, pool)| {
+            let on = move |node| PoolView { name: name.into(), kind: pool.kind.clone(), node, ..PoolView::default() };
+            catalog::pool_nodes(state, pool).into_iter().map(on)
+        });
+        Self {
+            pools: pools.collect(),
+            volumes: catalog.volumes.iter().map(|(name, volume)| VolumeView::of(state, name, volume)).collect(),
+            pending_removals: catalog.tombstones.len(),
+        }
+    }
+}
+
+impl VolumeView {
+    fn of(state: &ClusterState, name: &str, volume: &Volume) -> Self {
+        let copies = volume.copies.iter().map(|(node, copy)| CopyView {
+            node: node.clone(),
+            path: copy.disk.path.clone(),
+            is_online: catalog::is_online(state, node),
+            is_in_sync: catalog::is_in_sync(state, name, node),
+        });
+        let copies: Vec<CopyView> = copies.collect();
+        let primary = catalog::holder(state, name).filter(|node| catalog::is_online(state, node));
+        let is_redundant = copies.iter().all(|copy| copy.is_online && copy.is_in_sync);
+        let masked = |(key, value): (&String, &String)| {
+            (key.clone(), if key.ends_with("secret") { "****".to_owned() } else { value.clone() })
+        };
+        let mut snapshots: Vec<_> = volume.snapshots.iter().collect();
+        snapshots.sort_by_key(|(_, snapshot)| snapshot.at);
+        Self {
+            name: name.to_owned(),
+            size: volume.size,
+            pool: volume.pool.clone(),
+            state: state_name(volume, primary.is_some(), is_redundant).to_owned(),
+            primary: primary.map(str::to_owned),
+            uri: None,
+            copies,
+            mount: volume.mount.as_ref().map(|mount| mount.directory.clone()),
+            vip: volume.vip.clone(),
+            options: volume.options.iter().map(masked).collect(),
+            snapshots: snapshots.into_iter().map(|(own, snapshot)| SnapshotView::of(name, own, snapshot)).collect(),
+            schedules: volume.schedules.iter().map(|(job, schedule)| ScheduleView::of(name, *job, schedule)).collect(),
+            problem: volume.failure.as_ref().map(|failure| failure.reason.clone()),
+        }
+    }
+}
+
+fn state_name(volume: &Volume, has_primary: bool, is_redundant: bool) -> &'static str {
+    let mount = volume.mount.as_ref().map(|mount| mount.state);
+    match volume.operation.as_ref().map(|operation| &operation.kind) {
+        Some(OperationKind::Create) => "creating",
+        Some(OperationKind::Grow) => "growing",
+        Some(OperationKind::Rollback { .. }) => "rolling-back",
+        Some(OperationKind::Delete { .. }) => "deleting",
+        Some(_) => "replacing",
+        None if !has_primary => "stopped",
+        None if mount == Some(MountState::Unformatted) => "formatting",
+        None if volume.needs_resize || mount == Some(MountState::NeedsGrow) => "growing",
+        None if is_redundant => "ready",
+        None => "degraded",
+    }
+}
+
+impl SnapshotView {
+    fn of(volume: &str, name: &str, snapshot: &Snapshot) -> Self {
+        let ready = snapshot.parts.iter().filter(|(_, part)| part.is_ready);
+        let nodes: Vec<String> = ready.map(|(node, _)| node.clone()).collect();
+        Self {
+            volume: volume.to_owned(),
+            name: name.to_owned(),
+            at: snapshot.at.0,
+            size: snapshot.size,
+            is_ready: snapshot.state == SnapshotState::Taken && nodes.len() == snapshot.parts.len(),
+            nodes,
+            pause_micros: snapshot.pause_micros,
+        }
+    }
+}
+
+impl ScheduleView {
+    fn of(volume: &str, job: JobKind, schedule: &Schedule) -> Self {
+        Self {
+            volume: volume.to_owned(),
+            job,
+            every_seconds: schedule.every_seconds,
+            keep: schedule.keep,
+            directory: schedule.directory.clone(),
+            created: schedule.created.0,
+            running_on: schedule.running_on.as_ref().map(|(node, _)| node.clone()),
+            last_success: schedule.last_success.map(|at| at.0),
+            last_error: schedule.last_error.clone(),
+        }
+    }
+}
