@@ -64,6 +64,7 @@ mod topologies;
 mod torture;
 mod two_node;
 mod veth;
+mod volume_commands;
 mod volume_crashes;
 mod volume_file_systems;
 mod volume_lab;

@@ -42,6 +42,25 @@ fn storage_report_keeps_every_field() {
 }
 
 #[test]
+fn stored_catalog_transaction_applies_and_keeps_every_field() {
+    let transaction: Value = serde_json::from_slice(include_bytes!("fixtures/catalog-transaction.json")).unwrap();
+    let report = json!({"Attribute": {"node": "alpha", "name": "#catalog", "value": transaction.to_string()}});
+    let mut state = state::ClusterState::default();
+    state.apply(state::LeaderId::default(), &serde_json::from_value(json!({"Report": report})).unwrap()).unwrap();
+    let expected = json!({
+        "catalog": {
+            "version": 1, "placement_version": 1, "next_slot": 4, "recent": [7],
+            "pools": transaction["pools"], "volumes": transaction["volumes"], "tombstones": transaction["added_tombstones"],
+        },
+        "records": {"data": {"epoch": 1, "version": 1, "generations": {"0": {"current": 4096, "parents": []}}}},
+    });
+    let stored = serde_json::to_value(&state).unwrap();
+    assert_eq!(first_loss(&expected, &stored["grants"]), None);
+    assert_eq!(serde_json::from_value::<state::ClusterState>(stored).unwrap(), state);
+    assert_eq!(state.timeline.after(0).count(), 1);
+}
+
+#[test]
 fn log_entries_and_snapshots_keep_every_field() {
     assert_samples_survive::<state::Entry>("members/entry");
     assert_samples_survive::<state::ClusterState>("members/state");

@@ -39,12 +39,14 @@ fn rolling_upgrade_keeps_every_acknowledged_write() {
         site.start(member);
         site.wait_for_health();
         change_configuration_from_each_member(&site, member);
+        assert_volumes_need_upgrade(&site);
         move_primary(&site);
     }
     client.wait_for_progress();
     let ledger = client.stop();
 
     assert_eq!(member_numbers(&site.json("alpha", "cluster status --json")), numbers, "a member had to join again");
+    site.run("charlie", "volume create new --size 2M");
     assert_ledger("the export", &site.read_export(site.wait_for_health(), "data"), &ledger);
     for node in NODES {
         assert_ledger(node, &fs::read(site.path(&format!("{node}/disk"))).unwrap(), &ledger);
@@ -83,6 +85,16 @@ fn change_configuration_from_each_member(site: &Site, step: &str) {
         });
     }
     NODES.iter().for_each(|node| drop(site.retry(node, "adjust --dry-run --all-nodes data")));
+}
+
+/// While members run the release, an upgraded one refuses to write the catalog, and names them.
+fn assert_volumes_need_upgrade(site: &Site) {
+    let old = site.programs.iter().filter(|(_, programs)| **programs != current_programs());
+    let old: Vec<&str> = old.map(|(member, _)| *member).collect();
+    if !old.is_empty() {
+        let error = site.try_run("bravo", "volume create new --size 2M", "").unwrap_err();
+        assert!(error.contains(&format!("a newer shimai on {};", old.join(", "))), "{error}");
+    }
 }
 
 fn move_primary(site: &Site) {

@@ -26,6 +26,8 @@ mod schedules;
 mod size;
 mod snapshots;
 mod steps;
+#[cfg(test)]
+mod tests;
 pub(crate) mod transaction;
 mod types;
 

@@ -192,7 +192,8 @@ fn record_success(edit: &mut Edit<'_>, node: &str, name: &str, step: &Step, resu
 
 fn record_failure(edit: &mut Edit<'_>, node: &str, name: &str, reason: &str) {
     // Without this, a replaced node that has no room would plan the same replacement again and again.
-    let copy = edit.catalog.volumes.get_mut(name).and_then(|volume| volume.copies.get_mut(node));
+    let is_replace = |volume: &&mut Volume| volume.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Replace);
+    let copy = edit.catalog.volumes.get_mut(name).filter(is_replace).and_then(|volume| volume.copies.get_mut(node));
     if let Some((copy, member)) = copy.zip(edit.state.members.get(node)) {
         copy.member = member.number;
     }

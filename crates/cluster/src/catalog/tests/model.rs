@@ -1,0 +1,201 @@
+//! Runs random commands against model disks, with killed daemons, outdated views, failing steps, and entries that commit late or twice.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use super::*;
+
+const VOLUMES: [&str; 2] = ["x", "y"];
+
+struct Model {
+    cluster: Cluster,
+    random: u64,
+    /// The disks that exist, each with whether it is finished.
+    disks: BTreeMap<(String, DiskId), bool>,
+    /// The state that each daemon has last read.
+    views: BTreeMap<&'static str, Arc<ClusterState>>,
+    /// The disk with which a volume is up on a node.
+    running: BTreeMap<(&'static str, &'static str), DiskId>,
+    /// Entries that may still commit.
+    in_flight: Vec<Entry>,
+}
+
+impl Model {
+    fn below(&mut self, limit: usize) -> usize {
+        self.random = self.random.wrapping_mul(6_364_136_223_846_793_005).wrapping_add(1_442_695_040_888_963_407);
+        (self.random >> 33) as usize % limit
+    }
+
+    /// Commits an entry at once, or leaves it in flight. Either way it may commit again later.
+    fn submit(&mut self, entry: Option<Entry>, is_calm: bool) {
+        let Some(entry) = entry else { return };
+        if is_calm || self.below(4) > 0 {
+            self.cluster.apply(&entry);
+        }
+        self.in_flight.push(entry);
+    }
+
+    fn command(&mut self, node: &'static str, name: &'static str) {
+        let (choice, other) = (self.below(10), if name == VOLUMES[0] { VOLUMES[1] } else { VOLUMES[0] });
+        let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| match choice {
+            0..=2 => {
+                let origin = if choice == 0 { Origin::Snapshot { volume: other, snapshot: "s" } } else { Origin::Blank { size: MIB } };
+                let volume = check_new_volume(edit, &request(name), origin)?;
+                plan_create(edit, &request(name), origin, volume, offers).map(drop)
+            }
+            3 | 4 => {
+                let size = edit.volume(name)?.size + MIB;
+                plan_grow(edit, name, size, offers).map(drop)
+            }
+            5 | 6 => plan_rollback(edit, name, "s", offers).map(drop),
+            7 | 8 => plan_replace(edit, name, node, DEFAULT_POOL, offers).map(drop),
+            _ => plan_delete(edit, name, false).map(drop),
+        };
+        let entry = self.cluster.propose(plan).ok().and_then(|((), entry)| entry);
+        self.submit(entry, false);
+    }
+
+    fn snapshot(&mut self, name: &str) {
+        let volume = self.cluster.state.catalog().volumes.get(name);
+        if volume.is_some_and(|it| it.operation.is_none() && it.snapshots.is_empty()) {
+            let nodes: Vec<&'static str> = NODES.into_iter().filter(|node| is_in_sync(&self.cluster.state, name, node)).collect();
+            self.cluster.add_snapshot(name, "s", &nodes);
+            let parts = &self.cluster.volume(name).snapshots["s"].parts;
+            self.disks.extend(parts.iter().map(|(node, part)| ((node.clone(), part.disk.id), true)));
+        }
+    }
+
+    /// Performs a step from the daemon's view, and reports it on the latest state.
+    fn work(&mut self, node: &'static str, name: &'static str, is_calm: bool) {
+        if is_calm || self.below(3) > 0 {
+            self.views.insert(node, Arc::new(self.cluster.state.clone()));
+        }
+        let Some(step) = due_steps(&self.views[node], node, name).into_iter().next() else { return };
+        let (fate, mut result) = (if is_calm { 2 } else { self.below(25) }, success(&step));
+        match &step {
+            Step::RemoveDisk { disk } if self.running.get(&(node, name)) == Some(&disk.id) => return,
+            Step::RemoveDisk { disk } => _ = self.disks.remove(&(node.to_owned(), disk.id)),
+            Step::BuildDisk { disk, .. } => {
+                *self.disks.entry((node.to_owned(), disk.id)).or_default() |= fate > 1;
+                if fate == 1 {
+                    result = StepResult::Failed { reason: "no room".into() };
+                }
+            }
+            Step::ConfirmStopped { .. } if self.running.contains_key(&(node, name)) => return,
+            _ => {}
+        }
+        if fate == 0 {
+            return self.restart(node);
+        }
+        let record = |edit: &mut Edit<'_>, _: &NodeOffers| {
+            record_step(edit, node, name, &step, &result);
+            Ok(())
+        };
+        let ((), entry) = self.cluster.propose(record).unwrap();
+        self.submit(entry, is_calm);
+    }
+
+    /// Does what the scheduler and the grant protocol would do for a volume on a node.
+    fn schedule(&mut self, node: &'static str, name: &'static str) {
+        let volume = self.cluster.state.catalog().volumes.get(name).filter(|volume| volume.may_run_on(node));
+        let is_holder = holder(&self.cluster.state, name) == Some(node);
+        let Some(disk) = volume.map(|volume| volume.copies[node].disk.id) else {
+            self.running.remove(&(node, name));
+            let drop = |claim| GrantEntry::Drop { claim, node: node.into(), generations: [(0, 0x2000)].into() };
+            return match is_holder {
+                true => self.cluster.as_holder(name, |claim| GrantEntry::Release { claim, is_unfit: false }),
+                false if is_in_sync(&self.cluster.state, name, node) => self.cluster.as_holder(name, drop),
+                false => {}
+            };
+        };
+        self.running.entry((node, name)).or_insert(disk);
+        if holder(&self.cluster.state, name).is_none() {
+            self.cluster.grant(name, node);
+        } else if !is_in_sync(&self.cluster.state, name, node) {
+            let replica = self.cluster.grantee(node);
+            self.cluster.as_holder(name, |claim| GrantEntry::Count { claim, replica });
+        }
+    }
+
+    fn restart(&mut self, node: &'static str) {
+        self.running.retain(|(host, _), _| *host != node);
+        self.cluster.start(node);
+        self.views.insert(node, Arc::new(self.cluster.state.clone()));
+    }
+
+    fn check(&self) {
+        let catalog = self.cluster.state.catalog();
+        let named: BTreeSet<_> = catalog.disk_ids().into_iter().collect();
+        assert_eq!(named.len(), catalog.disks().count(), "a disk is in two places");
+        assert!(self.disks.keys().all(|disk| named.contains(disk)), "a disk has leaked");
+        for (name, volume) in &catalog.volumes {
+            let parts = volume.snapshots.values().flat_map(|it| &it.parts).map(|(node, part)| (node, &part.disk));
+            for (node, disk) in volume.copies.iter().map(|(node, copy)| (node, &copy.disk)).chain(parts) {
+                assert_eq!(self.disks.get(&(node.clone(), disk.id)), Some(&true), "{name} has lost a disk on {node}");
+            }
+            let in_sync = self.cluster.in_sync(name);
+            assert!(volume.copies.is_empty() || !in_sync.is_empty(), "{name} has no copy in sync");
+            assert!(in_sync.iter().all(|node| volume.copies.contains_key(*node)));
+        }
+        for ((node, name), disk) in &self.running {
+            let copy = catalog.volumes.get(*name).and_then(|volume| volume.copies.get(*node));
+            assert_eq!(copy.map(|copy| copy.disk.id), Some(*disk), "{name} runs on {node} with a disk that is not its copy");
+        }
+    }
+
+    fn random_event(&mut self) {
+        let (node, name) = (NODES[self.below(3)], VOLUMES[self.below(2)]);
+        let is_up = is_online(&self.cluster.state, node);
+        match self.below(100) {
+            0 if is_up => {
+                self.running.retain(|(host, _), _| *host != node);
+                self.cluster.lose(node);
+            }
+            0..=6 => self.command(node, name),
+            7..=9 => self.snapshot(name),
+            10..=14 => self.cluster.advance(),
+            15..=24 if !self.in_flight.is_empty() => {
+                let age = self.below(self.in_flight.len().min(4));
+                self.cluster.apply(&self.in_flight[self.in_flight.len() - 1 - age]);
+            }
+            25..=40 if !is_up => self.restart(node),
+            _ if !is_up => {}
+            25..=50 => self.schedule(node, name),
+            _ => self.work(node, name, false),
+        }
+    }
+
+    /// Starts all nodes, and lets everything finish.
+    fn calm_down(&mut self) {
+        NODES.into_iter().for_each(|node| self.restart(node));
+        for _ in 0..10 {
+            for (node, name) in NODES.into_iter().flat_map(|node| VOLUMES.map(|name| (node, name))) {
+                self.schedule(node, name);
+                self.work(node, name, true);
+                self.check();
+            }
+            self.cluster.advance();
+        }
+    }
+}
+
+#[test]
+fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
+    let mut seen = BTreeSet::new();
+    for seed in 0..25 {
+        let cluster = Cluster::new();
+        let views = NODES.map(|node| (node, Arc::new(cluster.state.clone()))).into();
+        let mut model = Model { cluster, random: seed, disks: BTreeMap::new(), views, running: BTreeMap::new(), in_flight: Vec::new() };
+        println!("seed {seed}");
+        for _ in 0..1000 {
+            model.random_event();
+            model.check();
+        }
+        model.calm_down();
+        let state = &model.cluster.state;
+        assert!(state.catalog().tombstones.is_empty() && state.catalog().volumes.values().all(|it| it.operation.is_none()), "{:#?}", state.catalog());
+        assert_eq!(model.disks.len(), state.catalog().disks().count());
+        seen.extend(state.timeline.after(0).filter_map(|event| Some(event.storage()?.0.name())));
+    }
+    assert!(seen.iter().eq(&["disk-replaced", "operation-undone", "rolled-back", "volume-created", "volume-deleted"]), "{seen:?}");
+}
