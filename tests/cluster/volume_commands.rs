@@ -86,7 +86,8 @@ fn volume_is_adopted_under_load_and_returns_to_a_res_file() {
     lab.run(0, "resource disable data --wait");
     assert!(lab.run(0, "volume delete data --yes").contains("kept the disk"));
     lab.run(0, "resource create data volume promotable");
-    lab.end(writer);
+    let observers = lab.observers();
+    lab.finish(writer, observers);
 }
 
 #[test]
