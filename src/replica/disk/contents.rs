@@ -14,13 +14,13 @@ use crate::control::split_brain::size;
 use crate::metadata::flags::DeviceFlags;
 use crate::metadata::probe::{self, Extent};
 use crate::metadata::superblock::Superblock;
-use crate::model::ids::CommandId;
+use crate::model::ids::{CommandId, VolumeNumber};
 use crate::model::state::DiskState;
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::action::DiskOperation;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::index::PeerIndex;
-use crate::replica::settings::VolumeSettings;
+use crate::replica::settings::{Settings, VolumeSettings};
 use crate::wire::packet::Sizes;
 
 /// A flag of P_SIZES between two shimai nodes: the sender has checked the contents, or its operator gave `--force`.
@@ -90,6 +90,11 @@ fn format_sectors(sectors: u64) -> String {
     format!("{} ({sectors} sectors)", size(sectors * SECTOR_BYTES))
 }
 
+/// A volume as the command line names it.
+fn volume_name(resource: &str, number: VolumeNumber) -> String {
+    format!("{resource}/{number}")
+}
+
 fn too_small(sentence: String, next: String) -> Refusal {
     Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence).next(next)
 }
@@ -105,7 +110,7 @@ impl Contents {
     /// Checks the `size` option against a disk that is being attached with room for so many sectors.
     pub(super) fn check_attach(
         &mut self,
-        resource: &str,
+        resource: &Settings,
         settings: &VolumeSettings,
         superblock: &Superblock,
         room: u64,
@@ -117,10 +122,10 @@ impl Contents {
         }
         let agreed = Some(superblock.effective_size_sectors).filter(|sectors| *sectors > 0).unwrap_or(room);
         let Some(loss) = self.loss(agreed, wanted) else { return Ok(()) };
-        let target = format!("{resource}/{}", settings.number);
+        let target = volume_name(&resource.name, settings.number);
         Err(too_small(
             format!("the `size` option of {target} is too small: {loss}"),
-            format!("adjust {resource}    (after removing or raising `size`; only resize --force cuts)"),
+            format!("adjust {}    (after removing or raising `size`; only resize --force cuts)", resource.name),
         ))
     }
 
@@ -134,7 +139,7 @@ impl Contents {
         if sectors >= cx.disk.sectors || self.head.is_none() {
             return Ok(());
         }
-        let target = format!("{}/{}", cx.resource.name, cx.facts.number);
+        let target = volume_name(&cx.resource.name, cx.facts.number);
         if let Some(peer) = peer_with_newer_contents(&cx.facts) {
             let (disk, other) = (cx.disk.state, cx.peer_names[peer]);
             let sentence = format!("the disk of {target} is {disk} here, so its contents cannot be checked");
@@ -202,14 +207,16 @@ impl Store {
     ) -> Result<(), Refusal> {
         let Some(room) = self.contents.room_when_new else { return Ok(()) };
         let Some(fact) = self.contents_past_end(facts, sectors) else { return Ok(()) };
-        let target = format!("{resource}/{}", facts.number);
         Err(too_small(
             format!(
                 "{fact}; this disk has room for {}, so the peer's disk or the `size` option is too small: enlarge that, \
                  or shrink the contents",
                 format_sectors(room)
             ),
-            format!("resize --force {target}    (accepts the loss of the data past the end)"),
+            format!(
+                "resize --force {}    (accepts the loss of the data past the end)",
+                volume_name(resource, facts.number)
+            ),
         ))
     }
 }

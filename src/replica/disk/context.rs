@@ -6,7 +6,6 @@ use super::attach::LoadedMetadata;
 use super::io::LocalDisk;
 use crate::model::ids::{CommandId, NodeId, VolumeNumber};
 use crate::model::state::{ConnectionState, DiskState, Role};
-use crate::replica::action::LogLevel;
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::event::DiskError;
 use crate::replica::index::PeerIndex;
@@ -29,11 +28,6 @@ pub(in crate::replica) struct Context<'a> {
 }
 
 impl Context<'_> {
-    /// Logs a sentence about this volume.
-    pub(super) fn log(&mut self, level: LogLevel, sentence: &str) {
-        self.out.log(level, format!("volume {}: {sentence}", self.facts.number));
-    }
-
     /// Changes the size of the replicated device in memory.
     pub(super) fn set_sectors(&mut self, sectors: u64) {
         (*self.device_sectors, self.disk.sectors) = (sectors, sectors);

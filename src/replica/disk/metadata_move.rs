@@ -213,7 +213,8 @@ impl Backing {
                 if let Some(command) = self.take_attach() {
                     return self.fail_attach(cx, command, refusal);
                 }
-                cx.log(LogLevel::Warn, &format!("no resize: {}", refusal.sentence));
+                let number = cx.facts.number;
+                cx.out.log(LogLevel::Warn, format!("volume {number}: no resize: {}", refusal.sentence));
                 Outcome::CapacityKnown(Err(refusal))
             }
         }

@@ -81,9 +81,9 @@ impl Resource {
         }
     }
 
-    /// Marks everything that may have been written since the last flush as out of sync.
-    /// Returns the peers to reconnect: those whose writes a later flush must not confirm, and those that are Behind, which
-    /// learn of these marks only in a handshake.
+    /// Marks everything that may have been written since the last flush as out of sync. Returns the peers to
+    /// reconnect: those whose writes a later flush must not confirm, and those that are Behind, which learn of
+    /// these marks only in a handshake.
     fn mark_unflushed_writes(&mut self, volume: VolumeIndex) -> Vec<PeerIndex> {
         // This disk can no longer justify a reply to these writes. Those that the peer has not confirmed must be
         // retransmitted, even if this disk returns before the connection ends.

@@ -169,7 +169,7 @@ impl Backing {
         let (mut superblock, layout) = candidate.map_err(|error| invalid_superblock(&error, &cx.resource.name))?;
         cx.disk.store.check_owner(cx.out, cx.disk.settings, device_bytes, &mut superblock)?;
         let (contents, capacity) = (&mut cx.disk.store.contents, capacity(&layout, &facts));
-        contents.check_attach(&cx.resource.name, cx.disk.settings, &superblock, capacity)?;
+        contents.check_attach(cx.resource, cx.disk.settings, &superblock, capacity)?;
         let attach = Attach { command, stage: Stage::ReadingLog(Box::new(superblock), layout, facts) };
         self.read_metadata(cx, attach, layout.activity_log, layout.striping.ring_blocks().into());
         Ok(())
@@ -285,7 +285,7 @@ impl Backing {
         let stage = if matches!(replay, Replay::Empty) { Stage::LogEmptied } else { Stage::Replayed };
         self.attach = Some(Attach { command, stage });
         if let Some(sentence) = sentence {
-            cx.log(LogLevel::Info, &sentence);
+            cx.out.log(LogLevel::Info, format!("volume {}: {sentence}", cx.facts.number));
         }
     }
 
@@ -390,7 +390,7 @@ impl Backing {
         refusal: Refusal,
     ) -> Outcome {
         self.attach = None;
-        cx.log(LogLevel::Warn, &format!("attach failed: {}", refusal.sentence));
+        cx.out.log(LogLevel::Warn, format!("volume {}: attach failed: {}", cx.facts.number, refusal.sentence));
         Outcome::AttachFailed(command, refusal)
     }
 }

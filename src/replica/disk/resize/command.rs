@@ -209,15 +209,15 @@ impl Backing {
         let sentence = match asked {
             _ if limit_before.is_some() => {
                 "the connection was lost during the resize; the volume may keep its size, so try again \
-                         after it reconnects"
+                 after it reconnects"
             }
             0 => {
                 "the connection was lost during the resize; the nodes will agree on the size when they \
-                         reconnect"
+                 reconnect"
             }
             _ => {
                 "the connection was lost during the resize; set the same size on both nodes, then connect \
-                         them"
+                 them"
             }
         };
         self.reply_to_resize(out, Err(Refusal::state(StateRefusal::NeedConnection, sentence)));
@@ -264,7 +264,7 @@ fn target_size(cx: &Context<'_>, wanted: Wanted, force: bool) -> Result<u64, Ref
         if view.conn < ConnectionState::Connected && grows && !wanted.assume_peer_has_space {
             let sentence = format!(
                 "{name} is not connected, so it is unknown whether it has room for {sectors} sectors (if it \
-                     has, use --assume-peer-has-space)"
+                 has, use --assume-peer-has-space)"
             );
             return Err(
                 Refusal::configuration(C::InvalidRequest, sentence).next(format!("connect {}", cx.resource.name))
