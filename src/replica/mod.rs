@@ -247,7 +247,7 @@ impl Resource {
     }
 
     fn on_timer(&mut self) {
-        self.give_up_silent_disks();
+        self.fail_timed_out_disks();
         self.settle_rejoin();
         for peer in self.peers.indices() {
             self.on_peer_timer(peer);

@@ -10,7 +10,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::connection::digests::Digests;
 use crate::replica::disk::metadata_writer::Then;
-use crate::replica::disk::resize::Wanted;
+use crate::replica::disk::resize::ResizeOptions;
 use crate::replica::event::Command;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
@@ -104,7 +104,11 @@ impl Resource {
                 return self.verify(id, VolumeIndex(volume), VerifyRange { start, stop });
             }
             Command::Resize { volume, sectors, assume_peer_has_space, assume_clean } => {
-                return self.resize(id, VolumeIndex(volume), Wanted { sectors, assume_peer_has_space, assume_clean });
+                return self.resize(
+                    id,
+                    VolumeIndex(volume),
+                    ResizeOptions { sectors, assume_peer_has_space, assume_clean },
+                );
             }
             Command::Outdate { volume } => return self.outdate(id, VolumeIndex(volume)),
             Command::PauseSync { volume } => self.set_pause(VolumeIndex(volume), true),
@@ -115,9 +119,9 @@ impl Resource {
                 return self.new_current_uuid(id, VolumeIndex(volume), clear_bitmap);
             }
             Command::ForgetSnapshot { volume } => self.forget_snapshot(VolumeIndex(volume)),
-            Command::Checkpoint(checkpoint) => self.make_checkpoint(checkpoint),
+            Command::Checkpoint(checkpoint) => self.create_checkpoint(checkpoint),
             Command::ForgetCheckpoint(checkpoint) => {
-                self.forget_checkpoint(checkpoint);
+                self.delete_checkpoint(checkpoint);
                 Ok(())
             }
             Command::WaitConnect => return self.commands.wait_connect.push(id),

@@ -5,7 +5,7 @@ use super::state::PeerVolumeConnection;
 use crate::model::state::DiskState;
 use crate::model::time::Instant;
 use crate::replica::action::LogLevel;
-use crate::replica::disk::resize::stricter;
+use crate::replica::disk::resize::min_not_zero;
 use crate::replica::output::Output;
 use crate::replica::settings::PeerSettings;
 use crate::wire::packet::{QueueLimits, Sizes};
@@ -114,7 +114,7 @@ impl PeerVolumeConnection {
         let is_first = self.sizes.replace(theirs.clone()).is_none();
         let Some(capacity) = local.capacity else {
             // Without a disk the device is as large as the peer says.
-            let known = if local.device > 0 { local.device } else { stricter(theirs.d_size, theirs.u_size) };
+            let known = if local.device > 0 { local.device } else { min_not_zero(theirs.d_size, theirs.u_size) };
             let sectors = if theirs.c_size > 0 { theirs.c_size } else { known };
             return Outcome::Diskless { sectors, must_reply: is_connected && theirs.c_size != sectors };
         };
@@ -122,10 +122,10 @@ impl PeerVolumeConnection {
             return Outcome::Resize;
         }
         // Both nodes must use the same numbers, and a metadata move may have added room since the size was sent.
-        let own = stricter(capacity, self.sent_capacity);
-        let user = stricter(local.user, theirs.u_size);
+        let own = min_not_zero(capacity, self.sent_capacity);
+        let user = min_not_zero(local.user, theirs.u_size);
         let both = if theirs.d_size == 0 { local.device.min(own) } else { own.min(theirs.d_size) };
-        let size = stricter(both, user);
+        let size = min_not_zero(both, user);
         let has_data = local.disk_state >= DiskState::Outdated;
         // The local operator requested this shrink, and the peer has performed it.
         let is_wanted = local.requested_shrink == Some(size) && (theirs.u_size, theirs.c_size) == (size, size);

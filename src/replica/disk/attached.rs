@@ -39,7 +39,7 @@ pub(super) fn capacity(layout: &Layout, facts: &DeviceFacts) -> u64 {
 
 impl Disk {
     /// The largest device that this disk can hold now, in sectors. Added space counts only after a metadata move ends.
-    pub(in crate::replica) fn room(&self) -> u64 {
+    pub(in crate::replica) fn capacity(&self) -> u64 {
         self.writer.moving.as_deref().map_or_else(|| capacity(&self.layout, &self.facts), Move::capacity)
     }
 

@@ -32,7 +32,7 @@ pub(super) struct Contents {
     /// The first bytes of the volume; `None` if they are unknown.
     head: Option<Vec<u8>>,
     /// For a disk with new metadata that has not been written to: the sectors that it had room for when it was attached.
-    room_when_new: Option<u64>,
+    capacity_when_new: Option<u64>,
     /// The coming resize command that was given with `--force`.
     forced_resize: Option<CommandId>,
 }
@@ -61,7 +61,7 @@ impl Contents {
 
     /// What the disk held before it became a replica no longer stands in the way of a promotion.
     pub(super) fn accept_size(&mut self) {
-        self.room_when_new = None;
+        self.capacity_when_new = None;
     }
 
     /// Describes the contents if they reach past `sectors`. Those of unknown size are taken to have `whole_sectors`.
@@ -115,7 +115,7 @@ impl Contents {
         superblock: &Superblock,
         room: u64,
     ) -> Result<(), Refusal> {
-        self.room_when_new = superblock.generations.current.is_just_created().then_some(room);
+        self.capacity_when_new = superblock.generations.current.is_just_created().then_some(room);
         let wanted = settings.size_sectors;
         if wanted == 0 || !superblock.flags.contains(DeviceFlags::CONSISTENT) {
             return Ok(());
@@ -158,7 +158,7 @@ impl Contents {
         if (force || self.head.is_some()) && peer.is_shimai { CONTENTS_CHECKED } else { 0 }
     }
 
-    /// The reason to leave a peer that asks for a shrink without having checked the contents: a kernel or an older release.
+    /// The reason to disconnect from a peer that asks for a shrink without having checked the contents: a kernel or an older release.
     /// The protocol has no way to decline, and the peer may have shrunk already.
     pub(super) fn reason_to_refuse_peer_size(
         &self,
@@ -194,7 +194,7 @@ impl Store {
         if !facts.has_disk || peer_with_newer_contents(facts).is_some() {
             return None;
         }
-        let described = self.contents.past(sectors, self.contents.room_when_new.unwrap_or(0))?;
+        let described = self.contents.past(sectors, self.contents.capacity_when_new.unwrap_or(0))?;
         Some(format!("volume {} has {}, which cuts off part of {described}", facts.number, format_sectors(sectors)))
     }
 
@@ -205,7 +205,7 @@ impl Store {
         facts: &Facts,
         sectors: u64,
     ) -> Result<(), Refusal> {
-        let Some(room) = self.contents.room_when_new else { return Ok(()) };
+        let Some(room) = self.contents.capacity_when_new else { return Ok(()) };
         let Some(fact) = self.contents_past_end(facts, sectors) else { return Ok(()) };
         Err(too_small(
             format!(

@@ -11,10 +11,10 @@ pub(in crate::replica) enum Then {
     /// The bitmap of an invalidate is written: write the superblock, then reply.
     Invalidated(CommandId),
     /// The superblock marks the disk as in use: continue the attach.
-    Attached,
+    MarkedInUse,
     /// Promotion is durable: applications may write.
     Promoted,
-    /// A forced generation is durable: tell the peer, then take the role.
+    /// A forced generation is durable: send it to the peer, then take the role.
     Forced,
     /// The bitmap is written: write the superblock of a Secondary.
     DemotedPages,
@@ -33,19 +33,19 @@ pub(in crate::replica) enum Then {
     /// The target's data, bitmap and generation are final: notify the peer.
     TargetFinished(PeerIndex),
     /// The bitmap is written: continue the clean close, or the attach.
-    ClosePages,
+    BitmapWritten,
     /// The clean superblock is written: release the disk.
     Closed,
     /// The bits that a new generation starts with are written: the waiting superblock may now record it.
-    ChangesCounted,
+    BitsBeforeSuperblock,
     /// The pages that a failed flush may have lost are rewritten: the waiting superblock and log record may proceed.
     PagesRestored,
     /// The new generation is durable: send it to the peer.
-    TellPeers,
+    SendGeneration,
     /// The bits for the added space are written: the superblock may record this size in sectors.
     SizePages(u64),
     /// The superblock with this size in sectors is durable.
     SizeDurable(u64),
-    /// Every bit that the activity log covered is written: the superblock may clear PRIMARY_IND.
-    RoleOver(u64),
+    /// Every bit that the activity log covered is written: the superblock may clear PRIMARY_IND. Holds the attempt.
+    ClearPrimaryInd(u64),
 }

@@ -93,7 +93,7 @@ impl Disk {
     /// starts a new generation, both disks later have the same generation. So this one is flagged as a crashed Primary.
     pub(in crate::replica) fn write_final_metadata(&mut self, is_primary_ahead_of_peer: bool) {
         self.crashed_primary |= is_primary_ahead_of_peer;
-        self.after_pages(Then::ClosePages);
+        self.after_pages(Then::BitmapWritten);
     }
 
     /// Gives up a clean close because the disk has failed. True if one was in progress.
@@ -102,10 +102,10 @@ impl Disk {
     }
 
     /// Writes bitmap pages that were dirtied during the close. Returns true if the close must wait for them.
-    fn writes_late_bits(&mut self) -> bool {
+    fn rewrites_dirty_pages(&mut self) -> bool {
         let is_late = self.restores_pages() || self.bitmap.dirty_pages().next().is_some();
         if is_late {
-            self.after_pages(Then::ClosePages);
+            self.after_pages(Then::BitmapWritten);
         }
         is_late
     }
@@ -114,7 +114,7 @@ impl Disk {
 impl Context<'_> {
     /// Empties the activity log of a closing disk, once the whole bitmap is written.
     pub(super) fn continue_close(&mut self) {
-        if !self.disk.attached.as_mut().is_some_and(Disk::writes_late_bits) {
+        if !self.disk.attached.as_mut().is_some_and(Disk::rewrites_dirty_pages) {
             self.empty_log(Pending::CleanClose(self.disk.volume));
         }
     }
@@ -151,7 +151,7 @@ impl Context<'_> {
     /// reverts a resync completion that the source may not have processed.
     pub(in crate::replica) fn finish_close(&mut self) -> Outcome {
         if let Some(disk) = self.disk.attached.as_mut() {
-            if disk.writes_late_bits() {
+            if disk.rewrites_dirty_pages() {
                 return Outcome::Continue;
             }
             disk.closing = Some(Closing::Closed);

@@ -64,6 +64,6 @@ impl Disk {
     pub(in crate::replica) fn on_flush_failed(&mut self) {
         let extents: Vec<_> = self.log.named_extents().collect();
         self.mark_extents(extents);
-        self.writer.may_have_lost = true;
+        self.writer.may_have_lost_pages = true;
     }
 }

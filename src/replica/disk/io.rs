@@ -176,7 +176,7 @@ impl LocalDisk<'_> {
         }
         if let Some(disk) = self.attached.as_mut().filter(|_| has_failed && self.state == DiskState::Failed) {
             // No owner may be left to report whether this was a flush, and superblocks are still being written.
-            disk.writer.may_have_lost = true;
+            disk.writer.may_have_lost_pages = true;
         }
     }
 }

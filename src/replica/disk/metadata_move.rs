@@ -155,7 +155,7 @@ impl Disk {
 
     /// Makes the next superblock wait for the bits that are set now, also if a move has copied their pages already.
     pub(in crate::replica) fn write_bits_before_superblock(&mut self) {
-        self.after_pages(Then::ChangesCounted);
+        self.after_pages(Then::BitsBeforeSuperblock);
         if let Some(moving) = &mut self.writer.moving {
             moving.has_new_bits = true;
         }
@@ -167,7 +167,7 @@ impl Disk {
     }
 
     fn start_move(&mut self, facts: DeviceFacts, layout: Layout, old_superblock: u64, step: Step) {
-        let moving = Move { facts, layout, old_superblock, capacity: self.room(), has_new_bits: false, step };
+        let moving = Move { facts, layout, old_superblock, capacity: self.capacity(), has_new_bits: false, step };
         self.writer.moving = Some(Box::new(moving));
     }
 }
@@ -321,7 +321,7 @@ impl Context<'_> {
     fn begin_copy(&mut self) {
         let Some(disk) = self.disk.attached.as_mut() else { return };
         let Some(moving) = disk.writer.moving.as_mut() else { return };
-        (moving.step, disk.writer.may_have_lost) = (Step::ReadLog, false);
+        (moving.step, disk.writer.may_have_lost_pages) = (Step::ReadLog, false);
         let (offset, bytes) = (disk.layout.activity_log, u64::from(disk.layout.striping.ring_blocks()) * BLOCK);
         let operation = DiskOperation::Read { area: Area::Metadata, offset, bytes };
         self.disk.submit_direct(self.out, Pending::Move(self.disk.volume), operation);
@@ -349,7 +349,7 @@ impl Context<'_> {
         let Some(disk) = self.disk.attached.as_mut() else { return Outcome::Continue };
         let version = disk.writer.version();
         let Some(moving) = disk.writer.moving.as_mut() else { return Outcome::Continue };
-        if disk.writer.may_have_lost {
+        if disk.writer.may_have_lost_pages {
             self.begin_copy();
         } else if std::mem::take(&mut moving.has_new_bits) {
             return self.write_moved_pages(0);

@@ -65,24 +65,30 @@ struct RecordInFlight {
 #[derive(Debug, Default)]
 pub(in crate::replica) struct MetadataWriter {
     /// Version of the superblock in memory that must reach the disk.
-    wanted: u64,
+    version: u64,
+    /// The version that is being written.
     writing: Option<u64>,
     /// The last version that changed more than the disk record.
     last_change: u64,
+    /// The newest version that is on the disk.
     durable: u64,
     /// The superblock version that last set PRIMARY_IND. The activity log is replayed only with that flag, so no write
     /// starts until it is durable.
-    log_counts_from: u64,
+    primary_ind_version: u64,
+    /// Continuations, each with the version that it waits for.
     superblock_waiters: Vec<(u64, Then)>,
-    pages_wanted: BTreeSet<usize>,
+    /// Bitmap pages that must be written.
+    pages_queued: BTreeSet<usize>,
     /// Pages in flight and their submission numbers.
-    pages_writing: BTreeMap<usize, u64>,
+    pages_in_flight: BTreeMap<usize, u64>,
+    /// The number of bitmap writes in flight.
     page_writes: usize,
+    /// The submission number of the latest bitmap write.
     submissions: u64,
     page_waiters: Vec<(PagesNeeded, Then)>,
     record: Option<RecordInFlight>,
     /// True if a flush has failed and the bitmap pages written before it are not yet queued again.
-    pub(super) may_have_lost: bool,
+    pub(super) may_have_lost_pages: bool,
     pub(super) primary_ind: PrimaryInd,
     /// The metadata move in progress, if any. It blocks all other metadata writes.
     pub(super) moving: Option<Box<Move>>,
@@ -95,9 +101,9 @@ impl Disk {
     pub(in crate::replica) fn has_metadata_work(&self) -> bool {
         let writer = &self.writer;
         writer.moving.is_some()
-            || writer.wanted != writer.durable
+            || writer.version != writer.durable
             || writer.record.is_some()
-            || !writer.pages_wanted.is_empty()
+            || !writer.pages_queued.is_empty()
             || !writer.page_waiters.is_empty()
             || !writer.superblock_waiters.is_empty()
             || !self.log.is_content()
@@ -124,7 +130,7 @@ impl Disk {
             for page in self.bitmap.pages_of(first, end) {
                 if self.bitmap.is_dirty(page) {
                     needed.extend(self.need_pages(std::iter::once(page), false));
-                } else if let Some(number) = self.writer.pages_writing.get(&page) {
+                } else if let Some(number) = self.writer.pages_in_flight.get(&page) {
                     needed.insert(page, *number);
                 }
             }
@@ -167,28 +173,28 @@ impl MetadataWriter {
         if self.page_writes >= PAGE_WRITES_MAX || self.is_held() {
             return None;
         }
-        let first = *self.pages_wanted.iter().find(|page| !self.pages_writing.contains_key(page))?;
+        let first = *self.pages_queued.iter().find(|page| !self.pages_in_flight.contains_key(page))?;
         let run: Vec<usize> = (first..first + PAGES_PER_WRITE)
-            .take_while(|page| self.pages_wanted.contains(page) && !self.pages_writing.contains_key(page))
+            .take_while(|page| self.pages_queued.contains(page) && !self.pages_in_flight.contains_key(page))
             .collect();
         self.submissions += 1;
         self.page_writes += 1;
         for page in &run {
-            self.pages_wanted.remove(page);
-            self.pages_writing.insert(*page, self.submissions);
+            self.pages_queued.remove(page);
+            self.pages_in_flight.insert(*page, self.submissions);
         }
         Some(run)
     }
 
     /// Stops waiting for pages from index `pages` on, after the bitmap has shrunk.
     fn forget_pages_from(&mut self, pages: usize) {
-        if self.pages_wanted.last().is_none_or(|last| *last < pages) {
+        if self.pages_queued.last().is_none_or(|last| *last < pages) {
             return;
         }
-        self.pages_wanted.retain(|page| *page < pages);
+        self.pages_queued.retain(|page| *page < pages);
         let needed = self.page_waiters.iter_mut().map(|(needed, _)| needed);
         for needed in needed.chain(self.record.iter_mut().map(|record| &mut record.needed)) {
-            needed.retain(|page, _| *page < pages || self.pages_writing.contains_key(page));
+            needed.retain(|page, _| *page < pages || self.pages_in_flight.contains_key(page));
         }
     }
 }
@@ -209,7 +215,7 @@ impl Disk {
         let writer = &mut self.writer;
         writer.page_writes -= 1;
         for page in pages {
-            let number = writer.pages_writing.remove(page).expect("the page was in flight");
+            let number = writer.pages_in_flight.remove(page).expect("the page was in flight");
             let needed = writer.page_waiters.iter_mut().map(|(needed, _)| needed);
             for needed in needed.chain(writer.record.iter_mut().map(|record| &mut record.needed)) {
                 if needed.get(page).is_some_and(|least| number >= *least) {
@@ -272,10 +278,10 @@ impl Disk {
     /// True if the superblock has changed, and no metadata write must precede it any more.
     pub(in crate::replica) fn is_superblock_due(&mut self) -> bool {
         let writer = &self.writer;
-        if writer.writing.is_some() || writer.wanted == writer.durable || writer.is_held() {
+        if writer.writing.is_some() || writer.version == writer.durable || writer.is_held() {
             return false;
         }
-        !(self.restores_pages() || self.writer.waits_for(Then::ChangesCounted))
+        !(self.restores_pages() || self.writer.waits_for(Then::BitsBeforeSuperblock))
     }
 }
 
@@ -284,7 +290,7 @@ impl Context<'_> {
     pub(in crate::replica) fn write_superblock(&mut self) {
         let flushes = self.disk.store.flushes_metadata(self.disk.settings);
         let (Some(block), Some(disk)) = (self.encode_superblock(), self.disk.attached.as_mut()) else { return };
-        disk.writer.writing = Some(disk.writer.wanted);
+        disk.writer.writing = Some(disk.writer.version);
         let (pending, offset) = (Pending::Superblock(self.disk.volume), disk.layout.superblock);
         self.disk.write_metadata(self.out, pending, offset, Bytes::copy_from_slice(&block), flushes);
     }
@@ -297,20 +303,20 @@ impl MetadataWriter {
 
     /// The superblock in memory has changed. Returns the version that will be durable when it has been written.
     pub(in crate::replica) fn superblock_changed(&mut self) -> u64 {
-        self.wanted += 1;
-        self.last_change = self.wanted;
-        self.wanted
+        self.version += 1;
+        self.last_change = self.version;
+        self.version
     }
 
     /// As `superblock_changed`, for a change of the disk record alone. No handshake and no report to the manager waits for that.
     pub(in crate::replica) fn record_changed(&mut self) -> u64 {
-        self.wanted += 1;
-        self.wanted
+        self.version += 1;
+        self.version
     }
 
     /// Records that superblock `version` is the one that sets PRIMARY_IND.
     pub(super) fn require_primary_ind(&mut self, version: u64) {
-        self.log_counts_from = version;
+        self.primary_ind_version = version;
     }
 
     /// True if every superblock change is durable, ignoring changes of the disk record alone.
@@ -331,7 +337,7 @@ impl MetadataWriter {
 
     /// The version that the superblock in memory will have on the disk.
     pub(super) fn version(&self) -> u64 {
-        self.wanted
+        self.version
     }
 
     /// Records that superblock `version` was written by a metadata move rather than by this writer.
@@ -345,8 +351,8 @@ impl MetadataWriter {
 
     /// True while PRIMARY_IND is not yet durable for a local or diskless remote Primary, so that the activity log would
     /// be ignored after a crash.
-    pub(in crate::replica) fn is_log_void(&self) -> bool {
-        !self.is_durable(self.log_counts_from)
+    pub(in crate::replica) fn awaits_primary_ind(&self) -> bool {
+        !self.is_durable(self.primary_ind_version)
     }
 }
 
@@ -354,11 +360,11 @@ impl MetadataWriter {
 impl MetadataWriter {
     /// Runs `then` once the current in-memory superblock is durable.
     pub(in crate::replica) fn after_superblock(&mut self, then: Then) {
-        self.superblock_waiters.push((self.wanted, then));
+        self.superblock_waiters.push((self.version, then));
     }
 
-    fn waits_for(&self, pages_of: Then) -> bool {
-        self.page_waiters.iter().any(|(_, then)| *then == pages_of)
+    fn waits_for(&self, awaited: Then) -> bool {
+        self.page_waiters.iter().any(|(_, then)| *then == awaited)
     }
 
     /// Removes and returns the first continuation whose bitmap pages have been written.
@@ -408,7 +414,7 @@ impl Disk {
 
     /// Rewrites all bitmap pages if a failed flush may have lost some. Returns true until they are written.
     pub(super) fn restores_pages(&mut self) -> bool {
-        if std::mem::take(&mut self.writer.may_have_lost) {
+        if std::mem::take(&mut self.writer.may_have_lost_pages) {
             self.bitmap.mark_all_dirty();
             self.after_pages(Then::PagesRestored);
         }
@@ -420,10 +426,10 @@ impl Disk {
         let writer = &mut self.writer;
         let mut needed: PagesNeeded = PagesNeeded::new();
         if all_in_flight {
-            needed.extend(writer.pages_writing.iter().map(|(page, number)| (*page, *number)));
+            needed.extend(writer.pages_in_flight.iter().map(|(page, number)| (*page, *number)));
         }
         for page in dirty {
-            writer.pages_wanted.insert(page);
+            writer.pages_queued.insert(page);
             needed.insert(page, writer.submissions + 1);
         }
         needed
@@ -438,7 +444,7 @@ impl Backing {
         }
         self.write_back_at = Some(now + WRITE_BACK_INTERVAL);
         if let Some(disk) = disk.usable() {
-            disk.writer.pages_wanted.extend(disk.bitmap.dirty_pages());
+            disk.writer.pages_queued.extend(disk.bitmap.dirty_pages());
         }
     }
 }

@@ -53,7 +53,7 @@ impl ExpectedOwner {
         self.recorded.as_ref().filter(|owner| owner.has_name_of(&self.label.owner)).map(|owner| owner.id)
     }
 
-    fn judge(&self, found: Option<&Label>) -> Verdict {
+    fn check(&self, found: Option<&Label>) -> Verdict {
         let Some(found) = found else { return Verdict::Unlabelled };
         let has_our_name = found.owner.has_name_of(&self.label.owner);
         let was_here = self.recorded.as_ref().is_some_and(|owner| owner.id == found.owner.id);
@@ -112,7 +112,7 @@ impl Store {
     ) -> Result<(), Refusal> {
         let Some(ownership) = self.ownership.as_mut() else { return Ok(()) };
         let found = ownership.found.drain(..).find(|(size, _)| *size == device_bytes).map(|(_, label)| label);
-        let verdict = ownership.expected.judge(found.as_ref());
+        let verdict = ownership.expected.check(found.as_ref());
         ownership.expected.label.owner.id = ownership.expected.id_for(found.as_ref());
         let Some(Label { owner, .. }) = found else { return Ok(()) };
         let (target, path) = (ownership.expected.label.owner.to_string(), settings.backing_device.clone());
@@ -228,13 +228,13 @@ mod tests {
     }
 
     #[test]
-    fn a_label_is_judged_against_the_name_and_the_recorded_owner() {
+    fn label_is_checked_against_the_name_and_the_recorded_owner() {
         use Verdict as V;
         const SAME: [&str; 2] = ["d", "m"];
         let check = |recorded: Option<(u64, &str)>, found: Option<Label>, force, result: (Verdict, u64)| {
             let recorded = recorded.map(|(id, name)| Owner::new(id, name, 0));
             let expected = ExpectedOwner { label: label(RANDOM, "data", 0, SAME), recorded, force };
-            assert_eq!((expected.judge(found.as_ref()), expected.id_for(found.as_ref())), result, "{found:?}");
+            assert_eq!((expected.check(found.as_ref()), expected.id_for(found.as_ref())), result, "{found:?}");
         };
         let known = Some((1, "data"));
         check(None, None, false, (V::Unlabelled, RANDOM));

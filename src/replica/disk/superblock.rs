@@ -102,7 +102,7 @@ impl Disk {
             (false, Clearing::NotRequested) if is_set => {
                 let attempt = flag.attempt + 1;
                 *flag = PrimaryInd { clearing: Clearing::WritingBitmap, attempt };
-                self.after_pages(Then::RoleOver(attempt));
+                self.after_pages(Then::ClearPrimaryInd(attempt));
             }
             (false, _) => {}
         }

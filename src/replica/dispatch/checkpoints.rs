@@ -78,7 +78,7 @@ impl Resource {
     ) {
         match self.with_checkpoints(volume, call) {
             Outcome::Continue => {}
-            Outcome::Evict(oldest) => self.forget_checkpoint(oldest),
+            Outcome::Evict(oldest) => self.delete_checkpoint(oldest),
             Outcome::ProtocolError(reason) => {
                 if let Some(peer) = self.sole_peer() {
                     self.lose_connection(peer, ConnectionState::ProtocolError, reason);
@@ -88,7 +88,7 @@ impl Resource {
     }
 
     /// Creates a checkpoint on all volumes, which must be UpToDate.
-    pub(in crate::replica) fn make_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {
+    pub(in crate::replica) fn create_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {
         if let Some(state) = self.volumes.iter().find(|state| state.disk_state != DiskState::UpToDate) {
             let sentence = format!("the disk of volume {} is {} here", state.settings.number, state.disk_state);
             let next = format!("wait-sync {}    (or use the other node)", self.settings.name);
@@ -100,7 +100,7 @@ impl Resource {
         Ok(())
     }
 
-    pub(in crate::replica) fn forget_checkpoint(&mut self, id: CheckpointId) {
+    pub(in crate::replica) fn delete_checkpoint(&mut self, id: CheckpointId) {
         for volume in self.volumes.indices() {
             self.with_checkpoints(volume, |checkpoints, cx| checkpoints.delete(cx, id));
         }
@@ -113,7 +113,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_checkpoint_word(
+    pub(in crate::replica) fn on_checkpoint_message(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,

@@ -15,7 +15,7 @@ use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::attached::Disk;
 use crate::replica::disk::context::{Context, Facts, Outcome, PeerFacts};
 use crate::replica::disk::metadata_writer::{MetadataWriter, Then};
-use crate::replica::disk::resize::{FollowUp, Wanted};
+use crate::replica::disk::resize::{FollowUp, ResizeOptions};
 use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::{Store, StoreEvent, StoreUse};
 use crate::replica::event::DiskError;
@@ -217,7 +217,7 @@ impl Resource {
 
     /// Makes sure that PRIMARY_IND is set before a diskless Primary writes here. The flags of a Negotiating disk do not
     /// track its state yet.
-    pub(in crate::replica) fn let_log_count(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn ensure_primary_ind(&mut self, volume: VolumeIndex) {
         let state = &self.volumes[volume];
         let counts = state.disk.as_ref().is_some_and(|disk| disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND));
         if !counts && state.disk_state == DiskState::Negotiating {
@@ -226,14 +226,14 @@ impl Resource {
     }
 
     /// Handles a continuation whose disk is gone: any command that waits for it gets a reply.
-    pub(in crate::replica) fn do_without_disk(&mut self, then: Then) {
+    pub(in crate::replica) fn continue_without_disk(&mut self, then: Then) {
         match then {
             Then::Answer(id) | Then::Invalidated(id) => self.answer(id, Err(StateRefusal::IsDiskless.into())),
             Then::DemotedPages | Then::Demoted => self.demoted_on_disk(),
             // `promotion_lost_disk` has handled these.
             Then::Promoted | Then::Forced => {}
-            Then::Attached | Then::ClosePages | Then::Closed | Then::RoleOver(_) => {}
-            Then::ChangesCounted | Then::PagesRestored | Then::TellPeers => {}
+            Then::MarkedInUse | Then::BitmapWritten | Then::Closed | Then::ClearPrimaryInd(_) => {}
+            Then::BitsBeforeSuperblock | Then::PagesRestored | Then::SendGeneration => {}
             // `abandon_resize` has handled these.
             Then::SizePages(_) | Then::SizeDurable(_) => {}
             Then::SourcePages(_) | Then::SourceReady(_) => {}
@@ -246,7 +246,7 @@ impl Resource {
         match then {
             Then::Answer(id) => self.answer(id, Ok(())),
             Then::Invalidated(id) => self.after_superblock(volume, Then::Answer(id)),
-            Then::Attached => self.run_backing(volume, Backing::on_marked_in_use),
+            Then::MarkedInUse => self.run_backing(volume, Backing::on_marked_in_use),
             Then::Promoted => self.promoted_on_disk(volume),
             Then::Forced => self.forced_generation_is_durable(volume),
             Then::DemotedPages => self.demoted_pages(volume),
@@ -257,21 +257,21 @@ impl Resource {
             Then::TargetPages(peer) => self.begin_target(volume, peer),
             Then::TargetReady(peer) => self.target_is_ready(volume, peer),
             Then::TargetFinished(peer) => self.target_is_finished(volume, peer),
-            Then::ClosePages => self.with_backing(volume, Backing::on_bitmap_written),
+            Then::BitmapWritten => self.with_backing(volume, Backing::on_bitmap_written),
             Then::Closed => self.run_backing(volume, |_, cx| cx.finish_close()),
-            Then::ChangesCounted | Then::PagesRestored => self.settle_disk(volume),
-            Then::TellPeers => self.tell_generation(volume),
+            Then::BitsBeforeSuperblock | Then::PagesRestored => self.settle_disk(volume),
+            Then::SendGeneration => self.tell_generation(volume),
             Then::SizePages(sectors) => self.with_backing(volume, |_, cx| cx.on_size_pages_written(sectors)),
             Then::SizeDurable(sectors) => self.on_size_durable(volume, sectors),
-            Then::RoleOver(attempt) => self.with_backing(volume, |_, cx| cx.clear_primary_ind(attempt)),
+            Then::ClearPrimaryInd(attempt) => self.with_backing(volume, |_, cx| cx.clear_primary_ind(attempt)),
         }
     }
 }
 
 /// Resize.
 impl Resource {
-    pub(in crate::replica) fn resize(&mut self, id: CommandId, volume: VolumeIndex, wanted: Wanted) {
-        self.with_backing(volume, |backing, cx| backing.begin_resize(cx, id, wanted));
+    pub(in crate::replica) fn resize(&mut self, id: CommandId, volume: VolumeIndex, options: ResizeOptions) {
+        self.with_backing(volume, |backing, cx| backing.begin_resize(cx, id, options));
     }
 
     pub(in crate::replica) fn on_measured(&mut self, volume: VolumeIndex, data_bytes: u64, metadata_bytes: u64) {
@@ -319,16 +319,16 @@ impl Resource {
     }
 
     /// See [`Backing::on_disconnected`].
-    pub(in crate::replica) fn give_up_resizes(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn abort_resizes(&mut self, peer: PeerIndex) {
         self.volumes.iter_mut().for_each(|volume| volume.backing.on_disconnected(&mut self.out, self.role, peer));
     }
 
-    pub(in crate::replica) fn peer_lacks_disk_to_resize(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn fail_resize_without_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.with_backing(volume, |backing, cx| backing.on_peer_disk_lost(cx, peer));
     }
 
     /// True if a volume waits for the peer to start the resync of added space.
-    pub(in crate::replica) fn waits_for_added(&self, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn awaits_added_space_resync(&self, peer: PeerIndex) -> bool {
         self.peers[peer]
             .volumes
             .iter()
@@ -337,8 +337,8 @@ impl Resource {
 
     /// Reconnects after a promotion if a volume waits for the resync of added space. A peer that sees the new role
     /// before it grows would expect this node to be the source.
-    pub(in crate::replica) fn stop_waiting_for_added(&mut self, peer: PeerIndex) {
-        if self.waits_for_added(peer) {
+    pub(in crate::replica) fn reconnect_if_awaiting_added_space(&mut self, peer: PeerIndex) {
+        if self.awaits_added_space_resync(peer) {
             self.part_to_rejoin(peer, "this node's role changed while a volume was growing");
         }
     }

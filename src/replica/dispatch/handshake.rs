@@ -114,7 +114,7 @@ impl Resource {
     fn local_sizes(&self, volume: VolumeIndex, peer: PeerIndex) -> LocalSizes {
         let state = &self.volumes[volume];
         LocalSizes {
-            capacity: state.disk.as_ref().filter(|_| state.has_disk()).map(Disk::room),
+            capacity: state.disk.as_ref().filter(|_| state.has_disk()).map(Disk::capacity),
             user: state.backing.size_limit(),
             device: state.device_sectors,
             requested_shrink: state.backing.unanswered_shrink(),

@@ -105,7 +105,7 @@ impl Resource {
             }
             Packet::Uuids(uuids) => self.on_uuids(volume, peer, uuids),
             Packet::Divergence(divergence) => self.on_divergence(volume, peer, divergence),
-            Packet::Checkpoint(word) => self.on_checkpoint_word(volume, peer, word),
+            Packet::Checkpoint(word) => self.on_checkpoint_message(volume, peer, word),
             Packet::State(word) => self.on_state(volume, peer, word),
             Packet::SyncUuid(id) => self.on_sync_uuid(volume, peer, id),
             Packet::StateChangeRequest(change) => self.on_change_request(volume, peer, change),

@@ -125,7 +125,7 @@ impl Resource {
         let for_diskless = view.pdsk < DiskState::Inconsistent && self.volumes[volume].has_disk();
         if for_diskless {
             self.mark_out_of_sync(volume, range);
-            self.let_log_count(volume);
+            self.ensure_primary_ind(volume);
         }
         let (from, header) = (&mut self.peers[peer], WriteHeader { volume, peer, range, for_diskless });
         let key =

@@ -23,7 +23,7 @@ impl VolumeReceiver {
     #[inline]
     pub(in crate::replica) fn is_gate_closed(&self, usable: Option<&Disk>) -> bool {
         let Some(disk) = usable else { return false };
-        disk.writer.is_log_void()
+        disk.writer.awaits_primary_ind()
             || match self.gate {
                 WriteGate::Open => false,
                 WriteGate::AwaitingUuid => true,

@@ -78,7 +78,7 @@ impl Resource {
             // Applications would read, and overwrite, data that is known to be old.
             return Err(self.refuse_old_disk_of_primary(volume));
         }
-        self.may_show(volume)?;
+        self.check_data_is_current(volume)?;
         loop {
             match self.with_backing(volume, |backing, cx| backing.fit_attached_size(cx, reachable)) {
                 Ok(()) => return Ok(()),
@@ -124,9 +124,9 @@ impl Resource {
     }
 
     /// Refuses to attach a disk on a diskless Primary if it is older than the data that applications have seen.
-    pub(in crate::replica) fn may_show(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+    pub(in crate::replica) fn check_data_is_current(&self, volume: VolumeIndex) -> Result<(), Refusal> {
         let connected = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
-        if connected || !self.is_passed_by(volume) || self.may_compare_with_stale_peer(volume) {
+        if connected || !self.may_lack_exposed_data(volume) || self.may_compare_with_stale_peer(volume) {
             return Ok(());
         }
         let state = &self.volumes[volume];
@@ -142,7 +142,7 @@ impl Resource {
 
     /// True if this Primary's applications may have seen data that the reattached disk lacks. The disk must not serve
     /// I/O until it is compared with a disk that has that data.
-    pub(in crate::replica) fn is_passed_by(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn may_lack_exposed_data(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
         let other = !state.generations.exposed.is_none() && !state.generations.exposed.same_as(own);

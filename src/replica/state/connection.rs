@@ -216,7 +216,7 @@ impl Resource {
         }
         self.outdate_stale_disks();
         self.give_up_peer_request(peer);
-        self.give_up_resizes(peer);
+        self.abort_resizes(peer);
         if was_connected {
             self.fence_lost_peer(peer);
         }
@@ -228,7 +228,7 @@ impl Resource {
         if self.volumes[volume].disk_state != DiskState::Negotiating {
             return;
         }
-        if let Err(refusal) = self.may_show(volume) {
+        if let Err(refusal) = self.check_data_is_current(volume) {
             self.volumes[volume].backing.set_detach_reason(refusal.sentence);
             return self.fail_disk(volume);
         }

@@ -531,7 +531,7 @@ impl Resource {
             new.conn = C::Behind;
         }
         let is_compared = theirs.disk >= DiskState::Negotiating;
-        if new.disk == DiskState::Negotiating && !is_compared && self.is_passed_by(volume) {
+        if new.disk == DiskState::Negotiating && !is_compared && self.may_lack_exposed_data(volume) {
             let sentence = "the disk being attached is outdated, and the disk to compare it with is gone";
             self.volumes[volume].backing.set_detach_reason(sentence.to_owned());
             self.log(LogLevel::Error, sentence);

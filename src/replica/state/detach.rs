@@ -147,7 +147,7 @@ impl Resource {
     }
 
     /// Fails every disk with an operation that has exceeded `disk-timeout`.
-    pub(in crate::replica) fn give_up_silent_disks(&mut self) {
+    pub(in crate::replica) fn fail_timed_out_disks(&mut self) {
         if self.disk_deadline().is_none_or(|at| at > self.out.now) {
             return;
         }
@@ -292,7 +292,7 @@ impl Resource {
         self.set_disk_state(volume, DiskState::Diskless);
         self.on_disk_released(volume);
         for then in waiters {
-            self.do_without_disk(then);
+            self.continue_without_disk(then);
         }
     }
 

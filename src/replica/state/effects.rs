@@ -179,7 +179,7 @@ impl Resource {
             self.answer_bitmaps(peer);
         }
         if old.pdsk >= DiskState::Inconsistent && new.pdsk < DiskState::Inconsistent {
-            self.peer_lacks_disk_to_resize(volume, peer);
+            self.fail_resize_without_peer_disk(volume, peer);
             self.mark_unacknowledged(volume, peer);
         }
         let left = self.bits_left(volume, peer);
@@ -322,7 +322,7 @@ impl Resource {
         self.superblock_changed(volume);
         match self.volumes[volume].disk.is_some() {
             true => self.volumes[volume].after_superblock(then),
-            false => self.do_without_disk(then),
+            false => self.continue_without_disk(then),
         }
     }
 }

@@ -422,7 +422,7 @@ impl Resource {
         let Some(current) = self.superblock(volume.0).map(|superblock| superblock.generations.current) else { return };
         let version = self.superblock_changed(volume);
         self.volumes[volume].requests.reply_gate = version;
-        self.volumes[volume].after_superblock(Then::TellPeers);
+        self.volumes[volume].after_superblock(Then::SendGeneration);
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));
         self.out.actions.push(crate::replica::action::Action::NoteGeneration {

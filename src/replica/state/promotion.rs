@@ -389,7 +389,9 @@ impl Resource {
         let needs_peer = |volume: VolumeIndex| {
             !promotion.makes_current(volume) && self.volumes[volume].disk_state != DiskState::UpToDate
         };
-        if self.volumes.indices().any(needs_peer) && self.peers.indices().any(|peer| self.waits_for_added(peer)) {
+        if self.volumes.indices().any(needs_peer)
+            && self.peers.indices().any(|peer| self.awaits_added_space_resync(peer))
+        {
             // The new role would end the connection to the only good copy.
             let sentence = "a volume is growing, and the data is on the peer; try again";
             return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
@@ -471,7 +473,7 @@ impl Resource {
             // The peer was lost while the promotion was being prepared.
             self.peers.indices().for_each(|peer| self.fence_lost_peer(peer));
         }
-        self.peers.indices().for_each(|peer| self.stop_waiting_for_added(peer));
+        self.peers.indices().for_each(|peer| self.reconnect_if_awaiting_added_space(peer));
     }
 
     fn take_role_on_disk(&mut self, volume: VolumeIndex) {

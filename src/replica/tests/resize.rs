@@ -159,7 +159,7 @@ fn source_reconnects_if_the_peer_grows_during_a_resync() {
 }
 
 #[test]
-fn a_full_sync_that_is_agreed_on_during_another_resync_begins_with_a_handshake() {
+fn full_resync_agreed_during_another_resync_begins_with_a_handshake() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -189,7 +189,7 @@ fn full_resync_agreed_during_a_resize_gets_only_one_sync_uuid() {
 }
 
 #[test]
-fn no_room_is_offered_while_the_old_superblock_is_being_blanked() {
+fn added_capacity_is_not_offered_while_the_old_superblock_is_zeroed() {
     let mut scene = Scene::begin();
     scene.grow_disk(GROWN);
     scene.holds_back =
@@ -366,7 +366,7 @@ fn assume_clean_neither_marks_nor_resyncs_the_added_space() {
 }
 
 #[test]
-fn a_peer_without_room_is_named() {
+fn resize_refusal_names_the_peer_that_lacks_capacity() {
     let mut scene = Scene::begin();
     scene.shake_hands(&EQUAL);
     scene.promote();
@@ -417,7 +417,7 @@ fn volume_shrinks_on_request_and_refuses_io_beyond_its_end() {
 
 /// The new metadata must not overlap the old.
 #[test]
-fn a_disk_that_has_grown_by_little_keeps_its_metadata_where_it_is() {
+fn metadata_does_not_move_if_the_new_location_overlaps_the_old() {
     let mut scene = Scene::begin();
     scene.promote();
     scene.grow_disk(DEVICE_BYTES + 8192);
@@ -434,7 +434,7 @@ fn a_disk_that_has_grown_by_little_keeps_its_metadata_where_it_is() {
 /// Every crash point leaves a valid state: the old or the new size, all acknowledged writes, and the bits for the added
 /// space.
 #[test]
-fn a_crash_at_any_step_leaves_a_disk_that_can_be_attached() {
+fn disk_can_be_attached_after_a_crash_at_any_step_of_a_resize() {
     let mut sizes = [0; 2];
     for forgets_metadata in [false, true] {
         let steps = (0..100).find(|&steps| {
@@ -473,7 +473,7 @@ fn a_crash_at_any_step_leaves_a_disk_that_can_be_attached() {
 
 /// The disk was not attached while it grew.
 #[test]
-fn a_disk_that_grew_while_it_was_down_finds_its_metadata_and_moves_it() {
+fn attach_finds_and_moves_the_metadata_of_a_disk_that_grew_while_detached() {
     let mut scene = Scene::begin();
     assert_eq!(scene.remembered, Some(RememberedSizes::only(DEVICE_BYTES as u64)));
     scene.promote();
@@ -490,7 +490,7 @@ fn a_disk_that_grew_while_it_was_down_finds_its_metadata_and_moves_it() {
 }
 
 #[test]
-fn metadata_that_is_not_where_it_was_left_is_not_guessed() {
+fn attach_does_not_guess_a_missing_or_ambiguous_metadata_location() {
     let attach = |scene: &mut Scene| {
         let bytes = scene.view.len() as u64;
         let remembered = scene.remembered;
@@ -530,7 +530,7 @@ fn data_of(packet: &Packet) -> Option<Sector> {
 }
 
 #[test]
-fn a_disk_that_fails_at_any_step_of_a_move_can_be_attached() {
+fn disk_can_be_attached_after_an_error_at_any_step_of_a_metadata_move() {
     // Large enough that the bitmap grows too.
     const LARGE: usize = 140 << 20;
     for steps in 0..10 {
@@ -594,7 +594,7 @@ fn shrinking_a_volume_aborts_its_verify() {
 }
 
 #[test]
-fn a_verify_that_is_agreed_on_as_the_volume_grows_is_not_left_waiting() {
+fn verify_agreed_while_the_volume_grows_does_not_hang() {
     let mut settings = settings();
     settings.peers[0].verify_alg = "crc32c".into();
     let mut scene = Scene::begin_with(settings);
@@ -681,7 +681,7 @@ fn secondary_with_unanswered_shrink_follows_peer_unless_promoted_since() {
 }
 
 #[test]
-fn a_disk_that_has_grown_alone_is_attached_beside_an_old_one_that_has_room() {
+fn disk_grown_alone_is_attached_if_the_outdated_peer_has_capacity() {
     for (room, is_attached) in [(old_size(), true), (800, false)] {
         let mut scene = Scene::begin();
         scene.order(Command::Detach { volume: 0, force: false });

@@ -53,7 +53,7 @@ impl Scene {
 }
 
 #[test]
-fn a_peer_that_has_not_checked_the_contents_cannot_cut_them() {
+fn unchecked_shrink_from_the_peer_is_refused_if_it_cuts_the_contents() {
     let mut scene = Scene::on_xfs_file(settings());
     scene.shake_hands(&EQUAL);
     scene.peer_asks_to_shrink(XFS_SECTORS, 0);
@@ -63,18 +63,18 @@ fn a_peer_that_has_not_checked_the_contents_cannot_cut_them() {
 }
 
 #[test]
-fn a_forced_shrink_is_flagged_and_a_flagged_one_is_accepted() {
-    let mut asker = Scene::on_xfs_file(settings());
-    asker.shake_hands(&EQUAL);
-    asker.promote();
-    let refused = asker.command(shrink_to(8));
-    assert!(asker.refusals[&refused].sentence.contains("an XFS file system of 2 MiB"));
-    asker.store_event(StoreEvent::ResizeForced(CommandId(asker.asked + 1)));
-    asker.command(shrink_to(8));
+fn forced_shrink_is_flagged_and_accepted_by_the_peer() {
+    let mut requester = Scene::on_xfs_file(settings());
+    requester.shake_hands(&EQUAL);
+    requester.promote();
+    let refused = requester.command(shrink_to(8));
+    assert!(requester.refusals[&refused].sentence.contains("an XFS file system of 2 MiB"));
+    requester.store_event(StoreEvent::ResizeForced(CommandId(requester.asked + 1)));
+    requester.command(shrink_to(8));
     let mut peer = Scene::on_xfs_file(settings());
     peer.shake_hands(&EQUAL);
-    peer.peer_asks_to_shrink(8, asker.heard(sizes_of).flags);
-    assert_eq!([&asker, &peer].map(|scene| scene.machine.device_sectors(0)), [8; 2]);
+    peer.peer_asks_to_shrink(8, requester.heard(sizes_of).flags);
+    assert_eq!([&requester, &peer].map(|scene| scene.machine.device_sectors(0)), [8; 2]);
 }
 
 #[test]
@@ -86,7 +86,7 @@ fn contents_that_were_overwritten_do_not_prevent_a_shrink() {
 }
 
 #[test]
-fn a_store_that_needs_flushes_gets_them_despite_the_options() {
+fn store_that_needs_flushes_gets_them_despite_the_options() {
     let mut settings = settings();
     (settings.volumes[0].disk_flushes, settings.volumes[0].md_flushes) = (false, false);
     let mut scene = Scene::on_xfs_file(settings);
@@ -99,7 +99,7 @@ fn a_store_that_needs_flushes_gets_them_despite_the_options() {
 }
 
 #[test]
-fn an_unlabelled_disk_is_labelled_only_when_it_is_in_use() {
+fn unlabelled_disk_is_labelled_only_when_it_is_in_use() {
     let mut scene = Scene::on_xfs_file(settings());
     assert_eq!(Label::decode(scene.stable_superblock()), None);
     scene.promote();
@@ -107,7 +107,7 @@ fn an_unlabelled_disk_is_labelled_only_when_it_is_in_use() {
 }
 
 #[test]
-fn an_unlabelled_disk_that_is_larger_than_the_peers_is_promoted_only_by_force() {
+fn unlabelled_disk_that_is_larger_than_the_peers_is_promoted_only_by_force() {
     let mut scene = Scene::on_xfs_file(settings());
     scene.agree_on_terms(&EQUAL);
     let sizes = Sizes { d_size: XFS_SECTORS, c_size: XFS_SECTORS, ..scene.heard(sizes_of) };

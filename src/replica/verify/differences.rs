@@ -195,7 +195,7 @@ pub(in crate::replica) fn record_kept(out: &mut Output, disk: &mut LocalDisk<'_>
 /// Writes the changed bitmap pages, and the record after them.
 pub(super) fn save_marks(context: &mut Context<'_>) {
     if let Some(disk) = context.disk.usable() {
-        disk.after_pages(Then::ChangesCounted);
+        disk.after_pages(Then::BitsBeforeSuperblock);
         context.disk.write_record(context.out);
     }
 }

@@ -281,7 +281,7 @@ impl Backing {
         if set_all {
             (0..disk.bitmap.slots()).for_each(|slot| disk.bitmap.set_all(slot));
         }
-        disk.after_pages(Then::ClosePages);
+        disk.after_pages(Then::BitmapWritten);
         let stage = if matches!(replay, Replay::Empty) { Stage::LogEmptied } else { Stage::Replayed };
         self.attach = Some(Attach { command, stage });
         if let Some(sentence) = sentence {
@@ -308,7 +308,7 @@ impl Backing {
         }
         disk.superblock.set_clean(false);
         disk.writer.superblock_changed();
-        disk.writer.after_superblock(Then::Attached);
+        disk.writer.after_superblock(Then::MarkedInUse);
     }
 
     /// Continues the attach after the superblock of `mark_in_use` is durable.

@@ -7,7 +7,7 @@ use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::admin::refusal::Refusal;
 use crate::replica::disk::attached::capacity;
 use crate::replica::disk::context::{Context, PeerFacts};
-use crate::replica::disk::resize::stricter;
+use crate::replica::disk::resize::min_not_zero;
 use crate::replica::disk::state::Backing;
 use crate::replica::index::PeerIndex;
 
@@ -63,7 +63,7 @@ impl Backing {
         check_fit(sectors, capacity(&disk.layout, &disk.facts)).map_err(SizeConflict::Refused)?;
         let has_data = self.metadata_disk_state >= DiskState::Outdated;
         if sectors < own && has_data && !data_is_reachable && cx.facts.role != Role::Primary {
-            let has_room = |peer: &&PeerFacts| peer.is_linked && stricter(peer.capacity, peer.size_limit) >= own;
+            let has_room = |peer: &&PeerFacts| peer.is_linked && min_not_zero(peer.capacity, peer.size_limit) >= own;
             if let Some(peer) = cx.facts.peers().find(has_room) {
                 return Err(SizeConflict::Renegotiate(peer.index));
             }

@@ -1,6 +1,6 @@
 //! Creates and deletes checkpoints, announces them to the peer, and fetches those that only the peer has.
 
-use super::{CHECKPOINTS_MAX, Changes, Checkpoints, NAMES_MAX};
+use super::{CHECKPOINTS_MAX, Changes, Checkpoints, IDS_MAX};
 use crate::model::ids::{CheckpointId, NodeId};
 use crate::model::mutants::Mutant;
 use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES, SectorRange};
@@ -114,7 +114,7 @@ impl Checkpoints {
         match (says, fetched) {
             (Says::Has, _) if !self.deleted.contains(&id) => {
                 self.on_peer.insert(id);
-                if self.on_peer.len() > NAMES_MAX {
+                if self.on_peer.len() > IDS_MAX {
                     self.on_peer.pop_first();
                 }
             }

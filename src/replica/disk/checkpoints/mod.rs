@@ -37,7 +37,7 @@ pub const CHECKPOINTS_MAX: usize = 16;
 
 /// The most checkpoint IDs remembered as deleted, or as held by the peer. A dropped ID may come back from the peer, and
 /// that checkpoint is still valid.
-const NAMES_MAX: usize = 256;
+const IDS_MAX: usize = 256;
 
 /// The checkpoints of one volume.
 #[derive(Debug, Default)]
@@ -95,7 +95,7 @@ impl Checkpoints {
         self.may_fetch |= self.fetching.take_if(|(fetched, _)| *fetched == id).is_some();
         if !self.deleted.contains(&id) {
             self.deleted.push_back(id);
-            self.deleted.drain(..self.deleted.len().saturating_sub(NAMES_MAX));
+            self.deleted.drain(..self.deleted.len().saturating_sub(IDS_MAX));
         }
     }
 }

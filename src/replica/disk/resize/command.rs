@@ -19,13 +19,13 @@ const ASSUME_CLEAN_VERSION: u32 = 93;
 
 /// The arguments of a resize command.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Wanted {
+pub(in crate::replica) struct ResizeOptions {
     pub(in crate::replica) sectors: Option<u64>,
     pub(in crate::replica) assume_peer_has_space: bool,
     pub(in crate::replica) assume_clean: bool,
 }
 
-impl Wanted {
+impl ResizeOptions {
     /// The new size limit in sectors, rounded down to a block. 0 means none.
     fn limit(self) -> u64 {
         self.sectors.map_or(0, |sectors| sectors / BLOCK_SECTORS * BLOCK_SECTORS)
@@ -41,7 +41,7 @@ impl Wanted {
 #[derive(Debug)]
 pub(super) struct Resize {
     id: CommandId,
-    wanted: Wanted,
+    options: ResizeOptions,
     /// The new size may cut off the contents.
     force: bool,
     stage: Stage,
@@ -61,24 +61,24 @@ enum Stage {
 
 impl Backing {
     /// Starts a resize command, or replies to it at once.
-    pub(in crate::replica) fn begin_resize(&mut self, cx: &mut Context<'_>, id: CommandId, wanted: Wanted) {
+    pub(in crate::replica) fn begin_resize(&mut self, cx: &mut Context<'_>, id: CommandId, options: ResizeOptions) {
         let store = &mut *cx.disk.store;
         let force = store.contents.take_force(id);
         if force && store.check_contents_for_promotion(&cx.resource.name, &cx.facts, cx.disk.sectors).is_err() {
             store.contents.accept_size();
             // The volume has this size already, and no node may be Primary yet.
-            if wanted.sectors.is_none_or(|sectors| sectors == cx.disk.sectors) {
+            if options.sectors.is_none_or(|sectors| sectors == cx.disk.sectors) {
                 return cx.out.answer(id, Ok(()));
             }
         }
-        if let Err(refusal) = self.check_resize(cx, wanted) {
+        if let Err(refusal) = self.check_resize(cx, options) {
             return cx.out.answer(id, Err(refusal));
         }
-        self.resize.command = Some(Resize { id, wanted, force, stage: Stage::Measuring, limit_before: None });
+        self.resize.command = Some(Resize { id, options, force, stage: Stage::Measuring, limit_before: None });
         measure(cx);
     }
 
-    fn check_resize(&self, cx: &Context<'_>, wanted: Wanted) -> Result<(), Refusal> {
+    fn check_resize(&self, cx: &Context<'_>, options: ResizeOptions) -> Result<(), Refusal> {
         use ConfigurationRefusal as C;
         let (name, number) = (&cx.resource.name, cx.facts.number);
         let transient = |sentence: &str| Err(Refusal::state(StateRefusal::InTransientState, sentence));
@@ -92,8 +92,8 @@ impl Backing {
             let refusal = Refusal::configuration(C::NoDisk, format!("{}; volume {number}", C::NoDisk.text()));
             return Err(refusal.next(format!("attach {name}/{number}")));
         }
-        if wanted.sectors.is_some_and(|_| wanted.limit() == 0) {
-            let sentence = format!("a size of {} sectors is too small: the minimum is 8", wanted.sectors.unwrap_or(0));
+        if options.sectors.is_some_and(|_| options.limit() == 0) {
+            let sentence = format!("a size of {} sectors is too small: the minimum is 8", options.sectors.unwrap_or(0));
             return Err(Refusal::configuration(C::InvalidRequest, sentence));
         }
         for peer in cx.facts.peers() {
@@ -104,14 +104,14 @@ impl Backing {
                     Refusal::configuration(C::ResizeDuringResync, sentence).next(format!("wait-sync {name}/{number}"))
                 );
             }
-            if peer.only_secondary_is_in_sync && !wanted.assume_clean {
+            if peer.only_secondary_is_in_sync && !options.assume_clean {
                 return transient("only the Secondary's copy is in sync; try again when both copies are");
             }
             if view.role == Role::Secondary && view.peer == Role::Secondary {
                 let sentence = format!("{}; both nodes are Secondary", C::ResizeWithoutPrimary.text());
                 return Err(Refusal::configuration(C::ResizeWithoutPrimary, sentence).next(format!("primary {name}")));
             }
-            if view.conn == ConnectionState::Connected && wanted.assume_clean && peer.version < ASSUME_CLEAN_VERSION {
+            if view.conn == ConnectionState::Connected && options.assume_clean && peer.version < ASSUME_CLEAN_VERSION {
                 let code = C::AssumeCleanNeedsPeer;
                 return Err(Refusal::configuration(code, code.text()));
             }
@@ -124,9 +124,10 @@ impl Backing {
         let Some(mut resize) = self.resize.command.take_if(|resize| resize.stage == Stage::Measuring) else {
             return Outcome::Continue;
         };
-        let Resize { wanted, force, .. } = resize;
+        let Resize { options, force, .. } = resize;
         // Check again: the state may have changed while the metadata moved.
-        let checked = placed.and_then(|()| self.check_resize(cx, wanted)).and_then(|()| target_size(cx, wanted, force));
+        let checked =
+            placed.and_then(|()| self.check_resize(cx, options)).and_then(|()| target_size(cx, options, force));
         let sectors = match checked {
             Ok(sectors) => sectors,
             Err(refusal) => {
@@ -139,16 +140,16 @@ impl Backing {
         resize.limit_before = shrinks.then_some(self.resize.limit);
         resize.stage = peer.map_or(Stage::AwaitingDurability, |peer| Stage::AwaitingPeer(peer.index));
         self.resize.command = Some(resize);
-        self.adopt_size_limit(wanted.limit());
+        self.adopt_size_limit(options.limit());
         self.resize.limit_before_shrink = None;
         if peer.is_none() || (shrinks && cx.facts.role == Role::Primary) {
-            self.set_size(cx, sectors, !wanted.assume_clean);
+            self.set_size(cx, sectors, !options.assume_clean);
         }
         let Some(peer) = peer else {
             self.finish_resize(cx);
             return Outcome::Continue;
         };
-        Outcome::RequestResize(peer.index, wanted.flags() | cx.disk.store.contents.checked_flag(&peer, force))
+        Outcome::RequestResize(peer.index, options.flags() | cx.disk.store.contents.checked_flag(&peer, force))
     }
 
     /// The command, if it waits for this peer's P_SIZES.
@@ -173,9 +174,9 @@ impl Backing {
 
     /// Replies to a command that waited only for its size to become durable. It fails if the peer had less room.
     pub(in crate::replica) fn reply_with_size(&mut self, cx: &mut Context<'_>) {
-        let Some(Resize { wanted, stage: Stage::AwaitingDurability, .. }) = self.resize.command else { return };
-        let (limit, size) = (wanted.limit(), cx.disk.sectors);
-        let requested = if limit == 0 { cx.disk.attached.as_ref().map_or(size, Disk::room) } else { limit };
+        let Some(Resize { options, stage: Stage::AwaitingDurability, .. }) = self.resize.command else { return };
+        let (limit, size) = (options.limit(), cx.disk.sectors);
+        let requested = if limit == 0 { cx.disk.attached.as_ref().map_or(size, Disk::capacity) } else { limit };
         let result = if size == requested {
             Ok(())
         } else {
@@ -200,13 +201,13 @@ impl Backing {
     /// Fails a command that waits for a peer which has disconnected, and reverts the limit of a shrink.
     pub(super) fn abort_resize_command(&mut self, out: &mut Output, role: Role, peer: PeerIndex) {
         let Some(resize) = self.resize_awaiting(peer) else { return };
-        let asked = self.resize.limit;
-        let limit_before = resize.limit_before.filter(|_| resize.wanted.limit() == asked);
+        let requested = self.resize.limit;
+        let limit_before = resize.limit_before.filter(|_| resize.options.limit() == requested);
         if let Some(limit) = limit_before {
             self.resize.limit = limit;
-            self.resize.unanswered_shrink = (role != Role::Primary).then_some(asked);
+            self.resize.unanswered_shrink = (role != Role::Primary).then_some(requested);
         }
-        let sentence = match asked {
+        let sentence = match requested {
             _ if limit_before.is_some() => {
                 "the connection was lost during the resize; the volume may keep its size, so try again \
                  after it reconnects"
@@ -233,10 +234,10 @@ impl Backing {
 }
 
 /// The new size in sectors as far as this node can determine it, or why the resize is refused.
-fn target_size(cx: &Context<'_>, wanted: Wanted, force: bool) -> Result<u64, Refusal> {
+fn target_size(cx: &Context<'_>, options: ResizeOptions, force: bool) -> Result<u64, Refusal> {
     use ConfigurationRefusal as C;
     let disk = cx.disk.attached.as_ref().expect("`check_resize` has found a disk");
-    let (room, limit, number) = (disk.room(), wanted.limit(), cx.facts.number);
+    let (room, limit, number) = (disk.capacity(), options.limit(), cx.facts.number);
     let is_short_of_bitmap = disk.layout.usable_sectors < disk.facts.data_bytes / SECTOR_BYTES
         && disk.layout.placement != Placement::Internal;
     if limit > room && is_short_of_bitmap || limit == 0 && is_short_of_bitmap && room <= cx.disk.sectors {
@@ -261,7 +262,7 @@ fn target_size(cx: &Context<'_>, wanted: Wanted, force: bool) -> Result<u64, Ref
         if view.conn == ConnectionState::Connected && view.pdsk < DiskState::Inconsistent {
             return Err(peer_has_no_disk(cx, peer.index));
         }
-        if view.conn < ConnectionState::Connected && grows && !wanted.assume_peer_has_space {
+        if view.conn < ConnectionState::Connected && grows && !options.assume_peer_has_space {
             let sentence = format!(
                 "{name} is not connected, so it is unknown whether it has room for {sectors} sectors (if it \
                  has, use --assume-peer-has-space)"

@@ -21,7 +21,7 @@ mod command;
 mod peer;
 
 use self::command::Resize;
-pub(in crate::replica) use self::command::Wanted;
+pub(in crate::replica) use self::command::ResizeOptions;
 use super::context::{Context, Outcome};
 use super::metadata_move::{Place, place};
 use super::metadata_writer::Then;
@@ -74,7 +74,7 @@ pub(in crate::replica) struct FollowUp {
 }
 
 /// The smaller of two limits, where 0 means no limit.
-pub(in crate::replica) fn stricter(one: u64, other: u64) -> u64 {
+pub(in crate::replica) fn min_not_zero(one: u64, other: u64) -> u64 {
     [one, other].into_iter().filter(|limit| *limit > 0).min().unwrap_or(0)
 }
 

@@ -1,6 +1,6 @@
 //! Follows the size changes of a connected peer, and replies to its requests to resize.
 
-use super::{measure, stricter};
+use super::{measure, min_not_zero};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::action::LogLevel;
 use crate::replica::disk::context::{Context, Outcome, PeerFacts};
@@ -104,7 +104,7 @@ impl Backing {
         let Some(disk) = cx.disk.attached.as_ref().filter(|_| peer.capacity > 0 && device > 0) else {
             return Outcome::Continue;
         };
-        let sectors = stricter(disk.room().min(peer.capacity), limit).min(most);
+        let sectors = min_not_zero(disk.capacity().min(peer.capacity), limit).min(most);
         if cx.disk.state >= DiskState::Outdated && sectors < device && sectors != limit {
             // The peer is attaching a smaller disk, which is refused. The device keeps its size.
             return Outcome::Continue;
