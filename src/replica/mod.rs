@@ -6,11 +6,11 @@
 //!
 //! A write passes through `request` (admission) → `conflicts` (range locks) → `activity` (activity log) → the local
 //! disk and `transfer` (to the peer) → completions and acknowledgements → the reply. The receiving side is
-//! `peer_write`.
+//! `receiver`.
 //!
 //! ```text
 //! establish ─ handshake ─ decision ─┬─ no sync ──────────────────────────────▶ Connected
-//!  two sockets  options,  resync    └─ bitmap_exchange ─ resync_source/target ─▶ Connected
+//!  two sockets  options,  resync    └─ bitmap exchange ─ resync ───────────────▶ Connected
 //!               UUIDs     direction
 //! ```
 //!
@@ -226,7 +226,7 @@ impl Resource {
             }
             self.settle_fencing();
             for peer in self.peers.indices() {
-                self.grant_wishes(peer);
+                self.start_queued_reads(peer);
                 self.volumes.indices().for_each(|volume| self.settle_ahead(volume, peer));
                 self.regulate(peer);
             }

@@ -320,7 +320,7 @@ impl Resource {
                 let slot = disk.slot(node);
                 disk.invalidate(slot);
             }
-            self.need_full_sync(volume, peer);
+            self.set_full_sync_flag(volume, peer);
         }
         self.set_all_bits(volume, peer);
         let view = self.view(volume, peer);

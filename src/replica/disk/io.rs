@@ -55,7 +55,7 @@ pub(in crate::replica) enum Pending {
     /// The flush at the end of one of the peer's epochs: volume, peer.
     EpochFlush(VolumeIndex, PeerIndex),
     /// The flush of a local write that supersedes a peer write, before Superseded is sent.
-    ContestFlush(PeerWriteKey),
+    ConflictFlush(PeerWriteKey),
     PeerRead(PeerReadKey),
     SourceRead(SourceReadKey),
     TargetWrite(TargetWriteKey),

@@ -79,18 +79,18 @@ impl Resource {
             Packet::Trim(trim) => self.on_zeroes(volume, peer, &trim, true),
             Packet::Zeroes(zeroes) => self.on_zeroes(volume, peer, &zeroes, false),
             Packet::WriteSame(pattern) => self.on_write_same(volume, peer, &pattern),
-            Packet::DataRequest(request) => self.on_wish(volume, peer, QueuedRead::Data(request)),
+            Packet::DataRequest(request) => self.queue_peer_read(volume, peer, QueuedRead::Data(request)),
             Packet::DataReply(reply) => self.on_data_reply(volume, peer, reply),
             Packet::ResyncDataRequest(request) => {
-                self.on_wish(volume, peer, QueuedRead::Resync { request, digest: None, thin: false });
+                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, digest: None, thin: false });
             }
             Packet::ThinResyncRequest(request) => {
-                self.on_wish(volume, peer, QueuedRead::Resync { request, digest: None, thin: true });
+                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, digest: None, thin: true });
             }
             Packet::ChecksumResyncRequest { request, digest } => {
-                self.on_wish(volume, peer, QueuedRead::Resync { request, digest: Some(digest), thin: false });
+                self.queue_peer_read(volume, peer, QueuedRead::Resync { request, digest: Some(digest), thin: false });
             }
-            Packet::OnlineVerifyRequest(request) => self.on_wish(volume, peer, QueuedRead::Verify(request)),
+            Packet::OnlineVerifyRequest(request) => self.queue_peer_read(volume, peer, QueuedRead::Verify(request)),
             Packet::OnlineVerifyReply { request, digest } => self.on_verify_reply(volume, peer, request, digest),
             Packet::ResyncDataReply(reply) => self.on_resync_data(volume, peer, reply),
             Packet::ResyncDeallocated { sector, bytes } => {

@@ -100,7 +100,7 @@ impl Resource {
 /// Writes.
 impl Resource {
     pub(in crate::replica) fn on_data(&mut self, volume: VolumeIndex, peer: PeerIndex, data: Data) {
-        let is_intact = self.digest_is_right(peer, &data.digest, &data.payload);
+        let is_intact = self.is_digest_valid(peer, &data.digest, &data.payload);
         self.receive_write(volume, peer, IncomingWrite::from_data(data, is_intact));
     }
 
@@ -109,7 +109,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
-        let is_intact = self.digest_is_right(peer, &pattern.digest, &pattern.block);
+        let is_intact = self.is_digest_valid(peer, &pattern.digest, &pattern.block);
         let incoming = IncomingWrite::from_pattern(pattern, is_intact, self.volumes[volume].device_sectors);
         self.receive_write(volume, peer, incoming);
     }
@@ -172,7 +172,7 @@ impl Resource {
     }
 
     /// Lets a lost peer's writes finish without acknowledgements.
-    pub(in crate::replica) fn give_up_peer_writes(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn orphan_peer_writes(&mut self, peer: PeerIndex) {
         self.receiver.orphan_writes(peer);
         self.forget_contenders(peer);
         for volume in self.volumes.indices() {
@@ -279,14 +279,14 @@ impl Resource {
 
 /// Reads.
 impl Resource {
-    pub(in crate::replica) fn on_wish(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
+    pub(in crate::replica) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
         self.peers[peer].receiver.queue_read(volume, read);
-        self.grant_wishes(peer);
+        self.start_queued_reads(peer);
         self.regulate(peer);
     }
 
     /// Starts queued peer reads as far as the memory limit and the resync throttle allow.
-    pub(in crate::replica) fn grant_wishes(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn start_queued_reads(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             while self.peers[peer].volumes[volume].receiver.throttled_reads() > 0
                 && self.may_serve(peer)

@@ -75,7 +75,7 @@ impl Resource {
         match outcome {
             Outcome::Continue => {}
             Outcome::HoldPeerWrites => self.hold_peer_writes(volume, peer),
-            Outcome::BitmapReceived => self.answer_bitmap(volume, peer),
+            Outcome::BitmapReceived => self.prepare_bitmap_reply(volume, peer),
             Outcome::BitmapSent => {
                 self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
             }
@@ -123,7 +123,7 @@ impl Resource {
     ) {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         match self.with_syncer(volume, peer, |syncer, context| syncer.on_out_of_sync(context, range)) {
-            Ok(()) => self.spoil_resync_writes(volume, range),
+            Ok(()) => self.fail_unflushed_resync_writes(volume, range),
             Err(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
         }
     }
@@ -132,7 +132,7 @@ impl Resource {
         for volume in self.volumes.indices() {
             let ping = self.peers[peer].volumes[volume].resync.source_start_ping();
             if ping.is_some_and(|ping| self.is_answered(peer, ping)) {
-                self.source_is_ready(volume, peer);
+                self.on_source_uuid_durable(volume, peer);
             }
             self.run_syncer(volume, peer, |syncer, context| syncer.on_ping_ack(context));
         }
@@ -174,7 +174,7 @@ impl Resource {
     }
 
     /// Handles the target's report that it has finished. Returns true if the resync is over.
-    pub(in crate::replica) fn source_is_finished(
+    pub(in crate::replica) fn on_target_final_state(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -231,7 +231,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
-        let is_intact = self.digest_is_right(peer, &reply.digest, &reply.payload);
+        let is_intact = self.is_digest_valid(peer, &reply.digest, &reply.payload);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_data(context, reply, is_intact));
     }
 
@@ -273,7 +273,7 @@ impl Resource {
     }
 
     /// See [`Syncer::fail_unflushed`].
-    pub(in crate::replica) fn spoil_resync_writes(&mut self, volume: VolumeIndex, range: SectorRange) {
+    pub(in crate::replica) fn fail_unflushed_resync_writes(&mut self, volume: VolumeIndex, range: SectorRange) {
         for peer in self.peers.indices() {
             if self.peers[peer].volumes[volume].resync.has_unflushed() {
                 self.with_syncer(volume, peer, |syncer, context| syncer.fail_unflushed(context, range));

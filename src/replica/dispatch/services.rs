@@ -39,7 +39,7 @@ impl Resource {
     }
 
     /// True if the payload matches the sender's data integrity digest, or has none.
-    pub(in crate::replica) fn digest_is_right(&self, peer: PeerIndex, digest: &Bytes, payload: &Bytes) -> bool {
+    pub(in crate::replica) fn is_digest_valid(&self, peer: PeerIndex, digest: &Bytes, payload: &Bytes) -> bool {
         if digest.is_empty() {
             return true;
         }
@@ -126,7 +126,7 @@ impl Resource {
             Pending::LocalRead(key) => self.on_local_read(key, result),
             Pending::PeerWrite(write) => self.on_peer_written(write, done),
             Pending::EpochFlush(volume, peer) => self.on_epoch_flushed(volume, peer, done),
-            Pending::ContestFlush(write) => self.on_contest_flushed(write, done),
+            Pending::ConflictFlush(write) => self.on_conflict_flushed(write, done),
             Pending::PeerRead(read) => self.on_peer_read(read, result),
             Pending::SourceRead(read) => self.on_source_read(read, result),
             Pending::TargetWrite(write) => self.on_target_written(write, done),
@@ -166,7 +166,7 @@ impl Resource {
             Pending::UndoRead(read, _) => self.split_brain.undo_read_volume(*read),
             Pending::LocalWrite(write) => self.requests.writes[*write].volume,
             Pending::LocalRead(key) => self.read_volume(*key),
-            Pending::PeerWrite(write) | Pending::ContestFlush(write) => self.receiver.write(*write).header().volume,
+            Pending::PeerWrite(write) | Pending::ConflictFlush(write) => self.receiver.write(*write).header().volume,
             Pending::PeerRead(read) => self.receiver.read_owner(*read).0,
             Pending::SourceRead(read) => self.resync.source_read_owner(*read).0,
             Pending::TargetWrite(write) => self.resync.target_write_owner(*write).0,

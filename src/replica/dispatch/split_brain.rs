@@ -54,7 +54,7 @@ impl Resource {
             Outcome::Continue => {}
             Outcome::Proceed(peer, Purpose::Resync) => {
                 if self.view(volume, peer).conn == ConnectionState::WfBitMapT {
-                    self.has_kept(volume, peer);
+                    self.on_undo_data_saved(volume, peer);
                 }
             }
             Outcome::Proceed(peer, Purpose::OnlineResync) => {

@@ -47,7 +47,7 @@ impl ReceiverState {
     pub(in crate::replica) fn begin_conflict(&mut self, of_peer: &mut PeerReceiver, key: PeerWriteKey) {
         let write = &mut self.writes[key];
         write.conflict = Some(Conflict::Undecided);
-        of_peer.epochs.will_not_start(write.epoch, key);
+        of_peer.epochs.cancel_start(write.epoch, key);
         of_peer.received_bytes = of_peer.received_bytes.saturating_sub(write.content.bytes());
         write.content = Content::Zeroes { unmap: false };
     }
@@ -55,7 +55,7 @@ impl ReceiverState {
     /// Flushes the local write that covers this one.
     pub(in crate::replica) fn flush_covering_write(&mut self, context: &mut Context<'_>, key: PeerWriteKey) {
         self.writes[key].conflict = Some(Conflict::Flushing { is_over: false });
-        context.disk.submit_direct(context.out, Pending::ContestFlush(key), DiskOperation::Flush { area: Area::Data });
+        context.disk.submit_direct(context.out, Pending::ConflictFlush(key), DiskOperation::Flush { area: Area::Data });
     }
 
     /// Sends Superseded or RetryWrite for a write.

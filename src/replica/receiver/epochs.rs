@@ -61,14 +61,14 @@ impl ReceiveEpochs {
 
     /// A write has arrived. Returns the epoch it belongs to and whether it may begin now.
     pub(super) fn add(&mut self, write: PeerWriteKey) -> (u64, bool) {
-        let now = self.epochs.len() == 1;
+        let may_start = self.epochs.len() == 1;
         let number = self.front + self.epochs.len() as u64 - 1;
         let epoch = self.epochs.back_mut().expect("one epoch is always open");
         epoch.writes += 1;
-        if !now {
+        if !may_start {
             epoch.waiting.push(write);
         }
-        (number, now)
+        (number, may_start)
     }
 
     /// A barrier has arrived: the open epoch is complete.
@@ -87,7 +87,7 @@ impl ReceiveEpochs {
     }
 
     /// Prevents a received write from being started. It still counts as outstanding in its epoch.
-    pub(super) fn will_not_start(&mut self, number: u64, write: PeerWriteKey) {
+    pub(super) fn cancel_start(&mut self, number: u64, write: PeerWriteKey) {
         self.epochs[(number - self.front) as usize].waiting.retain(|other| *other != write);
     }
 
@@ -169,11 +169,11 @@ mod tests {
     fn a_later_epoch_waits_for_the_flush_of_the_earlier() {
         let mut epochs = ReceiveEpochs::new();
         let mut steps = Vec::new();
-        let (first, now) = epochs.add(PeerWriteKey(10));
-        assert!(now);
+        let (first, may_start) = epochs.add(PeerWriteKey(10));
+        assert!(may_start);
         epochs.barrier(FIRST, &mut steps);
-        let (second, now) = epochs.add(PeerWriteKey(11));
-        assert!(!now);
+        let (second, may_start) = epochs.add(PeerWriteKey(11));
+        assert!(!may_start);
         epochs.ended(first, &mut steps);
         assert_eq!(steps, [Step::Flush]);
         steps.clear();
@@ -195,16 +195,16 @@ mod tests {
         let (_, _) = epochs.add(PeerWriteKey(11));
         epochs.barrier(FIRST, &mut steps);
         let (second, _) = epochs.add(PeerWriteKey(12));
-        epochs.will_not_start(second, PeerWriteKey(12));
+        epochs.cancel_start(second, PeerWriteKey(12));
         epochs.barrier(SECOND, &mut steps);
         epochs.ended(first, &mut steps);
-        assert!(steps.is_empty(), "as long as its sender may count it, the epoch is not acknowledged");
+        assert!(steps.is_empty(), "the epoch is not acknowledged while its sender may count the write");
         epochs.withdraw(first, &mut steps);
         epochs.flushed(&mut steps);
         assert_eq!(steps, [Step::Flush, Step::Acknowledge(FIRST, 1)]);
         steps.clear();
         epochs.withdraw(second, &mut steps);
-        assert!(steps.is_empty() && epochs.is_idle(), "nor is one of which nothing is left");
+        assert!(steps.is_empty() && epochs.is_idle(), "an emptied epoch is not acknowledged");
     }
 
     #[test]

@@ -205,7 +205,7 @@ impl Resource {
     }
 
     /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
-    pub(in crate::replica) fn on_contest_flushed(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
+    pub(in crate::replica) fn on_conflict_flushed(&mut self, write: PeerWriteKey, result: Result<(), DiskError>) {
         let state = self.receiver.write(write);
         let (volume, is_over, is_wanted) = (state.header().volume, state.is_conflict_over(), !state.is_orphaned());
         let failed = result.is_err();

@@ -433,7 +433,7 @@ impl Resource {
 
     /// Marks a range out of sync in every bitmap slot, including unassigned ones. Returns the number of newly set bits.
     pub(super) fn mark_out_of_sync(&mut self, volume: VolumeIndex, range: SectorRange) -> u64 {
-        self.spoil_resync_writes(volume, range);
+        self.fail_unflushed_resync_writes(volume, range);
         self.local_disk(volume).set_bits_in_all_slots(range)
     }
 

@@ -294,7 +294,7 @@ impl Resource {
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
         let range = self.requests.reads[read].pieces[piece].0;
-        if range.bytes() != reply.payload.len() as u64 || !self.digest_is_right(peer, &reply.digest, &reply.payload) {
+        if range.bytes() != reply.payload.len() as u64 || !self.is_digest_valid(peer, &reply.digest, &reply.payload) {
             let reason = format!("Digest integrity check FAILED: {} +{}", reply.sector, reply.payload.len());
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }

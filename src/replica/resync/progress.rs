@@ -10,7 +10,7 @@ use crate::model::units::BLOCK_BYTES;
 /// The number of marks kept.
 const MARKS: usize = 8;
 /// The minimum time between two marks.
-const APART: Duration = Duration::from_secs(3);
+const MARK_INTERVAL: Duration = Duration::from_secs(3);
 /// The KiB that one bitmap bit covers.
 pub(in crate::replica) const BLOCK_KIB: u64 = BLOCK_BYTES / 1024;
 /// A resync counts as stalled if its oldest progress mark (of eight, at least three seconds apart) is older than this.
@@ -34,9 +34,9 @@ impl Marks {
         Self { marks: [(now, left); MARKS], newest: 0 }
     }
 
-    /// Records progress, unless the newest mark is younger than `APART`.
+    /// Records progress, unless the newest mark is younger than `MARK_INTERVAL`.
     pub(in crate::replica) fn note(&mut self, now: Instant, left: u64) {
-        if now.since(self.marks[self.newest].0) >= APART {
+        if now.since(self.marks[self.newest].0) >= MARK_INTERVAL {
             self.newest = (self.newest + 1) % MARKS;
             self.marks[self.newest] = (now, left);
         }
@@ -47,9 +47,10 @@ impl Marks {
         self.marks[(self.newest + MARKS - 1) % MARKS]
     }
 
-    /// Whether nothing has been done for at least nine seconds. Progress within [`APART`] of a mark leaves no new one.
+    /// Whether nothing has been done for at least nine seconds. Progress within [`MARK_INTERVAL`] of a mark leaves no new
+    /// one.
     pub(in crate::replica) fn is_idle(&self, now: Instant) -> bool {
-        now.since(self.marks[self.newest].0) >= 4 * APART
+        now.since(self.marks[self.newest].0) >= 4 * MARK_INTERVAL
     }
 
     /// The oldest mark.
@@ -63,7 +64,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn marks_are_three_seconds_apart_and_the_eldest_is_overwritten() {
+    fn marks_are_three_seconds_apart_and_the_oldest_is_overwritten() {
         let at = |seconds: u64| Instant::from_nanos(seconds * 1_000_000_000);
         let mut marks = Marks::new(at(0), 100);
         (1..=6).for_each(|second| marks.note(at(second), 100 - second));

@@ -24,12 +24,12 @@ pub(in crate::replica) fn must_throttle(
     mark: (Instant, u64),
     left: u64,
 ) -> bool {
-    let least = u64::from(settings.min_rate_kib);
+    let min_rate_kib = u64::from(settings.min_rate_kib);
     let sectors = std::mem::take(&mut counters.application_sectors);
     let (since, before) = mark;
     let millis = now.since(since).as_millis().max(1) as u64;
     let rate_kib = before.saturating_sub(left) * 4 * 1000 / millis;
-    least > 0 && sectors > BUSY_SECTORS && rate_kib > least
+    min_rate_kib > 0 && sectors > BUSY_SECTORS && rate_kib > min_rate_kib
 }
 
 /// Converts a rate in KiB/s to sectors per tick: 2 sectors per KiB, ten ticks per second.
@@ -52,7 +52,7 @@ pub(in crate::replica) struct Controller {
     plan_total: i64,
     /// Sectors requested and not yet received.
     in_flight: i64,
-    /// Sectors arrived since the last tick.
+    /// Sectors received since the last tick.
     arrived: i64,
     /// The sectors that the last tick allowed, for status output.
     budget: u64,
@@ -80,7 +80,7 @@ impl Controller {
         self.arrived += sectors as i64;
     }
 
-    /// The most that may be asked for in one tick, sectors.
+    /// The most that may be requested in one tick, in sectors.
     pub(in crate::replica) fn ceiling_sectors(&self) -> u64 {
         ceiling(&self.settings).max(8) as u64
     }
@@ -95,7 +95,7 @@ impl Controller {
         self.budget * 10 / 2
     }
 
-    /// How many sectors to ask for now. Called once a tick.
+    /// How many sectors to request now. Called once a tick.
     pub(in crate::replica) fn budget_sectors(&mut self) -> u64 {
         self.budget = self.next_budget();
         self.budget
@@ -134,7 +134,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn with_an_immediate_peer_the_rate_grows_and_stays_under_the_ceiling() {
+    fn rate_with_immediate_replies_stays_under_c_max_rate() {
         let mut controller = Controller::new(ResyncSettings::DEFAULT);
         let mut last = 0;
         for _ in 0..200 {
@@ -159,7 +159,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_ceiling_the_rate_grows_with_what_arrives() {
+    fn rate_without_c_max_rate_grows_with_the_received_data() {
         let settings = ResyncSettings { max_rate_kib: 0, fill_target: 1 << 20, ..ResyncSettings::DEFAULT };
         let mut controller = Controller::new(settings);
         let mut last = 0;
@@ -173,7 +173,7 @@ mod tests {
     }
 
     #[test]
-    fn without_a_plan_the_rate_is_fixed() {
+    fn rate_is_fixed_without_c_plan_ahead() {
         let mut controller = Controller::new(ResyncSettings { plan_ahead: 0, ..ResyncSettings::DEFAULT });
         assert_eq!(controller.budget_sectors(), 50);
         assert_eq!(controller.budget_sectors(), 50);

@@ -207,11 +207,11 @@ impl Resource {
         }
         self.give_up_unconfirmed(peer, incarnation);
         self.give_up_remote_reads(peer);
-        self.give_up_peer_writes(peer);
+        self.orphan_peer_writes(peer);
         self.make_way();
         for volume in self.volumes.indices() {
             self.peers[peer].volumes[volume].forget_connection();
-            self.give_up_resync(volume, peer);
+            self.abort_resync(volume, peer);
             self.stop_waiting_for_name(volume);
         }
         self.outdate_stale_disks();

@@ -232,7 +232,7 @@ impl Resource {
             && theirs.conn == C::Connected
             && (thinks_done || theirs.real_disk == DiskState::Inconsistent)
         {
-            if !self.source_is_finished(volume, peer, word, thinks_done) {
+            if !self.on_target_final_state(volume, peer, word, thinks_done) {
                 (theirs.disk, theirs.real_disk) = (DiskState::Inconsistent, DiskState::Inconsistent);
             }
             return;

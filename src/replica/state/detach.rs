@@ -36,7 +36,7 @@ impl Resource {
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Error, format!("volume {number}: {}", damage.reason));
         if damage.metadata_is_intact {
-            self.peers.indices().for_each(|peer| self.need_full_sync(volume, peer));
+            self.peers.indices().for_each(|peer| self.set_full_sync_flag(volume, peer));
             self.local_disk(volume).record_damage();
         }
         self.fail_disk_with_lost_writes(volume);
@@ -231,7 +231,7 @@ impl Resource {
     /// Aborts or resumes all work that waited for a disk that has just failed.
     fn on_disk_failed(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
-            self.give_up_resync(volume, peer);
+            self.abort_resync(volume, peer);
         }
         self.volumes[volume].backing.abandon_resize(&mut self.out);
         self.abandon_activity(volume);

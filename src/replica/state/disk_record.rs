@@ -335,7 +335,7 @@ impl Resource {
             let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
             let sentence = format!("volume {number}: this disk lacks writes that {name} has; it needs a full resync");
             self.log(LogLevel::Warn, sentence);
-            self.need_full_sync(volume, peer);
+            self.set_full_sync_flag(volume, peer);
             self.set_all_bits(volume, peer);
             self.set_disk_state(volume, DiskState::Inconsistent);
         }

@@ -158,7 +158,7 @@ impl Resource {
         if disk_went
             && (new.conn, new.peer, new.disk) == (ConnectionState::Connected, Role::Primary, DiskState::UpToDate)
         {
-            self.count_as_changed(volume, peer);
+            self.mark_last_peer_write(volume, peer);
         }
         self.generation_after_change(volume, peer, old, new);
         let both_inconsistent = old.disk == DiskState::Inconsistent && old.pdsk == DiskState::Inconsistent;
@@ -172,11 +172,11 @@ impl Resource {
         let aborted = old.conn > ConnectionState::Connected && new.conn == ConnectionState::Connected;
         if aborted && (new.disk <= DiskState::Failed || new.pdsk <= DiskState::Failed) {
             self.peers[peer].volumes[volume].resync.expect_late_packets();
-            self.give_up_resync(volume, peer);
+            self.abort_resync(volume, peer);
         }
         if old.conn == ConnectionState::WfBitMapT && new.conn == ConnectionState::Connected {
             // Other volumes may have waited for this volume's undo snapshot.
-            self.answer_bitmaps(peer);
+            self.send_bitmap_replies(peer);
         }
         if old.pdsk >= DiskState::Inconsistent && new.pdsk < DiskState::Inconsistent {
             self.fail_resize_without_peer_disk(volume, peer);
@@ -307,7 +307,7 @@ impl Resource {
     /// Marks one block out of sync when the Primary loses its disk, so that no split-brain policy treats this replica
     /// as unchanged. That disk may have failed writes that were acknowledged from this one, and only its activity log
     /// knows which. The bit is durable before the new generation.
-    fn count_as_changed(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    fn mark_last_peer_write(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let (from, sectors) = (&mut self.peers[peer], self.volumes[volume].device_sectors);
         let Some(range) = from.volumes[volume].receiver.take_last_write(&from.settings, sectors) else { return };
         self.mark_out_of_sync(volume, range);

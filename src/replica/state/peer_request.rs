@@ -376,7 +376,7 @@ impl Resource {
         }
         // The target's data stays invalid even if the source is lost before the first block arrives.
         let disk = if conn == ConnectionState::StartingSyncT {
-            self.need_full_sync(volume, peer);
+            self.set_full_sync_flag(volume, peer);
             DiskState::Inconsistent
         } else {
             view.disk

@@ -21,7 +21,7 @@ use crate::wire::packet::Packet;
 impl Resource {
     /// Sets the superblock's full-sync flag, which stands for all bits: the bitmap takes longer to write than the
     /// superblock that says Inconsistent.
-    pub(in crate::replica) fn need_full_sync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn set_full_sync_flag(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let index = self.generation_index(volume, peer);
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, true);
@@ -48,7 +48,7 @@ impl Resource {
         }
         match handler {
             Handler::BeforeResyncTarget if self.view(volume, peer).conn == ConnectionState::WfBitMapT => {
-                self.answer_bitmap(volume, peer);
+                self.prepare_bitmap_reply(volume, peer);
             }
             Handler::BeforeResyncTarget => self.begin_target(volume, peer),
             _ => self.begin_source(volume, peer),
@@ -56,7 +56,7 @@ impl Resource {
     }
 
     /// Aborts the resync after the connection or a disk is lost. The remaining bits stay set.
-    pub(in crate::replica) fn give_up_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn abort_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.peers[peer].volumes[volume].resync.cancel_start();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.writer.forget_resync(peer);
@@ -123,7 +123,7 @@ impl Resource {
 
     /// Enters SyncSource and sends the resync UUID, now that it is durable. Writes are mirrored again, and the target
     /// may send requests.
-    pub(in crate::replica) fn source_is_ready(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn on_source_uuid_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
         if !self.is_about_to_be_source(volume, peer) {
             return;
@@ -172,29 +172,29 @@ impl Resource {
     /// Handles the source's complete bitmap: runs `before-resync-target`, takes the undo snapshot if required, then
     /// replies. Until the reply the source only marks its writes and overwrites nothing here, so these steps may take
     /// long.
-    pub(in crate::replica) fn answer_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn prepare_bitmap_reply(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.run_before_resync_handler(volume, peer, Handler::BeforeResyncTarget);
         if !self.peers[peer].volumes[volume].resync.has_handler_passed() {
             return;
         }
         match self.peers[peer].volumes[volume].split_brain.needs_snapshot() {
             true => self.begin_snapshot(volume, peer, Purpose::Resync),
-            false => self.has_kept(volume, peer),
+            false => self.on_undo_data_saved(volume, peer),
         }
     }
 
     /// Allows the bitmap reply for a volume whose undo snapshot is complete or not needed.
-    pub(in crate::replica) fn has_kept(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn on_undo_data_saved(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.note_differences_kept(volume);
         let at = &mut self.peers[peer].volumes[volume];
         at.split_brain.finish_snapshot();
         at.resync.allow_bitmap_reply();
-        self.answer_bitmaps(peer);
+        self.send_bitmap_replies(peer);
     }
 
     /// Sends the bitmap replies once every volume has its undo snapshot. Otherwise, if one snapshot ran out of space,
     /// the other volumes would be overwritten and belong to a different history.
-    pub(in crate::replica) fn answer_bitmaps(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn send_bitmap_replies(&mut self, peer: PeerIndex) {
         let awaits_snapshot = |volume: VolumeIndex| {
             self.peers[peer].volumes[volume].split_brain.needs_snapshot()
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapT
@@ -243,7 +243,7 @@ impl Resource {
     }
 
     /// Starts requesting ranges once the superblock with the resync UUID is durable.
-    pub(in crate::replica) fn target_is_ready(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn on_target_uuid_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.send_owed(volume);
         self.with_syncer(volume, peer, |syncer, context| syncer.on_uuid_durable(context));
     }
@@ -269,12 +269,12 @@ impl Resource {
     }
 
     /// Writes the superblock once the cleared bits are on disk. The peer is notified after that.
-    pub(in crate::replica) fn target_pages_are_final(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn on_target_bitmap_written(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.after_superblock(volume, Then::TargetFinished(peer));
     }
 
     /// Notifies the source that the resync is finished, once the common generation is durable.
-    pub(in crate::replica) fn target_is_finished(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn on_target_generation_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.before_invalidation = None;
         }

@@ -6,8 +6,8 @@ use crate::wire::auth::DigestAlgorithm;
 use crate::wire::packet::{BlockRequest, ReadReply};
 
 /// Resync UUIDs.
-const NAME: GenerationId = GenerationId(0x3000);
-const NEXT_NAME: GenerationId = GenerationId(0x4000);
+const UUID: GenerationId = GenerationId(0x3000);
+const NEXT_UUID: GenerationId = GenerationId(0x4000);
 const SECTORS_PER_RANGE: u64 = 256;
 const BLOCKS_PER_RANGE: u64 = SECTORS_PER_RANGE / BLOCK_SECTORS;
 
@@ -38,15 +38,15 @@ fn blocks_with_equal_checksums_stay_marked_until_they_are_durable() {
         settings.peers[0].csums = DigestAlgorithm::from_name("crc32c");
         let mut scene = Scene::begin_with(settings);
         scene.become_target(&[3]);
-        scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+        scene.say(Stream::Data, &Packet::SyncUuid(UUID));
         scene.holds_back = is_data_write;
         scene.say(Stream::Data, &reply(3, 1, 0xee));
         scene.cut();
-        scene.shake_hands(&Theirs { bitmap: NAME, ..NEWER });
+        scene.shake_hands(&Theirs { bitmap: UUID, ..NEWER });
         scene.say_bits(&[3]);
-        scene.say(Stream::Data, &Packet::SyncUuid(NEXT_NAME));
+        scene.say(Stream::Data, &Packet::SyncUuid(NEXT_UUID));
         scene.let_go();
-        assert_eq!(scene.heard_all(asked_of), [Sector(24)], "it is asked for when the old write has ended");
+        assert_eq!(scene.heard_all(asked_of), [Sector(24)], "the block is requested after the old write completes");
 
         scene.holds_back = is_data_flush;
         scene.say(Stream::Meta, &Packet::ResyncIsInSync(ack(3, 1)));
@@ -111,7 +111,7 @@ fn resync_succeeds_if_a_refused_block_is_accepted_later() {
 #[test]
 fn adjusted_resync_rate_is_sent_to_the_peer_and_applied_at_once() {
     let mut scene = Scene::begin();
-    let told = |rate_kib| SyncParam { resync_rate: rate_kib, ..SyncParam::default() };
+    let parameters = |rate_kib| SyncParam { resync_rate: rate_kib, ..SyncParam::default() };
     let adjust = |scene: &mut Scene, rate_kib| {
         scene.settings.volumes[0].resync.rate_kib = rate_kib;
         scene.said.clear();
@@ -119,13 +119,17 @@ fn adjusted_resync_rate_is_sent_to_the_peer_and_applied_at_once() {
         scene.order(Command::Adjust { peers, volumes, handlers: BTreeMap::new(), suspend_without_data: false });
         scene.heard_all(parameters_of).iter().map(|it| it.resync_rate).collect::<Vec<_>>()
     };
-    assert_eq!(adjust(&mut scene, 20_000), Vec::<u32>::new(), "there is nobody to tell");
+    assert_eq!(adjust(&mut scene, 20_000), Vec::<u32>::new(), "no peer is connected");
     let blocks: Vec<u64> = (0..BLOCKS_PER_RANGE * 8).collect();
     scene.become_target(&blocks);
     assert_eq!(scene.heard(parameters_of).resync_rate, 20_000);
-    scene.say(Stream::Data, &Packet::SyncParam(told(1280)));
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
-    assert_eq!(scene.machine.resync_settings(VolumeIndex(0), PeerIndex(0)).rate_kib, 1280, "the peer told last");
+    scene.say(Stream::Data, &Packet::SyncParam(parameters(1280)));
+    scene.say(Stream::Data, &Packet::SyncUuid(UUID));
+    assert_eq!(
+        scene.machine.resync_settings(VolumeIndex(0), PeerIndex(0)).rate_kib,
+        1280,
+        "the peer's settings are newer"
+    );
     assert_eq!(scene.heard_all(asked_of).len(), 1, "a tenth of a second's worth");
 
     assert_eq!(adjust(&mut scene, 20_000), Vec::<u32>::new(), "nothing has changed");
@@ -148,7 +152,7 @@ fn target_that_lost_its_disk_ignores_late_resync_packets() {
                 scene.attach();
             }
             if merged {
-                scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+                scene.say(Stream::Data, &Packet::SyncUuid(UUID));
             } else {
                 scene.say_bits(&[3]);
             }
@@ -159,13 +163,13 @@ fn target_that_lost_its_disk_ignores_late_resync_packets() {
 
 /// Cancelling the first range moves the cursor back over the others, which are still outstanding.
 #[test]
-fn a_range_that_was_cancelled_is_asked_for_again_and_no_other() {
+fn only_the_cancelled_range_is_requested_again() {
     let mut scene = Scene::begin();
     let blocks: Vec<u64> = (0..3 * BLOCKS_PER_RANGE).collect();
     scene.become_target(&blocks);
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
-    let asked: Vec<Sector> = (0..3).map(|range| Sector(range * SECTORS_PER_RANGE)).collect();
-    assert_eq!(scene.heard_all(asked_of), asked);
+    scene.say(Stream::Data, &Packet::SyncUuid(UUID));
+    let requested: Vec<Sector> = (0..3).map(|range| Sector(range * SECTORS_PER_RANGE)).collect();
+    assert_eq!(scene.heard_all(asked_of), requested);
 
     scene.say(Stream::Meta, &Packet::ResyncCancel(ack(0, BLOCKS_PER_RANGE)));
     scene.pass(Duration::from_secs(1));
@@ -183,9 +187,9 @@ fn source_restarts_a_resync_only_after_old_acks_are_drained() {
     let mut scene = Scene::begin();
     scene.become_source(&[5]);
     scene.say(Stream::Data, &request(5));
-    let name = scene.heard(sync_uuid_of);
+    let uuid = scene.heard(sync_uuid_of);
     scene.say_state(ConnectionState::Connected, DiskState::Diskless, DiskState::UpToDate);
-    scene.say_uuids(&Theirs { current: name, ..EQUAL });
+    scene.say_uuids(&Theirs { current: uuid, ..EQUAL });
     scene.say_state(ConnectionState::Connected, DiskState::Negotiating, DiskState::UpToDate);
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
     scene.said.clear();
@@ -203,21 +207,21 @@ fn source_restarts_a_resync_only_after_old_acks_are_drained() {
 fn target_requests_again_only_after_old_replies_are_drained() {
     let mut scene = Scene::begin();
     scene.become_target(&[3]);
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+    scene.say(Stream::Data, &Packet::SyncUuid(UUID));
     assert_eq!(scene.heard_all(asked_of).len(), 1);
     scene.order(Command::Detach { volume: 0, force: true });
     scene.attach();
-    scene.say_uuids(&Theirs { bitmap: NAME, ..NEWER });
+    scene.say_uuids(&Theirs { bitmap: UUID, ..NEWER });
     scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::Negotiating);
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapT);
     scene.said.clear();
     scene.say_bits(&[3]);
-    scene.say(Stream::Data, &Packet::SyncUuid(NEXT_NAME));
+    scene.say(Stream::Data, &Packet::SyncUuid(NEXT_UUID));
     scene.say(Stream::Data, &reply(3, 1, 0xaa));
     scene.pass(Duration::from_secs(1));
     assert_eq!(scene.state().conn, ConnectionState::SyncTarget);
     assert_eq!((scene.heard_all(ping_of).len(), scene.heard_all(asked_of).len()), (1, 0));
-    assert_eq!(scene.block_on_disk(3), 0, "an answer to what nobody asks any more");
+    assert_eq!(scene.block_on_disk(3), 0, "the reply to an aborted request is dropped");
 
     scene.say(Stream::Meta, &Packet::PingAck);
     assert_eq!(scene.heard_all(asked_of).len(), 1);
@@ -280,18 +284,18 @@ fn new_generation_is_sent_to_the_target_before_the_sync_uuid() {
     scene.let_go();
     let current = scene.generations().current;
     assert_ne!(current.masked(), COMMON.masked());
-    let first = |kind: &dyn Fn(&Packet) -> bool| scene.said.iter().position(kind).expect("it was said");
-    let told = first(&|packet| matches!(packet, Packet::Uuids(uuids) if uuids.current.same_as(current)));
-    assert!(told < first(&|packet| sync_uuid_of(packet).is_some()), "{:?}", scene.said);
+    let first = |kind: &dyn Fn(&Packet) -> bool| scene.said.iter().position(kind).expect("the packet was sent");
+    let sent = first(&|packet| matches!(packet, Packet::Uuids(uuids) if uuids.current.same_as(current)));
+    assert!(sent < first(&|packet| sync_uuid_of(packet).is_some()), "{:?}", scene.said);
 }
 
 /// The source's agreement and its new generation arrive on different streams.
 #[test]
-fn a_target_that_asks_to_detach_does_not_end_its_resync() {
+fn target_with_a_pending_detach_does_not_finish_its_resync() {
     for (detaches, expected) in [(false, DiskState::UpToDate), (true, DiskState::Inconsistent)] {
         let mut scene = Scene::begin();
         scene.become_target(&[3]);
-        scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+        scene.say(Stream::Data, &Packet::SyncUuid(UUID));
         scene.say(Stream::Data, &reply(3, 1, 0xee));
         if detaches {
             scene.command(Command::Detach { volume: 0, force: false });
@@ -328,7 +332,7 @@ fn target_resumed_during_its_promotion_sends_requests() {
     let mut scene = Scene::begin();
     scene.become_target(&[3]);
     scene.order(Command::PauseSync { volume: 0 });
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+    scene.say(Stream::Data, &Packet::SyncUuid(UUID));
     scene.holds_back = |operation| matches!(operation, DiskOperation::Write { .. });
     scene.command(Command::Primary { force: false });
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
@@ -345,12 +349,12 @@ fn full_resync_gets_one_sync_uuid_despite_other_peer_requests() {
     scene.holds_back = |operation| matches!(operation, DiskOperation::Write { fua: true, .. });
     scene.command(Command::InvalidateRemote { volume: 0 });
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
-    let name = scene.generations().bitmap[0];
+    let uuid = scene.generations().bitmap[0];
     scene.ask_for_promotion();
     let [mask, value] = [31, ConnectionState::StartingSyncT.number()].map(|conn| StateWord::default().with_conn(conn));
     scene.say(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
     scene.let_go();
-    assert_eq!(scene.heard_all(sync_uuid_of), [name]);
+    assert_eq!(scene.heard_all(sync_uuid_of), [uuid]);
 }
 
 #[test]
@@ -366,7 +370,7 @@ fn full_resync_that_the_target_did_not_record_restarts_on_reconnect() {
 }
 
 #[test]
-fn a_write_waits_for_the_generation_of_a_target_that_was_done_when_its_source_failed() {
+fn write_after_source_disk_loss_waits_for_the_finished_targets_generation() {
     let mut scene = Scene::begin();
     scene.become_source(&[3]);
     let current = scene.generations().current;
@@ -395,8 +399,8 @@ fn target_lost_before_it_got_the_sync_uuid_costs_only_one_generation() {
     scene.promote();
     scene.command(Command::InvalidateRemote { volume: 0 });
     scene.say(Stream::Meta, &Packet::StateChangeReply(1));
-    let name = scene.heard(sync_uuid_of);
+    let uuid = scene.heard(sync_uuid_of);
     scene.cut();
     let GenerationSet { bitmap, history, .. } = scene.generations();
-    assert_eq!([bitmap[0], history[0]].map(GenerationId::masked), [COMMON, name].map(GenerationId::masked));
+    assert_eq!([bitmap[0], history[0]].map(GenerationId::masked), [COMMON, uuid].map(GenerationId::masked));
 }
