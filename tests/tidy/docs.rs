@@ -63,7 +63,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/pacemaker.md", 2),
     ("docs/guide/pools.md", 2),
     ("docs/guide/services.md", 2),
-    ("docs/guide/shared-storage.md", 8),
+    ("docs/guide/shared-storage.md", 12),
     ("docs/guide/snapshots.md", 5),
     ("docs/guide/split-brain.md", 2),
     ("docs/guide/troubleshooting.md", 3),

@@ -1,8 +1,9 @@
-//! NFS, iSCSI and OCFS2 on shimai volumes, set up with the commands of `docs/guide/shared-storage.md`.
+//! NFS, iSCSI, OCFS2 and GFS2 on shimai volumes, set up with the commands of `docs/guide/shared-storage.md`.
 //!
 //! They need Debian's kernel and minutes of emulation, so only `cargo xtask full workloads` runs them.
 //! `SHIMAI_WORKLOADS_PACKAGE` names a Debian package of shimai to test in place of this build.
 
+mod gfs2;
 mod guest;
 mod iscsi;
 mod lvm;
