@@ -146,12 +146,9 @@ pub(super) struct PeerParts<'a> {
     pub(super) digests: &'a Digests,
     pub(super) sender: Sender<'a>,
     pub(super) receiver: &'a mut PeerReceiver,
-    pub(super) split_brain: &'a mut PeerSplitBrain,
     pub(super) counters: &'a mut PeerCounters,
     pub(super) handshake: &'a mut PeerVolumeHandshake,
     pub(super) resync: &'a mut PeerVolumeResync,
-    pub(super) volume_receiver: &'a mut PeerVolumeReceiver,
-    pub(super) volume_split_brain: &'a mut PeerVolumeSplitBrain,
     pub(super) verify: &'a mut PeerVolumeVerify,
 }
 
@@ -166,12 +163,9 @@ impl Peer {
             digests: &self.digests,
             sender: Sender { link, number, connection: &mut at.connection, must_throttle },
             receiver: &mut self.receiver,
-            split_brain: &mut self.split_brain,
             counters: &mut at.counters,
             handshake: &mut at.handshake,
             resync: &mut at.resync,
-            volume_receiver: &mut at.receiver,
-            volume_split_brain: &mut at.split_brain,
             verify: &mut at.verify,
         }
     }

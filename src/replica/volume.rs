@@ -152,9 +152,7 @@ pub(super) struct VolumeParts<'a> {
     pub(super) snapshots: &'a mut Snapshots,
     pub(super) backing: &'a mut Backing,
     pub(super) device_sectors: &'a mut u64,
-    pub(super) requests: &'a mut VolumeRequests,
     pub(super) receiver: &'a mut VolumeReceiver,
-    pub(super) generations: &'a mut VolumeGenerations,
     pub(super) verify: &'a mut VolumeVerify,
 }
 
@@ -185,9 +183,7 @@ impl Volume {
             snapshots: &mut self.snapshots,
             backing: &mut self.backing,
             device_sectors: &mut self.device_sectors,
-            requests: &mut self.requests,
             receiver: &mut self.receiver,
-            generations: &mut self.generations,
             verify: &mut self.verify,
         }
     }

@@ -48,11 +48,6 @@ impl Resource {
         algorithm.is_none_or(|algorithm| algorithm.digest(payload) == *digest)
     }
 
-    /// Sends a ping and returns its number, for [`Self::is_answered`]. Returns 0 without a link.
-    pub(in crate::replica) fn numbered_ping(&mut self, peer: PeerIndex) -> u64 {
-        self.peers[peer].link_mut().map_or(0, |link| link.numbered_ping(&mut self.out))
-    }
-
     #[inline]
     fn range_locks(&mut self, volume: VolumeIndex) -> RangeLocks<'_> {
         self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).locks
