@@ -83,7 +83,8 @@ impl Network {
         }
     }
 
-    fn drop_at(&self, side: usize, which: &[&str]) {
+    /// Drops the packets that arrive at a node and match the iptables arguments `which`.
+    pub(crate) fn drop_at(&self, side: usize, which: &[&str]) {
         let mut command = inside(&self.namespaces[side], "iptables");
         run(command.args(["-w", "-A", "INPUT", "-i", INTERFACE]).args(which).args(["-j", "DROP"]));
     }

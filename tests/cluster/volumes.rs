@@ -60,6 +60,18 @@ fn options_and_size_change_while_a_client_stays_connected() {
 }
 
 #[test]
+fn create_warns_if_a_firewall_blocks_the_link() {
+    let lab = VolumeLab::new();
+    (0..2).for_each(|side| lab.network.drop_at(side, &["-p", "tcp", "--dport", "17000"]));
+    let output = lab.ok(0, "volume create data --size 8M --nodes alpha,bravo");
+    assert!(output.contains("check that TCP port 17000 is open"), "{output}");
+    lab.fill("data", 7);
+    lab.network.heal();
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+}
+
+#[test]
 fn errors_in_the_configuration_file_do_not_affect_a_volume() {
     let mut lab = lab_with_volume();
     let secondary = 1 - lab.primary("data");

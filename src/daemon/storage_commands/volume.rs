@@ -10,7 +10,8 @@ use super::probe::{self, Needs};
 use super::wait::Waiter;
 use super::{adopt, unsupported};
 use crate::cluster::catalog::{
-    self, CatalogError, Edit, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume, VolumeCommand, format_size,
+    self, CatalogError, Edit, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume, VolumeCommand,
+    format_size,
 };
 use crate::cluster::state::ClusterState;
 use crate::cluster::status::Timestamp;
@@ -36,9 +37,12 @@ pub(super) async fn perform(node: &Arc<Node>, command: VolumeCommand, out: &Repl
         VolumeCommand::Dump { .. } => manager.consensus().latest(),
         _ => manager.writable_state().await?,
     };
-    let run = |name| Run { manager: Arc::clone(&manager), waiter: Waiter { node, out, name, before: Arc::clone(&state) } };
+    let run =
+        |name| Run { manager: Arc::clone(&manager), waiter: Waiter { node, out, name, before: Arc::clone(&state) } };
     let lines = match &command {
-        VolumeCommand::Create { volume, size } => run(&volume.name).create(volume, Origin::Blank { size: *size }).await?,
+        VolumeCommand::Create { volume, size } => {
+            run(&volume.name).create(volume, Origin::Blank { size: *size }).await?
+        }
         VolumeCommand::Clone { source, snapshot, volume } => {
             run(&volume.name).create(volume, Origin::Snapshot { volume: source, snapshot }).await?
         }
@@ -92,8 +96,12 @@ impl Run<'_> {
         self.finish(id, &OperationKind::Create).await?;
         let state = self.waiter.until_served().await?;
         let volume = state.catalog().volume(name)?;
-        let mut lines = vec![format!("created the volume {name} with {} on {}", format_size(volume.size), node_list(volume.copies.keys()))];
-        lines.extend(targets.iter().map(|node| format!("a resync is filling the copy on {node}")));
+        let mut lines = vec![format!(
+            "created the volume {name} with {} on {}",
+            format_size(volume.size),
+            node_list(volume.copies.keys())
+        )];
+        lines.extend(self.sync_notes(volume, &targets).await);
         lines.extend(self.where_served(&state, volume).await);
         Ok(lines)
     }
@@ -122,6 +130,9 @@ impl Run<'_> {
             MountState::Ready => format!("the file system on {} has grown too", mount.directory),
             _ => format!("the file system of {name} grows when it is mounted at {}", mount.directory),
         }));
+        for node in self.waiter.until_in_sync(&[]).await {
+            lines.push(format!("a resync is filling the copy on {node}"));
+        }
         Ok(lines)
     }
 
@@ -133,7 +144,8 @@ impl Run<'_> {
             Ok((id, saved_as, resync_targets(edit.volume(name)?)))
         };
         let (id, saved_as, targets) = self.manager.update_catalog(plan).await?;
-        let mut state = self.finish(id, &OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() }).await?;
+        let mut state =
+            self.finish(id, &OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() }).await?;
         if catalog::holder(before, name).is_some() {
             state = self.waiter.until_served().await?;
         }
@@ -142,7 +154,7 @@ impl Run<'_> {
         if volume.snapshots.contains_key(&saved_as) {
             lines.push(format!("the replaced data is in the snapshot {name}@{saved_as}"));
         }
-        lines.extend(targets.iter().map(|node| format!("a resync is filling the copy on {node}")));
+        lines.extend(self.sync_notes(volume, &targets).await);
         lines.extend(self.where_served(&state, volume).await);
         Ok(lines)
     }
@@ -154,10 +166,13 @@ impl Run<'_> {
         let pool = pool.or_else(|| old?.disk.pool.as_deref()).unwrap_or(&volume.pool);
         // A node without a copy must also be able to mount the volume.
         let needs = old.is_none().then(|| Needs::of(name, volume));
-        let offers = probe::offers(&self.manager, before, needs.as_ref(), |it| (it == node).then(|| pool.to_owned())).await;
+        let offers =
+            probe::offers(&self.manager, before, needs.as_ref(), |it| (it == node).then(|| pool.to_owned())).await;
         let id = self.manager.update_catalog(|edit| catalog::plan_replace(edit, name, node, pool, &offers)).await?;
         self.finish(id, &OperationKind::Replace).await?;
-        let mut lines = vec![format!("{name} has a new disk on {node}, which a resync is filling; `shimai status` shows the progress")];
+        let mut lines = vec![format!(
+            "{name} has a new disk on {node}, which a resync is filling; `shimai status` shows the progress"
+        )];
         let adopted = old.filter(|copy| copy.disk.pool.is_none());
         lines.extend(adopted.map(|copy| format!("kept the disk {} on {node}", copy.disk.path)));
         Ok(lines)
@@ -182,7 +197,8 @@ impl Run<'_> {
         let mut lines = vec![format!("deleted the volume {name}")];
         let kept = volume.copies.iter().filter(|(_, copy)| keeps_disks || copy.disk.pool.is_none());
         lines.extend(kept.map(|(node, copy)| format!("kept the disk {} on {node}", copy.disk.path)));
-        let absent: BTreeSet<&String> = state.catalog().tombstones.values().filter(|it| it.disk.volume == name).map(|it| &it.node).collect();
+        let absent: BTreeSet<&String> =
+            state.catalog().tombstones.values().filter(|it| it.disk.volume == name).map(|it| &it.node).collect();
         lines.extend(absent.iter().map(|node| format!("{node} is offline, and deletes its disks when it returns")));
         Ok(lines)
     }
@@ -200,7 +216,9 @@ impl Run<'_> {
     /// Asks the nodes of the copies for the room in their pools. With `needs_new_disks`, an adopted copy needs room in the volume's pool.
     async fn offers_for_copies(&self, needs_new_disks: bool) -> Result<NodeOffers, CatalogError> {
         let volume = self.waiter.before.catalog().volume(self.waiter.name)?;
-        let pool_on = |node: &str| volume.copies.get(node)?.disk.pool.clone().or_else(|| needs_new_disks.then(|| volume.pool.clone()));
+        let pool_on = |node: &str| {
+            volume.copies.get(node)?.disk.pool.clone().or_else(|| needs_new_disks.then(|| volume.pool.clone()))
+        };
         Ok(probe::offers(&self.manager, &self.waiter.before, None, pool_on).await)
     }
 
@@ -213,6 +231,15 @@ impl Run<'_> {
             let _ = self.waiter.until_disks_are_removed().await;
         }
         result
+    }
+
+    /// Waits for the copies that need no resync, and returns a line for each copy that is not in sync.
+    async fn sync_notes(&self, volume: &Volume, targets: &[String]) -> Vec<String> {
+        let (name, port) = (self.waiter.name, volume.port);
+        let late = self.waiter.until_in_sync(targets).await.into_iter().map(|node| {
+            format!("WARNING: the copy on {node} is not in sync; check that TCP port {port} is open between the nodes, and run `shimai why {name}` there")
+        });
+        late.chain(targets.iter().map(|node| format!("a resync is filling the copy on {node}"))).collect()
     }
 
     /// The lines that say where clients find the volume.

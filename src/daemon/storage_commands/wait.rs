@@ -27,6 +27,9 @@ const PROBLEM_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long a command waits for the scheduler to start or stop something.
 const SCHEDULER_TIMEOUT: Duration = Duration::from_secs(120);
 
+/// How long a command waits for the copies to be in sync. A new link needs less than a second.
+const SYNC_TIMEOUT: Duration = Duration::from_secs(15);
+
 /// What a command is still waiting for.
 struct Pending {
     activity: String,
@@ -54,11 +57,18 @@ pub(super) struct Waiter<'a> {
 
 impl Waiter<'_> {
     /// Waits until an operation is committed. Fails with the reason if it was undone.
-    pub(super) async fn until_committed(&self, id: u64, kind: &OperationKind) -> Result<Arc<ClusterState>, RequestError> {
+    pub(super) async fn until_committed(
+        &self,
+        id: u64,
+        kind: &OperationKind,
+    ) -> Result<Arc<ClusterState>, RequestError> {
         let name = self.name;
         // The id of a new volume is that of its first operation.
-        let own_id = self.before.catalog().volumes.get(name).filter(|_| *kind != OperationKind::Create).map_or(id, |it| it.id);
-        let undone = |reason: &str| CatalogError::new(format!("`shimai {}` was undone, and {name} is unchanged: {reason}", kind.command()));
+        let own_id =
+            self.before.catalog().volumes.get(name).filter(|_| *kind != OperationKind::Create).map_or(id, |it| it.id);
+        let undone = |reason: &str| {
+            CatalogError::new(format!("`shimai {}` was undone, and {name} is unchanged: {reason}", kind.command()))
+        };
         self.until(|state| {
             let Some(volume) = state.catalog().volumes.get(name).filter(|volume| volume.id == own_id) else {
                 return match kind {
@@ -70,7 +80,9 @@ impl Waiter<'_> {
             if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == id) {
                 return Err(undone(&failure.reason).next(format!("volume show {name}")));
             }
-            let Some(operation) = volume.operation.as_ref().filter(|operation| operation.id == id) else { return Ok(None) };
+            let Some(operation) = volume.operation.as_ref().filter(|operation| operation.id == id) else {
+                return Ok(None);
+            };
             if operation.has_reached(Stage::Prepared) {
                 self.check_failures(state, volume, |operation| matches!(operation, "stop" | "demote"))?;
             }
@@ -101,7 +113,9 @@ impl Waiter<'_> {
             if mount_state == Some(MountState::Unformatted) {
                 return pending(format!("creating the file system of {name} on {primary}"), [&primary], true);
             }
-            if let Some(service) = services.iter().skip(1).find(|service| !has_reached(state, &primary, service, "start")) {
+            if let Some(service) =
+                services.iter().skip(1).find(|service| !has_reached(state, &primary, service, "start"))
+            {
                 return pending(format!("starting {service}"), [&primary], false);
             }
             if mount_state == Some(MountState::NeedsGrow) && services.contains(&catalog::mount_service(name)) {
@@ -112,13 +126,39 @@ impl Waiter<'_> {
         .await
     }
 
+    /// Waits a limited time until the online copies are in sync, so that the next command finds the volume redundant. The
+    /// copies on `resync_targets` are not waited for. Returns the other nodes whose copies are still not in sync.
+    pub(super) async fn until_in_sync(&self, resync_targets: &[String]) -> Vec<String> {
+        let name = self.name;
+        let lagging = |state: &ClusterState| -> Vec<String> {
+            let volume = state.catalog().volumes.get(name).filter(|_| catalog::holder(state, name).is_some());
+            let nodes = volume.into_iter().flat_map(|volume| volume.copies.keys());
+            let is_awaited = |node: &&String| !resync_targets.contains(node) && catalog::is_online(state, node);
+            nodes.filter(is_awaited).filter(|node| !catalog::is_in_sync(state, name, node)).cloned().collect()
+        };
+        let check = |state: &ClusterState| match lagging(state).is_empty() {
+            true => Ok(None),
+            false => pending(format!("syncing the copies of {name}"), [], false),
+        };
+        // The change itself has succeeded, whatever ends this wait.
+        let _ = timeout(SYNC_TIMEOUT, self.until(check)).await;
+        self.node.try_manager().map(|manager| lagging(&manager.consensus().latest())).unwrap_or_default()
+    }
+
     /// Waits until the online nodes have deleted the volume's discarded disks.
     pub(super) async fn until_disks_are_removed(&self) -> Result<Arc<ClusterState>, RequestError> {
         let name = self.name;
         self.until(|state| {
             let tombstones = state.catalog().tombstones.values();
-            let mut nodes = tombstones.filter(|it| it.disk.volume == name && catalog::is_online(state, &it.node)).map(|it| &it.node).peekable();
-            if nodes.peek().is_some() { pending(format!("removing the old disks of {name}"), nodes, true) } else { Ok(None) }
+            let mut nodes = tombstones
+                .filter(|it| it.disk.volume == name && catalog::is_online(state, &it.node))
+                .map(|it| &it.node)
+                .peekable();
+            if nodes.peek().is_some() {
+                pending(format!("removing the old disks of {name}"), nodes, true)
+            } else {
+                Ok(None)
+            }
         })
         .await
     }
@@ -126,7 +166,8 @@ impl Waiter<'_> {
     /// Calls `check` after each change of the state, and returns the state that ends the wait.
     async fn until(&self, check: impl Fn(&ClusterState) -> Check) -> Result<Arc<ClusterState>, RequestError> {
         let start = Instant::now();
-        let (mut activity, mut activity_since, mut healthy_at, mut report_at) = (String::new(), start, start, start + PROGRESS_INTERVAL);
+        let (mut activity, mut activity_since, mut healthy_at, mut report_at) =
+            (String::new(), start, start, start + PROGRESS_INTERVAL);
         loop {
             // Ask again each time, because the manager is replaced when this node rejoins.
             let manager = cluster::manager(self.node).await?;
@@ -140,7 +181,9 @@ impl Waiter<'_> {
             if Instant::now() >= report_at {
                 match self.report_progress(&manager, &pending).await {
                     Ok(()) => healthy_at = Instant::now(),
-                    Err(problem) if healthy_at.elapsed() >= PROBLEM_TIMEOUT => return Err(self.unfinished(&problem).into()),
+                    Err(problem) if healthy_at.elapsed() >= PROBLEM_TIMEOUT => {
+                        return Err(self.unfinished(&problem).into());
+                    }
                     Err(_) => {}
                 }
                 if !pending.is_unbounded && activity_since.elapsed() >= SCHEDULER_TIMEOUT {
@@ -171,11 +214,19 @@ impl Waiter<'_> {
     }
 
     /// Fails if an operation of one of the volume's cluster resources has failed since the command began.
-    fn check_failures(&self, state: &ClusterState, volume: &Volume, matters: impl Fn(&str) -> bool) -> Result<(), CatalogError> {
+    fn check_failures(
+        &self,
+        state: &ClusterState,
+        volume: &Volume,
+        matters: impl Fn(&str) -> bool,
+    ) -> Result<(), CatalogError> {
         for (node, status) in state.status.nodes.iter().filter(|(_, status)| status.is_member) {
             let known = self.before.status.nodes.get(node).map_or(&[][..], |status| &status.failures);
-            let mut new = status.failures.iter().filter(|failure| matters(&failure.operation) && !known.contains(failure));
-            if let Some(failure) = new.find(|failure| enabled_services(state, self.name, volume).contains(&failure.service)) {
+            let mut new =
+                status.failures.iter().filter(|failure| matters(&failure.operation) && !known.contains(failure));
+            if let Some(failure) =
+                new.find(|failure| enabled_services(state, self.name, volume).contains(&failure.service))
+            {
                 let (operation, service) = (&failure.operation, &failure.service);
                 let reason = status.reasons.get(service).map_or("", String::as_str);
                 let message = format!("the change is saved, but {operation} of {service} failed on {node}: {reason}");
@@ -187,7 +238,8 @@ impl Waiter<'_> {
 
     fn unfinished(&self, why: &str) -> CatalogError {
         let name = self.name;
-        CatalogError::new(format!("the change of {name} is saved and continues, but has not finished: {why}")).next(format!("why {name}"))
+        CatalogError::new(format!("the change of {name} is saved and continues, but has not finished: {why}"))
+            .next(format!("why {name}"))
     }
 
     fn deleted(&self) -> CatalogError {
@@ -207,7 +259,11 @@ impl Waiter<'_> {
 fn operation_progress(name: &str, operation: &Operation) -> Check {
     let at = |stage: Stage| operation.nodes.iter().filter(move |(_, it)| it.stage == stage).map(|(node, _)| node);
     if operation.has_reached(Stage::Prepared) {
-        let activity = if operation.kind == OperationKind::Create { format!("starting {name}") } else { format!("stopping {name}") };
+        let activity = if operation.kind == OperationKind::Create {
+            format!("starting {name}")
+        } else {
+            format!("stopping {name}")
+        };
         return pending(activity, at(Stage::Prepared), false);
     }
     let activity = match operation.nodes.values().any(|it| matches!(it.source, Source::Snapshot { .. })) {
@@ -220,7 +276,9 @@ fn operation_progress(name: &str, operation: &Operation) -> Check {
 /// The volume's own primitives that are meant to run, starting with the volume itself. Empty if the volume is disabled.
 fn enabled_services(state: &ClusterState, name: &str, volume: &Volume) -> Vec<String> {
     let Some(configuration) = state.configuration().filter(|it| !it.options.stops_all) else { return Vec::new() };
-    let is_enabled = |id: &String| !effective::primitives(configuration, id).is_empty() && effective::disabled(configuration, id).is_none();
+    let is_enabled = |id: &String| {
+        !effective::primitives(configuration, id).is_empty() && effective::disabled(configuration, id).is_none()
+    };
     let Some(own) = catalog::volume_service(configuration, name).filter(is_enabled) else { return Vec::new() };
     let mount = volume.mount.as_ref().map(|_| catalog::mount_service(name));
     let address = volume.vip.as_ref().map(|_| catalog::address_service(name));
@@ -232,5 +290,7 @@ fn has_reached(state: &ClusterState, node: &str, service: &str, operation: &str)
     let history = state.status.nodes.get(node).filter(|it| it.is_member).and_then(|status| status.history.get(service));
     let last = history.and_then(|records| records.iter().rfind(|record| record.interval.is_zero()));
     let found = if operation == "promote" { code::PROMOTED } else { code::OK };
-    last.is_some_and(|last| last.is_answered && [(operation, code::OK), ("monitor", found)].contains(&(last.operation.as_str(), last.code)))
+    last.is_some_and(|last| {
+        last.is_answered && [(operation, code::OK), ("monitor", found)].contains(&(last.operation.as_str(), last.code))
+    })
 }
