@@ -216,9 +216,9 @@ impl Snapshots {
             (live.on_disk, live.writing) = (found, None);
             return;
         }
-        let usage = if found.is_clean { "closed" } else { "in use" };
+        let use_ = if found.is_clean { "closed" } else { "in use" };
         let reason = format!(
-            "the disk has generation {} and is marked as {usage}, which differs from how this node left it: another \
+            "the disk has generation {} and is marked as {use_}, which differs from how this node left it: another \
              system has used it",
             GenerationId(found.generation)
         );
