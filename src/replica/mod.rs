@@ -163,7 +163,7 @@ impl Resource {
         match event {
             Event::Request(request) => self.on_request(request),
             Event::Command { id, command } => self.on_command(id, command),
-            Event::CommandGivenUp(id) => self.give_up_command(id),
+            Event::CommandGivenUp(id) => self.cancel_command(id),
             Event::Disk { ticket, result } => self.on_disk(ticket, result),
             Event::Stored { ticket, result } => self.on_stored(ticket, result),
             Event::SnapshotFound { volume, found } => self.volumes[VolumeIndex(volume)].snapshots.on_found(found),
@@ -190,10 +190,10 @@ impl Resource {
                 self.on_measured(VolumeIndex(volume), data_bytes, metadata_bytes);
             }
             Event::HandlerEnded { id, exit } => self.on_handler_ended(id, exit),
-            Event::Permitted(grant) => self.on_permitted(grant),
-            Event::Advance(generations) => self.on_advance(generations),
+            Event::Permitted(grant) => self.on_grant(grant),
+            Event::Advance(generations) => self.on_generations_assigned(generations),
             Event::Standing(counts) => self.lease.on_membership(counts),
-            Event::Acquainted(expected) => self.on_acquainted(expected),
+            Event::Acquainted(expected) => self.on_expectations(expected),
             Event::Timer => self.on_timer(),
         }
     }
@@ -219,7 +219,7 @@ impl Resource {
                 self.settle_blocked(volume);
                 self.settle_checkpoints(volume);
             }
-            self.settle_standing();
+            self.settle_membership();
             self.settle_late_words();
             for peer in self.peers.indices() {
                 self.volumes.indices().for_each(|volume| self.settle_target(volume, peer));
@@ -228,7 +228,7 @@ impl Resource {
             for peer in self.peers.indices() {
                 self.start_queued_reads(peer);
                 self.volumes.indices().for_each(|volume| self.settle_ahead(volume, peer));
-                self.regulate(peer);
+                self.update_throttle(peer);
             }
             self.peers.indices().for_each(|peer| self.link_if_ready(peer));
             self.settle_commands();

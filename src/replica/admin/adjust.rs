@@ -57,7 +57,7 @@ impl Resource {
         }
         for (volume, before) in self.volumes.indices().zip(paces) {
             if tells_all || before != self.volumes[volume].settings.resync {
-                self.tell_pace(volume);
+                self.apply_local_sync_rate(volume);
             }
         }
         Ok(())
@@ -89,7 +89,7 @@ impl Resource {
         let Some(link) = self.peers[peer].link().filter(|_| !agree(&self.peers[peer], wanted, digests)) else {
             return Ok(());
         };
-        if !link.is_up() || self.is_shaking_hands(peer) {
+        if !link.is_up() || self.is_in_handshake(peer) {
             let sentence = "a handshake is in progress; try again";
             return Err(Refusal::state(StateRefusal::InTransientState, sentence));
         }

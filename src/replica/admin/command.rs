@@ -43,7 +43,7 @@ pub(in crate::replica) struct Commands {
     pub(in crate::replica) resolving: Option<CommandId>,
     down: Option<CommandId>,
     /// Commands that wait for the last writes of a closed connection to finish.
-    pub(in crate::replica) parting: Vec<CommandId>,
+    pub(in crate::replica) takeovers: Vec<CommandId>,
     /// True if this node has asked a Primary with a fencing policy to agree to the disconnect.
     parting_asked: bool,
     /// Peers to disconnect at the end of this event.
@@ -126,13 +126,13 @@ impl Resource {
             }
             Command::WaitConnect => return self.commands.wait_connect.push(id),
             Command::WaitSync { volume } => return self.commands.wait_sync.push((VolumeIndex(volume), id)),
-            Command::Part { keeps_secondary } => return self.part(id, keeps_secondary),
-            Command::Vouch { is_own } => self.vouch(is_own),
+            Command::Part { keeps_secondary } => return self.disconnect_for_takeover(id, keeps_secondary),
+            Command::Vouch { is_own } => self.confirm_in_sync(is_own),
             Command::StepDown => {
                 self.commands.leaving_clients = Some(id);
                 return self.begin_demotion(id);
             }
-            Command::Abdicate => return self.abdicate(id),
+            Command::Abdicate => return self.revoke_tenure(id),
             Command::Down => return self.begin_down(id),
             Command::Adjust { peers, volumes, handlers, suspend_without_data } => {
                 let staged = self.commands.staged_digests.remove(&id);
@@ -239,7 +239,7 @@ impl Resource {
             let refusal = Refusal::state(StateRefusal::InTransientState, "the disk is being attached; try again");
             return self.answer(id, Err(refusal));
         }
-        if !force && self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
+        if !force && self.peers.indices().any(|peer| self.is_in_handshake(peer)) {
             let sentence = "a handshake is in progress; try again";
             return self.answer(id, Err(Refusal::state(StateRefusal::InTransientState, sentence)));
         }
@@ -420,7 +420,7 @@ impl Resource {
         }
         if !suspended && self.lease.gate().is_frozen() {
             self.peers.indices().for_each(|peer| self.end_silent_handshake(peer));
-            if self.peers.indices().any(|peer| self.is_shaking_hands(peer)) {
+            if self.peers.indices().any(|peer| self.is_in_handshake(peer)) {
                 // Resuming would start a new generation while the handshake is comparing generations.
                 let sentence = "a handshake is in progress; try again";
                 return Err(Refusal::state(StateRefusal::InTransientState, sentence));
@@ -514,7 +514,7 @@ impl Resource {
         self.settle_detaching();
         self.settle_invalidations();
         self.settle_waiting();
-        self.settle_parting();
+        self.settle_takeover();
         self.settle_down();
     }
 

@@ -55,10 +55,10 @@ impl Resource {
         let Some(id) = self.commands.resolving else { return };
         let volumes = self.volumes.indices();
         // The loser saves its data before it replies to the source's bitmap. Until then it can still back out.
-        let is_under_way = |conn: C| conn >= C::Connected && !(C::StartingSyncS..=C::WfSyncUuid).contains(&conn);
+        let has_begun = |conn: C| conn >= C::Connected && !(C::StartingSyncS..=C::WfSyncUuid).contains(&conn);
         let agrees = |peer: PeerIndex| {
-            let is_solved = |volume: VolumeIndex| self.peers[peer].volumes[volume].split_brain.unresolved().is_none();
-            volumes.clone().all(|volume| is_under_way(self.view(volume, peer).conn) && is_solved(volume))
+            let is_resolved = |volume: VolumeIndex| self.peers[peer].volumes[volume].split_brain.unresolved().is_none();
+            volumes.clone().all(|volume| has_begun(self.view(volume, peer).conn) && is_resolved(volume))
         };
         let result = if self.peers.indices().all(agrees) {
             Ok(())
@@ -75,7 +75,7 @@ impl Resource {
 
     /// Abandons a command whose operator no longer waits. A split-brain decision is dropped, because a peer that
     /// connects later may have written more since.
-    pub(in crate::replica) fn give_up_command(&mut self, id: CommandId) {
+    pub(in crate::replica) fn cancel_command(&mut self, id: CommandId) {
         self.commands.give_up(id);
         if self.commands.resolving != Some(id) {
             return;
@@ -94,14 +94,14 @@ impl Resource {
     }
 
     /// True if this node's data can be discarded now: no client has a volume open and no role change is in progress.
-    pub(in crate::replica) fn may_give_up(&self) -> bool {
+    pub(in crate::replica) fn may_discard_own_data(&self) -> bool {
         let is_changing = self.commands.promotion.is_some() || self.commands.demotion.is_some();
         !is_changing && self.volumes.iter().all(|volume| volume.openers == 0)
     }
 
     /// Disconnects and reconnects with discard-my-data, after the handshake found a split brain that the peer's
     /// operator resolved against this node.
-    pub(in crate::replica) fn give_up_and_meet_again(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn reconnect_to_discard(&mut self, peer: PeerIndex) {
         let sentence = "the peer's operator chose the peer's data, so this node's data is discarded";
         self.lose_connection(peer, ConnectionState::NetworkFailure, sentence);
         self.give_up_own(peer);

@@ -80,7 +80,7 @@ impl Resource {
                 self.on_handed_to_socket(write, peer);
             }
         }
-        self.regulate(peer);
+        self.update_throttle(peer);
         // Resume any bitmap transfer that waited for the socket.
         for volume in self.volumes.indices() {
             self.pump_bitmap(volume, peer);
@@ -114,7 +114,7 @@ impl Resource {
     }
 
     /// Pauses or resumes reading the data stream; see [`Link::must_throttle`].
-    pub(in crate::replica) fn regulate(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn update_throttle(&mut self, peer: PeerIndex) {
         let stop = self.must_throttle(peer);
         if let Some(link) = self.peers[peer].link_mut() {
             link.set_throttled(&mut self.out, stop);
@@ -224,7 +224,7 @@ impl Resource {
     }
 
     /// True if the ping with this number has been acknowledged.
-    pub(in crate::replica) fn is_answered(&self, peer: PeerIndex, ping: u64) -> bool {
+    pub(in crate::replica) fn is_ping_acked(&self, peer: PeerIndex, ping: u64) -> bool {
         self.peers[peer].link().is_some_and(|link| link.pings_acked() >= ping)
     }
 

@@ -39,9 +39,9 @@ impl Resource {
                 is_shimai: self.has_feature(peer, Features::WORDS),
                 confirms_shrink: self.has_feature(peer, Features::LAST_DISK),
                 resolves_conflicts: state.link().is_some_and(|link| link.resolves_conflicts()),
-                is_in_handshake: self.is_shaking_hands(peer),
+                is_in_handshake: self.is_in_handshake(peer),
                 is_exchanging_bitmap: state.volumes[volume].resync.is_exchanging_bitmaps(),
-                only_secondary_is_in_sync: self.is_secondary_counted_alone(peer),
+                only_secondary_is_in_sync: self.is_only_secondary_in_sync(peer),
                 capacity: sizes.map_or(0, |sizes| sizes.d_size),
                 size_limit: sizes.map_or(0, |sizes| sizes.u_size),
             })
@@ -90,7 +90,7 @@ impl Resource {
             Outcome::Continue => {}
             Outcome::MetadataLoaded(loaded) => {
                 self.recall_parting(volume);
-                self.recognise_disk(volume);
+                self.check_snapshot_disk(volume);
                 self.record_disk_found(volume);
                 self.with_backing(volume, |backing, cx| backing.read_bitmap(cx, loaded));
             }
@@ -99,7 +99,7 @@ impl Resource {
             Outcome::Closed => self.release_if_drained(volume),
             Outcome::MetadataError(error) => self.on_metadata_error(volume, &error),
             Outcome::MovedSuperblockDue => {
-                let snapshot_is_ready = self.snapshot_knows_superblock(volume);
+                let snapshot_is_ready = self.snapshot_allows_superblock(volume);
                 self.run_backing(volume, |_, cx| cx.write_moved_superblock(snapshot_is_ready));
             }
             Outcome::MovedSuperblockWritten => {
@@ -144,7 +144,7 @@ impl Resource {
             self.run_backing(volume, |_, cx| cx.advance_move());
         }
         if self.volumes[volume].disk.as_mut().is_some_and(Disk::is_superblock_due)
-            && self.snapshot_knows_superblock(volume)
+            && self.snapshot_allows_superblock(volume)
         {
             self.with_backing(volume, |_, cx| cx.write_superblock());
         }
@@ -339,7 +339,7 @@ impl Resource {
     /// before it grows would expect this node to be the source.
     pub(in crate::replica) fn reconnect_if_awaiting_added_space(&mut self, peer: PeerIndex) {
         if self.awaits_added_space_resync(peer) {
-            self.part_to_rejoin(peer, "this node's role changed while a volume was growing");
+            self.force_reconnect(peer, "this node's role changed while a volume was growing");
         }
     }
 

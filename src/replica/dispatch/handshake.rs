@@ -26,7 +26,7 @@ impl Resource {
             &state.settings,
             &state.digests,
             state.split_brain.discards_my_data(),
-            self.own_word(peer),
+            self.own_resolution_field(peer),
         )
     }
 
@@ -42,7 +42,7 @@ impl Resource {
             Ok(Outcome::Authenticated) => self.send_configuration(peer),
             Ok(Outcome::Options(theirs)) => self.on_options(peer, theirs),
             Ok(Outcome::ClusterHandshake(theirs)) => {
-                if self.on_introduction(peer, Some(&theirs)) {
+                if self.on_cluster_handshake(peer, Some(&theirs)) {
                     self.peers[peer]
                         .link_mut()
                         .expect("a packet came from it")
@@ -63,7 +63,7 @@ impl Resource {
         }
         let own = self.own_protocol(peer);
         self.peers[peer].link_mut().expect("a packet came from it").send_options(&mut self.out, own);
-        self.introduce(peer);
+        self.send_cluster_handshake(peer);
         if let Some(offset) = self.connection.begin_nbd_port_exchange()
             && self.has_extension(peer)
             && !self.volumes.is_empty()
@@ -82,7 +82,7 @@ impl Resource {
     }
 
     fn on_options(&mut self, peer: PeerIndex, theirs: Protocol) {
-        if self.ends_with_word(peer, &theirs) {
+        if self.on_resolution_field(peer, &theirs) {
             return;
         }
         let own = self.own_protocol(peer);
@@ -92,7 +92,7 @@ impl Resource {
         // The peer now reports its own state, so the result of a running `fence-peer` no longer applies.
         self.peers[peer].changes.fence = None;
         if !self.has_feature(peer, Features::GRANTS) {
-            self.on_introduction(peer, None);
+            self.on_cluster_handshake(peer, None);
         }
     }
 
@@ -205,7 +205,7 @@ impl Resource {
     }
 
     /// Applies the locally changed resync rate settings, replacing the peer's, and sends them to the peer.
-    pub(in crate::replica) fn tell_pace(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn apply_local_sync_rate(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             self.peers[peer].volumes[volume].connection.forget_peer_rate();
             self.set_sync_rate(volume, peer, self.volumes[volume].settings.resync);

@@ -12,7 +12,7 @@ use crate::wire::packet::Packet;
 
 impl Resource {
     /// Applies a new grant or lease from the cluster manager, and releases the replies that it allows.
-    pub(in crate::replica) fn on_permitted(&mut self, grant: Option<Grant>) {
+    pub(in crate::replica) fn on_grant(&mut self, grant: Option<Grant>) {
         let before = self.lease.replace_grant(grant);
         for peer in self.peers.indices() {
             let is_behind = || self.volumes.indices().any(|volume| self.view(volume, peer).pdsk != DiskState::UpToDate);
@@ -34,17 +34,17 @@ impl Resource {
     }
 
     /// Stores the manager's new data for the cluster handshake, and resends this node's part if it changed.
-    pub(in crate::replica) fn on_acquainted(&mut self, expected: Vec<Expectation>) {
+    pub(in crate::replica) fn on_expectations(&mut self, expected: Vec<Expectation>) {
         for peer in self.lease.replace_expectations(expected) {
             if self.peers[peer].link().is_some_and(|link| link.is_authenticated()) {
-                self.introduce(peer);
+                self.send_cluster_handshake(peer);
             }
         }
         self.out.needs_another_pass = true;
     }
 
     /// Sends this node's cluster handshake, if the peer supports grants.
-    pub(in crate::replica) fn introduce(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn send_cluster_handshake(&mut self, peer: PeerIndex) {
         if let Some(own) = self.lease.own_handshake(peer).filter(|_| self.has_feature(peer, Features::GRANTS)) {
             self.send_connection(peer, Stream::Data, &Packet::Introduction(own.clone()));
         }
@@ -52,13 +52,13 @@ impl Resource {
 
     /// Checks the peer's cluster handshake (`None` if it sends none), and disconnects if it is refused. Returns true if
     /// the connection continues.
-    pub(in crate::replica) fn on_introduction(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {
+    pub(in crate::replica) fn on_cluster_handshake(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {
         let result = self.lease.check_handshake(&mut self.out, peer, found);
-        result.map_err(|reason| self.turn_away(peer, &reason)).is_ok()
+        result.map_err(|reason| self.disconnect_and_retry(peer, &reason)).is_ok()
     }
 
     /// True if only the Secondary's replica is in the in-sync set while the other node is Primary.
-    pub(in crate::replica) fn is_secondary_counted_alone(&self, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_only_secondary_in_sync(&self, peer: PeerIndex) -> bool {
         self.lease.is_only_secondary_in_sync(peer, Roles { own: self.role, peer: self.peers[peer].role })
     }
 }

@@ -43,7 +43,7 @@ impl Resource {
             Packet::UnplugRemote | Packet::DelayProbe | Packet::Ignored(_) => return,
             Packet::ProtocolUpdate(theirs) => return self.peers[peer].connection.on_protocol_update(theirs),
             Packet::Introduction(theirs) => {
-                self.on_introduction(peer, Some(&theirs));
+                self.on_cluster_handshake(peer, Some(&theirs));
                 return;
             }
             Packet::ConnectionStateChangeRequest(change) => return self.on_connection_change_request(peer, change),

@@ -156,7 +156,7 @@ impl Resource {
             self.end_activity(volume, incarnation, range);
         }
         if result.is_err() {
-            self.regulate(peer);
+            self.update_throttle(peer);
             self.mark_out_of_sync(volume, range);
         }
         let steps = self.with_receiver(volume, peer, |_, context| write.complete(context, result.is_ok()));
@@ -200,7 +200,7 @@ impl Resource {
     pub(in crate::replica) fn hold_peer_writes(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.volumes[volume].receiver.await_uuid();
         self.peers[peer].volumes[volume].resync.await_uuid();
-        self.regulate(peer);
+        self.update_throttle(peer);
     }
 
     /// Resumes peer writes that waited for a superblock, if it is durable or no longer needed.
@@ -282,7 +282,7 @@ impl Resource {
     pub(in crate::replica) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
         self.peers[peer].receiver.queue_read(volume, read);
         self.start_queued_reads(peer);
-        self.regulate(peer);
+        self.update_throttle(peer);
     }
 
     /// Starts queued peer reads as far as the memory limit and the resync throttle allow.

@@ -84,7 +84,7 @@ impl Resource {
                     self.hold_peer_writes(volume, peer);
                 }
                 self.peers[peer].volumes[volume].resync.accept_uuid(uuid);
-                self.regulate(peer);
+                self.update_throttle(peer);
             }
             Outcome::Acknowledged => {
                 self.run_syncer(volume, peer, |syncer, context| syncer.recheck_final_state(context));
@@ -131,7 +131,7 @@ impl Resource {
     pub(in crate::replica) fn on_ping_ack_for_resync(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             let ping = self.peers[peer].volumes[volume].resync.source_start_ping();
-            if ping.is_some_and(|ping| self.is_answered(peer, ping)) {
+            if ping.is_some_and(|ping| self.is_ping_acked(peer, ping)) {
                 self.on_source_uuid_durable(volume, peer);
             }
             self.run_syncer(volume, peer, |syncer, context| syncer.on_ping_ack(context));

@@ -22,7 +22,7 @@ impl Resource {
         let number = self.volumes.get(volume).map_or(VolumeNumber(0), |volume| volume.settings.number);
         let Some(link) = self.peers[peer].link_mut() else { return };
         link.send(&mut self.out, stream, number, packet);
-        self.regulate(peer);
+        self.update_throttle(peer);
     }
 
     /// Queues a packet that belongs to the connection rather than to a volume.

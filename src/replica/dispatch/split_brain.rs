@@ -88,12 +88,12 @@ impl Resource {
     }
 
     /// Abandons the undo snapshot if the attached disk is not as this node left it.
-    pub(in crate::replica) fn recognise_disk(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn check_snapshot_disk(&mut self, volume: VolumeIndex) {
         self.with_snapshots(volume, Snapshots::check_attached_disk);
     }
 
     /// True if the current superblock may be written; see [`Snapshots::prepare_superblock_write`].
-    pub(in crate::replica) fn snapshot_knows_superblock(&mut self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn snapshot_allows_superblock(&mut self, volume: VolumeIndex) -> bool {
         self.with_snapshots(volume, Snapshots::prepare_superblock_write)
     }
 
@@ -165,12 +165,12 @@ impl Resource {
     }
 
     /// The resolution field for the local `Protocol` packet, if the peer supports it.
-    pub(in crate::replica) fn own_word(&self, peer: PeerIndex) -> Option<Word> {
+    pub(in crate::replica) fn own_resolution_field(&self, peer: PeerIndex) -> Option<Word> {
         self.peers[peer].split_brain.resolution_field().filter(|_| self.has_feature(peer, Features::WORDS))
     }
 
     /// Handles the resolution field of the peer's `Protocol` packet. Returns true if it ends the connection.
-    pub(in crate::replica) fn ends_with_word(&mut self, peer: PeerIndex, theirs: &Protocol) -> bool {
+    pub(in crate::replica) fn on_resolution_field(&mut self, peer: PeerIndex, theirs: &Protocol) -> bool {
         if !self.has_feature(peer, Features::WORDS) {
             return false;
         }
@@ -192,7 +192,7 @@ impl Resource {
     }
 
     /// True if the peer's operator has chosen to keep the peer's data.
-    pub(in crate::replica) fn is_told_to_give_up(&self, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn peer_keeps_its_data(&self, peer: PeerIndex) -> bool {
         let theirs = self.peers[peer].link().and_then(|link| link.peer_protocol());
         self.has_feature(peer, Features::WORDS) && theirs.is_some_and(peer_keeps_its_data)
     }
@@ -203,7 +203,7 @@ impl Resource {
             return;
         }
         let (own_features, own_protocol) = (self.own_features(peer), self.own_protocol(peer));
-        let may_discard = self.may_give_up();
+        let may_discard = self.may_discard_own_data();
         let (out, random, state) = (&mut self.out, &mut self.random, &mut self.peers[peer]);
         let (settings, digests) = (&state.settings, &state.digests);
         let mut context =

@@ -204,7 +204,7 @@ impl Resource {
     /// Finishes a verify whose final ping is acknowledged, so that no results are in flight.
     pub(in crate::replica) fn on_ping_ack_for_verify(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
-            if self.peers[peer].volumes[volume].verify.final_ping().is_some_and(|ping| self.is_answered(peer, ping)) {
+            if self.peers[peer].volumes[volume].verify.final_ping().is_some_and(|ping| self.is_ping_acked(peer, ping)) {
                 self.run_verifier(volume, peer, |verifier, context| verifier.finish(context));
             }
         }

@@ -112,7 +112,7 @@ impl Resource {
             return self.restart_behind(write);
         }
         if self.lease.gate().is_managed() && self.is_saved(write) && !Mutant::ReplyAfterInSyncCopyRefused.active() {
-            self.notice_lack(write);
+            self.report_replicas_without(write);
         }
         let starves = self.suspended_no_data && !self.is_saved(write);
         if starves || !self.gate_is_open(volume) {

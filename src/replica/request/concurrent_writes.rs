@@ -108,7 +108,7 @@ impl Resource {
                 if let Some(link) = self.peers[peer].link_mut() {
                     link.defer(DeferredWrite { since: now, number, packet });
                 }
-                return self.regulate(peer);
+                return self.update_throttle(peer);
             }
             self.note_sequence(volume, peer, sequence);
         }
@@ -132,7 +132,7 @@ impl Resource {
         {
             return link.defer(DeferredWrite { since, ..again });
         }
-        self.regulate(peer);
+        self.update_throttle(peer);
         self.read_packets(peer, Stream::Data);
     }
 
@@ -160,7 +160,7 @@ impl Resource {
     pub(in crate::replica) fn contest(&mut self, write: PeerWriteKey, own: WriteKey) {
         let peer = self.receiver.write(write).header().peer;
         self.receiver.begin_conflict(&mut self.peers[peer].receiver, write);
-        self.regulate(peer);
+        self.update_throttle(peer);
         self.requests.writes[own].contenders.push(write);
         if self.requests.writes[own].local != Local::Running {
             self.judge_conflict(write, own);

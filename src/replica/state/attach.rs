@@ -36,7 +36,10 @@ impl Resource {
         let Some(command) = self.volumes[volume].backing.take_attach() else { return };
         // Refuse writes for the previous disk first: the peer must mark them out of sync before the disks are compared.
         let has_peer_writes = self.receiver.has_writes_on(volume);
-        if self.peers.indices().any(|peer| self.is_shaking_hands(peer)) || self.must_stay_whole() || has_peer_writes {
+        if self.peers.indices().any(|peer| self.is_in_handshake(peer))
+            || self.must_delay_comparison()
+            || has_peer_writes
+        {
             return self.volumes[volume].backing.defer_attach(command);
         }
         let from_metadata = self.disk_state_from_metadata(volume);

@@ -85,7 +85,7 @@ impl Resource {
     }
 
     /// True while the handshake compares the nodes' states. No request may change the role or a disk meanwhile.
-    pub(in crate::replica) fn is_shaking_hands(&self, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_in_handshake(&self, peer: PeerIndex) -> bool {
         self.volumes.indices().any(|volume| {
             self.view(volume, peer).conn == ConnectionState::WfReportParams && !self.is_unknown_to_peer(volume, peer)
         })
@@ -237,7 +237,7 @@ impl Resource {
     }
 
     /// Forces a reconnect, for example because the disk lost cached peer writes. On a Primary, I/O waits for it.
-    pub(in crate::replica) fn part_to_rejoin(&mut self, peer: PeerIndex, reason: &str) {
+    pub(in crate::replica) fn force_reconnect(&mut self, peer: PeerIndex, reason: &str) {
         if self.role == Role::Primary {
             self.connection.begin_rejoin(self.out.now, self.may_write_beside(peer));
         }

@@ -166,8 +166,8 @@ impl Resource {
                 }
                 Err(NoWay::Refused(reason)) => return self.refuse_handshake(volume, peer, theirs, reason),
                 Err(NoWay::DemoteFirst) => return self.demote_and_meet_again(peer),
-                Err(NoWay::GiveUpFirst) => return self.give_up_and_meet_again(peer),
-                Err(NoWay::AgainstRecord(why)) => return self.turn_away(peer, why),
+                Err(NoWay::GiveUpFirst) => return self.reconnect_to_discard(peer),
+                Err(NoWay::AgainstRecord(why)) => return self.disconnect_and_retry(peer, why),
                 Err(NoWay::NotAsItLeft) => return self.stop_keeping(peer),
                 Err(NoWay::PeerFirst) => return self.await_peer_resolution(peer),
             }
@@ -347,10 +347,10 @@ impl Resource {
         }
         if let Outcome::Refuse(reason) = decision.outcome {
             if meets && reason == RefuseReason::SplitBrain {
-                if self.is_told_to_give_up(peer) && self.may_give_up() {
+                if self.peer_keeps_its_data(peer) && self.may_discard_own_data() {
                     return Err(NoWay::GiveUpFirst);
                 }
-                if self.own_word(peer).is_some() {
+                if self.own_resolution_field(peer).is_some() {
                     return Err(NoWay::PeerFirst);
                 }
             }
@@ -585,7 +585,7 @@ impl Resource {
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
             // The peer did not ask before its promotion, or did not wait for the reply.
             let sentence = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
-            return self.refuse_as_we_are(peer, &sentence);
+            return self.refuse_incompatible_state(peer, &sentence);
         }
         let has_writes = self.suspended_no_data || !self.volumes[volume].requests.to_retransmit.is_empty();
         if has_writes
@@ -601,7 +601,7 @@ impl Resource {
         let changed = self.change(volume, peer, new, origin);
         self.volumes[volume].openers = openers;
         if let Err(refusal) = changed {
-            return self.refuse_as_we_are(peer, &format!("{refusal}: the states of the two nodes conflict"));
+            return self.refuse_incompatible_state(peer, &format!("{refusal}: the states of the two nodes conflict"));
         }
         if old.conn < C::Connected {
             self.peers[peer].connection.set_reason(None);

@@ -59,7 +59,7 @@ impl Resource {
         self.apply_error_policy(volume, error, attempt);
         // A dropped disk confirms nothing more, so it needs no reconnect.
         for peer in to_reconnect.into_iter().filter(|_| self.volumes[volume].holds_writes()).collect::<Vec<_>>() {
-            self.part_to_rejoin(peer, "the disk could not be flushed");
+            self.force_reconnect(peer, "the disk could not be flushed");
         }
     }
 
@@ -223,7 +223,7 @@ impl Resource {
         }
         for peer in unconfirmed {
             self.peers[peer].receiver.withhold_acks(false);
-            self.part_to_rejoin(peer, "the disk failed with writes from the peer in flight");
+            self.force_reconnect(peer, "the disk failed with writes from the peer in flight");
         }
         self.release_if_drained(volume);
     }

@@ -120,7 +120,7 @@ impl Resource {
             self.peers[peer].volumes[volume].handshake.target_may_be_done = true;
             if new.role == Role::Primary {
                 match self.on_replica_lost(peer) {
-                    OnLoss::GoOn => self.begin_generation_after_sync(volume, peer),
+                    OnLoss::Continue => self.begin_generation_after_sync(volume, peer),
                     OnLoss::Wait => self.peers[peer].volumes[volume].handshake.generation_due = true,
                 }
             }
@@ -141,7 +141,7 @@ impl Resource {
     /// due instead.
     pub(in crate::replica) fn go_on_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         match self.on_replica_lost(peer) {
-            OnLoss::GoOn => self.begin_generation_alone(volume, peer),
+            OnLoss::Continue => self.begin_generation_alone(volume, peer),
             OnLoss::Wait => {
                 let is_due = self.needs_generation(volume, peer);
                 self.peers[peer].volumes[volume].handshake.generation_due |= is_due;
@@ -308,7 +308,7 @@ impl Resource {
         self.superblock_changed(volume);
         if self.role == Role::Primary {
             match self.on_replica_lost(peer) {
-                OnLoss::GoOn => self.begin_generation_alone(volume, peer),
+                OnLoss::Continue => self.begin_generation_alone(volume, peer),
                 OnLoss::Wait => self.peers[peer].volumes[volume].handshake.generation_due = true,
             }
         }
@@ -536,7 +536,7 @@ impl Resource {
             if !exposed.is_none() && !exposed.same_as(current) && !has_gone_on && view.conn < ConnectionState::Connected
             {
                 let sentence = format!("Can only connect to data with current UUID={exposed}");
-                return self.refuse_as_we_are(peer, &sentence);
+                return self.refuse_incompatible_state(peer, &sentence);
             }
         }
         let before = self.peers[peer].volumes[volume].handshake.last_generation.replace(current);

@@ -125,7 +125,7 @@ impl Resource {
     /// Checks the pending promotion for every volume and peer, then proceeds, fences, waits or refuses.
     fn judge_promotion(&mut self) {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
-        let handshakes = self.peers.indices().any(|peer| self.is_shaking_hands(peer));
+        let handshakes = self.peers.indices().any(|peer| self.is_in_handshake(peer));
         let ends = |peer: PeerIndex| {
             self.is_drained(peer) || self.may_write_beside(peer) || Mutant::PromoteWithQueuedPeerWrites.active()
         };
@@ -556,13 +556,13 @@ impl Resource {
         let left = self.commands.leaving_clients.filter(|_| has_a_successor);
         if let Some(id) = self.commands.demotion.take_if(|id| left == Some(*id)) {
             // Requests that wait for data can never complete here, and the successor has the data.
-            self.abdicate(id);
+            self.revoke_tenure(id);
         }
         let Some(id) = self.commands.demotion else { return };
         // The clients left without a flush that would have waited for these writes.
         self.volumes.indices().for_each(|volume| self.give_up_owed(volume));
         // The role must not change during a handshake.
-        let busy = self.peers.indices().any(|peer| self.is_shaking_hands(peer))
+        let busy = self.peers.indices().any(|peer| self.is_in_handshake(peer))
             || self.lease.awaits_manager()
             || self.volumes.indices().any(|volume| !self.is_quiet(volume))
             || self.peers.iter().any(|peer| peer.log.len() > 0)
@@ -586,7 +586,7 @@ impl Resource {
         for volume in self.volumes.indices() {
             if self.lease.gate().is_over() {
                 // Writes that waited for the log or for each other have since reached only this disk.
-                self.mark_unanswered(volume);
+                self.mark_writes_in_doubt(volume);
             }
             if let Some(disk) = self.volumes[volume].disk.as_mut() {
                 generation::become_secondary(&mut disk.superblock.generations);

@@ -23,14 +23,14 @@ const RETRY_DELAY: Duration = Duration::from_secs(1);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum OnLoss {
     /// Make the new generation durable, then continue alone.
-    GoOn,
+    Continue,
     /// Wait. The new generation starts when the reply gate reopens.
     Wait,
 }
 
 impl Resource {
     /// Starts the generations that the cluster log has assigned to the volumes.
-    pub(in crate::replica) fn on_advance(&mut self, generations: Vec<GenerationId>) {
+    pub(in crate::replica) fn on_generations_assigned(&mut self, generations: Vec<GenerationId>) {
         self.peers.indices().for_each(|peer| self.stop_keeping(peer));
         for (volume, generation) in self.volumes.indices().zip(generations.into_iter()) {
             for peer in self.peers.indices() {
@@ -59,7 +59,7 @@ impl Resource {
 
     /// Makes a Secondary's disk UpToDate or Outdated according to the in-sync set, if no peer disk can be compared.
     /// Called after each event.
-    pub(in crate::replica) fn settle_standing(&mut self) {
+    pub(in crate::replica) fn settle_membership(&mut self) {
         let Some(is_in_sync) = self.lease.is_in_sync_set().filter(|_| self.role == Role::Secondary) else { return };
         for volume in self.volumes.indices() {
             let has_no_disk_to_compare = |peer: PeerIndex| {
@@ -84,12 +84,12 @@ impl Resource {
             self.freeze_for_fencing(peer);
             self.begin_fence(peer);
         }
-        if self.lease.gate().is_frozen() { OnLoss::Wait } else { OnLoss::GoOn }
+        if self.lease.gate().is_frozen() { OnLoss::Wait } else { OnLoss::Continue }
     }
 
     /// Reports every in-sync replica that lacks a write about to be acknowledged, even if its disk state does not show
     /// that yet.
-    pub(in crate::replica) fn notice_lack(&mut self, write: WriteKey) {
+    pub(in crate::replica) fn report_replicas_without(&mut self, write: WriteKey) {
         for peer in self.peers.indices() {
             if self.lease.gate().counts(peer)
                 && matches!(self.requests.writes[write].net[peer], Net::NotSent | Net::Refused | Net::Lost)
@@ -107,7 +107,7 @@ impl Resource {
     }
 
     /// Confirms to the manager that the local replica (`is_own`) or every peer's has all acknowledged writes.
-    pub(in crate::replica) fn vouch(&self, is_own: bool) -> Result<(), Refusal> {
+    pub(in crate::replica) fn confirm_in_sync(&self, is_own: bool) -> Result<(), Refusal> {
         let mut views = self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |it| self.view(it, peer)));
         let has_everything = if is_own {
             // Only a Primary reports the loss of its disk.
@@ -124,14 +124,14 @@ impl Resource {
 
     /// True if a reattached local disk must not be compared yet, which could make it a resync target. It may be the
     /// last in-sync replica, since the log can have dropped a peer that is still connected.
-    pub(in crate::replica) fn must_stay_whole(&self) -> bool {
+    pub(in crate::replica) fn must_delay_comparison(&self) -> bool {
         self.lease.is_own_loss_reported()
             && self.role == Role::Primary
             && self.peers.iter().any(|peer| peer.link().is_some())
     }
 
     /// Ends the tenure: pending requests fail, and this node becomes Secondary once its disk I/O has drained.
-    pub(in crate::replica) fn abdicate(&mut self, id: CommandId) {
+    pub(in crate::replica) fn revoke_tenure(&mut self, id: CommandId) {
         if !self.lease.gate().is_managed() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "this resource has no manager");
             return self.answer(id, Err(refusal));
@@ -152,7 +152,7 @@ impl Resource {
         self.suspended_no_data = false;
         self.fail_waiting_requests();
         for volume in self.volumes.indices() {
-            self.mark_unanswered(volume);
+            self.mark_writes_in_doubt(volume);
             self.release_frozen(volume);
         }
         if self.role != Role::Primary {
@@ -194,7 +194,7 @@ impl Resource {
     }
 
     /// Marks submitted but unacknowledged writes out of sync, because it is unknown which disks have them.
-    pub(in crate::replica) fn mark_unanswered(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn mark_writes_in_doubt(&mut self, volume: VolumeIndex) {
         let is_in_doubt = |write: &Write| write.volume == volume && !write.completed && write.local != Local::Waiting;
         let in_doubt = self.requests.writes.iter().filter(|(_, write)| is_in_doubt(write));
         let ranges: Vec<_> = in_doubt.map(|(_, write)| write.range).collect();
@@ -209,7 +209,7 @@ impl Resource {
     }
 
     /// Ends the connection to the previous grant holder. Replies when all writes received on it are on disk.
-    pub(in crate::replica) fn part(&mut self, id: CommandId, keeps_secondary: bool) {
+    pub(in crate::replica) fn disconnect_for_takeover(&mut self, id: CommandId, keeps_secondary: bool) {
         let is_kept = |peer: &PeerIndex| keeps_secondary && self.peers[*peer].role == Role::Secondary;
         for peer in self.peers.indices().filter(|peer| !is_kept(peer)).collect::<Vec<_>>() {
             self.lose_connection(
@@ -218,13 +218,13 @@ impl Resource {
                 "this node takes over from the previous Primary",
             );
         }
-        self.commands.parting.push(id);
+        self.commands.takeovers.push(id);
     }
 
     /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
-    pub(in crate::replica) fn settle_parting(&mut self) {
-        if !self.commands.parting.is_empty() && self.peers.indices().all(|peer| self.is_drained(peer)) {
-            for id in std::mem::take(&mut self.commands.parting) {
+    pub(in crate::replica) fn settle_takeover(&mut self) {
+        if !self.commands.takeovers.is_empty() && self.peers.indices().all(|peer| self.is_drained(peer)) {
+            for id in std::mem::take(&mut self.commands.takeovers) {
                 self.answer(id, Ok(()));
             }
         }
@@ -232,12 +232,16 @@ impl Resource {
 
     /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
     /// StandAlone until an operator intervenes.
-    pub(in crate::replica) fn refuse_as_we_are(&mut self, peer: PeerIndex, reason: &str) {
-        if self.lease.gate().is_managed() { self.turn_away(peer, reason) } else { self.stand_alone(peer, reason) }
+    pub(in crate::replica) fn refuse_incompatible_state(&mut self, peer: PeerIndex, reason: &str) {
+        if self.lease.gate().is_managed() {
+            self.disconnect_and_retry(peer, reason)
+        } else {
+            self.stand_alone(peer, reason)
+        }
     }
 
     /// Ends a connection that the cluster log currently forbids, and retries after `RETRY_DELAY` because the log may change.
-    pub(in crate::replica) fn turn_away(&mut self, peer: PeerIndex, reason: &str) {
+    pub(in crate::replica) fn disconnect_and_retry(&mut self, peer: PeerIndex, reason: &str) {
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         if !self.going_down {
             self.start_connecting(peer, RETRY_DELAY);

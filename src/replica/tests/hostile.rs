@@ -8,10 +8,10 @@ use crate::wire::auth::{HmacAlgorithm, hmac};
 const SECRET: &[u8] = b"sesame";
 
 fn algorithm() -> HmacAlgorithm {
-    HmacAlgorithm::from_name("sha256").expect("it is one")
+    HmacAlgorithm::from_name("sha256").expect("a known algorithm")
 }
 
-fn guarded() -> Scene {
+fn with_authentication() -> Scene {
     let mut settings = settings();
     settings.peers[0].authentication = Some((algorithm(), SECRET.to_vec()));
     settings.peers[0].ping_timeout = Duration::from_millis(500);
@@ -30,7 +30,7 @@ fn challenge(scene: &mut Scene) -> Bytes {
 }
 
 /// Sends this authentication response, and returns true if the node then sends its options.
-fn is_let_in(scene: &mut Scene, response: &[u8]) -> bool {
+fn is_authenticated(scene: &mut Scene, response: &[u8]) -> bool {
     scene.say(Stream::Data, &Packet::AuthChallenge(Bytes::from_static(&[7; 64])));
     scene.say(Stream::Data, &Packet::AuthResponse(Bytes::copy_from_slice(response)));
     !scene.heard_all(protocol_of).is_empty()
@@ -42,7 +42,7 @@ fn is_open(scene: &Scene, socket: SocketId) -> bool {
 
 #[test]
 fn our_own_challenge_is_not_answered() {
-    let mut scene = guarded();
+    let mut scene = with_authentication();
     let own = challenge(&mut scene);
     scene.say(Stream::Data, &Packet::AuthChallenge(own));
     assert!(!scene.said.iter().any(|packet| matches!(packet, Packet::AuthResponse(_))));
@@ -52,12 +52,12 @@ fn our_own_challenge_is_not_answered() {
 #[test]
 fn unauthenticated_host_cannot_make_the_node_standalone() {
     let attempts: [fn(&mut Scene); 3] = [
-        |scene| assert!(!is_let_in(scene, &[0; 32])),
+        |scene| assert!(!is_authenticated(scene, &[0; 32])),
         |scene| scene.say(Stream::Data, &Packet::Barrier(BarrierId([1, 0, 0, 0]))),
         |scene| scene.say(Stream::Meta, &Packet::Barrier(BarrierId([1, 0, 0, 0]))),
     ];
     for attempt in attempts {
-        let mut scene = guarded();
+        let mut scene = with_authentication();
         challenge(&mut scene);
         let socket = scene.link[0];
         attempt(&mut scene);
@@ -67,20 +67,20 @@ fn unauthenticated_host_cannot_make_the_node_standalone() {
 
 #[test]
 fn replayed_or_truncated_auth_response_is_rejected() {
-    let mut scene = guarded();
+    let mut scene = with_authentication();
     let first = hmac(algorithm(), SECRET, &challenge(&mut scene));
-    assert!(is_let_in(&mut scene, &first));
+    assert!(is_authenticated(&mut scene, &first));
     scene.order(Command::Disconnect { force: true });
     challenge(&mut scene);
-    assert!(!is_let_in(&mut scene, &first), "it is replayed");
+    assert!(!is_authenticated(&mut scene, &first), "it is replayed");
     scene.order(Command::Disconnect { force: true });
     let third = hmac(algorithm(), SECRET, &challenge(&mut scene));
-    assert!(!is_let_in(&mut scene, &third[..16]), "it is cut short");
+    assert!(!is_authenticated(&mut scene, &third[..16]), "it is cut short");
 }
 
 #[test]
 fn a_second_challenge_ends_the_connection() {
-    let mut scene = guarded();
+    let mut scene = with_authentication();
     challenge(&mut scene);
     let socket = scene.link[0];
     for (byte, goes_on) in [(1, true), (2, false)] {
@@ -91,7 +91,7 @@ fn a_second_challenge_ends_the_connection() {
 
 #[test]
 fn a_byte_a_second_does_not_keep_a_handshake_open() {
-    let mut scene = guarded();
+    let mut scene = with_authentication();
     challenge(&mut scene);
     let (socket, mut bytes) = (scene.link[0], BytesMut::new());
     Packet::AuthChallenge(vec![1; 64].into()).encode(VERSION, Features::OURS, VolumeNumber(0), &mut bytes);

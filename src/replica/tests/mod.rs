@@ -7,22 +7,22 @@
 //! `tests/sim` covers the interaction of two real state machines.
 
 mod congestion;
-mod decided;
 mod divergence;
 mod fencing;
 mod flushes;
 mod handlers;
 mod hostile;
 mod options;
-mod patience;
 mod reads;
 mod requests;
 mod resize;
+mod resolution;
 mod resync;
 mod rules;
 mod snapshot;
 mod store;
 mod tenure;
+mod timeouts;
 mod two_primaries;
 mod verify;
 mod words;

@@ -6,13 +6,13 @@ use crate::replica::split_brain::snapshot::{DiskMark, FoundSnapshot};
 
 /// The handshake values of the peer in a split brain.
 const RIVAL: Theirs = Theirs { current: THEIRS, bitmap: COMMON, changed_blocks: 2, ..EQUAL };
-const NAME: GenerationId = GenerationId(0x3000);
+const RESYNC_UUID: GenerationId = GenerationId(0x3000);
 
 impl Scene {
     /// Writes blocks 1 and 2 alone, demotes, and discards that in favor of a peer that wrote blocks 2 and 3.
     fn lose(&mut self, without_undo: bool) {
         self.write_alone();
-        self.meet_again(without_undo);
+        self.reconnect_as_loser(without_undo);
     }
 
     fn write_alone(&mut self) {
@@ -21,11 +21,11 @@ impl Scene {
         self.order(Command::Secondary);
     }
 
-    fn meet_again(&mut self, without_undo: bool) {
-        self.meet(&RIVAL, true, without_undo);
+    fn reconnect_as_loser(&mut self, without_undo: bool) {
+        self.connect_as_target(&RIVAL, true, without_undo);
     }
 
-    fn meet(&mut self, theirs: &Theirs, discard_my_data: bool, without_undo: bool) {
+    fn connect_as_target(&mut self, theirs: &Theirs, discard_my_data: bool, without_undo: bool) {
         self.said.clear();
         self.order(Command::Connect { discard_my_data, without_undo });
         for socket in self.link {
@@ -43,7 +43,7 @@ impl Scene {
         self.say_bits(&[2, 3]);
     }
 
-    fn kept_blocks(&self) -> Vec<u64> {
+    fn saved_blocks(&self) -> Vec<u64> {
         self.kept.as_ref().expect("there is room").keys().copied().collect()
     }
 
@@ -55,7 +55,7 @@ impl Scene {
         self.data[0]
     }
 
-    fn is_answered(&self) -> bool {
+    fn has_sent_bitmap(&self) -> bool {
         !self.heard_all(bitmap_of).is_empty()
     }
 }
@@ -66,18 +66,18 @@ fn bitmap_is_sent_only_after_the_snapshot_is_durable() {
     scene.write_alone();
     let ours = scene.block_on_disk(1);
     scene.holds_stores = true;
-    scene.meet_again(false);
+    scene.reconnect_as_loser(false);
     // Complete the store operations one by one. The bitmap is sent only after the last.
     let mut steps = 0;
     while !scene.held_stores.is_empty() {
-        assert!(!scene.is_answered(), "after {steps} steps");
+        assert!(!scene.has_sent_bitmap(), "after {steps} steps");
         let (ticket, result) = scene.held_stores.remove(0);
         scene.event(Event::Stored { ticket, result });
         steps += 1;
     }
     assert!(steps >= 3, "begin, save, seal");
-    assert_eq!(scene.kept_blocks(), [1, 2, 3], "the union of both bitmaps");
-    assert!(scene.is_answered());
+    assert_eq!(scene.saved_blocks(), [1, 2, 3], "the union of both bitmaps");
+    assert!(scene.has_sent_bitmap());
     assert_eq!(scene.state().conn, ConnectionState::WfSyncUuid);
     scene.holds_stores = false;
     assert_eq!(scene.image(1), ours);
@@ -104,12 +104,12 @@ fn no_snapshot_is_made_without_discarded_writes_or_with_undo_off() {
     assert!(scene.stored.is_empty(), "a target that only missed something loses nothing");
     let mut scene = Scene::begin();
     scene.lose(true);
-    assert!(scene.stored.is_empty() && scene.is_answered(), "--no-undo");
+    assert!(scene.stored.is_empty() && scene.has_sent_bitmap(), "--no-undo");
     let mut settings = settings();
     settings.volumes[0].split_brain_undo = false;
     let mut scene = Scene::begin_with(settings);
     scene.lose(false);
-    assert!(scene.stored.is_empty() && scene.is_answered(), "split-brain-undo no");
+    assert!(scene.stored.is_empty() && scene.has_sent_bitmap(), "split-brain-undo no");
 }
 
 #[test]
@@ -119,8 +119,8 @@ fn without_room_nothing_is_discarded() {
     scene.write_alone();
     let ours = scene.block_on_disk(1);
     let generations = scene.generations();
-    scene.meet_again(false);
-    assert!(!scene.is_answered());
+    scene.reconnect_as_loser(false);
+    assert!(!scene.has_sent_bitmap());
     assert_eq!(scene.state().conn, ConnectionState::StandAlone);
     // The disk is Outdated, as DRBD leaves a target that has not begun: the peer's data was chosen.
     assert_eq!((scene.state().disk, scene.block_on_disk(1)), (DiskState::Outdated, ours));
@@ -152,7 +152,7 @@ fn unfinished_snapshot_is_deleted_on_disconnect_or_detach() {
 fn a_first_overwrite_waits_until_the_old_content_is_durable() {
     let mut scene = Scene::begin();
     scene.lose(false);
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+    scene.say(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
     scene.cut();
     // Disconnected and Inconsistent, the node needs a forced promotion to write.
     let id = scene.command(Command::Primary { force: true });
@@ -166,7 +166,7 @@ fn a_first_overwrite_waits_until_the_old_content_is_durable() {
     assert_eq!((scene.replies.get(&first), scene.replies.get(&again)), (Some(&true), Some(&true)));
     assert_ne!(scene.block_on_disk(7), 0);
     assert_eq!(scene.image(7), 0, "the image stays");
-    assert_eq!(scene.kept_blocks(), [1, 2, 3, 7], "once");
+    assert_eq!(scene.saved_blocks(), [1, 2, 3, 7], "once");
     // If the store fills up later, the snapshot is deleted and writes still succeed.
     scene.kept = None;
     let last = scene.write(9, 1);
@@ -179,7 +179,7 @@ fn a_first_overwrite_waits_until_the_old_content_is_durable() {
 fn a_block_that_is_overwritten_while_the_image_is_read_is_read_as_it_was() {
     let mut scene = Scene::begin();
     scene.lose(false);
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+    scene.say(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
     scene.cut();
     scene.command(Command::Primary { force: true });
     scene.holds_back = |operation| matches!(operation, DiskOperation::Read { area: Area::Data, bytes: 8192, .. });
@@ -196,13 +196,13 @@ fn snapshot_survives_a_restart_unless_the_disk_was_used_elsewhere() {
     for elsewhere in [false, true] {
         let mut scene = Scene::begin();
         scene.lose(false);
-        scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+        scene.say(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
         let marks = scene.stored.iter().rev().find_map(|operation| match operation {
             StoreOperation::Mark(marks) => Some(marks.to_vec()),
             _ => None,
         });
         let marks = marks.expect("the store knew of the resync's name before the disk");
-        assert_eq!(marks[1].generation, NAME.0);
+        assert_eq!(marks[1].generation, RESYNC_UUID.0);
         let saved = vec![(1, 3)];
         let marks = if elsewhere { vec![DiskMark { generation: 0xbad0, is_clean: true }] } else { marks };
         scene.view.clone_from(&scene.stable);
@@ -236,7 +236,7 @@ fn unresolved_split_brain_keeps_the_peers_generations() {
     let known = scene.machine.split_brain(0).expect("it is known").theirs;
     assert_eq!((known.current, known.changed_blocks), (THEIRS, 2));
     scene.dialled = scene.dialled.next_multiple_of(2);
-    scene.meet_again(false);
+    scene.reconnect_as_loser(false);
     assert_eq!(scene.machine.split_brain(0), None, "solved");
 }
 
@@ -253,10 +253,10 @@ fn invalidated() -> Scene {
 #[test]
 fn snapshot_of_an_invalidated_disk_saves_only_differing_blocks() {
     let mut scene = invalidated();
-    scene.meet(&NEWER, false, false);
-    assert_eq!(scene.kept_blocks(), [1, 2], "and not the whole disk");
-    assert!(scene.is_answered());
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+    scene.connect_as_target(&NEWER, false, false);
+    assert_eq!(scene.saved_blocks(), [1, 2], "and not the whole disk");
+    assert!(scene.has_sent_bitmap());
+    scene.say(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
     let mut answered = 0;
     while answered < 20 {
         scene.pass(Duration::from_millis(100));
@@ -278,7 +278,7 @@ fn snapshot_of_an_invalidated_disk_saves_only_differing_blocks() {
         answered = if scene.bits().is_empty() { usize::MAX } else { asked.len() };
     }
     assert_eq!(scene.block_on_disk(5), 1);
-    assert_eq!(scene.kept_blocks(), [1, 2, 5], "what is overwritten by the same needs no copy");
+    assert_eq!(scene.saved_blocks(), [1, 2, 5], "what is overwritten by the same needs no copy");
     assert_eq!((scene.image(5), scene.image(6)), (0, 0));
 }
 
@@ -290,8 +290,8 @@ fn invalidated_disk_resyncs_even_without_space_for_a_snapshot() {
             scene.lose_power();
         }
         scene.kept = None;
-        scene.meet(&NEWER, false, false);
-        assert!(scene.is_answered());
+        scene.connect_as_target(&NEWER, false, false);
+        assert!(scene.has_sent_bitmap());
         assert_eq!((scene.state().conn, scene.machine.snapshot(0)), (ConnectionState::WfSyncUuid, None));
     }
 }
@@ -303,7 +303,7 @@ fn snapshot_read_error_detaches_the_disk_under_a_manager() {
         let mut scene = Scene::begin();
         scene.write_alone();
         scene.holds_back = |operation| matches!(operation, DiskOperation::Read { area: Area::Data, .. });
-        scene.meet_again(false);
+        scene.reconnect_as_loser(false);
         scene.machine.lease = crate::replica::lease::state::LeaseState::new(is_managed, 1);
         scene.fail_held();
         let state = scene.state();
@@ -319,7 +319,7 @@ fn failed_flush_of_an_abandoned_snapshot_still_fails_the_disk() {
     let mut scene = Scene::begin();
     scene.write_alone();
     scene.holds_back = is_data_flush;
-    scene.meet_again(false);
+    scene.reconnect_as_loser(false);
     assert_eq!(scene.held_back.len(), 1);
     scene.cut();
     scene.held_back.truncate(1);

@@ -15,7 +15,7 @@ fn managed() -> Settings {
     settings
 }
 
-fn permit(scene: &mut Scene, counts_own: bool, counts_peer: bool) {
+fn grant(scene: &mut Scene, counts_own: bool, counts_peer: bool) {
     let lease_end = scene.now + LEASE;
     let grant = Grant { tenure: 1, lease_end, counts_own, counted_peers: counts_peer.into() };
     scene.event(Event::Permitted(Some(grant)));
@@ -25,7 +25,7 @@ fn permit(scene: &mut Scene, counts_own: bool, counts_peer: bool) {
 fn primary() -> Scene {
     let mut scene = Scene::begin_with(managed());
     scene.shake_hands(&EQUAL);
-    permit(&mut scene, true, true);
+    grant(&mut scene, true, true);
     scene.promote();
     assert!(scene.lost.is_empty());
     scene
@@ -56,7 +56,7 @@ fn replies_wait_after_lease_expiry_and_resume_on_renewal() {
     scene.acknowledge();
     let read = scene.read(3, 1);
     assert_eq!([write, read].map(|id| replied(&scene, id)), [None; 2]);
-    permit(&mut scene, true, true);
+    grant(&mut scene, true, true);
     assert_eq!([write, read].map(|id| replied(&scene, id)), [Some(true); 2]);
 }
 
@@ -69,7 +69,7 @@ fn a_read_that_ends_after_the_lease_waits_too() {
     scene.now = scene.now + LEASE;
     scene.let_go();
     assert_eq!(replied(&scene, read), None);
-    permit(&mut scene, true, true);
+    grant(&mut scene, true, true);
     assert_eq!(replied(&scene, read), Some(true));
 }
 
@@ -109,7 +109,7 @@ fn lost_peer_leaves_the_in_sync_set_before_any_reply_without_it() {
     assert_eq!(current(&scene), COMMON.masked(), "the record comes first");
     scene.event(Event::Advance(vec![NEXT]));
     assert_eq!((current(&scene), replied(&scene, write)), (NEXT.masked(), None), "it still counts");
-    permit(&mut scene, true, false);
+    grant(&mut scene, true, false);
     assert_eq!((current(&scene), replied(&scene, write)), (NEXT.masked(), Some(true)));
     assert_eq!((scene.state().pdsk, scene.bits()), (DiskState::Outdated, vec![3]));
 }
@@ -119,7 +119,7 @@ fn lost_peer_leaves_the_in_sync_set_before_any_reply_without_it() {
 fn a_promotion_that_loses_its_peer_begins_no_generation_by_itself() {
     let mut scene = Scene::begin_with(Settings { is_managed: true, ..settings() });
     scene.shake_hands(&EQUAL);
-    permit(&mut scene, true, true);
+    grant(&mut scene, true, true);
     scene.command(Command::Primary { force: false });
     lose(&mut scene);
     assert_eq!((scene.state().role, &scene.lost[..]), (Role::Primary, &[LostCopy::Peer(0)][..]));
@@ -134,7 +134,7 @@ fn connected_peer_is_disconnected_when_the_generation_advances() {
     scene.event(Event::Advance(vec![NEXT]));
     assert_eq!(current(&scene), NEXT.masked());
     assert!(scene.state().conn < ConnectionState::Connected, "it has the old one");
-    permit(&mut scene, true, false);
+    grant(&mut scene, true, false);
     let write = scene.write(3, 1);
     assert_eq!((replied(&scene, write), current(&scene)), (Some(true), NEXT.masked()), "no other one is begun");
 }
@@ -146,7 +146,7 @@ fn connected_peer_with_a_failed_disk_leaves_the_in_sync_set() {
     let write = scene.write(3, 1);
     assert_eq!((&scene.lost[..], replied(&scene, write)), (&[LostCopy::Peer(0)][..], None));
     scene.event(Event::Advance(vec![NEXT]));
-    permit(&mut scene, true, false);
+    grant(&mut scene, true, false);
     assert_eq!(
         (current(&scene), replied(&scene, write)),
         (NEXT.masked(), Some(true)),
@@ -162,7 +162,7 @@ fn failed_local_disk_leaves_the_in_sync_set_before_any_reply() {
     assert_eq!(scene.lost, [LostCopy::Own]);
     let write = scene.write(3, 1);
     assert_eq!(replied(&scene, write), None);
-    permit(&mut scene, false, true);
+    grant(&mut scene, false, true);
     scene.say_uuids(&Theirs { current: NEXT, bitmap: COMMON, ..EQUAL });
     scene.acknowledge();
     assert_eq!(replied(&scene, write), Some(true));
@@ -176,7 +176,7 @@ fn lost_peer_reconnects_only_after_leaving_the_in_sync_set() {
     scene.cut_again();
     assert!(scene.state().conn < ConnectionState::WfReportParams);
     scene.event(Event::Advance(vec![NEXT]));
-    permit(&mut scene, true, false);
+    grant(&mut scene, true, false);
     scene.shake_hands(&EQUAL);
     assert_eq!(scene.state().conn, ConnectionState::WfBitMapS);
 }
@@ -220,7 +220,7 @@ fn restarted_or_changed_peer_waits_for_its_removal_from_the_set() {
         assert!(scene.state().conn < ConnectionState::WfReportParams);
         assert_eq!((blocks_sent(&scene), scene.bits(), scene.lost.len()), (vec![], vec![3, 5], 1));
         scene.event(Event::Advance(vec![NEXT]));
-        permit(&mut scene, true, false);
+        grant(&mut scene, true, false);
         assert_eq!(replied(&scene, write), Some(true));
     }
 }
@@ -258,7 +258,7 @@ fn successor_uses_the_generation_from_the_cluster_log() {
     lose(&mut scene);
     scene.event(Event::Advance(vec![NEXT]));
     assert_eq!(current(&scene), NEXT.masked());
-    permit(&mut scene, true, false);
+    grant(&mut scene, true, false);
     scene.order(Command::Primary { force: false });
     assert_eq!((current(&scene), scene.lost.len()), (NEXT.masked(), 0));
     let write = scene.write(3, 1);
@@ -458,10 +458,10 @@ fn no_policy_solves_a_split_brain_under_a_manager() {
 #[test]
 fn peer_lost_just_before_joining_the_in_sync_set_is_reported() {
     let mut scene = primary();
-    permit(&mut scene, true, false);
+    grant(&mut scene, true, false);
     lose(&mut scene);
     assert!(scene.lost.is_empty());
-    permit(&mut scene, true, true);
+    grant(&mut scene, true, true);
     let write = scene.write(3, 1);
     assert_eq!((&scene.lost[..], replied(&scene, write)), (&[LostCopy::Peer(0)][..], None));
 }
@@ -469,10 +469,10 @@ fn peer_lost_just_before_joining_the_in_sync_set_is_reported() {
 #[test]
 fn local_disk_lost_just_before_joining_the_in_sync_set_is_reported() {
     let mut scene = primary();
-    permit(&mut scene, false, true);
+    grant(&mut scene, false, true);
     scene.lose_disk();
     assert!(scene.lost.is_empty());
-    permit(&mut scene, true, true);
+    grant(&mut scene, true, true);
     assert_eq!(scene.lost, [LostCopy::Own]);
 }
 
@@ -485,7 +485,7 @@ fn write_refused_by_an_in_sync_peer_waits_for_its_removal() {
     scene.say(Stream::Meta, &Packet::NegAck(BlockAck { sector, block_id, bytes: 4096, sequence }));
     assert_eq!((&scene.lost[..], replied(&scene, write)), (&[LostCopy::Peer(0)][..], None));
     scene.event(Event::Advance(vec![NEXT]));
-    permit(&mut scene, true, false);
+    grant(&mut scene, true, false);
     assert_eq!((replied(&scene, write), scene.bits()), (Some(true), vec![3]));
 }
 
@@ -495,7 +495,7 @@ fn a_read_that_ends_in_the_next_tenure_fails() {
     scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
     let read = scene.read(3, 1);
     scene.order(Command::StepDown);
-    permit(&mut scene, true, true);
+    grant(&mut scene, true, true);
     scene.promote();
     scene.let_go();
     assert_eq!(replied(&scene, read), Some(false));
@@ -535,7 +535,7 @@ fn managed_disk_is_detached_on_a_write_error_despite_pass_on() {
 #[test]
 fn interim_generation_identifies_its_parent() {
     let mut scene = primary();
-    permit(&mut scene, true, false);
+    grant(&mut scene, true, false);
     lose(&mut scene);
     let current = scene.generations().current;
     assert!(current.is_interim_of(COMMON) && !current.is_secondarys_interim_of(COMMON), "{current}");
@@ -571,7 +571,7 @@ fn a_read_that_may_have_seen_a_write_fails_with_it() {
     let (write, read) = (scene.write(3, 1), scene.read(3, 1));
     let Data { sector, block_id, sequence, .. } = scene.heard(data_of);
     scene.lose_disk();
-    permit(&mut scene, false, true);
+    grant(&mut scene, false, true);
     scene.say(Stream::Meta, &Packet::NegAck(BlockAck { sector, block_id, bytes: 4096, sequence }));
     assert_eq!([write, read].map(|id| replied(&scene, id)), [Some(false); 2]);
 }
@@ -622,7 +622,7 @@ fn hole_is_reported_only_where_a_read_would_be_served() {
     assert!(shows(&scene, 3));
     scene.now = scene.now + LEASE;
     assert!(!shows(&scene, 3), "a successor may have filled it");
-    permit(&mut scene, true, true);
+    grant(&mut scene, true, true);
     assert!(shows(&scene, 3));
     scene.order(Command::Detach { volume: 0, force: true });
     assert!(!shows(&scene, 3), "writes go to the peer alone");
@@ -651,7 +651,7 @@ fn peer_leaves_the_in_sync_set_before_the_resync_of_added_space() {
         if record_goes_on {
             scene.event(Event::Advance(vec![NEXT]));
         }
-        permit(&mut scene, true, false);
+        grant(&mut scene, true, false);
         assert!(scene.state().conn < ConnectionState::Connected && scene.bits().contains(&1999));
         assert_ne!(current(&scene), COMMON.masked());
     }
@@ -660,7 +660,7 @@ fn peer_leaves_the_in_sync_set_before_the_resync_of_added_space() {
 #[test]
 fn resize_is_refused_while_only_the_secondary_is_in_sync() {
     let mut scene = primary();
-    permit(&mut scene, false, true);
+    grant(&mut scene, false, true);
     let id =
         scene.command(Command::Resize { volume: 0, sectors: None, assume_peer_has_space: false, assume_clean: false });
     assert_eq!(scene.answers.get(&id), Some(&false));
@@ -674,7 +674,7 @@ fn primary_disk_outside_the_in_sync_set_is_no_source_for_one_in_it() {
     scene.write(3, 1);
     scene.acknowledge();
     scene.fail_held();
-    permit(&mut scene, false, true);
+    grant(&mut scene, false, true);
     scene.attach();
     scene.say_uuids(&EQUAL);
     scene.say_state(ConnectionState::WfBitMapT, DiskState::Outdated, DiskState::UpToDate);

@@ -421,7 +421,7 @@ fn brief_reconnect_does_not_enable_retransmission_to_a_former_primary() {
 fn other_primarys_new_generation_is_accepted_after_several_disk_failures() {
     let mut scene = two_primaries(true);
     scene.order(Command::Detach { volume: 0, force: true });
-    (0..2).for_each(|_| scene.machine.part_to_rejoin(PeerIndex(0), "a disk has failed"));
+    (0..2).for_each(|_| scene.machine.force_reconnect(PeerIndex(0), "a disk has failed"));
     let theirs = Uuids {
         current: THEIRS,
         bitmap: COMMON,

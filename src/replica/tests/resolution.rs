@@ -16,7 +16,7 @@ fn challenge_of(packet: &Packet) -> Option<Bytes> {
     if let Packet::AuthChallenge(challenge) = packet { Some(challenge.clone()) } else { None }
 }
 
-fn rules(word: Option<Word>, discard_my_data: bool) -> Protocol {
+fn options(word: Option<Word>, discard_my_data: bool) -> Protocol {
     use crate::wire::packet::{AfterSplitBrain::Disconnect, ReplicationProtocol};
     Protocol {
         protocol: ReplicationProtocol::C,
@@ -50,7 +50,7 @@ impl Scene {
             self.say(Stream::Data, &Packet::ConnectionFeatures(ConnectionFeatures::OURS));
             self.authenticate(SECRET);
             let (parameters, sizes) = (self.heard(parameters_of), self.heard(sizes_of));
-            self.say(Stream::Data, &Packet::Protocol(rules(None, false)));
+            self.say(Stream::Data, &Packet::Protocol(options(None, false)));
             self.say(Stream::Data, &Packet::SyncParam(parameters));
             self.say(Stream::Data, &Packet::Sizes(sizes));
             self.say_uuids(&RIVAL);
@@ -77,11 +77,11 @@ impl Scene {
     }
 
     /// The peer dials both streams and sends its features.
-    fn come(&mut self, features: ConnectionFeatures) {
+    fn accept_peer(&mut self, features: ConnectionFeatures) {
         self.said.clear();
         self.link = [SocketId(100), SocketId(101)];
-        let introductions = [(Stream::Data, Packet::InitialData), (Stream::Meta, Packet::InitialMeta)];
-        for (socket, (stream, packet)) in self.link.into_iter().zip(introductions) {
+        let initial_packets = [(Stream::Data, Packet::InitialData), (Stream::Meta, Packet::InitialMeta)];
+        for (socket, (stream, packet)) in self.link.into_iter().zip(initial_packets) {
             self.mouths.insert(socket, Mouth { reader: PacketReader::new(stream), bytes: 0 });
             self.event(Event::Accepted { peer: 0, socket });
             let mut bytes = BytesMut::new();
@@ -96,7 +96,7 @@ impl Scene {
         self.event(Event::Received { socket: self.link[0], bytes: bytes.freeze() });
     }
 
-    fn answer(&mut self) -> Option<Word> {
+    fn resolution_reply(&mut self) -> Option<Word> {
         self.heard_all(protocol_of).last().and_then(|protocol| protocol.word)
     }
 
@@ -109,10 +109,10 @@ impl Scene {
 fn standalone_node_applies_the_peers_resolution_and_reconnects() {
     let mut scene = Scene::split(settings());
     assert!(scene.listens());
-    scene.come(ConnectionFeatures::OURS);
-    assert_eq!(scene.state().conn, ConnectionState::StandAlone, "nobody sees an audience");
-    scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
-    assert_eq!(scene.answer(), Some(Word::Heard));
+    scene.accept_peer(ConnectionFeatures::OURS);
+    assert_eq!(scene.state().conn, ConnectionState::StandAlone, "a resolution connection changes no state");
+    scene.say(Stream::Data, &Packet::Protocol(options(Some(Word::Decided), false)));
+    assert_eq!(scene.resolution_reply(), Some(Word::Heard));
     assert_eq!(scene.state().conn, ConnectionState::WfConnection);
     assert!(
         scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data()
@@ -120,9 +120,9 @@ fn standalone_node_applies_the_peers_resolution_and_reconnects() {
     );
     // Conversely, if the peer discards its data, this node connects and keeps its own.
     let mut scene = Scene::split(settings());
-    scene.come(ConnectionFeatures::OURS);
-    scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), true)));
-    assert_eq!(scene.answer(), Some(Word::Heard));
+    scene.accept_peer(ConnectionFeatures::OURS);
+    scene.say(Stream::Data, &Packet::Protocol(options(Some(Word::Decided), true)));
+    assert_eq!(scene.resolution_reply(), Some(Word::Heard));
     assert_eq!(scene.state().conn, ConnectionState::WfConnection);
     assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data());
 }
@@ -131,16 +131,16 @@ fn standalone_node_applies_the_peers_resolution_and_reconnects() {
 fn connection_without_a_resolution_leaves_the_node_standalone() {
     let kernel = ConnectionFeatures { features: Features(0xf), ..ConnectionFeatures::OURS };
     let mut scene = Scene::split(settings());
-    scene.come(kernel);
-    assert!(scene.listens() && scene.heard_all(protocol_of).is_empty(), "sent away after its features");
+    scene.accept_peer(kernel);
+    assert!(scene.listens() && scene.heard_all(protocol_of).is_empty(), "rejected after its features");
     for word in [None, Some(Word::Heard), Some(Word::InUse)] {
-        scene.come(ConnectionFeatures::OURS);
-        scene.say(Stream::Data, &Packet::Protocol(rules(word, word.is_none())));
-        assert_eq!(scene.answer(), Some(Word::Undecided), "{word:?}");
+        scene.accept_peer(ConnectionFeatures::OURS);
+        scene.say(Stream::Data, &Packet::Protocol(options(word, word.is_none())));
+        assert_eq!(scene.resolution_reply(), Some(Word::Undecided), "{word:?}");
         assert!(scene.listens() && !scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data());
     }
     // A silent resolution connection times out.
-    scene.come(ConnectionFeatures::OURS);
+    scene.accept_peer(ConnectionFeatures::OURS);
     scene.pass(Duration::from_secs(6));
     assert!(scene.machine.peers[PeerIndex(0)].split_brain.resolution_deadline().is_none() && scene.listens());
     scene.machine.check();
@@ -174,21 +174,21 @@ fn unauthenticated_peer_cannot_resolve_a_split_brain() {
         let mut settings = settings();
         settings.peers[0].authentication = Some((HmacAlgorithm::Sha256, SECRET.to_vec()));
         let mut scene = Scene::split(settings);
-        scene.come(ConnectionFeatures::OURS);
+        scene.accept_peer(ConnectionFeatures::OURS);
         if secret == SECRET {
             scene.authenticate(secret);
         } else {
             // Skipping authentication fails.
-            scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
+            scene.say(Stream::Data, &Packet::Protocol(options(Some(Word::Decided), false)));
             assert!(scene.listens() && scene.machine.peers[PeerIndex(0)].split_brain.resolution_deadline().is_none());
             // So does a wrong secret.
-            scene.come(ConnectionFeatures::OURS);
+            scene.accept_peer(ConnectionFeatures::OURS);
             scene.authenticate(secret);
             assert!(scene.listens() && scene.machine.peers[PeerIndex(0)].split_brain.resolution_deadline().is_none());
             continue;
         }
-        scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
-        assert_eq!(scene.answer(), Some(Word::Heard));
+        scene.say(Stream::Data, &Packet::Protocol(options(Some(Word::Decided), false)));
+        assert_eq!(scene.resolution_reply(), Some(Word::Heard));
     }
 }
 
@@ -200,10 +200,10 @@ fn a_primary_is_demoted_unless_it_is_in_use() {
         scene.write(1, 2);
         scene.find_split();
         scene.event(Event::Openers { volume: 0, openers });
-        scene.come(ConnectionFeatures::OURS);
-        scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
+        scene.accept_peer(ConnectionFeatures::OURS);
+        scene.say(Stream::Data, &Packet::Protocol(options(Some(Word::Decided), false)));
         let expected = if openers == 0 { (Word::Heard, Role::Secondary) } else { (Word::InUse, Role::Primary) };
-        assert_eq!((scene.answer(), scene.machine.role()), (Some(expected.0), expected.1));
+        assert_eq!((scene.resolution_reply(), scene.machine.role()), (Some(expected.0), expected.1));
         assert_eq!(scene.listens(), openers > 0);
     }
 }
@@ -216,11 +216,11 @@ fn standalone_node_listens_only_after_a_split_brain() {
     scene.order(Command::Disconnect { force: true });
     assert!(!scene.machine.expects(0), "or by the operator");
     let mut scene = Scene::split(settings());
-    scene.come(ConnectionFeatures::OURS);
+    scene.accept_peer(ConnectionFeatures::OURS);
     scene.command(Command::Disconnect { force: false });
     assert!(
         !scene.machine.expects(0) && scene.machine.peers[PeerIndex(0)].split_brain.resolution_deadline().is_none(),
-        "who wants to hear nothing any more"
+        "disconnect stops the listener"
     );
 }
 
@@ -236,10 +236,10 @@ fn resolve_command_reports_the_peers_reply() {
         scene.say(Stream::Data, &Packet::ConnectionFeatures(ConnectionFeatures::OURS));
         let said = scene.heard(protocol_of);
         assert_eq!((said.word, said.discard_my_data), (Some(Word::Decided), !keeps_ours));
-        scene.say(Stream::Data, &Packet::Protocol(rules(Some(answer), false)));
+        scene.say(Stream::Data, &Packet::Protocol(options(Some(answer), false)));
         let (state, answered) = (scene.state().conn, scene.answers.get(&id).copied());
         if answer == Word::Heard {
-            assert_eq!((state, answered), (ConnectionState::WfConnection, None), "it comes by itself");
+            assert_eq!((state, answered), (ConnectionState::WfConnection, None), "the peer reconnects");
             // Once the operator stops waiting, this is an ordinary connection attempt.
             scene.event(Event::CommandGivenUp(CommandId(id)));
             assert_eq!(scene.machine.peers[PeerIndex(0)].split_brain.decision(), None);
@@ -258,7 +258,7 @@ fn connecting_node_receives_the_resolution_in_the_handshake() {
     scene.agree();
     scene.say(Stream::Data, &Packet::ConnectionFeatures(ConnectionFeatures::OURS));
     let sizes = scene.heard(sizes_of);
-    scene.say(Stream::Data, &Packet::Protocol(rules(Some(Word::Decided), false)));
+    scene.say(Stream::Data, &Packet::Protocol(options(Some(Word::Decided), false)));
     scene.say(Stream::Data, &Packet::Sizes(sizes));
     scene.say_uuids(&RIVAL);
     assert!(!scene.machine.peers[PeerIndex(0)].split_brain.discards_my_data(), "only if there is a split brain");

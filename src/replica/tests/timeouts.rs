@@ -3,7 +3,7 @@
 use super::*;
 
 /// Settings with pings enabled and `timeout` × `ko-count` of 42 s.
-fn lively() -> Settings {
+fn with_timeouts() -> Settings {
     let mut settings = settings();
     let peer = &mut settings.peers[0];
     peer.timeout = Duration::from_secs(6);
@@ -14,10 +14,10 @@ fn lively() -> Settings {
     settings
 }
 
-const PATIENCE: Duration = Duration::from_secs(42);
+const KO_TIMEOUT: Duration = Duration::from_secs(42);
 
 /// Advances time while the peer acknowledges pings and sends nothing else.
-fn pass_politely(scene: &mut Scene, time: Duration) {
+fn pass_acking_pings(scene: &mut Scene, time: Duration) {
     let step = Duration::from_millis(100);
     for _ in 0..time.as_millis() / step.as_millis() {
         let before = scene.heard_all(ping_of).len();
@@ -31,19 +31,19 @@ fn pass_politely(scene: &mut Scene, time: Duration) {
 /// Asserts that the peer may stall while no write waits, and is dropped after `ko-count` once a write needs the block.
 fn check(scene: &mut Scene, block: u64) {
     let conn = scene.state().conn;
-    pass_politely(scene, 2 * PATIENCE);
-    assert_eq!(scene.state().conn, conn, "nobody waits");
+    pass_acking_pings(scene, 2 * KO_TIMEOUT);
+    assert_eq!(scene.state().conn, conn, "no write waits");
     let write = scene.write(block, 1);
-    pass_politely(scene, PATIENCE - Duration::from_secs(1));
+    pass_acking_pings(scene, KO_TIMEOUT - Duration::from_secs(1));
     assert_eq!((scene.state().conn, scene.replies.get(&write)), (conn, None));
-    pass_politely(scene, Duration::from_secs(2));
+    pass_acking_pings(scene, Duration::from_secs(2));
     assert!(scene.state().conn < ConnectionState::Connected, "{}", scene.state().conn);
-    assert!(scene.replies.contains_key(&write), "it goes on without the peer");
+    assert!(scene.replies.contains_key(&write), "the write completes without the peer");
 }
 
 #[test]
 fn unconfirmed_resync_block_delays_a_write_only_until_ko_count() {
-    let mut scene = Scene::begin_with(lively());
+    let mut scene = Scene::begin_with(with_timeouts());
     scene.become_source(&[1, 2]);
     let request = BlockRequest { sector: BlockIndex(1).sector(), block_id: BlockId::RESYNC, bytes: 4096 };
     scene.say(Stream::Data, &Packet::ResyncDataRequest(request));
@@ -52,7 +52,7 @@ fn unconfirmed_resync_block_delays_a_write_only_until_ko_count() {
 
 #[test]
 fn unanswered_verify_request_delays_a_write_only_until_ko_count() {
-    let mut scene = Scene::begin_with(lively());
+    let mut scene = Scene::begin_with(with_timeouts());
     scene.shake_hands(&EQUAL);
     scene.promote();
     scene.command(Command::Verify { volume: 0, start: None, stop: None });
@@ -64,7 +64,7 @@ fn unanswered_verify_request_delays_a_write_only_until_ko_count() {
 /// A Primary whose disk was replaced resyncs from the peer.
 #[test]
 fn unanswered_resync_request_delays_a_write_only_until_ko_count() {
-    let mut scene = Scene::begin_with(lively());
+    let mut scene = Scene::begin_with(with_timeouts());
     scene.shake_hands(&EQUAL);
     scene.promote();
     scene.order(Command::Detach { volume: 0, force: true });
@@ -82,17 +82,17 @@ fn unanswered_resync_request_delays_a_write_only_until_ko_count() {
 #[test]
 fn hung_local_disk_does_not_time_out_a_healthy_peer() {
     for confirms in [true, false] {
-        let mut scene = Scene::begin_with(lively());
+        let mut scene = Scene::begin_with(with_timeouts());
         scene.shake_hands(&EQUAL);
         scene.promote();
         scene.holds_back = is_data_write;
         scene.write(5, 1);
         scene.acknowledge();
-        pass_politely(&mut scene, PATIENCE / 2);
+        pass_acking_pings(&mut scene, KO_TIMEOUT / 2);
         if confirms {
             scene.confirm(1);
         }
-        pass_politely(&mut scene, PATIENCE);
+        pass_acking_pings(&mut scene, KO_TIMEOUT);
         assert_eq!(scene.state().conn == ConnectionState::Connected, confirms);
     }
 }
