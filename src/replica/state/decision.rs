@@ -634,7 +634,7 @@ impl Resource {
         self.begin_exchange(volume, peer, old.conn);
     }
 
-    /// Clears `discard_my_data` and `has_new_terms` once all volumes are connected: both applied only until then.
+    /// Clears `discard_my_data` and `has_new_options` once all volumes are connected: both applied only until then.
     fn forget_terms_if_all_connected(&mut self, peer: PeerIndex) {
         let all = self.volumes.indices().all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if all {

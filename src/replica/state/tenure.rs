@@ -32,7 +32,7 @@ impl Resource {
     /// Starts the generations that the cluster log has assigned to the volumes.
     pub(in crate::replica) fn on_generations_assigned(&mut self, generations: Vec<GenerationId>) {
         self.peers.indices().for_each(|peer| self.stop_keeping(peer));
-        for (volume, generation) in self.volumes.indices().zip(generations.into_iter()) {
+        for (volume, generation) in self.volumes.indices().zip(generations) {
             for peer in self.peers.indices() {
                 if self.volumes[volume].disk_state >= DiskState::Consistent {
                     self.volumes[volume].generations.next_uuid = Some(generation);
