@@ -33,6 +33,9 @@ const PROGRAM_DIRECTORIES: [&str; 6] = ["/usr/local/sbin", "/usr/local/bin", "/u
 /// The capabilities that a virtual IP needs: `CAP_NET_ADMIN` and `CAP_NET_RAW`.
 const ADDRESS_CAPABILITIES: u64 = 1 << 12 | 1 << 13;
 
+/// `CAP_SYS_RESOURCE`, without which the kernel does not grow a mounted ext4 file system. Containers often lack it.
+const EXT4_GROWTH_CAPABILITY: u64 = 1 << 24;
+
 /// The state of a volume on one node, beyond what the log has.
 #[derive(Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -133,6 +136,30 @@ pub(super) struct Host {
     is_in_files: bool,
     minors: Vec<u32>,
     ports: Vec<u16>,
+    cannot_grow_ext4: bool,
+}
+
+/// What decides between the file systems, for some nodes.
+#[derive(Debug, Default)]
+pub(super) struct FileSystemSupport {
+    /// The first node that cannot grow a mounted ext4 file system.
+    pub(super) without_ext4_growth: Option<String>,
+    /// Whether a node cannot create and mount XFS.
+    pub(super) lacks_xfs: bool,
+}
+
+/// Asks nodes about the file systems. One that does not reply is left to the checks that follow.
+pub(super) async fn file_system_support(manager: &Manager, nodes: &[&String]) -> FileSystemSupport {
+    let (needs, mut support) = (Needs { fs: Some("xfs".into()), ..Needs::default() }, FileSystemSupport::default());
+    for node in nodes {
+        if let Ok(host) = member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
+            support.lacks_xfs |= host.objection.is_some();
+            if host.cannot_grow_ext4 {
+                support.without_ext4_growth.get_or_insert_with(|| (*node).clone());
+            }
+        }
+    }
+    support
 }
 
 /// Asks all online nodes at once whether they can take a disk. `pool_on` names the pool for a node, or `None` if it gets no disk.
@@ -171,6 +198,7 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
 /// Inspects this node for a new volume. It blocks.
 pub(super) fn local_host(node: &Node, needs: &Needs) -> Host {
     let mut host = Host { objection: objection(node.name(), needs).map(CatalogError::new), ..Host::default() };
+    host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
     let own = volumes::defined_names(node);
     let running = node.names().into_iter().filter(|name| own.binary_search(name).is_err());
     let mut resources: Vec<Resource> = running.filter_map(|name| Some(node.find(&name)?.resource())).collect();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 use super::probe::{self, Needs};
-use super::wait::Waiter;
+use super::wait::{Waiter, has_reached};
 use super::{adopt, unsupported};
 use crate::cluster::catalog::{
     self, CatalogError, Edit, MountState, NewVolume, NodeOffers, OperationKind, Origin, Source, Volume, VolumeCommand,
@@ -78,6 +78,8 @@ struct Run<'a> {
 impl Run<'_> {
     async fn create(&self, request: &NewVolume, origin: Origin<'_>) -> Outcome {
         let (name, before) = (self.waiter.name, &self.waiter.before);
+        let (request, note) = self.with_growable_file_system(request, origin).await;
+        let request = &request;
         let checked = |edit: &Edit<'_>| {
             let mut volume = catalog::check_new_volume(edit, request, origin)?;
             definition::apply_options(&mut volume, &request.options)?;
@@ -94,16 +96,53 @@ impl Run<'_> {
         };
         let (id, targets) = self.manager.update_catalog(plan).await?;
         self.finish(id, &OperationKind::Create).await?;
-        let state = self.waiter.until_served().await?;
+        let state = self.waiter.until_served(false).await?;
         let volume = state.catalog().volume(name)?;
         let mut lines = vec![format!(
             "created the volume {name} with {} on {}",
             format_size(volume.size),
             node_list(volume.copies.keys())
         )];
+        lines.extend(note);
         lines.extend(self.sync_notes(volume, &targets).await);
         lines.extend(self.where_served(&state, volume).await);
         Ok(lines)
+    }
+
+    /// Chooses XFS in place of the default if ext4 could not grow while it is mounted. Also returns a note for the operator.
+    async fn with_growable_file_system(&self, request: &NewVolume, origin: Origin<'_>) -> (NewVolume, Option<String>) {
+        let before = &self.waiter.before;
+        if request.mount.is_none() || request.fs.as_deref() == Some("xfs") || !matches!(origin, Origin::Blank { .. }) {
+            return (request.clone(), None);
+        }
+        let is_candidate = |node: &&String| request.nodes.is_empty() || request.nodes.contains(node);
+        let nodes: Vec<_> = before.members.keys().filter(is_candidate).filter(|node| catalog::is_online(before, node)).collect();
+        let support = probe::file_system_support(&self.manager, &nodes).await;
+        let Some(node) = support.without_ext4_growth else { return (request.clone(), None) };
+        let mut xfs = request.clone();
+        xfs.fs = Some("xfs".into());
+        let fits = catalog::check_new_volume(&Edit::new(before, Timestamp::default(), 0), &xfs, origin).is_ok();
+        if request.fs.is_none() && fits && !support.lacks_xfs {
+            return (xfs, Some(format!("the file system is XFS, because shimaid on {node} lacks CAP_SYS_RESOURCE to grow a mounted ext4")));
+        }
+        let warning = format!("WARNING: the ext4 file system cannot grow while it is mounted, because shimaid on {node} lacks CAP_SYS_RESOURCE");
+        (request.clone(), Some(warning))
+    }
+
+    /// Fails if the Primary has the volume mounted, and could not grow its file system.
+    async fn check_file_system_can_grow(&self) -> Result<(), CatalogError> {
+        let (name, before) = (self.waiter.name, &self.waiter.before);
+        let is_ext4 = before.catalog().volume(name)?.mount.as_ref().is_some_and(|mount| mount.fs == "ext4");
+        let primary = catalog::holder(before, name).map(str::to_owned);
+        let service = catalog::mount_service(name);
+        let Some(primary) = primary.filter(|node| is_ext4 && has_reached(before, node, &service, "start")) else { return Ok(()) };
+        match probe::file_system_support(&self.manager, &[&primary]).await.without_ext4_growth {
+            Some(node) => Err(CatalogError::new(format!(
+                "cannot grow {name}: a mounted ext4 file system grows only with CAP_SYS_RESOURCE, which shimaid on {node} lacks; give \
+                 it that capability, or disable {service}, grow the volume, and run resize2fs on the device of `shimai attach-device`"
+            ))),
+            None => Ok(()),
+        }
     }
 
     async fn set(&self, options: &[(String, String)]) -> Outcome {
@@ -120,10 +159,12 @@ impl Run<'_> {
     async fn grow(&self, size: u64) -> Outcome {
         let name = self.waiter.name;
         let offers = self.offers_for_copies(false).await?;
+        catalog::plan_grow(&mut Edit::new(&self.waiter.before, Timestamp::default(), 0), name, size, &offers)?;
+        self.check_file_system_can_grow().await?;
         if let Some(id) = self.manager.update_catalog(|edit| catalog::plan_grow(edit, name, size, &offers)).await? {
             self.finish(id, &OperationKind::Grow).await?;
         }
-        let state = self.waiter.until_served().await?;
+        let state = self.waiter.until_served(true).await?;
         let volume = state.catalog().volume(name)?;
         let mut lines = vec![format!("the size of {name} is {}", format_size(volume.size))];
         lines.extend(volume.mount.as_ref().map(|mount| match mount.state {
@@ -147,7 +188,7 @@ impl Run<'_> {
         let mut state =
             self.finish(id, &OperationKind::Rollback { snapshot: snapshot.into(), saved_as: saved_as.clone() }).await?;
         if catalog::holder(before, name).is_some() {
-            state = self.waiter.until_served().await?;
+            state = self.waiter.until_served(false).await?;
         }
         let volume = state.catalog().volume(name)?;
         let mut lines = vec![format!("rolled {name} back to the snapshot {snapshot}")];

@@ -91,8 +91,9 @@ impl Waiter<'_> {
         .await
     }
 
-    /// Waits until the volume has a Primary, its file system has been created or grown, and its mount and its address have started.
-    pub(super) async fn until_served(&self) -> Result<Arc<ClusterState>, RequestError> {
+    /// Waits until the volume has a Primary, its file system exists, and its mount and its address have started. With
+    /// `awaits_growth`, also until a mounted file system has grown.
+    pub(super) async fn until_served(&self, awaits_growth: bool) -> Result<Arc<ClusterState>, RequestError> {
         let name = self.name;
         self.until(|state| {
             let volume = state.catalog().volumes.get(name).ok_or_else(|| self.deleted())?;
@@ -118,7 +119,7 @@ impl Waiter<'_> {
             {
                 return pending(format!("starting {service}"), [&primary], false);
             }
-            if mount_state == Some(MountState::NeedsGrow) && services.contains(&catalog::mount_service(name)) {
+            if awaits_growth && mount_state == Some(MountState::NeedsGrow) && services.contains(&catalog::mount_service(name)) {
                 return pending(format!("growing the file system of {name} on {primary}"), [&primary], true);
             }
             Ok(None)
@@ -286,7 +287,7 @@ fn enabled_services(state: &ClusterState, name: &str, volume: &Volume) -> Vec<St
 }
 
 /// Whether the last action on a service on a node was a successful `operation`, or a probe that found its result.
-fn has_reached(state: &ClusterState, node: &str, service: &str, operation: &str) -> bool {
+pub(super) fn has_reached(state: &ClusterState, node: &str, service: &str, operation: &str) -> bool {
     let history = state.status.nodes.get(node).filter(|it| it.is_member).and_then(|status| status.history.get(service));
     let last = history.and_then(|records| records.iter().rfind(|record| record.interval.is_zero()));
     let found = if operation == "promote" { code::PROMOTED } else { code::OK };
