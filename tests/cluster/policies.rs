@@ -110,8 +110,10 @@ fn fenced_node_runs_nothing_until_rebooted_and_unfenced() {
     shop.crash("alpha");
     until("alpha has found out, and ended itself", WAIT_TIMEOUT, || fs::read(dir.join("ended")));
     shop.lab.kill(0);
+    // alpha learns that it was fenced only when it rejoins. Its reboot is therefore a second loss, which is fenced too.
+    switched(&["off alpha", "off alpha"]);
+    shop.wait_for_output("status", "OFFLINE: [ alpha ]");
     shop.wait_for_actions(&["start bravo"]);
-    switched(&["off alpha"]);
 
     fs::remove_file(dir.join("stuck-alpha")).expect("it is there");
     fs::write(dir.join("broken"), "").expect("the folder is ours");
