@@ -57,7 +57,8 @@ fn postgresql_keeps_its_rows_through_snapshot_rollback_grow_and_failover() {
     const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
     find("psql");
     let mut cluster = Machines::new();
-    cluster.sh(2, &CREATE.replace("32M", "160M"));
+    // Growing a mounted ext4 needs CAP_SYS_RESOURCE, which containers lack.
+    cluster.sh(2, &CREATE.replace("32M", "300M --fs xfs"));
     cluster.sh(
         cluster.mounted(),
         &format!(
@@ -87,7 +88,7 @@ fn postgresql_keeps_its_rows_through_snapshot_rollback_grow_and_failover() {
     assert_eq!(rows(&cluster, &[0, 1]), "1 ");
 
     let before = cluster.file_system_mib();
-    cluster.sh(2, "shimai volume grow data --size 200M");
+    cluster.sh(2, "shimai volume grow data --size 340M");
     assert!(cluster.file_system_mib() > before + 30);
     query(&cluster, &[0, 1], "INSERT INTO t VALUES (3)");
     cluster.wait(2, "shimai status | grep 'up to date on . alpha bravo'");

@@ -249,7 +249,8 @@ impl ResourceLoop {
         let own = self.spec.peers.first().map(|peer| peer.mine.ip());
         let uri = |export: &SnapshotExport| {
             let name = format!("{}@{}", self.spec.settings.name, export.name);
-            let uri = self.nbd.uris(&name, own).next()?;
+            // The path of a URI may contain `@`, and the operator should recognize the name.
+            let uri = self.nbd.uris(&name, own).next()?.replacen("%40", "@", 1);
             Some((export.name.clone(), uri))
         };
         self.volume_snapshots.exports.iter().filter_map(uri).collect()
