@@ -186,7 +186,10 @@ async fn change_members(
         }
         MembershipCommand::Invite { node: name } => manager(node).await?.invite(name).map_err(to_request_error),
         MembershipCommand::Leave { node: name, is_forced } => {
-            manager(node).await?.dismiss(&name, is_forced).await.map_err(to_request_error)
+            let manager = manager(node).await?;
+            let notes = super::storage_commands::check_departure(&manager.consensus().latest(), &name, is_forced)?;
+            let text = manager.dismiss(&name, is_forced).await.map_err(to_request_error)?;
+            Ok([vec![text], notes].concat().join("\n"))
         }
         MembershipCommand::Status { is_json } => {
             let manager = manager(node).await?;

@@ -25,6 +25,8 @@ fn bad_input_is_refused_with_the_cause_and_leaves_nothing() {
         ("volume create new --size 8M --nodes alpha,delta", "no node"),
         ("volume create new --size 8M protocoll=A", "did you mean protocol"),
         ("volume create new --size 8M --mount /usr", "the system needs"),
+        ("volume create new --size 8M --mount /etc/passwd/data", "is not a directory"),
+        ("volume create new --size 8M --vip 203.0.113.9", "on the network of"),
         ("volume create data-clone --size 8M", "cannot create the cluster resources"),
         ("volume clone data@none new", "no snapshot"),
         ("volume grow data --size 4M", "cannot shrink"),
@@ -47,6 +49,8 @@ fn bad_input_is_refused_with_the_cause_and_leaves_nothing() {
     lab.wait_for_members();
     refused(&lab, "volume create new --size 8M --nodes alpha,bravo", "bravo is offline");
     refused(&lab, "volume grow data --size 9M", "is offline");
+    lab.wait_for_output(0, "status", "up to date on [ alpha ]");
+    refused(&lab, "cluster leave alpha", "the only copy of data");
     lab.kill(2);
     lab.wait_for_output(0, "status", "NO QUORUM");
     refused(&lab, "volume create new --size 8M", "no quorum");

@@ -24,6 +24,7 @@ use super::server::ReplySink;
 use super::{cluster, member_calls, pools, schedules, snapshots};
 use crate::cluster::catalog::{self, CatalogError, Edit, StorageCommand};
 use crate::control::Response;
+use crate::cluster::state::ClusterState;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
 
@@ -48,6 +49,20 @@ pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) 
         }
         _ => Err(unsupported()),
     }
+}
+
+/// Refuses an unforced `cluster leave` of a node that has the only in-sync copy of a volume. Otherwise returns a note for each volume
+/// that loses a copy.
+pub(super) fn check_departure(state: &ClusterState, node: &str, is_forced: bool) -> Result<Vec<String>, CatalogError> {
+    let mut notes = Vec::new();
+    for (name, volume) in state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
+        if !is_forced && !volume.copies.keys().any(|other| other != node && catalog::is_in_sync(state, name, other)) {
+            let message = format!("{node} has the only copy of {name} that is in sync; let the other copy resync, or add --force");
+            return Err(CatalogError::new(message).next(format!("why {name}")));
+        }
+        notes.push(format!("{name} has lost a copy; give it a new one with `shimai volume replace-disk {name} NODE`"));
+    }
+    Ok(notes)
 }
 
 fn unsupported() -> RequestError {

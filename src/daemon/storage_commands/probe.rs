@@ -1,10 +1,13 @@
 //! What a command asks the nodes about a volume: whether they can take it, whether it is in use, and how far they are.
 
 use std::fs;
+use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
+use nix::ifaddrs::getifaddrs;
+use nix::sys::socket::SockaddrStorage;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
@@ -119,12 +122,13 @@ pub(super) struct Needs {
     name: String,
     /// The file system, if the volume is to be mounted.
     fs: Option<String>,
-    has_address: bool,
+    directory: Option<String>,
+    vip: Option<String>,
 }
 
 impl Needs {
     pub(super) fn of(name: &str, volume: &Volume) -> Self {
-        Self { name: name.into(), fs: volume.mount.as_ref().map(|mount| mount.fs.clone()), has_address: volume.vip.is_some() }
+        Self { name: name.into(), fs: volume.mount.as_ref().map(|mount| mount.fs.clone()), directory: volume.mount.as_ref().map(|mount| mount.directory.clone()), vip: volume.vip.clone() }
     }
 }
 
@@ -219,8 +223,16 @@ pub(super) fn local_host(node: &Node, needs: &Needs) -> Host {
 
 /// Why this node could not mount the volume or hold its address.
 fn objection(node: &str, needs: &Needs) -> Option<String> {
-    if needs.has_address && effective_capabilities() & ADDRESS_CAPABILITIES != ADDRESS_CAPABILITIES {
+    if needs.vip.is_some() && effective_capabilities() & ADDRESS_CAPABILITIES != ADDRESS_CAPABILITIES {
         return Some(format!("a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"));
+    }
+    let address = needs.vip.as_ref().and_then(|vip| vip.split('/').next()?.parse().ok());
+    if let Some(address) = address.filter(|address| !is_on_a_network(*address)) {
+        return Some(format!("no interface of {node} is on the network of {address}"));
+    }
+    let existing = needs.directory.as_ref().and_then(|directory| Path::new(directory).ancestors().find(|it| it.exists()));
+    if let Some(path) = existing.filter(|path| !path.is_dir()) {
+        return Some(format!("cannot mount on {node}: {} is not a directory", path.display()));
     }
     let file_system = match needs.fs.as_deref()? {
         "xfs" => ("mkfs.xfs", "xfsprogs"),
@@ -232,6 +244,20 @@ fn objection(node: &str, needs: &Needs) -> Option<String> {
     let is_installed = |program: &str| PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).exists());
     let (program, package) = [("nbdfuse", "libnbd-bin"), ("losetup", "mount"), file_system].into_iter().find(|(it, _)| !is_installed(it))?;
     Some(format!("mounting needs {program}, which is not installed on {node}; install the package {package} there"))
+}
+
+/// Whether an interface has a network that contains the address. True if the kernel does not say.
+fn is_on_a_network(address: IpAddr) -> bool {
+    let bits = |socket: Option<SockaddrStorage>| match address {
+        IpAddr::V4(_) => Some(u128::from(socket?.as_sockaddr_in()?.ip().to_bits())),
+        IpAddr::V6(_) => Some(socket?.as_sockaddr_in6()?.ip().to_bits()),
+    };
+    let wanted = match address {
+        IpAddr::V4(address) => u128::from(address.to_bits()),
+        IpAddr::V6(address) => address.to_bits(),
+    };
+    let Ok(interfaces) = getifaddrs() else { return true };
+    interfaces.filter_map(|it| bits(it.address).zip(bits(it.netmask))).any(|(own, mask)| (own ^ wanted) & mask == 0)
 }
 
 fn effective_capabilities() -> u64 {
