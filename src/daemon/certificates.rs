@@ -24,9 +24,11 @@ use rustls::{ClientConfig, RootCertStore, ServerConfig};
 use tokio::sync::watch;
 
 use super::arguments::{Arguments, TlsMode};
+use super::certificate_expiry::Expiries;
 use crate::engine::{LinkTls, NbdTls};
 
-const CERTIFICATE: &str = "server-cert.pem";
+pub(super) const CERTIFICATE: &str = "server-cert.pem";
+pub(super) const AUTHORITIES: &str = "ca-cert.pem";
 const REVOKED: &str = "ca-crl.pem";
 
 /// The reason why the requested TLS configuration cannot be used.
@@ -43,6 +45,8 @@ pub(super) enum CertificateError {
 pub(super) struct Certificates {
     nbd: Option<watch::Sender<Arc<ServerConfig>>>,
     link: Option<watch::Sender<LinkTls>>,
+    /// When the loaded certificates expire, including those of the HTTP port.
+    pub(super) expiries: Expiries,
 }
 
 impl Certificates {
@@ -53,7 +57,16 @@ impl Certificates {
         }
         let nbd = arguments.nbd_tls_certificates.as_deref().map(|dir| read(dir, mode)).transpose()?;
         let link = arguments.link_tls_certificates.as_deref().map(read_for_link).transpose()?;
-        Ok(Self { nbd: nbd.map(watch::Sender::new), link: link.map(watch::Sender::new) })
+        let (nbd, link) = (nbd.map(watch::Sender::new), link.map(watch::Sender::new));
+        let certificates = Self { nbd, link, expiries: Expiries::default() };
+        certificates.record_expiries(arguments);
+        Ok(certificates)
+    }
+
+    fn record_expiries(&self, arguments: &Arguments) {
+        let verifies_clients = arguments.nbd_tls.is_none_or(|mode| mode == TlsMode::VerifyPeer);
+        self.expiries.record("nbd", arguments.nbd_tls_certificates.as_deref(), verifies_clients);
+        self.expiries.record("link", arguments.link_tls_certificates.as_deref(), true);
     }
 
     /// Returns the TLS settings for a resource's NBD clients, if TLS is configured.
@@ -70,10 +83,11 @@ impl Certificates {
     /// Reloads the certificates, and keeps the old ones on failure. Established connections are not affected.
     pub(super) fn reload(&self, arguments: &Arguments) {
         match Self::of(arguments) {
-            Ok(Self { nbd: None, link: None }) => {}
-            Ok(Self { nbd, link }) => {
+            Ok(Self { nbd: None, link: None, .. }) => {}
+            Ok(Self { nbd, link, .. }) => {
                 self.nbd.iter().zip(nbd).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));
                 self.link.iter().zip(link).for_each(|(old, new)| drop(old.send_replace(new.borrow().clone())));
+                self.record_expiries(arguments);
                 tracing::info!("reloaded the certificates");
             }
             Err(error) => tracing::error!("cannot reload the certificates, so the old ones stay in use: {error}"),
@@ -141,7 +155,7 @@ fn verifier(dir: &Path, provider: Arc<CryptoProvider>) -> Result<Arc<dyn ClientC
 fn authorities(
     dir: &Path,
 ) -> Result<(Arc<RootCertStore>, Vec<CertificateRevocationListDer<'static>>), CertificateError> {
-    let (authorities, revoked) = (dir.join("ca-cert.pem"), dir.join(REVOKED));
+    let (authorities, revoked) = (dir.join(AUTHORITIES), dir.join(REVOKED));
     let mut roots = RootCertStore::empty();
     sections(&authorities)?.into_iter().try_for_each(|root| roots.add(root)).map_err(file_error(&authorities))?;
     // Treat a dangling symlink as a missing revocation list, which is an error, and not as having no list.

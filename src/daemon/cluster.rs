@@ -14,7 +14,7 @@ use super::error::RequestError;
 use super::member::{self, cluster_error, directory, start_supervised, stop_permanently};
 use super::node::Node;
 use super::server::ReplySink;
-use super::{manager_bridge, promote_alone};
+use super::{manager_bridge, member_address, promote_alone, storage_status};
 use crate::cluster::commands;
 use crate::cluster::commands::{AdminOperation, MembershipCommand, ParsedCommand};
 use crate::cluster::configuration::Configuration;
@@ -22,6 +22,7 @@ use crate::cluster::report::timeline::StorageKind;
 use crate::cluster::state::MemberKind;
 use crate::cluster::storage::RESTORE_NOTE;
 use crate::control::{Request, Response};
+use crate::io::interfaces;
 use crate::manager::joining::{self, JoinError, JoinToken, NewMember};
 use crate::manager::{AdminError, Manager, Progress};
 use crate::model::state::DiskState;
@@ -102,7 +103,7 @@ pub(super) async fn reply_to_tool(node: &Arc<Node>, request: &Request, out: &Rep
 pub(super) async fn status_text(node: &Node, is_full: bool) -> Option<String> {
     let manager = node.manager.read().await.clone();
     match manager {
-        Some(manager) => Some(manager.status_report(is_full).await),
+        Some(manager) => Some(storage_status::status_text(&manager, is_full).await),
         None => member::is_member(node).then(|| format!("Health: NO QUORUM\n{}", no_manager_message(node))),
     }
 }
@@ -193,11 +194,12 @@ async fn change_members(
         }
         MembershipCommand::Status { is_json } => {
             let manager = manager(node).await?;
+            let pool_warnings = storage_status::pool_warnings(&manager).await;
             Ok(match is_json {
-                true => manager.status_json().await,
+                true => manager.status_json(pool_warnings).await,
                 false => {
                     let members = manager.overview().await.members_and_work();
-                    format!("{}\n\n{members}", manager.status_report(false).await)
+                    format!("{}\n\n{members}", manager.status_report(false, pool_warnings).await)
                 }
             })
         }
@@ -218,7 +220,11 @@ async fn create_cluster(
             "an arbiter cannot create a cluster; create it on a node, then run `shimai cluster join` here".into(),
         ));
     }
-    let founder = new_member(node, MemberKind::Node, addresses, ROUTE_PROBE_ADDRESS)?;
+    let mut founder = new_member(node, MemberKind::Node, addresses, ROUTE_PROBE_ADDRESS)?;
+    if founder.addresses.is_empty() {
+        let only = member_address::only_reachable(interfaces::addresses().unwrap_or_default())?;
+        founder.addresses.extend(only.map(|address| SocketAddr::new(address, PORT)));
+    }
     let dir = directory(node);
     member::prepare(node, &founder.addresses, is_tight)?;
     joining::create_cluster(&dir, name, &founder).map_err(|error| from_join_error(&error, "cluster init NAME"))?;

@@ -16,6 +16,7 @@ use tokio::time::{Instant, timeout_at};
 use super::cluster_advice::adapt_one;
 use super::member;
 use super::node::{Node, ShutdownPhase};
+use super::storage_status::LocalWarnings;
 use crate::cluster::report::overview::Overview;
 use crate::cluster::report::timeline::{EventKind, TimelineEvent, format_event};
 use crate::control::status::ResourceStatus;
@@ -48,6 +49,7 @@ struct Cache {
     pending_replies: BTreeMap<String, Receiver<(ResourceStatus, Vitals)>>,
     /// The times of the last verifies and drill. `None` until `proofs.json` is read.
     check_times: Option<LastChecks>,
+    storage_warnings: LocalWarnings,
 }
 
 /// Returns the cached report if it is younger than `age_max`, and otherwise collects a new one.
@@ -100,6 +102,8 @@ impl Cache {
     async fn collect(&mut self, node: &Node) -> Report {
         let mut report =
             Report { node: node.name().into(), version: env!("CARGO_PKG_VERSION").into(), ..Report::default() };
+        // First, because it can wait, and the resources' states must be recent.
+        let catalog_warnings = self.storage_warnings.collect(node).await;
         self.query_resources(node, &mut report).await;
         self.configured.take_if(|(at, _)| at.elapsed() > NAMES_CACHE_TIME);
         let (_, configured) = self.configured.get_or_insert_with(|| (Instant::now(), node.all().unwrap_or_default()));
@@ -112,6 +116,7 @@ impl Cache {
         report.warnings = report.warnings_of_node();
         let storage = node.try_manager().map(|manager| manager.storage_findings(&why_command));
         report.warnings.extend(storage.into_iter().flatten().map(Warning::of_finding));
+        report.warnings.extend(catalog_warnings);
         for ResourceReport { status, .. } in &report.resources {
             let warning =
                 |Explanation { fact, rule, command }| Warning { subject: status.name.clone(), fact, rule, command };

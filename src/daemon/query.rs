@@ -7,11 +7,13 @@ use super::error::RequestError;
 use super::node::Node;
 use super::running::volumes;
 use super::server::ReplySink;
+use super::storage_status;
 use crate::control::status::{PeerStatus, ResourceStatus};
 use crate::control::{Request, Response, Verb};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::why;
 use crate::replica::why::Explanation;
+use crate::watch::Warning;
 
 /// Handles `status`: sends the structured status of the requested resources, and the cluster status if requested.
 pub(super) async fn status(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
@@ -141,18 +143,31 @@ fn peer_disk(peer: Option<&PeerStatus>, number: u16) -> DiskState {
 
 /// Handles `why`: prints each notable fact, the rule that caused it, and the command to run next.
 pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Result<(), RequestError> {
+    let mut explained = Vec::new();
+    for Warning { subject, fact, rule, command } in storage_status::explain(node, request.resource.as_deref()).await {
+        out.send(Response::Text(format_explanations(&subject, &[Explanation { fact, rule, command }]))).await;
+        explained.push(subject);
+    }
     if let Some(name) = request.resource.as_deref().filter(|_| request.volume.is_none())
         && let Some(placement) = cluster::why(node, name).await
     {
         out.send(Response::Text(placement)).await;
         // A service may have the same name as the volume that it manages.
-        let is_volume =
-            node.find(name).is_some() || node.config_for(name).is_ok_and(|config| config.lookup(name).is_some());
-        if !is_volume {
+        if !is_local(node, name) {
             print_cluster_warnings(node, Some(name), true, out).await;
             return Ok(());
         }
-    } else if node.arguments().arbiter && print_cluster_warnings(node, request.resource.as_deref(), false, out).await {
+    } else if let Some(name) = request.resource.as_deref()
+        && (is_in_catalog(node, name) || !explained.is_empty())
+        && !is_local(node, name)
+    {
+        if !print_cluster_warnings(node, Some(name), !explained.is_empty(), out).await && explained.is_empty() {
+            out.send(Response::Text(format_explanations(name, &[]))).await;
+        }
+        return Ok(());
+    } else if node.arguments().arbiter
+        && print_cluster_warnings(node, request.resource.as_deref(), !explained.is_empty(), out).await
+    {
         return Ok(());
     } else if request.resource.is_none() {
         // The resources have their own, more detailed, explanations below.
@@ -181,7 +196,9 @@ pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Resu
             None => vec![why_not_up(node, &name, request.volume)?],
         };
         let explanations = cluster_advice::adapt(node, &name, explanations).await;
-        out.send(Response::Text(format_explanations(&name, &explanations))).await;
+        if !explanations.is_empty() || !explained.contains(&name) {
+            out.send(Response::Text(format_explanations(&name, &explanations))).await;
+        }
     }
     if let (None, Some(error)) = (&request.resource, config_error) {
         out.send(Response::Text(format_explanations("all", &[unusable_configuration(&error)]))).await;
@@ -189,10 +206,21 @@ pub(super) async fn why(node: &Node, request: &Request, out: &ReplySink) -> Resu
     Ok(())
 }
 
+/// Whether a resource is up or defined on this node.
+fn is_local(node: &Node, name: &str) -> bool {
+    node.find(name).is_some() || node.config_for(name).is_ok_and(|config| config.lookup(name).is_some())
+}
+
+/// Whether the cluster's current catalog has a volume or a pool of that name.
+fn is_in_catalog(node: &Node, name: &str) -> bool {
+    let state = node.try_manager().and_then(|manager| manager.current_state());
+    state.is_some_and(|state| state.catalog().volumes.contains_key(name) || state.catalog().pool_kind(name).is_some())
+}
+
 /// Prints the cluster's warnings about a name, or all of them. Returns false if the cluster knows no such resource.
 ///
-/// `follows_placement`: the placement of that service was printed, with its advice; only warnings about storage are added.
-async fn print_cluster_warnings(node: &Node, name: Option<&str>, follows_placement: bool, out: &ReplySink) -> bool {
+/// `follows_text`: the placement or another explanation was printed, so nothing is added if there are no warnings.
+async fn print_cluster_warnings(node: &Node, name: Option<&str>, follows_text: bool, out: &ReplySink) -> bool {
     let Some(manager) = node.try_manager() else { return false };
     if name.is_some_and(|name| manager.has_grants(name).is_none()) {
         return false;
@@ -201,7 +229,7 @@ async fn print_cluster_warnings(node: &Node, name: Option<&str>, follows_placeme
     if let Some(name) = name {
         warnings.retain(|(_, warning)| warning.command != Some(format!("shimai why {name}")));
     }
-    if warnings.is_empty() && !follows_placement {
+    if warnings.is_empty() && !follows_text {
         out.send(Response::Text(format_explanations(name.unwrap_or("all"), &[]))).await;
     }
     for (subject, warning) in warnings {

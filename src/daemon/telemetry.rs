@@ -16,8 +16,8 @@ use hyper_util::rt::TokioIo;
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-use super::collector;
 use super::node::Node;
+use super::{collector, storage_status};
 use crate::io::clock;
 use crate::watch::metrics;
 
@@ -65,7 +65,7 @@ pub(super) async fn export(node: Arc<Node>) {
     loop {
         sleep(Duration::from_secs(node.arguments().otlp_interval)).await;
         let report = collector::report(&node, collector::REPORT_CACHE_TIME).await;
-        let body = metrics::export(&report, clock::time_of_day());
+        let body = metrics::export_with(&report, &storage_status::supplement(&node).await, clock::time_of_day());
         let accepted =
             timeout(EXPORT_TIMEOUT, endpoint.post(body)).await.context("the collector did not reply").flatten();
         match &accepted {

@@ -11,7 +11,9 @@ use std::time::Duration;
 use serde_json::{Value, json};
 
 use super::check::{Check, CheckScope, failure_reason};
+use super::storage_view::StorageView;
 use super::{Report, ResourceReport};
+use crate::cluster::catalog::job_name;
 use crate::cluster::report::isolation::UNKNOWN;
 use crate::cluster::report::overview::Overview;
 use crate::control::status::events::Promotion;
@@ -69,7 +71,40 @@ pub const FAMILIES: &[(&str, &str)] = &[
     ("shimai_cluster_member_silent_seconds", "Time since the last heartbeat from an unreachable member."),
     ("shimai_service_instances", "Running instances of a service; absent without quorum."),
     ("shimai_service_failures", "Failures of a service since the last cleanup, one for each node and operation."),
+    ("shimai_pool_up", "Whether this node can measure a pool."),
+    ("shimai_pool_disks", "Copies and snapshots that this node has in a pool."),
+    ("shimai_pool_thin", "Whether a pool is an LVM thin pool."),
+    ("shimai_pool_size_bytes", "Capacity of a pool on this node."),
+    ("shimai_pool_free_bytes", "Bytes that new disks can take in a pool on this node."),
+    ("shimai_pool_used_ratio", "Used share of a pool, from 0 to 1; for a thin pool, the larger of data and metadata."),
+    ("shimai_volume_snapshots", "Complete snapshots of a volume; absent without quorum, like the schedule metrics."),
+    ("shimai_schedule_interval_seconds", "Interval of a schedule."),
+    ("shimai_schedule_created_timestamp_seconds", "Time when a schedule was created."),
+    (
+        "shimai_schedule_last_success_timestamp_seconds",
+        "Time of a schedule's last successful run; 0 if there was none.",
+    ),
+    ("shimai_schedule_failed", "Whether a schedule's last run failed."),
+    ("shimai_certificate_expiry_timestamp_seconds", "Time when the first certificate in a loaded file expires."),
 ];
+
+/// The monitoring data that is not part of a [`Report`].
+#[derive(Debug, Default)]
+pub(crate) struct Supplement {
+    /// The volumes of the cluster, and this node's pools.
+    pub(crate) storage: StorageView,
+    pub(crate) certificates: Vec<CertificateExpiry>,
+}
+
+/// The end of the validity of a certificate file that the daemon has loaded.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct CertificateExpiry {
+    /// `nbd`, `link` or `http`.
+    pub(crate) interface: &'static str,
+    pub(crate) file: String,
+    /// The time in seconds since 1970.
+    pub(crate) at: u64,
+}
 
 /// OTLP's `AGGREGATION_TEMPORALITY_CUMULATIVE`.
 const CUMULATIVE: u8 = 2;
@@ -99,11 +134,16 @@ impl Samples<'_> {
 }
 
 /// Returns the name, help text and encoded samples of each metric that has samples.
-fn families<T>(report: &Report, encode: impl Fn(Labels<'_>, f64) -> T) -> Vec<(&'static str, &'static str, Vec<T>)> {
+fn families<T>(
+    report: &Report,
+    supplement: &Supplement,
+    encode: impl Fn(Labels<'_>, f64) -> T,
+) -> Vec<(&'static str, &'static str, Vec<T>)> {
     let mut found: BTreeMap<&str, Vec<T>> = BTreeMap::new();
     add_node_samples(
         &mut Samples(&mut |name, labels, value| found.entry(name).or_default().push(encode(labels, value))),
         report,
+        supplement,
     );
     let families = FAMILIES.iter().filter_map(|&(name, help)| Some((name, help, found.remove(name)?))).collect();
     assert!(found.is_empty(), "every metric has its row");
@@ -117,6 +157,11 @@ fn is_counter(name: &str) -> bool {
 /// Renders a report in the Prometheus text format.
 #[must_use]
 pub fn render(report: &Report) -> String {
+    render_with(report, &Supplement::default())
+}
+
+/// Like [`render`], with the metrics of pools, schedules and certificates.
+pub(crate) fn render_with(report: &Report, supplement: &Supplement) -> String {
     let label = |(name, value): &(&str, &str)| match value.contains(['\\', '"', '\n']) {
         true => [name, "=\"", &value.replace('\\', r"\\").replace('"', "\\\"").replace('\n', r"\n"), "\""].concat(),
         false => [name, "=\"", value, "\""].concat(),
@@ -124,7 +169,7 @@ pub fn render(report: &Report) -> String {
     let line =
         |labels: Labels<'_>, value| format!("{{{}}} {value}\n", Vec::from_iter(labels.iter().map(label)).join(","));
     let mut text = String::new();
-    for (name, help, lines) in families(report, line) {
+    for (name, help, lines) in families(report, supplement, line) {
         let kind = if is_counter(name) { "counter" } else { "gauge" };
         let _ = writeln!(text, "# HELP {name} {help}\n# TYPE {name} {kind}");
         text.extend(lines.iter().flat_map(|line| [name, line]));
@@ -136,13 +181,18 @@ pub fn render(report: &Report) -> String {
 /// each restarts whenever its resource comes up.
 #[must_use]
 pub fn export(report: &Report, now: Duration) -> String {
+    export_with(report, &Supplement::default(), now)
+}
+
+/// Like [`export`], with the metrics of pools, schedules and certificates.
+pub(crate) fn export_with(report: &Report, supplement: &Supplement, now: Duration) -> String {
     let attributes = |labels: Labels<'_>| -> Value {
         labels.iter().map(|(key, value)| json!({ "key": key, "value": { "stringValue": value } })).collect()
     };
     let now = now.as_nanos().to_string();
     let point =
         |labels: Labels<'_>, value| json!({ "attributes": attributes(labels), "timeUnixNano": now, "asDouble": value });
-    let metrics = families(report, point).into_iter().map(|(name, help, points)| {
+    let metrics = families(report, supplement, point).into_iter().map(|(name, help, points)| {
         let (kind, data) = match is_counter(name) {
             true => ("sum", json!({ "dataPoints": points, "aggregationTemporality": CUMULATIVE, "isMonotonic": true })),
             false => ("gauge", json!({ "dataPoints": points })),
@@ -155,7 +205,7 @@ pub fn export(report: &Report, now: Duration) -> String {
         .to_string()
 }
 
-fn add_node_samples(samples: &mut Samples<'_>, report: &Report) {
+fn add_node_samples(samples: &mut Samples<'_>, report: &Report, supplement: &Supplement) {
     samples.put("shimai_build_info", &[("node", &report.node), ("version", &report.version)], true);
     samples.put("shimai_warnings", &[], report.warnings.len() as u64);
     samples.put("drbd_resource_resources", &[], report.resources.len() as u64);
@@ -169,6 +219,44 @@ fn add_node_samples(samples: &mut Samples<'_>, report: &Report) {
         resource.status.peers.iter().for_each(|peer| add_peer_samples(samples, &labels, &resource.status, peer));
     }
     report.cluster.iter().for_each(|cluster| add_cluster_samples(samples, report, cluster));
+    add_storage_samples(samples, &supplement.storage);
+    for CertificateExpiry { interface, file, at } in &supplement.certificates {
+        samples.put(
+            "shimai_certificate_expiry_timestamp_seconds",
+            &[("interface", *interface), ("file", file.as_str())],
+            *at,
+        );
+    }
+}
+
+fn add_storage_samples(samples: &mut Samples<'_>, storage: &StorageView) {
+    for pool in &storage.pools {
+        let labels = [("pool", pool.name.as_str())];
+        samples
+            .all(&labels, &[("shimai_pool_up", pool.usage.is_some().into()), ("shimai_pool_disks", pool.disks as u64)]);
+        let Some(usage) = &pool.usage else { continue };
+        samples.put("shimai_pool_thin", &labels, usage.is_thin);
+        samples.all(&labels, &[("shimai_pool_size_bytes", usage.total), ("shimai_pool_free_bytes", usage.free)]);
+        samples.fraction("shimai_pool_used_ratio", &labels, f64::from(usage.used_percent) / 100.0);
+    }
+    for volume in storage.volumes.iter().filter(|_| !storage.is_stale) {
+        let name = ("name", volume.name.as_str());
+        samples.put(
+            "shimai_volume_snapshots",
+            &[name],
+            volume.snapshots.iter().filter(|it| it.is_ready).count() as u64,
+        );
+        for schedule in &volume.schedules {
+            let rows = [
+                ("shimai_schedule_interval_seconds", schedule.every_seconds),
+                ("shimai_schedule_created_timestamp_seconds", schedule.created),
+                ("shimai_schedule_last_success_timestamp_seconds", schedule.last_success.unwrap_or(0)),
+                ("shimai_schedule_failed", schedule.last_error.is_some().into()),
+            ];
+            // Prometheus reserves the label `job`.
+            samples.all(&[name, ("schedule", job_name(schedule.job))], &rows);
+        }
+    }
 }
 
 fn add_resource_samples(samples: &mut Samples<'_>, labels: Labels<'_>, report: &Report, resource: &ResourceReport) {

@@ -11,6 +11,7 @@ pub mod metrics;
 pub mod runbook;
 pub mod screen;
 pub mod snmp;
+pub(crate) mod storage_text;
 pub(crate) mod storage_view;
 #[cfg(test)]
 mod tests;

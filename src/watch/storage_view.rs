@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 use crate::cluster::catalog::{
     self, JobKind, MountState, OperationKind, PoolKind, PoolUsage, Schedule, Snapshot, SnapshotState, Volume,
 };
+use crate::cluster::report::health::{self, HealthWarning};
 use crate::cluster::state::ClusterState;
 
 /// The catalog, with the status of each volume.
@@ -17,6 +18,8 @@ pub(crate) struct StorageView {
     pub(crate) volumes: Vec<VolumeView>,
     /// The number of disks that their nodes have yet to delete.
     pub(crate) pending_removals: usize,
+    /// Whether the node has no quorum, so that the view may be out of date.
+    pub(crate) is_stale: bool,
 }
 
 /// One pool on one node.
@@ -26,6 +29,8 @@ pub(crate) struct PoolView {
     pub(crate) name: String,
     pub(crate) kind: PoolKind,
     pub(crate) node: String,
+    /// The number of copies and snapshots that the node has in the pool.
+    pub(crate) disks: usize,
     pub(crate) usage: Option<PoolUsage>,
     /// Why the usage is unknown.
     pub(crate) error: Option<String>,
@@ -40,6 +45,7 @@ pub(crate) struct VolumeView {
     pub(crate) size: u64,
     pub(crate) pool: String,
     /// `creating`, `growing`, `rolling-back`, `replacing`, `deleting`, `stopped`, `formatting`, `degraded` or `ready`.
+    /// It is `unknown` on a node without quorum.
     pub(crate) state: String,
     pub(crate) primary: Option<String>,
     /// The NBD URI on the Primary.
@@ -104,16 +110,48 @@ impl StorageView {
     pub(crate) fn of(state: &ClusterState) -> Self {
         let catalog = state.catalog();
         let default = catalog::Pool::default();
+        let mut disks: BTreeMap<(&str, &str), usize> = BTreeMap::new();
+        for (node, disk) in catalog.disks() {
+            *disks.entry((disk.pool.as_deref().unwrap_or_default(), node)).or_default() += 1;
+        }
+        let disks = &disks;
         let pools = catalog.pools.iter().map(|(name, pool)| (name.as_str(), pool));
         let pools = std::iter::once((catalog::DEFAULT_POOL, &default)).chain(pools).flat_map(|(name, pool)| {
-            let on = move |node| PoolView { name: name.into(), kind: pool.kind.clone(), node, ..PoolView::default() };
+            let on = move |node: String| PoolView {
+                name: name.into(),
+                kind: pool.kind.clone(),
+                disks: disks.get(&(name, node.as_str())).copied().unwrap_or(0),
+                node,
+                ..PoolView::default()
+            };
             catalog::pool_nodes(state, pool).into_iter().map(on)
         });
         Self {
             pools: pools.collect(),
             volumes: catalog.volumes.iter().map(|(name, volume)| VolumeView::of(state, name, volume)).collect(),
             pending_removals: catalog.tombstones.len(),
+            is_stale: false,
         }
+    }
+
+    /// Removes what a node without quorum cannot know.
+    pub(crate) fn mark_stale(&mut self) {
+        self.is_stale = true;
+        for volume in &mut self.volumes {
+            (volume.state, volume.primary) = ("unknown".into(), None);
+        }
+    }
+
+    /// The warnings about the pools whose usage is known.
+    pub(crate) fn pool_warnings(&self) -> Vec<HealthWarning> {
+        self.pools.iter().filter_map(|pool| health::of_pool(&pool.name, &pool.node, pool.usage.as_ref()?)).collect()
+    }
+}
+
+impl PoolView {
+    /// Stores the result of a measurement.
+    pub(crate) fn set_usage(&mut self, usage: Result<PoolUsage, String>) {
+        (self.usage, self.error) = (usage.as_ref().ok().cloned(), usage.err());
     }
 }
 

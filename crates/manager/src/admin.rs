@@ -249,7 +249,7 @@ impl Manager {
                 text_outcome(self.node_list())
             }
             AdminOperation::Status { words: arguments } if arguments.iter().all(|argument| argument == "--full") => {
-                text_outcome(self.status_report(!arguments.is_empty()).await)
+                text_outcome(self.status_report(!arguments.is_empty(), Vec::new()).await)
             }
             AdminOperation::Status { words: arguments } => text_outcome(self.status(&arguments)),
             AdminOperation::Why { service } => text_outcome(self.why(&service).unwrap_or_default()),

@@ -32,7 +32,12 @@ impl Manager {
     /// The health of the cluster. Members that can reach each other compute the same.
     #[must_use]
     pub fn health(&self) -> Health {
-        Health::new(&self.glance(), self.storage_findings(&|resource, node| self.advice_to_start(resource, node)))
+        self.health_with(Vec::new())
+    }
+
+    fn health_with(&self, pool_warnings: Vec<HealthWarning>) -> Health {
+        let storage = self.storage_findings(&|resource, node| self.advice_to_start(resource, node));
+        Health::new(&self.glance(), [storage, pool_warnings].concat())
     }
 
     /// Warnings about replicated resources; none without quorum, because the reports are out of date then.
@@ -60,9 +65,10 @@ impl Manager {
     }
 
     /// The text of `shimai status`: the health, then [`status`](Self::status). With `is_full`, also node attributes, fail
-    /// counts, the members with their network paths, and the leader's current actions.
-    pub async fn status_report(&self, is_full: bool) -> String {
-        let mut sections = vec![self.health().to_string(), self.status(&[])];
+    /// counts, the members with their network paths, and the leader's current actions. The caller supplies
+    /// `pool_warnings`, because the usage of pools is not in the log.
+    pub async fn status_report(&self, is_full: bool, pool_warnings: Vec<HealthWarning>) -> String {
+        let mut sections = vec![self.health_with(pool_warnings).to_string(), self.status(&[])];
         if is_full {
             if self.isolation().is_none() {
                 let state = self.consensus().latest();
@@ -74,7 +80,7 @@ impl Manager {
     }
 
     /// The output of `cluster status --json`: the overview, the health, and whether the state is current.
-    pub async fn status_json(&self) -> String {
+    pub async fn status_json(&self, pool_warnings: Vec<HealthWarning>) -> String {
         #[derive(Serialize)]
         struct Output {
             health: Health,
@@ -87,7 +93,8 @@ impl Manager {
         let overview = self.overview().await;
         let isolation = self.isolation();
         let stale_for_s = isolation.as_ref().and_then(Isolation::age).map(|age| age.as_secs_f64());
-        let output = Output { health: self.health(), is_stale: isolation.is_some(), stale_for_s, overview };
+        let output =
+            Output { health: self.health_with(pool_warnings), is_stale: isolation.is_some(), stale_for_s, overview };
         serde_json::to_string_pretty(&output).expect("its keys are strings")
     }
 }

@@ -31,7 +31,6 @@ use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
 use self::access::Users;
-use super::arguments::Arguments;
 use super::node::Node;
 use super::{accept_loop, certificates, collector};
 use crate::watch::check::agent_line;
@@ -61,11 +60,14 @@ struct Secrets {
 }
 
 impl Secrets {
-    fn read(arguments: &Arguments) -> anyhow::Result<Self> {
+    fn read(node: &Node) -> anyhow::Result<Self> {
+        let arguments = node.arguments();
         let tls = arguments.http_tls_certificates.as_deref().map(certificates::read_for_http).transpose()?;
         let users =
             arguments.http_users.as_deref().map(|path| Users::read(path).with_context(|| path.display().to_string()));
-        Ok(Self { tls, users: users.transpose()? })
+        let users = users.transpose()?;
+        node.certificates.expiries.record("http", arguments.http_tls_certificates.as_deref(), false);
+        Ok(Self { tls, users })
     }
 }
 
@@ -75,7 +77,7 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
 impl HttpServer {
     /// Starts serving the HTTP and agent-check ports that are configured.
     pub(super) async fn open(node: &Arc<Node>) -> anyhow::Result<Arc<Self>> {
-        let secrets = watch::Sender::new(Secrets::read(node.arguments())?);
+        let secrets = watch::Sender::new(Secrets::read(node)?);
         let http_server =
             Arc::new(Self { node: Arc::clone(node), secrets, streams: Arc::new(Semaphore::new(STREAMS_MAX)) });
         let bind = async |address: SocketAddr, option: &str| {
@@ -93,7 +95,7 @@ impl HttpServer {
     }
 
     pub(super) fn reload(&self) {
-        match Secrets::read(self.node.arguments()) {
+        match Secrets::read(&self.node) {
             Ok(secrets) => drop(self.secrets.send_replace(secrets)),
             Err(error) => {
                 tracing::error!("cannot reload the HTTP users and certificate, so the old ones stay in use: {error:#}")

@@ -16,7 +16,7 @@ use super::body::ResponseBody;
 use crate::control::{Request, Verb};
 use crate::daemon::collector::{REPORT_CACHE_TIME, report};
 use crate::daemon::server::ReplySink;
-use crate::daemon::verbs;
+use crate::daemon::{storage_status, verbs};
 use crate::watch::check::{Check, CheckScope, failure_reason, lag_bytes};
 use crate::watch::metrics;
 
@@ -87,11 +87,12 @@ async fn route(server: &HttpServer, head: &Parts) -> Result<Response, HttpError>
         return Ok(full_response(Code::OK, kind, *text));
     }
     match path {
-        "/metrics" => Ok(full_response(
-            Code::OK,
-            "text/plain; version=0.0.4",
-            metrics::render(&*report(&server.node, REPORT_CACHE_TIME).await),
-        )),
+        "/metrics" => {
+            let supplement = storage_status::supplement(&server.node).await;
+            let text = metrics::render_with(&*report(&server.node, REPORT_CACHE_TIME).await, &supplement);
+            Ok(full_response(Code::OK, "text/plain; version=0.0.4", text))
+        }
+        "/storage" => Ok(json(&storage_status::local_view(&server.node).await)),
         "/report" => Ok(json(&*report(&server.node, REPORT_CACHE_TIME).await)),
         "/actions" => {
             let allowed = ACTIONS.iter().filter(|_| user.as_ref().is_some_and(|user| user.is_operator));

@@ -23,7 +23,6 @@ use super::node::Node;
 use super::server::ReplySink;
 use super::{cluster, member_calls, pools, schedules, snapshots};
 use crate::cluster::catalog::{self, CatalogError, Edit, StorageCommand};
-use crate::control::Response;
 use crate::cluster::state::ClusterState;
 use crate::manager::Manager;
 use crate::manager::consensus::MemberCall;
@@ -33,7 +32,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(200);
 
 /// Runs a [`StorageCommand`] that is given in JSON.
 pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) -> Result<(), RequestError> {
-    let command = serde_json::from_str(json).map_err(|error| CatalogError::usage(format!("cannot decode the request: {error}")))?;
+    let command = serde_json::from_str(json)
+        .map_err(|error| CatalogError::usage(format!("cannot decode the request: {error}")))?;
     if let StorageCommand::Snapshot(_) | StorageCommand::Schedule(_) = command {
         cluster::manager(node).await?.writable_state().await?;
     }
@@ -43,8 +43,7 @@ pub(super) async fn perform(node: &Arc<Node>, json: &str, out: &Arc<ReplySink>) 
         StorageCommand::Snapshot(command) => snapshots::perform(node, command, out).await,
         StorageCommand::Schedule(command) => schedules::perform(node, command, out).await,
         StorageCommand::Show { with_usage } => {
-            let view = show::view(&cluster::manager(node).await?, with_usage).await;
-            out.send(Response::Text(serde_json::to_string(&view).expect("all keys are text"))).await;
+            show::send(&cluster::manager(node).await?, with_usage, out).await;
             Ok(())
         }
         _ => Err(unsupported()),
@@ -57,7 +56,9 @@ pub(super) fn check_departure(state: &ClusterState, node: &str, is_forced: bool)
     let mut notes = Vec::new();
     for (name, volume) in state.catalog().volumes.iter().filter(|(_, volume)| volume.copies.contains_key(node)) {
         if !is_forced && !volume.copies.keys().any(|other| other != node && catalog::is_in_sync(state, name, other)) {
-            let message = format!("{node} has the only copy of {name} that is in sync; let the other copy resync, or add --force");
+            let message = format!(
+                "{node} has the only copy of {name} that is in sync; let the other copy resync, or add --force"
+            );
             return Err(CatalogError::new(message).next(format!("why {name}")));
         }
         notes.push(format!("{name} has lost a copy; give it a new one with `shimai volume replace-disk {name} NODE`"));
@@ -93,7 +94,8 @@ pub(super) async fn advance_operations(manager: Weak<Manager>) {
     let (mut states, mut leadership) = (consensus.state(), consensus.leadership());
     drop(consensus);
     loop {
-        let (state, is_leader) = (Arc::clone(&states.borrow_and_update()), leadership.borrow_and_update().reign.is_some());
+        let (state, is_leader) =
+            (Arc::clone(&states.borrow_and_update()), leadership.borrow_and_update().reign.is_some());
         let catalog = state.catalog();
         let has_work = catalog.volumes.values().any(|volume| volume.operation.is_some())
             || catalog.tombstones.values().any(|tombstone| !state.members.contains_key(&tombstone.node));

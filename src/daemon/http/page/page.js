@@ -127,6 +127,35 @@ function resource({ status, vitals }) {
     plots(looks.get(status.name)), make('p', {}, action(offered, status.name)));
 }
 
+function table(header, rows) {
+  return make('table', {}, make('thead', {}, make('tr', {}, header.map(title => make('th', { scope: 'col' }, title)))),
+    make('tbody', {}, rows.map(cells => make('tr', {}, cells.map(cell => make('td', {}, cell))))));
+}
+
+function volumes(all) {
+  const mood = state => ({ ready: 'good', degraded: 'bad', stopped: 'bad', unknown: 'bad' })[state] ?? 'busy';
+  const snapshot = it => make('li', {}, `${it.name} `, make('small', {}, it['is-ready'] ? when(it.at * 1000) : 'copying'));
+  const schedule = it => make('li', { class: it['last-error'] ? 'bad' : '' }, `${it.job} every ${span(it['every-seconds'])} `,
+    make('small', {}, it['last-error'] ?? (it['last-success'] ? `succeeded ${when(it['last-success'] * 1000)}` : 'has not run')));
+  const row = it => [
+    [it.name, make('br', {}), make('small', {}, [`${size(it.size)} in ${it.pool}`, it.mount, it.vip].filter(Boolean).join(', '))],
+    [make('span', { class: mood(it.state) }, it.state), it.problem && make('p', {}, make('small', {}, it.problem))],
+    it.copies.map(copy => copy.node === it.primary ? `${copy.node} (Primary)` : copy.node).join(', '),
+    it.snapshots.length ? make('details', { 'data-key': it.name },
+      make('summary', {}, `${it.snapshots.length}, latest ${it.snapshots.at(-1).name}`), make('ul', {}, it.snapshots.map(snapshot))) : 'none',
+    it.schedules.length ? make('ul', {}, it.schedules.map(schedule)) : 'none',
+  ];
+  return all.length && section('Volumes', table(['Volume', 'State', 'Copies', 'Snapshots', 'Schedules'], all.map(row)));
+}
+
+function pools({ pools: all, volumes }) {
+  const pool = ({ name, usage, error }) => make('li', { class: 'box' }, make('h3', {}, name), usage
+    ? make('label', {}, make('p', {}, `${size(usage.free)} of ${size(usage.total)} free`), make('progress', { max: 100, value: usage['used-percent'] }))
+    : make('p', { class: 'bad' }, error));
+  const isInUse = volumes.length || all.some(it => it.name !== 'default');
+  return all.length && isInUse && section('Pools on this node', make('ul', { class: 'row' }, all.map(pool)));
+}
+
 function timeline(told) {
   const cause = number => told.find(other => other.number === number)?.sentence;
   const all = [...told.map(it => ({ at: it.at_s * 1000, sentence: it.sentence, cause: cause(it.cause) })), ...seen];
@@ -153,11 +182,12 @@ function headline(mood, words) {
   document.title = `${find('#node').textContent}: ${words}`;
 }
 
-function draw(report) {
+function draw(report, storage) {
   const count = report.warnings.length;
   find('#node').textContent = report.node;
   headline(count ? 'busy' : 'good', count ? `${count} warning${count > 1 ? 's' : ''}` : 'All is well');
-  const parts = [warnings(report.warnings), report.cluster && cluster(report.cluster), report.resources.map(resource), timeline(report.timeline)];
+  const parts = [warnings(report.warnings), report.cluster && cluster(report.cluster), volumes(storage.volumes), pools(storage),
+    report.resources.map(resource), timeline(report.timeline)];
   update(find('#view'), make('div', { id: 'view' }, parts.map(part => make('div', {}, part))));
 }
 
@@ -170,10 +200,10 @@ async function ask(path) {
 async function look() {
   try {
     allowed ??= await ask('actions');
-    const report = await ask('report');
+    const [report, storage] = await Promise.all([ask('report'), ask('storage')]);
     remember(report);
     heardAt = Date.now();
-    if (!isPaused) draw(report);
+    if (!isPaused) draw(report, storage);
   } catch (error) {
     // An old picture must not be taken for the present.
     headline('bad', `No answer${heardAt ? ` since ${when(heardAt)}` : ''}: ${error.message}`);

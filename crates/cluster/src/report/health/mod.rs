@@ -9,6 +9,7 @@ use std::fmt;
 use serde::Serialize;
 
 use super::overview::Overview;
+use crate::catalog::PoolUsage;
 use crate::commands::draft;
 use crate::configuration::{Configuration, Role};
 use crate::plan::Reason;
@@ -16,6 +17,9 @@ use crate::state::ClusterState;
 use crate::storage;
 use crate::storage::{StorageCondition, StorageProblem};
 use crate::{differences, effective};
+
+/// The usage from which a thin pool causes a warning. It takes no new disks from 95%.
+const THIN_POOL_WARNING_PERCENT: u8 = 80;
 
 /// One warning.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
@@ -138,6 +142,20 @@ fn of_services(cluster: &Overview) -> Vec<HealthWarning> {
         ));
     }
     found
+}
+
+/// The warning about a pool on one node, if it is a thin pool that is filling. Other pools preallocate their disks.
+#[must_use]
+pub fn of_pool(pool: &str, node: &str, usage: &PoolUsage) -> Option<HealthWarning> {
+    let percent = usage.used_percent;
+    (usage.is_thin && percent >= THIN_POOL_WARNING_PERCENT).then(|| {
+        warning(
+            pool,
+            format!("the thin pool is {percent}% full on {node}"),
+            "a full thin pool fails the writes to all its volumes on that node",
+            "shimai pool list    (then extend the pool with lvextend, or delete snapshots)",
+        )
+    })
 }
 
 /// Returns the command that starts a resource on a node, or `None` if it runs there.

@@ -1,0 +1,147 @@
+//! Collects what `status`, `why` and the monitoring interfaces report about pools and catalog volumes.
+//!
+//! `status` and `why` ask the other nodes. The monitoring interfaces only read this node's caches, so that their clients
+//! cause no traffic between members. `watch::storage_text` has the wording.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use tokio::task::JoinSet;
+use tokio::time::{Instant, timeout};
+
+use super::node::Node;
+use super::storage_commands::probe::probe;
+use super::storage_commands::show::{from_log, measure_pools};
+use super::{pools, volumes};
+use crate::cluster::catalog::{self, Catalog, PoolKind};
+use crate::cluster::report::health::HealthWarning;
+use crate::manager::Manager;
+use crate::watch::metrics::Supplement;
+use crate::watch::storage_view::StorageView;
+use crate::watch::{Warning, storage_text};
+
+/// How long `status` and `why` wait for the usage of a pool. A node that has just failed still counts as online.
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+/// How long a report waits for a new measurement of this node's thin pools, and how often it does.
+const REPORT_TIMEOUT: Duration = Duration::from_millis(500);
+const REPORT_WAIT_INTERVAL: Duration = Duration::from_secs(10);
+
+fn is_thin(kind: &PoolKind) -> bool {
+    matches!(kind, PoolKind::LvmThin { .. })
+}
+
+fn is_in_use(catalog: &Catalog) -> bool {
+    !catalog.volumes.is_empty() || !catalog.pools.is_empty()
+}
+
+/// The cluster's part of `status`, with the sections about volumes and pools if the catalog has any.
+pub(super) async fn status_text(manager: &Arc<Manager>, is_full: bool) -> String {
+    let state = manager.consensus().latest();
+    if !is_in_use(state.catalog()) {
+        return manager.status_report(is_full, Vec::new()).await;
+    }
+    let mut view = from_log(manager);
+    view.pools = if view.is_stale { Vec::new() } else { measure_pools(manager, view.pools, STATUS_TIMEOUT).await };
+    let mut sections = vec![manager.status_report(is_full, view.pool_warnings()).await];
+    sections.extend(storage_text::status_sections(&view, state.catalog()));
+    sections.join("\n\n")
+}
+
+/// The warnings about the thin pools of all nodes.
+pub(super) async fn pool_warnings(manager: &Arc<Manager>) -> Vec<HealthWarning> {
+    if !manager.consensus().latest().catalog().pools.values().any(|pool| is_thin(&pool.kind)) {
+        return Vec::new();
+    }
+    let mut view = from_log(manager);
+    let thin = view.pools.into_iter().filter(|pool| is_thin(&pool.kind) && !view.is_stale).collect();
+    view.pools = measure_pools(manager, thin, STATUS_TIMEOUT).await;
+    view.pool_warnings()
+}
+
+/// Explains the state of one volume or pool of the catalog, or of all. Returns nothing without quorum.
+pub(super) async fn explain(node: &Node, name: Option<&str>) -> Vec<Warning> {
+    let Some(manager) = node.try_manager() else { return Vec::new() };
+    let Some(state) = manager.current_state().filter(|state| state.catalog().version > 0) else { return Vec::new() };
+    let catalog = state.catalog();
+    let is_selected = |candidate: &str| name.is_none_or(|name| name == candidate);
+    let (mut found, mut problems) = (Vec::new(), JoinSet::new());
+    let mut asked = BTreeSet::new();
+    for (host, _) in state.members.iter().filter(|(host, _)| catalog::is_online(&state, host)) {
+        let own = catalog::volumes_of(&state, host).into_iter().filter(|volume| is_selected(volume));
+        asked.extend(own.map(|volume| (volume, host.clone())));
+    }
+    let discarded = catalog.tombstones.values().map(|tombstone| &tombstone.disk.volume);
+    for volume in BTreeSet::from_iter(catalog.volumes.keys().chain(discarded)) {
+        if is_selected(volume) {
+            found.extend(storage_text::explain(catalog, volume));
+        }
+    }
+    found.extend(name.and_then(|name| storage_text::last_undone(catalog, name)));
+    for (volume, host) in asked {
+        let manager = Arc::clone(&manager);
+        problems.spawn(async move {
+            let problem = probe(&manager, &host, &volume).await.ok()?.problem?;
+            Some(storage_text::failing_step(&volume, &host, &problem))
+        });
+    }
+    // A volume also depends on the pools of its disks.
+    let copies = name.and_then(|name| catalog.volumes.get(name)).into_iter().flat_map(|volume| &volume.copies);
+    let used: Vec<_> = copies.filter_map(|(host, copy)| Some((copy.disk.pool.as_ref()?, host))).collect();
+    let mut view = from_log(&manager);
+    view.pools.retain(|pool| is_selected(&pool.name) || used.contains(&(&pool.name, &pool.node)));
+    view.pools.retain(|pool| catalog::is_online(&state, &pool.node));
+    view.pools = measure_pools(&manager, view.pools, STATUS_TIMEOUT).await;
+    found.extend(problems.join_all().await.into_iter().flatten());
+    found.extend(view.pool_warnings().into_iter().map(Warning::of_finding));
+    found.extend(view.pools.iter().filter_map(storage_text::unusable_pool));
+    found
+}
+
+/// The volumes of the cluster and this node's pools. Options are left out, because a handler can contain a password.
+pub(super) async fn local_view(node: &Node) -> StorageView {
+    let Some(manager) = node.try_manager() else { return StorageView::default() };
+    let mut view = from_log(&manager);
+    drop(manager);
+    view.pools.retain(|pool| pool.node == node.name());
+    if !view.pools.is_empty() {
+        let mut usage = pools::local_usage(node).await;
+        view.pools.retain_mut(|pool| usage.remove(&pool.name).map(|usage| pool.set_usage(usage)).is_some());
+    }
+    view.volumes.iter_mut().for_each(|volume| volume.options.clear());
+    view
+}
+
+/// The data for the metrics that a report does not have.
+pub(super) async fn supplement(node: &Node) -> Supplement {
+    Supplement { storage: local_view(node).await, certificates: node.certificates.expiries.all() }
+}
+
+/// The warnings about this node's thin pools and failing steps, for the status collector.
+///
+/// Load balancers wait for its reports, so most reports use the last measurement of the pools instead of waiting.
+#[derive(Debug, Default)]
+pub(super) struct LocalWarnings {
+    pools: Vec<Warning>,
+    waited_at: Option<Instant>,
+}
+
+impl LocalWarnings {
+    pub(super) async fn collect(&mut self, node: &Node) -> Vec<Warning> {
+        let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return Vec::new() };
+        if state.catalog().pools.values().any(|pool| is_thin(&pool.kind)) {
+            let mut limit = Duration::ZERO;
+            if self.waited_at.is_none_or(|at| at.elapsed() >= REPORT_WAIT_INTERVAL) {
+                (limit, self.waited_at) = (REPORT_TIMEOUT, Some(Instant::now()));
+            }
+            if let Ok(view) = timeout(limit, local_view(node)).await {
+                self.pools = view.pool_warnings().into_iter().map(Warning::of_finding).collect();
+            }
+        } else {
+            self.pools.clear();
+        }
+        let failing =
+            |name: &String| Some(storage_text::failing_step(name, node.name(), &volumes::problem(node, name)?));
+        state.catalog().volumes.keys().filter_map(failing).chain(self.pools.iter().cloned()).collect()
+    }
+}

@@ -1,0 +1,208 @@
+//! The text about pools and catalog volumes in `status` and `why`.
+
+use super::Warning;
+use super::storage_view::{PoolView, StorageView, VolumeView};
+use crate::cluster::catalog::{
+    Catalog, MountState, Operation, OperationKind, SnapshotState, Stage, Volume, format_size, job_name,
+};
+
+/// The sections `Volumes` and `Pools` of `status`. A section without lines is left out.
+pub(crate) fn status_sections(view: &StorageView, catalog: &Catalog) -> Vec<String> {
+    let volumes = view.volumes.iter().flat_map(|volume| {
+        let notes = if view.is_stale { Vec::new() } else { explain(catalog, &volume.name) };
+        let notes = notes.into_iter().map(|note| format!("    * {}", note.fact));
+        std::iter::once(volume_line(volume)).chain(notes)
+    });
+    let sections: [(&str, Vec<String>); 2] =
+        [("Volumes:", volumes.collect()), ("Pools:", view.pools.iter().map(pool_line).collect())];
+    let render = |(title, lines): (&str, Vec<String>)| {
+        let lines = lines.iter().map(|line| line.replace(char::is_control, " "));
+        std::iter::once(title.to_owned()).chain(lines).collect::<Vec<_>>().join("\n")
+    };
+    sections.into_iter().filter(|(_, lines)| !lines.is_empty()).map(render).collect()
+}
+
+fn volume_line(volume: &VolumeView) -> String {
+    let VolumeView { name, state, pool, .. } = volume;
+    let (size, count) = (format_size(volume.size), volume.snapshots.len());
+    match volume.snapshots.last().map(|snapshot| &snapshot.name) {
+        None => format!("  * {name}: {state}, {size} in the pool {pool}, no snapshots"),
+        Some(latest) if count == 1 => format!("  * {name}: {state}, {size} in the pool {pool}, the snapshot {latest}"),
+        Some(latest) => format!("  * {name}: {state}, {size} in the pool {pool}, {count} snapshots up to {latest}"),
+    }
+}
+
+fn pool_line(pool: &PoolView) -> String {
+    let PoolView { name, node, .. } = pool;
+    match &pool.usage {
+        Some(usage) => {
+            let (free, total) = (format_size(usage.free), format_size(usage.total));
+            format!("  * {name} on {node}: {free} of {total} free")
+        }
+        None => {
+            let error = pool.error.as_deref().unwrap_or_default();
+            format!("  * {name} on {node}: the free space is unknown: {error}")
+        }
+    }
+}
+
+fn note(name: &str, fact: String, rule: &str, command: String) -> Warning {
+    Warning { subject: name.into(), fact, rule: rule.into(), command: Some(command) }
+}
+
+/// Explains the unfinished work and the lasting failures that the log has for a volume, which may be deleted.
+pub(crate) fn explain(catalog: &Catalog, name: &str) -> Vec<Warning> {
+    let Some(volume) = catalog.volumes.get(name) else { return pending_removal(catalog, name).into_iter().collect() };
+    let mut found: Vec<Warning> = volume.operation.iter().map(|operation| waiting(name, operation)).collect();
+    found.extend(remaining_step(name, volume));
+    if let Some(failure) = volume.failure.as_ref().filter(|failure| failure.operation == volume.id) {
+        let rule = "the cluster cannot repair this by itself";
+        found.push(note(name, failure.reason.clone(), rule, format!("shimai volume show {name}")));
+    }
+    for (snapshot, record) in &volume.snapshots {
+        let nodes = list(record.parts.iter().filter(|(_, part)| !part.is_ready).map(|(node, _)| node));
+        if record.state != SnapshotState::Taken || !nodes.is_empty() {
+            let fact = format!("the snapshot {snapshot} is being written on {nodes}");
+            let rule = "other snapshots and changes of the volume are refused until it is complete";
+            found.push(note(name, fact, rule, format!("shimai snapshot list {name}")));
+        }
+    }
+    for (job, schedule) in &volume.schedules {
+        if let Some(error) = &schedule.last_error {
+            let job = job_name(*job);
+            let fact = format!("the last scheduled {job} failed: {error}");
+            let rule = "a failed job runs again at its next interval";
+            found.push(note(name, fact, rule, format!("shimai schedule list {name}")));
+        }
+    }
+    found.extend(pending_removal(catalog, name));
+    found
+}
+
+/// Explains why the last operation or snapshot of a volume had no effect, if so.
+pub(crate) fn last_undone(catalog: &Catalog, name: &str) -> Option<Warning> {
+    let volume = catalog.volumes.get(name)?;
+    let reason = &volume.failure.as_ref().filter(|failure| failure.operation != volume.id)?.reason;
+    let rule = "an operation that cannot finish leaves the volume unchanged, and is not retried";
+    Some(note(name, format!("the last change or snapshot was undone: {reason}"), rule, "shimai timeline -1".into()))
+}
+
+/// Explains a step that a node keeps retrying.
+pub(crate) fn failing_step(name: &str, node: &str, problem: &str) -> Warning {
+    let fact = format!("a step keeps failing on {node}: {problem}");
+    note(name, fact, "the node retries the step until the cause is fixed", format!("shimai volume show {name}"))
+}
+
+/// Explains a pool that could not be measured.
+pub(crate) fn unusable_pool(pool: &PoolView) -> Option<Warning> {
+    let (node, error) = (&pool.node, pool.error.as_ref()?);
+    let rule = "a node creates and deletes no disks in a pool that it cannot reach";
+    Some(note(&pool.name, format!("the pool cannot be checked on {node}: {error}"), rule, "shimai pool list".into()))
+}
+
+fn waiting(name: &str, operation: &Operation) -> Warning {
+    let at = |stage| list(operation.nodes.iter().filter(|(_, it)| it.stage == stage).map(|(node, _)| node));
+    let (command, preparing, stopping) = (operation.kind.command(), at(Stage::Planned), at(Stage::Prepared));
+    let (fact, rule) = if !preparing.is_empty() {
+        let fact = format!("`shimai {command}` is waiting for the disks on {preparing}");
+        (fact, "the operation is undone if one of its nodes fails before it is committed")
+    } else if !stopping.is_empty() && operation.kind != OperationKind::Grow {
+        let fact = format!("`shimai {command}` is waiting until the volume has stopped on {stopping}");
+        (fact, "the cluster stops the services that use a volume first, and then the volume")
+    } else {
+        let fact = format!("`shimai {command}` is waiting to be committed");
+        (fact, "the leader commits an operation when its disks are ready and no longer in use")
+    };
+    note(name, fact, rule, "shimai status".into())
+}
+
+/// The work that remains on the Primary after an operation was committed.
+fn remaining_step(name: &str, volume: &Volume) -> Option<Warning> {
+    let (fact, rule) = match volume.mount.as_ref().map(|mount| mount.state) {
+        _ if volume.operation.is_some() => return None,
+        _ if volume.needs_resize => (
+            "the disks have grown, but the volume has not",
+            "the Primary resizes the volume when both nodes are connected",
+        ),
+        Some(MountState::Unformatted) => {
+            ("the file system has not been created yet", "the Primary creates the file system before the first mount")
+        }
+        Some(MountState::NeedsGrow) => {
+            ("the file system is smaller than the volume", "the Primary grows the file system while it is mounted")
+        }
+        _ => return None,
+    };
+    Some(note(name, fact.into(), rule, format!("shimai volume show {name}")))
+}
+
+fn pending_removal(catalog: &Catalog, name: &str) -> Option<Warning> {
+    let tombstones = catalog.tombstones.values().filter(|tombstone| tombstone.disk.volume == name);
+    let nodes = list(tombstones.map(|tombstone| &tombstone.node));
+    let fact = format!("discarded disks have yet to be deleted on {nodes}");
+    let rule = "a node deletes its discarded disks when it is online";
+    (!nodes.is_empty()).then(|| note(name, fact, rule, "shimai pool list".into()))
+}
+
+/// Joins node names in order, without duplicates.
+fn list<'a>(nodes: impl Iterator<Item = &'a String>) -> String {
+    let nodes: std::collections::BTreeSet<&str> = nodes.map(String::as_str).collect();
+    Vec::from_iter(nodes).join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::cluster::catalog::{Failure, PoolUsage, Progress};
+
+    fn catalog(change: impl FnOnce(&mut Volume)) -> Catalog {
+        let (mut catalog, mut volume) = (Catalog::default(), Volume::default());
+        volume.id = 7;
+        change(&mut volume);
+        catalog.volumes.insert("data".into(), volume);
+        catalog
+    }
+
+    fn facts(catalog: &Catalog) -> Vec<String> {
+        explain(catalog, "data").into_iter().map(|note| note.fact).collect()
+    }
+
+    #[test]
+    fn operation_names_only_the_nodes_that_it_waits_for() {
+        for (stages, expected) in [
+            ([Stage::Prepared, Stage::Planned], "is waiting for the disks on bravo"),
+            ([Stage::Prepared, Stage::Stopped], "is waiting until the volume has stopped on alpha"),
+            ([Stage::Stopped, Stage::Stopped], "is waiting to be committed"),
+        ] {
+            let mut operation = Operation::default();
+            operation.kind = OperationKind::Replace;
+            for (node, stage) in ["alpha", "bravo"].into_iter().zip(stages) {
+                let mut progress = Progress::default();
+                progress.stage = stage;
+                operation.nodes.insert(node.into(), progress);
+            }
+            let catalog = catalog(|volume| volume.operation = Some(operation));
+            assert_eq!(facts(&catalog), [format!("`shimai volume replace-disk` {expected}")]);
+        }
+    }
+
+    #[test]
+    fn undone_operation_is_not_a_lasting_failure() {
+        for (operation, is_lasting) in [(7, true), (8, false)] {
+            let mut failure = Failure::default();
+            (failure.operation, failure.reason) = (operation, "no room".into());
+            let catalog = catalog(|volume| volume.failure = Some(failure));
+            assert_eq!(facts(&catalog).len(), usize::from(is_lasting));
+            assert_eq!(last_undone(&catalog, "data").is_none(), is_lasting);
+        }
+    }
+
+    #[test]
+    fn only_a_thin_pool_warns_when_it_fills() {
+        for (is_thin, percent, warnings) in [(true, 79, 0), (true, 80, 1), (false, 100, 0)] {
+            let mut usage = PoolUsage::default();
+            (usage.is_thin, usage.used_percent) = (is_thin, percent);
+            let pools = vec![PoolView { usage: Some(usage), ..PoolView::default() }];
+            assert_eq!(StorageView { pools, ..StorageView::default() }.pool_warnings().len(), warnings);
+        }
+    }
+}
