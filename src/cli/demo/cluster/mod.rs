@@ -18,14 +18,23 @@ use clap::ValueEnum;
 use super::log::DemoLog;
 use super::node::RESOURCE;
 use super::pause;
+use crate::cli::client::collect_responses;
 use crate::cli::drill::{self, AdminClient, DrillContext, SharedOptions, run_on_member};
-use crate::control::Verb;
+use crate::cli::storage;
+use crate::cluster::catalog::{NewVolume, SnapshotCommand, StorageCommand, VolumeCommand};
 use nodes::{ARBITER, DemoCluster, NODES};
 
 /// How long the cluster may take to come up.
 const STARTUP_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a command may take.
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
+/// The size of the volume. It is small so that a full resync is quick.
+const VOLUME_BYTES: u64 = 32 << 20;
+/// The options of the volume: a lost peer is noticed after a second, and a resync does not yield to the clients.
+const VOLUME_OPTIONS: [(&str, &str); 4] =
+    [("ping-int", "1"), ("c-max-rate", "1G"), ("resync-rate", "100M"), ("c-min-rate", "0")];
+/// The name of the snapshot that is taken before the drill.
+const SNAPSHOT: &str = "before-drill";
 /// Exit code: a drill scenario failed.
 const EXIT_FAILED: u8 = 10;
 
@@ -60,6 +69,7 @@ fn run_demo(
     flaw: Option<Flaw>,
 ) -> anyhow::Result<bool> {
     create_cluster(cluster, timeline)?;
+    create_volume(cluster, timeline)?;
     configure_services(cluster, timeline, flaw)?;
     let (admin, clients) = (AdminClient(cluster.members()), cluster.clients()?);
     let (topology, scenarios) = retry_until_ok("all services are running, and both copies are in sync", || {
@@ -108,15 +118,42 @@ fn create_cluster(cluster: &mut DemoCluster, timeline: &mut DemoLog) -> anyhow::
     Ok(())
 }
 
-/// Configures the volume, its dependent services and the fence device.
+/// Creates the volume, makes the first node its Primary, and takes a snapshot.
+fn create_volume(cluster: &DemoCluster, timeline: &mut DemoLog) -> anyhow::Result<()> {
+    let members = cluster.members();
+    let Some(first) = members.first() else { bail!("no daemon is running") };
+    let run = |command| collect_responses(&first.socket, storage::request(&command), STARTUP_TIMEOUT).map(drop);
+    let [alice, bob, _] = NODES;
+    retry_until_ok("both nodes are online", || {
+        let status = run_on_member(first, &["cluster", "status"], COMMAND_TIMEOUT)?;
+        if status.contains(&["Online: [", alice, bob, "]"].join(" ")) { Ok(()) } else { bail!(status) }
+    })?;
+    let mut volume = NewVolume::default();
+    volume.name = RESOURCE.into();
+    volume.options = VOLUME_OPTIONS.map(|(name, value)| (name.into(), value.into())).into();
+    run(StorageCommand::Volume(VolumeCommand::Create { volume, size: VOLUME_BYTES }))?;
+    timeline
+        .success("volume", &format!("`shimai volume create` has made {RESOURCE}, with copies on {alice} and {bob}"));
+    if !cluster.is_primary(0)? {
+        let clone = format!("{RESOURCE}-clone");
+        let words = ["resource", "move", &clone, alice, "--promoted", "--wait"];
+        retry_until_ok("the volume is served", || run_on_member(first, &words, COMMAND_TIMEOUT))?;
+    }
+    timeline.success("alice", &format!("serves the volume {RESOURCE}, which is replicated to {}", NODES[1]));
+    retry_until_ok("both copies are in sync", || {
+        let status = run_on_member(first, &["cluster", "status"], COMMAND_TIMEOUT)?;
+        if status.contains(&["up to date on [", alice, bob, "]"].join(" ")) { Ok(()) } else { bail!(status) }
+    })?;
+    run(StorageCommand::Snapshot(SnapshotCommand::Create { volume: RESOURCE.into(), name: SNAPSHOT.into() }))?;
+    timeline.success("volume", &format!("`shimai snapshot create` has saved it as {RESOURCE}@{SNAPSHOT}"));
+    Ok(())
+}
+
+/// Configures the services that depend on the volume, and the fence device.
 fn configure_services(cluster: &mut DemoCluster, timeline: &mut DemoLog, flaw: Option<Flaw>) -> anyhow::Result<()> {
     let members = cluster.members();
     let Some(alice) = members.first() else { bail!("no daemon is running") };
     let types = |line: &str| run_on_member(alice, &line.split(' ').collect::<Vec<_>>(), COMMAND_TIMEOUT).map(drop);
-    types(&format!("resource create {RESOURCE} volume promotable"))?;
-    // Both disks are blank, so the first promotion must be forced.
-    retry_until_ok("the volume is served", || cluster.run_command(0, Verb::Primary, true))?;
-    timeline.success("alice", &format!("serves the volume {RESOURCE}, which is replicated to {}", NODES[1]));
     let constraints_for = |service: &str| {
         types(&format!("constraint colocation add {service} with Promoted {RESOURCE}-clone"))?;
         types(&format!("constraint order promote {RESOURCE}-clone then start {service}"))

@@ -17,10 +17,10 @@ use nix::unistd::Pid;
 use super::network::{Network, address, address_of};
 use super::{Flaw, page, scripts};
 use crate::cli::demo::cleanup::Cleanup;
-use crate::cli::demo::node::{DemoNode, RESOURCE, write_configuration};
+use crate::cli::demo::node::{DemoNode, RESOURCE, configuration_path};
 use crate::cli::demo::pair::check_free_space;
 use crate::cli::drill::{ClientSpec, Fault, FaultInjector, MemberSocket};
-use crate::control::{Request, Verb};
+use crate::control::{Request, Response, Verb};
 use crate::io::random::random_u64;
 
 /// The node names by index. The last one is the arbiter.
@@ -28,9 +28,6 @@ pub(super) const NODES: [&str; 3] = ["alice", "bob", "carol"];
 pub(super) const ARBITER: usize = 2;
 /// The last octet of the service's virtual IP.
 const SERVICE_HOST: u8 = 100;
-/// The size of each disk. It is small so that a full resync is quick.
-const DISK_BYTES: u64 = 32 << 20;
-const REPLICATION_PORT: u16 = 7789;
 const NBD_PORT: u16 = 10809;
 const COMMAND_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -56,7 +53,7 @@ pub(super) struct DemoCluster {
 }
 
 impl DemoCluster {
-    /// Creates the directories, disks, agents and network.
+    /// Creates the directories, agents and network.
     pub(super) fn new(flaw: Option<Flaw>) -> anyhow::Result<Self> {
         let random = random_u64().context("cannot get random bytes")?;
         let dir = std::env::temp_dir().join(format!("shimai-demo-{:08x}", random as u32));
@@ -81,8 +78,6 @@ impl DemoCluster {
             let node = DemoNode { directory: &self.directory, name };
             node.create_run_dir()?;
             if index != ARBITER {
-                node.create_disk(DISK_BYTES)?;
-                node.create_metadata()?;
                 self.cleanup.lock().run_dirs.push(node.run_dir());
                 let (listen, lock_file) =
                     (node.run_dir().join(page::LISTEN_FILE), node.run_dir().join(page::LOCK_FILE));
@@ -92,8 +87,8 @@ impl DemoCluster {
             }
         }
         scripts::write(&self.directory, flaw)?;
-        let host = |index: usize| (self.node(index), format!("{}:{REPLICATION_PORT}", self.address(index)));
-        write_configuration(&self.directory, [host(0), host(1)])
+        // The cluster's log defines the volume, so the configuration is empty.
+        fs::write(configuration_path(&self.directory), "").context("cannot write the configuration")
     }
 
     /// Returns the directory that holds all files of the demo.
@@ -182,10 +177,16 @@ impl DemoCluster {
     }
 
     /// Runs an admin command for the demo resource on a node.
-    pub(super) fn run_command(&self, index: usize, verb: Verb, force: bool) -> anyhow::Result<()> {
+    fn run_command(&self, index: usize, verb: Verb, force: bool) -> anyhow::Result<()> {
         let mut request = Request::new(verb, Some(RESOURCE));
         request.options.force = force;
         self.node(index).request(request, COMMAND_TIMEOUT).map(drop)
+    }
+
+    /// Whether a node is the Primary of the demo resource.
+    pub(super) fn is_primary(&self, index: usize) -> anyhow::Result<bool> {
+        let reply = self.node(index).request(Request::new(Verb::Role, Some(RESOURCE)), COMMAND_TIMEOUT)?;
+        Ok(matches!(reply.first(), Some(Response::Text(roles)) if roles.starts_with("Primary/")))
     }
 
     /// Assigns the virtual IP permanently to a node, bypassing the agents.
