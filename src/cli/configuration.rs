@@ -25,6 +25,9 @@ const EXIT_EXECUTION: u8 = 20;
 /// The `--config` value that selects standard input.
 const STANDARD_INPUT: &str = "-";
 
+/// The start of the comment line that precedes each resource in a dump.
+const RESOURCE_COMMENT: &str = "# resource ";
+
 /// Caches standard input, which can be read only once, because a command may load its configuration twice.
 #[derive(Clone, Debug, Default)]
 pub(super) struct StandardInput(OnceCell<Result<Vec<u8>, Unreadable>>);
@@ -152,29 +155,44 @@ fn refuse_volume_target(target: &Target, verb: &str) -> Result<(), u8> {
     Err(EXIT_USAGE)
 }
 
-/// Runs `dump`: prints the whole configuration, or one resource.
+/// Runs `dump`: prints the whole configuration with the volumes of the cluster, or one resource.
 pub(super) fn dump(common: &Common, target: &Target) -> anyhow::Result<u8> {
     if let Err(exit) = refuse_volume_target(target, "dump") {
         return Ok(exit);
     }
-    let node = node(common)?;
-    let config = match load(common) {
-        Ok(config) => config,
-        Err(exit) => return Ok(exit),
-    };
-    let text = config.dump(&node);
-    let text = super::administer::escaped_on_terminal(&text);
-    let mut out = std::io::stdout().lock();
-    let Some(name) = &target.resource else {
-        out.write_all(text.as_bytes())?;
-        return Ok(0);
-    };
-    if config.lookup(name).is_none() {
-        remark!("there is no resource {name} in {}", config.main_file());
-        return Ok(EXIT_USAGE);
+    let only = target.resource.as_deref();
+    let volumes = if is_standard_input(common) { Vec::new() } else { super::storage::definitions(common, only) };
+    // The cluster's definition of a volume takes precedence over the files, as it does in the daemon.
+    let from_files =
+        if only.is_some() && !volumes.is_empty() { Ok(String::new()) } else { dump_files(common, only, &volumes)? };
+    let exit = from_files.as_ref().err().copied().unwrap_or(0);
+    let mut text = from_files.unwrap_or_default();
+    for (name, definition) in &volumes {
+        let separator = if text.is_empty() || text.ends_with("\n\n") { "" } else { "\n" };
+        text.extend([separator, RESOURCE_COMMENT, name, " is defined in the cluster log\n", definition]);
     }
-    out.write_all(resource_section(&text, name).as_bytes())?;
-    Ok(0)
+    std::io::stdout().write_all(super::administer::escaped_on_terminal(&text).as_bytes())?;
+    Ok(exit)
+}
+
+/// Returns the dump of the files, or of one resource in them, without the resources that `volumes` replaces. On errors,
+/// prints them and returns the exit code.
+fn dump_files(common: &Common, only: Option<&str>, volumes: &[(String, String)]) -> anyhow::Result<Result<String, u8>> {
+    let node = node(common)?;
+    Ok(load(common).and_then(|config| {
+        let text = config.dump(&node);
+        match only {
+            Some(name) if config.lookup(name).is_some() => Ok(resource_section(&text, name)),
+            Some(name) => {
+                remark!("there is no resource {name} in {}", config.main_file());
+                Err(EXIT_USAGE)
+            }
+            None => {
+                let replaced = volumes.iter().filter(|(name, _)| config.lookup(name).is_some());
+                Ok(replaced.fold(text, |text, (name, _)| text.replacen(&resource_section(&text, name), "", 1)))
+            }
+        }
+    }))
 }
 
 /// Runs `dump-xml`: prints the whole configuration, or one resource of this node, as XML.
@@ -200,7 +218,6 @@ pub(super) fn dump_xml(common: &Common, target: &Target) -> anyhow::Result<u8> {
 
 /// Extracts one resource from a dump: from its `# resource` comment up to the next one.
 fn resource_section(text: &str, name: &str) -> String {
-    const RESOURCE_COMMENT: &str = "# resource ";
     let mut lines = text.lines().skip_while(|line| {
         let rest = line.strip_prefix(RESOURCE_COMMENT);
         !rest.is_some_and(|rest| rest.starts_with(&format!("{name} ")) || rest.starts_with(&format!("\"{name}\" ")))

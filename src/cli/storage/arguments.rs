@@ -1,6 +1,6 @@
 //! The command lines of `pool`, `volume`, `snapshot` and `schedule`.
 
-use clap::{ArgGroup, Args, Subcommand, ValueEnum};
+use clap::{ArgGroup, Args, Subcommand, ValueEnum, ValueHint};
 
 use crate::cluster::catalog::parse_size;
 
@@ -39,7 +39,7 @@ pub struct NewVolumeArguments {
     #[arg(long, value_delimiter = ',', value_name = "A,B")]
     pub(super) nodes: Vec<String>,
     /// Keep a file system on the volume mounted at this directory on the Primary
-    #[arg(long, value_name = "DIR")]
+    #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(super) mount: Option<String>,
     /// The file system for --mount; ext4 by default
     #[arg(long, value_parser = ["ext4", "xfs"], requires = "mount")]
@@ -176,7 +176,7 @@ pub enum PoolArguments {
         /// Name of the pool
         name: String,
         /// A directory for preallocated files
-        #[arg(long, value_name = "PATH", group = "storage")]
+        #[arg(long, value_name = "PATH", value_hint = ValueHint::DirPath, group = "storage")]
         dir: Option<String>,
         /// An LVM volume group
         #[arg(long, value_name = "VG", group = "storage")]
@@ -221,7 +221,7 @@ pub enum ScheduleArguments {
         #[arg(long, value_name = "N")]
         keep: Option<u32>,
         /// The directory for backups
-        #[arg(long, value_name = "DIR")]
+        #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
         to: Option<String>,
     },
     /// List the schedules of one volume, or of all, with their last results
@@ -269,7 +269,8 @@ fn parse_interval(text: &str) -> Result<u64, &'static str> {
 
 /// Formats an interval in the longest unit that divides it.
 pub(super) fn format_interval(seconds: u64) -> String {
-    let (unit, length) = INTERVAL_UNITS.into_iter().find(|(_, length)| seconds.is_multiple_of(*length)).unwrap_or(("s", 1));
+    let (unit, length) =
+        INTERVAL_UNITS.into_iter().find(|(_, length)| seconds.is_multiple_of(*length)).unwrap_or(("s", 1));
     format!("{}{unit}", seconds / length)
 }
 

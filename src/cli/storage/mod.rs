@@ -4,6 +4,8 @@
 mod arguments;
 mod output;
 
+use std::time::Duration;
+
 use anyhow::Context;
 use serde::Serialize;
 
@@ -13,7 +15,7 @@ use self::arguments::{
 };
 use super::administer::{print_failure, run_admin_command};
 use super::arguments::{Arguments, Common};
-use super::client::{manager_request, send_request};
+use super::client::{ClientError, manager_request, send_request};
 use super::confirmation::require_confirmation;
 use crate::cluster::catalog::{
     JobKind, NewVolume, PoolCommand, PoolKind, STORAGE_COMMAND, ScheduleCommand, SnapshotCommand, StorageCommand,
@@ -24,6 +26,9 @@ use crate::watch::storage_view::{StorageView, VolumeView};
 
 /// Exit code: the command names a volume that does not exist.
 const EXIT_USAGE: u8 = 1;
+
+/// How long `dump` waits for the daemon. Pacemaker's agents run it, and must not time out on a daemon that hangs.
+const DUMP_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The outcome of a step. The inner error is the exit code of a refusal that has been printed.
 type Outcome<T> = anyhow::Result<Result<T, u8>>;
@@ -99,7 +104,13 @@ fn volume_change(command: VolumeArguments) -> Option<VolumeCommand> {
 
 fn new_volume(name: String, new: NewVolumeArguments, options: Vec<(String, String)>) -> NewVolume {
     let mut volume = NewVolume::default();
-    NewVolumeArguments { pool: volume.pool, nodes: volume.nodes, mount: volume.mount, fs: volume.fs, vip: volume.vip } = new;
+    NewVolumeArguments {
+        pool: volume.pool,
+        nodes: volume.nodes,
+        mount: volume.mount,
+        fs: volume.fs,
+        vip: volume.vip,
+    } = new;
     (volume.name, volume.options) = (name, options);
     volume
 }
@@ -118,10 +129,15 @@ fn confirm(common: &Common, command: &StorageArguments) -> Outcome<()> {
         StorageArguments::Volume(VolumeArguments::Delete { name, keep_disks: false, yes: false }) => {
             (name, format!("this deletes {name} with all its data and snapshots"), "volume delete --yes")
         }
-        StorageArguments::Volume(VolumeArguments::Delete { name, keep_disks: true, yes: false }) => {
-            (name, format!("this stops {name} and deletes its snapshots; its disks stay"), "volume delete --keep-disks --yes")
-        }
-        StorageArguments::Snapshot(SnapshotArguments::Rollback { snapshot: SnapshotName { volume, name }, yes: false }) => {
+        StorageArguments::Volume(VolumeArguments::Delete { name, keep_disks: true, yes: false }) => (
+            name,
+            format!("this stops {name} and deletes its snapshots; its disks stay"),
+            "volume delete --keep-disks --yes",
+        ),
+        StorageArguments::Snapshot(SnapshotArguments::Rollback {
+            snapshot: SnapshotName { volume, name },
+            yes: false,
+        }) => {
             let warning = format!("this stops the services on {volume} and returns its data to the snapshot {name}");
             (volume, warning, "snapshot rollback --yes")
         }
@@ -136,7 +152,9 @@ fn list(common: &Common, command: &StorageArguments) -> anyhow::Result<u8> {
     let asks_nodes = matches!(command, StorageArguments::Pool(_) | StorageArguments::Volume(_));
     let text = fetch_view(common, asks_nodes)?.and_then(|view| match command {
         StorageArguments::Pool(PoolArguments::List(format)) => Ok(render(*format, &view.pools[..], output::pools)),
-        StorageArguments::Volume(VolumeArguments::List(format)) => Ok(render(*format, &view.volumes[..], output::volumes)),
+        StorageArguments::Volume(VolumeArguments::List(format)) => {
+            Ok(render(*format, &view.volumes[..], output::volumes))
+        }
         StorageArguments::Volume(VolumeArguments::Show { name, format }) => {
             Ok(render(*format, &select(view, Some(name))?[0], output::volume))
         }
@@ -170,16 +188,65 @@ fn select(mut view: StorageView, name: Option<&String>) -> Result<Vec<VolumeView
 }
 
 fn fetch_view(common: &Common, asks_nodes: bool) -> Outcome<StorageView> {
-    let request = request(&StorageCommand::Show { with_usage: asks_nodes });
-    let mut reply = send_request(&common.socket(), request, common.deadline(false))?;
+    match request_view(common, asks_nodes, common.deadline(false))? {
+        Ok(view) => {
+            if view.is_stale {
+                remark!("shimai: this node has no quorum, so its view of the volumes may be out of date");
+            }
+            Ok(Ok(view))
+        }
+        Err(failure) => Ok(Err(print_failure(&mut std::io::stderr(), "shimai", failure))),
+    }
+}
+
+/// Asks the daemon for the view. The inner error is its refusal.
+fn request_view(
+    common: &Common,
+    asks_nodes: bool,
+    timeout: Option<Duration>,
+) -> anyhow::Result<Result<StorageView, Response>> {
+    Ok(match request_text(common, &StorageCommand::Show { with_usage: asks_nodes }, timeout)? {
+        Ok(json) => Ok(serde_json::from_str(&json).context("cannot decode shimaid's reply")?),
+        Err(failure) => Err(failure),
+    })
+}
+
+/// Sends a command, and joins the parts of its reply. The inner error is the daemon's refusal.
+fn request_text(
+    common: &Common,
+    command: &StorageCommand,
+    timeout: Option<Duration>,
+) -> Result<Result<String, Response>, ClientError> {
+    let (mut reply, mut text) = (send_request(&common.socket(), request(command), timeout)?, String::new());
     while let Some(response) = reply.next_response()? {
         match response {
-            Response::Text(json) => return serde_json::from_str(&json).map(Ok).context("cannot decode shimaid's reply"),
-            Response::Refused { .. } | Response::Failed { .. } => {
-                return Ok(Err(print_failure(&mut std::io::stderr(), "shimai", response)));
-            }
+            Response::Text(part) => text += &part,
+            Response::Refused { .. } | Response::Failed { .. } => return Ok(Err(response)),
             _ => {}
         }
     }
-    anyhow::bail!("shimaid's reply is incomplete")
+    Ok(Ok(text))
+}
+
+/// Returns the names and `.res` texts of the catalog's volumes, or of the one named. `dump` also works without a daemon
+/// and outside a cluster, so there are none in those cases.
+pub(super) fn definitions(common: &Common, only: Option<&str>) -> Vec<(String, String)> {
+    let timeout = Some(common.timeout.map_or(DUMP_TIMEOUT, Duration::from_secs));
+    let fetch = || -> anyhow::Result<Vec<(String, String)>> {
+        let volumes = request_view(common, false, timeout)?.map(|view| view.volumes).unwrap_or_default();
+        let mut found = Vec::new();
+        for VolumeView { name, .. } in volumes.into_iter().filter(|it| only.is_none_or(|name| name == it.name)) {
+            // A volume that is being created, or was just deleted, has no definition.
+            let text =
+                request_text(common, &StorageCommand::Volume(VolumeCommand::Dump { name: name.clone() }), timeout)?;
+            found.extend(text.ok().map(|text| (name, text + "\n")));
+        }
+        Ok(found)
+    };
+    fetch().unwrap_or_else(|error| {
+        if !matches!(error.downcast_ref(), Some(ClientError::Unreachable { .. } | ClientError::OutOfReach { .. })) {
+            remark!("the volumes of the cluster are left out: {error}");
+        }
+        Vec::new()
+    })
 }
