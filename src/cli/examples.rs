@@ -42,6 +42,26 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai resume-sync data", "Continue the paused resync"),
     ("shimai sample-config", "Print a starting point for a new configuration file"),
     ("shimai shutdown", "Hand over this node's services and stop its daemon"),
+    ("shimai volume create data --size 10G --mount /srv/data", "Create a replicated file system that fails over"),
+    (
+        "shimai volume create disk --size 1T --pool thin --vip 10.0.0.100/24",
+        "Create a volume with a virtual IP for NBD clients",
+    ),
+    ("shimai volume show data", "See where a volume is served, and its copies and snapshots"),
+    ("shimai volume set data c-max-rate=500M", "Allow a faster resync"),
+    ("shimai volume grow data --size 20G", "Grow a volume and its file system"),
+    ("shimai volume clone data@before-upgrade trial", "Make a writable copy of a snapshot"),
+    ("shimai volume replace-disk data bravo", "Replace the failed disk of the node bravo"),
+    ("shimai snapshot create data before-upgrade", "Take a snapshot"),
+    (
+        "shimai snapshot rollback data before-upgrade --yes",
+        "Return to a snapshot, restarting the services on the volume",
+    ),
+    ("shimai pool create files --dir /srv/pool", "Keep disks as files in a directory on every node"),
+    ("shimai pool create thin --lvm-thin vg0/thin --nodes alpha,bravo", "Use an LVM thin pool that two nodes have"),
+    ("shimai schedule create data snapshot --every 1h --keep 24", "Keep the hourly snapshots of one day"),
+    ("shimai schedule create data backup --every 1d --keep 7 --to /mnt/backups", "Keep the daily backups of one week"),
+    ("shimai run-as-root", "Allow this node to mount volumes; run this on each node in turn"),
     ("shimai cluster init lab", "Create a cluster on the first node"),
     ("shimai cluster token", "Print a token for `shimai cluster join` on the next node"),
     ("shimai resource create data volume promotable", "Let the cluster manage the replicated resource `data`"),
@@ -66,9 +86,13 @@ const EXAMPLES: &[(&str, &str)] = &[
     ("shimai new-current-uuid --clear-bitmap data", "Skip the initial resync of two blank disks"),
 ];
 
-/// Returns the examples of a command, each as its translated purpose and its command line.
+/// Returns the examples of a command, each as its translated purpose and its command line. A nested command is
+/// named like its man page, such as `volume-create`.
 pub(super) fn for_command(language: Language, command: &str) -> impl Iterator<Item = (String, &'static str)> {
-    let own = EXAMPLES.iter().filter(move |(line, _)| line.split(' ').nth(1) == Some(command));
+    let own = EXAMPLES.iter().filter(move |(line, _)| {
+        let words: Vec<&str> = line.split(' ').skip(1).take(2).collect();
+        words[0] == command || words.join("-") == command
+    });
     own.map(move |(line, purpose)| (translate(language, purpose), *line))
 }
 

@@ -24,7 +24,10 @@ pub(super) fn help(arguments: &[String]) -> u8 {
     }
     match program.find_subcommand_mut(first) {
         // Commands without clap's help flag belong to the cluster manager.
-        Some(command) if !command.is_disable_help_flag_set() => print_text(&command.render_long_help().to_string()),
+        Some(command) if !command.is_disable_help_flag_set() => {
+            let inner = arguments.get(1).and_then(|name| command.find_subcommand(name));
+            print_text(&inner.unwrap_or(command).clone().render_long_help().to_string())
+        }
         _ => print_manager_help(arguments),
     }
 }

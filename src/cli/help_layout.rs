@@ -14,6 +14,7 @@ const GROUPS: &[(&str, &[&str])] = &[
         "Getting started",
         &["status", "why", "create-md", "up", "primary", "secondary", "down", "demo", "import", "help"],
     ),
+    ("Volumes on a cluster", &["volume", "snapshot", "pool", "schedule", "run-as-root"]),
     (
         "Volume commands",
         &[
@@ -37,7 +38,6 @@ const GROUPS: &[(&str, &[&str])] = &[
             "shutdown",
         ],
     ),
-    ("Volumes on a cluster", &["volume", "snapshot", "pool", "schedule"]),
     (
         "Cluster commands",
         &[
@@ -108,10 +108,17 @@ pub(super) fn with_help(language: Language, program: Command) -> Command {
         template += &[&heading(&title), list.ansi().to_string().trim_end(), "\n\n"].concat();
     }
     template += &[&heading("Options"), "{options}{after-help}"].concat();
-    program.help_template(template).after_help(translate(language, FOOTER)).mut_subcommands(|command| {
-        let examples = examples::for_command(language, command.get_name());
+    let with_examples = |command: Command, name: &str| {
+        let examples = examples::for_command(language, name);
         let lines: Vec<String> = examples.map(|(purpose, line)| format!("  # {purpose}\n  {line}\n")).collect();
         if lines.is_empty() { command } else { command.after_help(heading("Examples") + &lines.join("\n")) }
+    };
+    program.help_template(template).after_help(translate(language, FOOTER)).mut_subcommands(|command| {
+        let name = command.get_name().to_owned();
+        with_examples(command, &name).mut_subcommands(|inner| {
+            let name = format!("{name}-{}", inner.get_name());
+            with_examples(inner, &name)
+        })
     })
 }
 
@@ -191,7 +198,7 @@ mod tests {
     #[test]
     fn every_common_command_shows_an_example() {
         let mut program = with_help(Language::English, Arguments::command());
-        for name in GROUPS[..2].iter().flat_map(|(_, names)| *names) {
+        for name in GROUPS[..3].iter().flat_map(|(_, names)| *names) {
             let help = program.find_subcommand_mut(name).unwrap().render_long_help().to_string();
             let (_, examples) = help.split_once("\nExamples:\n").unwrap_or_default();
             assert!(examples.contains(&format!("  shimai {name}")), "add an example for {name} to cli/examples.rs");

@@ -1,6 +1,7 @@
 //! `shimai manuals DIR`: writes the man pages and shell completions for packaging, from the programs' own definitions.
 
-use std::io;
+use std::fs::File;
+use std::io::{self, Write};
 use std::path::Path;
 use std::process::ExitCode;
 
@@ -14,6 +15,9 @@ use super::language::translate_help;
 use super::{examples, help_layout};
 use crate::cluster::commands;
 use crate::cluster::report::timeline::Language;
+
+/// The addition to the generated bash completion that completes the names of volumes, snapshots and pools.
+const BASH_NAMES: &str = include_str!("complete_names.bash");
 
 /// Writes the man pages and completions of `shimai` and of the daemon. The Japanese pages of `shimai` go into `ja`.
 #[must_use]
@@ -33,6 +37,7 @@ pub fn write_manuals(dir: &Path, daemon: Command) -> ExitCode {
         write_pages(Language::English, &program, dir)
     });
     written
+        .and_then(|()| File::options().append(true).open(dir.join("shimai.bash"))?.write_all(BASH_NAMES.as_bytes()))
         .and_then(|()| std::fs::create_dir_all(&ja))
         .and_then(|()| write_pages(Language::Japanese, &japanese, &ja))
         .inspect_err(|error| remark!("{}: {error}", dir.display()))
@@ -53,7 +58,6 @@ fn page(language: Language, command: &Command) -> io::Result<Vec<u8>> {
     let (page, mut text) = (man(command), Vec::new());
     if command.get_name() != "shimai" {
         page.render(&mut text)?;
-        // A nested command, such as `checkpoint list`, has no examples of its own.
         let name = command.get_display_name().and_then(|name| name.strip_prefix("shimai-"));
         write_examples(language, name.unwrap_or_default(), &mut text)?;
         return Ok(text);

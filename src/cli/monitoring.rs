@@ -37,6 +37,8 @@ pub enum MonitoringCommand {
     /// Pools, volumes, snapshots and schedules
     #[command(flatten)]
     Storage(StorageArguments),
+    /// Restart the packaged daemon as root, which mounts, LVM pools and most agents need
+    RunAsRoot,
     /// Run a health check; exit with 0 if it passes, or print the reason and exit with 1
     Check {
         /// The check to run
@@ -84,6 +86,7 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
         MonitoringCommand::Runbook => {
             Ok(io::stdout().write_all(printable(&runbook::render(&report(common)?)).as_bytes()).map(|()| 0)?)
         }
+        MonitoringCommand::RunAsRoot => super::run_as_root::run_as_root(common),
         MonitoringCommand::Snmp => serve_snmpd(common),
         MonitoringCommand::Differences(_) | MonitoringCommand::Storage(_) => unreachable!("the daemon carries it out"),
     }
