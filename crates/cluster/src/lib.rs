@@ -38,7 +38,6 @@ mod sample;
 mod scheduler;
 pub mod score;
 pub mod self_stop;
-mod shared;
 pub mod state;
 pub mod status;
 pub mod storage;

@@ -96,7 +96,6 @@ pub struct ClusterState {
     pub last_number: u64,
     /// The recent configuration revisions, oldest first. They are large and immutable, so the copies of the state that
     /// readers get share them.
-    #[serde(with = "super::shared")]
     pub revisions: Vec<Arc<Revision>>,
     /// The status of the nodes, with their operation history.
     pub status: Status,

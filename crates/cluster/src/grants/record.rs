@@ -419,7 +419,7 @@ pub struct GrantLedger {
     records: BTreeMap<String, Record>,
     /// The catalog of pools and volumes. It is stored here because the released `ClusterState` cannot gain a field. The copies of the
     /// state that readers get share it.
-    #[serde(default, skip_serializing_if = "is_unused", with = "crate::shared::one")]
+    #[serde(default, skip_serializing_if = "is_unused")]
     catalog: Arc<Catalog>,
 }
 
@@ -448,7 +448,12 @@ impl GrantLedger {
     }
 
     /// Applies a change that belongs to a transaction of the catalog.
-    pub(crate) fn change(&mut self, resource: &str, change: &GrantChange, latest: impl Fn(&str) -> Option<Incarnation>) {
+    pub(crate) fn change(
+        &mut self,
+        resource: &str,
+        change: &GrantChange,
+        latest: impl Fn(&str) -> Option<Incarnation>,
+    ) {
         let record = self.records.entry(resource.to_owned()).or_default();
         record.version += 1;
         if let GrantChange::Uncount { node } = change {

@@ -127,7 +127,6 @@ pub enum FencingStage {
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Timeline {
     last: u64,
-    #[serde(with = "crate::shared")]
     #[serde(rename = "happenings")]
     events: Vec<Arc<TimelineEvent>>,
     /// The unfinished failovers, by lost node.
