@@ -48,6 +48,8 @@ const PURE_CRATES: &[&str] = &[
     "lz4_flex",
     "md5",
     "quick_xml",
+    "regex_automata",
+    "regex_syntax",
     "serde",
     "serde_json",
     "sha1",

@@ -1,30 +1,33 @@
 //! Regular expressions for node names: POSIX extended syntax, without `{m,n}` and named character classes.
 //!
 //! An expression matches if any part of the name does; `^` and `$` anchor it.
+//!
+//! `regex-automata` does the matching, in time linear in the name's length. The parser is here because the syntax of
+//! `regex-syntax` differs from POSIX: it reads `\d`, `[\]` and `[a&&b]` differently, and stored expressions must keep
+//! their meaning.
 
+use std::fmt;
+
+use regex_automata::nfa::thompson::Compiler;
+use regex_automata::nfa::thompson::pikevm::PikeVM;
+use regex_syntax::hir::{Class, ClassUnicode, ClassUnicodeRange, Dot, Hir, Look, Repetition};
 use serde::{Deserialize, Serialize};
 use thiserror::Error;
 
-/// The maximum length of an expression and of the matched part of a name. The recursion depth grows with these lengths.
+/// The maximum length of an expression and of the matched part of a name.
 const LENGTH_MAX: usize = 256;
 
 /// The maximum nesting depth of groups.
 const DEPTH_MAX: usize = 16;
 
-/// The maximum number of steps in one match. An expression that needs more does not match.
-const STEPS_MAX: usize = 100_000;
-
-/// The maximum recursion depth of a match, which bounds stack use. It allows a few levels per character of a name.
-const NESTING_MAX: usize = 4 * LENGTH_MAX;
+const TOO_LONG: PatternError = PatternError { at: LENGTH_MAX + 1, reason: "the expression is too long" };
 
 /// A parsed regular expression for node names.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Serialize, Deserialize)]
 #[serde(try_from = "String", into = "String")]
 pub struct Pattern {
     text: String,
-    /// The top-level alternatives.
-    #[serde(rename = "choices")]
-    alternatives: Vec<Vec<Piece>>,
+    matcher: PikeVM,
 }
 
 /// A syntax error in a regular expression, with its position.
@@ -35,23 +38,6 @@ pub struct PatternError {
     reason: &'static str,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
-struct Piece {
-    atom: Atom,
-    min: usize,
-    max: usize,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq)]
-enum Atom {
-    Any,
-    Character(char),
-    Class { ranges: Vec<(char, char)>, is_negated: bool },
-    Begin,
-    End,
-    Group(Vec<Vec<Piece>>),
-}
-
 impl Pattern {
     /// Parses a regular expression.
     ///
@@ -60,27 +46,42 @@ impl Pattern {
     pub fn parse(text: &str) -> Result<Self, PatternError> {
         let mut parser = Parser { text: text.chars().collect(), at: 0, depth: 0 };
         if parser.text.len() > LENGTH_MAX {
-            return Err(PatternError { at: LENGTH_MAX + 1, reason: "the expression is too long" });
+            return Err(TOO_LONG);
         }
-        let alternatives = parser.alternatives()?;
+        let expression = parser.alternatives()?;
         if parser.at < parser.text.len() {
             return Err(parser.fail("unmatched closing parenthesis"));
         }
-        Ok(Self { text: text.to_owned(), alternatives })
+        let automaton = Compiler::new().build_from_hir(&expression).ok();
+        let matcher = automaton.and_then(|automaton| PikeVM::new_from_nfa(automaton).ok());
+        Ok(Self { text: text.to_owned(), matcher: matcher.ok_or(TOO_LONG)? })
     }
 
     /// Whether a part of the name matches.
     #[must_use]
     pub fn matches(&self, name: &str) -> bool {
-        let name: Vec<char> = name.chars().take(LENGTH_MAX).collect();
-        let mut matcher = Matcher { name: &name, steps: 0, nesting: 0 };
-        (0..=name.len()).any(|start| matcher.match_any(&self.alternatives, start, &mut |_, _| true))
+        let end = name.char_indices().nth(LENGTH_MAX).map_or(name.len(), |(end, _)| end);
+        self.matcher.is_match(&mut self.matcher.create_cache(), &name[..end])
     }
 
     /// The source text of the expression.
     #[must_use]
     pub fn as_str(&self) -> &str {
         &self.text
+    }
+}
+
+impl PartialEq for Pattern {
+    fn eq(&self, other: &Self) -> bool {
+        self.text == other.text
+    }
+}
+
+impl Eq for Pattern {}
+
+impl fmt::Debug for Pattern {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_tuple("Pattern").field(&self.text).finish()
     }
 }
 
@@ -119,7 +120,7 @@ impl Parser {
         Ok(found)
     }
 
-    fn alternatives(&mut self) -> Result<Vec<Vec<Piece>>, PatternError> {
+    fn alternatives(&mut self) -> Result<Hir, PatternError> {
         let mut alternatives = vec![Vec::new()];
         while let Some(c) = self.peek().filter(|c| *c != ')') {
             if c == '|' {
@@ -130,15 +131,15 @@ impl Parser {
             let piece = self.piece()?;
             alternatives.last_mut().expect("there is always one").push(piece);
         }
-        Ok(alternatives)
+        Ok(Hir::alternation(alternatives.into_iter().map(Hir::concat).collect()))
     }
 
-    fn piece(&mut self) -> Result<Piece, PatternError> {
+    fn piece(&mut self) -> Result<Hir, PatternError> {
         let atom = match self.next("the expression is empty")? {
-            '.' => Atom::Any,
-            '^' => Atom::Begin,
-            '$' => Atom::End,
-            '\\' => Atom::Character(self.next("the expression ends with a backslash")?),
+            '.' => Hir::dot(Dot::AnyChar),
+            '^' => Hir::look(Look::Start),
+            '$' => Hir::look(Look::End),
+            '\\' => literal(self.next("the expression ends with a backslash")?),
             '[' => self.class()?,
             '(' => self.group()?,
             '*' | '+' | '?' => {
@@ -149,30 +150,30 @@ impl Parser {
                 self.at -= 1;
                 return Err(self.fail("repetitions in braces are not supported"));
             }
-            c => Atom::Character(c),
+            c => literal(c),
         };
         let (min, max) = match self.peek() {
-            Some('*') => (0, usize::MAX),
-            Some('+') => (1, usize::MAX),
-            Some('?') => (0, 1),
-            _ => return Ok(Piece { atom, min: 1, max: 1 }),
+            Some('*') => (0, None),
+            Some('+') => (1, None),
+            Some('?') => (0, Some(1)),
+            _ => return Ok(atom),
         };
         self.at += 1;
-        Ok(Piece { atom, min, max })
+        Ok(Hir::repetition(Repetition { min, max, greedy: true, sub: Box::new(atom) }))
     }
 
-    fn group(&mut self) -> Result<Atom, PatternError> {
+    fn group(&mut self) -> Result<Hir, PatternError> {
         self.depth += 1;
         if self.depth > DEPTH_MAX {
             return Err(self.fail("groups are nested too deeply"));
         }
-        let alternatives = self.alternatives()?;
+        let group = self.alternatives()?;
         self.next("the parenthesis is not closed")?;
         self.depth -= 1;
-        Ok(Atom::Group(alternatives))
+        Ok(group)
     }
 
-    fn class(&mut self) -> Result<Atom, PatternError> {
+    fn class(&mut self) -> Result<Hir, PatternError> {
         const OPEN: &str = "the bracket is not closed";
         let is_negated = self.peek() == Some('^');
         self.at += usize::from(is_negated);
@@ -180,7 +181,11 @@ impl Parser {
         loop {
             let first = self.next(OPEN)?;
             if first == ']' && !ranges.is_empty() {
-                return Ok(Atom::Class { ranges, is_negated });
+                let mut class = ClassUnicode::new(ranges);
+                if is_negated {
+                    class.negate();
+                }
+                return Ok(Hir::class(Class::Unicode(class)));
             }
             if first == '[' && self.peek() == Some(':') {
                 return Err(self.fail("named character classes are not supported"));
@@ -191,65 +196,13 @@ impl Parser {
             if last < first {
                 return Err(self.fail("this range is empty"));
             }
-            ranges.push((first, last));
+            ranges.push(ClassUnicodeRange::new(first, last));
         }
     }
 }
 
-struct Matcher<'a> {
-    name: &'a [char],
-    steps: usize,
-    nesting: usize,
-}
-
-/// The continuation: matches the rest of the expression from a position.
-type Continuation<'a> = &'a mut (dyn FnMut(&mut Matcher<'_>, usize) -> bool + 'a);
-
-impl Matcher<'_> {
-    fn match_any(&mut self, alternatives: &[Vec<Piece>], at: usize, rest: Continuation<'_>) -> bool {
-        alternatives.iter().any(|pieces| self.match_sequence(pieces, at, rest))
-    }
-
-    fn match_sequence(&mut self, pieces: &[Piece], at: usize, rest: Continuation<'_>) -> bool {
-        match pieces.split_first() {
-            None => rest(self, at),
-            Some((piece, others)) => {
-                self.match_repeated(piece, 0, at, &mut |matcher, at| matcher.match_sequence(others, at, rest))
-            }
-        }
-    }
-
-    fn match_repeated(&mut self, piece: &Piece, times: usize, at: usize, rest: Continuation<'_>) -> bool {
-        self.steps += 1;
-        if self.steps > STEPS_MAX || self.nesting == NESTING_MAX {
-            return false;
-        }
-        self.nesting += 1;
-        let continues = times < piece.max
-            && self.match_atom(&piece.atom, at, &mut |matcher, next| {
-                // Stop repeating an empty match once the minimum count is reached.
-                (next > at || times < piece.min) && matcher.match_repeated(piece, times + 1, next, rest)
-            });
-        let matches = continues || (times >= piece.min && rest(self, at));
-        self.nesting -= 1;
-        matches
-    }
-
-    fn match_atom(&mut self, atom: &Atom, at: usize, rest: Continuation<'_>) -> bool {
-        let found = self.name.get(at).copied();
-        let matches = match atom {
-            Atom::Group(alternatives) => return self.match_any(alternatives, at, rest),
-            Atom::Begin => return at == 0 && rest(self, at),
-            Atom::End => return found.is_none() && rest(self, at),
-            Atom::Any => found.is_some(),
-            Atom::Character(wanted) => found == Some(*wanted),
-            Atom::Class { ranges, is_negated } => {
-                let is_in = |c: char| ranges.iter().any(|(first, last)| (*first..=*last).contains(&c));
-                found.is_some_and(|c| is_in(c) != *is_negated)
-            }
-        };
-        matches && rest(self, at + 1)
-    }
+fn literal(character: char) -> Hir {
+    Hir::literal(character.to_string().into_bytes())
 }
 
 #[cfg(test)]
@@ -275,6 +228,13 @@ mod tests {
             ("^(a*)*$", &["", "aaa"], &["aab"]),
             ("^([]-])$", &["]", "-"], &["x"]),
             ("^x|y$", &["xa", "ay"], &["ax"]),
+            ("^\\d$", &["d"], &["1"]),
+            ("^[\\]$", &["\\"], &["]"]),
+            ("^[a&&b]$", &["a", "&", "b"], &["c"]),
+            ("^(|a)}]$", &["}]", "a}]"], &["aa}]"]),
+            ("^.[^a]$", &["\n\n", "äö"], &["ä", "ba"]),
+            ("^*a$+", &["a", "ba"], &["ab"]),
+            ("", &["", "a"], &[]),
         ] {
             let pattern = Pattern::parse(pattern).unwrap();
             assert!(matching.iter().all(|name| pattern.matches(name)), "{pattern:?}");
@@ -300,7 +260,14 @@ mod tests {
     }
 
     #[test]
-    fn catastrophic_backtracking_is_cut_off() {
+    fn only_the_start_of_a_long_name_is_matched() {
+        let name = format!("{}b", "ä".repeat(LENGTH_MAX));
+        assert!(Pattern::parse("^ä*$").unwrap().matches(&name));
+    }
+
+    #[test]
+    fn nested_repetitions_give_the_right_result() {
+        assert!(Pattern::parse("(a*)*(a*)*(a*)*b|a$").unwrap().matches(&"a".repeat(60)));
         assert!(!Pattern::parse("(a*)*(a*)*(a*)*b").unwrap().matches(&"a".repeat(60)));
     }
 }
