@@ -42,6 +42,7 @@ const PURE_STD: &[&str] = &[
 /// The external crates that pure code may use, such as buffers, parsers and digests. `proptest` is for tests only.
 const PURE_CRATES: &[&str] = &[
     "bytes",
+    "calendar",
     "crc",
     "crc32c",
     "hmac",
@@ -61,6 +62,7 @@ const PURE_CRATES: &[&str] = &[
 /// The words forbidden in pure code, each with advice on the alternative.
 const IMPURE_WORDS: &[(&str, &str)] = &[
     ("Instant::now", "time is an argument"),
+    ("now_utc", "time is an argument"),
     ("SystemTime", "time is an argument"),
     ("HashMap", "BTreeMap: order must not depend on the run"),
     ("HashSet", "BTreeSet: order must not depend on the run"),

@@ -1,5 +1,12 @@
 //! Calendar dates for rules about hours and weekdays. All dates are UTC, so that members in different time zones make
 //! the same decision.
+//!
+//! The `time` crate does the calendar arithmetic. It ends with the year 9999, while a timestamp from a peer may have any
+//! value, so whole 400-year eras are split off first.
+
+use std::time::Duration;
+
+use calendar::{Month, OffsetDateTime};
 
 use super::status::Timestamp;
 
@@ -7,8 +14,8 @@ const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
 
-/// Days from 0000-03-01 to 1970-01-01. Years that begin in March have their leap day at the end.
-const DAYS_TO_1970: i64 = 719_468;
+/// The Gregorian calendar repeats after an era.
+const YEARS_PER_ERA: i64 = 400;
 const DAYS_PER_ERA: i64 = 146_097;
 
 /// A calendar date and time of day, in UTC.
@@ -30,30 +37,30 @@ pub struct Date {
 
 /// The number of days from 1970-01-01 to a date. A month above 12 carries into the year.
 fn days(year: i64, month: i64, day: i64) -> i64 {
-    let months = year * 12 + (month - 1);
-    // Counted from March.
-    let (year, month) = ((months - 2).div_euclid(12), (months - 2).rem_euclid(12));
-    year * 365 + year.div_euclid(4) - year.div_euclid(100) + year.div_euclid(400) + (month * 153 + 2) / 5 + day
-        - 1
-        - DAYS_TO_1970
+    let year = year + (month - 1).div_euclid(12);
+    let year_of_era = i32::try_from(year.rem_euclid(YEARS_PER_ERA)).expect("it is below 400");
+    let first =
+        calendar::Date::from_calendar_date(year_of_era, month_of(month), 1).expect("every month has a first day");
+    (first - OffsetDateTime::UNIX_EPOCH.date()).whole_days() + year.div_euclid(YEARS_PER_ERA) * DAYS_PER_ERA + day - 1
+}
+
+/// The month with this number. 1 and 13 are January.
+pub(crate) fn month_of(number: i64) -> Month {
+    Month::December.nth_next(u8::try_from(number.rem_euclid(12)).expect("it is below 12"))
 }
 
 impl From<Timestamp> for Date {
     fn from(Timestamp(seconds): Timestamp) -> Self {
-        let left = i64::try_from(seconds % DAY).expect("a day is short");
-        let days = i64::try_from(seconds / DAY).expect("a 64-bit number of seconds has far fewer days") + DAYS_TO_1970;
-        let (era, of_era) = (days.div_euclid(DAYS_PER_ERA), days.rem_euclid(DAYS_PER_ERA));
-        let year = (of_era - of_era / 1460 + of_era / 36_524 - of_era / 146_096) / 365;
-        let of_year = of_era - (365 * year + year / 4 - year / 100);
-        let month = (5 * of_year + 2) / 153;
-        let (carry, month_of_year) = if month < 10 { (0, month + 3) } else { (1, month - 9) };
+        const ERA: u64 = DAYS_PER_ERA.unsigned_abs() * DAY;
+        let eras = i64::try_from(seconds / ERA).expect("a 64-bit number of seconds has far fewer eras");
+        let time = OffsetDateTime::UNIX_EPOCH + Duration::from_secs(seconds % ERA);
         Self {
-            year: year + era * 400 + carry,
-            month: month_of_year,
-            day: of_year - (153 * month + 2) / 5 + 1,
-            hour: left / 3600,
-            minute: left / 60 % 60,
-            second: left % 60,
+            year: i64::from(time.year()) + eras * YEARS_PER_ERA,
+            month: u8::from(time.month()).into(),
+            day: time.day().into(),
+            hour: time.hour().into(),
+            minute: time.minute().into(),
+            second: time.second().into(),
         }
     }
 }
@@ -175,6 +182,15 @@ mod tests {
             assert_eq!(date.moment(), Timestamp(day * DAY));
             before = date;
         }
+    }
+
+    #[test]
+    fn years_after_9999_and_overflowing_fields_convert() {
+        let date = Date { year: 10_000, month: 1, day: 1, hour: 0, minute: 0, second: 0 };
+        assert_eq!(Date::from(Timestamp(253_402_300_800)), date);
+        assert_eq!(Date { year: 9999, month: 13, ..date }.moment(), Timestamp(253_402_300_800));
+        assert_eq!(Date { month: 0, day: 32, ..date }.moment(), Timestamp(253_402_300_800));
+        assert_eq!(Date::from(Timestamp(u64::MAX)).year, 584_554_051_223);
     }
 
     #[test]

@@ -1,27 +1,15 @@
 //! Formats alert timestamps with a `date`-style format string.
+//!
+//! The `time` crate cannot do this: it has no `%06N`, and it refuses unknown conversions.
 
-use crate::date::Date;
+use calendar::Weekday;
+
+use crate::date::{Date, month_of};
 use crate::status::Timestamp;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
 pub use self::LocalTime as Time;
-
-const DAYS: [&str; 7] = ["Monday", "Tuesday", "Wednesday", "Thursday", "Friday", "Saturday", "Sunday"];
-const MONTHS: [&str; 12] = [
-    "January",
-    "February",
-    "March",
-    "April",
-    "May",
-    "June",
-    "July",
-    "August",
-    "September",
-    "October",
-    "November",
-    "December",
-];
 
 /// A wall-clock time with its time zone offset.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -57,8 +45,8 @@ impl LocalTime {
 
     fn field(self, date: Date, letter: char, width: &str) -> Option<String> {
         let Date { year, month, day, hour, minute, second } = date;
-        let name = |names: &[&'static str], number: i64| names[usize::try_from(number - 1).unwrap_or(0)];
-        let (weekday, month_name) = (name(&DAYS, date.weekday()), name(&MONTHS, month));
+        let weekday = Weekday::Sunday.nth_next(u8::try_from(date.weekday()).ok()?).to_string();
+        let month_name = month_of(month).to_string();
         let (hour_12, half) = ((hour + 11) % 12 + 1, if hour < 12 { "AM" } else { "PM" });
         Some(match letter {
             // The first digits of the nanoseconds: `%06N` are microseconds.
@@ -80,9 +68,9 @@ impl LocalTime {
             'S' => format!("{second:02}"),
             'p' => half.to_owned(),
             'a' => weekday[..3].to_owned(),
-            'A' => weekday.to_owned(),
+            'A' => weekday,
             'b' | 'h' => month_name[..3].to_owned(),
-            'B' => month_name.to_owned(),
+            'B' => month_name,
             'u' => date.weekday().to_string(),
             'V' => format!("{:02}", date.week().1),
             'G' => date.week().0.to_string(),
