@@ -3,36 +3,26 @@
 //! `nbd+unix:///EXPORT?socket=PATH` and `nbd://HOST:PORT/EXPORT`; in both parts everything but letters, digits, `-._~` and
 //! `/` is written as `%XX`, so that a blank, a `?` or a `%` of a name stays part of it. libnbd and qemu read it so.
 
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
+
+/// The ASCII characters that are written as `%XX`.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b'/');
+
 /// Percent-encodes `text` for use in an NBD URI.
 #[must_use]
 pub fn escaped(text: &str) -> String {
-    let mut out = String::with_capacity(text.len());
-    for byte in text.bytes() {
-        match byte {
-            b'a'..=b'z' | b'A'..=b'Z' | b'0'..=b'9' | b'-' | b'.' | b'_' | b'~' | b'/' => out.push(char::from(byte)),
-            byte => out.push_str(&format!("%{byte:02X}")),
-        }
-    }
-    out
+    utf8_percent_encode(text, ESCAPED).to_string()
 }
 
 /// Percent-decodes part of a URI. `None` if an escape is malformed or the result is not UTF-8.
 #[must_use]
 pub fn unescaped(part: &str) -> Option<String> {
-    let mut out = Vec::with_capacity(part.len());
-    let mut rest = part.as_bytes();
-    while let [first, after @ ..] = rest {
-        rest = after;
-        if *first != b'%' {
-            out.push(*first);
-            continue;
-        }
-        let digit = |byte: Option<&u8>| char::from(*byte?).to_digit(16);
-        let value = digit(rest.first())? * 16 + digit(rest.get(1))?;
-        out.push(u8::try_from(value).ok()?);
-        rest = rest.get(2..)?;
+    // The library would copy a malformed escape unchanged.
+    let starts_with_two_digits = |text: &str| text.bytes().take(2).filter(u8::is_ascii_hexdigit).count() == 2;
+    if !part.split('%').skip(1).all(starts_with_two_digits) {
+        return None;
     }
-    String::from_utf8(out).ok()
+    percent_decode_str(part).decode_utf8().ok().map(String::from)
 }
 
 #[cfg(test)]

@@ -49,6 +49,7 @@ const PURE_CRATES: &[&str] = &[
     "hmac",
     "lz4_flex",
     "md5",
+    "percent_encoding",
     "quick_xml",
     "regex_automata",
     "regex_syntax",

@@ -10,6 +10,7 @@ use hyper::body::{Body, Incoming};
 use hyper::client::conn::http1;
 use hyper::header::{ACCEPT, CONNECTION, HOST, USER_AGENT};
 use hyper_util::rt::TokioIo;
+use percent_encoding::{AsciiSet, CONTROLS, utf8_percent_encode};
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
@@ -24,6 +25,9 @@ const BODY_BYTES_MAX: usize = 1 << 20;
 
 /// Header fields that a response may have; hyper's own limit is 100.
 const HEADERS_MAX: usize = 1000;
+
+/// The ASCII characters that a request target must not contain.
+const ESCAPED: &AsciiSet = &CONTROLS.add(b'"').add(b'<').add(b'>').add(b'`');
 
 /// The parts of a URL.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -75,7 +79,7 @@ async fn exchange(
     target: &ParsedUrl<'_>,
     wanted: Option<&str>,
 ) -> io::Result<(u16, Vec<u8>)> {
-    let request = Request::get(percent_encoded(target.path))
+    let request = Request::get(utf8_percent_encode(target.path, ESCAPED).to_string())
         .header(HOST, target.authority)
         .header(USER_AGENT, "shimai")
         .header(ACCEPT, "*/*")
@@ -116,15 +120,6 @@ async fn read_until(mut body: Incoming, wanted: &[u8]) -> Vec<u8> {
         }
     }
     read
-}
-
-/// Encodes the bytes that a request target must not contain.
-fn percent_encoded(path: &str) -> String {
-    let encode = |byte: u8| match byte {
-        b'"' | b'<' | b'>' | b'`' | 0x80.. => format!("%{byte:02X}"),
-        _ => char::from(byte).to_string(),
-    };
-    path.bytes().map(encode).collect()
 }
 
 trait HttpStream: AsyncRead + AsyncWrite + Send + Unpin {}
