@@ -2,20 +2,24 @@
 
 use std::time::Duration;
 
-const BUCKETS_PER_DOUBLING: u64 = 32;
-const BUCKETS: usize = 64 * BUCKETS_PER_DOUBLING as usize;
+/// Each power of two has 2^5 buckets.
+const GROUPING_POWER: u8 = 5;
+
+/// The buckets cover every 64-bit number of nanoseconds.
+const VALUE_BITS: u8 = 64;
 
 /// Counts latency samples in logarithmic buckets.
 #[derive(Clone, Debug)]
 pub(super) struct Histogram {
-    counts: Vec<u64>,
+    buckets: histogram::Histogram,
     total: u64,
     max: Duration,
 }
 
 impl Default for Histogram {
     fn default() -> Self {
-        Self { counts: vec![0; BUCKETS], total: 0, max: Duration::ZERO }
+        let buckets = histogram::Histogram::new(GROUPING_POWER, VALUE_BITS).expect("the constants are valid");
+        Self { buckets, total: 0, max: Duration::ZERO }
     }
 }
 
@@ -23,14 +27,14 @@ impl Histogram {
     /// Records one sample.
     pub(super) fn add(&mut self, latency: Duration) {
         let nanoseconds = u64::try_from(latency.as_nanos()).unwrap_or(u64::MAX);
-        self.counts[bucket(nanoseconds)] += 1;
+        self.buckets.increment(nanoseconds).expect("every value has a bucket");
         self.total += 1;
         self.max = self.max.max(latency);
     }
 
     /// Adds the samples of `other`.
     pub(super) fn merge(&mut self, other: &Self) {
-        self.counts.iter_mut().zip(&other.counts).for_each(|(own, other)| *own += other);
+        self.buckets.checked_add_assign(&other.buckets).expect("all histograms have the same buckets");
         self.total += other.total;
         self.max = self.max.max(other.max);
     }
@@ -47,35 +51,9 @@ impl Histogram {
 
     /// Returns the latency that `percent` percent of the samples did not exceed.
     pub(super) fn percentile(&self, percent: f64) -> Duration {
-        let wanted = (self.total as f64 * percent / 100.0).ceil() as u64;
-        let mut seen = 0;
-        for (bucket, count) in self.counts.iter().enumerate() {
-            seen += count;
-            if seen >= wanted && seen > 0 {
-                return Duration::from_nanos(bucket_max(bucket)).min(self.max);
-            }
-        }
-        self.max
+        let bucket = self.buckets.quantile_bucket(percent / 100.0).ok().flatten();
+        bucket.map_or(self.max, |bucket| Duration::from_nanos(bucket.end()).min(self.max))
     }
-}
-
-fn bucket(value: u64) -> usize {
-    if value < BUCKETS_PER_DOUBLING {
-        return value as usize;
-    }
-    // The highest set bit and the five bits below it select the bucket.
-    let shift = u64::from(value.ilog2()) - u64::from(BUCKETS_PER_DOUBLING.ilog2());
-    ((shift + 1) * BUCKETS_PER_DOUBLING + (value >> shift) - BUCKETS_PER_DOUBLING) as usize
-}
-
-/// The largest value of a bucket.
-fn bucket_max(bucket: usize) -> u64 {
-    let bucket = bucket as u64;
-    if bucket < BUCKETS_PER_DOUBLING {
-        return bucket;
-    }
-    let shift = bucket / BUCKETS_PER_DOUBLING - 1;
-    ((bucket % BUCKETS_PER_DOUBLING + BUCKETS_PER_DOUBLING + 1) << shift) - 1
 }
 
 #[cfg(test)]
@@ -83,10 +61,16 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_value_lies_in_its_bucket() {
-        for value in (0..2000).chain([1 << 20, (1 << 20) - 1, 987_654_321, 1 << 50]) {
-            let bucket = bucket(value);
-            assert!(bucket_max(bucket) >= value && (bucket == 0 || bucket_max(bucket - 1) < value), "{value}");
+    fn percentile_is_the_end_of_its_bucket() {
+        for (value, end) in
+            [(0, 0), (63, 63), (64, 65), (1000, 1007), ((1 << 20) - 1, (1 << 20) - 1), (1 << 50, (33 << 45) - 1)]
+        {
+            let (mut histogram, mut slow) = (Histogram::default(), Histogram::default());
+            assert_eq!(histogram.percentile(50.0), Duration::ZERO);
+            histogram.add(Duration::from_nanos(value));
+            slow.add(Duration::MAX);
+            histogram.merge(&slow);
+            assert_eq!((histogram.total(), histogram.percentile(50.0)), (2, Duration::from_nanos(end)), "{value}");
         }
     }
 
