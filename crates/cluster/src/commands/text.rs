@@ -1,4 +1,7 @@
 //! Splits a text into commands as a shell does: one per line, with quotes, comments and line continuations.
+//!
+//! `shlex` and `shell-words` do not read `$'...'`, which exported configurations use for control characters, and do not
+//! report which quote is open.
 
 use thiserror::Error;
 
