@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use shimai::cluster::controller::{Action, Contact, Controller, Event, LeaderTerm, MembershipView};
 use shimai::cluster::fencing::machine;
-use shimai::cluster::grants::{FailoverMethod, LeaseTiming, PairEvent, QuorumMark, TwoNodeFailover};
+use shimai::cluster::grants::{FailoverMethod, LeaseTiming, QuorumMark, TwoNodeEvent, TwoNodeFailover};
 use shimai::cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId};
 use shimai::model::time::Instant;
 
@@ -157,10 +157,10 @@ impl Process {
         match input {
             Input::Message { from, start, epoch, control } => self.on_envelope(sim, (from, start), epoch, control),
             Input::FenceRequest(FenceRequest { request, is_confirmed, .. }) => {
-                self.notify_pair(sim, PairEvent::Fenced { request, is_confirmed })
+                self.notify_two_node(sim, TwoNodeEvent::Fenced { request, is_confirmed })
             }
             Input::Fencing(event) => self.notify_fencing(sim, event),
-            Input::Marked(other) => self.notify_pair(sim, PairEvent::Marked { other }),
+            Input::Marked(other) => self.notify_two_node(sim, TwoNodeEvent::Marked { other }),
             Input::Event(event) => self.notify_controller(sim, event),
             Input::VolumeRequest(volume_request) => sim.execute(self.host, volume_request),
             Input::Configure(entry) => self.propose(sim, entry),
@@ -169,7 +169,7 @@ impl Process {
             Input::Wake if self.wake_at.take_if(|at| *at <= sim.now).is_some() => {
                 self.needs_another_pass = true;
                 self.notify_fencing(sim, machine::Event::Timer);
-                self.notify_pair(sim, PairEvent::Tick);
+                self.notify_two_node(sim, TwoNodeEvent::Tick);
             }
             Input::Wake => {}
         }
@@ -215,7 +215,7 @@ impl Process {
     ) {
         self.contacts.insert(from, Contact { heard: self.clock, start: Some(start) });
         match control {
-            ControlMessage::Heartbeat(incarnation) => self.notify_pair(sim, PairEvent::Heard { incarnation }),
+            ControlMessage::Heartbeat(incarnation) => self.notify_two_node(sim, TwoNodeEvent::Heard { incarnation }),
             ControlMessage::Raft(_) if self.is_raft_stopped => {}
             ControlMessage::Raft(message) => {
                 let mut out = Vec::new();
@@ -322,7 +322,7 @@ impl Process {
             self.apply(sim);
         }
         if self.applied > before {
-            self.notify_pair(sim, PairEvent::Tick);
+            self.notify_two_node(sim, TwoNodeEvent::Tick);
         }
         self.leadership_checks.append(&mut self.raft.confirmed);
         let is_done = |(_, index): &mut (u64, usize)| self.inherited.max(*index) <= self.applied;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use shimai::cluster::grants::{
-    FailoverMethod, LeaseTiming, PairAction, PairEvent, PairView, TwoNodeFailover, missing_incarnation,
+    FailoverMethod, LeaseTiming, TwoNodeAction, TwoNodeEvent, TwoNodeFailover, TwoNodeView, missing_incarnation,
 };
 use shimai::cluster::state::{Charter, Entry, Incarnation};
 use shimai::model::mutants::Mutant;
@@ -53,7 +53,7 @@ impl Process {
         if epoch.number > own.number {
             sim.schedule(sim.now, ScheduledEvent::Repair(Repair::Wipe { host: self.host, epoch, is_untrusted: false }));
         } else if let ControlMessage::Heartbeat(incarnation) = control {
-            self.notify_pair(sim, PairEvent::Heard { incarnation });
+            self.notify_two_node(sim, TwoNodeEvent::Heard { incarnation });
         }
     }
 
@@ -63,18 +63,18 @@ impl Process {
             return;
         }
         self.send(sim, 1 - self.host, ControlMessage::Heartbeat(self.incarnation), 0);
-        self.notify_pair(sim, PairEvent::Tick);
+        self.notify_two_node(sim, TwoNodeEvent::Tick);
         let (last_contact, is_reported) = self.peer_last_contact;
         if !is_reported && self.clock.since(last_contact) >= LeaseTiming::ORDINARY.lease() {
             self.peer_last_contact.1 = true;
-            self.notify_pair(sim, PairEvent::Lost);
+            self.notify_two_node(sim, TwoNodeEvent::Lost);
         }
     }
 
     /// Passes an event to the `Pair` state machine and performs its actions.
-    pub(crate) fn notify_pair(&mut self, sim: &mut ClusterSimulation, event: PairEvent) {
+    pub(crate) fn notify_two_node(&mut self, sim: &mut ClusterSimulation, event: TwoNodeEvent) {
         let Some(mut pair) = self.pair.take() else { return };
-        if matches!(event, PairEvent::Heard { .. }) {
+        if matches!(event, TwoNodeEvent::Heard { .. }) {
             self.peer_last_contact = (self.clock, false);
         }
         let mut actions = Vec::new();
@@ -83,25 +83,25 @@ impl Process {
         for action in actions {
             sim.note(|| format!("{} {action:?}", NAMES[self.host]));
             match action {
-                PairAction::Arm { starts } => self.write(sim, Entry::Arm { starts }, None),
-                PairAction::StopConsensus => self.is_raft_stopped = true,
-                PairAction::StartConsensus => self.is_raft_stopped = false,
-                PairAction::Fence { request, .. } => {
+                TwoNodeAction::Arm { starts } => self.write(sim, Entry::Arm { starts }, None),
+                TwoNodeAction::StopConsensus => self.is_raft_stopped = true,
+                TwoNodeAction::StartConsensus => self.is_raft_stopped = false,
+                TwoNodeAction::Fence { request, .. } => {
                     let (by, incarnation, victim) = (self.host, self.incarnation, 1 - self.host);
                     let fence_request =
                         FenceRequest { by, incarnation, request, victim, is_confirmed: sim.rng.below(4) > 0 };
                     let delay = sim.rng.spread(10 * MILLISECOND, 2 * SECOND);
                     sim.schedule(sim.now + delay, ScheduledEvent::Repair(Repair::Fence(fence_request)));
                 }
-                PairAction::Refuse => unreachable!("no operator buries anybody here"),
-                PairAction::Mark(mark) => sim.write_mark(self.host, mark),
-                PairAction::Rewrite { charter: epoch, dead, since } => self.rewrite(sim, epoch, dead, since),
+                TwoNodeAction::Refuse => unreachable!("no operator buries anybody here"),
+                TwoNodeAction::Mark(mark) => sim.write_mark(self.host, mark),
+                TwoNodeAction::Rewrite { charter: epoch, dead, since } => self.rewrite(sim, epoch, dead, since),
             }
         }
     }
 
-    fn view(&self, sim: &ClusterSimulation) -> PairView<'_> {
-        PairView {
+    fn view(&self, sim: &ClusterSimulation) -> TwoNodeView<'_> {
+        TwoNodeView {
             state: &self.state,
             voters: &self.voters,
             is_leading: self.leader_term.is_some(),
@@ -133,6 +133,6 @@ impl Process {
         self.raft = Raft::start(self.host, sim.hosts.len(), store, self.clock.as_nanos(), &mut sim.rng);
         (self.is_raft_stopped, self.fenced_at) = (false, Some(since));
         self.write(sim, Entry::Rewrite { charter: epoch, dead }, None);
-        self.notify_pair(sim, PairEvent::Rewritten);
+        self.notify_two_node(sim, TwoNodeEvent::Rewritten);
     }
 }

@@ -31,7 +31,7 @@ pub use quorum_disk::{QuorumMark, Vote};
 pub use record::{ForcedGrant, GenerationChain, GrantEntry, GrantLedger, GrantRefusal, Grantee, HolderClaim, Record};
 pub use shimai_model::mutants::mutant;
 pub use two_node::{
-    Action as PairAction, Event as PairEvent, FailoverMethod, TwoNodeFailover, View as PairView, goes_first,
+    Action as TwoNodeAction, Event as TwoNodeEvent, FailoverMethod, TwoNodeFailover, View as TwoNodeView, goes_first,
     missing_incarnation,
 };
 
@@ -40,7 +40,8 @@ pub use two_node::{
 pub use self::{
     FailoverMethod as Means, ForcedGrant as Forced, GenerationChain as Fork, GrantEntry as Entry,
     GrantLedger as Ledger, GrantRefusal as Refusal, HolderClaim as Claim, LeaseTiming as Timing, QuorumMark as Mark,
-    RenewalReply as Answer, RoleStep as Step, SELF_STOP_TIMEOUT as SELF_STOP, TwoNodeFailover as Pair,
+    RenewalReply as Answer, RoleStep as Step, SELF_STOP_TIMEOUT as SELF_STOP, TwoNodeAction as PairAction,
+    TwoNodeEvent as PairEvent, TwoNodeFailover as Pair, TwoNodeView as PairView,
     missing_incarnation as forgotten_start,
 };
 

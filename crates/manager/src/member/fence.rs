@@ -89,7 +89,7 @@ impl MemberTask {
     }
 
     pub(super) fn on_fencing(&mut self, report: FenceReport) {
-        self.notify_pair_of_fencing(&report);
+        self.notify_two_node_of_fencing(&report);
         match report {
             FenceReport::Confirmed(confirmation) => {
                 let report = history::Report::Fenced {

@@ -20,7 +20,7 @@ use shimai_cluster::effective;
 use shimai_cluster::fencing::machine::Event as FencingEvent;
 use shimai_cluster::fencing::report::FenceReport;
 use shimai_cluster::grants::{
-    FailoverMethod, Grantee, PairAction, PairEvent, PairView, QuorumMark, TwoNodeFailover, Vote,
+    FailoverMethod, Grantee, QuorumMark, TwoNodeAction, TwoNodeEvent, TwoNodeFailover, TwoNodeView, Vote,
 };
 use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::state::{Charter, Entry, MemberKind};
@@ -133,7 +133,7 @@ impl MemberTask {
         self.two_node.tiebreaker = self.tiebreaker();
         self.freeze_or_thaw(now);
         self.watch_peer(now);
-        self.notify_pair(PairEvent::Tick);
+        self.notify_two_node(TwoNodeEvent::Tick);
         let found = TiebreakerState {
             method: self.two_node.ready_tiebreaker,
             disk: self.quorum_disk_error(now),
@@ -200,13 +200,13 @@ impl MemberTask {
             && self.two_node.last_contact.is_none_or(|before| before < at)
         {
             (self.two_node.last_contact, self.two_node.is_loss_reported) = (Some(at), false);
-            self.notify_pair(PairEvent::Heard { incarnation });
+            self.notify_two_node(TwoNodeEvent::Heard { incarnation });
         }
         let is_silent = self.two_node.last_contact.is_some_and(|at| now.since(at) >= self.timing.lease());
         if self.two_node.tiebreaker.is_some() && is_silent && !self.two_node.is_loss_reported {
             self.two_node.is_loss_reported = true;
             self.veto.invalidate(now);
-            self.notify_pair(PairEvent::Lost);
+            self.notify_two_node(TwoNodeEvent::Lost);
         }
     }
 
@@ -247,8 +247,8 @@ impl MemberTask {
         }
     }
 
-    fn notify_pair(&mut self, event: PairEvent) {
-        let view = PairView {
+    fn notify_two_node(&mut self, event: TwoNodeEvent) {
+        let view = TwoNodeView {
             state: &self.state,
             voters: &self.two_node.other.iter().chain([&self.node]).cloned().collect(),
             is_leading: self.has_quorum && self.controller.is_leading(),
@@ -261,19 +261,19 @@ impl MemberTask {
         self.two_node.ready_tiebreaker = self.two_node.pair.readiness(now, view);
         for action in actions {
             match action {
-                PairAction::Arm { starts } => {
+                TwoNodeAction::Arm { starts } => {
                     let consensus = self.consensus.clone();
                     // If the proposal is lost, `pair` requests it again.
                     tokio::spawn(async move { consensus.propose_here(Entry::Arm { starts }).await });
                 }
-                PairAction::StopConsensus => self.consensus.stand_aside(true),
-                PairAction::StartConsensus => {
+                TwoNodeAction::StopConsensus => self.consensus.stand_aside(true),
+                TwoNodeAction::StartConsensus => {
                     self.consensus.stand_aside(false);
                     if let Some((_, Grantee { node, .. })) = self.two_node.fence_target.take() {
                         self.fencing.tell(FencingEvent::Withdrawn { node });
                     }
                 }
-                PairAction::Fence { request, victim: fence_target } => {
+                TwoNodeAction::Fence { request, victim: fence_target } => {
                     tracing::warn!("{} is unreachable; fencing it before this node continues alone", fence_target.node);
                     let how = effective::configuration(&self.state).options.fencing_action;
                     self.request_fencing(
@@ -285,11 +285,11 @@ impl MemberTask {
                     );
                     self.two_node.fence_target = Some((request, fence_target));
                 }
-                PairAction::Refuse => {
+                TwoNodeAction::Refuse => {
                     self.two_node.confirm_replies.drain(..).for_each(|it| _ = it.send(Err(PEER_CLAIMED_DISK.into())))
                 }
-                PairAction::Mark(mark) => self.exchange_marks(mark),
-                PairAction::Rewrite { charter: epoch, dead, since } => self.become_sole_voter(epoch, dead, since),
+                TwoNodeAction::Mark(mark) => self.exchange_marks(mark),
+                TwoNodeAction::Rewrite { charter: epoch, dead, since } => self.become_sole_voter(epoch, dead, since),
             }
         }
     }
@@ -310,11 +310,11 @@ impl MemberTask {
         let is_ours = self.quorum_disk().is_some_and(|ours| ours.0 == disk);
         self.two_node.disk_error = found.as_ref().err().cloned();
         self.two_node.tiebreaker = self.tiebreaker().filter(|_| self.consensus.other_half() == self.two_node.other);
-        self.notify_pair(PairEvent::Marked { other: found.ok().flatten().filter(|_| is_ours) });
+        self.notify_two_node(TwoNodeEvent::Marked { other: found.ok().flatten().filter(|_| is_ours) });
     }
 
     /// Passes the result of fencing the peer to `pair`, and ignores other reports.
-    pub(super) fn notify_pair_of_fencing(&mut self, report: &FenceReport) {
+    pub(super) fn notify_two_node_of_fencing(&mut self, report: &FenceReport) {
         let Some((request, fence_target)) = &self.two_node.fence_target else { return };
         let (request, Grantee { node: wanted, incarnation }) = (*request, fence_target.clone());
         let is_confirmed = match report {
@@ -324,13 +324,13 @@ impl MemberTask {
             _ => return,
         };
         self.two_node.fence_target = None;
-        self.notify_pair(PairEvent::Fenced { request, is_confirmed });
+        self.notify_two_node(TwoNodeEvent::Fenced { request, is_confirmed });
     }
 
     /// Handles an operator's confirmation that the peer is off.
     pub(super) fn confirm_peer_off(&mut self, reply: oneshot::Sender<Result<(), String>>) {
         self.two_node.confirm_replies.push(reply);
-        self.notify_pair(PairEvent::Buried);
+        self.notify_two_node(TwoNodeEvent::Buried);
     }
 
     fn become_sole_voter(&self, epoch: Charter, dead: Option<String>, since: Instant) {
@@ -350,7 +350,7 @@ impl MemberTask {
         tracing::warn!("this node is now the only voter, in membership epoch {}", self.consensus.charter().number);
         (self.two_node.last_contact, self.two_node.is_loss_reported) = (None, false);
         (self.two_node.other, self.two_node.tiebreaker, self.two_node.is_replacing_peer) = (None, None, false);
-        self.notify_pair(PairEvent::Rewritten);
+        self.notify_two_node(TwoNodeEvent::Rewritten);
         for waiter in self.two_node.confirm_replies.drain(..) {
             let _ = waiter.send(Ok(()));
         }
