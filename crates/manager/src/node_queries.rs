@@ -30,7 +30,7 @@ use shimai_io::clock;
 const REPLY_TIMEOUT: Duration = Duration::from_secs(35);
 
 #[derive(Debug, Serialize, Deserialize)]
-enum NodeQuery {
+enum MachineQuery {
     /// Lists the installed agents. The reply is their names.
     Agents,
     /// Describes an agent. The reply is a [`Description`].
@@ -44,9 +44,11 @@ pub(super) fn handle_query(call: MemberCall, host: &Arc<AgentHost>, devices: &Fe
     let (host, devices) = (Arc::clone(host), devices.clone());
     tokio::spawn(async move {
         match message::decode(&call.body) {
-            Ok(NodeQuery::Agents) => call.answer(message::encode(&host.installed())),
-            Ok(NodeQuery::Describe(agent)) => call.answer(message::encode(&describe(&host, &devices, &agent).await)),
-            Ok(NodeQuery::Leftovers(monitor_call)) => call.answer(message::encode(&host.traces(*monitor_call).await)),
+            Ok(MachineQuery::Agents) => call.answer(message::encode(&host.installed())),
+            Ok(MachineQuery::Describe(agent)) => call.answer(message::encode(&describe(&host, &devices, &agent).await)),
+            Ok(MachineQuery::Leftovers(monitor_call)) => {
+                call.answer(message::encode(&host.traces(*monitor_call).await))
+            }
             Err(why) => call.refuse(why),
         }
     });
@@ -82,7 +84,7 @@ impl Manager {
     async fn description(&self, agent: &str) -> Option<Description> {
         let mut unusable = None;
         for node in self.queried_nodes() {
-            match self.query_node(&node, &NodeQuery::Describe(agent.to_owned())).await {
+            match self.query_node(&node, &MachineQuery::Describe(agent.to_owned())).await {
                 Ok(found @ Description::Unusable(_)) => unusable = unusable.or(Some(found)),
                 Ok(found) => return Some(found),
                 Err(why) => tracing::debug!("{why}"),
@@ -105,7 +107,7 @@ impl Manager {
         let mut names: BTreeSet<String> = Native::all().map(|kind| format!("shimai:{}", kind.name())).collect();
         let mut silent = Vec::new();
         for node in self.queried_nodes() {
-            match self.query_node::<Vec<String>>(&node, &NodeQuery::Agents).await {
+            match self.query_node::<Vec<String>>(&node, &MachineQuery::Agents).await {
                 Ok(found) => names.extend(found),
                 Err(why) => silent.push(why),
             }
@@ -123,7 +125,7 @@ impl Manager {
                 let Some(monitor_call) = effective::manual_call(configuration, service, "monitor", &node) else {
                     continue;
                 };
-                match self.query_node::<Vec<String>>(&node, &NodeQuery::Leftovers(Box::new(monitor_call))).await {
+                match self.query_node::<Vec<String>>(&node, &MachineQuery::Leftovers(Box::new(monitor_call))).await {
                     Ok(found) => lines.extend(found.iter().map(|what| format!("{node}: {service}: {what}"))),
                     Err(why) => {
                         lines.push(format!("{why}; the service may still be running there"));
@@ -146,7 +148,7 @@ impl Manager {
         names
     }
 
-    async fn query_node<T: DeserializeOwned>(&self, node: &str, query: &NodeQuery) -> Result<T, String> {
+    async fn query_node<T: DeserializeOwned>(&self, node: &str, query: &MachineQuery) -> Result<T, String> {
         if !self.consensus.members().get(node).is_some_and(|member| has_recent_contact(clock::now(), member)) {
             return Err(format!("member {node} is unreachable"));
         }
@@ -161,6 +163,6 @@ mod tests {
 
     #[test]
     fn released_survey_questions_keep_every_field() {
-        crate::samples::assert_samples_survive::<NodeQuery>("members/survey-question");
+        crate::samples::assert_samples_survive::<MachineQuery>("members/survey-question");
     }
 }

@@ -20,8 +20,8 @@ use tokio::io::AsyncWriteExt;
 use tokio::process::Command;
 use tokio::time::{Instant, timeout_at};
 
-use self::output::Capture;
 pub(crate) use self::output::LogLabel;
+use self::output::OutputCapture;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -104,7 +104,7 @@ pub(crate) async fn run_labelled(
     label: Option<LogLabel>,
 ) -> io::Result<ProgramResult> {
     let started_at = Instant::now();
-    let (capture, [stdout, stderr]) = Capture::start(label)?;
+    let (capture, [stdout, stderr]) = OutputCapture::start(label)?;
     let mut command = Command::new(&program.path);
     command.args(&program.arguments).env_clear().envs(program.environment).current_dir("/");
     command.stdin(Stdio::piped()).stdout(stdout).stderr(stderr);

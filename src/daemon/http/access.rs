@@ -32,9 +32,9 @@ pub(super) struct HttpUser {
 }
 
 /// The HTTP users, each stored with the SHA-256 digest of `NAME:PASSWORD` so that comparisons take constant time.
-pub(super) struct Users(Vec<([u8; 32], HttpUser)>);
+pub(super) struct HttpUsers(Vec<([u8; 32], HttpUser)>);
 
-impl Users {
+impl HttpUsers {
     pub(super) fn read(path: &Path) -> Result<Self, UsersError> {
         if path.metadata()?.permissions().mode() & 0o006 != 0 {
             return Err(UsersError::Open);
@@ -88,7 +88,7 @@ mod tests {
             ("viewer hush", "line 1: expected `viewer"),
             ("viewer a:hush", "16"),
         ] {
-            let error = Users::parse(text).err().unwrap().to_string();
+            let error = HttpUsers::parse(text).err().unwrap().to_string();
             assert!(error.contains(why) && !error.contains("hush"), "{error}");
         }
     }
@@ -103,7 +103,7 @@ mod tests {
     proptest::proptest! {
         #[test]
         fn random_credentials_are_rejected(header in "(Basic )?[ -~]{0,40}", file in "((viewer|operator) )?\\PC{0,40}") {
-            proptest::prop_assert!(Users::parse(&file).ok().and_then(|users| users.find(&header)).is_none());
+            proptest::prop_assert!(HttpUsers::parse(&file).ok().and_then(|users| users.find(&header)).is_none());
         }
     }
 }

@@ -30,7 +30,7 @@ use tokio::sync::{Semaphore, watch};
 use tokio::time::timeout;
 use tokio_rustls::TlsAcceptor;
 
-use self::access::Users;
+use self::access::HttpUsers;
 use super::node::Node;
 use super::{accept_loop, certificates, collector};
 use crate::watch::check::agent_line;
@@ -56,15 +56,17 @@ pub(super) struct HttpServer {
 /// The most recently loaded TLS configuration and users of the HTTP port.
 struct Secrets {
     tls: Option<Arc<ServerConfig>>,
-    users: Option<Users>,
+    users: Option<HttpUsers>,
 }
 
 impl Secrets {
     fn read(node: &Node) -> anyhow::Result<Self> {
         let arguments = node.arguments();
         let tls = arguments.http_tls_certificates.as_deref().map(certificates::read_for_http).transpose()?;
-        let users =
-            arguments.http_users.as_deref().map(|path| Users::read(path).with_context(|| path.display().to_string()));
+        let users = arguments
+            .http_users
+            .as_deref()
+            .map(|path| HttpUsers::read(path).with_context(|| path.display().to_string()));
         let users = users.transpose()?;
         node.certificates.expiries.record("http", arguments.http_tls_certificates.as_deref(), false);
         Ok(Self { tls, users })

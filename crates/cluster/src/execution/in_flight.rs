@@ -32,7 +32,7 @@ pub struct InFlight {
 
 /// The query state of one node.
 #[derive(Clone, Debug, PartialEq, Eq)]
-struct NodeQuery {
+struct QueryProgress {
     /// When to ask the node again.
     due: Instant,
     /// The node's operations in flight; `None` before its first reply.
@@ -43,13 +43,13 @@ struct NodeQuery {
 #[derive(Clone, Debug, Default)]
 pub struct InFlightQuery {
     /// The nodes still waited for, by name.
-    pending: BTreeMap<String, NodeQuery>,
+    pending: BTreeMap<String, QueryProgress>,
 }
 
 impl InFlightQuery {
     /// Starts an inquiry of `nodes`, the online nodes.
     pub fn new(now: Instant, nodes: impl IntoIterator<Item = String>) -> Self {
-        Self { pending: nodes.into_iter().map(|node| (node, NodeQuery { due: now, in_flight: None })).collect() }
+        Self { pending: nodes.into_iter().map(|node| (node, QueryProgress { due: now, in_flight: None })).collect() }
     }
 
     /// Whether no node has an operation in flight any more.

@@ -26,7 +26,7 @@ use crate::dependencies::ResourceIndex;
 use crate::history::Report;
 use crate::state::{Incarnation, LeaderId};
 use crate::status::Timestamp;
-use service::{QueuedOperation, RecurringOperation, ServiceState};
+use service::{QueuedOperation, RecurringOperation, ServiceOperations};
 use shimai_model::time::Instant;
 
 /// An input to a node's executor.
@@ -89,7 +89,7 @@ pub struct Executor {
     requested_steps: BTreeSet<usize>,
     revision: u64,
     modes: BTreeMap<String, ManagementMode>,
-    services: BTreeMap<String, ServiceState>,
+    services: BTreeMap<String, ServiceOperations>,
 }
 
 /// The node-level context that the executor passes to each service.
@@ -166,7 +166,7 @@ impl Executor {
     /// When the next timer is due, if any.
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
-        self.services.values().filter_map(ServiceState::next_deadline).min()
+        self.services.values().filter_map(ServiceOperations::next_deadline).min()
     }
 
     /// The requested operations whose results are not in the log, which a new leader must wait for. First pass that
@@ -180,7 +180,7 @@ impl Executor {
         if leader > self.latest.0 {
             self.latest = (leader, 0);
             self.requested_steps.clear();
-            self.services.values_mut().for_each(ServiceState::report_again);
+            self.services.values_mut().for_each(ServiceOperations::report_again);
         }
     }
 

@@ -8,7 +8,7 @@ use super::delay::mix;
 use super::device::{FenceDevice, FenceVerb};
 use super::hosts::HostCheck;
 use super::machine::{Action, Fencer};
-use super::operation::{LevelProgress, OperationStage, StepState};
+use super::operation::{FenceStepState, LevelProgress, OperationStage};
 use super::report::{
     Attempt, AttemptOutcome, Confirmation, ConfirmationSource, FenceFailure, FenceOutcome, FenceReport,
 };
@@ -130,7 +130,7 @@ impl Fencer {
             steps: plan(&devices, action),
             levels,
             index,
-            step_state: StepState::Waiting { until: now },
+            step_state: FenceStepState::Waiting { until: now },
             attempts_left: 0,
             time_left: Duration::ZERO,
             is_powered_off: false,
@@ -157,7 +157,7 @@ impl Fencer {
         }
         match delay.is_zero() {
             true => self.queue_step_call(now, node, actions),
-            false => progress.step_state = StepState::Waiting { until: now + delay },
+            false => progress.step_state = FenceStepState::Waiting { until: now + delay },
         }
     }
 
@@ -175,7 +175,7 @@ impl Fencer {
         let listing = self.listings.get(&device.name);
         progress.attempts_left = progress.attempts_left.saturating_sub(1);
         let ticket = self.calls.add(device, verb, Some(node), listing, progress.time_left, purpose);
-        progress.step_state = StepState::Running { ticket };
+        progress.step_state = FenceStepState::Running { ticket };
         if let FenceTask::Shoot(_) = step.task {
             operation.has_issued_action = true;
             // Do this even if the call fails: it may have partly succeeded, and `on` is harmless.
@@ -220,7 +220,9 @@ impl Fencer {
             return self.fail_level(now, node, outcome, took, actions);
         }
         match step.task {
-            FenceTask::Verify { .. } => progress.step_state = StepState::Waiting { until: now + POWER_RECHECK_DELAY },
+            FenceTask::Verify { .. } => {
+                progress.step_state = FenceStepState::Waiting { until: now + POWER_RECHECK_DELAY }
+            }
             _ => self.queue_step_call(now, node, actions),
         }
     }
@@ -298,7 +300,7 @@ impl Fencer {
         let Some(operation) = self.operations.get_mut(node) else { return };
         // Wait for a running call, so that `on` comes last.
         let ticket = match &operation.stage {
-            OperationStage::Level(LevelProgress { step_state: StepState::Running { ticket }, .. })
+            OperationStage::Level(LevelProgress { step_state: FenceStepState::Running { ticket }, .. })
                 if self.calls.is_pending(*ticket) =>
             {
                 Some(*ticket)

@@ -56,7 +56,7 @@ pub(super) struct LevelProgress {
     pub(super) index: usize,
     /// The remaining steps. The first is the current one.
     pub(super) steps: VecDeque<FenceStep>,
-    pub(super) step_state: StepState,
+    pub(super) step_state: FenceStepState,
     pub(super) attempts_left: u32,
     pub(super) time_left: Duration,
     /// Whether a power fence device has verified that the node is off.
@@ -65,7 +65,7 @@ pub(super) struct LevelProgress {
 
 /// The state of the current step.
 #[derive(Clone, Copy, Debug)]
-pub(super) enum StepState {
+pub(super) enum FenceStepState {
     /// The step is delayed until this time.
     Waiting { until: Instant },
     /// The agent call is queued or running.
@@ -110,7 +110,9 @@ impl FenceOperation {
     pub(super) fn deadline(&self) -> Option<Instant> {
         match &self.stage {
             OperationStage::Backoff { until }
-            | OperationStage::Level(LevelProgress { step_state: StepState::Waiting { until }, .. }) => Some(*until),
+            | OperationStage::Level(LevelProgress { step_state: FenceStepState::Waiting { until }, .. }) => {
+                Some(*until)
+            }
             _ => None,
         }
     }
@@ -119,7 +121,7 @@ impl FenceOperation {
     pub(super) fn tickets(&self) -> impl Iterator<Item = u64> {
         let (one, many) = match &self.stage {
             OperationStage::Querying { pending, .. } => (None, Some(pending)),
-            OperationStage::Level(LevelProgress { step_state: StepState::Running { ticket }, .. }) => {
+            OperationStage::Level(LevelProgress { step_state: FenceStepState::Running { ticket }, .. }) => {
                 (Some(*ticket), None)
             }
             OperationStage::PoweringOn { ticket, .. } => (*ticket, None),
@@ -154,8 +156,8 @@ impl FenceOperation {
             OperationStage::Level(progress) => {
                 let step = progress.steps.front().map(|step| format!("{} {}", step.device, step.task.verb()));
                 let wait = match progress.step_state {
-                    StepState::Waiting { until } => format!(" in {} s", until.since(now).as_secs()),
-                    StepState::Running { .. } => String::new(),
+                    FenceStepState::Waiting { until } => format!(" in {} s", until.since(now).as_secs()),
+                    FenceStepState::Running { .. } => String::new(),
                 };
                 format!("level {}: {}{wait}", progress.index + 1, step.unwrap_or_default())
             }

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Scheduler;
 use super::node_info::NodeIndex;
-use super::part::{Assignment, Part, PartIndex, PartKind, Scores};
+use super::part::{AssignmentState, Part, PartIndex, PartKind, Scores};
 use crate::configuration::Role;
 use crate::plan::Reason;
 use crate::score::Score;
@@ -150,7 +150,7 @@ impl Scheduler<'_> {
             match self[parent].kind {
                 // A group's dependents count only once the group's assignment has begun.
                 PartKind::Group if self[parent].children.last() == Some(&part) => {
-                    colocations.extend(outer.filter(|_| self[parent].assignment != Assignment::Unassigned));
+                    colocations.extend(outer.filter(|_| self[parent].assignment != AssignmentState::Unassigned));
                 }
                 PartKind::Clone => {
                     let all = self.leaves_nodes_free(parent);

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::Scheduler;
 use super::colocation::{ColocationEdge, LocationScope};
-use super::part::{Assignment, Part, PartIndex, PartKind};
+use super::part::{AssignmentState, Part, PartIndex, PartKind};
 use crate::configuration::{Colocation, ColocationSet, Meta, Role, Service, ServiceKind, ServiceSet};
 use crate::score::Score;
 
@@ -209,7 +209,7 @@ impl<'a> Scheduler<'a> {
             discovery: BTreeMap::new(),
             is_blocked: false,
             scores: nodes.map(|node| (node, Score::ZERO)).collect::<BTreeMap<_, _>>(),
-            assignment: Assignment::Unassigned,
+            assignment: AssignmentState::Unassigned,
             next_role: target,
             promotion_priority: meta.priority.unwrap_or_default(),
             is_merging: false,

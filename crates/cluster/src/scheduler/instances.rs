@@ -8,7 +8,7 @@ use std::collections::BTreeMap;
 use super::Scheduler;
 use super::colocation::MergeOptions;
 use super::node_info::NodeIndex;
-use super::part::{Assignment, PartIndex};
+use super::part::{AssignmentState, PartIndex};
 use crate::plan::Reason;
 use crate::score::Score;
 
@@ -56,7 +56,7 @@ impl Scheduler<'_> {
             }
         }
         for instance in instances {
-            if self[instance].assignment != Assignment::Unassigned {
+            if self[instance].assignment != AssignmentState::Unassigned {
                 continue;
             }
             if placed < wanted {

@@ -25,7 +25,7 @@ pub(super) enum PartKind {
 
 /// The progress and result of choosing a node for a part.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Assignment {
+pub(super) enum AssignmentState {
     /// Assignment has not begun.
     Unassigned,
     /// Assignment is in progress. Reaching the part again means a dependency cycle.
@@ -89,7 +89,7 @@ pub(super) struct Part<'a> {
     pub(super) is_blocked: bool,
 
     pub(super) scores: Scores,
-    pub(super) assignment: Assignment,
+    pub(super) assignment: AssignmentState,
     /// The role that the part should reach. `None` means whatever its assignment allows.
     pub(super) next_role: Option<Role>,
     /// The instance's promotion priority.
@@ -145,13 +145,13 @@ impl Part<'_> {
     /// The node assigned to the part, if any.
     pub(super) const fn node(&self) -> Option<NodeIndex> {
         match self.assignment {
-            Assignment::Done(node) => node,
-            Assignment::Unassigned | Assignment::InProgress => None,
+            AssignmentState::Done(node) => node,
+            AssignmentState::Unassigned | AssignmentState::InProgress => None,
         }
     }
 
     pub(super) const fn is_assigned(&self) -> bool {
-        matches!(self.assignment, Assignment::Done(_))
+        matches!(self.assignment, AssignmentState::Done(_))
     }
 
     /// The configured operations of a primitive. Empty for a group or clone.

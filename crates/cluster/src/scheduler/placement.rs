@@ -7,7 +7,7 @@ use std::cmp::Ordering;
 
 use super::Scheduler;
 use super::node_info::NodeIndex;
-use super::part::{Assignment, PartIndex, PartKind};
+use super::part::{AssignmentState, PartIndex, PartKind};
 use crate::configuration::{NoQuorum, PlacementStrategy, Role};
 use crate::plan::Reason;
 use crate::score::Score;
@@ -17,14 +17,14 @@ impl Scheduler<'_> {
     /// dependency cycle.
     pub(super) fn assign(&mut self, part: PartIndex, preferred: Option<NodeIndex>) -> Option<NodeIndex> {
         if let Some(parent) = self[part].parent
-            && self[parent].assignment == Assignment::Unassigned
+            && self[parent].assignment == AssignmentState::Unassigned
         {
             self.assign(parent, preferred);
         }
         match self[part].assignment {
-            Assignment::Done(node) => return node,
-            Assignment::InProgress => return None,
-            Assignment::Unassigned => self[part].assignment = Assignment::InProgress,
+            AssignmentState::Done(node) => return node,
+            AssignmentState::InProgress => return None,
+            AssignmentState::Unassigned => self[part].assignment = AssignmentState::InProgress,
         }
         let node = match self[part].kind {
             PartKind::Primitive => self.assign_primitive(part, preferred),
@@ -34,7 +34,7 @@ impl Scheduler<'_> {
                 None
             }
         };
-        self[part].assignment = Assignment::Done(node);
+        self[part].assignment = AssignmentState::Done(node);
         node
     }
 
@@ -75,7 +75,7 @@ impl Scheduler<'_> {
     }
 
     fn set_assignment(&mut self, part: PartIndex, node: Option<NodeIndex>) -> Option<NodeIndex> {
-        self[part].assignment = Assignment::Done(node);
+        self[part].assignment = AssignmentState::Done(node);
         if let Some(node) = node {
             self[node].load += 1;
             self.consume_capacity(part, node, false);
@@ -90,9 +90,9 @@ impl Scheduler<'_> {
                 self[node].load -= 1;
                 self.consume_capacity(leaf, node, true);
             }
-            self[leaf].assignment = Assignment::Unassigned;
+            self[leaf].assignment = AssignmentState::Unassigned;
         }
-        self[part].assignment = Assignment::Unassigned;
+        self[part].assignment = AssignmentState::Unassigned;
     }
 
     /// Orders nodes best first: highest score, most free capacity, fewest services, the current node, then by name.

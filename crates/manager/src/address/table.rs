@@ -19,7 +19,7 @@ pub(super) struct AddressTable {
 }
 
 /// The kernel's interfaces and addresses at one moment.
-pub(super) struct Snapshot {
+pub(super) struct AddressSnapshot {
     pub(super) interfaces: Vec<Interface>,
     addresses: Vec<Address>,
 }
@@ -29,7 +29,7 @@ impl AddressTable {
         Ok(Self { netlink: Netlink::open()? })
     }
 
-    pub(super) fn read(&mut self) -> io::Result<Snapshot> {
+    pub(super) fn read(&mut self) -> io::Result<AddressSnapshot> {
         let addresses = self.netlink.addresses()?;
         let interfaces = interfaces()?;
         let with_networks = |interface: Interface| {
@@ -37,7 +37,7 @@ impl AddressTable {
             let networks = own.map(|address| (address.address, address.prefix)).collect();
             Interface { networks, ..interface }
         };
-        Ok(Snapshot { interfaces: interfaces.into_iter().map(with_networks).collect(), addresses })
+        Ok(AddressSnapshot { interfaces: interfaces.into_iter().map(with_networks).collect(), addresses })
     }
 
     /// Adds or renews an address, with a lifetime of `seconds` or permanently.
@@ -62,7 +62,7 @@ impl AddressTable {
     }
 }
 
-impl Snapshot {
+impl AddressSnapshot {
     /// Marks an address as ours, for kernels that do not store the tag.
     pub(super) fn claim(&mut self, place: &VirtualIp) {
         let matches = |found: &&mut Address| (found.address, found.index) == (place.address, place.index);

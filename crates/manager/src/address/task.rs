@@ -10,7 +10,7 @@ use tokio::sync::{mpsc, oneshot};
 
 use super::AddressRequest;
 use super::neighbours::NeighbourSocket;
-use super::table::{self, AddressTable, Snapshot};
+use super::table::{self, AddressSnapshot, AddressTable};
 use shimai_cluster::address::frames::AddressClaim;
 use shimai_cluster::address::holder::{Action, AddressHolder, Event};
 use shimai_cluster::address::interface::{AssignError, Interface, VirtualIp};
@@ -128,7 +128,7 @@ impl AddressTask {
         self.hold(&service, places, &snapshot, lease);
     }
 
-    fn read(&mut self) -> Result<Snapshot, OcfResult> {
+    fn read(&mut self) -> Result<AddressSnapshot, OcfResult> {
         let read = self.table.read();
         let mut snapshot =
             read.map_err(|error| OcfResult::failed(format!("cannot list the kernel's addresses: {error}")))?;
@@ -137,7 +137,11 @@ impl AddressTask {
     }
 
     /// Chooses the interface for each address. Fails if another service or program already has one of them.
-    fn prepare(&mut self, service: &str, parameters: &VipParameters) -> Result<(Snapshot, Vec<VirtualIp>), OcfResult> {
+    fn prepare(
+        &mut self,
+        service: &str,
+        parameters: &VipParameters,
+    ) -> Result<(AddressSnapshot, Vec<VirtualIp>), OcfResult> {
         let snapshot = self.read()?;
         let places = parameters.places(&snapshot.interfaces).map_err(|error| OcfResult::from(&error))?;
         for VirtualIp { address, .. } in &places {
@@ -152,7 +156,7 @@ impl AddressTask {
         Ok((snapshot, places))
     }
 
-    fn hold(&mut self, service: &str, places: Vec<VirtualIp>, snapshot: &Snapshot, lease: Lease) {
+    fn hold(&mut self, service: &str, places: Vec<VirtualIp>, snapshot: &AddressSnapshot, lease: Lease) {
         for place in places {
             let address = place.address;
             let is_present = snapshot.has(&place);

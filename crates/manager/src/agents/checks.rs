@@ -37,7 +37,7 @@ type CheckResult = Result<(), AgentResult>;
 impl AgentHost {
     pub(super) async fn run_checked(&self, name: &AgentName, call: &AgentCall) -> AgentResult {
         let until = Instant::now() + call.timeout;
-        let check = Check { host: self, name, call, marker: self.marker_path(&call.service), until };
+        let check = HealthCheck { host: self, name, call, marker: self.marker_path(&call.service), until };
         match call.operation.as_str() {
             "start" => check.start().await,
             "stop" => check.stop().await,
@@ -52,7 +52,7 @@ impl AgentHost {
     }
 }
 
-struct Check<'a> {
+struct HealthCheck<'a> {
     host: &'a AgentHost,
     name: &'a AgentName,
     call: &'a AgentCall,
@@ -61,7 +61,7 @@ struct Check<'a> {
     until: Instant,
 }
 
-impl Check<'_> {
+impl HealthCheck<'_> {
     async fn start(&self) -> AgentResult {
         if let Some(line) = self.parameter("start") {
             let started_at = self.shell(line).await;

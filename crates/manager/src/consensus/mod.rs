@@ -258,10 +258,10 @@ pub struct MemberStatus {
 /// A handle to the running local member of the cluster log. The member stops when the last clone is dropped, or on
 /// [`stop`](Self::stop).
 #[derive(Clone)]
-pub struct Consensus(Arc<Shared>);
+pub struct Consensus(Arc<ConsensusShared>);
 
 /// The state shared by all `Consensus` handles. Dropping it stops the member.
-struct Shared {
+struct ConsensusShared {
     node: String,
     /// The current Raft instance. `go_alone` replaces it.
     instance: RwLock<RaftInstance>,
@@ -274,7 +274,7 @@ struct RaftInstance {
     tasks: JoinSet<()>,
 }
 
-impl Drop for Shared {
+impl Drop for ConsensusShared {
     fn drop(&mut self) {
         let instance = self.instance.get_mut().unwrap_or_else(PoisonError::into_inner);
         instance.tasks.abort_all();
@@ -354,7 +354,7 @@ impl Consensus {
         };
         let node = store.header.node.clone();
         let instance = RwLock::new(RaftInstance::start(settings, store, channels, None).await?);
-        Ok((Self(Arc::new(Shared { node, instance, runtime: Handle::current() })), receiver))
+        Ok((Self(Arc::new(ConsensusShared { node, instance, runtime: Handle::current() })), receiver))
     }
 
     /// Stops the member, and releases its directory.

@@ -32,11 +32,11 @@ pub struct FencingService {
     configurations: Arc<AtomicU64>,
 }
 
-type Query = Box<dyn FnOnce(&Fencer, Instant) + Send>;
+type FencerQuery = Box<dyn FnOnce(&Fencer, Instant) + Send>;
 
 enum ServiceCommand {
     Event(Event),
-    Query(Query),
+    Query(FencerQuery),
 }
 
 impl FencingService {
@@ -76,7 +76,7 @@ impl FencingService {
     /// Runs a read-only query on the fencing state machine.
     pub async fn look<T: Send + 'static>(&self, query: impl FnOnce(&Fencer, Instant) -> T + Send + 'static) -> T {
         let (reply, receiver) = oneshot::channel();
-        let query: Query = Box::new(move |fencing, now| {
+        let query: FencerQuery = Box::new(move |fencing, now| {
             let _ = reply.send(query(fencing, now));
         });
         let _ = self.commands.send(ServiceCommand::Query(query));

@@ -65,14 +65,14 @@ impl CapturedBytes {
 }
 
 /// Both streams of one program.
-pub(super) struct Capture {
+pub(super) struct OutputCapture {
     kept: [CapturedBytes; 2],
     reader: JoinHandle<()>,
     /// Dropping it tells the reader that the pipes have outlived the program.
     is_running: oneshot::Sender<()>,
 }
 
-impl Capture {
+impl OutputCapture {
     /// Starts reading, and returns the pipes for standard output and standard error.
     pub(super) fn start(label: Option<LogLabel>) -> io::Result<(Self, [PipeWriter; 2])> {
         let ((output, output_writer), (errors, errors_writer)) = (io::pipe()?, io::pipe()?);

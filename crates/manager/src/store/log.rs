@@ -12,7 +12,7 @@ use openraft::{
 };
 
 use super::journal::{Journal, LogChange, LogEntry};
-use super::{Shared, Types, create_folder, lock_folder, lock_ignoring_poison};
+use super::{LogShared, Types, create_folder, lock_folder, lock_ignoring_poison};
 use shimai_cluster::limits::element_count;
 use shimai_cluster::state::Entry;
 
@@ -24,10 +24,10 @@ const ELEMENTS_MEASURED_MAX: usize = 100;
 
 /// A handle to the Raft log. All clones share one log.
 #[derive(Clone, Debug)]
-pub(crate) struct LogStore(Arc<Shared>);
+pub(crate) struct LogStore(Arc<LogShared>);
 
 impl LogStore {
-    pub(super) fn new(shared: Arc<Shared>) -> Self {
+    pub(super) fn new(shared: Arc<LogShared>) -> Self {
         Self(shared)
     }
 
@@ -82,7 +82,7 @@ impl LogStore {
     }
 }
 
-impl Shared {
+impl LogShared {
     fn repair(&self, journal: &mut Journal) -> io::Result<()> {
         if !journal.needs_repair() {
             return Ok(());

@@ -116,7 +116,7 @@ pub(crate) struct Store {
 
 /// The state shared by all `LogStore` handles.
 #[derive(Debug)]
-struct Shared {
+struct LogShared {
     dir: PathBuf,
     /// [`Journal::is_large`], for readers that must not wait for a write.
     is_large: AtomicBool,
@@ -226,7 +226,7 @@ impl Store {
 
     fn new(dir: &Path, lock: DirectoryLock, journal: Journal, log: MemoryLog, machine: StateMachine) -> Self {
         let header = log.header.clone();
-        let shared = Shared {
+        let shared = LogShared {
             dir: dir.to_owned(),
             is_large: journal.is_large().into(),
             journal: Mutex::new(journal),

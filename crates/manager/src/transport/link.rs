@@ -17,7 +17,7 @@ use tokio_rustls::client::TlsStream;
 
 use super::handshake::{Hello, Rejection};
 use super::{
-    Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, PathState, PathStatus, PeerLinkStatus, Shared, frame,
+    Frame, FrameKind, HANDSHAKE_TIMEOUT, Lane, PathState, PathStatus, PeerLinkStatus, TransportShared, frame,
     lock_ignoring_poison,
 };
 use crate::identity::fingerprint;
@@ -82,11 +82,11 @@ pub(super) enum LinkError {
 pub(super) struct MemberLink {
     pub(super) address: SocketAddr,
     pub(super) lane: Lane,
-    link_state: Mutex<LinkState>,
+    link_state: Mutex<TransportLinkState>,
 }
 
 #[derive(Debug)]
-struct LinkState {
+struct TransportLinkState {
     state: PathState,
     since: Instant,
     queue: Option<mpsc::Sender<Outgoing>>,
@@ -103,7 +103,14 @@ impl MemberLink {
         Self {
             address,
             lane,
-            link_state: Mutex::new(LinkState { state, since, queue, requested_at, last_contact, has_leader: false }),
+            link_state: Mutex::new(TransportLinkState {
+                state,
+                since,
+                queue,
+                requested_at,
+                last_contact,
+                has_leader: false,
+            }),
         }
     }
 
@@ -144,7 +151,7 @@ impl MemberLink {
     }
 
     /// Keeps the link connected, reconnecting with exponential backoff.
-    pub(super) async fn stay_connected(self: Arc<Self>, shared: Arc<Shared>, node: String) {
+    pub(super) async fn stay_connected(self: Arc<Self>, shared: Arc<TransportShared>, node: String) {
         let mut pause = RECONNECT_DELAYS.0;
         loop {
             let Err(reason) = self.run_connection(&shared, &node).await;
@@ -183,7 +190,7 @@ impl MemberLink {
     }
 
     /// Connects, and exchanges requests and replies until the connection fails.
-    async fn run_connection(&self, shared: &Arc<Shared>, node: &str) -> Result<Infallible, LinkError> {
+    async fn run_connection(&self, shared: &Arc<TransportShared>, node: &str) -> Result<Infallible, LinkError> {
         let connected = timeout(HANDSHAKE_TIMEOUT, self.connect(shared, node)).await;
         let (stream, round_trip) = connected.map_err(|_| LinkError::TimedOut(HANDSHAKE_TIMEOUT))??;
         let (mut reader, mut writer) = tokio::io::split(stream);
@@ -232,7 +239,11 @@ impl MemberLink {
         }
     }
 
-    async fn connect(&self, shared: &Shared, node: &str) -> Result<(TlsStream<TcpStream>, Duration), LinkError> {
+    async fn connect(
+        &self,
+        shared: &TransportShared,
+        node: &str,
+    ) -> Result<(TlsStream<TcpStream>, Duration), LinkError> {
         let socket = TcpStream::connect(self.address).await?;
         let buffer = (self.lane == Lane::Urgent).then_some(URGENT_BUFFER);
         let options = StreamOptions {
@@ -268,7 +279,7 @@ impl MemberLink {
 
     /// Pings the peer periodically, and returns when a ping times out. The reply says whether the peer has a leader,
     /// which is urgent only while this member has none.
-    async fn ping_loop(&self, queue: &mpsc::Sender<Outgoing>, shared: &Shared) -> LinkError {
+    async fn ping_loop(&self, queue: &mpsc::Sender<Outgoing>, shared: &TransportShared) -> LinkError {
         let (interval, reply_timeout) = match self.lane {
             Lane::Urgent => (shared.heartbeat, PING_TIMEOUT),
             Lane::Bulk => (ROUND_TRIP_AGE_MAX, BULK_PING_TIMEOUT),

@@ -16,7 +16,9 @@ use tokio_rustls::server::TlsStream;
 
 use super::handshake::{Hello, Rejection};
 use super::link::LinkError;
-use super::{Caller, Frame, FrameKind, HANDSHAKE_TIMEOUT, IncomingRequest, Shared, frame, lock_ignoring_poison};
+use super::{
+    Caller, Frame, FrameKind, HANDSHAKE_TIMEOUT, IncomingRequest, TransportShared, frame, lock_ignoring_poison,
+};
 use crate::identity::{fingerprint, is_valid_for};
 use shimai_io::tcp::{self, StreamOptions};
 
@@ -44,7 +46,7 @@ struct Connection {
 }
 
 /// Accepts connections, within the limits.
-pub(super) async fn listen(shared: Arc<Shared>, listener: TcpListener) {
+pub(super) async fn listen(shared: Arc<TransportShared>, listener: TcpListener) {
     let mut tasks = JoinSet::new();
     let mut connections: Vec<Connection> = Vec::new();
     loop {
@@ -84,7 +86,12 @@ fn evict_non_member(connections: &mut Vec<Connection>) -> bool {
     busiest_host.map(|indices| connections.remove(indices[0]).task.abort()).is_some()
 }
 
-async fn serve_connection(shared: Arc<Shared>, socket: TcpStream, from: SocketAddr, is_member: Arc<AtomicBool>) {
+async fn serve_connection(
+    shared: Arc<TransportShared>,
+    socket: TcpStream,
+    from: SocketAddr,
+    is_member: Arc<AtomicBool>,
+) {
     let opened = timeout(HANDSHAKE_TIMEOUT, open(&shared, socket)).await;
     let ended = match opened.unwrap_or(Err(LinkError::TimedOut(HANDSHAKE_TIMEOUT))) {
         Ok((stream, certificate, first)) => match first.topic.as_str() {
@@ -103,7 +110,7 @@ async fn serve_connection(shared: Arc<Shared>, socket: TcpStream, from: SocketAd
 
 type Opened = (TlsStream<TcpStream>, Option<CertificateDer<'static>>, Frame);
 
-async fn open(shared: &Shared, socket: TcpStream) -> Result<Opened, LinkError> {
+async fn open(shared: &TransportShared, socket: TcpStream) -> Result<Opened, LinkError> {
     tcp::configure(&socket, &StreamOptions { user_timeout: Some(USER_TIMEOUT), ..StreamOptions::default() })?;
     let mut stream = TlsAcceptor::from(Arc::clone(&shared.tls.server)).accept(socket).await?;
     let first = Frame::read(&mut stream, frame::FIRST_MESSAGE_BYTES_MAX).await?;
@@ -113,7 +120,7 @@ async fn open(shared: &Shared, socket: TcpStream) -> Result<Opened, LinkError> {
 
 /// Serves the single request of a joining or rejoining node.
 async fn serve_join_request(
-    shared: &Shared,
+    shared: &TransportShared,
     mut stream: TlsStream<TcpStream>,
     certificate: Option<CertificateDer<'static>>,
     first: Frame,
@@ -132,7 +139,7 @@ async fn serve_join_request(
 
 /// Checks a member's handshake, and serves its connection for as long as it is a member.
 async fn serve_member(
-    shared: &Arc<Shared>,
+    shared: &Arc<TransportShared>,
     mut stream: TlsStream<TcpStream>,
     certificate: Option<CertificateDer<'static>>,
     first: &Frame,
@@ -172,7 +179,11 @@ async fn serve_member(
 }
 
 /// Reads a member's requests, and sends each reply when it is ready.
-async fn serve_requests(shared: &Arc<Shared>, stream: TlsStream<TcpStream>, node: &str) -> Result<(), LinkError> {
+async fn serve_requests(
+    shared: &Arc<TransportShared>,
+    stream: TlsStream<TcpStream>,
+    node: &str,
+) -> Result<(), LinkError> {
     let (mut reader, mut writer) = tokio::io::split(stream);
     // Bounded in effect, since there is at most one reply per request.
     let (replies, mut reply_receiver) = mpsc::unbounded_channel::<Frame>();
@@ -208,7 +219,7 @@ async fn serve_requests(shared: &Arc<Shared>, stream: TlsStream<TcpStream>, node
 
 /// Passes a request to the local handler, and waits for its reply.
 async fn dispatch_request(
-    shared: &Shared,
+    shared: &TransportShared,
     caller: Caller,
     topic: String,
     body: Vec<u8>,

@@ -166,14 +166,14 @@ pub(super) struct LocalIdentity {
 /// All connections of a member. Dropping it closes them.
 #[derive(Debug)]
 pub(super) struct Transport {
-    shared: Arc<Shared>,
+    shared: Arc<TransportShared>,
     peers: Mutex<BTreeMap<String, Peer>>,
     listening: Mutex<JoinSet<()>>,
 }
 
 /// The state shared by all connections.
 #[derive(Debug)]
-struct Shared {
+struct TransportShared {
     tls: TlsSettings,
     local_identity: LocalIdentity,
     heartbeat: Duration,
@@ -208,7 +208,7 @@ impl Transport {
     ) -> Result<(Self, mpsc::Receiver<IncomingRequest>), SocketError> {
         let (inbox, requests) = mpsc::channel(INBOX_MAX);
         let directory = MemberDirectory { epoch: local_identity.epoch, ..MemberDirectory::default() };
-        let shared = Arc::new(Shared {
+        let shared = Arc::new(TransportShared {
             tls,
             local_identity,
             heartbeat,
@@ -260,7 +260,9 @@ impl Transport {
     /// Refuses members whose programs cannot apply the catalog, once the state has one.
     pub(super) fn require_catalog_of(&self, state: &ClusterState) {
         let level = if state.catalog().version > 0 { CATALOG_LEVEL } else { 0 };
-        self.shared.directory.send_if_modified(|directory| std::mem::replace(&mut directory.catalog_level, level) != level);
+        self.shared
+            .directory
+            .send_if_modified(|directory| std::mem::replace(&mut directory.catalog_level, level) != level);
     }
 
     /// This member's TLS configurations.
@@ -353,7 +355,7 @@ impl Transport {
 }
 
 impl Peer {
-    fn connect(shared: &Arc<Shared>, name: &str, member: &Member) -> Self {
+    fn connect(shared: &Arc<TransportShared>, name: &str, member: &Member) -> Self {
         let lanes = member.addresses.iter().flat_map(|address| [(*address, Lane::Urgent), (*address, Lane::Bulk)]);
         let links: Vec<Arc<MemberLink>> =
             lanes.map(|(address, lane)| Arc::new(MemberLink::new(address, lane))).collect();
@@ -373,7 +375,7 @@ impl Peer {
     }
 }
 
-impl Shared {
+impl TransportShared {
     fn hello(&self) -> Hello {
         Hello::new(
             &self.local_identity.node,

@@ -1,7 +1,7 @@
 //! Heartbeat's haresources. Each line is a preferred node and the resources that start on it, from left to right.
 
 use super::step::{
-    ImportStep, ImportSteps, Origin, Pairs, ResourceDefinition, Words, at, command, identifier, no_equivalent, pair,
+    ImportStep, ImportSteps, Pairs, ResourceDefinition, SourceTool, Words, at, command, identifier, no_equivalent, pair,
 };
 use crate::commands::option_value::is_name;
 
@@ -70,7 +70,12 @@ pub(super) fn steps(text: &str) -> ImportSteps {
             }
         }
         if !members.is_empty() {
-            found.push(ImportStep::Group { id: group.clone(), members, position: Vec::new(), origin: Origin::Other });
+            found.push(ImportStep::Group {
+                id: group.clone(),
+                members,
+                position: Vec::new(),
+                origin: SourceTool::Other,
+            });
             found.extend(volumes.iter().flat_map(|volume| super::rgmanager::on_volume(&group, volume)));
             found.push(command("constraint location", [&group, "prefers", &format!("{}=100", words[0])]));
             found.push(ImportStep::Warning(format!(

@@ -3,7 +3,9 @@
 use std::collections::BTreeMap;
 
 use super::blocks::ConfigBlock;
-use super::step::{ImportStep, ImportSteps, Origin, Pairs, ResourceDefinition, at, identifier, no_equivalent, pair};
+use super::step::{
+    ImportStep, ImportSteps, Pairs, ResourceDefinition, SourceTool, at, identifier, no_equivalent, pair,
+};
 use crate::address::parameters::VipParameters;
 
 pub(super) fn steps(file: &ConfigBlock<'_>) -> ImportSteps {
@@ -58,7 +60,7 @@ fn instance(block: &ConfigBlock<'_>, group: &str, steps: &mut ImportSteps) {
                     id: group.into(),
                     members: vec![id],
                     position: Vec::new(),
-                    origin: Origin::Other,
+                    origin: SourceTool::Other,
                 };
                 steps.extend(at(line, [ImportStep::Create(Box::new(definition)), join]));
             }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 
 use super::agents::ParameterRenames;
 use super::step::{
-    ImportStep, ImportSteps, MemberDefinition, OperationDefinition, Origin, Pairs, ResourceDefinition, Words, at,
+    ImportStep, ImportSteps, MemberDefinition, OperationDefinition, Pairs, ResourceDefinition, SourceTool, Words, at,
     command, identifier, joined, membership, pair,
 };
 use crate::cib::Element;
@@ -274,7 +274,7 @@ impl ServiceTree<'_> {
             id: self.group.into(),
             members: self.members.clone(),
             position: Vec::new(),
-            origin: Origin::Other,
+            origin: SourceTool::Other,
         };
         let tree = command("service tree", [&[self.group.to_owned()], &self.branches[..]].concat());
         let volumes = self.volumes.iter().flat_map(|volume| on_volume(self.group, volume));

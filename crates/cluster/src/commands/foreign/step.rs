@@ -10,7 +10,7 @@ pub(super) type ImportSteps = Vec<(usize, ImportStep)>;
 
 /// Where a definition comes from. The tools differ in their defaults, and in what a second definition means.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub(super) enum Origin {
+pub(super) enum SourceTool {
     /// A pcs command. It adds the operations that the agent recommends.
     Pcs,
     /// A crmsh command.
@@ -37,7 +37,7 @@ pub(super) struct ResourceDefinition {
     pub(super) parameters: Pairs,
     pub(super) operations: Vec<OperationDefinition>,
     pub(super) meta: Pairs,
-    pub(super) origin: Origin,
+    pub(super) origin: SourceTool,
     pub(super) is_template: bool,
     /// pcs's `--no-default-ops`, which still adds the monitors.
     pub(super) adds_only_monitors: bool,
@@ -47,7 +47,7 @@ pub(super) struct ResourceDefinition {
 #[derive(Clone, Debug)]
 pub(super) enum Removal {
     /// A resource, template, tag or constraint. crmsh keeps the members of a group or clone, and pcs does not.
-    Id(String, Origin),
+    Id(String, SourceTool),
     /// The location constraints of a resource on a node.
     Locations(String, String),
     /// The colocations between two resources.
@@ -74,17 +74,17 @@ pub(super) enum ImportStep {
         id: String,
         members: Words,
         position: Words,
-        origin: Origin,
+        origin: SourceTool,
     },
     Clone {
         id: Option<String>,
         inner: String,
         is_promotable: bool,
         meta: Pairs,
-        origin: Origin,
+        origin: SourceTool,
     },
     /// A shimai command that adds a constraint. It may name tags, templates and `regexp%PATTERN`.
-    Constraint(Words, Origin),
+    Constraint(Words, SourceTool),
     Tag(String, Words),
     Rename(String, String),
     Remove(Removal),

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::paste::program;
-use super::step::{ImportStep, Origin, Removal, command, pair, unsupported};
+use super::step::{ImportStep, Removal, SourceTool, command, pair, unsupported};
 use super::{crm, options};
 
 /// The options of a command, in the syntax of `getopt_long`.
@@ -99,7 +99,7 @@ fn resource(options: &GetoptOptions<'_>) -> Option<Vec<ImportStep>> {
         _ if options.has(&["-U", "--clear", "--un-move", "--un-migrate"]) => {
             vec![command("resource clear", [id?].into_iter().chain(node))]
         }
-        _ if options.has(&["-D", "--delete"]) => vec![ImportStep::Remove(Removal::Id(id?.into(), Origin::Pcs))],
+        _ if options.has(&["-D", "--delete"]) => vec![ImportStep::Remove(Removal::Id(id?.into(), SourceTool::Pcs))],
         _ if options.has(&["-S", "--set-property"]) => return None,
         _ => Vec::new(),
     })

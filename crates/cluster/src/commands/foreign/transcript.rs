@@ -10,7 +10,7 @@ use super::lines::{self, EntryKind, HereDocument, function_name};
 use super::paste::{self, PROGRAMS, program};
 use super::script::Script;
 use super::shell::{self, Operator, Statement, UNKNOWN, Variables};
-use super::step::{ImportStep, ImportSteps, Origin, Words, at, unknown_value};
+use super::step::{ImportStep, ImportSteps, SourceTool, Words, at, unknown_value};
 use super::{crm, pcs, tools};
 
 /// Limits for nested blocks and calls, and for the statements that loops and functions expand to.
@@ -199,10 +199,10 @@ impl Interpreter {
         let steps = self.collect(|this| match &entry.kind {
             EntryKind::Shell(statement, _) => this.statement(script, index, statement),
             EntryKind::CrmPrompt(level, text) => {
-                this.steps.extend(at(line, crm::CrmSession::at(level, Origin::Crm).line(text)))
+                this.steps.extend(at(line, crm::CrmSession::at(level, SourceTool::Crm).line(text)))
             }
             EntryKind::CrmListing(text) => {
-                this.steps.extend(at(line, crm::CrmSession::at("", Origin::Listing).line(text)))
+                this.steps.extend(at(line, crm::CrmSession::at("", SourceTool::Listing).line(text)))
             }
             EntryKind::Unclosed(text, quote) if paste::is_cluster_command(text) => {
                 this.steps.push((line, ImportStep::LeftOut(format!("the quote {quote} is not closed"))));
@@ -398,7 +398,7 @@ impl Interpreter {
             "shimai" => vec![ImportStep::Command(words[1..].to_vec())],
             "pcs" => self.pcs.command(line, &arguments, file(">")),
             "crm" => {
-                let mut session = crm::CrmSession::at("", Origin::Crm);
+                let mut session = crm::CrmSession::at("", SourceTool::Crm);
                 let steps = session.invocation(&arguments);
                 let is_piped = statement.operator == Operator::Pipe && input.is_none();
                 let source = file("<").or(is_piped.then(|| "-".to_owned())).filter(|_| session.reads_input());
@@ -440,7 +440,7 @@ impl Interpreter {
         match (target, content) {
             (Some(target), Some((first_line, text))) => {
                 if text.lines().any(crm::is_listing) {
-                    self.steps.extend(crm::CrmSession::at("", Origin::Listing).text(&text, first_line));
+                    self.steps.extend(crm::CrmSession::at("", SourceTool::Listing).text(&text, first_line));
                 } else {
                     (first_line..).zip(text.lines()).for_each(|(line, text)| self.report_embedded_command(line, text));
                 }
@@ -488,7 +488,7 @@ impl Interpreter {
         let arguments = &words[start + 1..];
         let steps = match name {
             "pcs" => pcs::PcsSession::default().command(0, arguments, None),
-            "crm" => crm::CrmSession::at("", Origin::Crm).invocation(arguments),
+            "crm" => crm::CrmSession::at("", SourceTool::Crm).invocation(arguments),
             "shimai" => Vec::new(),
             name => tools::steps(name, arguments, None, &self.files),
         };

@@ -68,7 +68,7 @@ struct RunningCall {
 
 /// The executor's state for one service.
 #[derive(Clone, Debug, Default)]
-pub(super) struct ServiceState {
+pub(super) struct ServiceOperations {
     running: Option<RunningCall>,
     queue: VecDeque<QueuedOperation>,
     recurring: BTreeMap<OperationKey, RecurringOperation>,
@@ -101,7 +101,7 @@ impl RecurringOperation {
     }
 }
 
-impl ServiceState {
+impl ServiceOperations {
     /// What is known about the start, without the calls and reports.
     pub(super) fn successor(&self) -> Self {
         Self { started: self.started.clone(), activity: self.activity, ..Self::default() }

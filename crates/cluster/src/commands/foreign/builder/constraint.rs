@@ -1,7 +1,7 @@
 //! Applies the steps that add constraints, and those that remove anything.
 
 use super::super::super::draft::{children, constraints, find};
-use super::super::step::{ImportStep, Origin, Removal, Words, words};
+use super::super::step::{ImportStep, Removal, SourceTool, Words, words};
 use super::Builder;
 use crate::configuration::{Configuration, ServiceKind};
 use crate::fencing::pattern::Pattern;
@@ -32,14 +32,14 @@ impl Builder<'_> {
         Ok(self.state.tags.get(name).cloned().or(users))
     }
 
-    pub(super) fn constraint(&mut self, written: &[String], origin: Origin) -> Result<(), String> {
+    pub(super) fn constraint(&mut self, written: &[String], origin: SourceTool) -> Result<(), String> {
         let is_location = written[1] == "location";
         let is_on_node = is_location && written[2] != "rule";
-        if origin != Origin::Listing && !is_on_node && !self.state.constraints.insert(written.to_vec()) {
+        if origin != SourceTool::Listing && !is_on_node && !self.state.constraints.insert(written.to_vec()) {
             return Ok(());
         }
         let id = id_position(written);
-        if let Some((at, prefix)) = id.filter(|_| origin == Origin::Listing || is_on_node) {
+        if let Some((at, prefix)) = id.filter(|_| origin == SourceTool::Listing || is_on_node) {
             self.remove_constraint(&written[at][prefix.len()..]);
         }
         let mut commands = vec![(String::new(), Words::new())];
@@ -113,37 +113,38 @@ impl Builder<'_> {
         Ok(())
     }
 
-    fn remove_id(&mut self, id: &str, origin: Origin) -> Result<(), String> {
+    fn remove_id(&mut self, id: &str, origin: SourceTool) -> Result<(), String> {
         let service = find(&self.configuration().services, id);
-        let head = match service.map(|service| (&service.kind, children(service).is_empty() || origin == Origin::Pcs)) {
-            Some((_, true)) => "resource delete",
-            Some((ServiceKind::Clone(_), _)) => {
-                self.state.draft.remove_references(id);
-                "resource unclone"
-            }
-            Some(_) => "resource group remove",
-            None if self.configuration().template(id).is_some() => "resource template delete",
-            None if self.configuration().nodes.iter().any(|node| node.name == id) => "node remove",
-            None => {
-                // pcs generates these IDs for a rule and for an optional order.
-                let ids = [
-                    id.to_owned(),
-                    format!("{id}-rule"),
-                    id.replace("-Optional", "-optional").replace("-Mandatory", "-mandatory"),
-                ];
-                if self.state.tags.remove(id).is_some() || ids.iter().any(|id| self.remove_constraint(id)) {
+        let head =
+            match service.map(|service| (&service.kind, children(service).is_empty() || origin == SourceTool::Pcs)) {
+                Some((_, true)) => "resource delete",
+                Some((ServiceKind::Clone(_), _)) => {
+                    self.state.draft.remove_references(id);
+                    "resource unclone"
+                }
+                Some(_) => "resource group remove",
+                None if self.configuration().template(id).is_some() => "resource template delete",
+                None if self.configuration().nodes.iter().any(|node| node.name == id) => "node remove",
+                None => {
+                    // pcs generates these IDs for a rule and for an optional order.
+                    let ids = [
+                        id.to_owned(),
+                        format!("{id}-rule"),
+                        id.replace("-Optional", "-optional").replace("-Mandatory", "-mandatory"),
+                    ];
+                    if self.state.tags.remove(id).is_some() || ids.iter().any(|id| self.remove_constraint(id)) {
+                        return Ok(());
+                    }
+                    // The generated ID of a set differs from that of pcs, so the set may be meant.
+                    if id.contains("_set_") {
+                        return Err(super::super::step::unsupported("constraint remove"));
+                    }
+                    self.add_messages([ImportStep::Warning(format!(
+                        "{id} is removed here, but the input does not define it"
+                    ))]);
                     return Ok(());
                 }
-                // The generated ID of a set differs from that of pcs, so the set may be meant.
-                if id.contains("_set_") {
-                    return Err(super::super::step::unsupported("constraint remove"));
-                }
-                self.add_messages([ImportStep::Warning(format!(
-                    "{id} is removed here, but the input does not define it"
-                ))]);
-                return Ok(());
-            }
-        };
+            };
         self.run_command(&words(head, [id]))
     }
 }

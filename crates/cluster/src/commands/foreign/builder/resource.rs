@@ -8,7 +8,7 @@ use super::super::super::{SECRET_MASK, table};
 use super::super::agents::{PCS_MONITOR_INTERVAL, replace_plugin};
 use super::super::options;
 use super::super::step::{
-    ImportStep, OperationDefinition, Origin, Pairs, ResourceDefinition, Words, joined, no_equivalent, pair, words,
+    ImportStep, OperationDefinition, Pairs, ResourceDefinition, SourceTool, Words, joined, no_equivalent, pair, words,
 };
 use super::Builder;
 use crate::commands::arguments::{Argument, ArgumentCursor};
@@ -23,10 +23,10 @@ fn operation_words(operation: &OperationDefinition) -> Words {
 }
 
 /// Gives a monitor without an interval the one that its tool would.
-fn with_interval(operation: &OperationDefinition, origin: Origin) -> OperationDefinition {
+fn with_interval(operation: &OperationDefinition, origin: SourceTool) -> OperationDefinition {
     let mut operation = operation.clone();
     if operation.name == "monitor" && operation.options.iter().all(|(name, _)| name != "interval") {
-        operation.options.push(pair("interval", if origin == Origin::Pcs { PCS_MONITOR_INTERVAL } else { "0" }));
+        operation.options.push(pair("interval", if origin == SourceTool::Pcs { PCS_MONITOR_INTERVAL } else { "0" }));
     }
     operation
 }
@@ -41,7 +41,11 @@ impl Builder<'_> {
         let command = self.create_command(definition)?;
         if definition.is_template {
             let exists = self.configuration().template(id).is_some();
-            return if exists && definition.origin == Origin::Listing { Ok(()) } else { self.run_command(&command) };
+            return if exists && definition.origin == SourceTool::Listing {
+                Ok(())
+            } else {
+                self.run_command(&command)
+            };
         }
         // The resource is built alone, which costs nothing for the resources before it.
         let Configuration { templates, operation_defaults, .. } = self.configuration();
@@ -57,7 +61,7 @@ impl Builder<'_> {
         };
         match find_mut(&mut self.state.draft.configuration.services, id) {
             Some(known) if *known == service => self.messages.truncate(count),
-            Some(known) if definition.origin == Origin::Listing && children(known).is_empty() => *known = service,
+            Some(known) if definition.origin == SourceTool::Listing && children(known).is_empty() => *known = service,
             _ => return Err(taken.to_string()),
         }
         Ok(())
@@ -73,7 +77,7 @@ impl Builder<'_> {
         let mut head = if definition.is_template { "resource template create" } else { "resource create" };
         let mut written: Vec<OperationDefinition> =
             definition.operations.iter().map(|it| with_interval(it, *origin)).collect();
-        if *origin == Origin::Pcs {
+        if *origin == SourceTool::Pcs {
             self.add_recommended(definition, &agent, &mut written);
         }
         if let Some(mut kind) = agent.strip_prefix("stonith:").filter(|_| !definition.is_template).map(str::to_owned) {
@@ -104,7 +108,7 @@ impl Builder<'_> {
         let meta = options::meta(&meta, &mut messages);
         self.add_messages(messages);
         let body = joined(&parameters).chain(operations).chain(["meta".into()]).chain(joined(&meta));
-        let flag = (*origin != Origin::Other).then(|| "--no-default-ops".to_owned());
+        let flag = (*origin != SourceTool::Other).then(|| "--no-default-ops".to_owned());
         Ok(words(head, [id.clone(), agent].into_iter().chain(body).chain(flag)))
     }
 
@@ -130,8 +134,10 @@ impl Builder<'_> {
         let runnable = |it: OperationDefinition| options::operation(&it, &mut Vec::new(), &mut Vec::new());
         operations.extend(recommended.into_iter().filter(is_added).filter_map(runnable));
         if operations.iter().all(|it| it.name != "monitor") {
-            operations
-                .push(with_interval(&OperationDefinition { name: "monitor".into(), options: Vec::new() }, Origin::Pcs));
+            operations.push(with_interval(
+                &OperationDefinition { name: "monitor".into(), options: Vec::new() },
+                SourceTool::Pcs,
+            ));
         }
     }
 
@@ -165,7 +171,7 @@ impl Builder<'_> {
     ) -> Result<(), String> {
         self.service(id)?;
         let (mut meta, mut messages) = (Vec::new(), Vec::new());
-        let operation = options::operation(&with_interval(written, Origin::Pcs), &mut meta, &mut messages);
+        let operation = options::operation(&with_interval(written, SourceTool::Pcs), &mut meta, &mut messages);
         self.add_messages(messages);
         let Some(words) = operation.as_ref().map(operation_words) else { return Ok(()) };
         let timeouts = Timeouts::new(&self.state.draft, "");
@@ -189,7 +195,7 @@ impl Builder<'_> {
         id: &str,
         members: &[String],
         position: &[String],
-        origin: Origin,
+        origin: SourceTool,
     ) -> Result<(), String> {
         let mut present = Words::new();
         for member in members {
@@ -204,8 +210,8 @@ impl Builder<'_> {
         let before =
             find(&self.configuration().services, id).map(|group| children(group).iter().map(|it| it.id.clone()));
         let before: Option<Words> = before.map(Iterator::collect);
-        let is_definition = matches!(origin, Origin::Crm | Origin::Listing);
-        if origin == Origin::Crm && before.as_ref().is_some_and(|before| *before != present) {
+        let is_definition = matches!(origin, SourceTool::Crm | SourceTool::Listing);
+        if origin == SourceTool::Crm && before.as_ref().is_some_and(|before| *before != present) {
             self.state.draft.new_name(Argument { index: 0, text: id }).map_err(|error| error.to_string())?;
         }
         // Adding all members again would leave the group empty for a moment, and that deletes it.
@@ -225,7 +231,7 @@ impl Builder<'_> {
         if before.is_none() {
             self.move_last(id);
             // crmsh redirects the constraints of the members to a new group.
-            for member in present.iter().filter(|_| origin == Origin::Crm) {
+            for member in present.iter().filter(|_| origin == SourceTool::Crm) {
                 self.state.draft.transfer_references(member, id);
             }
         }
@@ -246,13 +252,13 @@ impl Builder<'_> {
         inner: &str,
         is_promotable: bool,
         meta: &Pairs,
-        origin: Origin,
+        origin: SourceTool,
     ) -> Result<(), String> {
         let mut meta = meta.clone();
         let agent = match &self.service(inner)?.kind {
             ServiceKind::Primitive(primitive) => primitive.agent.clone(),
             // `pcs resource master ID OPTIONS` changes an existing master.
-            ServiceKind::Clone(_) if origin == Origin::Pcs => {
+            ServiceKind::Clone(_) if origin == SourceTool::Pcs => {
                 return options::meta_command(Some(inner), &meta).iter().try_for_each(|step| self.apply(step));
             }
             _ => "ocf:".into(),

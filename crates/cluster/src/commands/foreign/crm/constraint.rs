@@ -1,6 +1,6 @@
 //! crmsh's constraints, with their rules and resource sets.
 
-use super::super::step::{ImportStep, Origin, Words, no_equivalent, owned, unsupported, words};
+use super::super::step::{ImportStep, SourceTool, Words, no_equivalent, owned, unsupported, words};
 use crate::cib::rules::FIELDS;
 use crate::cib::values::role;
 use crate::score::Score;
@@ -16,7 +16,7 @@ pub(in crate::commands::foreign) fn score(word: &str) -> String {
     }
 }
 
-pub(super) fn steps(all: &[&str], origin: Origin) -> Result<Vec<ImportStep>, String> {
+pub(super) fn steps(all: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, String> {
     // Brackets need no blanks around them, and old guides omit the blank after a score.
     let spaced = |word: &&str| match word.split_once(':') {
         Some((rule_score, rest)) if !rest.is_empty() && score(rule_score).parse::<Score>().is_ok() => {

@@ -6,7 +6,7 @@ mod resource;
 use std::collections::BTreeMap;
 
 use super::step::{
-    ImportStep, ImportSteps, Origin, Removal, at, command, no_equivalent, owned, pair, unknown_value, unsupported,
+    ImportStep, ImportSteps, Removal, SourceTool, at, command, no_equivalent, owned, pair, unknown_value, unsupported,
     words,
 };
 use super::{lines, options, shell};
@@ -156,12 +156,12 @@ pub(super) fn is_statement(line: &str) -> bool {
 /// A sequence of crmsh commands, which remembers its level.
 pub(super) struct CrmSession {
     level: String,
-    origin: Origin,
+    origin: SourceTool,
     reads_input: bool,
 }
 
 impl CrmSession {
-    pub(super) fn at(level: &str, origin: Origin) -> Self {
+    pub(super) fn at(level: &str, origin: SourceTool) -> Self {
         Self { level: level.split_whitespace().next().unwrap_or_default().to_owned(), origin, reads_input: false }
     }
 
@@ -185,7 +185,7 @@ impl CrmSession {
             arguments.iter().copied().filter(|it| !["-F", "--force", "-w", "--wait"].contains(it)).collect();
         self.reads_input = matches!(arguments[..], [] | [_] | [_, "load", _, "-" | "/dev/stdin"]);
         match arguments[..] {
-            [_, "load", _, "-" | "/dev/stdin"] => self.origin = Origin::Listing,
+            [_, "load", _, "-" | "/dev/stdin"] => self.origin = SourceTool::Listing,
             // A whole statement may be one argument.
             [text] | [_, text] if text.contains(' ') => {
                 let joined = arguments.join(" ");
@@ -220,7 +220,7 @@ impl CrmSession {
             LEVELS.into_iter().find(|level| *level == first || first.len() > 2 && is_top && level.starts_with(first));
         // In a listing, `node` defines a node.
         let defines_node = first == "node"
-            && (self.level == "configure" || self.origin == Origin::Listing && rest.first() != Some(&"standby"));
+            && (self.level == "configure" || self.origin == SourceTool::Listing && rest.first() != Some(&"standby"));
         let result = match (first, level.filter(|_| !defines_node), rest) {
             ("end" | "up" | "cd" | "back" | "quit" | "bye" | "exit", ..) => {
                 self.level.clear();
@@ -238,7 +238,7 @@ impl CrmSession {
     }
 }
 
-fn translate(level: &str, words: &[&str], origin: Origin) -> Result<Vec<ImportStep>, String> {
+fn translate(level: &str, words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, String> {
     let typed = format!("crm {level} {}", words[0]);
     let warning = |text: String| Ok(vec![ImportStep::Warning(text)]);
     match (level, words) {
@@ -271,7 +271,7 @@ fn translate(level: &str, words: &[&str], origin: Origin) -> Result<Vec<ImportSt
     }
 }
 
-fn configure(words: &[&str], origin: Origin) -> Result<Vec<ImportStep>, String> {
+fn configure(words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, String> {
     Ok(match *words {
         ["location" | "colocation" | "collocation" | "order", ..] => constraint::steps(words, origin)?,
         ["delete" | "del" | "rm", ref ids @ ..] => {
@@ -317,7 +317,7 @@ pub(super) fn pin(id: &str, node: &str, is_promoted: bool) -> Vec<ImportStep> {
     let rest = [&name, id, node, "INFINITY"].into_iter().chain(is_promoted.then_some("role=Promoted"));
     vec![
         command("resource clear", [id, node]),
-        ImportStep::Constraint(words("constraint location add", rest), Origin::Listing),
+        ImportStep::Constraint(words("constraint location add", rest), SourceTool::Listing),
     ]
 }
 
@@ -336,10 +336,10 @@ pub(super) fn definitions_first(steps: ImportSteps) -> ImportSteps {
         let Some((line, step)) = waiting[index].take() else { return };
         let named: Vec<&str> = match &step {
             ImportStep::Create(definition) => definition.agent.strip_prefix('@').into_iter().collect(),
-            ImportStep::Group { members: names, origin: Origin::Crm | Origin::Listing, .. }
-            | ImportStep::Constraint(names, Origin::Crm | Origin::Listing)
+            ImportStep::Group { members: names, origin: SourceTool::Crm | SourceTool::Listing, .. }
+            | ImportStep::Constraint(names, SourceTool::Crm | SourceTool::Listing)
             | ImportStep::Tag(_, names) => names.iter().map(String::as_str).collect(),
-            ImportStep::Clone { inner, origin: Origin::Crm | Origin::Listing, .. } => vec![inner],
+            ImportStep::Clone { inner, origin: SourceTool::Crm | SourceTool::Listing, .. } => vec![inner],
             ImportStep::Command(words) if words.get(1).is_some_and(|word| word == "level") => {
                 words.iter().flat_map(|word| word.split(',')).collect()
             }

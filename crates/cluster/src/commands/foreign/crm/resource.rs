@@ -3,8 +3,8 @@
 use super::super::super::options::{META, find};
 use super::super::options;
 use super::super::step::{
-    ImportStep, OperationDefinition, Origin, Pairs, ResourceDefinition, Words, command, joined, no_equivalent, owned,
-    pair, unsupported,
+    ImportStep, OperationDefinition, Pairs, ResourceDefinition, SourceTool, Words, command, joined, no_equivalent,
+    owned, pair, unsupported,
 };
 use super::constraint::condition;
 use super::pin;
@@ -104,7 +104,7 @@ fn conditional(sections: &[AttributeSection<'_>], id: Option<&str>, steps: &mut 
 }
 
 /// A statement of the `configure` level that defines something other than a constraint.
-pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<ImportStep>, String> {
+pub(super) fn definition(words: &[&str], origin: SourceTool) -> Result<Vec<ImportStep>, String> {
     let mut messages = Vec::new();
     let mut steps = match *words {
         [keyword @ ("primitive" | "rsc_template"), id, agent, ref rest @ ..] => {
@@ -144,7 +144,7 @@ pub(super) fn definition(words: &[&str], origin: Origin) -> Result<Vec<ImportSte
                 id: id.into(),
                 members: owned(&[member]),
                 position: position.collect(),
-                origin: Origin::Other,
+                origin: SourceTool::Other,
             }]
         }
         ["modgroup", id, "remove", member] => vec![command("resource group remove", [id, member])],

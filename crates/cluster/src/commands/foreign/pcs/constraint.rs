@@ -1,13 +1,13 @@
 //! `pcs constraint`.
 
 use super::super::crm::score;
-use super::super::step::{ImportStep, Origin, Removal, Words, no_equivalent, unsupported, words};
+use super::super::step::{ImportStep, Removal, SourceTool, Words, no_equivalent, unsupported, words};
 use super::QUERIES;
 use super::arguments::PcsArguments;
 use crate::cib::values::role;
 
 pub(super) fn steps(all: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
-    let origin = Origin::Pcs;
+    let origin = SourceTool::Pcs;
     let constraint = |mut words: Words| {
         words.extend((arguments.has("--force") && !arguments.has("--autocorrect")).then(|| "--force".to_owned()));
         ImportStep::Constraint(words, origin)

@@ -2,8 +2,8 @@
 
 use super::super::options;
 use super::super::step::{
-    ImportStep, OperationDefinition, Origin, Pairs, Removal, ResourceDefinition, command, no_equivalent, owned, pair,
-    pairs, unsupported,
+    ImportStep, OperationDefinition, Pairs, Removal, ResourceDefinition, SourceTool, command, no_equivalent, owned,
+    pair, pairs, unsupported,
 };
 use super::QUERIES;
 use super::arguments::PcsArguments;
@@ -50,7 +50,7 @@ const CLONE_OPTIONS: [&str; 12] = [
 
 pub(super) fn steps(arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
     let (subcommand, words) = (arguments.words[0], &arguments.words[1..]);
-    let origin = Origin::Pcs;
+    let origin = SourceTool::Pcs;
     let each = |verb: &str, ids: &[&str]| ids.iter().map(|id| command("resource", [verb, id])).collect();
     Ok(match *words {
         [verb, ..] if OPERATIONS.contains(&verb) => Vec::new(),
@@ -177,7 +177,7 @@ struct CloneWrapper<'a> {
 }
 
 fn create(id: &str, agent: String, words: &[&str], arguments: &PcsArguments<'_>) -> Result<Vec<ImportStep>, String> {
-    let (origin, adds_only_monitors) = (Origin::Pcs, arguments.has("--no-default-ops"));
+    let (origin, adds_only_monitors) = (SourceTool::Pcs, arguments.has("--no-default-ops"));
     let mut definition =
         ResourceDefinition { id: id.into(), agent, origin, adds_only_monitors, ..ResourceDefinition::default() };
     let mut wrapper = sections(words, &mut definition, arguments.has("--future"))?;
