@@ -55,7 +55,7 @@ impl VolumeAction {
 impl Indices {
     /// Translates an order from the manager into an action on the replica.
     #[must_use]
-    pub fn deed(&self, order: Order) -> VolumeAction {
+    pub fn action_for(&self, order: Order) -> VolumeAction {
         match order {
             Order::Start { has_grants } => VolumeAction::Up { has_grants },
             Order::Stop => VolumeAction::Down,
@@ -69,6 +69,13 @@ impl Indices {
             Order::StepDown => VolumeAction::Command(Command::StepDown),
             Order::Abdicate => VolumeAction::Command(Command::Abdicate),
         }
+    }
+
+    /// The name that release 0.1.0 used for [`Self::action_for`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn deed(&self, order: Order) -> VolumeAction {
+        self.action_for(order)
     }
 
     /// Translates a replica's state into the facts that the manager uses.

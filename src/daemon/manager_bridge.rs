@@ -29,8 +29,8 @@ pub(super) async fn run(
     let (sender, mut receiver) = unbounded_channel();
     loop {
         tokio::select! {
-            Some(replica_event) = receiver.recv() => {
-                if events.send(to_replica_event(&node, replica_event)).is_err() {
+            Some(event) = receiver.recv() => {
+                if events.send(to_replica_event(&node, event)).is_err() {
                     return;
                 }
             }
@@ -72,7 +72,7 @@ fn start_request(
     VolumeRequest { resource, order, done }: VolumeRequest,
     events: &UnboundedSender<ManagerEvent>,
 ) {
-    match (indices(node, &resource).deed(order), node.require(&resource)) {
+    match (indices(node, &resource).action_for(order), node.require(&resource)) {
         (VolumeAction::Up { has_grants }, _) => {
             spawn_and_reply(done, start(Arc::clone(node), resource, ManagerLink { words: events.clone(), has_grants }));
         }
@@ -129,8 +129,10 @@ fn indices(node: &Node, resource: &str) -> Indices {
     }
 }
 
-fn to_replica_event(node: &Node, replica_event: ManagerEvent) -> ReplicaEvent {
-    match replica_event {
+/// Converts the engine's event into the controller's. The two enums differ only in the payload of `Facts`. Both shapes
+/// are released, so they cannot be one type, and this is the only conversion.
+fn to_replica_event(node: &Node, event: ManagerEvent) -> ReplicaEvent {
+    match event {
         ManagerEvent::Lost { resource, node } => ReplicaEvent::Lost { resource, node },
         ManagerEvent::Back { resource, node } => ReplicaEvent::Back { resource, node },
         ManagerEvent::Overtaken { resource, floor } => ReplicaEvent::Overtaken { resource, floor },

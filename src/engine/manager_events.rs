@@ -3,7 +3,7 @@
 use super::resource::ResourceLoop;
 use crate::replica::{LostCopy, TenureFacts};
 
-/// An event from a resource to the cluster manager.
+/// An event from a resource to the cluster manager. The daemon converts it into the controller's `ReplicaEvent`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ManagerEvent {
     /// The resource's state has changed.

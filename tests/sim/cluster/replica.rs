@@ -95,7 +95,7 @@ impl ClusterSimulation {
         if matches!(order, Order::Advance(_)) {
             (0..self.pair.volumes()).for_each(|volume| self.pair.begin_alone(volume, host));
         }
-        match (self.indices(host).deed(order), self.pair.is_up(host)) {
+        match (self.indices(host).action_for(order), self.pair.is_up(host)) {
             (VolumeAction::Up { .. }, _) => {
                 self.pair.start(host);
                 self.hosts[host].replica.starting = operation_id;

@@ -485,7 +485,7 @@ impl Controller {
         for action in actions {
             match action {
                 transition::Action::Demand { node, demand: node_request } => self.send_request(node, node_request),
-                transition::Action::Turn { node, demand: node_request } => self.start_promotion(node, node_request),
+                transition::Action::Turn { node, demand: node_request } => self.start_role_change(node, node_request),
                 transition::Action::Fence { node, how, delay, ticket: operation_id } => {
                     self.actions.push(Action::Fence { node, how, delay, ticket: operation_id })
                 }
@@ -503,7 +503,7 @@ impl Controller {
     }
 
     /// Sends a request that changes a volume's role. A promotion first waits until the node has the grant.
-    fn start_promotion(&mut self, node: String, node_request: NodeRequest) {
+    fn start_role_change(&mut self, node: String, node_request: NodeRequest) {
         let NodeOperation::Call { call, .. } = &node_request.wish else { return self.send_request(node, node_request) };
         if !effective::has_grants(&call.parameters) {
             return self.send_request(node, node_request);

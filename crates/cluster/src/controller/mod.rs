@@ -8,6 +8,17 @@
 //!   without quorum (`self_stop_state`): a local plan stops this node's services
 //! ```
 //!
+//! A promotion takes this path from the plan to the replica. The variants keep the names of the released API.
+//!
+//! | Where | The promotion is | Next |
+//! |---|---|---|
+//! | The plan | `Task::Promote` | The transition waits for its prerequisites. |
+//! | The transition | `transition::Action::Turn`, a role change | `start_role_change` asks for the grant. |
+//! | The leader | A `PendingPromotion` | Once the grant is committed, the leader sends the call to the node. |
+//! | The node's `volume` agent | A `promote` call | The call waits until the replica is Primary. |
+//! | The node's `Holder` | `RoleStep::Close`, `Disk` and `Serve` | The grant, not the call, starts these steps. |
+//! | The daemon | `Order::Serve` | `Indices::action_for` turns it into the replica's `Command::Primary`. |
+//!
 //! The same code runs in `manager` and in the simulator, where its orders also go to the real replica code.
 //!
 //! Handled elsewhere: the Raft log, member connections, running agents and fence devices, and two-node failover

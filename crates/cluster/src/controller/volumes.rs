@@ -40,9 +40,9 @@ pub enum Order {
         /// Whether the connection may stay if the peer is now Secondary.
         keeps_secondary: bool,
     },
-    /// Become Primary and accept client requests.
+    /// Promote the replica: become Primary and accept client requests.
     Serve,
-    /// Finish the pending requests and accept no more.
+    /// Demote the replica: finish the pending requests and accept no more.
     StepDown,
     /// Stop serving immediately, and fail the pending requests.
     Abdicate,

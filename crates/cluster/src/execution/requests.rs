@@ -23,8 +23,8 @@ const TIMEOUT_DEFAULT: Duration = Duration::from_secs(20);
 pub(super) enum StepRequest {
     /// The node's executor runs this operation.
     Node(NodeOperation),
-    /// The volume's grant changes first, and then the node's executor runs this operation.
-    Volume(NodeOperation),
+    /// A volume is promoted or demoted: its grant changes first, and then the node's executor runs this operation.
+    RoleChange(NodeOperation),
     /// The node is fenced.
     Fence,
     /// This report is written to the cluster log.
@@ -155,7 +155,7 @@ impl<'a> RequestBuilder<'a> {
         let is_volume = call.name().is_ok_and(|name| name.class == AgentClass::Native(Native::Volume));
         let node_operation = NodeOperation::Call { call, terms: context, delay: delay.unwrap_or_default() };
         match action.task {
-            Task::Promote | Task::Demote if is_volume => StepRequest::Volume(node_operation),
+            Task::Promote | Task::Demote if is_volume => StepRequest::RoleChange(node_operation),
             _ => StepRequest::Node(node_operation),
         }
     }

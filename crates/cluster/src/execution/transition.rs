@@ -404,7 +404,7 @@ impl Transition {
         };
         match &step.request {
             StepRequest::Node(operation) => Some(Action::Demand { node, demand: node_request(operation) }),
-            StepRequest::Volume(operation) => Some(Action::Turn { node, demand: node_request(operation) }),
+            StepRequest::RoleChange(operation) => Some(Action::Turn { node, demand: node_request(operation) }),
             StepRequest::Fence => {
                 let how = step.description.action.service.clone();
                 Some(Action::Fence { node, how, delay: step.delay, ticket: operation_id })

@@ -32,7 +32,7 @@ pub enum RoleStep {
     Close,
     /// Report the generations on the local disks.
     Disk,
-    /// Accept client requests.
+    /// Promote the replica, so that it accepts client requests.
     Serve,
     /// Hold new requests, finish those in flight, flush every in-sync replica, and demote.
     Quiesce,

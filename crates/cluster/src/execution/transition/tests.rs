@@ -96,7 +96,7 @@ impl Scenario {
 fn expected(transition: &Transition, step: usize) -> u8 {
     match &transition.steps[step].request {
         StepRequest::Node(NodeOperation::Call { terms, .. })
-        | StepRequest::Volume(NodeOperation::Call { terms, .. }) => terms.expected,
+        | StepRequest::RoleChange(NodeOperation::Call { terms, .. }) => terms.expected,
         _ => 0,
     }
 }
@@ -111,7 +111,7 @@ fn ended(transition: &Transition, operation_id: OperationId, found: Option<u8>) 
             Some(Report::Cancelled { node, service, operation, interval: *interval })
         }
         StepRequest::Node(NodeOperation::Call { call, terms, .. })
-        | StepRequest::Volume(NodeOperation::Call { call, terms, .. }) => {
+        | StepRequest::RoleChange(NodeOperation::Call { call, terms, .. }) => {
             let record = OperationRecord {
                 call: i64::try_from(operation_id.step).unwrap(),
                 operation: call.operation.clone(),
