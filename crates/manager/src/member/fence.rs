@@ -106,7 +106,7 @@ impl MemberTask {
                 self.record_fencing_stage(failure.node, FencingStage::Failed(why));
             }
             FenceReport::Void { node, .. } => self.fail_fencing(&node, "fencing is no longer needed".to_owned()),
-            FenceReport::Refused { node, refusal } => self.fail_fencing(&node, format!("{refusal:?}")),
+            FenceReport::Refused { node, refusal } => self.fail_fencing(&node, refusal.to_string()),
             FenceReport::Failed(_) | FenceReport::Lied { .. } => {}
         }
     }
