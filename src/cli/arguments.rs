@@ -3,6 +3,8 @@
 //! Commands and options are spelled as in `drbdadm`, so that existing habits and scripts keep working. A target is
 //! `RESOURCE`, `RESOURCE/VOLUME` or `all`.
 
+mod request;
+
 use clap::{Args, Parser, Subcommand};
 use std::path::PathBuf;
 use std::time::Duration;
@@ -21,7 +23,7 @@ use super::option_changes;
 use super::option_changes::OptionChanges;
 use super::simulate::{SIMULATE_HELP, Simulate};
 pub use super::target::Target;
-use crate::control::{Options, Request, Verb};
+use crate::control::Verb;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -623,61 +625,6 @@ pub struct Bench {
 }
 
 impl Command {
-    /// Builds the request for the daemon. Returns `None` if the command is not a single daemon request.
-    #[must_use]
-    pub fn request(&self) -> Option<Request> {
-        if let Self::Backups(BackupCommand::Checkpoint(command)) = self {
-            return Some(command.request());
-        }
-        if let Self::Watching(MonitoringCommand::Differences(command)) = self {
-            return Some(command.request());
-        }
-        let (verb, target) = self.simple_request()?;
-        let mut options = Options::default();
-        match self {
-            Self::Detach(forced) | Self::Disconnect(forced) => options.force = forced.force,
-            Self::Primary(primary) => options.force = primary.force,
-            Self::DiskOptions(changes) => set(&mut options, changes),
-            Self::NetOptions(changes) => set(&mut options, changes),
-            Self::ResourceOptions(changes) => set(&mut options, changes),
-            Self::PeerDeviceOptions(changes) => set(&mut options, changes),
-            Self::Adjust(adjust) => (options.trial_seconds, options.all_nodes) = (adjust.trial, adjust.all_nodes),
-            Self::Connect(connect) => {
-                (options.discard_my_data, options.no_undo) = (connect.discard_my_data, connect.no_undo);
-            }
-            Self::SplitBrain(SplitBrain::Show(show)) => (options.all, options.json) = (show.all, show.json),
-            Self::SplitBrain(SplitBrain::Undo(undo)) => options.stop = undo.stop,
-            Self::SplitBrain(SplitBrain::Resolve(resolve)) => {
-                options.keep = Some(resolve.keep.clone());
-                options.no_undo = resolve.no_undo;
-            }
-            Self::NewCurrentUuid(new) => options.clear_bitmap = new.clear_bitmap,
-            Self::Verify(verify) => (options.start_sector, options.stop_sector) = (verify.start, verify.stop),
-            Self::Resize(resize) => {
-                options.size_sectors = resize.size;
-                options.assume_peer_has_space = resize.assume_peer_has_space;
-                options.assume_clean = resize.assume_clean;
-            }
-            Self::Events(events) => {
-                options.now = events.now;
-                options.statistics = events.statistics;
-                options.timestamps = events.timestamps;
-                options.full = events.full;
-                options.diff = events.diff;
-                options.json = events.json;
-            }
-            Self::WaitConnect(wait) | Self::WaitSync(wait) => options.wait_after_sb = wait.wait_after_sb,
-            Self::Manager(group) => options.words = group.words(),
-            Self::Simulate(simulate) => options.words = simulate.words(),
-            Self::Status(status) => {
-                options.with_cluster = !(status.json || status.shell || status.volumes);
-            }
-            _ => {}
-        }
-        let (resource, volume) = target.map_or((None, None), |target| (target.resource.clone(), target.volume));
-        Some(Request { id: 0, verb, resource, volume, options })
-    }
-
     /// Returns the command's target, if the command applies to resources of the configuration.
     pub fn target_mut(&mut self) -> Option<&mut Target> {
         Some(match self {
@@ -739,77 +686,6 @@ impl Command {
             | Self::Help(_) => return None,
         })
     }
-
-    /// Returns the verb and target of the daemon request, or `None` if the command is not a single daemon request.
-    fn simple_request(&self) -> Option<(Verb, Option<&Target>)> {
-        Some(match self {
-            Self::Up(on) => (Verb::Up, Some(&on.target)),
-            Self::Down(on) => (Verb::Down, Some(&on.target)),
-            Self::Attach(on) => (Verb::Attach, Some(&on.target)),
-            Self::Detach(forced) => (Verb::Detach, Some(&forced.target)),
-            Self::Connect(connect) => (Verb::Connect, Some(&connect.target)),
-            Self::Disconnect(forced) => (Verb::Disconnect, Some(&forced.target)),
-            Self::Primary(primary) => (Verb::Primary, Some(&primary.target)),
-            Self::Secondary(on) => (Verb::Secondary, Some(&on.target)),
-            Self::Invalidate(on) => (Verb::Invalidate, Some(&on.target)),
-            Self::InvalidateRemote(on) => (Verb::InvalidateRemote, Some(&on.target)),
-            Self::SplitBrain(command) => (command.verb(), Some(command.target())),
-            Self::Outdate(on) => (Verb::Outdate, Some(&on.target)),
-            Self::PauseSync(on) => (Verb::PauseSync, Some(&on.target)),
-            Self::ResumeSync(on) => (Verb::ResumeSync, Some(&on.target)),
-            Self::SuspendIo(on) => (Verb::SuspendIo, Some(&on.target)),
-            Self::ResumeIo(on) => (Verb::ResumeIo, Some(&on.target)),
-            Self::NewCurrentUuid(new) => (Verb::NewCurrentUuid, Some(&new.target)),
-            Self::Verify(verify) => (Verb::Verify, Some(&verify.target)),
-            Self::Resize(resize) => (Verb::Resize, Some(&resize.target)),
-            Self::WaitConnect(wait) => (Verb::WaitConnect, Some(&wait.target)),
-            Self::WaitSync(wait) => (Verb::WaitSync, Some(&wait.target)),
-            Self::Role(on) => (Verb::Role, Some(&on.target)),
-            Self::Cstate(on) => (Verb::CState, Some(&on.target)),
-            Self::Dstate(on) => (Verb::DState, Some(&on.target)),
-            Self::Status(status) => (Verb::Status, Some(&status.target)),
-            Self::Proc => (Verb::Status, None),
-            Self::Events(events) => (Verb::Events, Some(&events.target)),
-            Self::Why(on) => (Verb::Why, Some(&on.target)),
-            Self::Adjust(adjust) if adjust.dry_run => (Verb::AdjustPlan, Some(&adjust.target)),
-            Self::Adjust(adjust) => (Verb::Adjust, Some(&adjust.target)),
-            Self::DiskOptions(changes) => (Verb::DiskOptions, Some(&changes.target)),
-            Self::NetOptions(changes) => (Verb::NetOptions, Some(&changes.target)),
-            Self::ResourceOptions(changes) => (Verb::ResourceOptions, Some(&changes.target)),
-            Self::PeerDeviceOptions(changes) => (Verb::PeerDeviceOptions, Some(&changes.target)),
-            Self::ShowGi(on) => (Verb::ShowGi, Some(&on.target)),
-            Self::GetGi(on) => (Verb::GetGi, Some(&on.target)),
-            Self::Shutdown => (Verb::Shutdown, None),
-            Self::Manager(_) => (Verb::Cluster, None),
-            Self::Simulate(simulate) if simulate.cib.is_none() => (Verb::Cluster, None),
-            Self::CreateMd(_)
-            | Self::Dump(_)
-            | Self::DumpXml(_)
-            | Self::Lint(_)
-            | Self::SampleConfig
-            | Self::SetGi(_)
-            | Self::DumpMd(_)
-            | Self::RestoreMd(_)
-            | Self::WipeMd(_)
-            | Self::ApplyAl(_)
-            | Self::CheckResize(_)
-            | Self::Demo(_)
-            | Self::DemoPage
-            | Self::Drill(_)
-            | Self::Bench(_)
-            | Self::Backups(_)
-            | Self::Devices(_)
-            | Self::Map(_)
-            | Self::Watching(_)
-            | Self::Import(_)
-            | Self::Simulate(_)
-            | Self::Help(_) => return None,
-        })
-    }
-}
-
-fn set<K>(options: &mut Options, changes: &OptionChanges<K>) {
-    (options.set, options.defaults) = (changes.set.clone(), changes.defaults);
 }
 
 #[cfg(test)]

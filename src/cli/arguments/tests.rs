@@ -1,6 +1,7 @@
 //! Command lines and the requests that they become.
 
 use super::*;
+use crate::control::{Options, Request};
 use clap::CommandFactory;
 
 fn parse(line: &str) -> Arguments {
