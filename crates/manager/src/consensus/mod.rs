@@ -4,21 +4,24 @@
 //! propose ──> leader ──> log of a majority ──> ClusterState::apply on every member ──> state()
 //! ```
 //!
-//! openraft implements Raft. This module adds leader tracking (`leader_term`), election control (`election`), and the mapping
-//! from members to voters (`voters`). Membership is stored in the log, so the next leader resumes an interrupted
-//! change.
+//! openraft implements Raft. This module adds leader tracking (`term`), election control (`election`), forwarding to the
+//! leader (`proposals`), and the mapping from members to voters (`voters`). Membership is stored in the log, so the next
+//! leader resumes an interrupted change.
 //!
 //! Not here: storage (`store`), networking (`transport`), and joining a cluster (`joining`).
 
 mod ballots;
 mod dispatch;
 mod election;
+mod instance;
 mod lost_peer;
 mod maintenance;
 mod network;
+mod proposals;
 mod term;
 #[cfg(test)]
 mod tests;
+mod timing;
 mod voters;
 
 use std::collections::BTreeMap;
@@ -29,14 +32,11 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError, RwLock};
 use std::time::Duration;
 
-use openraft::error::{ClientWriteError, RaftError};
-use openraft::{Raft, SnapshotPolicy};
-use serde::{Deserialize, Serialize};
+use openraft::Raft;
 use thiserror::Error;
 use tokio::runtime::Handle;
 use tokio::sync::{Notify, mpsc, oneshot, watch};
-use tokio::task::JoinSet;
-use tokio::time::{Instant as Deadline, sleep, timeout, timeout_at};
+use tokio::time::timeout;
 
 use super::heartbeat::HeartbeatSignal;
 use super::identity::{Identity, IdentityError, TlsSettings};
@@ -44,15 +44,16 @@ use super::joining::Invitations;
 pub use super::store::AppliedEntry;
 use super::store::{LogStore, StateMachine, Store, StoreError, Types};
 pub use super::transport::{CallError, PathState, PathStatus, RejectedCaller};
-use super::transport::{Lane, LocalIdentity, Transport};
+use super::transport::{Lane, Transport};
 use crate::Boxed;
-use network::Network;
+use instance::RaftInstance;
+pub use proposals::{ConfirmError, ProposeError};
 use shimai_cluster::state::{Charter, ClusterState, Entry, Incarnation, LeaderId, Member, MemberKind, Refusal};
-use shimai_io::alarm::Alarm;
 use shimai_io::clock;
 use shimai_io::tcp::SocketError;
 use shimai_model::time::Instant;
 pub use term::{LeaderTerm, Leadership};
+pub use timing::RaftTiming;
 
 // The names that release 0.1.0 used.
 #[doc(hidden)]
@@ -60,12 +61,6 @@ pub use self::{
     AppliedEntry as Followed, LeaderTerm as Reign, MemberCall as Call, RaftTiming as Timing,
     RejectedCaller as TurnedAway,
 };
-
-/// The timeout for a proposal, after which its outcome is reported as unknown.
-const PROPOSAL_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The longest that a member waits to apply its own committed proposal.
-const APPLY_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The queue length for incoming calls to the manager.
 const CALLS_MAX: usize = 256;
@@ -75,72 +70,6 @@ const URGENT_TIMEOUT_MAX: Duration = Duration::from_secs(2);
 
 /// The largest message on the urgent lane, which carries votes and heartbeats.
 const URGENT_BYTES_MAX: usize = 16 << 10;
-
-/// The number of log entries between snapshots.
-const SNAPSHOT_EVERY: u64 = 1000;
-
-/// The chunk size for sending a snapshot.
-const SNAPSHOT_CHUNK_BYTES: u64 = 1 << 20;
-
-/// The timeout for sending one snapshot chunk.
-const SNAPSHOT_CHUNK_TIMEOUT: Duration = Duration::from_secs(10);
-
-/// The heartbeat intervals and timeouts of the cluster log.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct RaftTiming {
-    /// Raft's election timeout: the inclusive minimum and the exclusive maximum.
-    pub election: (Duration, Duration),
-    /// The leader's heartbeat interval.
-    pub heartbeat: Duration,
-    /// The heartbeat interval while a majority replies. Lease renewals count as heartbeats, so a value slightly above
-    /// their interval makes most heartbeats unnecessary.
-    pub idle_heartbeat: Duration,
-    /// The silence after which a follower considers its leader lost, and a leader its majority. Raft waits for the
-    /// maximum election timeout plus another one anyway, so a value up to that sum does not delay an election.
-    pub silence: Duration,
-}
-
-impl RaftTiming {
-    /// Short timeouts, for networks without delays.
-    pub const TIGHT: Self = Self {
-        election: (Duration::from_millis(50), Duration::from_millis(100)),
-        heartbeat: Duration::from_millis(20),
-        idle_heartbeat: Duration::from_millis(35),
-        silence: Duration::from_millis(100),
-    };
-
-    fn raft_config(self) -> Result<openraft::Config, StartError> {
-        let Self { election: (shortest, longest), heartbeat, .. } = self;
-        let milliseconds = |duration: Duration| u64::try_from(duration.as_millis()).unwrap_or(u64::MAX);
-        let times = [0, milliseconds(heartbeat), milliseconds(shortest), milliseconds(longest)];
-        if !times.is_sorted_by(|one, next| one < next) {
-            return Err(StartError::Timing { heartbeat, shortest, longest });
-        }
-        Ok(openraft::Config {
-            cluster_name: "shimai".into(),
-            election_timeout_min: milliseconds(shortest),
-            election_timeout_max: milliseconds(longest),
-            heartbeat_interval: milliseconds(heartbeat),
-            install_snapshot_timeout: milliseconds(SNAPSHOT_CHUNK_TIMEOUT),
-            snapshot_max_chunk_size: SNAPSHOT_CHUNK_BYTES,
-            snapshot_policy: SnapshotPolicy::LogsSinceLast(SNAPSHOT_EVERY),
-            // `control_elections` enables elections when appropriate.
-            enable_elect: false,
-            ..openraft::Config::default()
-        })
-    }
-}
-
-impl Default for RaftTiming {
-    fn default() -> Self {
-        Self {
-            election: (Duration::from_millis(150), Duration::from_millis(300)),
-            heartbeat: Duration::from_millis(50),
-            idle_heartbeat: Duration::from_millis(400),
-            silence: Duration::from_millis(575),
-        }
-    }
-}
 
 /// The settings for starting a member.
 #[derive(Clone, Debug)]
@@ -184,31 +113,6 @@ pub enum StartError {
     /// The stored log cannot be applied.
     #[error("cannot apply the cluster log: {0}")]
     Log(#[source] Box<openraft::error::Fatal<u64>>),
-}
-
-/// The reason why a proposal was not committed, or has an unknown outcome.
-#[derive(Clone, Debug, PartialEq, Eq, Error, Serialize, Deserialize)]
-pub enum ProposeError {
-    /// The entry was not written, because there is no leader.
-    #[error("there is no leader: a majority of the members has not elected one")]
-    NoLeader,
-    /// The entry was not written, because this member is not the leader.
-    #[error("this member is not the leader")]
-    NotLeader,
-    /// The entry may be committed now, much later, or never.
-    #[error("outcome unknown, the change may still be committed: {0}")]
-    Unknown(String),
-}
-
-/// The reason why this member cannot confirm its leadership.
-#[derive(Clone, Debug, PartialEq, Eq, Error)]
-pub enum ConfirmError {
-    /// This member is not the leader.
-    #[error("this member is not the leader")]
-    NotLeader,
-    /// No majority replied in time.
-    #[error("a majority has not confirmed this member as the leader")]
-    NoMajority,
 }
 
 /// An incoming request for the manager, from another member or from this one.
@@ -266,12 +170,6 @@ struct ConsensusShared {
     /// The current Raft instance. `go_alone` replaces it.
     instance: RwLock<RaftInstance>,
     runtime: Handle,
-}
-
-/// The member's Raft instance and its tasks, for one membership epoch.
-struct RaftInstance {
-    inner: Arc<Inner>,
-    tasks: JoinSet<()>,
 }
 
 impl Drop for ConsensusShared {
@@ -601,186 +499,7 @@ impl Consensus {
     }
 }
 
-impl RaftInstance {
-    /// Starts Raft, the transport and the background tasks for the store's membership epoch.
-    async fn start(
-        settings: Settings,
-        store: Store,
-        channels: Channels,
-        since: Option<Instant>,
-    ) -> Result<Self, StartError> {
-        let identity = Identity::read(&settings.dir)?;
-        let tls = TlsSettings::new(&identity)?;
-        let config = Arc::new(settings.timing.raft_config()?);
-        let Store { log, machine, header: head } = store;
-        let incarnation = *head.starts.last().expect("opening counts a start");
-        let local_identity = LocalIdentity {
-            node: head.node.clone(),
-            number: head.number,
-            epoch: head.epoch,
-            starts: head.starts.clone(),
-        };
-        let heartbeat = settings.timing.heartbeat;
-        let superseded = channels.is_superseded.clone();
-        let (transport, requests) = Transport::start(tls, local_identity, &settings.listen, heartbeat, superseded)?;
-        let transport = Arc::new(transport);
-        let (state, index) = (machine.state(), machine.index());
-        let (members, directory) = watch::channel(BTreeMap::new());
-        let is_suspended = Arc::<AtomicBool>::default();
-        let network = Network {
-            transport: Arc::clone(&transport),
-            members: directory,
-            timing: settings.timing,
-            is_suspended: Arc::clone(&is_suspended),
-            has_majority: channels.has_quorum.subscribe(),
-            number: head.number,
-            log: log.clone(),
-        };
-        let alarm = Alarm::new().map_err(StartError::Thread)?;
-        let ticks = Arc::<HeartbeatSignal>::default();
-        let raft =
-            Arc::clone(&ticks).scope(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
-        let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
-        // No peer is accepted before this. Until the log has caught up, use the member list from the time of joining.
-        let known = state.borrow().members.clone();
-        let known = if has_reached(&known, head.number) { known } else { head.members };
-        transport.require_catalog_of(&state.borrow());
-        transport.update_members(&known);
-        members.send_replace(known);
-        let inner = Arc::new(Inner {
-            settings,
-            node: head.node,
-            number: head.number,
-            epoch: head.epoch,
-            incarnation,
-            raft,
-            log,
-            machine,
-            transport,
-            ticks,
-            state,
-            index,
-            leader_contact: Mutex::default(),
-            confirmed: Mutex::default(),
-            round_confirmed: Notify::new(),
-            since,
-            is_suspended,
-            lost_store: Mutex::default(),
-            channels,
-        });
-        let mut tasks = JoinSet::new();
-        tasks.spawn(Arc::clone(&inner).serve_requests(requests));
-        tasks.spawn(Arc::clone(&inner).track_members(members));
-        tasks.spawn(Arc::clone(&inner).track_leadership());
-        tasks.spawn(Arc::clone(&inner).control_elections());
-        tasks.spawn(Arc::clone(&inner).send_heartbeats(alarm));
-        tasks.spawn(Arc::clone(&inner).reconcile_voters());
-        tasks.spawn(Arc::clone(&inner).announce_incarnation());
-        tasks.spawn(Arc::clone(&inner).leave_on_failure());
-        tasks.spawn(Arc::clone(&inner).trim_history());
-        tasks.spawn(Arc::clone(&inner).compact_log());
-        Ok(Self { inner, tasks })
-    }
-}
-
 impl Inner {
-    async fn stop(&self) {
-        if let Err(error) = self.raft.shutdown().await {
-            tracing::warn!("Raft did not shut down cleanly: {error}");
-        }
-        self.transport.close().await;
-        self.log.close();
-    }
-
-    async fn confirm(self: Arc<Self>, limit: Duration) -> Result<(), ConfirmError> {
-        let deadline = Deadline::now() + limit;
-        loop {
-            let started_at = clock::now();
-            // A round times out after one heartbeat. A retry is equally valid, since it also starts after the call.
-            match timeout_at(deadline, self.raft.ensure_linearizable()).await {
-                Ok(Ok(_)) => {
-                    self.on_majority_confirmed(started_at);
-                    return self.catch_up(deadline).await;
-                }
-                Ok(Err(RaftError::APIError(openraft::error::CheckIsLeaderError::QuorumNotEnough(_)))) => {}
-                Ok(Err(_)) => return Err(ConfirmError::NotLeader),
-                Err(_) => return Err(ConfirmError::NoMajority),
-            }
-            if Deadline::now() >= deadline {
-                return Err(ConfirmError::NoMajority);
-            }
-            sleep(self.settings.timing.heartbeat / 4).await;
-        }
-    }
-
-    /// Waits until the entries from the start of this leadership are applied. A leader that restarts and resumes in the
-    /// same term may have an uncommitted entry, and openraft does not wait for that.
-    async fn catch_up(&self, deadline: Deadline) -> Result<(), ConfirmError> {
-        let last_log = self.channels.leadership.borrow().reign.map(|leader_term| leader_term.last_log);
-        let rest = deadline.saturating_duration_since(Deadline::now());
-        let wait = self.raft.wait(Some(rest));
-        let applied = wait.applied_index_at_least(last_log, "the log entries from before this leader's term").await;
-        applied.map(|_| ()).map_err(|_| ConfirmError::NoMajority)
-    }
-
-    pub(super) async fn propose(&self, entry: Entry) -> Result<Result<(), Refusal>, ProposeError> {
-        let deadline = Deadline::now() + PROPOSAL_TIMEOUT;
-        let mut leadership = self.channels.leadership.subscribe();
-        loop {
-            let leader = leadership.borrow_and_update().clone();
-            let response = match &leader.leader {
-                _ if leader.reign.is_some() => self.propose_here(entry.clone()).await,
-                Some(node) => self.propose_to(node, &entry).await,
-                None => Err(ProposeError::NoLeader),
-            };
-            match response {
-                Ok((index, response)) => {
-                    let mut applied = self.index.clone();
-                    let _ = timeout(APPLY_TIMEOUT, applied.wait_for(|applied| *applied >= Some(index))).await;
-                    return Ok(response);
-                }
-                Err(error @ ProposeError::Unknown(_)) => return Err(error),
-                // The entry was not written, so a retry is safe. If this Raft instance has stopped, the caller must
-                // retry.
-                Err(_) if Deadline::now() >= deadline || self.has_ended() => return Err(ProposeError::NoLeader),
-                Err(_) => {}
-            }
-            let _ = timeout(self.settings.timing.heartbeat, leadership.changed()).await;
-        }
-    }
-
-    async fn propose_to(&self, node: &str, entry: &Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
-        let unknown = |error: &dyn std::fmt::Display| ProposeError::Unknown(error.to_string());
-        let body = serde_json::to_vec(entry).map_err(|error| unknown(&error))?;
-        match self.transport.request(node, lane_for(&body), "propose", body, PROPOSAL_TIMEOUT).await {
-            Ok(response) => serde_json::from_slice(&response).unwrap_or_else(|error| Err(unknown(&error))),
-            Err(CallError::Unreachable { .. }) => Err(ProposeError::NoLeader),
-            Err(error) => Err(unknown(&error)),
-        }
-    }
-
-    /// Commits an entry as the leader, with a timeout. Also returns its log index.
-    async fn propose_here(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
-        let late = |_| ProposeError::Unknown(format!("a majority did not commit it within {PROPOSAL_TIMEOUT:?}"));
-        timeout(PROPOSAL_TIMEOUT, self.write(entry)).await.map_err(late)?
-    }
-
-    async fn write(&self, entry: Entry) -> Result<(u64, Result<(), Refusal>), ProposeError> {
-        // Raft returns the same error to a non-leader and to a leader deposed after writing. Only the first has a known
-        // outcome.
-        let is_leader = self.raft.with_raft_state(|state| state.server_state == openraft::ServerState::Leader);
-        if !is_leader.await.unwrap_or(false) {
-            return Err(ProposeError::NotLeader);
-        }
-        match self.raft.client_write(entry).await {
-            Ok(written) => Ok((written.log_id.index, written.data)),
-            Err(RaftError::APIError(ClientWriteError::ForwardToLeader(_))) => {
-                Err(ProposeError::Unknown("this member is no longer the leader".into()))
-            }
-            Err(error) => Err(ProposeError::Unknown(error.to_string())),
-        }
-    }
-
     pub(super) fn tls(&self) -> TlsSettings {
         self.transport.tls()
     }
@@ -795,10 +514,6 @@ impl Inner {
         let other = ballots::other_half(membership.membership().get_joint_config(), self.number)?;
         let state = self.state.borrow();
         state.members.iter().find(|(_, member)| member.number == other).map(|(name, _)| name.clone())
-    }
-
-    fn has_ended(&self) -> bool {
-        self.raft.metrics().borrow().running_state.is_err()
     }
 
     fn members(&self) -> BTreeMap<String, MemberStatus> {
@@ -818,43 +533,6 @@ impl Inner {
         };
         state.members.iter().map(status).collect()
     }
-
-    /// Keeps the transport's member list in step with the log.
-    async fn track_members(self: Arc<Self>, members: watch::Sender<BTreeMap<String, Member>>) {
-        let mut state = self.state.clone();
-        let mut has_caught_up = false;
-        loop {
-            let latest = Arc::clone(&state.borrow_and_update());
-            self.transport.require_catalog_of(&latest);
-            has_caught_up |= has_reached(&latest.members, self.number);
-            if has_caught_up && !latest.members.is_empty() && *members.borrow() != latest.members {
-                members.send_replace(latest.members.clone());
-                self.transport.update_members(&latest.members);
-            }
-            if state.changed().await.is_err() {
-                return;
-            }
-        }
-    }
-
-    /// Records this incarnation in the log. Shuts Raft down if the log has a later one, or one from a copy of this
-    /// member.
-    async fn announce_incarnation(self: Arc<Self>) {
-        let entry = Entry::Start { node: self.node.clone(), incarnation: self.incarnation };
-        loop {
-            match self.propose(entry.clone()).await {
-                Ok(Ok(())) => return,
-                Ok(Err(refusal @ Refusal::OldStart { .. })) => {
-                    tracing::error!("this incarnation of {} cannot join: {refusal}", self.node);
-                    let _ = self.raft.shutdown().await;
-                    return;
-                }
-                Ok(Err(refusal)) => tracing::warn!("the restart of {} was refused: {refusal}", self.node),
-                Err(error) => tracing::debug!("the start of {} is not written yet: {error}", self.node),
-            }
-            sleep(self.settings.timing.election.1).await;
-        }
-    }
 }
 
 /// Builds the leader id that log entries use.
@@ -865,10 +543,4 @@ fn leader_id(term: u64, member: u64) -> LeaderId {
 /// Chooses the urgent lane for a short message, so that long ones do not delay it.
 fn lane_for(body: &[u8]) -> Lane {
     if body.len() <= URGENT_BYTES_MAX { Lane::Urgent } else { Lane::Bulk }
-}
-
-/// Whether a log with these members has reached the admission of member `number`; numbers only grow. A new member
-/// replays the log from the start, and an older member list could make it refuse the current leader.
-fn has_reached(members: &BTreeMap<String, Member>, number: u64) -> bool {
-    members.values().any(|member| member.number >= number)
 }

@@ -10,8 +10,10 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::tcp::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::runtime::{Builder, Runtime};
+use tokio::time::{Instant as Deadline, sleep};
 use tokio_rustls::TlsConnector;
 
+use super::proposals::PROPOSAL_TIMEOUT;
 use super::*;
 use crate::identity;
 use crate::joining::{self, Invitation, NewMember};

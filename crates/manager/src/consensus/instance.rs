@@ -1,0 +1,161 @@
+//! Starts and stops one Raft instance, with its transport and background tasks.
+
+use std::collections::BTreeMap;
+use std::sync::atomic::AtomicBool;
+use std::sync::{Arc, Mutex};
+
+use openraft::Raft;
+use tokio::sync::{Notify, watch};
+use tokio::task::JoinSet;
+use tokio::time::sleep;
+
+use super::network::Network;
+use super::{Channels, Inner, Settings, StartError};
+use crate::heartbeat::HeartbeatSignal;
+use crate::identity::{Identity, TlsSettings};
+use crate::store::Store;
+use crate::transport::{LocalIdentity, Transport};
+use shimai_cluster::state::{Entry, Member, Refusal};
+use shimai_io::alarm::Alarm;
+use shimai_model::time::Instant;
+
+/// The member's Raft instance and its tasks, for one membership epoch.
+pub(super) struct RaftInstance {
+    pub(super) inner: Arc<Inner>,
+    pub(super) tasks: JoinSet<()>,
+}
+
+impl RaftInstance {
+    /// Starts Raft, the transport and the background tasks for the store's membership epoch.
+    pub(super) async fn start(
+        settings: Settings,
+        store: Store,
+        channels: Channels,
+        since: Option<Instant>,
+    ) -> Result<Self, StartError> {
+        let identity = Identity::read(&settings.dir)?;
+        let tls = TlsSettings::new(&identity)?;
+        let config = Arc::new(settings.timing.raft_config()?);
+        let Store { log, machine, header: head } = store;
+        let incarnation = *head.starts.last().expect("opening counts a start");
+        let local_identity = LocalIdentity {
+            node: head.node.clone(),
+            number: head.number,
+            epoch: head.epoch,
+            starts: head.starts.clone(),
+        };
+        let heartbeat = settings.timing.heartbeat;
+        let superseded = channels.is_superseded.clone();
+        let (transport, requests) = Transport::start(tls, local_identity, &settings.listen, heartbeat, superseded)?;
+        let transport = Arc::new(transport);
+        let (state, index) = (machine.state(), machine.index());
+        let (members, directory) = watch::channel(BTreeMap::new());
+        let is_suspended = Arc::<AtomicBool>::default();
+        let network = Network {
+            transport: Arc::clone(&transport),
+            members: directory,
+            timing: settings.timing,
+            is_suspended: Arc::clone(&is_suspended),
+            has_majority: channels.has_quorum.subscribe(),
+            number: head.number,
+            log: log.clone(),
+        };
+        let alarm = Alarm::new().map_err(StartError::Thread)?;
+        let ticks = Arc::<HeartbeatSignal>::default();
+        let raft =
+            Arc::clone(&ticks).scope(Raft::new(head.number, config, network, log.clone(), machine.clone())).await;
+        let raft = raft.map_err(|error| StartError::Log(Box::new(error)))?;
+        // No peer is accepted before this. Until the log has caught up, use the member list from the time of joining.
+        let known = state.borrow().members.clone();
+        let known = if has_reached(&known, head.number) { known } else { head.members };
+        transport.require_catalog_of(&state.borrow());
+        transport.update_members(&known);
+        members.send_replace(known);
+        let inner = Arc::new(Inner {
+            settings,
+            node: head.node,
+            number: head.number,
+            epoch: head.epoch,
+            incarnation,
+            raft,
+            log,
+            machine,
+            transport,
+            ticks,
+            state,
+            index,
+            leader_contact: Mutex::default(),
+            confirmed: Mutex::default(),
+            round_confirmed: Notify::new(),
+            since,
+            is_suspended,
+            lost_store: Mutex::default(),
+            channels,
+        });
+        let mut tasks = JoinSet::new();
+        tasks.spawn(Arc::clone(&inner).serve_requests(requests));
+        tasks.spawn(Arc::clone(&inner).track_members(members));
+        tasks.spawn(Arc::clone(&inner).track_leadership());
+        tasks.spawn(Arc::clone(&inner).control_elections());
+        tasks.spawn(Arc::clone(&inner).send_heartbeats(alarm));
+        tasks.spawn(Arc::clone(&inner).reconcile_voters());
+        tasks.spawn(Arc::clone(&inner).announce_incarnation());
+        tasks.spawn(Arc::clone(&inner).leave_on_failure());
+        tasks.spawn(Arc::clone(&inner).trim_history());
+        tasks.spawn(Arc::clone(&inner).compact_log());
+        Ok(Self { inner, tasks })
+    }
+}
+
+impl Inner {
+    pub(super) async fn stop(&self) {
+        if let Err(error) = self.raft.shutdown().await {
+            tracing::warn!("Raft did not shut down cleanly: {error}");
+        }
+        self.transport.close().await;
+        self.log.close();
+    }
+
+    /// Keeps the transport's member list in step with the log.
+    async fn track_members(self: Arc<Self>, members: watch::Sender<BTreeMap<String, Member>>) {
+        let mut state = self.state.clone();
+        let mut has_caught_up = false;
+        loop {
+            let latest = Arc::clone(&state.borrow_and_update());
+            self.transport.require_catalog_of(&latest);
+            has_caught_up |= has_reached(&latest.members, self.number);
+            if has_caught_up && !latest.members.is_empty() && *members.borrow() != latest.members {
+                members.send_replace(latest.members.clone());
+                self.transport.update_members(&latest.members);
+            }
+            if state.changed().await.is_err() {
+                return;
+            }
+        }
+    }
+
+    /// Records this incarnation in the log. Shuts Raft down if the log has a later one, or one from a copy of this
+    /// member.
+    async fn announce_incarnation(self: Arc<Self>) {
+        let entry = Entry::Start { node: self.node.clone(), incarnation: self.incarnation };
+        loop {
+            match self.propose(entry.clone()).await {
+                Ok(Ok(())) => return,
+                Ok(Err(refusal @ Refusal::OldStart { .. })) => {
+                    tracing::error!("this incarnation of {} cannot join: {refusal}", self.node);
+                    let _ = self.raft.shutdown().await;
+                    return;
+                }
+                Ok(Err(refusal)) => tracing::warn!("the restart of {} was refused: {refusal}", self.node),
+                Err(error) => tracing::debug!("the start of {} is not written yet: {error}", self.node),
+            }
+            sleep(self.settings.timing.election.1).await;
+        }
+    }
+}
+
+/// Whether a log with these members has reached the admission of member `number`; numbers only grow. A new member
+/// replays the log from the start, and an older member list could make it refuse the current leader.
+fn has_reached(members: &BTreeMap<String, Member>, number: u64) -> bool {
+    members.values().any(|member| member.number >= number)
+}
