@@ -1,4 +1,4 @@
-//! Rules for every file: where unsafe code may be, forbidden words, length, and a module comment.
+//! Rules for every file: where unsafe code may be, forbidden words, length, a module comment, and test file names.
 //!
 //! Forbidden words are put together from halves, so that this file passes too.
 
@@ -38,6 +38,23 @@ fn no_rust_file_exceeds_the_line_limit() {
 #[test]
 fn every_source_file_starts_with_a_module_comment() {
     assert_clean(product_sources(), module_comment);
+}
+
+#[test]
+fn unit_test_files_follow_the_naming_convention() {
+    assert_clean([product_sources(), sources("xtask", "rs")].concat(), test_file_name);
+}
+
+#[test]
+fn misnamed_test_file_is_detected() {
+    for path in
+        ["src/a/tests_b.rs", "src/a/b_tests.rs", "src/a/stories.rs", "crates/io/src/stories/b.rs", "src/tests_a/b.rs"]
+    {
+        assert_eq!(lines(test_file_name(path, "")), [1], "{path}");
+    }
+    for path in ["src/a/tests.rs", "src/a/tests/b.rs", "src/a/tests/scenarios.rs", "src/a/histories.rs"] {
+        assert_eq!(test_file_name(path, ""), [], "{path}");
+    }
 }
 
 #[test]
@@ -101,4 +118,14 @@ fn file_length(path: &str, text: &str) -> Vec<Violation> {
 
 fn module_comment(path: &str, text: &str) -> Vec<Violation> {
     if text.starts_with("//!") { Vec::new() } else { vec![violation(path, 1, "does not begin with `//!`".into())] }
+}
+
+/// A file or directory of tests that lies among the production files under another name than `tests`.
+fn test_file_name(path: &str, _text: &str) -> Vec<Violation> {
+    let is_misnamed =
+        |name: &&str| name.starts_with("tests_") || name.ends_with("_tests") || ["stories", "scenarios"].contains(name);
+    let names = path.trim_end_matches(".rs").split('/').take_while(|name| *name != "tests");
+    let advice =
+        |name| format!("`{name}`: unit tests belong in `mod tests`, inline or in NAME/tests.rs or NAME/tests/");
+    names.filter(is_misnamed).map(|name| violation(path, 1, advice(name))).collect()
 }
