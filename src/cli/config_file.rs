@@ -1,6 +1,6 @@
 //! `config save` and `config load`. The CLI opens the files, so the user's permissions and working directory apply.
 //!
-//! The file format is in `cluster::show_command`.
+//! The file format is in `cluster::commands`.
 
 use std::path::Path;
 

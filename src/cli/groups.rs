@@ -1,6 +1,6 @@
 //! Command groups that the cluster manager parses itself. Their arguments are forwarded unchanged.
 //!
-//! Their grammar is in `cluster::words`.
+//! Their grammar is in `cluster::commands`.
 
 use clap::{Args, Subcommand};
 

@@ -1,6 +1,6 @@
 //! `shimai help`, and `--help` for cluster manager commands. Neither needs a daemon.
 //!
-//! The help for manager commands comes from their grammar table in `cluster::words`.
+//! The help for manager commands comes from their grammar table in `cluster::commands`.
 
 use std::io::Write;
 

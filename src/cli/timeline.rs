@@ -1,7 +1,7 @@
 //! `shimai timeline`: prints past cluster events and follows new ones.
 //!
 //! The daemon sends the events as structured values. The CLI formats them, in the user's language, with the phrases in
-//! `cluster::timeline`.
+//! `cluster::report::timeline`.
 
 use std::io::Write;
 use std::time::Duration;

@@ -45,7 +45,7 @@ impl OptionOverride {
 }
 
 impl Config {
-    /// Returns the configuration with the overrides `typed` applied to `resource`. For the same option, the later
+    /// Returns the configuration with `overrides` applied to `resource`. For the same option, the later
     /// override wins.
     ///
     /// # Errors

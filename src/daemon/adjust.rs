@@ -1,7 +1,7 @@
 //! `adjust`: computes the commands that bring the running resources in line with the configuration, then runs them.
 //!
 //! The plan is a pure function, computed before any change, so `--dry-run` shows exactly what would happen. Options
-//! that can change online are changed while the peer stays connected (`replica::adjust`). New addresses need a
+//! that can change online are changed while the peer stays connected (`replica::admin::adjust`). New addresses need a
 //! reconnect. Changing disks or the set of volumes needs a down and up, which is refused while the resource is Primary
 //! or managed by the cluster. Options that apply at attach are passed to the resource, and stay in the plan until the
 //! disk is attached again. As in DRBD, resources that were removed from the configuration are left running.

@@ -3,7 +3,7 @@
 //! Membership commands are handled here, because they may run on a node that has no manager yet. All others go to the
 //! manager.
 //!
-//! Elsewhere: the manager's decisions (`cluster`), its actions on replicas (`tenure`), and its start and stop
+//! Elsewhere: the manager's decisions (`cluster`), its actions on replicas (`manager_bridge`), and its start and stop
 //! (`member`).
 
 use std::net::{IpAddr, Ipv4Addr, SocketAddr, UdpSocket};

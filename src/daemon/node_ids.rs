@@ -2,7 +2,7 @@
 //!
 //! The ids then follow from the addresses, as in drbdadm, and new addresses can reverse them. The state directory
 //! records the id under which each volume was last attached. If the record has the peer's id, the attach may renumber
-//! the disk (`replica::node_ids`). A resource that is up keeps its ids until it goes down.
+//! the disk (`replica::disk::node_ids`). A resource that is up keeps its ids until it goes down.
 
 use std::path::{Path, PathBuf};
 

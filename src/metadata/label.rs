@@ -10,7 +10,7 @@
 //!
 //! `drbdmeta`, the kernel and older releases ignore these bytes and write them as zeroes, so a disk without a label is valid.
 //!
-//! Not here: what a label that does not match means for an attach (`replica::disk_owner`).
+//! Not here: what a label that does not match means for an attach (`replica::disk::owner`).
 
 use std::fmt;
 use std::ops::Range;

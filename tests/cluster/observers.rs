@@ -1,4 +1,4 @@
-//! Witness clients, one fixed to each node, that check which node serves when.
+//! Observer clients, one fixed to each node, that check which node serves when.
 //!
 //! Both read and write the same few blocks whenever their node allows it, and every write has a unique value. The
 //! history must be linearizable (`history`). A session also belongs to one tenure: once the other node has served, no
@@ -15,12 +15,12 @@ use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
 use std::time::{Duration, Instant};
 
-/// The first block that the witnesses use, past the writer's blocks. `BLOCKS` is their number.
+/// The first block that the observers use, past the writer's blocks. `BLOCKS` is their number.
 const FIRST_BLOCK: u64 = 600;
 const BLOCKS: usize = 4;
 const PAUSE: Duration = Duration::from_millis(3);
 
-/// The observations of both witnesses.
+/// The observations of both observers.
 #[derive(Default)]
 struct Observations {
     /// A logical clock that ticks on every request and reply. Its values are also the request ids.
@@ -38,14 +38,14 @@ struct Shared {
     should_stop: AtomicBool,
 }
 
-/// The running witness clients.
+/// The running observer clients.
 pub(crate) struct Observers {
     threads: Vec<JoinHandle<()>>,
     shared: Arc<Shared>,
 }
 
 impl Observers {
-    /// Starts one witness on each node's NBD socket.
+    /// Starts one observer on each node's NBD socket.
     pub(crate) fn start(sockets: [PathBuf; 2]) -> Self {
         let shared = Arc::<Shared>::default();
         let begin = |(node, socket): (usize, PathBuf)| {
@@ -66,7 +66,7 @@ impl Observers {
         self.shared.observations().last_served[node].is_some_and(|(_, sent)| sent > moment)
     }
 
-    /// Stops the witnesses, and asserts that the history is linearizable and has no reply from an ended tenure.
+    /// Stops the observers, and asserts that the history is linearizable and has no reply from an ended tenure.
     pub(crate) fn stop(mut self) {
         self.shared.should_stop.store(true, Ordering::Relaxed);
         self.threads.drain(..).for_each(|thread| thread.join().expect("no witness panics"));
@@ -90,7 +90,7 @@ impl Shared {
         observations
     }
 
-    /// Runs one NBD session until it fails or the witnesses stop.
+    /// Runs one NBD session until it fails or the observers stop.
     fn watch(&self, node: usize, socket: &Path, rng: &mut Rng) -> Result<(), String> {
         let mut nbd = Nbd::open(socket, RESOURCE)?;
         let mut first_reply = None;

@@ -9,7 +9,7 @@ fn primary_frozen_past_its_lease_serves_nothing_and_demotes() {
     let (writer, observers) = (lab.writer(10), lab.observers());
     lab.set_frozen(0, true);
     let stopped = Instant::now();
-    // The writer is stuck on the frozen node, so use the witness to see that bravo serves.
+    // The writer is stuck on the frozen node, so use the observer to see that bravo serves.
     lab.wait_served_by(1);
     crate::harness::wait::until("the other node answers", WAIT_TIMEOUT, || {
         if observers.has_served_since(1, stopped) { Ok(()) } else { Err("not yet") }

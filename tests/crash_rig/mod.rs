@@ -1,7 +1,7 @@
 //! The crash rig shared by the torture tests: disks that lose unflushed data, a verifying client, and the faults.
 //!
 //! ```text
-//! client, promises ─ NBD ─▶ shimaid, or a kernel's DRBD ─▶ FUSE: disk ─▶ platter, in memory
+//! client, legal_contents ─ NBD ─▶ shimaid, or a kernel's DRBD ─▶ FUSE: disk ─▶ volatile_media
 //! ```
 //!
 //! A killed daemon's writes survive in the kernel, so no other test with real processes would detect a missing flush.

@@ -12,7 +12,7 @@ use std::path::Path;
 use std::process::{Child, Command};
 use tempfile::TempDir;
 
-/// Returns a `shimai demo` command that keeps its files in `folder`.
+/// Returns a `shimai demo` command that keeps its files in `dir`.
 fn demo(dir: &Path, args: &[&str]) -> Command {
     let mut command = Command::new(SHIMAI);
     command.arg("demo").args(args).env("TMPDIR", dir).env("NO_COLOR", "1");
@@ -26,7 +26,7 @@ fn demo_dir(test: &TempDir) -> std::path::PathBuf {
     dir
 }
 
-/// Returns the command lines of all processes that mention `folder`.
+/// Returns the command lines of all processes that mention `dir`.
 fn processes_in(dir: &Path) -> Vec<String> {
     let name = dir.to_string_lossy().into_owned();
     let processes = fs::read_dir("/proc").expect("/proc is there").flatten();

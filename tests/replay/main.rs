@@ -4,7 +4,7 @@
 //! packets dropped, duplicated, delayed, injected from other captures, corrupted or truncated, mixed with application
 //! I/O and admin commands. Nothing may panic or hang, every sector must hold legitimately written data, and every
 //! disconnect must log a reason. With a correct peer afterwards, the resource must recover by itself, except where an
-//! operator must decide (`heal`).
+//! operator must decide (`recovery`).
 //!
 //! `SHIMAI_REPLAY_RUNS` sets the number of mutated replays, and `SHIMAI_REPLAY_SEED` runs a single one.
 //!

@@ -1,8 +1,8 @@
 //! Silent data corruption, and the replacement of disks by operators.
 //!
-//! A block that has rotted, or that a misdirected write missed or hit, is *spoiled*: its contents are not checked, but
-//! all other invariants still apply. Invariant V1: at the end, a verify marks the spoiled blocks that differ, and a
-//! resync or `repair` makes them equal.
+//! A block that has rotted, or that a misdirected write missed or hit, is *corrupted*: its contents are not checked,
+//! but all other invariants still apply. Invariant V1: at the end, a verify marks the corrupted blocks that differ, and
+//! a resync or `repair` makes them equal.
 //!
 //! A disk is replaced or restored from an image only while the other disk has all data. The operator invalidates a
 //! restored disk before connecting it, as `docs/guide/split-brain.md` says, because generations cannot distinguish an
@@ -22,10 +22,10 @@ use crate::inspect::is_dirty;
 use crate::profile::{SECOND, name};
 use crate::simulation::Simulation;
 
-/// The maximum number of spoiled blocks per volume. More would leave too little to check.
+/// The maximum number of corrupted blocks per volume. More would leave too little to check.
 const CORRUPTED_MAX: usize = 12;
 
-/// In this many of 1000 visits the operator verifies or repairs a spoiled block.
+/// In this many of 1000 visits the operator verifies or repairs a corrupted block.
 const REPAIR_PER_MILLE: u64 = 400;
 
 /// The timeout for one step of a repair.
@@ -70,7 +70,7 @@ impl Simulation {
         self.mark_corrupted(volume, (wrong, wrong + sectors));
     }
 
-    /// Verifies and repairs the spoiled blocks, and checks V1. Call it after the pair has recovered and faults have
+    /// Verifies and repairs the corrupted blocks, and checks V1. Call it after the pair has recovered and faults have
     /// ended.
     pub(crate) fn repair_corruption(&mut self) {
         let corrupted = self.oracle.corrupted.iter().enumerate();
@@ -117,7 +117,7 @@ impl Simulation {
         self.profile.features & Features::REPAIR.0 != 0 && self.profile.peer.version_max >= 100
     }
 
-    /// While faults happen, the operator verifies spoiled blocks and repairs those that are marked.
+    /// While faults happen, the operator verifies corrupted blocks and repairs those that are marked.
     pub(crate) fn maybe_repair(&mut self) {
         if self.is_recovering || !self.can_repair_online() || !self.operator.has_no_pending_command() {
             return;
@@ -139,7 +139,8 @@ impl Simulation {
         }
     }
 
-    /// Runs `repair` on either node, from either copy. Nothing is promised of a spoiled block, so both directions are safe.
+    /// Runs `repair` on either node, from either copy. Nothing is promised of a corrupted block, so both directions are
+    /// safe.
     fn request_repair(&mut self, volume: usize) {
         let rng = &mut self.rng.operator;
         let (node, from_peer, keeps_undo) = (usize::from(rng.coin()), rng.coin(), rng.coin());

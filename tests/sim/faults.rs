@@ -1,8 +1,8 @@
-//! Fault injection. Each kind of fault occurs at the profile's interval, and also as an *ambush*: just after a state
-//! change.
+//! Fault injection. Each kind of fault occurs at the profile's interval, and also as a *triggered fault*: just after a
+//! state change.
 //!
 //! Requests and handshakes take milliseconds, so a randomly timed fault seldom hits one. Applications therefore send
-//! requests just before each fault, and half of the runs use ambushes.
+//! requests just before each fault, and half of the runs use triggered faults.
 
 use shimai::model::state::Role;
 use shimai::replica::event::Command;

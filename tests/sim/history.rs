@@ -4,9 +4,9 @@
 //! D3 lets a read return any write in flight. This invariant adds that no read returns the old value once another has
 //! returned the new one, and that concurrent writes take effect in the same order for all readers on both nodes.
 //!
-//! An old value can legally return in two cases, which only D3 checks: a lost cache, and a *lapse*, when a copy that is
-//! behind may start to serve (a split brain, or protocols A and B). With two Primaries, neither knows what the other is
-//! about to send, so a read during a write of the same sector is also left to D3.
+//! An old value can legally return in two cases, which only D3 checks: a lost cache, and a *history reset*, when a copy
+//! that is behind may start to serve (a split brain, or protocols A and B). With two Primaries, neither knows what the
+//! other is about to send, so a read during a write of the same sector is also left to D3.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,7 @@ struct SectorRead {
     write: Option<u64>,
     began: u64,
     ended: u64,
-    /// The time of the last lapse before the read completed.
+    /// The time of the last history reset before the read completed.
     last_reset: Option<u64>,
 }
 
@@ -81,7 +81,7 @@ impl History {
 }
 
 impl Simulation {
-    /// Records a lapse: any value written so far may legally reappear.
+    /// Records a history reset: any value written so far may legally reappear.
     pub(crate) fn reset_history(&mut self, volume: usize) {
         self.histories[volume].last_reset = Some(self.oracle.order);
     }

@@ -14,7 +14,8 @@
 //! - C1: two Primaries are never connected, unless that is allowed.
 //! - R1, R2: the state machine uses its interfaces correctly.
 //!
-//! `states` checks the whole state of two disks, `stale` checks stale copies, and `excuses` lists all exemptions.
+//! `disk_invariants` checks the whole state of two disks, `stale` checks stale copies, and `excuses` lists all
+//! exemptions.
 
 mod excuses;
 pub(crate) mod stale;
@@ -760,7 +761,7 @@ impl Simulation {
             && (facts.dirty.is_none() || crate::inspect::is_dirty(&peer.resource, volume, block))
     }
 
-    /// True if a write to `block` is in flight anywhere, or the block is spoiled.
+    /// True if a write to `block` is in flight anywhere, or the block is corrupted.
     pub(crate) fn is_busy(&self, volume: usize, block: u64) -> bool {
         let span = (block * 8, block * 8 + 8);
         self.is_being_written(volume, block)

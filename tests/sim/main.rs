@@ -1,13 +1,21 @@
 //! The deterministic simulator: two production state machines with seeded disks, network, applications and operators.
 //!
 //! ```text
-//! runner ─ seeds, reports, shrinking     mutants ─ deliberate bugs that must be found     stories ─ scripted scenarios     script ─ faults from bytes
-//! world, host, links ─ event queue and simulated engine     client (through nbd), operator, faults, decay ─ actors
-//! disk, network, contents ─ device models     tap ─ modifies packets     oracle ─ the guarantees given to clients
-//! laws, states, checkpoints, history (through zones) ─ invariants     fork ─ a disk's state after a power loss
-//! operator/advised ─ follows `why`     laws/stale ─ invariants about old copies     laws/excuses ─ exemptions from the invariants
-//! cluster ─ the same pair under the cluster manager
-//! protocol ─ separate: explores every order of steps in a small model of the generations
+//! runner                         seeds, reports, shrinking
+//! mutants                        deliberate bugs that must be found
+//! scenarios, script              scripted scenarios; faults from bytes
+//! simulation, host, links        event queue and simulated engine
+//! client (through nbd)           the applications
+//! operator                       admin commands; operator/advised follows `why`
+//! faults, corruption             injected faults
+//! disk, network, contents        device models
+//! packet_filter                  modifies packets
+//! oracle                         the guarantees given to clients
+//! invariants, disk_invariants    the checks; invariants/stale covers old copies, invariants/excuses has the exemptions
+//! checkpoints, history, zones    checks of checkpoints and of the clients' history
+//! crash_image                    a disk's state after a power loss
+//! cluster                        the same pair under the cluster manager
+//! protocol                       separate: explores every order of steps in a small model of the generations
 //! ```
 //!
 //! Real processes, sockets and files are tested in `tests/e2e`.

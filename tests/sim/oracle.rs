@@ -9,8 +9,8 @@
 //! a Primary, so a new generation may have begun there.
 //!
 //! Protocols A and B acknowledge writes before the other copy has them. Such writes are *in transit* while the
-//! connection lasts. They are also *owed*: a takeover may legally lose them, until a new generation begins on the copy
-//! that has them.
+//! connection lasts. They are also *unreplicated*: a takeover may legally lose them, until a new generation begins on
+//! the copy that has them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -317,7 +317,8 @@ impl Oracle {
         other.alone && !own.alone && self.record(id).is_some_and(|record| record.submitted > other.alone_since)
     }
 
-    /// Makes this copy's owed writes exclusive. After a new generation has begun, they may no longer be lost silently.
+    /// Makes this copy's unreplicated writes exclusive. After a new generation has begun, they may no longer be lost
+    /// silently.
     pub(crate) fn make_unreplicated_exclusive(&mut self, volume: usize, node: usize) {
         let copy = &mut self.copies[volume][node];
         let unreplicated = std::mem::take(&mut copy.unreplicated);

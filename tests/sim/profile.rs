@@ -183,9 +183,10 @@ pub(crate) struct Profile {
     pub(crate) clock_rate: [u64; 2],
     /// Mean time between two faults of the class.
     pub(crate) faults: BTreeMap<Fault, u64>,
-    /// The probability per 1000 that a fault immediately follows a node's state change (an ambush).
+    /// The probability per 1000 that a fault immediately follows a node's state change (a triggered fault).
     pub(crate) trigger_per_mille: u64,
-    /// The maximum number of ambushes. A limit is needed because each one changes states and can trigger the next.
+    /// The maximum number of triggered faults. A limit is needed because each one changes states and can trigger the
+    /// next.
     pub(crate) triggered_faults_max: u64,
     pub(crate) down_max: u64,
     /// The external metadata devices, or `None` for internal metadata.

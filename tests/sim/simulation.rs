@@ -4,7 +4,7 @@
 //! The simulator replaces the engine: it performs the state machine's actions in order and delivers its events. All
 //! randomness comes from the seed; nothing depends on addresses, hashes or the wall clock.
 //!
-//! The invariants are in `laws`, the actors in `operator` and `client`, and fault injection in `faults`.
+//! The invariants are in `invariants`, the actors in `operator` and `client`, and fault injection in `faults`.
 
 use std::cmp::{Ordering, Reverse};
 use std::collections::{BTreeMap, BinaryHeap, VecDeque};

@@ -48,7 +48,7 @@ fn links_lead_to_files_and_headings() {
 }
 
 /// The number of command blocks on each page. Tests in `tests/cluster` run every block, so before you raise a number, add
-/// the new block to one of them; `ecosystem/pages.rs` is the usual place.
+/// the new block to one of them; `ecosystem/doc_commands.rs` is the usual place.
 const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("README.md", 1),
     ("docs/dev/scheduler.md", 1),
@@ -81,7 +81,7 @@ fn no_block_of_commands_is_added_unnoticed() {
     pages.push(("README.md".into(), fs::read_to_string(root().join("README.md")).expect("there is one")));
     pages.sort();
     let counts = pages.iter().filter_map(|(path, text)| {
-        // `xtask/src/pages.rs` checks the blocks that call cargo.
+        // `xtask/src/doc_commands.rs` checks the blocks that call cargo.
         let blocks = text.split("```").skip(1).step_by(2).filter(|it| !it.contains("\ncargo "));
         let count =
             blocks.filter(|it| ["sh\n", "console", "\nshimai", "\n$ "].iter().any(|sign| it.starts_with(sign))).count();

@@ -104,7 +104,7 @@ fn product_messages() -> Result<Vec<(String, String)>> {
     Ok(modules.iter().map(|module| module_messages(module)).collect::<Result<Vec<_>>>()?.concat())
 }
 
-/// The source file of a module such as `cli/help` or `cluster/words`.
+/// The source file of a module such as `cli/help` or `cluster/commands`.
 fn file_of(module: &str) -> Result<String> {
     let in_crate = match module.split_once('/') {
         Some((name, inner)) => format!("crates/{name}/src/{inner}"),

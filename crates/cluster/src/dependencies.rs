@@ -1,6 +1,6 @@
 //! Which primitives must start before which others, and which resources must run where others do.
 //!
-//! Not here: scheduling by these constraints (`round`).
+//! Not here: scheduling by these constraints (`scheduler`).
 
 use std::collections::{BTreeMap, BTreeSet};
 

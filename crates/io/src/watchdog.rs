@@ -4,7 +4,7 @@
 //! Opening a watchdog starts it. It stops only if the magic `V` is written before the close, so a daemon crash resets
 //! the machine. A named pipe is also accepted, for a machine whose watchdog is an external program.
 //!
-//! `manager::fencing::keeper` decides when to feed it.
+//! `manager::fencing::watchdog_feeder` decides when to feed it.
 
 use std::fs::File;
 use std::io::{self, Write};

@@ -3,7 +3,7 @@
 //! Any member can change the configuration. A change is committed only if the configuration has not changed meanwhile;
 //! otherwise the command is applied again to the new one.
 //!
-//! Not here: parsing commands (`cluster::words`).
+//! Not here: parsing commands (`cluster::commands`).
 
 use std::fmt::Write;
 use std::sync::Arc;

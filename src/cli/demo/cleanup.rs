@@ -32,7 +32,7 @@ pub(super) struct CleanupState {
 }
 
 impl Cleanup {
-    /// Creates the cleanup state for a demo whose files will be in `folder`.
+    /// Creates the cleanup state for a demo whose files will be in `dir`.
     pub(super) fn new(dir: PathBuf) -> Self {
         Self(Arc::new(Mutex::new(CleanupState {
             processes: Default::default(),

@@ -5,7 +5,7 @@
 //! Finally, every acknowledged block is read back from both nodes.
 //!
 //! See `load` for the blocks and their verification, `pair` for processes and commands, `node` for one node's files and
-//! daemon, `remains` for cleanup, `timeline` for output and `cluster` for `--cluster`.
+//! daemon, `cleanup` for cleanup, `log` for output and `cluster` for `--cluster`.
 
 mod cleanup;
 mod cluster;

@@ -246,7 +246,7 @@ fn index(node: NodeName) -> usize {
     usize::from(node == BOB)
 }
 
-/// Fails if `folder` has too little free space for the demo.
+/// Fails if `dir` has too little free space for the demo.
 pub(super) fn check_free_space(dir: &Path) -> anyhow::Result<()> {
     let found = statvfs(dir).with_context(|| format!("cannot check the free space in {}", dir.display()))?;
     let free = found.blocks_available().saturating_mul(found.fragment_size());

@@ -1,9 +1,9 @@
 //! `shimai drill`: injects each fault into each part of a cluster while clients use it, and checks the reaction.
 //!
 //! ```text
-//! scene    the cluster's parts and its normal state       plan      scenarios: part × fault × expected result
-//! clients  test clients that measure outages              hands     fault injectors
-//! trial    one scenario: inject, watch, revert, recover   report    text, JSON, JUnit
+//! topology  the cluster's parts and its normal state       plan      scenarios: part × fault × expected result
+//! clients   test clients that measure outages              injector  fault injectors
+//! runner    one scenario: inject, watch, revert, recover   report    text, JSON, JUnit
 //! ```
 //!
 //! Invariants: no fault is injected until the user has confirmed the cluster's name. Every fault is reverted, whatever

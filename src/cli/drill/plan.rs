@@ -1,6 +1,6 @@
 //! The drill's scenarios: the parts of a cluster, and the faults that each can suffer.
 //!
-//! `unsupported_reason` injects the faults, and `trial` checks the cluster's reaction.
+//! `injector` injects the faults, and `runner` checks the cluster's reaction.
 
 use super::topology::Topology;
 
@@ -175,7 +175,7 @@ const NODE_SCENARIOS: &[(FaultTarget, Fault, ExpectedReaction)] = &[
     (FaultTarget::Arbiter, Fault::LoseNode, ExpectedReaction::NoFailover),
 ];
 
-/// Lists all scenarios for this cluster. `unsupported_reason` returns the reason why a fault cannot be injected, if there is one.
+/// Lists all scenarios for this cluster. `injector` returns the reason why a fault cannot be injected, if there is one.
 pub(super) fn plan(topology: &Topology, unsupported_reason: &dyn Fn(Fault) -> Option<String>) -> Vec<Scenario> {
     let nodes = NODE_SCENARIOS
         .iter()

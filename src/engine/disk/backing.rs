@@ -1,6 +1,6 @@
 //! Opens and locks a volume's backing stores. This runs on a helper thread, because it may wait for a lock.
 //!
-//! Direct I/O works on stores with blocks of up to 4096 bytes (`local_disk::partial_blocks`). A store with larger
+//! Direct I/O works on stores with blocks of up to 4096 bytes (`local::partial_blocks`). A store with larger
 //! blocks, or a file that ends within a block, uses the page cache even if `direct` is requested.
 
 use std::path::Path;

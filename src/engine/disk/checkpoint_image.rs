@@ -6,7 +6,7 @@
 //!   a read  ────────────────────────────────────► thread: the disk, overlaid with the saved data
 //! ```
 //!
-//! `copy_before_write` holds the writes, and `replica::checkpoints` tracks the changes since a checkpoint.
+//! `copy_before_write` holds the writes, and `replica::disk::checkpoints` tracks the changes since a checkpoint.
 
 use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet};

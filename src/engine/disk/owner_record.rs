@@ -7,7 +7,7 @@
 //! The fields are the owner's id, the node, the resource and the volume number. A file that is missing, unreadable or
 //! about another node is ignored.
 //!
-//! Not here: what the record means for an attach (`replica::disk_owner`).
+//! Not here: what the record means for an attach (`replica::disk::owner`).
 
 use std::path::{Path, PathBuf};
 

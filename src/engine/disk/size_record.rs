@@ -11,7 +11,7 @@
 //!
 //! A file that names another disk, or cannot be read, is ignored.
 //!
-//! `replica::attach` and `replica::metadata_move` act on the recorded sizes.
+//! `replica::disk::attach` and `replica::disk::metadata_move` act on the recorded sizes.
 
 use std::path::{Path, PathBuf};
 

@@ -1,14 +1,14 @@
 //! Answers NBD `BLOCK_STATUS` queries. Holes come from the backing file, and out-of-sync blocks from the bitmap.
 //!
 //! ```text
-//!   Idle ──a query needs holes──► Seeking ──found──► Idle
+//!   Idle ──a query needs holes──► Searching ──found──► Idle
 //!                                    └──timeout──► Abandoned ──found──► Idle
 //! ```
 //!
 //! Invariants: at most one query advances per pass of the loop, so reads and writes are not starved. At most one hole
 //! search is in flight. If the disk cannot report holes, fails or hangs, the reply is "data", which is always valid.
 //!
-//! `replica::block_status` decides when a hole can be trusted.
+//! `replica::request::block_status` decides when a hole can be trusted.
 
 use std::collections::VecDeque;
 use std::ops::Range;

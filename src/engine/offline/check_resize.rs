@@ -1,7 +1,7 @@
 //! `check-resize`: moves the internal metadata to the new end of a disk that has grown while detached.
 //!
-//! It takes the same steps in the same order as a running resource (explained in `replica::metadata_move`). So either
-//! one can detect and finish a move that a crash interrupted.
+//! It takes the same steps in the same order as a running resource (explained in `replica::disk::metadata_move`). So
+//! either one can detect and finish a move that a crash interrupted.
 
 use std::path::Path;
 

@@ -1,6 +1,6 @@
 //! The sockets between this node and its peers: connecting, sending, receiving and closing.
 //!
-//! Each local address has one listener (`peer_listener`). An incoming connection is identified by its source address
+//! Each local address has one listener (`listener`). An incoming connection is identified by its source address
 //! alone, and is closed unread if that is not a peer's. The replica interprets the bytes, and determines which socket
 //! carries which stream.
 //!

@@ -1,7 +1,7 @@
 //! Runs the procedures of `docs/guide/operations.md` and checks that the data survives them.
 //!
 //! The disks are files, so `lvextend` is a stand-in. So is `resize2fs`: growing a mounted file system needs
-//! `CAP_SYS_RESOURCE`, which containers often lack. `package.rs` tests the upgrade, and `pages.rs` the rebuild.
+//! `CAP_SYS_RESOURCE`, which containers often lack. `package.rs` tests the upgrade, and `doc_commands.rs` the rebuild.
 
 use super::doc_commands::{CERTIFICATES, VOLUME};
 use super::testbed::{CHARLIE, NAMES, Testbed};

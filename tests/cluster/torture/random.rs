@@ -55,7 +55,7 @@ fn lock_client(client: &Mutex<Client>) -> MutexGuard<'_, Client> {
 }
 
 /// The client thread: connects to the serving node, verifies all data, then issues random requests. It exits when the
-/// `Rack` is dropped.
+/// `CrashRig` is dropped.
 fn run_client(client: &Weak<Mutex<Client>>, sockets: &[PathBuf; 2], mut rng: Rng) {
     for socket in sockets.iter().cycle().take_while(|_| client.strong_count() > 0) {
         pause(3 * PAUSE);

@@ -3,9 +3,14 @@
 //! with all its invariants.
 //!
 //! ```text
-//! runner ─ seeds and reports
-//! world ─ event queue, hosts, control network     faults, operator ─ injected faults, admin commands     laws, history ─ invariants
-//! process, duel ─ one daemon's state machines and I/O     replica, address, power ─ what it manages     raft ─ the model log     clients ─ applications
+//! runner                     seeds and reports
+//! simulation                 event queue, hosts, control network
+//! faults, operator           injected faults, admin commands
+//! invariants, history        the checks
+//! process, two_node          one daemon's state machines and I/O
+//! replica, address, fencing  what a daemon manages
+//! raft                       the model log
+//! clients                    applications
 //! ```
 //!
 //! `SHIMAI_GRANTS_SEEDS=n` runs `n` seeds. `SHIMAI_GRANTS_SEED=n` runs one seed and prints its timeline.

@@ -1,7 +1,8 @@
 //! Every excuse that the invariants accept for a lost write, old data, an error or a refused connection, with its reason.
 //!
-//! An excuse hides every bug that looks like it, so the checks in `laws`, `states` and `stale` take theirs from this file. A new one
-//! needs a reason here, and an entry in the documented limitations if it costs acknowledged data.
+//! An excuse hides every bug that looks like it, so the checks in `invariants`, `disk_invariants` and `stale` take
+//! theirs from this file. A new one needs a reason here, and an entry in the documented limitations if it costs
+//! acknowledged data.
 //!
 //! Three excuses are part of the oracle's model and have no function below:
 //!

@@ -1,12 +1,12 @@
 //! The state machine for one virtual IP on one host, from the duplicate address probe until the address is removed.
 //!
 //! ```text
-//!  start ──> Asking ──no probe reply──> Putting ──the kernel has it──> Held <── every 250 ms: valid for one second more
+//!  start ─> Probing ──no probe reply──> Adding ───the kernel has it──> Held <── every 250 ms: valid for one second more
 //!               │    ╲                  ╱   │                           │
 //!          it is taken  lease too short    refused                  the lease ends
 //!               │        ╲            ╱     │                           │
 //!               v         ╲> Waiting ╱      v                           v
-//!             Ended <───── the lease ends ──┘                         Lapsed ──a longer lease──> Asking
+//!             Ended <───── the lease ends ──┘                        Expired ──a longer lease──> Probing
 //! ```
 //!
 //! To stop the service, the caller drops the state machine and removes the address.

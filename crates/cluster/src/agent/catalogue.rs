@@ -2,7 +2,7 @@
 //!
 //! Only faults that a change introduces are reported, so a fault that was forced once does not block later changes.
 //!
-//! `manager::survey` collects the metadata.
+//! `manager::node_queries` collects the metadata.
 
 use std::collections::{BTreeMap, BTreeSet};
 

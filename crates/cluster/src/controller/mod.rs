@@ -1,11 +1,11 @@
 //! The controller: the state machine of one member, which connects leases, plans and agents.
 //!
 //! ```text
-//!   every node                                          the leader (`leader_state`)
-//!   Executor ─▶ agent calls                             membership ─▶ schedule ─▶ Round ─▶ requests to nodes
-//!      └─▶ volume agent (`seat`) ◀─▶ Holder ◀── renewals ──▶ Leader ◀── promotions wait for their grant
-//!                 └─▶ orders to replicas, and their events (`volumes`)
-//!   without quorum (`self_stop_state`): a local plan stops this node's services
+//!   every node                                     the leader (`leader`)
+//!   Executor ─▶ agent calls                        membership ─▶ schedule ─▶ Transition ─▶ requests to nodes
+//!      └─▶ volume agent ◀─▶ Holder ◀── renewals ──▶ Leader ◀── promotions wait for their grant
+//!                 └─▶ orders to replicas, and their events (`resource_state`, `volumes`)
+//!   without quorum (`quorum_loss`): a local plan stops this node's services
 //! ```
 //!
 //! A promotion takes this path from the plan to the replica. The variants keep the names of the released API.
@@ -22,7 +22,7 @@
 //! The same code runs in `manager` and in the simulator, where its orders also go to the real replica code.
 //!
 //! Handled elsewhere: the Raft log, member connections, running agents and fence devices, and two-node failover
-//! (`grants::Pair`).
+//! (`grants::TwoNodeFailover`).
 
 mod event;
 mod leader;

@@ -3,7 +3,7 @@
 //! Scheduling a large configuration takes longer than a lease lasts, and the controller renews leases. So the daemon takes a
 //! [`PlanRequest`] from the controller, computes it elsewhere, and returns the [`ComputedPlan`].
 //!
-//! Not here: when a plan is requested, and whether its result is still usable (`lead`).
+//! Not here: when a plan is requested, and whether its result is still usable (`leader`).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

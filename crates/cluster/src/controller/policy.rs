@@ -2,7 +2,7 @@
 //! for a while.
 //!
 //! ```text
-//! Open ─▶ Asking ─▶ Heard ─▶ Writing, if the configuration lacks its preferences ─▶ one plan ─▶ Open
+//! Idle ─▶ Running ─▶ Finished ─▶ Proposing, if the configuration lacks its preferences ─▶ one plan ─▶ Idle
 //! ```
 //!
 //! One plan follows each result, whatever has changed meanwhile. So a program that is slow, or keeps changing its

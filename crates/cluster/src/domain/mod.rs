@@ -4,7 +4,7 @@
 //! handling with a policy, instead of scores. Both are stored as written, and [`compile`] translates them for the
 //! scheduler. [`state()`] and [`operate`] correspond to `clustat` and `clusvcadm`.
 //!
-//! The command syntax is in `words`.
+//! The command syntax is in `commands`.
 
 mod compile;
 mod operation;

@@ -1,9 +1,9 @@
-//! Runs a plan, with one state machine on the leader (`Transition`, a transition) and one on every node (`Executor`).
+//! Runs a plan, with one state machine on the leader (`Transition`) and one on every node (`Executor`).
 //!
 //! ```text
-//! leader   Inquiry ─ nothing is in flight any more ─▶ schedule ─▶ Round ─▶ Demand ─────┐        Round ends ─▶ schedule …
-//!                                                                   ▲                  ▼
-//! log                                                          Report ◀── Report ── Executor ─▶ Call, one for each service at a time
+//! leader   InFlightQuery ─ nothing is in flight ─▶ schedule ─▶ Transition ─▶ NodeRequest
+//!                                                                  ▲              ▼
+//! log                                                           Report ◀───── Executor ─▶ one call per service at a time
 //! ```
 //!
 //! Results reach the leader only through the cluster log, so it never knows more than its successor will. Requests and

@@ -276,7 +276,7 @@ impl Executor {
     }
 }
 
-/// Whether the restriction `care` allows `call`.
+/// Whether `mode` allows `call`.
 fn is_allowed(mode: ManagementMode, call: &AgentCall) -> bool {
     let is_monitor = call.operation == "monitor";
     match mode {

@@ -1,14 +1,14 @@
 //! A transition: the execution of one plan on the leader.
 //!
 //! ```text
-//! step:        Waits ──▶ Runs ──▶ Over        starts when its prerequisites are over and no limit is reached
-//! transition:  running ──▶ halted ──▶ ended   halted (aborted) by an unexpected event: running steps finish, no new ones start
+//! step:        Waiting ──▶ Running ──▶ Done   starts when its prerequisites are done and no limit is reached
+//! transition:  running ──▶ aborted ──▶ ended  aborted by an unexpected event: running steps finish, no new ones start
 //! ```
 //!
 //! An aborted transition is not a failure: the next plan uses the new state. A request without a result is resent after
 //! a while, because messages can be lost. The receiver recognizes duplicates by their ticket.
 //!
-//! Invariants: no step starts before its prerequisites are over, or after an abort, and the limits hold. Every
+//! Invariants: no step starts before its prerequisites are done, or after an abort, and the limits hold. Every
 //! transition ends if its running steps do.
 
 mod status;

@@ -277,7 +277,7 @@ impl LeaseState {
         };
     }
 
-    /// Handles the result of the `Disk` step. `carried` is `None` if the disk has no consistent data.
+    /// Handles the result of the `Disk` step. `on_disk` is `None` if the disk has no consistent data.
     pub(super) fn on_disk_checked(&mut self, ticket: Ticket, on_disk: Option<&BTreeMap<u16, u64>>) {
         let Some(held) = self.held.as_mut().filter(|held| held.stage == RoleStage::Running(RoleStep::Disk, ticket))
         else {

@@ -7,12 +7,15 @@
 //! can guarantee depends on the lease.
 //!
 //! ```text
-//! record ─ the state in the log, and each entry's preconditions  lease ─ timing, renewals, and the data path's permit
-//! leader ─ answers renewals, proposes grants                     holder ─ a node: renews, promotes in steps, drops and adds replicas
-//! pair ─ failover with only two voters                           register ─ their third vote on a shared disk
+//! record       the state in the log, and each entry's preconditions
+//! lease        timing, renewals, and the data path's permit
+//! leader       answers renewals, proposes grants
+//! holder       a node: renews, promotes in steps (`lease_state`), drops and adds replicas
+//! two_node     failover with only two voters
+//! quorum_disk  their third vote on a shared disk
 //! ```
 //!
-//! Handled elsewhere: the log, the data path, performing actions, and the cluster handshake (`replica::introduction`).
+//! Handled elsewhere: the log, the data path, performing actions, and the cluster handshake (`replica::lease`).
 //! `docs/dev/grants.md` describes the protocol.
 
 mod holder;

@@ -15,7 +15,7 @@
 //!
 //! Invariant: at most one write is in flight, so an old mark never overwrites a newer one.
 //!
-//! `pair` decides when to claim, and `fencing::slot` has the disk format.
+//! `two_node` decides when to claim, and `fencing::slot` has the disk format.
 
 use std::time::Duration;
 

@@ -6,7 +6,7 @@
 //!
 //! ```text
 //!               lost, armed        delay over, no veto                  confirmed, or won
-//!   Together ───────────────► Waiting ────────────► Fencing or Claiming ────────────────► Rewriting ───► Together, alone
+//!  Connected ───────────────► Waiting ────────────► Fencing or Claiming ────────────────► Rewriting ───► Connected, alone
 //!      ▲                         │  ▲── not won ───────────┘ │  Raft is stopped from here on
 //!      └────── peer seen ────────┴────── peer seen ──────────┘
 //! ```

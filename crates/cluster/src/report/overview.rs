@@ -1,7 +1,7 @@
-//! One member's view of the cluster as plain values: JSON for programs, and the text sections that `picture` does not
-//! cover.
+//! One member's view of the cluster as plain values: JSON for programs, and the text sections that `status_text` does
+//! not cover.
 //!
-//! `manager` collects the data, and `picture` formats services and nodes.
+//! `manager` collects the data, and `status_text` formats services and nodes.
 
 use std::fmt::Write;
 

@@ -3,7 +3,7 @@
 //! Invariant: there is a suggestion for every service that will stay stopped, and for every granted volume that no node
 //! will serve.
 //!
-//! `round::account` explains the placement, and `replica::why` explains problems of a replica.
+//! `scheduler::explain` explains the placement, and `replica::admin::why` explains problems of a replica.
 
 use crate::advice;
 use crate::advice::AdviceGoal;

@@ -1,4 +1,4 @@
-//! The action graph: steps, and the ordering edges (`Bond`) between them.
+//! The action graph: steps, and the ordering edges (`OrderingEdge`) between them.
 //!
 //! A step is a candidate action with two flags, *wanted* and *possible*. Edges propagate both until nothing changes. A
 //! step can only become wanted and only become impossible, so this terminates. Steps that end up wanted and possible

@@ -2,11 +2,11 @@
 //!
 //! ```text
 //! configuration → parts        one for each primitive, group, clone and instance (`part`, `expand`)
-//! history       → roles        where each service runs, and what has failed (`present`)
-//! rules         → scores       the location scores of each part (`wishes`)
-//! scores        → assignments  a node for each part, or none (`placement`, `colocations`, `instances`, `promotion`)
+//! history       → roles        where each service runs, and what has failed (`history`)
+//! rules         → scores       the location scores of each part (`location_scores`)
+//! scores        → assignments  a node for each part, or none (`placement`, `colocation`, `instances`, `promotion`)
 //! assignments   → steps        the actions of each part (`transitions`, `monitors`)
-//! orders        → bonds        ordering edges between steps (`orders`), propagated to a fixed point (`steps`)
+//! orders        → edges        the order of the steps (`ordering`), propagated to a fixed point (`action_graph`)
 //! ```
 
 mod action_graph;

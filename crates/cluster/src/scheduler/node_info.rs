@@ -12,7 +12,7 @@ pub(crate) const IS_DC: &str = "#is_dc";
 /// and the lower number wins a tie.
 pub(crate) const STATUS_POSITION: &str = "#status-position";
 
-/// The index of a node in `Round::nodes`.
+/// The index of a node in `Scheduler::nodes`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct NodeIndex(pub(super) usize);
 

@@ -8,7 +8,7 @@ use crate::configuration::{Discovery, Meta, Operation, Role, Service, ServiceKin
 use crate::plan::Reason;
 use crate::score::Score;
 
-/// The index of a part in `Round::parts`.
+/// The index of a part in `Scheduler::parts`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct PartIndex(pub(super) usize);
 

@@ -1,15 +1,15 @@
-//! A `InFlight` is one operation in progress. It produces the queue entries, and interprets their completions.
+//! An `InFlight` is one operation in progress. It produces the queue entries, and interprets their completions.
 //!
 //! ```text
-//!            ┌───────────── Again: short, interrupted, fallback ──────────────┐
-//!            v                                                                │
-//! push ─> prepare ─> 1 or 2 entries in flight ─> on_result ... last one ─> judge ─> Finished
-//!                                                                             └───> Help: a call on the helper thread
+//!            ┌──────────── Resubmit: short, interrupted, fallback ─────────────┐
+//!            v                                                                 │
+//! push ─> prepare ─> 1 or 2 entries in flight ─> on_result ... last one ─> next_step ─> Finished
+//!                                                                              └─────> Offload: a call on the helper thread
 //! ```
 //!
 //! A durable write has a linked data sync, and a connect with a time limit has a linked timeout. The second entry of
-//! such a pair is the `linked` one. `judge` runs only after all entries have completed, so the kernel is not using the
-//! buffers then.
+//! such a pair is the `linked` one. `next_step` runs only after all entries have completed, so the kernel is not using
+//! the buffers then.
 //!
 //! Invariants: a linked sync counts only if it completed after its write. Even if the link breaks (a short write does
 //! that), a write is reported durable only after a sync that followed all of its bytes.

@@ -4,7 +4,7 @@
 //!
 //! ```text
 //! let addresses = Addresses::begin()?;                          // once, within a runtime
-//! let parameters = Parameters::parse(&primitive.parameters)?;
+//! let parameters = VipParameters::parse(&primitive.parameters)?;
 //! let report = addresses.start("web-ip", &parameters, Lease::Until(end)).await;
 //! addresses.extend("web-ip", later);                            // whenever the lease was renewed
 //! let report = addresses.monitor("web-ip", &parameters).await;  // 0, 7, or the error

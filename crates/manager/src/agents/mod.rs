@@ -1,11 +1,11 @@
 //! Runs resource agents: external programs by the rules of their class, and the built-in agents.
 //!
 //! ```text
-//! let host = Host::default();                                       // local paths
+//! let host = AgentHost::default();                                  // local paths
 //! host.provide_tools(program)?; host.end_leftovers();               // when the daemon starts
-//! match performer(&call) {
-//!     Performer::Agents => host.run(&call).await,                   // this module
-//!     Performer::Volume => …, Performer::Address => …, Performer::Device => …    // volumes, virtual IPs, fence devices
+//! match agent_backend(&call) {
+//!     AgentBackend::Agents => host.run(&call).await,                // this module
+//!     AgentBackend::Volume | Address | Device => …,                 // volumes, virtual IPs, fence devices
 //! }
 //! ```
 //!

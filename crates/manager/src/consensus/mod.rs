@@ -233,7 +233,7 @@ impl fmt::Debug for Consensus {
 }
 
 impl Consensus {
-    /// Starts the member stored in `settings.folder`. The receiver gets the requests sent with [`call`](Self::call).
+    /// Starts the member stored in `settings.dir`. The receiver gets the requests sent with [`call`](Self::call).
     ///
     /// # Errors
     /// The directory or the listening addresses cannot be used.
@@ -279,7 +279,7 @@ impl Consensus {
     ///
     /// # Errors
     /// The store cannot be written, or the addresses cannot be bound again. The member then stays inactive until the
-    /// call is repeated with the same `charter`.
+    /// call is repeated with the same `epoch`.
     pub async fn go_alone(&self, epoch: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
         let consensus = self.clone();
         // Spawn on the member's runtime, so that the work cannot be cancelled halfway and the new tasks run there.
@@ -349,7 +349,7 @@ impl Consensus {
         self.inner().channels.leadership.subscribe()
     }
 
-    /// Watches whether this member and a majority of the voters follow the same leader, within [`Timing::silence`].
+    /// Watches whether this member and a majority of the voters follow the same leader, within [`RaftTiming::silence`].
     #[must_use]
     pub fn has_quorum(&self) -> watch::Receiver<bool> {
         self.inner().channels.has_quorum.subscribe()
@@ -385,7 +385,7 @@ impl Consensus {
     }
 
     /// Commits an entry only if this member is the leader, and never forwards it. The entry names the leader that it
-    /// relies on: `Leadership::leader_term` has that id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
+    /// relies on: `Leadership::reign` has that id, and [`ClusterState::apply`] gets the id of the leader that wrote it.
     /// There is no timeout: the call returns when the outcome is known or leadership is lost.
     ///
     /// # Errors

@@ -8,7 +8,7 @@
 //!                                   watchdog timeouts
 //! ```
 //!
-//! Not here: the target's side (`watcher`), the on-disk format (`cluster::fencing::slot`).
+//! Not here: the target's side (`slot_watcher`), the on-disk format (`cluster::fencing::slot`).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;

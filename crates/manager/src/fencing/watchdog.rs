@@ -7,7 +7,7 @@
 //! A node that applies the entry stops feeding. A node that cannot has no quorum, and then feeds only if it runs
 //! nothing.
 //!
-//! Not here: this node's own watchdog (`keeper`).
+//! Not here: this node's own watchdog (`watchdog_feeder`).
 
 use std::time::Duration;
 

@@ -24,7 +24,7 @@ pub(crate) const WORK: &str = "work";
 /// Asks a node for its fencing history. The reply is a list of lines.
 pub(crate) const FENCING_HISTORY: &str = "fenced";
 
-/// Asks a node about its machine; see `manager::survey`.
+/// Asks a node about its machine; see `manager::node_queries`.
 pub(crate) const NODE_QUERY: &str = "survey";
 
 /// The kind of call with which daemons adjust a resource together. The manager only forwards it.

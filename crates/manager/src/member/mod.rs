@@ -1,9 +1,9 @@
 //! The main task of a member: it feeds events to the controller, and performs the controller's actions.
 //!
 //! ```text
-//!   consensus: state, entries, leader, incoming calls ──────▶ Controller ─▶ perform ─┬─▶ consensus
-//!   replicas: events (`Word`) ──────────────────────────────▶                        ├─▶ replicas: requests (`VolumeRequest`)
-//!   duel, veto, guard: two voters, tie-breakers, watchdog ──▶                        └─▶ hands (agents, addresses), fence, news
+//! consensus: state, entries, leader, calls ─┐                          ┌─▶ consensus
+//! replicas: `ReplicaEvent` ─────────────────┼─▶ Controller ─▶ actions ─┼─▶ replicas: `VolumeRequest`
+//! two_node, veto, self_fence ───────────────┘                          └─▶ agent_runner, fence, alerting
 //! ```
 //!
 //! Slow work runs in separate tasks that return an event. This task never blocks, so leases are renewed on time however

@@ -3,8 +3,8 @@
 //! Other nodes rely on both. So they start as soon as the configuration names them for this node, and stop only when
 //! nothing that needs them runs here.
 //!
-//! Not here: timely feeding (`fencing::feeder`), polling the slot (`fencing::watcher`), and relying on them
-//! (`cluster::fencing`).
+//! Not here: timely feeding (`fencing::watchdog_feeder`), polling the slot (`fencing::slot_watcher`), and relying on
+//! them (`cluster::fencing`).
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -2,7 +2,7 @@
 //!
 //! Each address has two persistent connections, so that urgent messages (heartbeats, votes) never wait behind long
 //! ones. A request takes the first working address. The state of each path is known in advance, and shown in the status
-//! with the reason. `hello` checks every caller before its messages are processed.
+//! with the reason. `handshake` checks every caller before its messages are processed.
 //!
 //! Not here: the contents of requests.
 

@@ -1,4 +1,4 @@
-//! An emulated machine that boots systemd and udev on Debian's kernel, from the files of a machine of a `Room`.
+//! An emulated machine that boots systemd and udev on Debian's kernel, from the files of a machine of a `Testbed`.
 
 use super::super::image::Image;
 use super::super::machine::{Hardware, Machine, Place, SYSTEM};
@@ -37,7 +37,7 @@ pub(super) struct Template<'a> {
 }
 
 impl<'a> Template<'a> {
-    /// Guests get the files of the room's machine `side`, and load these kernel modules.
+    /// Guests get the files of the testbed's machine `side`, and load these kernel modules.
     pub(super) fn new(testbed: &'a Testbed, side: usize, modules: &'static [&'static str]) -> Self {
         // Without this directory, a guest keeps its journal in memory and does not show the other machine's.
         testbed.sh(side, "rm -rf /var/log/journal");

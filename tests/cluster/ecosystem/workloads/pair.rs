@@ -34,8 +34,8 @@ pub(super) struct Pair<'a> {
 }
 
 impl<'a> Pair<'a> {
-    /// Boots both nodes from the room's first machine. The resource gets the page's settings that start with `comment`.
-    /// It is left up, Secondary and UpToDate on both nodes.
+    /// Boots both nodes from the testbed's first machine. The resource gets the page's settings that start with
+    /// `comment`. It is left up, Secondary and UpToDate on both nodes.
     pub(super) fn boot(testbed: &'a Testbed, modules: &'static [&'static str], comment: &str) -> Self {
         // alpha takes over this machine's address.
         testbed.network.unplug(0);

@@ -327,7 +327,7 @@ impl ServiceOperations {
         }
     }
 
-    /// Drops the operations that `care` forbids, and returns the ids of the dropped requests.
+    /// Drops the operations that `mode` forbids, and returns the ids of the dropped requests.
     pub(super) fn apply_mode(&mut self, node: &str, mode: ManagementMode) -> Vec<OperationId> {
         if mode == ManagementMode::None {
             self.cancel_all(node);
