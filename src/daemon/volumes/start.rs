@@ -45,10 +45,11 @@ pub(in crate::daemon) async fn before_start(node: &Node, name: &str) -> Result<(
     let Some(copy) = copy.filter(|_| node.find(name).is_none()) else { return Ok(()) };
     let state_dir = node.state_dir().to_owned();
     let activate = move || {
-        let Some(pool) = &copy.disk.pool else { return Ok(()) };
-        PoolStorage::open(&state_dir, state.catalog(), pool)?.activate(&copy.disk)?;
-        // An attach finds the metadata of a grown disk by its size record, which a disk lacks until its first attach.
-        if !state_dir.join(format!("drbd-minor-{}.lkbd", copy.minor)).exists() {
+        if let Some(pool) = &copy.disk.pool {
+            PoolStorage::open(&state_dir, state.catalog(), pool)?.activate(&copy.disk)?;
+        }
+        // After an interrupted grow the metadata is still at the old end, and an attach would find no room for the new size.
+        if copy.disk.meta_disk.is_none() {
             let location = MetadataLocation { path: PathBuf::from(&copy.disk.path), placement: Placement::Internal };
             // If the disk is unusable, the attach reports why.
             let _ = check_resize(&location, &state_dir, copy.minor, false);

@@ -17,7 +17,7 @@ use crate::daemon::running::RunningResource;
 use crate::daemon::server::ReplySink;
 use crate::daemon::{local_devices, snapshots};
 use crate::engine::offline::create_initial_md;
-use crate::model::state::Role;
+use crate::model::state::{ConnectionState, Role};
 use crate::model::units::SECTOR_BYTES;
 use crate::replica::event::Command;
 
@@ -192,6 +192,10 @@ pub(super) async fn serving(node: &Node, name: &str) -> Result<(Arc<RunningResou
 async fn resize(node: &Node, name: &str, size: u64) -> Result<(), Unfinished> {
     let (running, bytes) = serving(node, name).await?;
     if bytes < size {
+        let peers = running.status().await.map_err(|error| error.to_string())?.peers;
+        if let Some(peer) = peers.iter().find(|peer| peer.connection < ConnectionState::Connected) {
+            return Err(format!("{name} grows when the copy on {} is connected again", peer.name).into());
+        }
         // The added range is resynced, because it holds the old metadata, which differs between the nodes.
         let sectors = Some(size / SECTOR_BYTES);
         let resize = Command::Resize { volume: 0, sectors, assume_peer_has_space: false, assume_clean: false };
