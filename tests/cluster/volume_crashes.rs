@@ -4,7 +4,7 @@
 //! repeats the operation once for each daemon and point. The steps of a file system are in `volume_file_systems`.
 
 use crate::harness::wait::until;
-use crate::lab::WAIT_TIMEOUT;
+use crate::lab::{WAIT_TIMEOUT, spawn_with_input};
 use crate::volume_lab::{NAMES, VolumeLab, items};
 use std::collections::BTreeSet;
 use std::fs;
@@ -164,19 +164,22 @@ fn kill_at_every_step<T>(scenario: &Scenario<T>) {
         let side = sides_by_role(&lab)[role];
         let trigger = lab.node(side).run_dir().join("crash-at");
         fs::write(&trigger, &point).unwrap();
-        let result = lab.node(CLIENT).shimai(&command.split(' ').collect::<Vec<_>>());
-        println!("{} at {point}: {result:?}", NAMES[side]);
+        let mut client = spawn_with_input(lab.node(CLIENT), &command.split(' ').collect::<Vec<_>>(), "");
         until(&format!("{} dies at {point}", NAMES[side]), WAIT_TIMEOUT, || match lab.has_died(side) {
             true => Ok(()),
-            false if is_certain(&point) || !trigger.exists() => Err("it still runs".to_owned()),
+            false if is_certain(&point) || !trigger.exists() || client.try_wait().unwrap().is_none() => {
+                Err("it still runs".to_owned())
+            }
             false => lab.check_idle().and_then(|()| fs::remove_file(&trigger).map_err(|error| error.to_string())),
         });
         lab.kill(side);
         lab.start(side, Some("trace"));
+        let result = client.wait_with_output().unwrap();
+        println!("{} at {point}: {result:?}", NAMES[side]);
         lab.wait_for_members();
         lab.wait_until_idle();
         let is_done = (scenario.is_done)(&lab, &before);
-        assert!(is_done || result.exit != Some(0), "the command succeeded, but its operation was undone");
+        assert!(is_done || !result.status.success(), "the command succeeded, but its operation was undone");
         check_disks(&lab);
     }
 }
