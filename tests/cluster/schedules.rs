@@ -19,6 +19,10 @@ fn lab_with_volume() -> (VolumeLab, usize) {
     (lab, primary)
 }
 
+fn schedule<'a>(volume: &'a Value, job: &str) -> &'a Value {
+    items(&volume["schedules"]).find(|schedule| schedule["job"] == job).expect("the schedule exists")
+}
+
 /// Waits until the record of `data` satisfies a condition.
 fn wait_for_volume(lab: &VolumeLab, what: &str, mut holds: impl FnMut(&Value) -> bool) {
     until(what, WAIT_TIMEOUT, || {
@@ -45,10 +49,10 @@ fn snapshot_schedule_keeps_the_newest_and_spares_manual_snapshots() {
     });
     // A longer interval ends the series without interrupting a run.
     lab.ok(2, "schedule create data snapshot --every 1d --keep 2");
-    wait_for_volume(&lab, "the last run has ended", |volume| volume["schedules"]["snapshot"]["running_on"].is_null());
+    wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "snapshot")["running-on"].is_null());
     let volume = lab.volume("data").unwrap();
     assert_eq!(names(&volume).len(), 3, "{volume}");
-    assert!(volume["schedules"]["snapshot"]["last_success"].is_u64(), "{volume}");
+    assert!(schedule(&volume, "snapshot")["last-success"].is_u64(), "{volume}");
     names(&volume).iter().for_each(|name| assert_eq!(lab.first_byte(1 - primary, &format!("data@{name}")), 7));
 }
 
@@ -61,33 +65,37 @@ fn backup_schedule_runs_on_the_secondary_and_moves_when_that_fails() {
     fs::create_dir(&directory).unwrap();
     lab.ok(2, &create);
     let finished_on = |side: usize| format!("backup of data finished on {}", NAMES[side]);
-    lab.wait_for_output(2, "timeline", "old backups deleted");
-    let timeline = lab.ok(2, "timeline");
+    lab.wait_for_output(2, "timeline -1", "old backups deleted");
+    let timeline = lab.ok(2, "timeline -1");
     assert!(timeline.contains(&finished_on(1 - primary)) && !timeline.contains(&finished_on(primary)), "{timeline}");
     assert!(!directory.join("data/000001").exists());
 
     lab.kill(1 - primary);
-    lab.wait_for_output(2, "timeline", &finished_on(primary));
+    lab.wait_for_output(2, "timeline -1", &finished_on(primary));
     lab.ok(2, &create.replace("1s", "1d"));
-    wait_for_volume(&lab, "the last run has ended", |volume| volume["schedules"]["backup"]["running_on"].is_null());
+    wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "backup")["running-on"].is_null());
     lab.fill("data", 9);
     lab.wait_for_output(primary, &format!("restore --yes data {}", directory.display()), "data was restored");
     assert_eq!(lab.size_and_fill("data").1, 7);
 
     // A directory that has gone may be an unmounted file system, so it is not created again.
-    lab.ok(2, &create.replace("1s", "2s"));
-    until("the directory is moved", WAIT_TIMEOUT, || fs::rename(&directory, lab.scratch().join("moved")));
-    lab.wait_for_output(2, "timeline", "backup of data failed");
+    lab.ok(2, &create);
+    wait_for_volume(&lab, "a backup fails", |volume| {
+        // A run that has already checked the directory creates it again.
+        let _ = fs::remove_dir_all(&directory);
+        schedule(volume, "backup")["last-error"].as_str().is_some_and(|it| it.contains("not an existing directory"))
+    });
+    lab.wait_for_output(2, "timeline -1", "backup of data failed");
 }
 
 #[test]
 fn verify_schedule_fails_when_the_copies_differ() {
     let (lab, primary) = lab_with_volume();
     lab.ok(2, "schedule create data verify --every 1s");
-    wait_for_volume(&lab, "a verify succeeds", |volume| volume["schedules"]["verify"]["last_success"].is_u64());
+    wait_for_volume(&lab, "a verify succeeds", |volume| schedule(volume, "verify")["last-success"].is_u64());
     write_at(&lab.copies("data")[1 - primary], 8192, &[1; 4096]);
     wait_for_volume(&lab, "a verify finds the difference", |volume| {
-        volume["schedules"]["verify"]["last_error"].as_str().is_some_and(|error| error.contains("differ"))
+        schedule(volume, "verify")["last-error"].as_str().is_some_and(|error| error.contains("differ"))
     });
 }
 
@@ -108,5 +116,5 @@ fn documented_schedule_commands_succeed_and_mistakes_are_refused() {
         assert!(error.contains(cause), "{line}: {error}");
     }
     let schedules = lab.volume("data").unwrap()["schedules"].clone();
-    assert_eq!(schedules.as_object().unwrap().keys().collect::<Vec<_>>(), ["backup", "snapshot"]);
+    assert_eq!(items(&schedules).map(|it| it["job"].clone()).collect::<Vec<_>>(), ["snapshot", "backup"]);
 }
