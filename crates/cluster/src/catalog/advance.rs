@@ -9,9 +9,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::copy_health::{has_other_good_copy, is_checked};
 use super::{
     Edit, Failure, GrantChange, MountState, Operation, OperationKind, Snapshot, SnapshotPart, SnapshotState, Source,
-    Stage, Volume, VolumeCopy, format_size, is_in_sync, is_online, resources,
+    Stage, Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
 };
 use crate::report::timeline::StorageKind;
 use crate::state::ClusterState;
@@ -153,6 +154,10 @@ fn commit_rollback(
 fn nodes_to_save(state: &ClusterState, name: &str, operation: &Operation) -> BTreeSet<String> {
     let Some(record) = state.grants.record(name) else { return BTreeSet::new() };
     let mut nodes = record.candidates(|node| state.start_of(node));
+    if nodes.is_empty() {
+        // A disk that could not be attached may still have the only current data.
+        nodes.extend(record.in_sync.keys().map(String::as_str).take(1));
+    }
     let is_complete = |node: &&str| operation.nodes.get(*node).is_some_and(|progress| !progress.was_resync_target);
     if nodes.iter().any(is_complete) {
         nodes.retain(is_complete);
@@ -177,12 +182,21 @@ fn advance_replace(edit: &mut Edit<'_>, name: &str, mut volume: Volume, operatio
     let Some(old_node) = replaced_copy(state, &volume, node).map(|(old, _)| old.clone()).filter(has_other) else {
         return undo(edit, name, node, &format!("{name} has no other copy that is in sync"));
     };
+    if is_checked(state, &volume, &old_node) && !has_other_good_copy(state, name, &volume, &old_node) {
+        return undo(edit, name, node, &format!("{name} has no other copy that is running and UpToDate"));
+    }
+    let is_held = state.grants.record(name).is_some_and(|record| record.holder.is_some());
+    // A move to another node stops the remaining copy too, so no new grant could end that of a lost holder.
+    if old_node != *node && is_in_sync(state, name, &old_node) && is_held && holder(state, name).is_none() {
+        let reason = format!("{name} has lost its Primary; let the remaining copy become Primary first");
+        return undo(edit, name, node, &reason);
+    }
     if !operation.has_reached(Stage::Stopped) {
         return;
     }
     if is_in_sync(state, name, &old_node) {
         // A holder removes the stopped copy from the in-sync set itself, and so does the grant that replaces a lost holder.
-        if state.grants.record(name).is_some_and(|record| record.holder.is_some()) {
+        if is_held {
             return;
         }
         edit.change_grant(name, GrantChange::Uncount { node: old_node.clone() });

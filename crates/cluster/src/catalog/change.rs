@@ -3,17 +3,20 @@
 //! A function that returns an error may have changed the edit, which the caller then drops.
 
 use super::advance::{advance, discard_parts_on, replaced_copy, undo};
+use super::copy_health::{has_disk_problem, has_other_good_copy};
 use super::create::{
     check_has_source, check_node, check_pool, check_pool_on, check_room, check_unused_name, finished_snapshot,
     is_finished, new_operation, source_on,
 };
 use super::size::checked_size;
 use super::{
-    CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress, SNAPSHOTS_MAX,
+    Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress, SNAPSHOTS_MAX,
     Source, Stage, Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
 };
 use crate::report::timeline::StorageKind;
-use crate::storage::{StorageProblem, StorageReport};
+
+/// The first minor number for a copy that moves to a node where its own is taken. It is above those of new volumes.
+const SPARE_MINOR_BASE: u32 = 11_000;
 
 /// Plans `volume grow`, and returns the id of the operation. Without a change of size there is none, and only the file system grows.
 ///
@@ -80,9 +83,7 @@ pub fn plan_rollback(
         check_copy_is_online(edit, name, node)?;
         let pool = copy.disk.pool.as_ref().unwrap_or(&volume.pool);
         check_room(&edit.catalog, offers, (pool, node), source.size)?;
-        let problems =
-            StorageReport::stored(&edit.state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
-        let was_resync_target = problems.iter().any(|problem| matches!(problem, StorageProblem::Resync { .. }))
+        let was_resync_target = has_disk_problem(edit.state, name, &volume, node)
             || volume.needs_resize && holder(edit.state, name) != Some(node.as_str());
         let progress = Progress { was_resync_target, ..successor(edit, name, pool, copy, source_on(&source, node)) };
         operation.nodes.insert(node.clone(), progress);
@@ -116,17 +117,34 @@ pub fn plan_replace(
         let message = format!("cannot replace the disk of {name} on {node}: no other copy is online and in sync");
         return Err(CatalogError::new(message).next(format!("why {name}")));
     }
+    if old_node == node && !has_other_good_copy(state, name, &volume, node) {
+        let message = format!(
+            "cannot replace the disk of {name} on {node}: the other copy must be running and UpToDate; start it, or wait for its resync"
+        );
+        return Err(CatalogError::new(message).next(format!("why {name}")));
+    }
     check_managed(edit, name, &volume)?;
     check_pool(&edit.catalog, pool)?;
     check_pool_on(&edit.catalog, pool, node)?;
     check_room(&edit.catalog, offers, (pool, node), volume.size)?;
     let mut operation = new_operation(edit, OperationKind::Replace, volume.size);
-    operation.nodes.insert(node.into(), successor(edit, name, pool, copy, Source::Peer));
+    let minor = if old_node == node { copy.minor } else { free_minor(&edit.catalog, offers, node, copy.minor) };
+    operation.nodes.insert(node.into(), Progress { minor, ..successor(edit, name, pool, copy, Source::Peer) });
     // A running resource cannot get another peer, so the remaining copy stops too.
     for other in volume.copies.keys().filter(|other| old_node != node && *other != old_node) {
         operation.nodes.insert(other.clone(), Progress { stage: Stage::Prepared, ..Progress::default() });
     }
     begin(edit, name, operation)
+}
+
+/// Returns `preferred`, or another minor number if the node uses that one. A new disk resets the records of its minor.
+fn free_minor(catalog: &Catalog, offers: &NodeOffers, node: &str, preferred: u32) -> u32 {
+    let mut taken = offers.get(node).map(|offer| offer.minors.clone()).unwrap_or_default();
+    for volume in catalog.volumes.values() {
+        taken.extend(volume.copies.get(node).map(|copy| copy.minor));
+        taken.extend(volume.operation.as_ref().and_then(|it| it.nodes.get(node)).map(|progress| progress.minor));
+    }
+    [preferred].into_iter().chain(SPARE_MINOR_BASE..).find(|minor| !taken.contains(minor)).unwrap_or(preferred)
 }
 
 /// Plans a new disk for a node that was replaced. While that is impossible, the volume's record says why.

@@ -16,6 +16,7 @@
 mod advance;
 mod change;
 mod command;
+mod copy_health;
 mod create;
 mod edit;
 mod error;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Serialize};
 
 use super::advance::{advance, undo};
 use super::{
-    Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Source, Stage, Volume, change, holder,
+    Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Progress, Source, Stage, Volume, change, holder,
     resources,
 };
 use crate::state::ClusterState;
@@ -84,7 +84,8 @@ pub enum StepResult {
     },
     /// [`Step::CheckDisk`] has found no disk.
     DiskMissing,
-    /// The step has failed. After [`Step::BuildDisk`] or [`Step::ExtendDisk`] that undoes the operation; any other step stays due.
+    /// The step has failed. After [`Step::BuildDisk`] or [`Step::ExtendDisk`] that undoes the operation, unless
+    /// the peer can provide the data. Any other step stays due.
     Failed {
         /// The message for the operator.
         reason: String,
@@ -190,7 +191,20 @@ fn record_success(edit: &mut Edit<'_>, node: &str, name: &str, step: &Step, resu
     Some(())
 }
 
+/// Lets a node that cannot read its part of a snapshot get the data by a resync. The part may have been on a disk that
+/// has failed since. Returns `None` if the node reads no snapshot, or no other node does.
+fn fall_back_to_peer(edit: &mut Edit<'_>, node: &str, name: &str) -> Option<()> {
+    let nodes = &mut edit.catalog.volumes.get_mut(name)?.operation.as_mut()?.nodes;
+    let reads_snapshot = |progress: &Progress| matches!(progress.source, Source::Snapshot { .. });
+    let has_other = nodes.iter().any(|(other, progress)| other != node && reads_snapshot(progress));
+    nodes.get_mut(node).filter(|progress| has_other && reads_snapshot(progress))?.source = Source::Peer;
+    Some(())
+}
+
 fn record_failure(edit: &mut Edit<'_>, node: &str, name: &str, reason: &str) {
+    if fall_back_to_peer(edit, node, name).is_some() {
+        return;
+    }
     // Without this, a replaced node that has no room would plan the same replacement again and again.
     let is_replace = |volume: &&mut Volume| volume.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Replace);
     let copy = edit.catalog.volumes.get_mut(name).filter(is_replace).and_then(|volume| volume.copies.get_mut(node));

@@ -274,7 +274,8 @@ pub struct Progress {
     pub minor: u32,
     /// How far the node has come.
     pub stage: Stage,
-    /// Whether the node's old disk was the target of a resync when a rollback began. The rollback does not save such a disk.
+    /// Whether the node's old disk was a resync target or otherwise not UpToDate when a rollback began. The rollback
+    /// saves such a disk only if it has no better one.
     pub was_resync_target: bool,
 }
 

@@ -1,5 +1,6 @@
 //! Tests of the catalog's transactions and operations, on a cluster state without daemons.
 
+mod damaged_copies;
 mod model;
 mod operations;
 mod transactions;

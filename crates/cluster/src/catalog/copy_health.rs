@@ -1,0 +1,37 @@
+//! What the cluster state says about the disk of a copy, beyond its place in the in-sync set.
+//!
+//! That set is not enough to justify deleting the other disk. A copy stays in it while the space of a grow is resynced,
+//! and nothing removes a copy whose disk is lost while the volume has no Primary.
+
+use super::{Volume, holder, is_in_sync, is_online};
+use crate::state::ClusterState;
+use crate::storage::{StorageProblem, StorageReport};
+
+/// Whether the disk on a node is known not to be UpToDate, or may be missing because the node has joined again.
+pub(super) fn has_disk_problem(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
+    use StorageProblem::{NoDisk, NotUpToDate, Resync};
+    let problems = StorageReport::stored(&state.status, node, name).map(|it| it.condition.problems).unwrap_or_default();
+    let unfit_since = state.grants.record(name).and_then(|record| record.unfit.get(node).copied());
+    problems.iter().any(|problem| matches!(problem, NoDisk { .. } | NotUpToDate { .. } | Resync { .. }))
+        || unfit_since.is_some() && unfit_since == state.start_of(node)
+        || !is_checked(state, volume, node)
+}
+
+/// Whether the node is the same member as when its disk was last seen.
+pub(super) fn is_checked(state: &ClusterState, volume: &Volume, node: &str) -> bool {
+    volume.copies.get(node).zip(state.members.get(node)).is_some_and(|(copy, member)| copy.member == member.number)
+}
+
+/// Whether a copy other than the one on `node` is in sync, running and UpToDate, so that it could serve alone.
+pub(super) fn has_other_good_copy(state: &ClusterState, name: &str, volume: &Volume, node: &str) -> bool {
+    let is_running = |other: &str| {
+        holder(state, name) == Some(other)
+            || StorageReport::stored(&state.status, other, name).is_some_and(|report| report.condition.is_up)
+    };
+    volume.copies.keys().filter(|other| *other != node).any(|other| {
+        is_online(state, other)
+            && is_in_sync(state, name, other)
+            && is_running(other)
+            && !has_disk_problem(state, name, volume, other)
+    })
+}
