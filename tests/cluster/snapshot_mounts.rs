@@ -53,6 +53,22 @@ fn file_system_is_writable_again_after_a_kill_while_it_is_frozen() {
 }
 
 #[test]
+fn file_system_is_thawed_if_only_the_process_that_holds_the_freeze_is_killed() {
+    let cluster = Machines::new();
+    cluster.sh(2, CREATE);
+    let primary = cluster.mounted();
+    cluster.sh(
+        primary,
+        r#"real=$(command -v fsfreeze); cp "$real" /srv/fsfreeze
+        printf '%s\n' '#!/bin/sh' '/srv/fsfreeze "$@" && { [ "$1" = --unfreeze ] || kill -KILL $PPID; }' >/srv/killer
+        chmod +x /srv/killer; mount --bind /srv/killer "$real""#,
+    );
+    let created = cluster.try_sh(2, "shimai snapshot create data lost");
+    assert!(cluster.try_sh(primary, "/srv/fsfreeze --unfreeze /srv/data").is_err(), "the file system stayed frozen");
+    assert!(created.unwrap_err().contains("cannot freeze /srv/data"));
+}
+
+#[test]
 fn postgresql_keeps_its_rows_through_snapshot_rollback_grow_and_failover() {
     const PROGRAMS: &str = "/usr/lib/postgresql/15/bin";
     find("psql");

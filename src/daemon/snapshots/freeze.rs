@@ -40,6 +40,7 @@ const FLUSH_TIMEOUT: Duration = Duration::from_secs(300);
 const FREEZE_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The file system of a volume, mounted on this node.
+#[derive(Clone)]
 pub(super) struct MountedFileSystem {
     directory: PathBuf,
     device: u64,
@@ -49,7 +50,7 @@ pub(super) struct MountedFileSystem {
 /// A freeze. Dropping it thaws the file system.
 pub(super) struct Frozen {
     child: Child,
-    directory: PathBuf,
+    file_system: MountedFileSystem,
 }
 
 impl MountedFileSystem {
@@ -77,12 +78,21 @@ impl MountedFileSystem {
             let mut child = self.spawn(HOLD_FREEZE)?;
             let mut output = child.stdout.take().expect("it is piped");
             match timeout(FREEZE_TIMEOUT, output.read_u8()).await {
-                Ok(Ok(_)) => Ok(Frozen { child, directory: self.directory.clone() }),
-                Ok(Err(_)) => Err(finish(child, FREEZE_TIMEOUT).await.err().unwrap_or_default()),
+                Ok(Ok(_)) => Ok(Frozen { child, file_system: self.clone() }),
+                Ok(Err(_)) => Err(self.end_freeze(child).await.err().unwrap_or_default()),
                 Err(_) => Err(no_result(FREEZE_TIMEOUT)),
             }
         };
         frozen.await.map_err(|reason: String| format!("cannot freeze {}: {reason}", self.directory.display()))
+    }
+
+    /// Lets the child that holds the freeze end. If it was killed, it has left its marker, and the thaw to this daemon.
+    async fn end_freeze(&self, child: Child) -> Result<(), String> {
+        let ended = finish(child, FREEZE_TIMEOUT).await;
+        if self.marker.exists() {
+            finish(self.spawn(r#"fsfreeze --unfreeze .; rm -f "$3""#)?, FREEZE_TIMEOUT).await?;
+        }
+        ended
     }
 
     fn spawn(&self, script: &str) -> Result<Child, String> {
@@ -99,8 +109,7 @@ impl MountedFileSystem {
 impl Frozen {
     /// Thaws the file system. Fails if the freeze has ended earlier.
     pub(super) async fn thaw(self) -> Result<(), String> {
-        let Self { child, directory } = self;
-        let thawed = finish(child, FREEZE_TIMEOUT).await;
+        let (thawed, directory) = (self.file_system.end_freeze(self.child).await, &self.file_system.directory);
         thawed.map_err(|reason| format!("{} did not stay frozen, or cannot be thawed: {reason}", directory.display()))
     }
 }
