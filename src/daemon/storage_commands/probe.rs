@@ -2,7 +2,7 @@
 
 use std::fs;
 use std::net::IpAddr;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use nix::sys::socket::SockaddrStorage;
 use serde::{Deserialize, Serialize};
 use tokio::task::JoinSet;
 
-use crate::cluster::catalog::{self, CatalogError, MountState, NodeOffer, NodeOffers, Volume};
+use crate::cluster::catalog::{self, CatalogError, MountState, NodeOffer, NodeOffers, PoolKind, Volume};
 use crate::cluster::state::{ClusterState, MemberKind};
 use crate::config::Resource;
 use crate::daemon::node::Node;
@@ -202,6 +202,13 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
 /// Inspects this node for a new volume. It blocks.
 pub(super) fn local_host(node: &Node, needs: &Needs) -> Host {
     let mut host = Host { objection: objection(node.name(), needs).map(CatalogError::new), ..Host::default() };
+    if let Some(directory) = &needs.directory
+        && let Some(hidden) = hidden_by(Path::new(directory), needed_directories(node))
+    {
+        let (name, hidden) = (node.name(), hidden.display());
+        let message = format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
+        host.objection = Some(CatalogError::usage(message));
+    }
     host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
     let own = volumes::defined_names(node);
     let running = node.names().into_iter().filter(|name| own.binary_search(name).is_err());
@@ -219,6 +226,25 @@ pub(super) fn local_host(node: &Node, needs: &Needs) -> Host {
         host.ports.extend(listening_ports(&fs::read_to_string(table).unwrap_or_default()));
     }
     host
+}
+
+/// The directories with this node's cluster log, sockets and disks.
+fn needed_directories(node: &Node) -> Vec<PathBuf> {
+    let mut needed = Vec::from(["cluster", "volumes", "pools/default"].map(|name| node.state_dir().join(name)));
+    needed.push(node.run_dir().to_owned());
+    let Some(state) = node.try_manager().map(|manager| manager.consensus().latest()) else { return needed };
+    for (_, pool) in state.catalog().pools.iter().filter(|(name, _)| state.catalog().has_pool_on(name, node.name())) {
+        if let PoolKind::Directory { path } = &pool.kind {
+            needed.push(path.into());
+        }
+    }
+    needed
+}
+
+/// The first of `needed` that a file system at `mount_point` would hide, with or without symbolic links resolved.
+fn hidden_by(mount_point: &Path, needed: Vec<PathBuf>) -> Option<PathBuf> {
+    let resolve = |path: &Path| fs::canonicalize(path).unwrap_or_else(|_| path.to_owned());
+    needed.into_iter().find(|path| path.starts_with(mount_point) || resolve(path).starts_with(resolve(mount_point)))
 }
 
 /// Why this node could not mount the volume or hold its address.
@@ -277,6 +303,17 @@ fn listening_ports(table: &str) -> Vec<u16> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn mount_point_hides_the_directories_at_or_below_it() {
+        let dir = tempfile::tempdir().unwrap();
+        let pool = dir.path().join("srv/pool");
+        fs::create_dir_all(&pool).unwrap();
+        std::os::unix::fs::symlink("srv", dir.path().join("link")).unwrap();
+        for (mount_point, hides) in [("srv", true), ("srv/pool", true), ("link", true), ("srv/po", false), ("srv/pool/x", false)] {
+            assert_eq!(hidden_by(&dir.path().join(mount_point), vec![pool.clone()]).is_some(), hides, "{mount_point}");
+        }
+    }
 
     #[test]
     fn port_is_taken_only_by_a_listener() {
