@@ -116,6 +116,35 @@ fn replaced_node_refills_its_copy() {
 }
 
 #[test]
+fn disk_of_the_primary_is_replaced_after_the_other_copy_has_taken_over() {
+    let lab = lab_with_volume();
+    let primary = lab.primary("data");
+    lab.ok(2, &format!("volume replace-disk data {}", NAMES[primary]));
+    lab.wait_until_idle();
+    lab.assert_copies_equal("data");
+    assert_eq!(lab.size_and_fill("data"), (8 * MIB, 7));
+}
+
+#[test]
+fn node_that_lost_only_its_log_waits_for_an_unmounted_pool() {
+    let mut lab = VolumeLab::new();
+    let [pool, away] = ["pool", "away"].map(|name| lab.scratch().join(name));
+    lab.ok(2, &format!("pool create files --dir {}", pool.display()));
+    lab.ok(2, "volume create data --size 8M --pool files --nodes alpha,bravo");
+    lab.wait_until_idle();
+    let (copies, secondary) = (lab.copies("data"), 1 - lab.primary("data"));
+    lab.kill(secondary);
+    fs::rename(&pool, &away).unwrap();
+    fs::remove_file(lab.node(secondary).dir.join("state/cluster/log")).unwrap();
+    lab.start(secondary, None);
+    lab.wait_for_output(2, "why data", "mount the pool's file system");
+    assert!(!pool.exists());
+    fs::rename(&away, &pool).unwrap();
+    lab.wait_until_idle();
+    assert_eq!(lab.copies("data"), copies);
+}
+
+#[test]
 fn another_node_takes_over_the_copy_of_a_node_that_has_left() {
     let mut lab = lab_with_volume();
     lab.kill(1);

@@ -91,6 +91,13 @@ pub(super) fn uninstall(state_dir: &Path, node: &str, name: &str, catalog: &Cata
     withdraw().map_err(|error| format!("cannot remove {}: {error}", definition.display()))
 }
 
+/// Whether this machine has attached a disk of the pool, as opposed to one that has replaced it.
+pub(super) fn has_used_pool(state_dir: &Path, node: &str, pool: &str, catalog: &Catalog) -> bool {
+    let copies = catalog.volumes.values().filter_map(|volume| volume.copies.get(node));
+    let mut in_pool = copies.filter(|copy| copy.disk.pool.as_deref() == Some(pool));
+    in_pool.any(|copy| state_dir.join(format!("drbd-minor-{}.lkbd", copy.minor)).exists())
+}
+
 /// Durably removes what the state directory records about the disk that was attached under this minor.
 fn remove_records(state_dir: &Path, name: &str, minor: u32) -> io::Result<()> {
     let prefix = format!("drbd-minor-{minor}.");

@@ -6,7 +6,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use super::reconciler::VolumeTask;
-use super::{blocking, file_system, lock};
+use super::{blocking, file_system, files, lock};
 use crate::cluster::catalog::{Disk, Source, Step, StepResult};
 use crate::cluster::state::ClusterState;
 use crate::control::Verb;
@@ -154,8 +154,16 @@ async fn extend(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk, size: 
 }
 
 async fn exists(task: &VolumeTask, state: &Arc<ClusterState>, disk: Disk) -> Result<bool, String> {
-    if disk.pool.is_some() {
-        return in_pool(task, state, disk, |pool, disk| pool.set_up().and_then(|()| pool.exists(disk))).await;
+    if let Some(pool) = &disk.pool {
+        // On a machine that has only lost its cluster log, a missing pool may be unmounted, and must not be set up again.
+        let is_new = !files::has_used_pool(task.node.state_dir(), task.node.name(), pool, state.catalog());
+        let check = move |pool: &PoolStorage, disk: &Disk| {
+            if is_new {
+                pool.set_up()?;
+            }
+            pool.exists(disk)
+        };
+        return in_pool(task, state, disk, check).await;
     }
     blocking(move || Path::new(&disk.path).try_exists().map_err(|error| format!("{}: {error}", disk.path))).await
 }
