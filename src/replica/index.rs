@@ -49,6 +49,22 @@ key! {
     WriteKey
 }
 key! {
+    /// An application write request, which has one or more pieces.
+    ParentKey
+}
+key! {
+    /// An application read.
+    ReadKey
+}
+key! {
+    /// A piece of an application read. It is also the piece's block id on the wire.
+    ReadPieceKey
+}
+key! {
+    /// An application flush, among those of its volume.
+    FlushKey
+}
+key! {
     /// A write received from a peer.
     PeerWriteKey
 }
@@ -175,6 +191,10 @@ impl<K: Key, T> KeyedSlab<K, T> {
 
     pub(super) fn get(&self, key: K) -> Option<&T> {
         self.0.get(key.position())
+    }
+
+    pub(super) fn get_mut(&mut self, key: K) -> Option<&mut T> {
+        self.0.get_mut(key.position())
     }
 
     pub(super) fn len(&self) -> usize {

@@ -16,9 +16,12 @@ impl Resource {
         // `take` avoids scanning the vacant slab entries after the last write.
         let writes = || self.requests.writes.iter().take(self.requests.writes.len());
         for (_, write) in writes() {
-            assert!(write.held.is_some() != write.completed, "a write holds its interval until it is completed");
+            assert!(write.held.is_some() != write.is_completed(), "a write holds its interval until it is completed");
             let sent = write.epoch.iter().any(Option::is_some);
-            assert!(!(write.completed && !sent && write.local != Local::Running), "a write that is over is forgotten");
+            assert!(
+                !(write.is_completed() && !sent && write.local != Local::Running),
+                "a write that is over is forgotten"
+            );
         }
         for (number, volume) in self.volumes.entries() {
             if let Some(disk) = volume.disk.as_ref().filter(|_| volume.has_disk()) {

@@ -130,8 +130,8 @@ impl Resource {
     /// The number of application requests without a reply: blocked, reading, flushing or writing.
     fn upper_pending(&self, volume: VolumeIndex) -> u64 {
         let state = &self.volumes[volume];
-        let writes = self.requests.writes.iter().filter(|(_, write)| write.volume == volume && !write.completed);
-        let writing: BTreeSet<usize> = writes.map(|(_, write)| write.parent).collect();
+        let writes = self.requests.writes.iter().filter(|(_, write)| write.volume == volume && !write.is_completed());
+        let writing: BTreeSet<_> = writes.map(|(_, write)| write.parent).collect();
         (state.requests.blocked.len() + self.reads_pending(volume) + state.requests.flushes.len() + writing.len())
             as u64
     }

@@ -29,7 +29,7 @@ fn explanation(fact: impl Into<String>, rule: &str, command: impl Into<Option<St
 pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     let mut found = suspended(status);
     for volume in &status.volumes {
-        let peer = status.peers.first().and_then(|peer| Some((peer, peer.volume(volume.number)?)));
+        let peer = sole_peer(status).and_then(|peer| Some((peer, peer.volume(volume.number)?)));
         // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
         let is_lonely = peer.is_some_and(|(peer, _)| unheard(peer).contains(&volume.number));
         if !is_lonely || volume.disk <= DiskState::Failed {
@@ -48,6 +48,11 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     found.extend(role(status));
     found.iter_mut().filter_map(|explanation| explanation.command.as_mut()).for_each(why_causes::add_consequences);
     found
+}
+
+/// The only peer, if one is configured. Code that would be wrong with several peers calls this.
+fn sole_peer(status: &ResourceStatus) -> Option<&PeerStatus> {
+    status.peers.first()
 }
 
 /// Formats a suggested command with notes in parentheses, such as where to run it or what to do first.
@@ -96,7 +101,7 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
             "shimai quorum explain".to_owned(),
         ));
     } else if status.suspended.fencing {
-        let other = status.peers.first().map_or("the peer", |peer| &peer.name);
+        let other = sole_peer(status).map_or("the peer", |peer| &peer.name);
         found.push(explanation(
             format!("application I/O is suspended: it is not known whether {other} is in use"),
             "fencing resource-and-stonith: I/O waits until the fence-peer handler has fenced the peer, or the peer \
@@ -116,7 +121,7 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
 /// The command that restores data when neither disk is usable. It assumes that the peer's disk was in use last, and
 /// notes the alternative.
 fn data_back(status: &ResourceStatus) -> String {
-    let (name, peer) = (&status.name, status.peers.first());
+    let (name, peer) = (&status.name, sole_peer(status));
     let Some(volume) = status.volumes.iter().find(|volume| volume.disk <= DiskState::Failed) else {
         return reach(name, peer, &[]);
     };

@@ -14,6 +14,7 @@ use super::Failure;
 use super::link::Link;
 use crate::model::state::ConnectionState;
 use crate::model::time::{Instant, earlier};
+use crate::replica::index::ReadPieceKey;
 use crate::replica::output::Output;
 use crate::replica::settings::PeerSettings;
 use crate::wire::framing::{PROTOCOL_MIN, Stream};
@@ -69,12 +70,12 @@ impl Link {
 /// Timeouts. `awaited_since` is the start of the oldest wait for the peer that the link does not track itself.
 impl Link {
     /// Starts the `ko-count` timer of a read piece that is requested from the peer.
-    pub(in crate::replica) fn begin_read(&mut self, since: Instant, piece: usize) {
+    pub(in crate::replica) fn begin_read(&mut self, since: Instant, piece: ReadPieceKey) {
         self.open_reads.insert((since, piece));
     }
 
     /// Stops that timer.
-    pub(in crate::replica) fn end_read(&mut self, since: Instant, piece: usize) {
+    pub(in crate::replica) fn end_read(&mut self, since: Instant, piece: ReadPieceKey) {
         self.open_reads.remove(&(since, piece));
     }
 

@@ -11,6 +11,7 @@ use crate::model::ids::SocketId;
 use crate::model::member::Incarnation;
 use crate::model::state::ConnectionState;
 use crate::model::time::Instant;
+use crate::replica::index::ReadPieceKey;
 use crate::wire::extension::EXTENSION_VERSION_MIN;
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
 use crate::wire::packet::Protocol;
@@ -46,7 +47,7 @@ pub(in crate::replica) struct Link {
     /// True while the data stream is not read.
     pub(super) is_throttled: bool,
     /// The read pieces requested from the peer, with the time of each request.
-    pub(super) open_reads: BTreeSet<(Instant, usize)>,
+    pub(super) open_reads: BTreeSet<(Instant, ReadPieceKey)>,
     pub(super) deferred: Option<DeferredWrite>,
     peer_is_leaving: bool,
     /// True if the peer has agreed to outdate its disks on disconnect.

@@ -26,7 +26,7 @@ use crate::model::state::DiskState;
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SectorRange};
 use crate::replica::action::{Action, Area, DiskOperation};
-use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteKey};
+use crate::replica::index::{FlushKey, PeerIndex, PeerWriteKey, ReadPieceKey, VolumeIndex, WriteKey};
 use crate::replica::output::Output;
 use crate::replica::receiver::PeerReadKey;
 use crate::replica::resync::{SourceReadKey, TargetWriteKey};
@@ -49,8 +49,8 @@ pub(in crate::replica) enum Pending {
     /// Activity log blocks initialised at a clean detach.
     CleanClose(VolumeIndex),
     LocalWrite(WriteKey),
-    LocalFlush(VolumeIndex, usize),
-    LocalRead(usize),
+    LocalFlush(VolumeIndex, FlushKey),
+    LocalRead(ReadPieceKey),
     PeerWrite(PeerWriteKey),
     /// The flush at the end of one of the peer's epochs: volume, peer.
     EpochFlush(VolumeIndex, PeerIndex),

@@ -55,7 +55,7 @@ impl Resource {
         let writes_in_flight = || {
             // A write that is already on this disk may be refused by another Primary and resent later.
             let own = self.requests.writes.iter().map(|(_, write)| write);
-            let own = own.filter(|it| it.volume == volume && (it.local == Local::Running || !it.completed));
+            let own = own.filter(|it| it.volume == volume && (it.local == Local::Running || !it.is_completed()));
             own.map(|it| it.range).chain(self.receiver.write_ranges(volume)).collect()
         };
         let (state, peers) = (&mut self.volumes[volume], &mut self.peers);

@@ -1,7 +1,9 @@
-//! Connects writes to the activity log: a write requests its extents and resumes once they are hot.
+//! Step 3 of a write, log: a piece pins its activity log extents, and continues once they are hot.
 //!
-//! A token identifies each waiting write. It is an application write, or a write from a diskless peer.
+//! An extent becomes hot when `disk::metadata_writer` has made a log record durable. A token identifies each waiting
+//! write. It is an application write, or a write from a diskless peer.
 
+use super::write::{Local, Write};
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
 use crate::replica::index::{PeerWriteKey, VolumeIndex, WriteKey};
@@ -19,17 +21,33 @@ pub(in crate::replica) const fn token_of_peer_write(write: PeerWriteKey) -> u64 
 }
 
 impl Resource {
+    /// Continues a write whose range lock is granted: pins its extents and submits it, or waits for the activity log.
+    pub(in crate::replica) fn admit_write(&mut self, write: WriteKey) {
+        let Some(state) = self.requests.writes.get(write) else { return };
+        let (volume, range, pin) = (state.volume, state.range, state.pin);
+        let waits_elsewhere = state.waiting_for_log || self.volumes[volume].requests.postponed.contains(&write);
+        if state.local != Local::Waiting || waits_elsewhere || !self.has_its_sectors(write) {
+            // The write was woken twice, or has since let a peer write pass.
+            return;
+        }
+        if !self.volumes[volume].has_disk() || self.is_undecided(volume) {
+            return self.submit_write(write);
+        }
+        if pin.is_some() && pin == self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation) {
+            return self.submit_write(write);
+        }
+        if self.begin_activity(volume, token_of_write(write), range) {
+            self.requests.writes[write].pin = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
+            self.submit_write(write);
+        } else {
+            self.requests.writes[write].waiting_for_log = true;
+        }
+    }
+
     /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `run_admitted`.
     pub(in crate::replica) fn begin_activity(&mut self, volume: VolumeIndex, token: u64, range: SectorRange) -> bool {
         let disk = self.volumes[volume].disk.as_mut().expect("only a volume with a disk has a log");
         disk.pin_extents(token, range)
-    }
-
-    /// Releases one pin on each activity log extent of the range.
-    pub(in crate::replica) fn end_activity(&mut self, volume: VolumeIndex, incarnation: u64, range: SectorRange) {
-        if let Some(disk) = self.volumes[volume].disk.as_mut() {
-            disk.unpin_extents(incarnation, range);
-        }
     }
 
     /// Resumes the `admitted` writes after an activity log record is durable. Their extents are now hot and pinned.
@@ -44,6 +62,34 @@ impl Resource {
             } else {
                 self.start_pinned_peer_write(PeerWriteKey(key));
             }
+        }
+    }
+
+    /// Resumes a write that waited for `is_undecided` to clear. The disk in whose log it was pinned may be gone.
+    pub(in crate::replica) fn resume_postponed(&mut self, write: WriteKey) {
+        let Write { volume, pin, .. } = self.requests.writes[write];
+        let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
+        if pin.is_some() && pin == incarnation && self.has_its_sectors(write) {
+            self.submit_write(write);
+        } else {
+            self.unpin(write);
+            self.admit_write(write);
+        }
+    }
+
+    /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
+    pub(in crate::replica) fn unpin(&mut self, write: WriteKey) {
+        let state = &mut self.requests.writes[write];
+        let (volume, range) = (state.volume, state.range);
+        if let Some(incarnation) = state.pin.take() {
+            self.end_activity(volume, incarnation, range);
+        }
+    }
+
+    /// Releases one pin on each activity log extent of the range.
+    pub(in crate::replica) fn end_activity(&mut self, volume: VolumeIndex, incarnation: u64, range: SectorRange) {
+        if let Some(disk) = self.volumes[volume].disk.as_mut() {
+            disk.unpin_extents(incarnation, range);
         }
     }
 

@@ -42,8 +42,9 @@
 //!
 //! `promotion` decides which node may be Primary, and `generation` handles two Primaries that were disconnected.
 
-use super::completion::Frozen;
 use super::conflicts::Kind;
+use super::reply::Frozen;
+use super::write::Stage;
 use super::{Local, Net, Write};
 use crate::model::ids::VolumeNumber;
 use crate::model::state::Role;
@@ -360,7 +361,7 @@ impl Resource {
 
     /// After a disconnect, requeues frozen writes behind the received peer writes that they block.
     pub(in crate::replica) fn make_way(&mut self) {
-        let frozen = self.requests.writes.iter().filter(|(_, write)| write.frozen && !write.completed);
+        let frozen = self.requests.writes.iter().filter(|(_, write)| write.stage == Stage::Frozen);
         for write in frozen.map(|(key, _)| key).collect::<Vec<_>>() {
             if self.is_in_the_way(write) {
                 self.restart_behind(write);
@@ -376,7 +377,7 @@ impl Resource {
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
         again.pin = state.pin.take();
         let held = state.held.take().expect("a write that is not completed holds its interval");
-        state.completed = true;
+        state.stage = Stage::Completed;
         self.volumes[volume].requests.writes_running -= 1;
         self.volumes[volume].requests.frozen.retain(|frozen| *frozen != Frozen::Write(old));
         let new = self.requests.writes.insert(again);

@@ -5,7 +5,7 @@
 //! is not UpToDate or its flush fails, every protocol waits for the peer.
 
 use super::Local;
-use super::completion::Frozen;
+use super::reply::Frozen;
 use crate::model::ids::RequestId;
 use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
@@ -14,7 +14,7 @@ use crate::replica::action::{Area, DiskOperation, RequestError};
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
 use crate::replica::event::{Request, RequestKind};
-use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::index::{FlushKey, PeerIndex, VolumeIndex};
 use crate::replica::settings::PEERS_MAX;
 use crate::wire::packet::ReplicationProtocol;
 
@@ -58,7 +58,7 @@ impl Resource {
             }
         }
         let local = match self.volumes[volume].has_disk() {
-            true if Self::skips_local_flush() => Local::Done,
+            true if Mutant::FlushSkipsLocalDisk.active() => Local::Done,
             true => Local::Running,
             false => Local::Absent,
         };
@@ -76,7 +76,7 @@ impl Resource {
     pub(in crate::replica) fn on_local_flush(
         &mut self,
         volume: VolumeIndex,
-        flush: usize,
+        flush: FlushKey,
         result: Result<(), crate::replica::event::DiskError>,
     ) {
         let state = &mut self.volumes[volume];
@@ -94,7 +94,7 @@ impl Resource {
     /// Tries to complete all flushes, after an epoch confirmation or a lost connection.
     pub(in crate::replica) fn settle_flushes(&mut self) {
         for volume in self.volumes.indices() {
-            let flushes: Vec<usize> = self.volumes[volume].requests.flushes.iter().map(|(flush, _)| flush).collect();
+            let flushes: Vec<FlushKey> = self.volumes[volume].requests.flushes.iter().map(|(flush, _)| flush).collect();
             for flush in flushes {
                 self.try_complete_flush_now(volume, flush);
             }
@@ -102,14 +102,14 @@ impl Resource {
     }
 
     /// Unfreezes a flush and tries to complete it.
-    pub(in crate::replica) fn try_complete_flush(&mut self, volume: VolumeIndex, flush: usize) {
+    pub(in crate::replica) fn try_complete_flush(&mut self, volume: VolumeIndex, flush: FlushKey) {
         if let Some(state) = self.volumes[volume].requests.flushes.get_mut(flush) {
             state.frozen = false;
         }
         self.try_complete_flush_now(volume, flush);
     }
 
-    fn try_complete_flush_now(&mut self, volume: VolumeIndex, flush: usize) {
+    fn try_complete_flush_now(&mut self, volume: VolumeIndex, flush: FlushKey) {
         let Some(state) = self.volumes[volume].requests.flushes.get(flush) else { return };
         if state.frozen || state.local == Local::Running {
             return;

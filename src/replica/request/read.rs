@@ -9,8 +9,8 @@
 
 use bytes::Bytes;
 
-use super::completion::Frozen;
 use super::conflicts::Kind;
+use super::reply::Frozen;
 use super::{Local, Net, Write};
 use crate::model::ids::RequestId;
 use crate::model::state::{ConnectionState, DiskState, Role};
@@ -21,7 +21,7 @@ use crate::replica::action::{Area, DiskOperation, RequestError};
 use crate::replica::disk::error::Attempt;
 use crate::replica::disk::io::Pending;
 use crate::replica::event::DiskError;
-use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::replica::index::{PeerIndex, ReadKey, ReadPieceKey, VolumeIndex, WriteKey};
 use crate::replica::settings::ReadBalancing;
 use crate::replica::state::View;
 use crate::replica::volume::Owner;
@@ -33,7 +33,7 @@ const PIECE_BYTES: u64 = 1 << 20;
 
 /// The state of one piece of a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-enum Piece {
+enum PieceState {
     /// Not issued yet, or every replica tried has failed.
     Waiting,
     Local,
@@ -44,10 +44,19 @@ enum Piece {
     Done(Bytes),
 }
 
-impl Piece {
+impl PieceState {
     fn is_asked_of(&self, asked: PeerIndex) -> bool {
         matches!(self, Self::Remote { peer, .. } if *peer == asked)
     }
+}
+
+/// One piece of a read.
+#[derive(Debug)]
+struct Piece {
+    range: SectorRange,
+    state: PieceState,
+    local_failed: bool,
+    remote_failed: bool,
 }
 
 /// An application read in progress.
@@ -55,8 +64,7 @@ impl Piece {
 pub(in crate::replica) struct Read {
     id: RequestId,
     volume: VolumeIndex,
-    /// Per piece: its range, its state, whether it failed locally, and whether it failed on the peer.
-    pieces: Vec<(SectorRange, Piece, bool, bool)>,
+    pieces: Vec<Piece>,
     left: usize,
     failed: Option<RequestError>,
 }
@@ -72,8 +80,13 @@ pub(in crate::replica) struct LateRead {
 }
 
 /// Packs the indexes of a read and one of its pieces into a key for tickets and block IDs.
-const fn key(read: usize, piece: usize) -> usize {
-    read << 12 | piece
+const fn key(read: ReadKey, piece: usize) -> ReadPieceKey {
+    ReadPieceKey(read.0 << 12 | piece)
+}
+
+/// The inverse of [`key`].
+const fn split_key(key: ReadPieceKey) -> (ReadKey, usize) {
+    (ReadKey(key.0 >> 12), key.0 & 0xfff)
 }
 
 impl Resource {
@@ -83,8 +96,8 @@ impl Resource {
         let pieces: Vec<_> = (0..count)
             .map(|number| {
                 let start = range.start.0 + number * most;
-                let piece = SectorRange { start: Sector(start), sectors: most.min(range.end().0 - start) };
-                (piece, Piece::Waiting, false, false)
+                let range = SectorRange { start: Sector(start), sectors: most.min(range.end().0 - start) };
+                Piece { range, state: PieceState::Waiting, local_failed: false, remote_failed: false }
             })
             .collect();
         if pieces.is_empty() {
@@ -106,8 +119,8 @@ impl Resource {
             .map_or(PIECE_BYTES, |bytes| bytes.max(32 << 10))
     }
 
-    pub(in crate::replica) fn read_volume(&self, key: usize) -> VolumeIndex {
-        self.requests.reads[key >> 12].volume
+    pub(in crate::replica) fn read_volume(&self, key: ReadPieceKey) -> VolumeIndex {
+        self.requests.reads[split_key(key).0].volume
     }
 
     /// The number of application reads without a reply.
@@ -119,7 +132,7 @@ impl Resource {
     /// The number of read pieces requested from the peer and still outstanding.
     pub(in crate::replica) fn remote_pieces(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let reads = self.requests.reads.iter().filter(|(_, read)| read.volume == volume);
-        reads.flat_map(|(_, read)| &read.pieces).filter(|(_, piece, ..)| piece.is_asked_of(peer)).count() as u64
+        reads.flat_map(|(_, read)| &read.pieces).filter(|piece| piece.state.is_asked_of(peer)).count() as u64
     }
 
     /// True if the local disk has current data for the whole range.
@@ -189,17 +202,17 @@ impl Resource {
         same && !self.requests.writes.iter().any(|(_, write)| is_on_its_way(write))
     }
 
-    fn start_piece(&mut self, read: usize, piece: usize) {
+    fn start_piece(&mut self, read: ReadKey, piece: usize) {
         let Some(state) = self.requests.reads.get(read) else { return };
         if self.role != Role::Primary {
             // A demotion does not wait for reads, and a Secondary's disk may be stale although it says UpToDate.
             return self.end_piece(read, piece, Err(RequestError::NotPrimary));
         }
         let volume = state.volume;
-        let (range, _, local_failed, remote_failed) = state.pieces[piece].clone();
+        let Piece { range, local_failed, remote_failed, .. } = state.pieces[piece];
         let balanced = !local_failed && !remote_failed && self.prefers_peer(volume, range);
         if !local_failed && !balanced && self.may_read_locally(volume, range) {
-            self.requests.reads[read].pieces[piece].1 = Piece::Local;
+            self.requests.reads[read].pieces[piece].state = PieceState::Local;
             self.volumes[volume].counters.sectors_read += range.sectors;
             for peer in self.peers.iter_mut() {
                 peer.volumes[volume].counters.application_sectors += range.sectors;
@@ -210,15 +223,15 @@ impl Resource {
         if let Some(peer) = self.good_peer(volume).filter(|_| !remote_failed) {
             if !self.volumes[volume].requests.to_retransmit.is_empty() {
                 // The read must not overtake the writes awaiting retransmission.
-                self.requests.reads[read].pieces[piece].1 = Piece::Waiting;
+                self.requests.reads[read].pieces[piece].state = PieceState::Waiting;
                 return self.volumes[volume].requests.frozen.push(Frozen::Read(key(read, piece)));
             }
             self.note_asked(read, piece, peer);
-            let block_id = BlockId::from_u64(key(read, piece) as u64);
+            let block_id = BlockId::from_u64(key(read, piece).0 as u64);
             let request = BlockRequest { sector: range.start, block_id, bytes: range.bytes() as u32 };
             return self.send(peer, Stream::Data, volume, &Packet::DataRequest(request));
         }
-        self.requests.reads[read].pieces[piece].1 = Piece::Waiting;
+        self.requests.reads[read].pieces[piece].state = PieceState::Waiting;
         if self.suspended_no_data {
             self.volumes[volume].requests.frozen.push(Frozen::Read(key(read, piece)));
             return;
@@ -228,17 +241,17 @@ impl Resource {
     }
 
     /// Records when a read piece was requested from the peer, for `ko-count`.
-    fn note_asked(&mut self, read: usize, piece: usize, peer: PeerIndex) {
+    fn note_asked(&mut self, read: ReadKey, piece: usize, peer: PeerIndex) {
         let since = self.out.now;
-        self.requests.reads[read].pieces[piece].1 = Piece::Remote { peer, since };
+        self.requests.reads[read].pieces[piece].state = PieceState::Remote { peer, since };
         if let Some(link) = self.peers[peer].link_mut() {
             link.begin_read(since, key(read, piece));
         }
     }
 
     /// Stops the `ko-count` timer of a piece that the peer has replied to, or never will.
-    fn forget_asked(&mut self, read: usize, piece: usize) {
-        if let Piece::Remote { peer, since } = self.requests.reads[read].pieces[piece].1
+    fn forget_asked(&mut self, read: ReadKey, piece: usize) {
+        if let PieceState::Remote { peer, since } = self.requests.reads[read].pieces[piece].state
             && let Some(link) = self.peers[peer].link_mut()
         {
             link.end_read(since, key(read, piece));
@@ -246,21 +259,21 @@ impl Resource {
     }
 
     /// Retries a read piece that waited for data, on every replica that is reachable now.
-    pub(in crate::replica) fn restart_read(&mut self, key: usize) {
-        let (read, piece) = (key >> 12, key & 0xfff);
+    pub(in crate::replica) fn restart_read(&mut self, key: ReadPieceKey) {
+        let (read, piece) = split_key(key);
         if self.suspended_no_data {
             let volume = self.requests.reads[read].volume;
             self.volumes[volume].requests.frozen.push(Frozen::Read(key));
             return;
         }
-        let (_, _, local_failed, remote_failed) = &mut self.requests.reads[read].pieces[piece];
+        let Piece { local_failed, remote_failed, .. } = &mut self.requests.reads[read].pieces[piece];
         (*local_failed, *remote_failed) = (false, false);
         self.start_piece(read, piece);
     }
 
-    pub(in crate::replica) fn on_local_read(&mut self, key: usize, result: Result<Bytes, DiskError>) {
-        let (read, piece) = (key >> 12, key & 0xfff);
-        let (volume, range) = (self.requests.reads[read].volume, self.requests.reads[read].pieces[piece].0);
+    pub(in crate::replica) fn on_local_read(&mut self, key: ReadPieceKey, result: Result<Bytes, DiskError>) {
+        let (read, piece) = split_key(key);
+        let (volume, range) = (self.requests.reads[read].volume, self.requests.reads[read].pieces[piece].range);
         match result {
             // A flush that failed meanwhile may have lost acknowledged writes.
             Ok(_) if !self.may_read_locally(volume, range) && self.good_peer(volume).is_some() => {
@@ -268,7 +281,7 @@ impl Resource {
             }
             Ok(bytes) => self.end_piece(read, piece, Ok(bytes)),
             Err(error) => {
-                self.requests.reads[read].pieces[piece].2 = true;
+                self.requests.reads[read].pieces[piece].local_failed = true;
                 // Do not mark on a resync source: the target has no better data, and a bit that it does not know of
                 // would suppress the announcement of later writes.
                 let is_source = |view: View| view.conn > ConnectionState::Connected && view.pdsk < DiskState::UpToDate;
@@ -281,11 +294,11 @@ impl Resource {
         }
     }
 
-    fn remote_piece(&self, peer: PeerIndex, block_id: BlockId, sector: Sector) -> Option<(usize, usize)> {
-        let key = usize::try_from(block_id.to_u64()).ok()?;
-        let (read, piece) = (key >> 12, key & 0xfff);
-        let state = self.requests.reads.get(read)?.pieces.get(piece)?;
-        (state.1.is_asked_of(peer) && state.0.start == sector).then_some((read, piece))
+    fn remote_piece(&self, peer: PeerIndex, block_id: BlockId, sector: Sector) -> Option<(ReadKey, usize)> {
+        let key = ReadPieceKey(usize::try_from(block_id.to_u64()).ok()?);
+        let (read, piece) = split_key(key);
+        let Piece { state, range, .. } = self.requests.reads.get(read)?.pieces.get(piece)?;
+        (state.is_asked_of(peer) && range.start == sector).then_some((read, piece))
     }
 
     pub(in crate::replica) fn on_data_reply(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
@@ -293,7 +306,7 @@ impl Resource {
             let reason = format!("unexpected reply to a read of {}", reply.sector);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
-        let range = self.requests.reads[read].pieces[piece].0;
+        let range = self.requests.reads[read].pieces[piece].range;
         if range.bytes() != reply.payload.len() as u64 || !self.is_digest_valid(peer, &reply.digest, &reply.payload) {
             let reason = format!("Digest integrity check FAILED: {} +{}", reply.sector, reply.payload.len());
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
@@ -306,19 +319,19 @@ impl Resource {
     pub(in crate::replica) fn on_data_refused(&mut self, _volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some((read, piece)) = self.remote_piece(peer, ack.block_id, ack.sector) {
             self.forget_asked(read, piece);
-            self.requests.reads[read].pieces[piece].3 = true;
+            self.requests.reads[read].pieces[piece].remote_failed = true;
             self.start_piece(read, piece);
         }
     }
 
     /// Restarts the read pieces that were outstanding at a lost peer.
     pub(in crate::replica) fn give_up_remote_reads(&mut self, peer: PeerIndex) {
-        let lost: Vec<(usize, usize)> = self
+        let lost: Vec<(ReadKey, usize)> = self
             .requests
             .reads
             .iter()
             .flat_map(|(read, state)| {
-                let remote = move |(_, piece): &(usize, &(SectorRange, Piece, bool, bool))| piece.1.is_asked_of(peer);
+                let remote = move |(_, piece): &(usize, &Piece)| piece.state.is_asked_of(peer);
                 state.pieces.iter().enumerate().filter(remote).map(move |(piece, _)| (read, piece))
             })
             .collect();
@@ -328,12 +341,12 @@ impl Resource {
         }
     }
 
-    fn end_piece(&mut self, read: usize, piece: usize, result: Result<Bytes, RequestError>) {
+    fn end_piece(&mut self, read: ReadKey, piece: usize, result: Result<Bytes, RequestError>) {
         let state = &mut self.requests.reads[read];
         match result {
-            Ok(bytes) => state.pieces[piece].1 = Piece::Done(bytes),
+            Ok(bytes) => state.pieces[piece].state = PieceState::Done(bytes),
             Err(error) => {
-                state.pieces[piece].1 = Piece::Done(Bytes::new());
+                state.pieces[piece].state = PieceState::Done(Bytes::new());
                 state.failed = Some(error);
             }
         }
@@ -346,10 +359,12 @@ impl Resource {
             return self.reply(state.id, Err(error));
         }
         let seen: Vec<WriteKey> =
-            state.pieces.iter().flat_map(|(range, ..)| self.unanswered_writes(state.volume, *range)).collect();
-        let bytes = state.pieces.into_iter().map(|(_, piece, _, _)| match piece {
-            Piece::Done(bytes) => bytes,
-            Piece::Waiting | Piece::Local | Piece::Remote { .. } => unreachable!("all pieces have ended"),
+            state.pieces.iter().flat_map(|piece| self.unanswered_writes(state.volume, piece.range)).collect();
+        let bytes = state.pieces.into_iter().map(|piece| match piece.state {
+            PieceState::Done(bytes) => bytes,
+            PieceState::Waiting | PieceState::Local | PieceState::Remote { .. } => {
+                unreachable!("all pieces have ended")
+            }
         });
         let bytes = bytes.collect();
         match seen.is_empty() {

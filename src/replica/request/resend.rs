@@ -75,7 +75,7 @@ impl Resource {
 
     /// True if any two acknowledged writes in the list overlap.
     fn overlap(&self, writes: &[WriteKey]) -> bool {
-        let answered = writes.iter().map(|write| &self.requests.writes[*write]).filter(|write| write.completed);
+        let answered = writes.iter().map(|write| &self.requests.writes[*write]).filter(|write| write.is_completed());
         let mut places: Vec<_> =
             answered.map(|write| ((write.volume, write.range.start), (write.volume, write.range.end()))).collect();
         places.sort_unstable();

@@ -21,7 +21,7 @@ impl Resource {
     /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
     pub(in crate::replica) fn is_only_there(&self, write: WriteKey, peer: PeerIndex) -> bool {
         let state = &self.requests.writes[write];
-        state.completed
+        state.is_completed()
             && matches!(state.net[peer], Net::Sent | Net::Accepted | Net::Written)
             && !self.is_saved_here(write)
     }
@@ -80,7 +80,7 @@ impl Resource {
         }
         self.close_epoch(peer);
         let epoch = self.peers[peer].log.open();
-        let flushes = self.volumes.iter_mut().flat_map(|volume| &mut volume.requests.flushes);
+        let flushes = self.volumes.iter_mut().flat_map(|volume| volume.requests.flushes.iter_mut());
         flushes.for_each(|(_, flush)| flush.wait_for(peer, epoch));
     }
 

@@ -2,7 +2,8 @@
 
 use bytes::Bytes;
 
-use super::{Content, Net, ZERO_PIECE_BYTES_OLD};
+use super::admit::ZERO_PIECE_BYTES_OLD;
+use super::{Content, Net};
 use crate::model::state::DiskState;
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
@@ -132,16 +133,6 @@ impl Resource {
     pub(in crate::replica) fn send_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let packet = Packet::OutOfSync { sector: range.start, bytes: range.bytes() as u32 };
         self.send(peer, Stream::Data, volume, &packet);
-    }
-
-    /// Closes the open write epoch with a barrier, if it has writes. Later writes are ordered after them.
-    pub(in crate::replica) fn close_epoch(&mut self, peer: PeerIndex) {
-        if self.peers[peer].link().is_none() {
-            return;
-        }
-        if let Some(barrier) = self.peers[peer].log.close() {
-            self.send_connection(peer, Stream::Data, &Packet::Barrier(barrier));
-        }
     }
 }
 

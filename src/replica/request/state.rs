@@ -2,21 +2,23 @@
 
 use std::collections::VecDeque;
 
-use slab::Slab;
-
 use crate::replica::event::Request;
-use crate::replica::index::{KeyedSlab, WriteKey};
+use crate::replica::index::{FlushKey, KeyedSlab, ParentKey, ReadKey, WriteKey};
 use crate::replica::request::congestion::CatchUp;
+use crate::replica::request::flush::Flush;
+use crate::replica::request::read::{LateRead, Read};
+use crate::replica::request::reply::Frozen;
+use crate::replica::request::write::{Parent, Write};
 
 /// The application requests in progress.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct RequestState {
     /// Application write requests in progress, each split into pieces.
-    pub(in crate::replica) parents: Slab<crate::replica::request::Parent>,
+    pub(in crate::replica) parents: KeyedSlab<ParentKey, Parent>,
     /// Pieces of writes of applications, until the peer has confirmed their epoch.
-    pub(in crate::replica) writes: KeyedSlab<WriteKey, crate::replica::request::Write>,
-    pub(in crate::replica) reads: Slab<crate::replica::request::read::Read>,
-    pub(in crate::replica) late_reads: Vec<crate::replica::request::read::LateRead>,
+    pub(in crate::replica) writes: KeyedSlab<WriteKey, Write>,
+    pub(in crate::replica) reads: KeyedSlab<ReadKey, Read>,
+    pub(in crate::replica) late_reads: Vec<LateRead>,
 }
 
 /// The application requests of one volume.
@@ -27,12 +29,12 @@ pub(in crate::replica) struct VolumeRequests {
     /// Admitted writes that are not submitted yet, because a handshake or a resync start forbids it.
     pub(in crate::replica) postponed: Vec<WriteKey>,
     /// Requests whose reply waits for a new generation or the reply gate, oldest first.
-    pub(in crate::replica) frozen: Vec<crate::replica::request::completion::Frozen>,
+    pub(in crate::replica) frozen: Vec<Frozen>,
     /// The superblock version that must be durable before any reply is sent.
     pub(in crate::replica) reply_gate: Option<u64>,
     /// Pieces of application writes between submission and completion.
     pub(in crate::replica) writes_running: usize,
-    pub(in crate::replica) flushes: slab::Slab<crate::replica::request::flush::Flush>,
+    pub(in crate::replica) flushes: KeyedSlab<FlushKey, Flush>,
     /// Acknowledged writes that the peer has not confirmed and that await retransmission, oldest first.
     pub(in crate::replica) to_retransmit: Vec<WriteKey>,
     /// True if an acknowledged write may be lost, so the next flush fails.

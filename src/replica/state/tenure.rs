@@ -195,7 +195,8 @@ impl Resource {
 
     /// Marks submitted but unacknowledged writes out of sync, because it is unknown which disks have them.
     pub(in crate::replica) fn mark_writes_in_doubt(&mut self, volume: VolumeIndex) {
-        let is_in_doubt = |write: &Write| write.volume == volume && !write.completed && write.local != Local::Waiting;
+        let is_in_doubt =
+            |write: &Write| write.volume == volume && !write.is_completed() && write.local != Local::Waiting;
         let in_doubt = self.requests.writes.iter().filter(|(_, write)| is_in_doubt(write));
         let ranges: Vec<_> = in_doubt.map(|(_, write)| write.range).collect();
         for range in ranges {

@@ -1,0 +1,162 @@
+//! Step 1 of a write, admit: checks that a request may begin, and splits a write into pieces.
+//!
+//! Reads and flushes are admitted here too. A piece is at most the peer's maximum request size.
+
+use super::write::{Content, Parent};
+use crate::model::ids::RequestId;
+use crate::model::state::{ConnectionState, DiskState, Role};
+use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
+use crate::replica::Resource;
+use crate::replica::action::RequestError;
+use crate::replica::event::{Request, RequestKind};
+use crate::replica::index::{PeerIndex, VolumeIndex};
+
+/// The largest data piece unless a peer has a lower limit: the maximum of protocol 100.
+const PIECE_BYTES: u64 = 1 << 20;
+/// The largest piece of zeroes. It touches at most 17 extents, which fit the smallest activity log (67 slots).
+const ZERO_PIECE_BYTES: u64 = 64 << 20;
+/// The largest piece of zeroes for a peer without support for large discards: 4 MiB.
+pub(super) const ZERO_PIECE_BYTES_OLD: u64 = 4 << 20;
+
+impl Resource {
+    pub(in crate::replica) fn on_request(&mut self, request: Request) {
+        if self.going_down {
+            return self.reply(request.id, Err(RequestError::GoingDown));
+        }
+        if self.role != Role::Primary {
+            return self.reply(request.id, Err(RequestError::NotPrimary));
+        }
+        let volume = VolumeIndex(request.volume);
+        if !self.volumes[volume].requests.blocked.is_empty() || self.must_wait(&request) {
+            self.volumes[volume].requests.blocked.push_back(request);
+            return;
+        }
+        self.begin_request(request);
+    }
+
+    /// Whether a request may not begin now.
+    pub(in crate::replica) fn must_wait(&self, request: &Request) -> bool {
+        let range = request.kind.range();
+        let volume = VolumeIndex(request.volume);
+        self.is_blocked(volume) || range.is_some_and(|range| self.is_beyond_durable_end(volume, range))
+    }
+
+    /// Whether no request may begin now.
+    pub(in crate::replica) fn is_blocked(&self, volume: VolumeIndex) -> bool {
+        self.suspended
+            || self.suspended_no_data
+            || self.lease.gate().is_frozen()
+            || self.lease.gate().is_lapsed(self.out.now)
+            || self.promotion_is_pending(volume)
+            || self.is_undecided(volume)
+    }
+
+    /// True if writes must wait while it is decided, or made durable, which node's data is current. This also applies
+    /// to admitted writes that waited for their range or the log.
+    pub(in crate::replica) fn is_undecided(&self, volume: VolumeIndex) -> bool {
+        use ConnectionState as C;
+        let state = &self.volumes[volume];
+        let undecided = matches!(state.disk_state, DiskState::Attaching | DiskState::Negotiating);
+        let exchanging = self.peers.indices().any(|peer| {
+            let view = self.view(volume, peer);
+            // While the future target may hold the current generation as good, acknowledge no write that it would lack.
+            let equal = self.version(peer) < 96 || self.peers[peer].volumes[volume].handshake.target_may_be_done;
+            matches!(view.conn, C::WfBitMapT | C::WfSyncUuid | C::StartingSyncS) || (view.conn == C::WfBitMapS && equal)
+        });
+        let target_is_pending = self.gate_holds_peer_writes(volume);
+        target_is_pending || undecided || exchanging || self.keeps_writes()
+    }
+
+    pub(in crate::replica) fn settle_blocked(&mut self, volume: VolumeIndex) {
+        self.send_owed(volume);
+        if !self.volumes[volume].requests.postponed.is_empty() && !self.is_undecided(volume) {
+            for write in std::mem::take(&mut self.volumes[volume].requests.postponed) {
+                self.resume_postponed(write);
+            }
+        }
+        while self.volumes[volume].requests.blocked.front().is_some_and(|request| !self.must_wait(request)) {
+            let request = self.volumes[volume].requests.blocked.pop_front().expect("just seen");
+            self.begin_request(request);
+            // The request may need an activity log record, and `settle_disk` has already run in this pass.
+            self.out.needs_another_pass = true;
+        }
+    }
+
+    pub(in crate::replica) fn begin_request(&mut self, request: Request) {
+        if self.role != Role::Primary {
+            return self.reply(request.id, Err(RequestError::NotPrimary));
+        }
+        let Request { id, volume, kind } = request;
+        let volume = VolumeIndex(volume);
+        if kind.range().is_some_and(|range| range.end().0 > self.volumes[volume].device_sectors) {
+            return self.reply(id, Err(RequestError::BeyondEnd));
+        }
+        match kind {
+            RequestKind::Read(range) => self.begin_read(id, volume, range),
+            RequestKind::Flush => self.begin_flush(id, volume),
+            RequestKind::Write { start, payload, fua } => {
+                let range = SectorRange::from_bytes(start, payload.len() as u64);
+                self.begin_write(id, volume, range, &Content::Data(payload), fua);
+            }
+            RequestKind::Trim { range, fua } => {
+                self.begin_write(id, volume, range, &Content::Zeroes { unmap: true }, fua);
+            }
+            RequestKind::WriteZeroes { range, may_unmap, fua } => {
+                self.begin_write(id, volume, range, &Content::Zeroes { unmap: may_unmap }, fua);
+            }
+        }
+    }
+
+    pub(in crate::replica) fn begin_write(
+        &mut self,
+        id: RequestId,
+        volume: VolumeIndex,
+        range: SectorRange,
+        content: &Content,
+        fua: bool,
+    ) {
+        let most = self.piece_sectors(volume, content);
+        if !self.reaches_data(volume) {
+            // Fail the write: no up-to-date replica is reachable.
+            return self.reply(id, Err(RequestError::NoData));
+        }
+        let pieces = range.sectors.div_ceil(most) as usize;
+        if pieces == 0 {
+            return self.reply(id, Ok(Vec::new()));
+        }
+        let parent = self.requests.parents.insert(Parent { id, pieces, error: None });
+        for number in 0..pieces as u64 {
+            let start = range.start.0 + number * most;
+            let piece = SectorRange { start: Sector(start), sectors: most.min(range.end().0 - start) };
+            self.begin_piece(parent, volume, piece, cut(content, range, piece), fua);
+        }
+    }
+
+    pub(in crate::replica) fn piece_sectors(&self, volume: VolumeIndex, content: &Content) -> u64 {
+        let peers = self.peers.indices().filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
+        let limit = |peer: PeerIndex| self.piece_limit(volume, peer, content);
+        let most = match content {
+            Content::Data(_) => PIECE_BYTES,
+            Content::Zeroes { .. } => ZERO_PIECE_BYTES,
+        };
+        peers.map(limit).fold(most, u64::min) / SECTOR_BYTES
+    }
+
+    /// The most bytes of this kind of content that the peer accepts in one packet.
+    pub(in crate::replica) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
+        match content {
+            Content::Data(_) => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()),
+            Content::Zeroes { unmap } => self.zero_piece_bytes(volume, peer, *unmap),
+        }
+    }
+}
+
+fn cut(content: &Content, whole: SectorRange, piece: SectorRange) -> Content {
+    match content {
+        Content::Zeroes { unmap } => Content::Zeroes { unmap: *unmap },
+        Content::Data(payload) => {
+            let from = (piece.start.0 - whole.start.0) * SECTOR_BYTES;
+            Content::Data(payload.slice(from as usize..(from + piece.bytes()) as usize))
+        }
+    }
+}

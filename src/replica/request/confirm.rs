@@ -1,0 +1,153 @@
+//! Step 7 of a write, confirm: a barrier closes the write's epoch, and the peer confirms that the epoch is durable.
+//!
+//! A completed piece is then *retired*, which unpins its activity log extents. If the peer is lost first, the piece is
+//! marked out of sync, or kept for `resend` or `retransmit`. `transfer` holds the epochs.
+
+use super::write::{Local, Net};
+use crate::model::member::Incarnation;
+use crate::model::mutants::Mutant;
+use crate::model::state::ConnectionState;
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::wire::framing::{Features, Stream};
+use crate::wire::packet::{BarrierId, Packet, ReplicationProtocol};
+
+impl Resource {
+    /// Closes the write epoch, so that writes issued after this write's reply fall into a later one. If both disks have
+    /// the write, later writes are ordered anyway and a barrier only adds an unrequested flush, so it may be delayed
+    /// and shared (`barrier-delay`).
+    pub(in crate::replica) fn order_behind(&mut self, write: WriteKey, peer: PeerIndex) {
+        let (state, settings) = (&self.requests.writes[write], &self.peers[peer].settings);
+        let may_wait = settings.protocol == ReplicationProtocol::C
+            && !settings.barrier_delay.is_zero()
+            && self.has_feature(peer, Features::WORDS)
+            && state.net[peer] == Net::Written
+            && self.is_saved_here(write)
+            && self.is_in_step(state.volume, peer);
+        let due = self.out.now + settings.barrier_delay;
+        if may_wait { self.peers[peer].log.close_by(due) } else { self.close_epoch(peer) }
+    }
+
+    /// Closes the open write epoch with a barrier, if it has writes. Later writes are ordered after them.
+    pub(in crate::replica) fn close_epoch(&mut self, peer: PeerIndex) {
+        if self.peers[peer].link().is_none() {
+            return;
+        }
+        if let Some(barrier) = self.peers[peer].log.close() {
+            self.send_connection(peer, Stream::Data, &Packet::Barrier(barrier));
+        }
+    }
+
+    /// Handles P_BARRIER_ACK, which confirms one of this node's write epochs.
+    pub(in crate::replica) fn on_barrier_ack(&mut self, peer: PeerIndex, barrier: BarrierId, writes: u32) {
+        match self.peers[peer].log.confirm(barrier, writes) {
+            Ok(writes) => self.on_epoch_confirmed(peer, writes),
+            Err(error) => self.lose_connection(peer, ConnectionState::ProtocolError, &error.to_string()),
+        }
+    }
+
+    /// Handles the peer's confirmation of a write epoch that contained `writes`.
+    pub(in crate::replica) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+        for write in writes {
+            self.leave_epoch(write, peer);
+            let state = &mut self.requests.writes[write];
+            if Mutant::LeakExtentOnEarlyBarrierAck.active() && state.local == Local::Running {
+                state.pin = None;
+            }
+            if matches!(state.net[peer], Net::Sent | Net::Accepted) {
+                self.on_net(write, peer, Net::Written);
+            }
+            self.retire(write);
+        }
+        self.settle_flushes();
+    }
+
+    /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
+    /// number.
+    pub(in crate::replica) fn leave_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
+        let state = &mut self.requests.writes[write];
+        let (volume, sectors) = (state.volume, state.range.sectors);
+        let epoch = state.epoch[peer].take()?;
+        let in_flight = &mut self.peers[peer].volumes[volume].requests.in_flight_sectors;
+        *in_flight -= sectors;
+        Some(epoch)
+    }
+
+    /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
+    pub(in crate::replica) fn retire(&mut self, write: WriteKey) {
+        let Some(state) = self.requests.writes.get(write) else { return };
+        let busy = !state.is_completed() || state.local == Local::Running || state.epoch.iter().any(Option::is_some);
+        if busy {
+            return;
+        }
+        let state = self.requests.writes.remove(write);
+        if let Some(incarnation) = state.pin {
+            self.end_activity(state.volume, incarnation, state.range);
+        }
+    }
+
+    /// Handles the writes that a lost peer has not confirmed, and may therefore lack.
+    pub(in crate::replica) fn give_up_unconfirmed(&mut self, peer: PeerIndex, start: Option<Incarnation>) {
+        for (_, write) in self.requests.writes.iter_mut().filter(|(_, write)| write.in_sync_with == Some(peer)) {
+            write.in_sync_with = None;
+        }
+        for (_, write) in
+            self.requests.writes.iter_mut().filter(|(_, write)| !write.is_completed() && write.epoch[peer].is_none())
+        {
+            // The peer has it, but under the same generation as the local disk. If the local write fails, it is resent
+            // when the peer returns.
+            write.starved |= write.net[peer] == Net::Written;
+        }
+        self.give_up_retries(peer);
+        let writes = self.peers[peer].log.abandon();
+        let writes = self.keep(peer, start, writes);
+        self.give_up_writes(peer, writes);
+    }
+
+    /// Handles writes that the peer will never confirm: keeps them for retransmission or marks them out of sync.
+    pub(in crate::replica) fn give_up_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+        if !writes.is_empty() {
+            let name = self.peers[peer].settings.name.clone();
+            self.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));
+        }
+        for write in writes {
+            if self.owe(write, peer) {
+                continue;
+            }
+            self.leave_epoch(write, peer);
+            let state = &mut self.requests.writes[write];
+            // A write that has no reply yet may be restarted.
+            let acked = state.net[peer] == Net::Written && state.is_completed();
+            let range = state.range;
+            let volume = state.volume;
+            if acked {
+                if !Mutant::MarkOnlyUnackedWrites.active() {
+                    self.mark_out_of_sync(volume, range);
+                }
+            } else {
+                self.on_net(write, peer, Net::Lost);
+            }
+            self.retire(write);
+        }
+        self.settle_flushes();
+    }
+
+    /// Marks unacknowledged writes out of sync when the peer loses its disk. Its negative acks might arrive only after
+    /// its next disk has received the bitmap.
+    pub(in crate::replica) fn mark_unacknowledged(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        for (_, write) in
+            self.requests.writes.iter_mut().filter(|(_, write)| write.volume == volume && !write.is_completed())
+        {
+            // If the local write fails, the lost disk's copy must not count as success: that disk may return before it
+            // is known to be outdated.
+            write.starved |= write.net[peer] != Net::NotSent;
+        }
+        let writes = self.requests.writes.iter().map(|(_, write)| write);
+        let sent =
+            writes.filter(|write| write.volume == volume && matches!(write.net[peer], Net::Sent | Net::Accepted));
+        for range in sent.map(|write| write.range).collect::<Vec<_>>() {
+            self.mark_out_of_sync(volume, range);
+        }
+    }
+}

@@ -1,0 +1,52 @@
+//! Step 2 of a write, order: a piece takes a range lock, and waits for overlapping I/O that arrived earlier.
+//!
+//! `conflicts` holds the locks. `concurrent_writes` orders the writes of two Primaries.
+
+use super::conflicts::Kind;
+use super::write::{Content, Stage, Write};
+use crate::model::units::SectorRange;
+use crate::replica::Resource;
+use crate::replica::index::{ParentKey, VolumeIndex, WriteKey};
+use crate::replica::volume::Owner;
+
+impl Resource {
+    /// Creates a piece and requests its range lock. If the piece must wait, `Resource::run_owner` continues it.
+    pub(in crate::replica) fn begin_piece(
+        &mut self,
+        parent: ParentKey,
+        volume: VolumeIndex,
+        range: SectorRange,
+        content: Content,
+        fua: bool,
+    ) {
+        let write = self.requests.writes.insert(Write::new(parent, volume, range, content, fua));
+        let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(write));
+        self.requests.writes[write].held = Some(held);
+        if now {
+            self.admit_write(write);
+        } else {
+            self.volumes[volume].conflicts.note_wait(held, self.out.now);
+        }
+    }
+
+    pub(in crate::replica) fn has_its_sectors(&self, write: WriteKey) -> bool {
+        let state = &self.requests.writes[write];
+        state.held.is_some_and(|held| self.volumes[state.volume].conflicts.is_running(held))
+    }
+
+    /// Restarts a write that no replica could take, now that one is reachable. It keeps its position in the range
+    /// queue. The first attempt is retired when its epoch is confirmed.
+    pub(in crate::replica) fn restart_write(&mut self, old: WriteKey) {
+        let state = &mut self.requests.writes[old];
+        let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
+        let (volume, held) = (state.volume, state.held.take().expect("a running write holds its interval"));
+        again.held = Some(held);
+        state.stage = Stage::Completed;
+        self.volumes[volume].requests.writes_running -= 1;
+        self.dismiss_contenders(old);
+        let write = self.requests.writes.insert(again);
+        self.hand_over_late_reads(old, write);
+        self.volumes[volume].conflicts.hand_over(held, Owner::Write(write));
+        self.admit_write(write);
+    }
+}

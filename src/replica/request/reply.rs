@@ -1,0 +1,82 @@
+//! Step 6 of a write, reply: the client gets its reply when all pieces are completed.
+//!
+//! While a new generation is not durable or the reply gate is closed, finished pieces wait in `frozen`, in order.
+
+use bytes::Bytes;
+
+use crate::model::ids::RequestId;
+use crate::model::mutants::Mutant;
+use crate::replica::Resource;
+use crate::replica::action::RequestError;
+use crate::replica::index::{FlushKey, ParentKey, ReadPieceKey, VolumeIndex, WriteKey};
+
+/// A request whose reply is held back until the reply gate opens.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Frozen {
+    Write(WriteKey),
+    Flush(FlushKey),
+    /// A piece of a read that no replica could serve.
+    Read(ReadPieceKey),
+}
+
+impl Resource {
+    /// True if replies may be sent: the generation they need is durable, nothing is suspended, and the reply gate is
+    /// open.
+    pub(in crate::replica) fn gate_is_open(&self, volume: VolumeIndex) -> bool {
+        let is_named = self.volumes[volume].generations.peer_uuid_deadline.is_none() && !self.is_yet_to_part(volume);
+        (!self.is_gated(volume) && is_named || Mutant::ReplyBeforeGenerationDurable.active())
+            && self.lease.gate().is_open(self.out.now)
+    }
+
+    /// True if replies wait for a superblock write that is not durable yet.
+    pub(in crate::replica) fn is_gated(&self, volume: VolumeIndex) -> bool {
+        let state = &self.volumes[volume];
+        state
+            .requests
+            .reply_gate
+            .zip(state.disk.as_ref())
+            .is_some_and(|(version, disk)| !disk.writer.is_durable(version))
+    }
+
+    /// Resumes the replies and peer writes that waited for a superblock to become durable.
+    pub(in crate::replica) fn open_gates(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].requests.reply_gate.is_some() && self.gate_is_open(volume) {
+            self.volumes[volume].requests.reply_gate = None;
+            self.release_frozen(volume);
+        }
+        self.open_peer_write_gate(volume);
+    }
+
+    /// Sends writes awaiting retransmission, then retries every request whose reply was held back.
+    pub(in crate::replica) fn release_frozen(&mut self, volume: VolumeIndex) {
+        self.send_owed(volume);
+        for frozen in std::mem::take(&mut self.volumes[volume].requests.frozen) {
+            match frozen {
+                Frozen::Write(write) => {
+                    self.requests.writes[write].thaw();
+                    self.try_complete(write);
+                    self.retire(write);
+                }
+                Frozen::Flush(flush) => self.try_complete_flush(volume, flush),
+                Frozen::Read(key) => self.restart_read(key),
+            }
+        }
+    }
+
+    /// Counts a completed piece, and replies if it was the last one of its request.
+    pub(in crate::replica) fn finish_piece(&mut self, parent: ParentKey, failure: Option<RequestError>) {
+        let request = &mut self.requests.parents[parent];
+        request.pieces -= 1;
+        request.error = request.error.or(failure);
+        if request.pieces == 0 {
+            let request = self.requests.parents.remove(parent);
+            self.reply(request.id, request.error.map_or(Ok(Vec::new()), Err));
+        }
+    }
+
+    /// Replies to an application. A successful reply is held while the lease is expired, and becomes an error after the
+    /// tenure.
+    pub(in crate::replica) fn reply(&mut self, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
+        self.lease.reply(&mut self.out, self.role, id, result);
+    }
+}

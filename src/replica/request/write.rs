@@ -1,0 +1,150 @@
+//! The state of an application write and its pieces, on the local disk and on each peer.
+
+use bytes::Bytes;
+
+use super::conflicts::Held;
+use crate::model::ids::RequestId;
+use crate::model::units::SectorRange;
+use crate::replica::action::RequestError;
+use crate::replica::index::{ParentKey, PeerIndex, PeerWriteKey, VolumeIndex};
+use crate::replica::settings::PEERS_MAX;
+
+/// An application write request in progress, which counts its outstanding pieces.
+#[derive(Debug)]
+pub(in crate::replica) struct Parent {
+    pub(in crate::replica) id: RequestId,
+    pub(in crate::replica) pieces: usize,
+    pub(in crate::replica) error: Option<RequestError>,
+}
+
+/// The payload of a write: data or zeroes.
+#[derive(Clone, Debug)]
+pub(in crate::replica) enum Content {
+    Data(Bytes),
+    Zeroes { unmap: bool },
+}
+
+impl Content {
+    /// The bytes of memory that the payload occupies.
+    pub(in crate::replica) fn bytes(&self) -> u64 {
+        match self {
+            Self::Data(payload) => payload.len() as u64,
+            Self::Zeroes { .. } => 0,
+        }
+    }
+}
+
+/// The state of a write on the local disk.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Local {
+    /// Not begun.
+    Waiting,
+    /// There is no disk.
+    Absent,
+    Running,
+    Done,
+    Failed,
+}
+
+/// The state of a write on one peer.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Net {
+    /// Not sent: its bits are set.
+    NotSent,
+    Sent,
+    /// Handed to the socket (A), or received by the peer (B).
+    Accepted,
+    /// On the peer's disk.
+    Written,
+    /// The peer's disk failed: its bits are set.
+    Refused,
+    /// The connection went away: its bits are set.
+    Lost,
+    /// The peer's concurrent write to the same sectors goes first, and this write is retried after it.
+    Retry,
+}
+
+/// How far a piece of a write is from its reply.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(in crate::replica) enum Stage {
+    /// It waits for its range, the activity log, the local disk or a peer.
+    Active,
+    /// Its I/O is done, and it waits in `VolumeRequests::frozen` until replies may be sent.
+    Frozen,
+    /// It no longer delays the reply, and is kept until its epoch is confirmed.
+    Completed,
+}
+
+/// One piece of a write.
+#[derive(Debug)]
+pub(in crate::replica) struct Write {
+    pub(in crate::replica) parent: ParentKey,
+    pub(in crate::replica) volume: VolumeIndex,
+    pub(in crate::replica) range: SectorRange,
+    pub(in crate::replica) content: Content,
+    pub(in crate::replica) fua: bool,
+    pub(in crate::replica) held: Option<Held>,
+    pub(in crate::replica) local: Local,
+    pub(in crate::replica) net: [Net; PEERS_MAX],
+    /// Per peer: the epoch in which the write was sent, until that is confirmed.
+    pub(in crate::replica) epoch: [Option<u64>; PEERS_MAX],
+    /// The incarnation of the disk in whose activity log the write is pinned.
+    pub(in crate::replica) pin: Option<u64>,
+    /// True while the write waits for its activity log extents.
+    pub(in crate::replica) waiting_for_log: bool,
+    pub(in crate::replica) stage: Stage,
+    /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
+    /// local disk has it.
+    pub(in crate::replica) starved: bool,
+    /// True if this is a retry, so an earlier attempt may be on a disk.
+    pub(in crate::replica) is_repeated: bool,
+    /// The resync target that already has this write. Its bits are cleared once the local write is done.
+    pub(in crate::replica) in_sync_with: Option<PeerIndex>,
+    /// The conflicting peer writes that this write displaces (see `concurrent_writes`).
+    pub(in crate::replica) contenders: Vec<PeerWriteKey>,
+}
+
+impl Write {
+    pub(in crate::replica) fn new(
+        parent: ParentKey,
+        volume: VolumeIndex,
+        range: SectorRange,
+        content: Content,
+        fua: bool,
+    ) -> Self {
+        Self {
+            parent,
+            volume,
+            range,
+            content,
+            fua,
+            held: None,
+            local: Local::Waiting,
+            net: [Net::NotSent; PEERS_MAX],
+            epoch: [None; PEERS_MAX],
+            pin: None,
+            waiting_for_log: false,
+            stage: Stage::Active,
+            starved: false,
+            is_repeated: false,
+            in_sync_with: None,
+            contenders: Vec::new(),
+        }
+    }
+
+    pub(in crate::replica) fn is_completed(&self) -> bool {
+        self.stage == Stage::Completed
+    }
+
+    pub(super) fn freeze(&mut self) {
+        if self.stage == Stage::Active {
+            self.stage = Stage::Frozen;
+        }
+    }
+
+    pub(super) fn thaw(&mut self) {
+        if self.stage == Stage::Frozen {
+            self.stage = Stage::Active;
+        }
+    }
+}
