@@ -9,6 +9,7 @@ use std::ops::{Index, IndexMut};
 use slab::Slab;
 
 use super::settings::PEERS_MAX;
+use crate::model::ids::Ticket;
 
 /// A position in one kind of container.
 pub(super) trait Key: Copy {
@@ -67,6 +68,16 @@ key! {
 key! {
     /// A write received from a peer.
     PeerWriteKey
+}
+
+impl Key for Ticket {
+    fn new(position: usize) -> Self {
+        Self(position as u64)
+    }
+
+    fn position(self) -> usize {
+        self.0 as usize
+    }
 }
 
 impl fmt::Display for VolumeIndex {

@@ -65,8 +65,7 @@ pub use split_brain::{divergence, snapshot};
 pub use state::known_generations::KnownGenerations;
 pub use verify::differences::{DifferenceRequest, DifferenceSample, Differences};
 
-use slab::Slab;
-
+use crate::model::ids::Ticket;
 use crate::model::state::Role;
 use crate::model::time::{Instant, earlier};
 use crate::replica::action::{Action, LogLevel};
@@ -74,7 +73,7 @@ use crate::replica::admin::command::Commands;
 use crate::replica::connection::state::SharedConnectionState;
 use crate::replica::disk::io::Ticketed;
 use crate::replica::event::Event;
-use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
+use crate::replica::index::{IndexVec, KeyedSlab, PeerIndex, VolumeIndex};
 use crate::replica::lease::state::LeaseState;
 use crate::replica::output::Output;
 use crate::replica::peer::Peer;
@@ -102,7 +101,7 @@ pub struct Resource {
     volumes: IndexVec<VolumeIndex, Volume>,
     peers: IndexVec<PeerIndex, Peer>,
     /// The disk operations in flight, by ticket.
-    pending: Slab<Ticketed>,
+    pending: KeyedSlab<Ticket, Ticketed>,
     commands: Commands,
     random: Random,
     ready: ReadyQueue,
@@ -134,7 +133,7 @@ impl Resource {
             going_down: false,
             volumes,
             peers,
-            pending: Slab::new(),
+            pending: KeyedSlab::default(),
             commands: Commands::default(),
             random: Random::new(settings.seed),
             ready: ReadyQueue::new(),

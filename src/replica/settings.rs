@@ -271,6 +271,13 @@ pub struct PeerSettings {
     pub role_conflict: RoleConflict,
 }
 
+impl Settings {
+    /// The only peer, if one is configured. Code that would be wrong with several peers calls this.
+    pub(super) fn sole_peer(&self) -> Option<&PeerSettings> {
+        self.peers.first()
+    }
+}
+
 impl PeerSettings {
     /// The settings of a connection with no options set, to a peer whose address sorts after the local one.
     #[must_use]

@@ -1,7 +1,6 @@
 //! The state of one volume: its disk, its range locks, and its waiting requests.
 
-use slab::Slab;
-
+use crate::model::ids::Ticket;
 use crate::model::state::DiskState;
 use crate::model::time::{Instant, earlier};
 use crate::replica::disk::attached::Disk;
@@ -10,8 +9,7 @@ use crate::replica::disk::io::{LocalDisk, Ticketed};
 use crate::replica::disk::metadata_writer::Then;
 use crate::replica::disk::state::Backing;
 use crate::replica::disk::store::Store;
-use crate::replica::index::VolumeIndex;
-use crate::replica::index::{PeerWriteKey, WriteKey};
+use crate::replica::index::{KeyedSlab, PeerWriteKey, VolumeIndex, WriteKey};
 use crate::replica::range_locks::{RangeLocks, ReadyQueue};
 use crate::replica::receiver::PeerReadKey;
 use crate::replica::receiver::state::VolumeReceiver;
@@ -162,7 +160,7 @@ impl Volume {
     pub(super) fn parts<'a>(
         &'a mut self,
         volume: VolumeIndex,
-        pending: &'a mut Slab<Ticketed>,
+        pending: &'a mut KeyedSlab<Ticket, Ticketed>,
         ready: &'a mut ReadyQueue,
     ) -> VolumeParts<'a> {
         VolumeParts {

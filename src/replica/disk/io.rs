@@ -14,8 +14,6 @@
 
 use std::ops::Range;
 
-use slab::Slab;
-
 use super::attached::Disk;
 use super::checkpoints::Checkpoints;
 use super::store::Store;
@@ -26,7 +24,7 @@ use crate::model::state::DiskState;
 use crate::model::time::Instant;
 use crate::model::units::{BLOCK_SECTORS, SectorRange};
 use crate::replica::action::{Action, Area, DiskOperation};
-use crate::replica::index::{FlushKey, PeerIndex, PeerWriteKey, ReadPieceKey, VolumeIndex, WriteKey};
+use crate::replica::index::{FlushKey, KeyedSlab, PeerIndex, PeerWriteKey, ReadPieceKey, VolumeIndex, WriteKey};
 use crate::replica::output::Output;
 use crate::replica::receiver::PeerReadKey;
 use crate::replica::resync::{SourceReadKey, TargetWriteKey};
@@ -111,7 +109,7 @@ pub(in crate::replica) struct LocalDisk<'a> {
     /// The number of this volume's operations in flight.
     pub(in crate::replica) in_flight: &'a mut usize,
     /// The operations in flight on all volumes, by ticket.
-    pub(in crate::replica) pending: &'a mut Slab<Ticketed>,
+    pub(in crate::replica) pending: &'a mut KeyedSlab<Ticket, Ticketed>,
 }
 
 /// Step 1: the activity log.
@@ -143,7 +141,7 @@ impl LocalDisk<'_> {
         if let Some(operation) = snapshots.hold_for_snapshot(ticket, operation) {
             self.issue(out, ticket, operation);
         } else {
-            self.pending[ticket.0 as usize].since = None;
+            self.pending[ticket].since = None;
             out.needs_another_pass = true;
         }
     }
@@ -152,7 +150,7 @@ impl LocalDisk<'_> {
     #[inline]
     pub(in crate::replica) fn ticket(&mut self, now: Instant, pending: Pending) -> Ticket {
         *self.in_flight += 1;
-        Ticket(self.pending.insert(Ticketed { pending, since: Some(now) }) as u64)
+        self.pending.insert(Ticketed { pending, since: Some(now) })
     }
 
     /// Issues an operation that has its ticket, and records the range that it changes. Every operation that changes data

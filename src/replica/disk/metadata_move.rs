@@ -384,7 +384,7 @@ impl Context<'_> {
         let volume = self.disk.volume;
         let ticket = self.disk.ticket(self.out.now, Pending::Move(volume));
         // This is not a disk operation, so `disk-timeout` does not apply.
-        self.disk.pending[ticket.0 as usize].since = None;
+        self.disk.pending[ticket].since = None;
         self.out.actions.push(Action::Remember { volume: volume.0, ticket, sizes });
     }
 }

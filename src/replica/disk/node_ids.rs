@@ -23,7 +23,7 @@ impl Backing {
 
     /// Renumbers a superblock that has just been read, if that is permitted and needed. The attach writes it back.
     pub(super) fn swap_node_ids(&self, cx: &mut Context<'_>, superblock: &mut Superblock) {
-        let [peer] = &cx.resource.peers[..] else { return };
+        let Some(peer) = cx.resource.sole_peer() else { return };
         let (own, other) = (cx.resource.node_id, peer.node_id);
         if !self.may_swap_node_ids || superblock.node_id != Some(other) {
             return;

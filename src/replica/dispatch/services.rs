@@ -97,7 +97,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_disk(&mut self, ticket: Ticket, result: Result<Bytes, DiskError>) {
-        let pending = self.pending.remove(ticket.0 as usize).pending;
+        let pending = self.pending.remove(ticket).pending;
         let volume = self.volume_of_pending(&pending);
         self.local_disk(volume).complete(result.is_err());
         self.conclude(pending, result);

@@ -184,7 +184,7 @@ fn overwritten(operation: &DiskOperation) -> Option<(u64, u64)> {
 
 /// Issues a held operation and starts its `disk-timeout`.
 fn issue_held(context: &mut Context<'_>, ticket: Ticket, operation: DiskOperation) {
-    context.disk.pending[ticket.0 as usize].since = Some(context.out.now);
+    context.disk.pending[ticket].since = Some(context.out.now);
     context.disk.issue(context.out, ticket, operation);
 }
 

@@ -41,7 +41,7 @@ pub(super) enum StoreStep {
 impl SplitBrainState {
     /// The volume of a store operation in flight.
     pub(in crate::replica) fn store_volume(&self, ticket: Ticket) -> VolumeIndex {
-        self.store_operations[ticket.0 as usize].volume
+        self.store_operations[ticket].volume
     }
 }
 
@@ -49,7 +49,7 @@ impl Context<'_> {
     /// Submits an operation to the store of the snapshot with this number.
     pub(super) fn store(&mut self, number: u64, step: StoreStep, operation: StoreOperation) {
         let volume = self.disk.volume;
-        let ticket = Ticket(self.io.store_operations.insert(StorePending { volume, number, step }) as u64);
+        let ticket = self.io.store_operations.insert(StorePending { volume, number, step });
         self.out.actions.push(Action::Store { volume: volume.0, ticket, snapshot: number, operation });
     }
 
@@ -67,7 +67,7 @@ impl Snapshots {
         result: Result<Bytes, String>,
     ) -> Outcome {
         context.out.needs_another_pass = true;
-        let StorePending { number, step, .. } = context.io.store_operations.remove(ticket.0 as usize);
+        let StorePending { number, step, .. } = context.io.store_operations.remove(ticket);
         match (step, result) {
             (StoreStep::Read { read, start }, result) => context.io.on_store_read(context.out, read, start, result),
             (StoreStep::Remove, _) => self.on_removed(context, number),

@@ -1,12 +1,11 @@
 //! The state of split-brain resolution, as the resource and its peers hold it. A volume holds its `Snapshots`.
 
-use slab::Slab;
-
 use super::divergence::SplitBrain;
 use super::listener::Listener;
 use super::resolution::Decision;
 use super::snapshot_read::{UndoRead, UndoReadKey};
 use super::snapshot_store::StorePending;
+use crate::model::ids::Ticket;
 use crate::replica::index::KeyedSlab;
 use crate::wire::packet::Divergence;
 
@@ -14,7 +13,7 @@ use crate::wire::packet::Divergence;
 #[derive(Debug, Default)]
 pub(in crate::replica) struct SplitBrainState {
     /// The snapshot store operations in flight, by ticket.
-    pub(super) store_operations: Slab<StorePending>,
+    pub(super) store_operations: KeyedSlab<Ticket, StorePending>,
     pub(super) undo_reads: KeyedSlab<UndoReadKey, UndoRead>,
 }
 

@@ -172,7 +172,7 @@ impl Resource {
         }
         let open =
             self.pending.iter().filter(|(_, it)| self.volume_of_pending(&it.pending) == volume && !it.is_abandoned());
-        let tickets: Vec<usize> = open.map(|(ticket, _)| ticket).collect();
+        let tickets: Vec<_> = open.map(|(ticket, _)| ticket).collect();
         for ticket in tickets {
             let pending = self.pending[ticket].abandon(volume);
             self.conclude(pending, Err(timeout::abandoned(reason)));
