@@ -138,8 +138,8 @@ impl SplitBrainVolume {
                 0 => format!("{peer} changed nothing without {node_name}"),
                 bytes => format!("{peer} changed {} without {node_name} {}", size(bytes), since(theirs.since, date)),
             };
-            let is_somewhere_else = theirs.bytes > 0 && theirs.ranges.is_empty();
-            let address = if is_somewhere_else { "; run this command there for the ranges" } else { "" };
+            let has_unlisted_ranges = theirs.bytes > 0 && theirs.ranges.is_empty();
+            let address = if has_unlisted_ranges { "; run this command there for the ranges" } else { "" };
             line(format!("  {fact}, generation {}, as last reported{address}", theirs.generation));
             theirs.write_ranges(&format!("{peer} shows them"), &mut line);
         }

@@ -10,7 +10,7 @@
 //! Each rule is symmetric or has a mirror rule, so `compare(a, b)` and `compare(b, a)` give opposite directions for any
 //! input.
 
-use super::rotation::{is_derived, orphan_sync_id, was_begun_during};
+use super::rotation::{is_derived, orphan_sync_id, has_resync_hash};
 use super::rules::{Repair, Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
 use crate::model::generation_id::GenerationId;
@@ -164,11 +164,11 @@ fn descent(older: &Tuple, newer: &Tuple, context: &Context) -> Option<Descent> {
 fn is_unchanged_since_unacked_finish(target: &Tuple, source: &Tuple) -> bool {
     let resync = target.history[0];
     let is_counted_from = resync.same_as(source.bitmap) || has_named_resync(source, resync);
-    let is_named = !resync.is_none() && !resync.is_just_created() && !source.bitmap.is_none();
+    let has_resync_uuid = !resync.is_none() && !resync.is_just_created() && !source.bitmap.is_none();
     // A source that started a resync and undid it looks the same. Its target may have been force-promoted and be blank.
-    let is_other_the_source = [source.current].iter().chain(&source.history).any(|id| was_begun_during(*id, resync));
+    let is_other_the_source = [source.current].iter().chain(&source.history).any(|id| has_resync_hash(*id, resync));
     let may_have_been_source = resync.same_as(orphan_sync_id(target.current)) && !is_other_the_source;
-    target.bitmap.is_none() && is_named && is_counted_from && !may_have_been_source
+    target.bitmap.is_none() && has_resync_uuid && is_counted_from && !may_have_been_source
 }
 
 /// Whether `source` started a resync under `target`'s current generation, and created its next generation during that
@@ -176,7 +176,7 @@ fn is_unchanged_since_unacked_finish(target: &Tuple, source: &Tuple) -> bool {
 /// unchanged.
 fn rotated_during_resync(source: &Tuple, target: &Tuple) -> bool {
     let resync = orphan_sync_id(target.current);
-    target.bitmap.is_none() && source.bitmap.same_as(resync) && was_begun_during(source.current, resync)
+    target.bitmap.is_none() && source.bitmap.same_as(resync) && has_resync_hash(source.current, resync)
 }
 
 fn has_lost_start(older: &Tuple, newer: &Tuple, context: &Context) -> bool {

@@ -27,8 +27,12 @@ pub use self::policy::{AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Pol
 pub use self::rotation::{
     HistoryRules, adopt_skip_initial_sync, become_primary, become_secondary, follow_source_start, new_current,
     new_current_by_admin, push, rename_current, resync_finished_source, resync_finished_target, resync_may_have_ended,
-    resync_started_source, resync_started_target, skip_initial_sync, to_be_followed, tuple_of, was_begun_during,
+    resync_started_source, resync_started_target, skip_initial_sync, embed_resync_hash, tuple_of, has_resync_hash,
 };
 pub(crate) use self::rotation::{continuation_of, is_continuation_of};
 pub use self::rules::{Repair, Rule, Strategy, Verdict};
 pub use self::tuple::{Context, Tuple};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{embed_resync_hash as to_be_followed, has_resync_hash as was_begun_during};

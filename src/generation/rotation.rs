@@ -202,19 +202,19 @@ pub fn resync_may_have_ended(set: &GenerationSet, peer: usize) -> bool {
     let orphan = orphan_sync_id(set.current);
     let started = [derived(set.history[0]), derived(set.history[usize::from(is_ahead)]), orphan];
     // Or the torn write of a later attempt updated everything except the history.
-    let is_tried_again = is_derived(bitmap, orphan);
-    let is_followed = to_be_followed(set, peer, set.current.0) == set.current.0;
-    !bitmap.is_none() && (is_followed || is_tried_again || started.into_iter().any(|id| id.same_as(bitmap)))
+    let is_retry = is_derived(bitmap, orphan);
+    let has_hash = embed_resync_hash(set, peer, set.current.0) == set.current.0;
+    !bitmap.is_none() && (has_hash || is_retry || started.into_iter().any(|id| id.same_as(bitmap)))
 }
 
-/// The UUID bits that [`to_be_followed`] sets. One in 16 million other UUIDs also matches, which causes one unnecessary
+/// The UUID bits that [`embed_resync_hash`] sets. One in 16 million other UUIDs also matches, which causes one unnecessary
 /// new generation.
 const RESYNC_HASH_BITS: u64 = 0x01ff_fffe;
 
 /// Adjusts `random` for a new generation that a resync target will adopt. If the resync already has a UUID, the history
 /// will no longer show its origin, so a hash of it is embedded in the result for [`resync_may_have_ended`].
 #[must_use]
-pub fn to_be_followed(set: &GenerationSet, peer: usize, random: u64) -> u64 {
+pub fn embed_resync_hash(set: &GenerationSet, peer: usize, random: u64) -> u64 {
     match set.bitmap[peer] {
         id if id.is_none() => random,
         id => random & !RESYNC_HASH_BITS | mix(id.masked()) & RESYNC_HASH_BITS,
@@ -223,7 +223,7 @@ pub fn to_be_followed(set: &GenerationSet, peer: usize, random: u64) -> u64 {
 
 /// Whether `generation` contains the hash of `resync`, which shows that the source created it during that resync.
 #[must_use]
-pub fn was_begun_during(generation: GenerationId, resync: GenerationId) -> bool {
+pub fn has_resync_hash(generation: GenerationId, resync: GenerationId) -> bool {
     (generation.0 ^ mix(resync.masked())) & RESYNC_HASH_BITS == 0
 }
 

@@ -74,7 +74,7 @@ impl DiskRecord {
     }
 
     /// Writes the record into an encoded superblock.
-    pub(crate) fn stamp(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
+    pub(crate) fn encode_into(&self, superblock: &mut [u8; METADATA_BLOCK_BYTES]) {
         let (fields, mut checksum) = superblock[RECORD_RANGE].split_at_mut(CHECKSUM_AT);
         fields.fill(0);
         let mut out = &mut *fields;
@@ -126,7 +126,7 @@ mod tests {
                 peer_was_primary: random.bool(),
             };
             let mut block = [0xaa; METADATA_BLOCK_BYTES];
-            record.stamp(&mut block);
+            record.encode_into(&mut block);
             assert_eq!(DiskRecord::decode(&block), Some(record));
             assert!(block[..RECORD_RANGE.start].iter().chain(&block[RECORD_RANGE.end..]).all(|byte| *byte == 0xaa));
             block[random.usize(RECORD_RANGE)] ^= 1 << random.u8(..8);

@@ -51,7 +51,7 @@ key! {
 }
 key! {
     /// An application write request, which has one or more pieces.
-    ParentKey
+    WriteRequestKey
 }
 key! {
     /// An application read.
@@ -146,9 +146,9 @@ impl<K: Key, T> IndexVec<K, T> {
         self.indices().zip(&self.0)
     }
 
-    /// The index of the first element that satisfies `is_meant`.
-    pub(super) fn position(&self, is_meant: impl FnMut(&T) -> bool) -> Option<K> {
-        self.0.iter().position(is_meant).map(K::new)
+    /// The index of the first element that satisfies `matches`.
+    pub(super) fn position(&self, matches: impl FnMut(&T) -> bool) -> Option<K> {
+        self.0.iter().position(matches).map(K::new)
     }
 }
 

@@ -48,8 +48,8 @@ impl Resource {
             );
             let both = self.role == Role::Primary && peer.role == Role::Primary;
             assert!(!both || peer.settings.allow_two_primaries, "two primaries with peer {number}");
-            let gives_up = self.role == Role::Primary && peer.split_brain.discards_my_data();
-            assert!(!gives_up || self.commands.demotion.is_some(), "a Primary gives up its data to peer {number}");
+            let discards_data = self.role == Role::Primary && peer.split_brain.discards_my_data();
+            assert!(!discards_data || self.commands.demotion.is_some(), "a Primary gives up its data to peer {number}");
         }
     }
 }

@@ -1,21 +1,33 @@
 //! The replication state machine of one resource, with its volumes, peers and role. It decides what is written where,
 //! and when it is acknowledged.
 //!
-//! It has one owner and one loop. All events enter through [`Resource::handle`], and all I/O leaves as actions, in the
-//! order in which it must start. The same code runs under `engine` and under the simulator.
+//! All events enter through [`Resource::handle`], and all I/O leaves as actions, in the order in which it must start.
+//! After each event, `settle` starts the work that has become possible. The same code runs under `engine` and under the
+//! simulator.
 //!
-//! A write passes through `request` (admission) → `conflicts` (range locks) → `activity` (activity log) → the local
-//! disk and `transfer` (to the peer) → completions and acknowledgements → the reply. The receiving side is
-//! `receiver`.
+//! Four folders coordinate. Only they and the files at this level contain `impl Resource`.
 //!
-//! ```text
-//! establish ─ handshake ─ decision ─┬─ no sync ──────────────────────────────▶ Connected
-//!  two sockets  options,  resync    └─ bitmap exchange ─ resync ───────────────▶ Connected
-//!               UUIDs     direction
-//! ```
+//! | Folder | Responsible for |
+//! |---|---|
+//! | `request` | Application writes, reads and flushes. Start here: its `mod.rs` lists the steps of a write. |
+//! | `state` | Role, disk and connection states: DRBD's rules, promotion, data generations, fencing |
+//! | `admin` | Commands, status, `why` and handlers |
+//! | `dispatch` | Routing packets and disk completions, and calling the sub-machines |
 //!
-//! Each folder owns its part of the state. `state`, `request` and `admin` coordinate; `dispatch` connects the other
-//! folders to the resource, and describes how.
+//! The other folders are sub-machines. Each owns its state, borrows a small context for one call, and returns an
+//! outcome for what it cannot do itself. `dispatch` describes the pattern.
+//!
+//! | Folder | Responsible for |
+//! |---|---|
+//! | `connection` | The two sockets to a peer, the handshake, flow control and timeouts |
+//! | `disk` | Local I/O, the order of metadata writes, attach, detach, resize and checkpoints |
+//! | `receiver` | The peer's writes and reads on the local disk |
+//! | `resync` | The bitmap exchange, and copying out-of-sync blocks |
+//! | `verify` | Online verify and repair |
+//! | `split_brain` | Split-brain resolution and undo snapshots |
+//! | `lease` | The reply gate, the in-sync set and the cluster handshake |
+//!
+//! The state is held by [`Resource`], `Volume`, `Peer` and `PeerVolume`. `index` defines the keys into them.
 //!
 //! Invariants (asserted by [`Resource::check`]): no overlapping writes are in flight; a write runs only in a hot
 //! extent; only the oldest epoch of the peer's writes runs; no reply is sent while the generation that it needs is not
@@ -205,7 +217,7 @@ impl Resource {
             while let Some((volume, owner)) = self.ready.pop_front() {
                 self.run_owner(volume, owner);
             }
-            self.peers.indices().for_each(|peer| self.settle_kept(peer));
+            self.peers.indices().for_each(|peer| self.settle_kept_writes(peer));
             for volume in self.volumes.indices() {
                 self.settle_repair(volume);
                 for peer in self.peers.indices() {
@@ -219,9 +231,9 @@ impl Resource {
                 self.settle_checkpoints(volume);
             }
             self.settle_membership();
-            self.settle_late_words();
+            self.settle_deferred_states();
             for peer in self.peers.indices() {
-                self.volumes.indices().for_each(|volume| self.settle_target(volume, peer));
+                self.volumes.indices().for_each(|volume| self.settle_generation_before_resync(volume, peer));
             }
             self.settle_fencing();
             for peer in self.peers.indices() {
@@ -253,13 +265,13 @@ impl Resource {
         }
         for volume in self.volumes.indices() {
             self.on_write_back_timer(volume);
-            self.on_naming_timer(volume);
+            self.on_peer_uuid_timer(volume);
         }
     }
 
     fn run_owner(&mut self, volume: VolumeIndex, owner: Owner) {
         match owner {
-            Owner::Write(write) => self.admit_write(write),
+            Owner::Write(write) => self.on_write_locked(write),
             Owner::PeerWrite(write) => self.advance_peer_write(write, ReceiverState::on_lock_granted),
             Owner::PeerRead(read) => self.start_peer_read(read),
             Owner::ResyncWrite(write) => self.start_resync_write(write),
@@ -275,7 +287,7 @@ impl Resource {
         self.peers.indices().next()
     }
 
-    fn log(&mut self, level: LogLevel, sentence: impl Into<String>) {
-        self.out.log(level, sentence);
+    fn log(&mut self, level: LogLevel, message: impl Into<String>) {
+        self.out.log(level, message);
     }
 }

@@ -9,7 +9,7 @@ use crate::model::time::Instant;
 
 /// The size of the buffer from which encoded packet headers are split. It lasts for hundreds of packets; without
 /// preallocation each packet would allocate its own.
-const HEADS_BYTES: usize = 16 << 10;
+const HEADER_BUFFER_BYTES: usize = 16 << 10;
 
 /// The service through which all actions leave the resource.
 #[derive(Debug)]
@@ -18,15 +18,15 @@ pub(super) struct Output {
     /// The caller's list of actions, while an event is handled.
     pub(super) actions: Vec<Action>,
     /// Encoded headers; split off packet by packet.
-    pub(super) heads: BytesMut,
+    pub(super) header_buffer: BytesMut,
     /// True if the state changed in a way that needs another pass of `settle`.
     pub(super) needs_another_pass: bool,
 }
 
 impl Output {
     pub(super) fn new() -> Self {
-        let heads = BytesMut::with_capacity(HEADS_BYTES);
-        Self { now: Instant::default(), actions: Vec::new(), heads, needs_another_pass: false }
+        let header_buffer = BytesMut::with_capacity(HEADER_BUFFER_BYTES);
+        Self { now: Instant::default(), actions: Vec::new(), header_buffer, needs_another_pass: false }
     }
 
     pub(super) fn log(&mut self, level: LogLevel, sentence: impl Into<String>) {
@@ -34,7 +34,7 @@ impl Output {
     }
 
     /// Replies to an admin command.
-    pub(super) fn answer(&mut self, id: CommandId, result: Result<(), Refusal>) {
+    pub(super) fn reply_to_command(&mut self, id: CommandId, result: Result<(), Refusal>) {
         self.actions.push(Action::Answer { id, result });
     }
 }

@@ -9,7 +9,7 @@ use crate::replica::connection::state::{Connection, PeerVolumeConnection};
 use crate::replica::index::{IndexVec, PeerIndex, VolumeIndex};
 use crate::replica::receiver::state::{PeerReceiver, PeerVolumeReceiver};
 use crate::replica::request::state::PeerVolumeRequests;
-use crate::replica::request::transfer::TransferLog;
+use crate::replica::request::transfer_log::TransferLog;
 use crate::replica::resync::state::PeerVolumeResync;
 use crate::replica::settings::PeerSettings;
 use crate::replica::split_brain::state::{PeerSplitBrain, PeerVolumeSplitBrain};
@@ -29,7 +29,7 @@ pub(super) struct Peer {
     pub(super) volumes: IndexVec<VolumeIndex, PeerVolume>,
     pub(super) log: TransferLog,
     /// The writes kept for retransmission in case the peer returns before the manager replies.
-    pub(super) kept: Option<crate::replica::request::resend::Kept>,
+    pub(super) kept: Option<crate::replica::request::kept_writes::KeptWrites>,
     pub(super) split_brain: PeerSplitBrain,
     pub(super) receiver: PeerReceiver,
     pub(super) changes: PeerChanges,

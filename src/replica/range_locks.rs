@@ -25,8 +25,8 @@ impl RangeLocks<'_> {
     }
 
     /// See [`Conflicts::turn`]. True if the owner may continue at once.
-    pub(super) fn turn(&mut self, held: Held, owner: Owner) -> bool {
-        self.conflicts.turn(held, owner)
+    pub(super) fn convert_to_write(&mut self, held: Held, owner: Owner) -> bool {
+        self.conflicts.convert_to_write(held, owner)
     }
 
     /// Releases a lock, and queues the owners that waited only for it.

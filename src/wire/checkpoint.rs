@@ -14,18 +14,18 @@ const PAGE_BYTES: usize = 4096;
 
 /// A message about one checkpoint of a volume.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct CheckpointWord {
+pub struct CheckpointMessage {
     /// The checkpoint that the message concerns.
     pub id: CheckpointId,
     /// The requester's attempt counter, which a reply repeats.
     pub round: u32,
     /// The message type and its arguments.
-    pub says: Says,
+    pub says: CheckpointContent,
 }
 
 /// The content of a checkpoint message.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub enum Says {
+pub enum CheckpointContent {
     /// The sender has the set of changes since the checkpoint.
     Has,
     /// The checkpoint is no longer needed.
@@ -40,19 +40,19 @@ pub enum Says {
     Lacks,
 }
 
-impl CheckpointWord {
+impl CheckpointMessage {
     pub(super) const BYTES_MIN: u32 = 24;
     pub(super) const BYTES_MAX: u32 = Self::BYTES_MIN + PAGE_BYTES as u32;
 
     pub(super) fn decode(fields: &mut Fields) -> Result<Self, WireError> {
         let (id, kind, round, number) = (CheckpointId(fields.u64()?), fields.u32()?, fields.u32()?, fields.u64()?);
         let content = match kind {
-            0 => Says::Has,
-            1 => Says::Forgot,
-            2 => Says::Wants(number),
-            3 => Says::Page(number, Box::new(fields.array()?)),
-            4 => Says::End(number),
-            5 => Says::Lacks,
+            0 => CheckpointContent::Has,
+            1 => CheckpointContent::Forgot,
+            2 => CheckpointContent::Wants(number),
+            3 => CheckpointContent::Page(number, Box::new(fields.array()?)),
+            4 => CheckpointContent::End(number),
+            5 => CheckpointContent::Lacks,
             value => return Err(WireError::UnknownValue { command: fields.command(), field: "kind", value }),
         };
         Ok(Self { id, round, says: content })
@@ -60,18 +60,18 @@ impl CheckpointWord {
 
     pub(super) fn encode(&self, out: &mut impl BufMut) {
         let (kind, number) = match self.says {
-            Says::Has => (0, 0),
-            Says::Forgot => (1, 0),
-            Says::Wants(number) => (2, number),
-            Says::Page(number, _) => (3, number),
-            Says::End(number) => (4, number),
-            Says::Lacks => (5, 0),
+            CheckpointContent::Has => (0, 0),
+            CheckpointContent::Forgot => (1, 0),
+            CheckpointContent::Wants(number) => (2, number),
+            CheckpointContent::Page(number, _) => (3, number),
+            CheckpointContent::End(number) => (4, number),
+            CheckpointContent::Lacks => (5, 0),
         };
         out.put_u64(self.id.0);
         out.put_u32(kind);
         out.put_u32(self.round);
         out.put_u64(number);
-        if let Says::Page(_, page) = &self.says {
+        if let CheckpointContent::Page(_, page) = &self.says {
             out.put_slice(&page[..]);
         }
     }

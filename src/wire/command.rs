@@ -5,7 +5,7 @@
 
 use std::fmt;
 
-use super::checkpoint::CheckpointWord;
+use super::checkpoint::CheckpointMessage;
 use super::data::PATTERN_BYTES_MAX;
 use super::framing::{Features, Stream};
 use super::introduction;
@@ -234,7 +234,7 @@ commands! {
     /// The cluster handshake: the sender's identity, and the grant under which it sends data.
     0x534a Introduction "Introduction" Data 86 GRANTS Body::Exact(introduction::BYTES);
     /// What has changed since a checkpoint.
-    0x534b Checkpoint "Checkpoint" Data 86 WORDS Body::Between(CheckpointWord::BYTES_MIN, CheckpointWord::BYTES_MAX);
+    0x534b Checkpoint "Checkpoint" Data 86 WORDS Body::Between(CheckpointMessage::BYTES_MIN, CheckpointMessage::BYTES_MAX);
     /// `ResyncDataReply`, compressed.
     0x534c PackedResyncDataReply "PackedRSDataReply" Data 86 LZ4 Body::Blocks;
     /// First packet on the meta stream.

@@ -159,7 +159,7 @@ policies! {
 /// The split-brain resolution field that two shimai nodes exchange in addition to DRBD's flags. Valid only if
 /// [`Features::WORDS`] is agreed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-pub enum Word {
+pub enum ResolutionField {
     /// The sender's operator has decided: for the sender's data, or with `discard_my_data` for the receiver's.
     Decided,
     /// The sender has received `Decided`, and applies the decision on a separate connection.
@@ -170,7 +170,7 @@ pub enum Word {
     InUse,
 }
 
-impl Word {
+impl ResolutionField {
     const ALL: [(u32, Self); 4] = [(1, Self::Decided), (2, Self::Heard), (3, Self::Undecided), (4, Self::InUse)];
 
     /// The value with that wire number, if known.
@@ -207,7 +207,7 @@ pub struct Protocol {
     /// Only determine and report the resync direction; change nothing.
     pub dry_run: bool,
     /// The split-brain resolution field. Valid only if the feature `WORDS` is agreed.
-    pub word: Option<Word>,
+    pub word: Option<ResolutionField>,
     /// Both nodes may be primary.
     pub allow_two_primaries: bool,
     /// The algorithm of the digests in the *sender's* data packets; empty for none and below version 87.
@@ -241,7 +241,7 @@ impl Protocol {
             after_sb_2pri,
             discard_my_data: flags & Self::DISCARD_MY_DATA != 0,
             dry_run: flags & Self::DRY_RUN != 0,
-            word: Word::from_number(flags >> Self::RESOLUTION_SHIFT & Self::RESOLUTION_MASK),
+            word: ResolutionField::from_number(flags >> Self::RESOLUTION_SHIFT & Self::RESOLUTION_MASK),
             allow_two_primaries,
             integrity_alg,
         })
@@ -254,7 +254,7 @@ impl Protocol {
         out.put_u32(self.after_sb_2pri.number());
         let discard = if self.discard_my_data { Self::DISCARD_MY_DATA } else { 0 };
         let dry_run = if self.dry_run { Self::DRY_RUN } else { 0 };
-        let word = self.word.map_or(0, Word::number) << Self::RESOLUTION_SHIFT;
+        let word = self.word.map_or(0, ResolutionField::number) << Self::RESOLUTION_SHIFT;
         out.put_u32(discard | dry_run | word);
         out.put_u32(self.allow_two_primaries.into());
         if version >= 87 {
@@ -372,10 +372,10 @@ mod tests {
 
     #[test]
     fn split_brain_resolution_values_round_trip_through_wire_numbers() {
-        for (number, word) in Word::ALL {
-            assert_eq!((word.number(), Word::from_number(number)), (number, Some(word)));
+        for (number, word) in ResolutionField::ALL {
+            assert_eq!((word.number(), ResolutionField::from_number(number)), (number, Some(word)));
         }
-        assert_eq!([0, 5, 15].map(Word::from_number), [None; 3]);
+        assert_eq!([0, 5, 15].map(ResolutionField::from_number), [None; 3]);
     }
 
     #[test]

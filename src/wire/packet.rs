@@ -18,13 +18,17 @@ use super::fields::Fields;
 use super::framing::{Features, Header, PROTOCOL_BEFORE_AGREEMENT, header_bytes};
 use super::introduction;
 
-pub use super::checkpoint::{CheckpointWord, Says};
+pub use super::checkpoint::{CheckpointMessage, CheckpointContent};
 pub use super::data::{
     BarrierId, BlockAck, BlockId, BlockRequest, Data, DataFlags, Pattern, REQUEST_BYTES_MAX, ReadReply, TRIM_BYTES_MAX,
     Trim,
 };
-pub use super::handshake::{AfterSplitBrain, ConnectionFeatures, Protocol, ReplicationProtocol, SyncParam, Word};
+pub use super::handshake::{AfterSplitBrain, ConnectionFeatures, Protocol, ReplicationProtocol, SyncParam, ResolutionField};
 pub use super::volume_facts::{Divergence, QueueLimits, Sizes, StateChange, UuidFlags, Uuids};
+
+// The names that release 0.1.0 used.
+#[doc(hidden)]
+pub use self::{CheckpointContent as Says, CheckpointMessage as CheckpointWord, ResolutionField as Word};
 
 /// A packet of the replication protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -52,7 +56,7 @@ pub enum Packet {
     /// The changes that the sender made to a volume while disconnected.
     Divergence(Divergence),
     /// About a checkpoint of a volume.
-    Checkpoint(CheckpointWord),
+    Checkpoint(CheckpointMessage),
     /// The cluster handshake: the sender's identity and grant.
     Introduction(Introduction),
     /// The sender's state.
@@ -391,7 +395,7 @@ impl Packet {
             Command::Sizes => Self::Sizes(Sizes::decode(fields, features.contains(Features::WSAME))?),
             Command::Uuids => Self::Uuids(Uuids::decode(fields)?),
             Command::Divergence => Self::Divergence(Divergence::decode(fields)?),
-            Command::Checkpoint => Self::Checkpoint(CheckpointWord::decode(fields)?),
+            Command::Checkpoint => Self::Checkpoint(CheckpointMessage::decode(fields)?),
             Command::Introduction => Self::Introduction(introduction::decode(fields)?),
             Command::State => Self::State(StateWord(fields.u32()?)),
             Command::StateChangeRequest => Self::StateChangeRequest(StateChange::decode(fields)?),

@@ -434,7 +434,7 @@ impl MetadataDevice {
             label.encode(&mut block);
         }
         if let Some(record) = &*self.record.borrow() {
-            record.stamp(&mut block);
+            record.encode_into(&mut block);
         }
         self.write_block(layout.superblock, block).await
     }

@@ -93,12 +93,12 @@ fn finished_target_missing_from_the_history_is_recognized_by_resync_uuid() {
     // Not if the target has also changed data.
     case([0x90, B, D, C], [A, D, E, F], Strategy::SplitBrain, Rule::AncestorBoth);
     // Nor if it was the source, and its target was forced.
-    let taken_back = rotation::orphan_sync_id(GenerationId(B)).0;
-    case([B, 0, taken_back, C], [A, taken_back, E, F], Strategy::SplitBrain, Rule::AncestorBoth);
+    let undone = rotation::orphan_sync_id(GenerationId(B)).0;
+    case([B, 0, undone, C], [A, undone, E, F], Strategy::SplitBrain, Rule::AncestorBoth);
     let mut source = GenerationSet::default();
-    source.bitmap[0] = GenerationId(taken_back);
-    let ahead = to_be_followed(&source, 0, E << 32);
-    case([B, 0, taken_back, C], [A, taken_back, ahead, F], Strategy::TargetBitmap, Rule::PeerWentOn);
+    source.bitmap[0] = GenerationId(undone);
+    let ahead = embed_resync_hash(&source, 0, E << 32);
+    case([B, 0, undone, C], [A, undone, ahead, F], Strategy::TargetBitmap, Rule::PeerWentOn);
 }
 
 #[test]
@@ -106,7 +106,7 @@ fn newer_source_with_torn_history_is_recognized_by_resync_uuid() {
     let resync = rotation::orphan_sync_id(GenerationId(B)).0;
     let mut source = GenerationSet::default();
     source.bitmap[0] = GenerationId(resync);
-    let next = to_be_followed(&source, 0, E << 32);
+    let next = embed_resync_hash(&source, 0, E << 32);
     case([B, 0, 0, 0], [next, resync, B, 0], Strategy::TargetFull, Rule::HistoryPeer);
     case([B, 0, 0, 0], [next, resync, 0, 0], Strategy::TargetFull, Rule::HistoryPeer);
     case([next, resync, 0, 0], [B, 0, 0, 0], Strategy::SourceFull, Rule::HistorySelf);

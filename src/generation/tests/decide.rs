@@ -244,8 +244,8 @@ fn policies() -> [Policies; 3] {
 
 fn check_mirror(own: (&Tuple, DiskState), peer: (&Tuple, DiskState), context: Context, policies: Policies) {
     let here = decide(compare(own.0, peer.0, &context), own, peer, &context, &policies);
-    let there_context = context.mirrored();
-    let there = decide(compare(peer.0, own.0, &there_context), peer, own, &there_context, &policies);
+    let peer_context = context.mirrored();
+    let there = decide(compare(peer.0, own.0, &peer_context), peer, own, &peer_context, &policies);
     assert!(here.agrees_with(&there), "{own:?} {peer:?} {context:?}: {:?} {:?}", here.outcome, there.outcome);
     assert!(there.agrees_with(&here), "agreement goes both ways");
 }

@@ -269,13 +269,13 @@ fn resync_start_is_detected_when_a_torn_write_updated_only_the_history() {
     let mut started = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
     new_current(&mut started, 1, 0x2000, true, rules);
     resync_started_source(&mut started, 1, GenerationId(0x1000), rules);
-    let (mut finished, mut gone_on) = (started.clone(), started.clone());
+    let (mut finished, mut continued) = (started.clone(), started.clone());
     resync_finished_source(&mut finished, 1, rules);
-    new_current(&mut gone_on, 1, 0x3000, true, rules);
-    for later in [&started, &finished, &gone_on] {
+    new_current(&mut continued, 1, 0x3000, true, rules);
+    for later in [&started, &finished, &continued] {
         assert!(resync_may_have_ended(&GenerationSet { history: later.history, ..started.clone() }, 1));
     }
-    assert!(!resync_may_have_ended(&gone_on, 1));
+    assert!(!resync_may_have_ended(&continued, 1));
 }
 
 #[test]

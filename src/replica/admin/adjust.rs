@@ -27,7 +27,7 @@ use crate::wire::packet::{Packet, ReplicationProtocol};
 const VERSION_MIN: u32 = 100;
 
 /// True if the current and the wanted settings are equal in everything that a handshake compares.
-fn agree(now: &Peer, wanted: &PeerSettings, digests: &Digests) -> bool {
+fn has_same_handshake_options(now: &Peer, wanted: &PeerSettings, digests: &Digests) -> bool {
     let compared = |settings: &PeerSettings| {
         (settings.protocol, settings.allow_two_primaries, settings.after_split_brain, settings.verify_alg.clone())
     };
@@ -51,12 +51,12 @@ impl Resource {
         for (state, settings) in self.volumes.iter_mut().zip(volumes) {
             state.settings = settings;
         }
-        let mut tells_all = false;
+        let mut sends_all_parameters = false;
         for (peer, (wanted, digests)) in self.peers.indices().zip(peers.into_iter()) {
-            tells_all |= self.take_net_options(peer, wanted, digests);
+            sends_all_parameters |= self.apply_net_options(peer, wanted, digests);
         }
         for (volume, before) in self.volumes.indices().zip(paces) {
-            if tells_all || before != self.volumes[volume].settings.resync {
+            if sends_all_parameters || before != self.volumes[volume].settings.resync {
                 self.apply_local_sync_rate(volume);
             }
         }
@@ -64,9 +64,9 @@ impl Resource {
     }
 
     /// Stores a peer's new net options. Returns true if an option that the handshake compares has changed.
-    fn take_net_options(&mut self, peer: PeerIndex, wanted: PeerSettings, digests: Digests) -> bool {
+    fn apply_net_options(&mut self, peer: PeerIndex, wanted: PeerSettings, digests: Digests) -> bool {
         let before = self.own_protocol(peer);
-        let is_same = agree(&self.peers[peer], &wanted, &digests);
+        let is_same = has_same_handshake_options(&self.peers[peer], &wanted, &digests);
         self.peers[peer].digests = digests;
         self.peers[peer].settings = wanted;
         if is_same {
@@ -86,23 +86,25 @@ impl Resource {
 
     fn refuse_net_options(&self, peer: PeerIndex, wanted: &PeerSettings, digests: &Digests) -> Result<(), Refusal> {
         let (now, in_use) = (&self.peers[peer].settings, &self.peers[peer].digests);
-        let Some(link) = self.peers[peer].link().filter(|_| !agree(&self.peers[peer], wanted, digests)) else {
+        let Some(link) =
+            self.peers[peer].link().filter(|_| !has_same_handshake_options(&self.peers[peer], wanted, digests))
+        else {
             return Ok(());
         };
         if !link.is_up() || self.is_in_handshake(peer) {
-            let sentence = "a handshake is in progress; try again";
-            return Err(Refusal::state(StateRefusal::InTransientState, sentence));
+            let message = "a handshake is in progress; try again";
+            return Err(Refusal::state(StateRefusal::InTransientState, message));
         }
         let states = || self.volumes.indices().map(|volume| self.view(volume, peer).conn);
         let is_verifying = states().any(|conn| matches!(conn, ConnectionState::VerifyS | ConnectionState::VerifyT));
         let is_resyncing = states().any(|conn| conn.is_syncing()) && !is_verifying;
         let both_primary = self.role == Role::Primary && self.peers[peer].role == Role::Primary;
-        let is_told = |settings: &PeerSettings| (settings.protocol, settings.allow_two_primaries);
+        let sent_options = |settings: &PeerSettings| (settings.protocol, settings.allow_two_primaries);
         let name = &self.settings.name;
         let rows = [
             (
                 link.version() < VERSION_MIN
-                    && (is_told(now) != is_told(wanted) || in_use.integrity != digests.integrity),
+                    && (sent_options(now) != sent_options(wanted) || in_use.integrity != digests.integrity),
                 ConfigurationRefusal::OnlineChangeNeedsPeer,
                 format!("disconnect {name}    (then adjust on both nodes)"),
             ),

@@ -14,7 +14,7 @@ use crate::replica::disk::resize::ResizeOptions;
 use crate::replica::event::Command;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
-use crate::replica::state::peer_request::{Agreement, Leaving};
+use crate::replica::state::peer_request::{DisconnectMode, RequestedChange};
 use crate::replica::state::promotion::Promotion;
 use crate::replica::state::{Origin, View};
 use crate::replica::verify::VerifyRange;
@@ -26,11 +26,11 @@ pub(in crate::replica) struct Commands {
     /// The number of handler runs requested so far, from which their IDs are taken.
     pub(super) handlers_run: u64,
     pub(in crate::replica) promotion: Option<Promotion>,
-    pub(in crate::replica) rejudge_promotion: bool,
+    pub(in crate::replica) recheck_promotion: bool,
     /// The demotion that waits for I/O in flight to finish.
     pub(in crate::replica) demotion: Option<CommandId>,
     /// The demotion that proceeds even if clients have the volumes open: their sessions end with the tenure.
-    pub(in crate::replica) leaving_clients: Option<CommandId>,
+    pub(in crate::replica) demotion_with_open_clients: Option<CommandId>,
     /// Finished demotions, each with its number of superblocks not yet durable. With a slow disk, the node may be
     /// demoted again meanwhile.
     pub(in crate::replica) demoted: Vec<(CommandId, usize)>,
@@ -45,7 +45,7 @@ pub(in crate::replica) struct Commands {
     /// Commands that wait for the last writes of a closed connection to finish.
     pub(in crate::replica) takeovers: Vec<CommandId>,
     /// True if this node has asked a Primary with a fencing policy to agree to the disconnect.
-    parting_asked: bool,
+    disconnect_requested: bool,
     /// Peers to disconnect at the end of this event.
     pub(in crate::replica) disconnect_now: Vec<PeerIndex>,
     /// Digests for `Adjust` commands that have not arrived yet.
@@ -54,7 +54,7 @@ pub(in crate::replica) struct Commands {
 
 impl Commands {
     /// Abandons a command whose caller no longer waits for the reply.
-    pub(in crate::replica) fn give_up(&mut self, id: CommandId) {
+    pub(in crate::replica) fn cancel(&mut self, id: CommandId) {
         self.wait_connect.retain(|waiting| *waiting != id);
         self.wait_sync.retain(|(_, waiting)| *waiting != id);
         self.invalidating.retain(|(_, waiting)| *waiting != id);
@@ -62,7 +62,7 @@ impl Commands {
             self.demotion = None;
         }
         if let Some(promotion) = self.promotion.as_mut().filter(|promotion| promotion.id() == id) {
-            promotion.give_up();
+            promotion.cancel();
         }
     }
 
@@ -85,8 +85,8 @@ impl Commands {
 }
 
 impl Resource {
-    pub(in crate::replica) fn answer(&mut self, id: CommandId, result: Result<(), Refusal>) {
-        self.out.answer(id, result);
+    pub(in crate::replica) fn reply_to_command(&mut self, id: CommandId, result: Result<(), Refusal>) {
+        self.out.reply_to_command(id, result);
     }
 
     pub(in crate::replica) fn on_command(&mut self, id: CommandId, command: Command) {
@@ -129,7 +129,7 @@ impl Resource {
             Command::Part { keeps_secondary } => return self.disconnect_for_takeover(id, keeps_secondary),
             Command::Vouch { is_own } => self.confirm_in_sync(is_own),
             Command::StepDown => {
-                self.commands.leaving_clients = Some(id);
+                self.commands.demotion_with_open_clients = Some(id);
                 return self.begin_demotion(id);
             }
             Command::Abdicate => return self.revoke_tenure(id),
@@ -144,7 +144,7 @@ impl Resource {
                 result
             }
         };
-        self.answer(id, result);
+        self.reply_to_command(id, result);
     }
 
     fn connect(&mut self, discard_my_data: bool, without_undo: bool) -> Result<(), Refusal> {
@@ -173,37 +173,41 @@ impl Resource {
         if self.role != Role::Primary {
             return Ok(());
         }
-        let sentence = "a Primary cannot discard its data: it is in use";
-        let refusal = Refusal::configuration(ConfigurationRefusal::DiscardWhilePrimary, sentence);
+        let message = "a Primary cannot discard its data: it is in use";
+        let refusal = Refusal::configuration(ConfigurationRefusal::DiscardWhilePrimary, message);
         Err(refusal.next(format!("secondary {}", self.settings.name)))
     }
 
     fn disconnect(&mut self, id: CommandId, force: bool) {
-        let mut asked = false;
+        let mut is_requested = false;
         for peer in self.peers.indices() {
             let connected =
                 self.volumes.indices().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
-            if connected && !force && !asked {
+            if connected && !force && !is_requested {
                 if let Some(refusal) = self.refuse_to_disconnect(peer) {
-                    return self.answer(id, Err(refusal));
+                    return self.reply_to_command(id, Err(refusal));
                 }
-                asked = true;
-                let how = if self.outdates_on_leaving(peer) { Leaving::OutdatesPeer } else { Leaving::Plain };
-                self.ask_to_leave(peer, how, id);
+                is_requested = true;
+                let mode = if self.outdates_on_disconnect(peer) {
+                    DisconnectMode::OutdatesPeer
+                } else {
+                    DisconnectMode::Plain
+                };
+                self.request_disconnect(peer, mode, id);
             } else if self.peers[peer].conn != ConnectionState::StandAlone {
-                self.leave(peer);
+                self.disconnect_peer(peer);
             } else {
                 self.stop_listening(peer);
             }
         }
-        if !asked {
-            self.answer(id, Ok(()));
+        if !is_requested {
+            self.reply_to_command(id, Ok(()));
         }
     }
 
     /// True if a disconnect must outdate the peer's disk. A Primary with a fencing policy cannot continue alone
     /// otherwise.
-    fn outdates_on_leaving(&self, peer: PeerIndex) -> bool {
+    fn outdates_on_disconnect(&self, peer: PeerIndex) -> bool {
         self.role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare
     }
 
@@ -211,37 +215,37 @@ impl Resource {
     fn refuse_to_disconnect(&self, peer: PeerIndex) -> Option<Refusal> {
         self.volumes.indices().find_map(|volume| {
             let view = self.view(volume, peer);
-            let left = if self.outdates_on_leaving(peer) { view.with_old_peer() } else { view };
+            let left = if self.outdates_on_disconnect(peer) { view.with_outdated_peer() } else { view };
             let wanted = View { conn: ConnectionState::Disconnecting, ..left };
-            let code = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Wish).err()?;
+            let code = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Requested).err()?;
             let number = self.volumes[volume].settings.number;
-            let sentence = format!("{}; volume {number} is {} here", code.text(), view.disk);
+            let message = format!("{}; volume {number} is {} here", code.text(), view.disk);
             let name = &self.settings.name;
             let next = match view.disk {
                 DiskState::Diskless => format!("attach {name}/{number}"),
                 _ if view.conn > ConnectionState::Connected => format!("wait-sync {name}"),
                 _ => format!("why {name}"),
             };
-            Some(Refusal::state(code, sentence).next(next))
+            Some(Refusal::state(code, message).next(next))
         })
     }
 
-    fn leave(&mut self, peer: PeerIndex) {
+    fn disconnect_peer(&mut self, peer: PeerIndex) {
         self.end_link(peer, ConnectionState::Disconnecting);
         self.peers[peer].connection.set_reason(Some("disconnected by the operator".into()));
     }
 
     pub(in crate::replica) fn detach(&mut self, id: CommandId, volume: VolumeIndex, force: bool) {
         if let Err(refusal) = self.refuse_without_disk(volume) {
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         if !force && self.volumes[volume].backing.is_attaching() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "the disk is being attached; try again");
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         if !force && self.peers.indices().any(|peer| self.is_in_handshake(peer)) {
-            let sentence = "a handshake is in progress; try again";
-            return self.answer(id, Err(Refusal::state(StateRefusal::InTransientState, sentence)));
+            let message = "a handshake is in progress; try again";
+            return self.reply_to_command(id, Err(Refusal::state(StateRefusal::InTransientState, message)));
         }
         self.commands.detaching.push((volume, id));
         if force {
@@ -250,15 +254,15 @@ impl Resource {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let wanted = View { disk: DiskState::Failed, ..view };
-            let judged = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Wish);
-            if let Err(code) = judged {
+            let checked = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Requested);
+            if let Err(code) = checked {
                 self.commands.forget_detach(id);
-                let sentence = format!("{}: this is the only UpToDate copy, and it is in use", code.text());
-                let refusal = Refusal::state(code, sentence).next(format!("secondary {}", self.settings.name));
-                return self.answer(id, Err(refusal));
+                let message = format!("{}: this is the only UpToDate copy, and it is in use", code.text());
+                let refusal = Refusal::state(code, message).next(format!("secondary {}", self.settings.name));
+                return self.reply_to_command(id, Err(refusal));
             }
             if view.conn >= ConnectionState::Connected {
-                return self.ask_to_detach(volume, peer, id);
+                return self.request_detach(volume, peer, id);
             }
         }
         self.begin_close(volume);
@@ -266,7 +270,7 @@ impl Resource {
 
     fn invalidate(&mut self, id: CommandId, volume: VolumeIndex, remote: bool) {
         let Some(peer) = self.sole_peer() else {
-            return self.answer(id, Err(StateRefusal::NoNetConfig.into()));
+            return self.reply_to_command(id, Err(StateRefusal::NoNetConfig.into()));
         };
         let view = self.view(volume, peer);
         let conn = if remote { ConnectionState::StartingSyncS } else { ConnectionState::StartingSyncT };
@@ -274,27 +278,27 @@ impl Resource {
         if view.conn < ConnectionState::Connected {
             return self.invalidate_alone(id, volume, peer, remote);
         }
-        let missing = crate::replica::state::peer_request::refusal_of_full_sync(view, conn);
-        let judged = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Wish).err();
-        if let Some(code) = missing.or(judged) {
+        let missing = crate::replica::state::peer_request::full_sync_refusal(view, conn);
+        let checked = crate::replica::state::transition(view, wanted, self.rules(volume), Origin::Requested).err();
+        if let Some(code) = missing.or(checked) {
             let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
-            let sentence =
-                format!("{}; volume {number} is {} here and {} on {name}", code.text(), view.disk, view.pdsk);
-            return self.answer(id, Err(Refusal::state(code, sentence).next(format!("why {}", self.settings.name))));
+            let message = format!("{}; volume {number} is {} here and {} on {name}", code.text(), view.disk, view.pdsk);
+            return self
+                .reply_to_command(id, Err(Refusal::state(code, message).next(format!("why {}", self.settings.name))));
         }
         if remote && self.must_drop_peer_first(peer) {
             return self.invalidate_in_sync_peer(id, volume, peer);
         }
-        let agreement = if remote { Agreement::InvalidateRemote(id) } else { Agreement::Invalidate(id) };
-        self.ask_connection(volume, peer, conn, agreement);
+        let agreement = if remote { RequestedChange::InvalidateRemote(id) } else { RequestedChange::Invalidate(id) };
+        self.request_connection_change(volume, peer, conn, agreement);
     }
 
     fn forget_snapshot(&mut self, volume: VolumeIndex) -> Result<(), Refusal> {
         if self.remove_snapshot(volume) {
             return Ok(());
         }
-        let sentence = format!("volume {} has no undo snapshot", self.volumes[volume].settings.number);
-        Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence))
+        let message = format!("volume {} has no undo snapshot", self.volumes[volume].settings.number);
+        Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message))
     }
 
     /// Runs `invalidate` or `invalidate-remote` without a connection. Allowed only when StandAlone, and only against
@@ -311,7 +315,7 @@ impl Resource {
                 format!("up {name}    (on {other}; this node is already trying to connect)")
             };
             let refusal = Refusal::from(StateRefusal::NeedConnection).next(next);
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         if !remote {
             let node = self.peers[peer].settings.node_id.index();
@@ -329,7 +333,7 @@ impl Resource {
         } else {
             View { disk: DiskState::Inconsistent, ..view }
         };
-        self.change_fact(volume, peer, new);
+        self.force_change(volume, peer, new);
         if !remote {
             // The superblock's full-sync flag stands for all bits, so the bitmap pages can be written later.
             return self.after_superblock(volume, Then::Answer(id));
@@ -342,25 +346,26 @@ impl Resource {
 
     fn outdate(&mut self, id: CommandId, volume: VolumeIndex) {
         if let Err(refusal) = self.refuse_without_disk(volume) {
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             if view.disk < DiskState::Outdated {
                 // An Inconsistent disk must not become Outdated, which claims that the data is intact.
                 let number = self.volumes[volume].settings.number;
-                let sentence = format!("{}; volume {number} is {}", StateRefusal::LowerThanOutdated.text(), view.disk);
-                return self.answer(id, Err(Refusal::state(StateRefusal::LowerThanOutdated, sentence)));
+                let message = format!("{}; volume {number} is {}", StateRefusal::LowerThanOutdated.text(), view.disk);
+                return self.reply_to_command(id, Err(Refusal::state(StateRefusal::LowerThanOutdated, message)));
             }
             // While connected, the state rules would silently make the disk UpToDate again.
             if view.conn >= ConnectionState::Connected && view.disk > DiskState::Outdated {
                 let refusal = Refusal::from(StateRefusal::ConnectedOutdates);
-                return self.answer(id, Err(refusal.next(format!("disconnect {}", self.settings.name))));
+                return self.reply_to_command(id, Err(refusal.next(format!("disconnect {}", self.settings.name))));
             }
-            if let Err(code) = self.change(volume, peer, View { disk: DiskState::Outdated, ..view }, Origin::Wish) {
-                let sentence =
+            if let Err(code) = self.change(volume, peer, View { disk: DiskState::Outdated, ..view }, Origin::Requested)
+            {
+                let message =
                     format!("{}; volume {} is {}", code.text(), self.volumes[volume].settings.number, view.disk);
-                return self.answer(id, Err(Refusal::state(code, sentence)));
+                return self.reply_to_command(id, Err(Refusal::state(code, message)));
             }
         }
         self.after_superblock(volume, Then::Answer(id));
@@ -386,7 +391,7 @@ impl Resource {
                 let refusal = Refusal::configuration(code, code.text());
                 return Err(next.into_iter().fold(refusal, Refusal::next));
             }
-            self.change_fact(volume, peer, View { user_isp: pause, ..view });
+            self.force_change(volume, peer, View { user_isp: pause, ..view });
         }
         Ok(())
     }
@@ -395,7 +400,7 @@ impl Resource {
     pub(in crate::replica) fn on_resync_order(&mut self, volume: VolumeIndex, held: bool) {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
-            self.change_fact(volume, peer, View { aftr_isp: held, ..view });
+            self.force_change(volume, peer, View { aftr_isp: held, ..view });
         }
     }
 
@@ -413,17 +418,17 @@ impl Resource {
 
     fn set_suspended(&mut self, suspended: bool) -> Result<(), Refusal> {
         if !suspended && self.lease.awaits_manager() {
-            let sentence = "an in-sync copy was lost, and could be promoted without new writes: I/O resumes automatically \
+            let message = "an in-sync copy was lost, and could be promoted without new writes: I/O resumes automatically \
                  once a majority of the cluster has recorded the loss";
-            let refusal = Refusal::state(StateRefusal::PrimaryNop, sentence);
+            let refusal = Refusal::state(StateRefusal::PrimaryNop, message);
             return Err(Refusal { next: Some("quorum status".into()), ..refusal });
         }
         if !suspended && self.lease.gate().is_frozen() {
-            self.peers.indices().for_each(|peer| self.end_silent_handshake(peer));
+            self.peers.indices().for_each(|peer| self.drop_stalled_handshake(peer));
             if self.peers.indices().any(|peer| self.is_in_handshake(peer)) {
                 // Resuming would start a new generation while the handshake is comparing generations.
-                let sentence = "a handshake is in progress; try again";
-                return Err(Refusal::state(StateRefusal::InTransientState, sentence));
+                let message = "a handshake is in progress; try again";
+                return Err(Refusal::state(StateRefusal::InTransientState, message));
             }
         }
         self.suspended = suspended;
@@ -440,7 +445,7 @@ impl Resource {
 
     fn new_current_uuid(&mut self, id: CommandId, volume: VolumeIndex, clear_bitmap: bool) {
         if let Err(refusal) = self.refuse_without_disk(volume) {
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
@@ -452,7 +457,7 @@ impl Resource {
                 let code = ConfigurationRefusal::ConnectedAlready;
                 let refusal =
                     Refusal::configuration(code, code.text()).next(format!("disconnect {}", self.settings.name));
-                return self.answer(id, Err(refusal));
+                return self.reply_to_command(id, Err(refusal));
             }
             let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
             let generations = &mut disk.superblock.generations;
@@ -477,7 +482,7 @@ impl Resource {
             }
             if skip {
                 self.send_uuids_with(volume, peer, UuidFlags::SKIP_INITIAL_SYNC);
-                self.change_fact(volume, peer, View { disk: DiskState::UpToDate, pdsk: DiskState::UpToDate, ..view });
+                self.force_change(volume, peer, View { disk: DiskState::UpToDate, pdsk: DiskState::UpToDate, ..view });
                 self.peers[peer].volumes[volume].handshake.declared_equal = true;
             }
         }
@@ -489,7 +494,7 @@ impl Resource {
         let has_stepped_down =
             self.lease.gate().is_managed() && (self.role == Role::Secondary || self.commands.demotion.is_some());
         if let Some(refusal) = self.refuse_while_open().filter(|_| !has_stepped_down) {
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         self.commands.down = Some(id);
     }
@@ -497,15 +502,16 @@ impl Resource {
     /// The `DeviceInUse` refusal, if a client has any volume open.
     pub(in crate::replica) fn refuse_while_open(&self) -> Option<Refusal> {
         let volume = self.volumes.iter().find(|volume| volume.openers > 0)?;
-        let who = if volume.openers == 1 { "1 client has".into() } else { format!("{} clients have", volume.openers) };
-        let sentence = format!("{}: {who} volume {} open", StateRefusal::DeviceInUse.text(), volume.settings.number);
-        Some(Refusal::state(StateRefusal::DeviceInUse, sentence))
+        let clients =
+            if volume.openers == 1 { "1 client has".into() } else { format!("{} clients have", volume.openers) };
+        let message = format!("{}: {clients} volume {} open", StateRefusal::DeviceInUse.text(), volume.settings.number);
+        Some(Refusal::state(StateRefusal::DeviceInUse, message))
     }
 
     /// Advances the pending commands, and replies to those whose condition now holds.
     pub(in crate::replica) fn settle_commands(&mut self) {
         for peer in std::mem::take(&mut self.commands.disconnect_now) {
-            self.leave(peer);
+            self.disconnect_peer(peer);
         }
         self.settle_promotion();
         if self.commands.demotion.is_some() {
@@ -527,7 +533,7 @@ impl Resource {
             .partition(|(volume, _)| self.volumes[*volume].disk_state == DiskState::Diskless);
         self.commands.detaching.extend(left);
         for (_, id) in gone {
-            self.answer(id, Ok(()));
+            self.reply_to_command(id, Ok(()));
         }
     }
 
@@ -538,7 +544,7 @@ impl Resource {
             });
             if connected {
                 for id in std::mem::take(&mut self.commands.wait_connect) {
-                    self.answer(id, Ok(()));
+                    self.reply_to_command(id, Ok(()));
                 }
             }
         }
@@ -551,7 +557,7 @@ impl Resource {
             .partition(|(volume, _)| self.peers.indices().all(|peer| self.is_in_sync(*volume, peer)));
         self.commands.wait_sync.extend(left);
         for (_, id) in done {
-            self.answer(id, Ok(()));
+            self.reply_to_command(id, Ok(()));
         }
     }
 
@@ -561,14 +567,14 @@ impl Resource {
         let view = self.view(volume, peer);
         // After a resize the source stays Connected until the resync of the added part has begun.
         view.conn == ConnectionState::Connected
-            && !self.is_to_sync_added(volume, peer)
+            && !self.will_resync_added_space(volume, peer)
             && view.pdsk == DiskState::UpToDate
             && (view.disk == DiskState::UpToDate || self.is_client(volume))
     }
 
     /// Asks a Primary with a fencing policy, once, to agree to a disconnect that outdates the local disks. It would
     /// fence a peer that just disappears. Returns true while the reply is pending.
-    fn parts_from_primary(&mut self, peer: PeerIndex) -> bool {
+    fn request_disconnect_from_primary(&mut self, peer: PeerIndex) -> bool {
         let is_connected =
             self.volumes.indices().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         let concerns = self.peers[peer].role == Role::Primary && self.peers[peer].settings.fencing != Fencing::DontCare;
@@ -577,8 +583,8 @@ impl Resource {
         if !is_connected || !concerns || !has_data {
             return false;
         }
-        if !std::mem::replace(&mut self.commands.parting_asked, true) {
-            self.ask_to_leave(peer, Leaving::OutdatesUs, CommandId::OF_THE_MACHINE);
+        if !std::mem::replace(&mut self.commands.disconnect_requested, true) {
+            self.request_disconnect(peer, DisconnectMode::OutdatesLocal, CommandId::OF_THE_MACHINE);
         }
         self.peers[peer].changes.request.is_some()
     }
@@ -599,12 +605,12 @@ impl Resource {
         }
         self.going_down = true;
         for peer in self.peers.indices() {
-            if self.parts_from_primary(peer) {
+            if self.request_disconnect_from_primary(peer) {
                 return;
             }
             self.stop_listening(peer);
             if self.peers[peer].conn != ConnectionState::StandAlone {
-                self.leave(peer);
+                self.disconnect_peer(peer);
             }
         }
         for volume in self.volumes.indices() {
@@ -624,8 +630,8 @@ impl Resource {
 
     fn end_down(&mut self, id: CommandId, result: Result<(), Refusal>) {
         self.commands.down = None;
-        self.commands.parting_asked = false;
+        self.commands.disconnect_requested = false;
         self.going_down = false;
-        self.answer(id, result);
+        self.reply_to_command(id, result);
     }
 }

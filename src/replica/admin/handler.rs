@@ -72,7 +72,7 @@ impl Handler {
 }
 
 /// Describes a handler's exit status for a log line.
-pub(in crate::replica) fn exit_words(exit: Option<u8>) -> String {
+pub(in crate::replica) fn describe_exit(exit: Option<u8>) -> String {
     exit.map_or_else(|| "did not exit normally".to_owned(), |code| format!("returned {code}"))
 }
 

@@ -78,10 +78,10 @@ impl Resource {
 
     /// Counts the slab entries of one volume. Stops at the last entry, because iteration otherwise runs to the slab's
     /// largest size ever.
-    fn count_of_volume<K: Key, T>(&self, all: &KeyedSlab<K, T>, is_meant: impl Fn(K) -> bool) -> usize {
+    fn count_of_volume<K: Key, T>(&self, all: &KeyedSlab<K, T>, matches: impl Fn(K) -> bool) -> usize {
         match self.volumes.len() {
             1 => all.len(),
-            _ => all.iter().take(all.len()).filter(|(key, _)| is_meant(*key)).count(),
+            _ => all.iter().take(all.len()).filter(|(key, _)| matches(*key)).count(),
         }
     }
 

@@ -14,11 +14,11 @@ impl Resource {
     /// Connects with the operator's decision. `settle_resolving` replies.
     pub(in crate::replica) fn resolve(&mut self, id: CommandId, keeps_ours: bool, without_undo: bool) {
         if let Err(refusal) = self.begin_resolving(keeps_ours, without_undo) {
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         if let Some(before) = self.commands.resolving.replace(id) {
             let refusal = Refusal::state(StateRefusal::InTransientState, "another command replaced it");
-            self.answer(before, Err(refusal));
+            self.reply_to_command(before, Err(refusal));
         }
     }
 
@@ -33,8 +33,8 @@ impl Resource {
         let is_connected =
             |peer: PeerIndex| volumes.clone().any(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if self.peers.indices().any(is_connected) {
-            let sentence = format!("{} is connected: there is no split brain to resolve", self.settings.name);
-            let refusal = Refusal::configuration(ConfigurationRefusal::AlreadyConnected, sentence);
+            let message = format!("{} is connected: there is no split brain to resolve", self.settings.name);
+            let refusal = Refusal::configuration(ConfigurationRefusal::AlreadyConnected, message);
             return Err(refusal.next(format!("status {}", self.settings.name)));
         }
         for peer in self.peers.indices() {
@@ -55,10 +55,10 @@ impl Resource {
         let Some(id) = self.commands.resolving else { return };
         let volumes = self.volumes.indices();
         // The loser saves its data before it replies to the source's bitmap. Until then it can still back out.
-        let has_begun = |conn: C| conn >= C::Connected && !(C::StartingSyncS..=C::WfSyncUuid).contains(&conn);
+        let has_resync_started = |conn: C| conn >= C::Connected && !(C::StartingSyncS..=C::WfSyncUuid).contains(&conn);
         let agrees = |peer: PeerIndex| {
             let is_resolved = |volume: VolumeIndex| self.peers[peer].volumes[volume].split_brain.unresolved().is_none();
-            volumes.clone().all(|volume| has_begun(self.view(volume, peer).conn) && is_resolved(volume))
+            volumes.clone().all(|volume| has_resync_started(self.view(volume, peer).conn) && is_resolved(volume))
         };
         let result = if self.peers.indices().all(agrees) {
             Ok(())
@@ -70,13 +70,13 @@ impl Resource {
             return;
         };
         self.forget_decision();
-        self.answer(id, result);
+        self.reply_to_command(id, result);
     }
 
     /// Abandons a command whose operator no longer waits. A split-brain decision is dropped, because a peer that
     /// connects later may have written more since.
     pub(in crate::replica) fn cancel_command(&mut self, id: CommandId) {
-        self.commands.give_up(id);
+        self.commands.cancel(id);
         if self.commands.resolving != Some(id) {
             return;
         }
@@ -102,9 +102,9 @@ impl Resource {
     /// Disconnects and reconnects with discard-my-data, after the handshake found a split brain that the peer's
     /// operator resolved against this node.
     pub(in crate::replica) fn reconnect_to_discard(&mut self, peer: PeerIndex) {
-        let sentence = "the peer's operator chose the peer's data, so this node's data is discarded";
-        self.lose_connection(peer, ConnectionState::NetworkFailure, sentence);
-        self.give_up_own(peer);
+        let message = "the peer's operator chose the peer's data, so this node's data is discarded";
+        self.lose_connection(peer, ConnectionState::NetworkFailure, message);
+        self.discard_own_data(peer);
     }
 
     /// Waits for the peer's reaction after the handshake found a split brain. The peer finds it too, and has received

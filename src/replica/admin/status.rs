@@ -172,7 +172,7 @@ impl Resource {
         let state = &self.peers[peer].volumes[volume];
         let resyncing = state.resync.requested().ranges + self.resync.unconfirmed(&state.resync).ranges;
         let (comparing, digesting) = self.verify.open_comparisons(volume, peer);
-        let answering = self.resync.unacknowledged(volume, peer, &state.resync) + digesting;
+        let replies_pending = self.resync.unacknowledged(volume, peer, &state.resync) + digesting;
         PeerVolumeStatus {
             number: self.volumes[volume].settings.number.0,
             replication: view.conn,
@@ -187,7 +187,7 @@ impl Resource {
             sent_kib: state.counters.sectors_sent / 2,
             out_of_sync_kib: self.bits_left(volume, peer) * BLOCK_KIB,
             pending: state.counters.pending_acks + self.remote_pieces(volume, peer) + resyncing + comparing,
-            unacked: state.counters.unacked + self.peer_reads(volume, peer) + answering,
+            unacked: state.counters.unacked + self.peer_reads(volume, peer) + replies_pending,
             // A resync whose source has gone Ahead makes no progress, so none is shown.
             sync: state.verify.status(now).or_else(|| {
                 state.resync.status(now, self.bits_left(volume, peer)).filter(|_| view.conn != ConnectionState::Behind)

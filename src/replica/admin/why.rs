@@ -31,8 +31,8 @@ pub fn explain(status: &ResourceStatus) -> Vec<Explanation> {
     for volume in &status.volumes {
         let peer = sole_peer(status).and_then(|peer| Some((peer, peer.volume(volume.number)?)));
         // A volume that the peer lacks cannot get data from there, and `connection` already explains it.
-        let is_lonely = peer.is_some_and(|(peer, _)| unheard(peer).contains(&volume.number));
-        if !is_lonely || volume.disk <= DiskState::Failed {
+        let is_missing_on_peer = peer.is_some_and(|(peer, _)| unannounced_volumes(peer).contains(&volume.number));
+        if !is_missing_on_peer || volume.disk <= DiskState::Failed {
             found.extend(disk(status, volume, peer));
         }
     }
@@ -56,22 +56,22 @@ fn sole_peer(status: &ResourceStatus) -> Option<&PeerStatus> {
 }
 
 /// Formats a suggested command with notes in parentheses, such as where to run it or what to do first.
-fn noted(command: impl AsRef<str>, notes: &[&str]) -> String {
+fn with_notes(command: impl AsRef<str>, notes: &[&str]) -> String {
     let command = command.as_ref();
     if notes.is_empty() { format!("shimai {command}") } else { format!("shimai {command}    ({})", notes.join("; ")) }
 }
 
 /// The command that makes the peer reachable. If this node is already connecting, the peer must be brought up.
-fn reach(name: &str, peer: Option<&PeerStatus>, notes: &[&str]) -> String {
+fn reconnect_command(name: &str, peer: Option<&PeerStatus>, notes: &[&str]) -> String {
     match peer {
         Some(peer) if peer.connection >= ConnectionState::WfReportParams => {
-            noted(format!("wait-connect {name}"), notes)
+            with_notes(format!("wait-connect {name}"), notes)
         }
         Some(peer) if peer.connection != ConnectionState::StandAlone => {
             let place = format!("on {}; this node is already trying to connect", peer.name);
-            noted(format!("up {name}"), &[&[place.as_str()], notes].concat())
+            with_notes(format!("up {name}"), &[&[place.as_str()], notes].concat())
         }
-        _ => noted(format!("connect {name}"), notes),
+        _ => with_notes(format!("connect {name}"), notes),
     }
 }
 
@@ -91,7 +91,7 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
             "application I/O is suspended: neither this disk nor the peer's can be used",
             "on-no-data-accessible suspend-io: requests wait for data instead of failing; only the disk that was in use last \
              has it",
-            data_back(status),
+            restore_data_command(status),
         ));
     }
     if status.suspended.fencing && status.is_granted {
@@ -106,7 +106,7 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
             format!("application I/O is suspended: it is not known whether {other} is in use"),
             "fencing resource-and-stonith: I/O waits until the fence-peer handler has fenced the peer, or the peer \
              is back",
-            noted(
+            with_notes(
                 format!("up {name}"),
                 &[
                     &format!("on {other}; this node is already trying to connect"),
@@ -120,19 +120,19 @@ fn suspended(status: &ResourceStatus) -> Vec<Explanation> {
 
 /// The command that restores data when neither disk is usable. It assumes that the peer's disk was in use last, and
 /// notes the alternative.
-fn data_back(status: &ResourceStatus) -> String {
+fn restore_data_command(status: &ResourceStatus) -> String {
     let (name, peer) = (&status.name, sole_peer(status));
     let Some(volume) = status.volumes.iter().find(|volume| volume.disk <= DiskState::Failed) else {
-        return reach(name, peer, &[]);
+        return reconnect_command(name, peer, &[]);
     };
     let attach = format!("attach {name}/{}", volume.number);
     let own = format!("if this node's disk was lost last: shimai {attach}");
     match peer {
-        Some(peer) if peer.connection < ConnectionState::Connected => reach(name, Some(peer), &[&own]),
+        Some(peer) if peer.connection < ConnectionState::Connected => reconnect_command(name, Some(peer), &[&own]),
         Some(peer) if peer.volume(volume.number).is_some_and(|it| it.peer_disk <= DiskState::Failed) => {
-            noted(attach, &[&format!("on {}", peer.name), &own])
+            with_notes(attach, &[&format!("on {}", peer.name), &own])
         }
-        _ => noted(attach, &[]),
+        _ => with_notes(attach, &[]),
     }
 }
 
@@ -169,7 +169,7 @@ fn disk(
                 volume.reason.as_ref().map_or_else(String::new, |reason| format!(" ({reason})"))
             ),
             "on-io-error detach: a failed disk is detached, and the peer's disk serves the I/O",
-            noted(format!("detach {target} --force"), &["applications then no longer wait for it"]),
+            with_notes(format!("detach {target} --force"), &["applications then no longer wait for it"]),
         )),
         DiskState::Negotiating => Some(explanation(
             format!("volume {number} is attached and its generations are being compared with the peer's"),
@@ -183,42 +183,42 @@ fn disk(
         DiskState::Outdated => Some(explanation(
             format!("the data of volume {number} is older than the peer's"),
             "an Outdated disk is never promoted or read, because the newer copy may hold acknowledged writes",
-            newer_data(name, number, peer),
+            update_disk_command(name, number, peer),
         )),
         DiskState::Consistent if is_connected && peer.is_some_and(|(_, it)| it.peer_disk <= DiskState::Failed) => {
             let other = peer.map_or("the peer", |(peer, _)| &peer.name);
             Some(explanation(
                 format!("volume {number} is Consistent, and the detached disk on {other} may have newer data"),
                 "a disk becomes UpToDate only when the other disk, or the other node's record of it, shows that it is current",
-                noted(format!("attach {target}"), &[&format!("on {other}"), &lost_disk(name)]),
+                with_notes(format!("attach {target}"), &[&format!("on {other}"), &lost_disk_command(name)]),
             ))
         }
         DiskState::Consistent => Some(explanation(
             format!("the data of volume {number} is consistent, but the peer may have newer data"),
             "after a start without the peer a disk is Consistent; the handshake, or an operator, makes it UpToDate",
-            noted(format!("wait-connect {name}"), &[&lost_disk(name)]),
+            with_notes(format!("wait-connect {name}"), &[&lost_disk_command(name)]),
         )),
         DiskState::UpToDate | DiskState::Unknown => None,
     }
 }
 
 /// The last resort when the newer disk cannot be brought back, with its cost.
-fn lost_disk(name: &str) -> String {
+fn lost_disk_command(name: &str) -> String {
     format!("if the peer's disk is lost for good, give up the writes that only it has: shimai primary --force {name}")
 }
 
 /// The command that brings an Outdated disk up to date.
-fn newer_data(name: &str, number: u16, peer: Option<(&PeerStatus, &PeerVolumeStatus)>) -> String {
+fn update_disk_command(name: &str, number: u16, peer: Option<(&PeerStatus, &PeerVolumeStatus)>) -> String {
     let target = format!("{name}/{number}");
     match peer {
         Some((peer, volume)) if peer.connection >= ConnectionState::Connected => match volume.peer_disk {
-            _ if volume.replication > ConnectionState::Connected => noted(format!("wait-sync {target}"), &[]),
+            _ if volume.replication > ConnectionState::Connected => with_notes(format!("wait-sync {target}"), &[]),
             disk if disk <= DiskState::Failed => {
-                noted(format!("attach {target}"), &[&format!("on {}", peer.name), &lost_disk(name)])
+                with_notes(format!("attach {target}"), &[&format!("on {}", peer.name), &lost_disk_command(name)])
             }
-            _ => noted(format!("disconnect {name} && shimai connect {name}"), &[]),
+            _ => with_notes(format!("disconnect {name} && shimai connect {name}"), &[]),
         },
-        peer => reach(name, peer.map(|(peer, _)| peer), &[&lost_disk(name)]),
+        peer => reconnect_command(name, peer.map(|(peer, _)| peer), &[&lost_disk_command(name)]),
     }
 }
 
@@ -251,19 +251,19 @@ fn inconsistent(
                  reachable"
             ),
             "an Inconsistent disk is not promoted or read without an UpToDate copy",
-            good_copy(name, number, peer.map(|(peer, _)| peer), peer_disk),
+            reach_replica_command(name, number, peer.map(|(peer, _)| peer), peer_disk),
         )),
     }
 }
 
 /// The command that gives an Inconsistent disk access to an UpToDate replica.
-fn good_copy(name: &str, number: u16, peer: Option<&PeerStatus>, peer_disk: DiskState) -> String {
+fn reach_replica_command(name: &str, number: u16, peer: Option<&PeerStatus>, peer_disk: DiskState) -> String {
     let lost = format!("if there is no other copy: shimai primary --force {name}");
     match peer {
         Some(peer) if peer.connection >= ConnectionState::Connected && peer_disk <= DiskState::Failed => {
-            noted(format!("attach {name}/{number}"), &[&format!("on {}", peer.name), &lost])
+            with_notes(format!("attach {name}/{number}"), &[&format!("on {}", peer.name), &lost])
         }
-        peer => reach(name, peer, &[&lost]),
+        peer => reconnect_command(name, peer, &[&lost]),
     }
 }
 
@@ -273,7 +273,7 @@ fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation>
     let because = peer.reason.as_ref().map_or_else(String::new, |reason| format!(": {reason}"));
     if peer.connection != ConnectionState::StandAlone
         && peer.connection < ConnectionState::WfReportParams
-        && let Some((rule, command)) = peer.reason.as_deref().and_then(|reason| disagreement(name, reason))
+        && let Some((rule, command)) = peer.reason.as_deref().and_then(|reason| explain_mismatch(name, reason))
     {
         // The connection is retried forever and fails the same way each time.
         return Some(explanation(
@@ -304,10 +304,10 @@ fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation>
              be up, with the configured addresses and ports",
             format!("shimai up {name}    (on {other}; nothing needs to be done on this node)"),
         )),
-        ConnectionState::WfReportParams if !unheard(peer).is_empty() => Some(explanation(
+        ConnectionState::WfReportParams if !unannounced_volumes(peer).is_empty() => Some(explanation(
             format!(
                 "{other} does not report volume {}, although its other volumes are connected",
-                listed(&unheard(peer))
+                join_numbers(&unannounced_volumes(peer))
             ),
             "both nodes must have the same volumes; a volume that the peer lacks is not replicated",
             format!("shimai adjust {name}    (on {other}, after giving {name} the same volumes there)"),
@@ -322,22 +322,22 @@ fn connection(status: &ResourceStatus, peer: &PeerStatus) -> Option<Explanation>
 }
 
 /// The numbers of the volumes that the peer has not announced although others are connected.
-fn unheard(peer: &PeerStatus) -> Vec<u16> {
-    let is_heard = |volume: &&PeerVolumeStatus| volume.replication >= ConnectionState::Connected;
-    if peer.connection != ConnectionState::WfReportParams || !peer.volumes.iter().any(|volume| is_heard(&volume)) {
+fn unannounced_volumes(peer: &PeerStatus) -> Vec<u16> {
+    let is_announced = |volume: &&PeerVolumeStatus| volume.replication >= ConnectionState::Connected;
+    if peer.connection != ConnectionState::WfReportParams || !peer.volumes.iter().any(|volume| is_announced(&volume)) {
         return Vec::new();
     }
-    peer.volumes.iter().filter(|volume| !is_heard(volume)).map(|volume| volume.number).collect()
+    peer.volumes.iter().filter(|volume| !is_announced(volume)).map(|volume| volume.number).collect()
 }
 
 /// `1, 2`
-fn listed(numbers: &[u16]) -> String {
+fn join_numbers(numbers: &[u16]) -> String {
     numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(", ")
 }
 
 /// The rule and remedy for a disconnect `reason` that indicates a mismatch in authentication, options or protocol
 /// version.
-fn disagreement(name: &str, reason: &str) -> Option<(&'static str, String)> {
+fn explain_mismatch(name: &str, reason: &str) -> Option<(&'static str, String)> {
     let lower = reason.to_lowercase();
     let has = |words: &[&str]| words.iter().any(|word| lower.contains(word));
     // This message contains a node name or address, which could match any keyword.
@@ -439,7 +439,7 @@ fn stand_alone(status: &ResourceStatus, peer: &PeerStatus) -> Explanation {
             format!("shimai {demote} {name} && shimai connect {name}"),
         );
     }
-    if let Some((rule, command)) = disagreement(name, reason) {
+    if let Some((rule, command)) = explain_mismatch(name, reason) {
         return explanation(fact, rule, command);
     }
     if has(&["smaller", "size"]) {
@@ -459,7 +459,7 @@ fn repair(status: &ResourceStatus, peer: &PeerStatus) -> String {
     if status.is_granted || status.role == Role::Primary || peer.role == Role::Primary {
         return format!("shimai disconnect {name} && shimai connect {name}");
     }
-    noted(
+    with_notes(
         format!("primary {name} && shimai disconnect {name} && shimai connect {name}"),
         &["on the node whose data is correct"],
     )
@@ -478,7 +478,8 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
     }
     let is_target = matches!(volume.replication, C::SyncTarget | C::PausedSyncT | C::WfBitMapT | C::WfSyncUuid);
     let direction = if is_target { "from" } else { "to" };
-    let how_far = volume.sync.as_ref().map_or_else(String::new, |sync| format!(", {:.1}% done", sync.done_percent));
+    let progress_text =
+        volume.sync.as_ref().map_or_else(String::new, |sync| format!(", {:.1}% done", sync.done_percent));
     match volume.replication {
         C::StartingSyncS | C::StartingSyncT | C::WfBitMapS | C::WfBitMapT | C::WfSyncUuid => found.push(explanation(
             format!("a resync of volume {number} {direction} {other} is about to start ({})", volume.replication),
@@ -486,13 +487,13 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
             None,
         )),
         C::SyncSource | C::SyncTarget => found.push(explanation(
-            format!("volume {number} is resynchronised {direction} {other}{how_far}"),
+            format!("volume {number} is resynchronised {direction} {other}{progress_text}"),
             "blocks that were written while one node was away are copied; the target is Inconsistent until the end",
             format!("shimai wait-sync {target}"),
         )),
-        C::PausedSyncS | C::PausedSyncT => found.push(paused(peer, volume, direction, &target, &how_far)),
+        C::PausedSyncS | C::PausedSyncT => found.push(paused(peer, volume, direction, &target, &progress_text)),
         C::VerifyS | C::VerifyT => found.push(explanation(
-            format!("volume {number} is compared with {other}{how_far}"),
+            format!("volume {number} is compared with {other}{progress_text}"),
             "an online verify reads both disks and marks the differences; stop it early with `verify --stop 0` on \
              the node that started it",
             None,
@@ -521,7 +522,7 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
             format!("{} KiB of volume {number} are marked as different from {other}, and no resync is running", volume.out_of_sync_kib),
             "a verify marks the blocks that differ, but cannot tell which copy is right; a reconnect would copy the Primary's, \
              right or wrong",
-            noted(format!("differences {name}"), &[&format!("then: shimai repair {name} --from NODE")]),
+            with_notes(format!("differences {name}"), &[&format!("then: shimai repair {name} --from NODE")]),
         )),
         // Marks for a missing disk need no explanation: the resync starts when the disk is back.
         _ if volume.out_of_sync_kib > 0 && volume.peer_disk > DiskState::Failed && own > DiskState::Failed => found
@@ -550,9 +551,16 @@ fn replication(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeSt
     found
 }
 
-fn paused(peer: &PeerStatus, volume: &PeerVolumeStatus, direction: &str, target: &str, how_far: &str) -> Explanation {
+fn paused(
+    peer: &PeerStatus,
+    volume: &PeerVolumeStatus,
+    direction: &str,
+    target: &str,
+    progress_text: &str,
+) -> Explanation {
     let (other, number, held) = (&peer.name, volume.number, volume.resync_suspended);
-    let fact = |who: &str| format!("the resync of volume {number} {direction} {other} is paused by {who}{how_far}");
+    let fact =
+        |cause: &str| format!("the resync of volume {number} {direction} {other} is paused by {cause}{progress_text}");
     let rule = "a resync runs only while neither node has paused it";
     if held.user {
         explanation(fact("an operator of this node"), rule, format!("shimai resume-sync {target}"))
@@ -593,7 +601,7 @@ fn role(status: &ResourceStatus) -> Option<Explanation> {
         explanation(
             "no reachable node is Primary: applications cannot open the volume for writing",
             "exactly one node writes, and it is promoted by an operator or a manager",
-            noted(format!("primary {}", status.name), risk.as_deref().as_slice()),
+            with_notes(format!("primary {}", status.name), risk.as_deref().as_slice()),
         )
     })
 }
@@ -603,7 +611,7 @@ mod tests {
     use super::*;
     use serde_json::{Value, json};
 
-    fn well() -> Value {
+    fn healthy() -> Value {
         json!({
             "name": "data", "node_name": "alpha", "node_id": 0, "role": "Primary", "write_ordering": "flush",
             "volumes": [{"number": 0, "minor": 0, "device": "/dev/drbd0", "disk": "UpToDate", "size_sectors": 8}],
@@ -614,7 +622,7 @@ mod tests {
 
     /// The status of a healthy pair with some values changed.
     fn status(changes: &[(&str, Value)]) -> ResourceStatus {
-        let mut status = well();
+        let mut status = healthy();
         for (pointer, value) in changes {
             let (parent, key) = pointer.rsplit_once('/').unwrap();
             let parent = status.pointer_mut(parent).unwrap().as_object_mut().unwrap();
@@ -636,13 +644,13 @@ mod tests {
     #[track_caller]
     fn case(changes: &[(&str, Value)], fact: &str, command: Option<&str>) {
         let found = explain(&status(changes));
-        let is_it = |explanation: &&Explanation| {
+        let is_expected = |explanation: &&Explanation| {
             explanation.fact.contains(fact)
                 && command.is_none_or(|words| {
                     explanation.command.as_ref().is_some_and(|found| found.starts_with(&format!("shimai {words}")))
                 })
         };
-        assert!(found.iter().any(|explanation| is_it(&explanation)), "{fact}: {found:#?}");
+        assert!(found.iter().any(|explanation| is_expected(&explanation)), "{fact}: {found:#?}");
     }
 
     #[test]
@@ -683,8 +691,8 @@ mod tests {
         case(&[(PEER_DISK, json!("Inconsistent"))], "on bravo is Inconsistent", Some("disconnect data"));
         let both = [(DISK, json!("Inconsistent")), (PEER_DISK, json!("Inconsistent"))];
         case(&both, "on both nodes", Some("primary --force data"));
-        let lone = [(DISK, json!("Inconsistent")), (LINK, json!("StandAlone")), (PEER_DISK, json!("DUnknown"))];
-        case(&lone, "partly resynced", Some("connect data"));
+        let disconnected = [(DISK, json!("Inconsistent")), (LINK, json!("StandAlone")), (PEER_DISK, json!("DUnknown"))];
+        case(&disconnected, "partly resynced", Some("connect data"));
         case(&[(DISK, json!("Inconsistent"))], "no resync is running", Some("disconnect data && shimai connect data"));
         case(&[(PEER_DISK, json!("Diskless"))], "bravo has no disk", Some("attach data/0"));
     }
@@ -694,23 +702,24 @@ mod tests {
 
     #[test]
     fn connecting_node_suggests_up_on_the_peer() {
-        let lone = [(LINK, json!("WFConnection")), (PEER_DISK, json!("DUnknown")), (PEER_ROLE, json!("Unknown"))];
-        let with = |more: &[(&'static str, Value)]| [&lone[..], more].concat();
-        let there = Some("up data    (on bravo");
-        case(&with(&[(DISK, json!("Inconsistent"))]), "no UpToDate copy", there);
-        case(&with(&[(DISK, json!("Outdated"))]), "older", there);
+        let disconnected =
+            [(LINK, json!("WFConnection")), (PEER_DISK, json!("DUnknown")), (PEER_ROLE, json!("Unknown"))];
+        let with = |more: &[(&'static str, Value)]| [&disconnected[..], more].concat();
+        let on_peer = Some("up data    (on bravo");
+        case(&with(&[(DISK, json!("Inconsistent"))]), "no UpToDate copy", on_peer);
+        case(&with(&[(DISK, json!("Outdated"))]), "older", on_peer);
         let held = [("/suspended", json!({"no_data": true})), (DISK, json!("Diskless"))];
-        case(&with(&held), "neither this disk nor the peer's", there);
-        case(&with(&[(REASON, json!("cannot reach bravo: authority"))]), "does not answer", there);
+        case(&with(&held), "neither this disk nor the peer's", on_peer);
+        case(&with(&[(REASON, json!("cannot reach bravo: authority"))]), "does not answer", on_peer);
     }
 
     #[test]
     fn data_only_on_a_detached_peer_disk_suggests_attach_there() {
         let gone = (PEER_DISK, json!("Diskless"));
-        let there = Some("attach data/0    (on bravo");
-        case(&[(DISK, json!("Outdated")), gone.clone()], "older", there);
-        case(&[(DISK, json!("Inconsistent")), gone.clone()], "no UpToDate copy", there);
-        case(&[("/suspended", json!({"no_data": true})), (DISK, json!("Diskless")), gone], "neither", there);
+        let on_peer = Some("attach data/0    (on bravo");
+        case(&[(DISK, json!("Outdated")), gone.clone()], "older", on_peer);
+        case(&[(DISK, json!("Inconsistent")), gone.clone()], "no UpToDate copy", on_peer);
+        case(&[("/suspended", json!({"no_data": true})), (DISK, json!("Diskless")), gone], "neither", on_peer);
         case(&[(DISK, json!("Outdated")), (REPLICATION, json!("SyncTarget"))], "older", Some("wait-sync data/0"));
         case(&[(DISK, json!("Outdated"))], "older", Some("disconnect data && shimai connect data"));
     }
@@ -755,9 +764,9 @@ mod tests {
         ]);
         let second =
             json!({"number": 1, "minor": 1, "device": "/dev/drbd1", "disk": "Inconsistent", "size_sectors": 8});
-        let mut lonely = status(&[(LINK, json!("WFReportParams")), (PEER_VOLUMES, volumes.clone())]);
-        lonely.volumes.push(serde_json::from_value(second).unwrap());
-        let found = explain(&lonely);
+        let mut missing_on_peer = status(&[(LINK, json!("WFReportParams")), (PEER_VOLUMES, volumes.clone())]);
+        missing_on_peer.volumes.push(serde_json::from_value(second).unwrap());
+        let found = explain(&missing_on_peer);
         assert!(found.len() == 1, "no better copy is promised: {found:#?}");
         case(
             &[(LINK, json!("WFReportParams")), (PEER_VOLUMES, volumes)],
@@ -770,7 +779,7 @@ mod tests {
     fn resync_explanation_shows_progress_or_the_cause_of_the_pause() {
         let target = [(DISK, json!("Inconsistent")), (REPLICATION, json!("SyncTarget"))];
         case(&target, "resynchronised from bravo", Some("wait-sync data/0"));
-        let held = |who: &str| [(REPLICATION, json!("PausedSyncT")), (HELD, json!({ who: true }))];
+        let held = |cause: &str| [(REPLICATION, json!("PausedSyncT")), (HELD, json!({ cause: true }))];
         case(&held("user"), "paused by an operator", Some("resume-sync data/0"));
         case(&held("peer"), "paused by the peer", Some("resume-sync data/0"));
     }

@@ -55,7 +55,7 @@ pub(in crate::replica) fn remedy_for_attach(name: &str, volume: &VolumeStatus) -
     }
 }
 
-/// Whether a resync or verify that nobody has paused has stopped making progress.
+/// Whether a resync or verify that is not paused has stopped making progress.
 fn is_stalled(sync: &SyncStatus) -> bool {
     let has_run = sync.elapsed_ms.saturating_sub(sync.paused_ms) >= STARTING_MS;
     sync.stalled || (has_run && sync.rate_kib_per_s == 0 && sync.left_kib > 0)

@@ -158,7 +158,7 @@ impl Establish {
             self.data = end(Stream::Data);
             steps.push(Step::SendInitial(socket, Stream::Data));
             self.dial(steps);
-        } else if self.meta.is_none() && (self.data_is_ours() || self.dial_at.is_none()) {
+        } else if self.meta.is_none() && (self.is_data_socket_outgoing() || self.dial_at.is_none()) {
             self.meta = end(Stream::Meta);
             steps.push(Step::SendInitial(socket, Stream::Meta));
         } else {
@@ -214,7 +214,7 @@ impl Establish {
     }
 
     fn adopt(&mut self, now: Instant, end: StreamSocket, stream: Stream, steps: &mut Vec<Step>) {
-        let ours_wins = self.address_is_lower;
+        let keeps_outgoing = self.address_is_lower;
         let place = match stream {
             Stream::Data => &mut self.data,
             Stream::Meta => &mut self.meta,
@@ -222,7 +222,7 @@ impl Establish {
         if let Some(old) = place.take() {
             // Crossed attempts. A newly accepted socket replaces an older accepted one; against a dialled one, the
             // lower address wins.
-            if !old.accepted && ours_wins {
+            if !old.accepted && keeps_outgoing {
                 steps.push(Step::Close(end.socket));
                 *place = Some(old);
                 return;
@@ -261,7 +261,7 @@ impl Establish {
         unidentified != self.unidentified.len()
     }
 
-    fn data_is_ours(&self) -> bool {
+    fn is_data_socket_outgoing(&self) -> bool {
         self.data.as_ref().is_some_and(|data| !data.accepted)
     }
 
@@ -306,8 +306,8 @@ pub(in crate::replica) fn perform<T>(
             Step::Close(socket) => Action::Close { socket, how: Closing::AtOnce },
             Step::SendInitial(socket, stream) => {
                 let packet = if stream == Stream::Data { Packet::InitialData } else { Packet::InitialMeta };
-                packet.encode(PROTOCOL_BEFORE_AGREEMENT, Features::default(), VolumeNumber(0), &mut out.heads);
-                Action::Send { socket, head: out.heads.split().freeze(), payload: None }
+                packet.encode(PROTOCOL_BEFORE_AGREEMENT, Features::default(), VolumeNumber(0), &mut out.header_buffer);
+                Action::Send { socket, head: out.header_buffer.split().freeze(), payload: None }
             }
         };
         out.actions.push(action);

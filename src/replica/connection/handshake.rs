@@ -20,7 +20,7 @@ use crate::replica::random::Random;
 use crate::replica::settings::PeerSettings;
 use crate::wire::auth::{Hash, equal};
 use crate::wire::framing::{Features, PROTOCOL_MIN, Stream};
-use crate::wire::packet::{AfterSplitBrain, ConnectionFeatures, Packet, Protocol, Word};
+use crate::wire::packet::{AfterSplitBrain, ConnectionFeatures, Packet, Protocol, ResolutionField};
 
 /// The services and facts for one handshake packet.
 #[derive(Debug)]
@@ -64,7 +64,7 @@ pub(in crate::replica) fn own_protocol(
     settings: &PeerSettings,
     digests: &Digests,
     discard_my_data: bool,
-    word: Option<Word>,
+    word: Option<ResolutionField>,
 ) -> Protocol {
     let [after_sb_0pri, after_sb_1pri, after_sb_2pri] = settings.after_split_brain;
     Protocol {

@@ -49,7 +49,7 @@ pub(in crate::replica) struct Link {
     /// The read pieces requested from the peer, with the time of each request.
     pub(super) open_reads: BTreeSet<(Instant, ReadPieceKey)>,
     pub(super) deferred: Option<DeferredWrite>,
-    peer_is_leaving: bool,
+    is_peer_disconnecting: bool,
     /// True if the peer has agreed to outdate its disks on disconnect.
     pub(super) peer_is_outdated: bool,
     awaits_resolution: bool,
@@ -73,7 +73,7 @@ impl Link {
             is_throttled: false,
             open_reads: BTreeSet::new(),
             deferred: None,
-            peer_is_leaving: false,
+            is_peer_disconnecting: false,
             peer_is_outdated: false,
             awaits_resolution: false,
         }
@@ -129,12 +129,12 @@ impl Link {
 /// The end of a link.
 impl Link {
     /// Records that the peer has announced a disconnect and will close the streams.
-    pub(in crate::replica) fn note_peer_leaving(&mut self) {
-        self.peer_is_leaving = true;
+    pub(in crate::replica) fn note_peer_disconnecting(&mut self) {
+        self.is_peer_disconnecting = true;
     }
 
-    pub(in crate::replica) fn peer_is_leaving(&self) -> bool {
-        self.peer_is_leaving
+    pub(in crate::replica) fn is_peer_disconnecting(&self) -> bool {
+        self.is_peer_disconnecting
     }
 
     /// Records whether the peer has agreed to outdate its disks on disconnect.
@@ -157,7 +157,8 @@ impl Link {
         if self.data != socket && self.meta != socket {
             return None;
         }
-        let state = if self.peer_is_leaving { ConnectionState::TearDown } else { ConnectionState::NetworkFailure };
+        let state =
+            if self.is_peer_disconnecting { ConnectionState::TearDown } else { ConnectionState::NetworkFailure };
         let stream = if self.data == socket { "data" } else { "meta" };
         Some(Failure::Transient(state, format!("the {stream} connection ended: {reason}")))
     }

@@ -133,7 +133,7 @@ impl Link {
     #[inline]
     pub(in crate::replica) fn send(&mut self, out: &mut Output, stream: Stream, number: VolumeNumber, packet: &Packet) {
         let number = if self.version < 100 { VolumeNumber(0) } else { number };
-        let payload = packet.encode(self.version, self.features, number, &mut out.heads);
+        let payload = packet.encode(self.version, self.features, number, &mut out.header_buffer);
         let is_reply = matches!(
             packet,
             Packet::DataReply(_)
@@ -146,20 +146,20 @@ impl Link {
 
     /// Queues a packet that belongs to the connection rather than to a volume.
     pub(in crate::replica) fn send_connection(&mut self, out: &mut Output, stream: Stream, packet: &Packet) {
-        packet.encode(self.version, self.features, VolumeNumber(0), &mut out.heads);
+        packet.encode(self.version, self.features, VolumeNumber(0), &mut out.header_buffer);
         self.enqueue(out, stream, None, false);
     }
 
     /// Queues a packet that only shimai nodes understand, on the data stream.
     pub(in crate::replica) fn send_extension(&mut self, out: &mut Output, number: VolumeNumber, message: &Extension) {
-        let payload = message.encode(self.version, number, &mut out.heads);
+        let payload = message.encode(self.version, number, &mut out.header_buffer);
         self.enqueue(out, Stream::Data, payload, matches!(message, Extension::Repair(..)));
     }
 
     /// Queues the header that was just encoded into `out.heads`, with its payload.
     #[inline]
     fn enqueue(&mut self, out: &mut Output, stream: Stream, payload: Option<Bytes>, is_reply: bool) {
-        let head = out.heads.split().freeze();
+        let head = out.header_buffer.split().freeze();
         let socket = if stream == Stream::Data { self.data } else { self.meta };
         self.queue.push(out.now, stream, head.len(), payload.as_ref().map_or(0, Bytes::len), is_reply);
         out.actions.push(Action::Send { socket, head, payload });

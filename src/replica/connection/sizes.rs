@@ -134,9 +134,8 @@ impl PeerVolumeConnection {
             return Outcome::PeerTooSmall(reason);
         }
         if theirs.d_size > 0 && (own.abs_diff(theirs.d_size)) > own.min(theirs.d_size) / 8 {
-            let sentence =
-                format!("Considerable difference in lower level device sizes: {}s vs. {own}s", theirs.d_size);
-            out.log(LogLevel::Warn, sentence);
+            let message = format!("Considerable difference in lower level device sizes: {}s vs. {own}s", theirs.d_size);
+            out.log(LogLevel::Warn, message);
         }
         if has_data && !is_first {
             return Outcome::Continue;

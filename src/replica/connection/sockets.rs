@@ -14,7 +14,7 @@ use crate::replica::index::PeerIndex;
 use crate::replica::output::Output;
 use crate::replica::random::Random;
 use crate::replica::settings::PeerSettings;
-use crate::wire::packet::Word;
+use crate::wire::packet::ResolutionField;
 
 /// What the resource needs to know about a link that has been closed.
 #[derive(Clone, Copy, Debug)]
@@ -138,7 +138,8 @@ impl Connection {
             Sockets::Linked(link) => {
                 out.actions.extend([link.data, link.meta].map(|socket| Action::Close { socket, how }));
                 self.last_seen = Some(link.keepalive.last_received);
-                let is_stand_alone = link.peer_protocol().is_some_and(|theirs| theirs.word == Some(Word::Undecided));
+                let is_stand_alone =
+                    link.peer_protocol().is_some_and(|theirs| theirs.word == Some(ResolutionField::Undecided));
                 Some(ClosedLink { peer_is_outdated: link.peer_is_outdated, was_connected: !is_stand_alone })
             }
         }

@@ -95,8 +95,8 @@ fn volume_name(resource: &str, number: VolumeNumber) -> String {
     format!("{resource}/{number}")
 }
 
-fn too_small(sentence: String, next: String) -> Refusal {
-    Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence).next(next)
+fn too_small(message: String, next: String) -> Refusal {
+    Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message).next(next)
 }
 
 /// The peer whose disk is UpToDate while the local one is not, so that the local contents mean nothing.
@@ -142,8 +142,8 @@ impl Contents {
         let target = volume_name(&cx.resource.name, cx.facts.number);
         if let Some(peer) = peer_with_newer_contents(&cx.facts) {
             let (disk, other) = (cx.disk.state, cx.peer_names[peer]);
-            let sentence = format!("the disk of {target} is {disk} here, so its contents cannot be checked");
-            let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence);
+            let message = format!("the disk of {target} is {disk} here, so its contents cannot be checked");
+            let refusal = Refusal::configuration(ConfigurationRefusal::InvalidRequest, message);
             return Err(refusal.next(format!("resize --size {sectors} {target}    (on {other})")));
         }
         let Some(loss) = self.loss(cx.disk.sectors, sectors) else { return Ok(()) };

@@ -51,7 +51,7 @@ impl Backing {
         if let Some(command) = self.take_attach() {
             let refusal =
                 Refusal::state(StateRefusal::InTransientState, "the disk was detached while it was being attached");
-            cx.out.answer(command, Err(refusal));
+            cx.out.reply_to_command(command, Err(refusal));
         }
     }
 

@@ -99,7 +99,7 @@ impl Move {
 #[derive(Debug)]
 pub(super) enum Place {
     /// The metadata stays in place, possibly with room for a larger bitmap.
-    Stays(Layout),
+    Unchanged(Layout),
     /// The metadata must move to this layout.
     Moves(Layout),
 }
@@ -107,7 +107,7 @@ pub(super) enum Place {
 /// Computes where a disk's metadata belongs for the device sizes in `facts`, or refuses those sizes.
 pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
     let old = &disk.layout;
-    let too_small = |sentence| Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence);
+    let too_small = |message| Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message);
     if old.placement == Placement::Internal && facts.data_bytes < disk.facts.data_bytes {
         return Err(too_small(format!(
             "the disk has become smaller ({} bytes, it had {}), which cut off its metadata: grow it back",
@@ -130,7 +130,7 @@ pub(super) fn place(disk: &Disk, facts: DeviceFacts) -> Result<Place, Refusal> {
                 ConfigurationRefusal::MetaDiskTooSmall,
                 format!("the metadata device has room for the bitmap of only {} sectors", layout.usable_sectors),
             )),
-            false => Ok(Place::Stays(layout)),
+            false => Ok(Place::Unchanged(layout)),
         };
     }
     let behind = old.superblock + BLOCK;
@@ -191,9 +191,9 @@ impl Backing {
             }
             // Nothing has taken effect yet.
             (Step::RecordBothSizes, Err(error)) => {
-                let sentence =
+                let message =
                     format!("the metadata was not moved, because its new location cannot be recorded: {error}");
-                Err(Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, sentence))
+                Err(Refusal::configuration(ConfigurationRefusal::MetadataUnreadable, message))
             }
             (_, Ok(bytes)) => return cx.take_move_step(bytes),
             (_, Err(error)) => return Outcome::MetadataError(error),
@@ -239,11 +239,11 @@ impl Context<'_> {
         let disk = self.disk.attached.as_mut().expect("whose metadata moves");
         let old_superblock = disk.layout.superblock;
         disk.start_move(facts, layout, old_superblock, Step::Draining);
-        let sentence = format!(
+        let message = format!(
             "volume {number}: the disk has grown to {} bytes: its metadata moves from byte {old_superblock} to byte {}",
             facts.data_bytes, layout.superblock
         );
-        self.out.log(LogLevel::Info, sentence);
+        self.out.log(LogLevel::Info, message);
         self.out.needs_another_pass = true;
     }
 

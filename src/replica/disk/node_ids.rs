@@ -59,10 +59,10 @@ pub(super) fn assign(settings: &Settings, superblock: &mut Superblock) {
 
 /// The refusal of a disk that carries another node id, with both possible causes.
 pub(in crate::replica) fn refusal(configured: NodeId, found: NodeId) -> Refusal {
-    let sentence = format!(
+    let message = format!(
         "node id: configured {configured}, found {found}; either this disk belongs to another node, or the addresses or \
          node ids were changed. If it is this node's disk, write `node-id {found};` for this host and `node-id \
          {configured};` for its peer, then run down and up"
     );
-    Refusal::configuration(ConfigurationRefusal::NoMetadata, sentence)
+    Refusal::configuration(ConfigurationRefusal::NoMetadata, message)
 }

@@ -55,11 +55,11 @@ impl ExpectedOwner {
 
     fn check(&self, found: Option<&Label>) -> Verdict {
         let Some(found) = found else { return Verdict::Unlabelled };
-        let has_our_name = found.owner.has_name_of(&self.label.owner);
-        let was_here = self.recorded.as_ref().is_some_and(|owner| owner.id == found.owner.id);
+        let has_own_name = found.owner.has_name_of(&self.label.owner);
+        let is_recorded_owner = self.recorded.as_ref().is_some_and(|owner| owner.id == found.owner.id);
         let has_other_data = found.data_store.differs_from(self.label.data_store)
             && !found.metadata_store.differs_from(self.label.metadata_store);
-        match (has_our_name, was_here) {
+        match (has_own_name, is_recorded_owner) {
             _ if self.force => Verdict::Accepted,
             (false, false) => Verdict::OfAnotherVolume,
             _ if has_other_data => Verdict::ForAnotherDataStore,
@@ -118,19 +118,19 @@ impl Store {
         let (target, path) = (ownership.expected.label.owner.to_string(), settings.backing_device.clone());
         let path = path.unwrap_or_default();
         ownership.is_confirmed = true;
-        let refuse = |sentence: String, next: String| {
-            Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, sentence).next(next))
+        let refuse = |message: String, next: String| {
+            Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, message).next(next))
         };
         match verdict {
             Verdict::Unlabelled | Verdict::Accepted => {}
             Verdict::Renamed => out.log(LogLevel::Info, format!("{owner} was renamed to {target}")),
             Verdict::FromAnotherNode => {
                 superblock.flags.remove(DeviceFlags::WAS_UP_TO_DATE);
-                let sentence = format!(
+                let message = format!(
                     "{path} was last used for {target} on another node; it counts as Outdated until the peer has been \
                      compared with it"
                 );
-                out.log(LogLevel::Warn, sentence);
+                out.log(LogLevel::Warn, message);
             }
             Verdict::OfAnotherVolume => {
                 return refuse(
@@ -206,12 +206,12 @@ impl Store {
             return Ok(());
         }
         let number = facts.number;
-        let sentence = format!(
+        let message = format!(
             "the data of volume {number} is unrelated to the peer's or larger, and its disk has no owner label; check whether disks \
              have swapped names"
         );
         let next = format!("primary --force {name}    (only if this is the right disk)");
-        Err(Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(next))
+        Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(next))
     }
 }
 

@@ -57,7 +57,7 @@ impl Context<'_> {
     pub(super) fn encode_superblock(&mut self) -> Option<[u8; METADATA_BLOCK_BYTES]> {
         let mut block = self.disk.attached.as_ref()?.superblock.encode();
         self.disk.store.write_label(&self.facts, &mut block);
-        self.disk.record.record().stamp(&mut block);
+        self.disk.record.record().encode_into(&mut block);
         Some(block)
     }
 }

@@ -43,9 +43,9 @@ impl Backing {
     /// Logs that the disk has exceeded `disk-timeout`, and records that as the reason for the detach.
     pub(in crate::replica) fn report_timeout(&mut self, cx: &mut Context<'_>) {
         let (number, limit) = (cx.facts.number, cx.disk.settings.disk_timeout);
-        let sentence =
+        let message =
             format!("volume {number}: the disk has not responded for {} s (disk-timeout)", limit.as_secs_f32());
-        self.detach_reason = Some(sentence.clone());
-        cx.out.log(LogLevel::Error, sentence);
+        self.detach_reason = Some(message.clone());
+        cx.out.log(LogLevel::Error, message);
     }
 }

@@ -14,7 +14,7 @@ use crate::replica::disk::checkpoints::{Changes, Checkpoints};
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::request::Local;
 use crate::wire::framing::Features;
-use crate::wire::packet::CheckpointWord;
+use crate::wire::packet::CheckpointMessage;
 
 impl Resource {
     /// The checkpoints of a volume, the oldest first, each with what may have changed since.
@@ -90,9 +90,9 @@ impl Resource {
     /// Creates a checkpoint on all volumes, which must be UpToDate.
     pub(in crate::replica) fn create_checkpoint(&mut self, id: CheckpointId) -> Result<(), Refusal> {
         if let Some(state) = self.volumes.iter().find(|state| state.disk_state != DiskState::UpToDate) {
-            let sentence = format!("the disk of volume {} is {} here", state.settings.number, state.disk_state);
+            let message = format!("the disk of volume {} is {} here", state.settings.number, state.disk_state);
             let next = format!("wait-sync {}    (or use the other node)", self.settings.name);
-            return Err(Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(next));
+            return Err(Refusal::state(StateRefusal::NoUpToDateDisk, message).next(next));
         }
         for volume in self.volumes.indices() {
             self.run_checkpoints(volume, |checkpoints, cx| checkpoints.create(cx, id));
@@ -117,7 +117,7 @@ impl Resource {
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
-        message: CheckpointWord,
+        message: CheckpointMessage,
     ) {
         if self.has_feature(peer, Features::WORDS) {
             // The previous packet may have changed a state.

@@ -59,10 +59,10 @@ impl Resource {
                 return self.fail_link(peer, failure);
             }
             match link.next_packet(stream) {
-                Ok(Some((volume, packet))) if stream == Stream::Data => self.take_in_turn(peer, volume, packet),
+                Ok(Some((volume, packet))) if stream == Stream::Data => self.process_in_sequence(peer, volume, packet),
                 Ok(Some((volume, packet))) => {
                     self.on_packet(peer, stream, volume, packet);
-                    self.resume_early(peer);
+                    self.resume_deferred_write(peer);
                 }
                 Ok(None) => return,
                 Err(failure) => return self.fail_link(peer, failure),
@@ -77,13 +77,13 @@ impl Resource {
         let Some((peer, writes)) = peers.find_map(sent) else { return };
         for write in writes {
             if self.requests.writes.contains(write) {
-                self.on_handed_to_socket(write, peer);
+                self.on_write_sent(write, peer);
             }
         }
         self.update_throttle(peer);
         // Resume any bitmap transfer that waited for the socket.
         for volume in self.volumes.indices() {
-            self.pump_bitmap(volume, peer);
+            self.send_bitmap_packets(volume, peer);
         }
     }
 
@@ -133,7 +133,7 @@ impl Resource {
             .any(|(volume, at)| volume.receiver.has_writes_awaiting_uuid() && at.resync.uuid().is_none());
         let load = self.receive_load(peer);
         let load = if awaits_uuid { ReceiveLoad { bytes: 0, writes: 0, ..load } } else { load };
-        link.must_throttle(load, self.peers[peer].settings.buffers_max, || self.is_contested(peer))
+        link.must_throttle(load, self.peers[peer].settings.buffers_max, || self.has_open_conflict(peer))
     }
 }
 

@@ -89,7 +89,7 @@ impl Resource {
         match outcome {
             Outcome::Continue => {}
             Outcome::MetadataLoaded(loaded) => {
-                self.recall_parting(volume);
+                self.load_last_shutdown(volume);
                 self.check_snapshot_disk(volume);
                 self.record_disk_found(volume);
                 self.with_backing(volume, |backing, cx| backing.read_bitmap(cx, loaded));
@@ -121,7 +121,7 @@ impl Resource {
             }
             Outcome::AwaitResyncOfAddedSpace(peer) => {
                 self.peers[peer].volumes[volume].resync.set_due_after_grow(true);
-                self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
+                self.force_change(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
             }
             Outcome::Disconnect(peer, conn, reason) => self.lose_connection(peer, conn, &reason),
             Outcome::StandAlone(peer, reason) => self.stand_alone(peer, &reason),
@@ -181,7 +181,7 @@ impl Resource {
         let Some(admitted) = self.volumes[volume].disk.as_mut().map(Disk::on_log_record_written) else { return };
         if self.volumes[volume].has_disk() {
             // Otherwise the disk was dropped meanwhile, and the waiting writes continued without it.
-            self.run_admitted(volume, &admitted);
+            self.on_extents_hot(volume, &admitted);
         }
     }
 
@@ -228,9 +228,9 @@ impl Resource {
     /// Handles a continuation whose disk is gone: any command that waits for it gets a reply.
     pub(in crate::replica) fn continue_without_disk(&mut self, then: Then) {
         match then {
-            Then::Answer(id) | Then::Invalidated(id) => self.answer(id, Err(StateRefusal::IsDiskless.into())),
-            Then::DemotedPages | Then::Demoted => self.demoted_on_disk(),
-            // `promotion_lost_disk` has handled these.
+            Then::Answer(id) | Then::Invalidated(id) => self.reply_to_command(id, Err(StateRefusal::IsDiskless.into())),
+            Then::DemotedPages | Then::Demoted => self.on_secondary_role_durable(),
+            // `on_disk_lost_during_promotion` has handled these.
             Then::Promoted | Then::Forced => {}
             Then::MarkedInUse | Then::BitmapWritten | Then::Closed | Then::ClearPrimaryInd(_) => {}
             Then::BitsBeforeSuperblock | Then::PagesRestored | Then::SendGeneration => {}
@@ -244,13 +244,13 @@ impl Resource {
     fn continue_with(&mut self, volume: VolumeIndex, then: Then) {
         self.out.needs_another_pass = true;
         match then {
-            Then::Answer(id) => self.answer(id, Ok(())),
+            Then::Answer(id) => self.reply_to_command(id, Ok(())),
             Then::Invalidated(id) => self.after_superblock(volume, Then::Answer(id)),
             Then::MarkedInUse => self.run_backing(volume, Backing::on_marked_in_use),
-            Then::Promoted => self.promoted_on_disk(volume),
-            Then::Forced => self.forced_generation_is_durable(volume),
-            Then::DemotedPages => self.demoted_pages(volume),
-            Then::Demoted => self.demoted_on_disk(),
+            Then::Promoted => self.on_primary_role_durable(volume),
+            Then::Forced => self.on_forced_generation_durable(volume),
+            Then::DemotedPages => self.on_demotion_bitmap_written(volume),
+            Then::Demoted => self.on_secondary_role_durable(),
             Then::SourcePages(peer) => self.begin_source(volume, peer),
             Then::SourceReady(peer) => self.on_source_uuid_durable(volume, peer),
             Then::TargetPagesFinal(peer) => self.on_target_bitmap_written(volume, peer),
@@ -260,7 +260,7 @@ impl Resource {
             Then::BitmapWritten => self.with_backing(volume, Backing::on_bitmap_written),
             Then::Closed => self.run_backing(volume, |_, cx| cx.finish_close()),
             Then::BitsBeforeSuperblock | Then::PagesRestored => self.settle_disk(volume),
-            Then::SendGeneration => self.tell_generation(volume),
+            Then::SendGeneration => self.send_new_generation(volume),
             Then::SizePages(sectors) => self.with_backing(volume, |_, cx| cx.on_size_pages_written(sectors)),
             Then::SizeDurable(sectors) => self.on_size_durable(volume, sectors),
             Then::ClearPrimaryInd(attempt) => self.with_backing(volume, |_, cx| cx.clear_primary_ind(attempt)),
@@ -344,7 +344,7 @@ impl Resource {
     }
 
     /// True if a resync of added space is about to start, although the state is still Connected.
-    pub(in crate::replica) fn is_to_sync_added(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn will_resync_added_space(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.peers[peer].volumes[volume].resync.is_due_after_grow()
             || self.volumes[volume].backing.will_resync_added_space(peer)
     }

@@ -47,7 +47,7 @@ impl Resource {
                         .link_mut()
                         .expect("a packet came from it")
                         .accept_cluster_handshake(theirs.incarnation);
-                    self.settle_kept(peer);
+                    self.settle_kept_writes(peer);
                 }
             }
             Err(failure) => self.fail_link(peer, failure),

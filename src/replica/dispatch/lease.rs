@@ -21,7 +21,7 @@ impl Resource {
                 self.on_replica_lost(peer);
             }
             if self.lease.is_peer_loss_reported(peer) && !self.lease.gate().counts(peer) {
-                self.on_struck_off(peer);
+                self.on_peer_left_in_sync_set(peer);
             }
         }
         let is_behind = self.role == Role::Primary && !self.are_disks_up_to_date();

@@ -57,15 +57,15 @@ impl Resource {
 
     fn on_unknown_volume(&mut self, peer: PeerIndex, number: VolumeNumber, packet: &Packet) {
         let name = self.packet_name(peer, packet);
-        let sentence = format!("{name} packet received for volume {number}, which is not configured locally");
+        let message = format!("{name} packet received for volume {number}, which is not configured locally");
         let harmless = matches!(
             packet,
             Packet::SyncParam(_) | Packet::Sizes(_) | Packet::Uuids(_) | Packet::Divergence(_) | Packet::State(_)
         );
         if harmless {
-            self.log(LogLevel::Warn, sentence);
+            self.log(LogLevel::Warn, message);
         } else {
-            self.lose_connection(peer, ConnectionState::ProtocolError, &sentence);
+            self.lose_connection(peer, ConnectionState::ProtocolError, &message);
         }
     }
 
@@ -138,7 +138,7 @@ impl Resource {
             Packet::RecvAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Accepted),
             Packet::WriteAck(ack) => self.on_write_ack(volume, peer, &ack, Net::Written),
             Packet::NegAck(ack) if ack.block_id == BlockId::RESYNC => self.on_resync_ack(volume, peer, &ack, false),
-            Packet::NegAck(_) if self.has_served_all(volume, peer) || self.target_may_be_equal(volume, peer) => {
+            Packet::NegAck(_) if self.has_no_bits_left(volume, peer) || self.target_may_be_equal(volume, peer) => {
                 // The peer's superblock may claim data as good as this node's, and it may or may not adopt a generation
                 // started now.
                 let reason = "it fails a write at the beginning or the end of its resync";
@@ -148,7 +148,7 @@ impl Resource {
             Packet::ResyncWriteAck(ack) if ack.block_id == BlockId::RESYNC => {
                 self.on_resync_ack(volume, peer, &ack, true);
             }
-            Packet::ResyncWriteAck(ack) => self.on_write_in_sync(volume, peer, &ack),
+            Packet::ResyncWriteAck(ack) => self.on_resync_write_ack(volume, peer, &ack),
             Packet::NegDataReply(ack) => self.on_data_refused(volume, peer, &ack),
             Packet::NegResyncDataReply(ack) if self.peers[peer].volumes[volume].verify.is_source() => {
                 self.on_verify_refused(volume, peer, ack.sector, ack.bytes);

@@ -69,9 +69,9 @@ impl Resource {
         };
         match step(&mut self.receiver, &mut context, key) {
             Outcome::Continue => {}
-            Outcome::Blocked => self.pass_local_writes(key),
+            Outcome::Blocked => self.overtake_local_writes(key),
             Outcome::NeedsExtents => {
-                if self.begin_activity(volume, token_of_peer_write(key), range) {
+                if self.pin_extents(volume, token_of_peer_write(key), range) {
                     self.start_pinned_peer_write(key);
                 }
             }
@@ -131,8 +131,8 @@ impl Resource {
         let key =
             self.receiver.accept_write(&mut from.receiver, &mut from.volumes[volume].receiver, header, incoming, view);
         self.with_receiver(volume, peer, |receiver, context| receiver.acknowledge_receipt(context, key));
-        match self.rival(volume, peer, range) {
-            Some(own) => self.contest(key, own),
+        match self.conflicting_local_write(volume, peer, range) {
+            Some(own) => self.begin_write_conflict(key, own),
             None => self.advance_peer_write(key, ReceiverState::lock_range),
         }
     }
@@ -153,7 +153,7 @@ impl Resource {
         let WriteHeader { volume, peer, range, .. } = self.receiver.write(key).header();
         let write = self.receiver.remove_write(&mut self.peers[peer].receiver, key);
         if let Some(incarnation) = write.pin() {
-            self.end_activity(volume, incarnation, range);
+            self.unpin_extents(volume, incarnation, range);
         }
         if result.is_err() {
             self.update_throttle(peer);
@@ -174,7 +174,7 @@ impl Resource {
     /// Lets a lost peer's writes finish without acknowledgements.
     pub(in crate::replica) fn orphan_peer_writes(&mut self, peer: PeerIndex) {
         self.receiver.orphan_writes(peer);
-        self.forget_contenders(peer);
+        self.drop_conflicts_of_peer(peer);
         for volume in self.volumes.indices() {
             self.fail_writes_awaiting_uuid(volume, peer);
             self.open_peer_write_gate(volume);

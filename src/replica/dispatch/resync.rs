@@ -77,7 +77,7 @@ impl Resource {
             Outcome::HoldPeerWrites => self.hold_peer_writes(volume, peer),
             Outcome::BitmapReceived => self.prepare_bitmap_reply(volume, peer),
             Outcome::BitmapSent => {
-                self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
+                self.force_change(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..self.view(volume, peer) });
             }
             Outcome::UuidReceived(uuid) => {
                 if !Mutant::TargetNotInconsistentFirst.active() {
@@ -104,9 +104,9 @@ impl Resource {
         self.run_syncer(volume, peer, |syncer, context| syncer.begin_exchange(context, old));
     }
 
-    pub(in crate::replica) fn pump_bitmap(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn send_bitmap_packets(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.peers[peer].volumes[volume].resync.is_sending_bitmap() {
-            self.run_syncer(volume, peer, |syncer, context| syncer.pump_bitmap(context));
+            self.run_syncer(volume, peer, |syncer, context| syncer.send_bitmap_packets(context));
         }
     }
 
@@ -198,7 +198,7 @@ impl Resource {
 /// The target.
 impl Resource {
     pub(in crate::replica) fn on_sync_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex, uuid: GenerationId) {
-        self.overtake_answer(volume, peer);
+        self.assume_request_accepted(volume, peer);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_sync_uuid(context, uuid));
     }
 
@@ -281,7 +281,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn fall_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.with_syncer(volume, peer, |syncer, context| syncer.fall_behind(context));
+    pub(in crate::replica) fn become_behind(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+        self.with_syncer(volume, peer, |syncer, context| syncer.become_behind(context));
     }
 }

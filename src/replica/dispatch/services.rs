@@ -53,7 +53,7 @@ impl Resource {
         self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).locks
     }
 
-    pub(in crate::replica) fn release_interval(&mut self, volume: VolumeIndex, held: Held) {
+    pub(in crate::replica) fn release_range_lock(&mut self, volume: VolumeIndex, held: Held) {
         self.range_locks(volume).release(held);
     }
 
@@ -100,12 +100,12 @@ impl Resource {
         let pending = self.pending.remove(ticket).pending;
         let volume = self.volume_of_pending(&pending);
         self.local_disk(volume).complete(result.is_err());
-        self.conclude(pending, result);
+        self.complete_disk_operation(pending, result);
         self.release_if_drained(volume);
     }
 
     /// Passes a disk operation's result to the code that issued it.
-    pub(in crate::replica) fn conclude(&mut self, pending: Pending, result: Result<Bytes, DiskError>) {
+    pub(in crate::replica) fn complete_disk_operation(&mut self, pending: Pending, result: Result<Bytes, DiskError>) {
         let done = result.as_ref().map(|_| ()).map_err(Clone::clone);
         match pending {
             Pending::Attach(volume) => self.on_attach_io(volume, result),

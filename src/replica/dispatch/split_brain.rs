@@ -18,7 +18,7 @@ use crate::replica::split_brain::resolution::{Disconnect, peer_keeps_its_data};
 use crate::replica::split_brain::snapshot::Snapshots;
 use crate::replica::split_brain::snapshot_create::{Progress, Purpose, Request};
 use crate::wire::framing::{Features, Stream};
-use crate::wire::packet::{Divergence, Packet, Protocol, Word};
+use crate::wire::packet::{Divergence, Packet, Protocol, ResolutionField};
 
 /// Undo snapshots.
 impl Resource {
@@ -165,7 +165,7 @@ impl Resource {
     }
 
     /// The resolution field for the local `Protocol` packet, if the peer supports it.
-    pub(in crate::replica) fn own_resolution_field(&self, peer: PeerIndex) -> Option<Word> {
+    pub(in crate::replica) fn own_resolution_field(&self, peer: PeerIndex) -> Option<ResolutionField> {
         self.peers[peer].split_brain.resolution_field().filter(|_| self.has_feature(peer, Features::WORDS))
     }
 
@@ -212,7 +212,7 @@ impl Resource {
         self.peers[peer].connection.set_reason(None);
         self.start_connecting(peer, RECONNECT_PAUSE);
         if accepted.discards_own {
-            self.give_up_own(peer);
+            self.discard_own_data(peer);
         }
     }
 }

@@ -15,7 +15,7 @@ use crate::replica::disk::error::Attempt;
 use crate::replica::event::DiskError;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::split_brain::snapshot_create::Purpose;
-use crate::replica::state::peer_request::Agreement;
+use crate::replica::state::peer_request::RequestedChange;
 use crate::replica::state::{Origin, View};
 use crate::replica::verify::context::{Context, Facts, Outcome};
 use crate::replica::verify::differences::{self, DifferenceRequest, Differences};
@@ -33,7 +33,7 @@ impl Resource {
             version: self.version(peer),
             has_extension: self.has_extension(peer),
             is_resizing: self.volumes[volume].backing.is_resizing(),
-            is_to_sync_added: self.is_to_sync_added(volume, peer),
+            will_resync_added_space: self.will_resync_added_space(volume, peer),
         }
     }
 
@@ -101,7 +101,7 @@ impl Resource {
                 if has_differences {
                     self.run_handler(Handler::OutOfSync, Some(volume), Some(peer));
                 }
-                self.change_fact(volume, peer, View { conn: ConnectionState::Connected, ..self.view(volume, peer) });
+                self.force_change(volume, peer, View { conn: ConnectionState::Connected, ..self.view(volume, peer) });
             }
             Outcome::NeedsSnapshot => self.begin_snapshot(volume, peer, Purpose::Repair),
             Outcome::ProtocolError(reason) => self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
@@ -113,18 +113,25 @@ impl Resource {
 impl Resource {
     /// Handles the `verify` command: starts a verify, or changes the end of the running one.
     pub(in crate::replica) fn verify(&mut self, id: CommandId, volume: VolumeIndex, range: VerifyRange) {
-        let Some(peer) = self.sole_peer() else { return self.answer(id, Err(StateRefusal::NoNetConfig.into())) };
+        let Some(peer) = self.sole_peer() else {
+            return self.reply_to_command(id, Err(StateRefusal::NoNetConfig.into()));
+        };
         match self.with_verifier(volume, peer, |verifier, context| verifier.on_command(context, range)) {
-            Err(refusal) => self.answer(id, Err(refusal)),
-            Ok(None) => self.ask_connection(volume, peer, ConnectionState::VerifyS, Agreement::Verify(id, range)),
+            Err(refusal) => self.reply_to_command(id, Err(refusal)),
+            Ok(None) => self.request_connection_change(
+                volume,
+                peer,
+                ConnectionState::VerifyS,
+                RequestedChange::Verify(id, range),
+            ),
             Ok(Some(outcome)) => {
                 self.route_verify(volume, peer, outcome);
-                self.answer(id, Ok(()));
+                self.reply_to_command(id, Ok(()));
             }
         }
     }
 
-    pub(in crate::replica) fn refusal_of_verify(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
+    pub(in crate::replica) fn verify_refusal(&self, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
         self.verify_facts(volume, peer).verify_refusal(&self.peers[peer].settings)
     }
 
@@ -135,11 +142,16 @@ impl Resource {
         peer: PeerIndex,
         range: VerifyRange,
     ) -> Result<(), StateRefusal> {
-        if let Some(refusal) = self.refusal_of_verify(volume, peer) {
+        if let Some(refusal) = self.verify_refusal(volume, peer) {
             // The state changed while the request was pending. The peer has been or will be notified.
             return Err(refusal);
         }
-        self.change(volume, peer, View { conn: ConnectionState::VerifyS, ..self.view(volume, peer) }, Origin::Wish)?;
+        self.change(
+            volume,
+            peer,
+            View { conn: ConnectionState::VerifyS, ..self.view(volume, peer) },
+            Origin::Requested,
+        )?;
         let rate = self.resync_settings(volume, peer);
         self.run_verifier(volume, peer, |verifier, context| verifier.start_source(context, range, rate));
         Ok(())
@@ -192,12 +204,7 @@ impl Resource {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_result(context, ack));
     }
 
-    pub(in crate::replica) fn consider_end_of_verify(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        state: StateWord,
-    ) {
+    pub(in crate::replica) fn check_end_of_verify(&mut self, volume: VolumeIndex, peer: PeerIndex, state: StateWord) {
         self.with_verifier(volume, peer, |verifier, context| verifier.on_peer_state(context, state));
     }
 
@@ -278,7 +285,7 @@ impl Resource {
         self.out.now = now;
         std::mem::swap(&mut self.out.actions, actions);
         match (self.sole_peer(), request) {
-            (None, _) => self.answer(id, Err(StateRefusal::NoNetConfig.into())),
+            (None, _) => self.reply_to_command(id, Err(StateRefusal::NoNetConfig.into())),
             (Some(_), DifferenceRequest::WaitForVerify) => self.volumes[volume].verify.add_waiter(id),
             (Some(peer), DifferenceRequest::Inspect) => {
                 self.with_repairer(volume, peer, |repairer, context| repairer.begin_inspection(context, id));

@@ -10,13 +10,13 @@ impl Resource {
     /// Handles the peer's positive or negative acknowledgement of a local write.
     pub(in crate::replica) fn on_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, net: Net) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
-            self.on_net(write, peer, net);
+            self.on_peer_result(write, peer, net);
             self.retire(write);
         }
     }
 
     /// Handles the ack of an application write during a resync, which also makes its blocks in sync.
-    pub(in crate::replica) fn on_write_in_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(in crate::replica) fn on_resync_write_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             let range = self.requests.writes[write].range;
             match self.requests.writes[write].local {
@@ -26,7 +26,7 @@ impl Resource {
                 Local::Running => self.requests.writes[write].in_sync_with = Some(peer),
                 _ => {}
             }
-            self.on_net(write, peer, Net::Written);
+            self.on_peer_result(write, peer, Net::Written);
             self.retire(write);
         }
     }

@@ -22,21 +22,21 @@ pub(in crate::replica) const fn token_of_peer_write(write: PeerWriteKey) -> u64 
 
 impl Resource {
     /// Continues a write whose range lock is granted: pins its extents and submits it, or waits for the activity log.
-    pub(in crate::replica) fn admit_write(&mut self, write: WriteKey) {
+    pub(in crate::replica) fn on_write_locked(&mut self, write: WriteKey) {
         let Some(state) = self.requests.writes.get(write) else { return };
         let (volume, range, pin) = (state.volume, state.range, state.pin);
         let waits_elsewhere = state.waiting_for_log || self.volumes[volume].requests.postponed.contains(&write);
-        if state.local != Local::Waiting || waits_elsewhere || !self.has_its_sectors(write) {
+        if state.local != Local::Waiting || waits_elsewhere || !self.has_range_lock(write) {
             // The write was woken twice, or has since let a peer write pass.
             return;
         }
-        if !self.volumes[volume].has_disk() || self.is_undecided(volume) {
+        if !self.volumes[volume].has_disk() || self.must_postpone_writes(volume) {
             return self.submit_write(write);
         }
         if pin.is_some() && pin == self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation) {
             return self.submit_write(write);
         }
-        if self.begin_activity(volume, token_of_write(write), range) {
+        if self.pin_extents(volume, token_of_write(write), range) {
             self.requests.writes[write].pin = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
             self.submit_write(write);
         } else {
@@ -44,14 +44,14 @@ impl Resource {
         }
     }
 
-    /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `run_admitted`.
-    pub(in crate::replica) fn begin_activity(&mut self, volume: VolumeIndex, token: u64, range: SectorRange) -> bool {
+    /// Pins the range's extents and returns true if all are hot. Otherwise the write resumes later in `on_extents_hot`.
+    pub(in crate::replica) fn pin_extents(&mut self, volume: VolumeIndex, token: u64, range: SectorRange) -> bool {
         let disk = self.volumes[volume].disk.as_mut().expect("only a volume with a disk has a log");
         disk.pin_extents(token, range)
     }
 
     /// Resumes the `admitted` writes after an activity log record is durable. Their extents are now hot and pinned.
-    pub(in crate::replica) fn run_admitted(&mut self, volume: VolumeIndex, admitted: &[u64]) {
+    pub(in crate::replica) fn on_extents_hot(&mut self, volume: VolumeIndex, admitted: &[u64]) {
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
         for token in admitted {
             let key = (token & !PEER_WRITE) as usize;
@@ -65,15 +65,15 @@ impl Resource {
         }
     }
 
-    /// Resumes a write that waited for `is_undecided` to clear. The disk in whose log it was pinned may be gone.
+    /// Resumes a write that waited for `must_postpone_writes` to clear. The disk in whose log it was pinned may be gone.
     pub(in crate::replica) fn resume_postponed(&mut self, write: WriteKey) {
         let Write { volume, pin, .. } = self.requests.writes[write];
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
-        if pin.is_some() && pin == incarnation && self.has_its_sectors(write) {
+        if pin.is_some() && pin == incarnation && self.has_range_lock(write) {
             self.submit_write(write);
         } else {
             self.unpin(write);
-            self.admit_write(write);
+            self.on_write_locked(write);
         }
     }
 
@@ -82,12 +82,12 @@ impl Resource {
         let state = &mut self.requests.writes[write];
         let (volume, range) = (state.volume, state.range);
         if let Some(incarnation) = state.pin.take() {
-            self.end_activity(volume, incarnation, range);
+            self.unpin_extents(volume, incarnation, range);
         }
     }
 
     /// Releases one pin on each activity log extent of the range.
-    pub(in crate::replica) fn end_activity(&mut self, volume: VolumeIndex, incarnation: u64, range: SectorRange) {
+    pub(in crate::replica) fn unpin_extents(&mut self, volume: VolumeIndex, incarnation: u64, range: SectorRange) {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.unpin_extents(incarnation, range);
         }
@@ -95,7 +95,7 @@ impl Resource {
 
     /// Handles writes that waited for the activity log of a disk that is gone. Application writes continue without it;
     /// peer writes fail.
-    pub(in crate::replica) fn abandon_activity(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn abort_activity_log_waits(&mut self, volume: VolumeIndex) {
         let waiting: Vec<WriteKey> = self
             .requests
             .writes

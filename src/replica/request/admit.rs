@@ -2,7 +2,7 @@
 //!
 //! Reads and flushes are admitted here too. A piece is at most the peer's maximum request size.
 
-use super::write::{Content, Parent};
+use super::write::{Content, WriteRequest};
 use crate::model::ids::RequestId;
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::model::units::{SECTOR_BYTES, Sector, SectorRange};
@@ -48,12 +48,12 @@ impl Resource {
             || self.lease.gate().is_frozen()
             || self.lease.gate().is_lapsed(self.out.now)
             || self.promotion_is_pending(volume)
-            || self.is_undecided(volume)
+            || self.must_postpone_writes(volume)
     }
 
     /// True if writes must wait while it is decided, or made durable, which node's data is current. This also applies
     /// to admitted writes that waited for their range or the log.
-    pub(in crate::replica) fn is_undecided(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn must_postpone_writes(&self, volume: VolumeIndex) -> bool {
         use ConnectionState as C;
         let state = &self.volumes[volume];
         let undecided = matches!(state.disk_state, DiskState::Attaching | DiskState::Negotiating);
@@ -68,8 +68,8 @@ impl Resource {
     }
 
     pub(in crate::replica) fn settle_blocked(&mut self, volume: VolumeIndex) {
-        self.send_owed(volume);
-        if !self.volumes[volume].requests.postponed.is_empty() && !self.is_undecided(volume) {
+        self.retransmit_writes(volume);
+        if !self.volumes[volume].requests.postponed.is_empty() && !self.must_postpone_writes(volume) {
             for write in std::mem::take(&mut self.volumes[volume].requests.postponed) {
                 self.resume_postponed(write);
             }
@@ -124,11 +124,11 @@ impl Resource {
         if pieces == 0 {
             return self.reply(id, Ok(Vec::new()));
         }
-        let parent = self.requests.parents.insert(Parent { id, pieces, error: None });
+        let parent = self.requests.write_requests.insert(WriteRequest { id, pieces, error: None });
         for number in 0..pieces as u64 {
             let start = range.start.0 + number * most;
             let piece = SectorRange { start: Sector(start), sectors: most.min(range.end().0 - start) };
-            self.begin_piece(parent, volume, piece, cut(content, range, piece), fua);
+            self.lock_piece(parent, volume, piece, slice_content(content, range, piece), fua);
         }
     }
 
@@ -151,7 +151,7 @@ impl Resource {
     }
 }
 
-fn cut(content: &Content, whole: SectorRange, piece: SectorRange) -> Content {
+fn slice_content(content: &Content, whole: SectorRange, piece: SectorRange) -> Content {
     match content {
         Content::Zeroes { unmap } => Content::Zeroes { unmap: *unmap },
         Content::Data(payload) => {

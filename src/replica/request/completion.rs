@@ -33,8 +33,8 @@ impl Resource {
         }
         // Set this only now: the error may also have closed the connection, which must not retire the write.
         self.requests.writes[write].local = if failed { Local::Failed } else { Local::Done };
-        self.judge_contenders(write);
-        if self.do_anew(write) {
+        self.resolve_conflicts(write);
+        if self.restart_if_retry_due(write) {
             return;
         }
         self.try_complete(write);
@@ -42,25 +42,25 @@ impl Resource {
     }
 
     /// Records a write's new replication state for one peer, and completes the write if possible.
-    pub(in crate::replica) fn on_net(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
+    pub(in crate::replica) fn on_peer_result(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
         let (volume, range) = (self.requests.writes[write].volume, self.requests.writes[write].range);
         let old = self.requests.writes[write].net[peer];
         if old == Net::Written && net == Net::Accepted {
             return;
         }
-        let is_only_there = self.is_only_there(write, peer);
+        let is_only_on_peer = self.is_only_on_peer(write, peer);
         self.requests.writes[write].net[peer] = net;
         if net != Net::Written {
             self.requests.writes[write].in_sync_with = None;
         }
         if matches!(net, Net::Refused | Net::Lost) {
             self.mark_out_of_sync(volume, range);
-            if is_only_there {
-                self.note_missing(volume);
+            if is_only_on_peer {
+                self.note_lost_write(volume);
             }
         }
         if net == Net::Refused && !self.lease.gate().is_managed() {
-            self.part_from_refuser(volume, peer);
+            self.begin_generation_after_neg_ack(volume, peer);
         }
         if matches!(old, Net::Sent | Net::Accepted) && !matches!(net, Net::Sent | Net::Accepted) {
             let pending = &mut self.peers[peer].volumes[volume].counters.pending_acks;
@@ -74,7 +74,7 @@ impl Resource {
         if state.stage != Stage::Active || matches!(state.local, Local::Waiting | Local::Running) {
             return;
         }
-        if let Some(peer) = self.peers.indices().find(|peer| !self.net_is_complete(write, *peer)) {
+        if let Some(peer) = self.peers.indices().find(|peer| !self.is_complete_on_peer(write, *peer)) {
             if self.requests.writes[write].net[peer] == Net::Accepted {
                 // The local disk lacks the write, so the peer must have written it. Only the epoch's confirmation shows
                 // that.
@@ -82,20 +82,20 @@ impl Resource {
             }
             return;
         }
-        let (volume, starved) = (state.volume, state.starved);
-        if self.is_in_the_way(write) {
-            return self.restart_behind(write);
+        let (volume, lacked_replica) = (state.volume, state.lacked_replica);
+        if self.blocks_peer_write(write) {
+            return self.restart_at_queue_end(write);
         }
         if self.lease.gate().is_managed() && self.is_saved(write) && !Mutant::ReplyAfterInSyncCopyRefused.active() {
             self.report_replicas_without(write);
         }
-        let starves = self.suspended_no_data && !self.is_saved(write);
-        if starves || !self.gate_is_open(volume) {
+        let lacks_replica = self.suspended_no_data && !self.is_saved(write);
+        if lacks_replica || !self.may_send_replies(volume) {
             let state = &mut self.requests.writes[write];
             state.freeze();
-            state.starved |= starves;
+            state.lacked_replica |= lacks_replica;
             self.volumes[volume].requests.frozen.push(Frozen::Write(write));
-        } else if starved && !self.is_saved(write) && self.reaches_data(volume) {
+        } else if lacked_replica && !self.is_saved(write) && self.reaches_data(volume) {
             self.restart_write(write);
             self.retire(write);
         } else {
@@ -105,10 +105,12 @@ impl Resource {
     }
 
     /// True if the write needs nothing more from this peer to complete under the replication protocol.
-    pub(in crate::replica) fn net_is_complete(&self, write: WriteKey, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_complete_on_peer(&self, write: WriteKey, peer: PeerIndex) -> bool {
         match self.requests.writes[write].net[peer] {
             Net::Sent | Net::Retry => false,
-            Net::Accepted => self.peers[peer].settings.protocol != ReplicationProtocol::C && self.is_saved_here(write),
+            Net::Accepted => {
+                self.peers[peer].settings.protocol != ReplicationProtocol::C && self.is_saved_locally(write)
+            }
             Net::NotSent | Net::Written | Net::Refused | Net::Lost => true,
         }
     }
@@ -117,11 +119,11 @@ impl Resource {
     /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect.
     pub(in crate::replica) fn is_saved(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
-        let on_peer = |peer: PeerIndex| state.net[peer] == Net::Written && self.is_good_there(state.volume, peer);
-        self.is_saved_here(write) || (!state.starved && self.peers.indices().any(on_peer))
+        let on_peer = |peer: PeerIndex| state.net[peer] == Net::Written && self.is_peer_up_to_date(state.volume, peer);
+        self.is_saved_locally(write) || (!state.lacked_replica && self.peers.indices().any(on_peer))
     }
 
-    pub(in crate::replica) fn is_saved_here(&self, write: WriteKey) -> bool {
+    pub(in crate::replica) fn is_saved_locally(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         state.local == Local::Done && self.volumes[state.volume].disk_state == DiskState::UpToDate
     }
@@ -132,36 +134,36 @@ impl Resource {
         let (volume, parent) = (state.volume, state.parent);
         let saved = self.is_saved(write);
         if saved && self.requests.writes[write].local == Local::Failed {
-            self.leave_disk_behind(volume);
+            self.note_disk_missed_write(volume);
         }
         let state = &mut self.requests.writes[write];
         let held = state.held.take().expect("a running write holds its interval");
         let epochs = state.epoch;
         self.volumes[volume].requests.writes_running -= 1;
-        self.release_interval(volume, held);
-        self.dismiss_contenders(write);
+        self.release_range_lock(volume, held);
+        self.drop_conflicting_writes(write);
         for (peer, epoch) in self.peers.indices().zip(epochs.into_iter()) {
             if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open())
                 && !Mutant::ConcurrentPeerWritesToOneBlock.active()
             {
-                self.order_behind(write, peer);
+                self.close_epoch_after_write(write, peer);
             }
         }
         let failure =
             (!saved).then(|| if self.volumes[volume].has_disk() { RequestError::Disk } else { RequestError::NoData });
         self.finish_piece(parent, failure);
-        self.answer_late_reads(write, failure);
+        self.reply_to_deferred_reads(write, failure);
     }
 
     /// Notes that only the peer has data that applications have seen. An attached disk has the range in its bitmap; a
     /// dropped disk has no such record.
-    pub(in crate::replica) fn leave_disk_behind(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn note_disk_missed_write(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         state.generations.disk_missed_writes |= state.disk_state < DiskState::Inconsistent;
     }
 
     /// True if no application write or flush is in flight on the volume.
-    pub(in crate::replica) fn is_quiet(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn has_no_requests_in_flight(&self, volume: VolumeIndex) -> bool {
         self.volumes[volume].requests.writes_running == 0 && self.volumes[volume].requests.flushes.is_empty()
     }
 }

@@ -19,11 +19,11 @@
 //!
 //! The deciding node must know which acknowledgements the peer had received when it sent a write. Writes and
 //! acknowledgements share one sequence across two streams, and a write is processed only after all lower numbers have
-//! arrived ([`Resource::take_in_turn`]).
+//! arrived ([`Resource::process_in_sequence`]).
 //!
 //! **There is no deadlock.** A peer write waits only for earlier work: peer writes and their epochs, resync reads and
 //! writes, and local writes *that have been submitted*. All other local writes let it pass
-//! ([`Resource::pass_local_writes`]).
+//! ([`Resource::overtake_local_writes`]).
 //!
 //! - On the deciding node, a submitted but unacknowledged local write blocks no peer write. The peer write is rejected
 //!   at once, and
@@ -76,25 +76,25 @@ impl Resource {
     }
 
     /// True if dual-Primary mode lets this node write without waiting for the peer's writes to finish.
-    pub(in crate::replica) fn may_write_beside(&self, peer: PeerIndex) -> bool {
-        let is_there = self.peers[peer].link().is_some() && self.peers[peer].role == Role::Primary;
-        is_there && self.allows_two_primaries(peer)
+    pub(in crate::replica) fn may_write_concurrently(&self, peer: PeerIndex) -> bool {
+        let is_peer_primary = self.peers[peer].link().is_some() && self.peers[peer].role == Role::Primary;
+        is_peer_primary && self.allows_two_primaries(peer)
     }
 
     /// The most writes in one epoch. Kernel DRBD never confirms an epoch in which it rejected a write, so each write
     /// that may be rejected gets its own.
     pub(in crate::replica) fn epoch_writes_max(&self, peer: PeerIndex) -> usize {
-        let may_be_refused = self.may_write_beside(peer) && !self.decides(peer);
+        let may_be_refused = self.may_write_concurrently(peer) && !self.resolves_conflicts(peer);
         if may_be_refused { 1 } else { self.peers[peer].settings.epoch_writes_max as usize }
     }
 
-    fn decides(&self, peer: PeerIndex) -> bool {
+    fn resolves_conflicts(&self, peer: PeerIndex) -> bool {
         self.allows_two_primaries(peer) && self.peers[peer].link().is_some_and(|link| link.resolves_conflicts())
     }
 
     /// Processes a data stream packet in sequence. On the deciding node, a write waits until the peer's earlier packets
     /// on the meta stream have arrived.
-    pub(in crate::replica) fn take_in_turn(&mut self, peer: PeerIndex, number: VolumeNumber, packet: Packet) {
+    pub(in crate::replica) fn process_in_sequence(&mut self, peer: PeerIndex, number: VolumeNumber, packet: Packet) {
         let sequence = match &packet {
             Packet::Data(data) => Some(data.sequence),
             Packet::Trim(trim) | Packet::Zeroes(trim) => Some(trim.sequence),
@@ -104,7 +104,7 @@ impl Resource {
         let volume = self.volumes.position(|volume| volume.settings.number == number);
         if let (Some(sequence), Some(volume)) = (sequence, volume) {
             let is_early = self.peers[peer].volumes[volume].connection.has_overtaken(sequence);
-            if is_early && self.decides(peer) {
+            if is_early && self.resolves_conflicts(peer) {
                 let now = self.out.now;
                 if let Some(link) = self.peers[peer].link_mut() {
                     link.defer(DeferredWrite { since: now, number, packet });
@@ -121,13 +121,13 @@ impl Resource {
         self.peers[peer].volumes[volume].connection.note_peer_sequence(sequence);
     }
 
-    /// Retries the write held back by `take_in_turn`, after a packet arrived on the meta stream.
-    pub(in crate::replica) fn resume_early(&mut self, peer: PeerIndex) {
+    /// Retries the write held back by `process_in_sequence`, after a packet arrived on the meta stream.
+    pub(in crate::replica) fn resume_deferred_write(&mut self, peer: PeerIndex) {
         let Some(DeferredWrite { since, number, packet }) = self.peers[peer].link_mut().and_then(Link::take_deferred)
         else {
             return;
         };
-        self.take_in_turn(peer, number, packet);
+        self.process_in_sequence(peer, number, packet);
         if let Some(link) = self.peers[peer].link_mut()
             && let Some(again) = link.take_deferred()
         {
@@ -139,7 +139,7 @@ impl Resource {
 
     /// The unacknowledged local write that conflicts with a peer write to `range`. Always `None` except on the deciding
     /// node.
-    pub(in crate::replica) fn rival(
+    pub(in crate::replica) fn conflicting_local_write(
         &self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -147,62 +147,65 @@ impl Resource {
     ) -> Option<WriteKey> {
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
         own.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None }).find(|write| {
-            matches!(self.requests.writes[*write].net[peer], Net::Sent | Net::Accepted) && self.decides(peer)
+            matches!(self.requests.writes[*write].net[peer], Net::Sent | Net::Accepted) && self.resolves_conflicts(peer)
         })
     }
 
     /// True if a conflict with one of the peer's writes is being resolved. Later writes wait until the peer
     /// acknowledges the local write, which may depend on a packet that this node has not read yet.
-    pub(in crate::replica) fn is_contested(&self, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn has_open_conflict(&self, peer: PeerIndex) -> bool {
         self.role == Role::Primary && self.receiver.conflicting_writes(peer).next().is_some()
     }
 
     /// Registers peer write `write` as conflicting with local write `own`. The peer write is not performed here.
-    pub(in crate::replica) fn contest(&mut self, write: PeerWriteKey, own: WriteKey) {
+    pub(in crate::replica) fn begin_write_conflict(&mut self, write: PeerWriteKey, own: WriteKey) {
         let peer = self.receiver.write(write).header().peer;
         self.receiver.begin_conflict(&mut self.peers[peer].receiver, write);
         self.update_throttle(peer);
-        self.requests.writes[own].contenders.push(write);
+        self.requests.writes[own].conflicting_peer_writes.push(write);
         if self.requests.writes[own].local != Local::Running {
-            self.judge_conflict(write, own);
+            self.resolve_conflict(write, own);
         }
     }
 
     /// Decides the peer writes that conflict with `own`, after `own` has completed on the local disk.
-    pub(in crate::replica) fn judge_contenders(&mut self, own: WriteKey) {
-        for write in self.requests.writes[own].contenders.clone() {
-            self.judge_conflict(write, own);
+    pub(in crate::replica) fn resolve_conflicts(&mut self, own: WriteKey) {
+        for write in self.requests.writes[own].conflicting_peer_writes.clone() {
+            self.resolve_conflict(write, own);
         }
     }
 
-    fn judge_conflict(&mut self, write: PeerWriteKey, own: WriteKey) {
-        let rival = &self.requests.writes[own];
+    fn resolve_conflict(&mut self, write: PeerWriteKey, own: WriteKey) {
+        let local_write = &self.requests.writes[own];
         let WriteHeader { volume, peer, range, .. } = self.receiver.write(write).header();
-        let is_covered = rival.range.contains(range);
-        if rival.local != Local::Done || !self.volumes[volume].has_disk() {
-            self.fail_contender(write);
+        let is_covered = local_write.range.contains(range);
+        if local_write.local != Local::Done || !self.volumes[volume].has_disk() {
+            self.fail_conflicting_write(write);
         } else if !is_covered {
-            self.tell_contender(write, Packet::RetryWrite);
+            self.send_conflict_result(write, Packet::RetryWrite);
         } else if self.volumes[volume].flushes_data() {
             self.with_receiver(volume, peer, |receiver, context| receiver.flush_covering_write(context, write));
         } else {
-            self.tell_contender(write, Packet::Superseded);
+            self.send_conflict_result(write, Packet::Superseded);
         }
     }
 
     /// Fails a conflicting peer write because the local write failed. That write covers nothing, and nothing else will
     /// be written.
-    fn fail_contender(&mut self, write: PeerWriteKey) {
-        self.requests.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
+    fn fail_conflicting_write(&mut self, write: PeerWriteKey) {
+        self.requests
+            .writes
+            .iter_mut()
+            .for_each(|(_, own)| own.conflicting_peer_writes.retain(|other| *other != write));
         let range = self.receiver.write(write).header().range;
         let (offset, bytes) = (range.start.byte(), range.bytes());
         let reason = "the write that was to come first has failed".into();
         self.finish_peer_write(write, Err(DiskError { operation: "write", offset, bytes, reason }));
     }
 
-    fn tell_contender(&mut self, write: PeerWriteKey, word: fn(BlockAck) -> Packet) {
+    fn send_conflict_result(&mut self, write: PeerWriteKey, make_packet: fn(BlockAck) -> Packet) {
         let WriteHeader { volume, peer, .. } = self.receiver.write(write).header();
-        self.with_receiver(volume, peer, |receiver, context| receiver.reject_write(context, write, word));
+        self.with_receiver(volume, peer, |receiver, context| receiver.reject_write(context, write, make_packet));
     }
 
     /// Handles the flush of a local write that covers a peer write, and sends Superseded if it succeeded.
@@ -214,9 +217,9 @@ impl Resource {
             self.on_data_error(volume, &error, Attempt::Flush);
         }
         match (is_wanted, failed) {
-            (true, true) => self.fail_contender(write),
+            (true, true) => self.fail_conflicting_write(write),
             (true, false) => {
-                self.tell_contender(write, Packet::Superseded);
+                self.send_conflict_result(write, Packet::Superseded);
                 if is_over {
                     self.withdraw_peer_write(write);
                 }
@@ -226,13 +229,13 @@ impl Resource {
     }
 
     /// Drops the peer writes that conflicted with `own` once `own` is acknowledged: the peer has finished them by then.
-    pub(in crate::replica) fn dismiss_contenders(&mut self, own: WriteKey) {
-        for write in std::mem::take(&mut self.requests.writes[own].contenders) {
-            self.end_contest(write);
+    pub(in crate::replica) fn drop_conflicting_writes(&mut self, own: WriteKey) {
+        for write in std::mem::take(&mut self.requests.writes[own].conflicting_peer_writes) {
+            self.end_write_conflict(write);
         }
     }
 
-    fn end_contest(&mut self, write: PeerWriteKey) {
+    fn end_write_conflict(&mut self, write: PeerWriteKey) {
         if self.receiver.end_conflict(write) {
             self.withdraw_peer_write(write);
         }
@@ -245,25 +248,28 @@ impl Resource {
     }
 
     /// Drops a lost peer's conflicting writes, since no decision can be sent any more.
-    pub(in crate::replica) fn forget_contenders(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn drop_conflicts_of_peer(&mut self, peer: PeerIndex) {
         for write in self.receiver.conflicting_writes(peer).collect::<Vec<_>>() {
-            self.requests.writes.iter_mut().for_each(|(_, own)| own.contenders.retain(|other| *other != write));
-            self.end_contest(write);
+            self.requests
+                .writes
+                .iter_mut()
+                .for_each(|(_, own)| own.conflicting_peer_writes.retain(|other| *other != write));
+            self.end_write_conflict(write);
         }
     }
 
     /// Lets a blocked peer write pass overlapping local writes that are not yet submitted or must be retried.
-    pub(in crate::replica) fn pass_local_writes(&mut self, write: PeerWriteKey) {
+    pub(in crate::replica) fn overtake_local_writes(&mut self, write: PeerWriteKey) {
         let WriteHeader { volume, peer, range, for_diskless: needs_log } = self.receiver.write(write).header();
         let own = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite);
         let own: Vec<WriteKey> =
             own.into_iter().filter_map(|it| if let Owner::Write(own) = it { Some(own) } else { None }).collect();
         let waiting = own.iter().copied().filter(|own| self.requests.writes[*own].local == Local::Waiting);
         let waiting: Vec<WriteKey> = waiting.collect();
-        self.go_behind(volume, &waiting);
+        self.requeue_local_writes(volume, &waiting);
         for own in own {
             if self.requests.writes[own].net[peer] == Net::Retry && self.requests.writes[own].local != Local::Running {
-                self.restart_behind(own);
+                self.restart_at_queue_end(own);
             }
         }
         if needs_log {
@@ -271,7 +277,7 @@ impl Resource {
         }
     }
 
-    fn go_behind(&mut self, volume: VolumeIndex, writes: &[WriteKey]) {
+    fn requeue_local_writes(&mut self, volume: VolumeIndex, writes: &[WriteKey]) {
         let list: Vec<_> = writes
             .iter()
             .map(|&write| {
@@ -311,7 +317,7 @@ impl Resource {
     pub(in crate::replica) fn on_superseded(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.withdraw_write(write, peer);
-            self.on_net(write, peer, Net::Written);
+            self.on_peer_result(write, peer, Net::Written);
             self.retire(write);
             self.settle_flushes();
         }
@@ -321,14 +327,14 @@ impl Resource {
     pub(in crate::replica) fn on_retry(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some(write) = self.acknowledged_write(volume, peer, ack) {
             self.withdraw_write(write, peer);
-            self.on_net(write, peer, Net::Retry);
-            self.do_anew(write);
+            self.on_peer_result(write, peer, Net::Retry);
+            self.restart_if_retry_due(write);
             self.settle_flushes();
         }
     }
 
     fn withdraw_write(&mut self, write: WriteKey, peer: PeerIndex) {
-        let epoch = self.leave_epoch(write, peer);
+        let epoch = self.remove_from_epoch(write, peer);
         if let Some(barrier) = epoch.and_then(|epoch| self.peers[peer].log.withdraw(epoch, write)) {
             self.send_connection(peer, Stream::Data, &Packet::Barrier(barrier));
         }
@@ -336,21 +342,21 @@ impl Resource {
 
     /// Restarts a write that got RetryWrite, once its local I/O is done and the conflicting peer write has arrived.
     /// Returns true if a new write has replaced it.
-    pub(in crate::replica) fn do_anew(&mut self, write: WriteKey) -> bool {
+    pub(in crate::replica) fn restart_if_retry_due(&mut self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
-        let is_sent_back = state.net.contains(&Net::Retry) && state.local != Local::Running;
+        let is_retry_due = state.net.contains(&Net::Retry) && state.local != Local::Running;
         let theirs = |volume: VolumeIndex, range| self.volumes[volume].conflicts.holders(range, Kind::PeerWrite);
-        if !is_sent_back || theirs(state.volume, state.range).is_empty() {
+        if !is_retry_due || theirs(state.volume, state.range).is_empty() {
             return false;
         }
-        self.restart_behind(write);
+        self.restart_at_queue_end(write);
         true
     }
 
     /// True if a write from a lost peer waits for this locally finished write, which must then let it pass and be
     /// retried. The peer may have completed its write long ago, so it must not overwrite an acknowledged one. Also, the
     /// local write may be frozen until the peer reconnects, which requires the peer's writes to finish.
-    pub(in crate::replica) fn is_in_the_way(&self, write: WriteKey) -> bool {
+    pub(in crate::replica) fn blocks_peer_write(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         let is_gone = |peer: PeerIndex| {
             self.peers[peer].link().is_none() && state.epoch[peer].is_none() && self.allows_two_primaries(peer)
@@ -360,18 +366,18 @@ impl Resource {
     }
 
     /// After a disconnect, requeues frozen writes behind the received peer writes that they block.
-    pub(in crate::replica) fn make_way(&mut self) {
+    pub(in crate::replica) fn requeue_blocking_writes(&mut self) {
         let frozen = self.requests.writes.iter().filter(|(_, write)| write.stage == Stage::Frozen);
         for write in frozen.map(|(key, _)| key).collect::<Vec<_>>() {
-            if self.is_in_the_way(write) {
-                self.restart_behind(write);
+            if self.blocks_peer_write(write) {
+                self.restart_at_queue_end(write);
             }
         }
     }
 
     /// Replaces a write with a copy queued behind all waiting I/O. Its extents stay pinned, because the disks differ
     /// until it is redone.
-    pub(in crate::replica) fn restart_behind(&mut self, old: WriteKey) {
+    pub(in crate::replica) fn restart_at_queue_end(&mut self, old: WriteKey) {
         let state = &mut self.requests.writes[old];
         let (volume, range) = (state.volume, state.range);
         let mut again = Write::new(state.parent, volume, range, state.content.clone(), state.fua);
@@ -381,21 +387,21 @@ impl Resource {
         self.volumes[volume].requests.writes_running -= 1;
         self.volumes[volume].requests.frozen.retain(|frozen| *frozen != Frozen::Write(old));
         let new = self.requests.writes.insert(again);
-        self.hand_over_late_reads(old, new);
-        self.release_interval(volume, held);
+        self.transfer_deferred_reads(old, new);
+        self.release_range_lock(volume, held);
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(new));
         self.requests.writes[new].held = Some(held);
         self.retire(old);
         if now {
-            self.admit_write(new);
+            self.on_write_locked(new);
         }
     }
 
     /// After a disconnect, stops writes that got RetryWrite from waiting for a peer write that never arrived.
-    pub(in crate::replica) fn give_up_retries(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn abort_retries(&mut self, peer: PeerIndex) {
         let writes = self.requests.writes.iter().filter(|(_, write)| write.net[peer] == Net::Retry);
         for write in writes.map(|(key, _)| key).collect::<Vec<_>>() {
-            self.on_net(write, peer, Net::Lost);
+            self.on_peer_result(write, peer, Net::Lost);
             self.retire(write);
         }
     }

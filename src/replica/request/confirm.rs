@@ -1,7 +1,7 @@
 //! Step 7 of a write, confirm: a barrier closes the write's epoch, and the peer confirms that the epoch is durable.
 //!
 //! A completed piece is then *retired*, which unpins its activity log extents. If the peer is lost first, the piece is
-//! marked out of sync, or kept for `resend` or `retransmit`. `transfer` holds the epochs.
+//! marked out of sync, or kept to be sent again (`kept_writes` or `retransmit`). `transfer_log` holds the epochs.
 
 use super::write::{Local, Net};
 use crate::model::member::Incarnation;
@@ -17,14 +17,14 @@ impl Resource {
     /// Closes the write epoch, so that writes issued after this write's reply fall into a later one. If both disks have
     /// the write, later writes are ordered anyway and a barrier only adds an unrequested flush, so it may be delayed
     /// and shared (`barrier-delay`).
-    pub(in crate::replica) fn order_behind(&mut self, write: WriteKey, peer: PeerIndex) {
+    pub(in crate::replica) fn close_epoch_after_write(&mut self, write: WriteKey, peer: PeerIndex) {
         let (state, settings) = (&self.requests.writes[write], &self.peers[peer].settings);
         let may_wait = settings.protocol == ReplicationProtocol::C
             && !settings.barrier_delay.is_zero()
             && self.has_feature(peer, Features::WORDS)
             && state.net[peer] == Net::Written
-            && self.is_saved_here(write)
-            && self.is_in_step(state.volume, peer);
+            && self.is_saved_locally(write)
+            && self.is_peer_current(state.volume, peer);
         let due = self.out.now + settings.barrier_delay;
         if may_wait { self.peers[peer].log.close_by(due) } else { self.close_epoch(peer) }
     }
@@ -50,13 +50,13 @@ impl Resource {
     /// Handles the peer's confirmation of a write epoch that contained `writes`.
     pub(in crate::replica) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         for write in writes {
-            self.leave_epoch(write, peer);
+            self.remove_from_epoch(write, peer);
             let state = &mut self.requests.writes[write];
             if Mutant::LeakExtentOnEarlyBarrierAck.active() && state.local == Local::Running {
                 state.pin = None;
             }
             if matches!(state.net[peer], Net::Sent | Net::Accepted) {
-                self.on_net(write, peer, Net::Written);
+                self.on_peer_result(write, peer, Net::Written);
             }
             self.retire(write);
         }
@@ -65,7 +65,7 @@ impl Resource {
 
     /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
     /// number.
-    pub(in crate::replica) fn leave_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
+    pub(in crate::replica) fn remove_from_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
         let state = &mut self.requests.writes[write];
         let (volume, sectors) = (state.volume, state.range.sectors);
         let epoch = state.epoch[peer].take()?;
@@ -83,12 +83,12 @@ impl Resource {
         }
         let state = self.requests.writes.remove(write);
         if let Some(incarnation) = state.pin {
-            self.end_activity(state.volume, incarnation, state.range);
+            self.unpin_extents(state.volume, incarnation, state.range);
         }
     }
 
     /// Handles the writes that a lost peer has not confirmed, and may therefore lack.
-    pub(in crate::replica) fn give_up_unconfirmed(&mut self, peer: PeerIndex, start: Option<Incarnation>) {
+    pub(in crate::replica) fn on_unconfirmed_writes_lost(&mut self, peer: PeerIndex, start: Option<Incarnation>) {
         for (_, write) in self.requests.writes.iter_mut().filter(|(_, write)| write.in_sync_with == Some(peer)) {
             write.in_sync_with = None;
         }
@@ -97,25 +97,25 @@ impl Resource {
         {
             // The peer has it, but under the same generation as the local disk. If the local write fails, it is resent
             // when the peer returns.
-            write.starved |= write.net[peer] == Net::Written;
+            write.lacked_replica |= write.net[peer] == Net::Written;
         }
-        self.give_up_retries(peer);
+        self.abort_retries(peer);
         let writes = self.peers[peer].log.abandon();
         let writes = self.keep(peer, start, writes);
-        self.give_up_writes(peer, writes);
+        self.abandon_writes(peer, writes);
     }
 
     /// Handles writes that the peer will never confirm: keeps them for retransmission or marks them out of sync.
-    pub(in crate::replica) fn give_up_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(in crate::replica) fn abandon_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         if !writes.is_empty() {
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));
         }
         for write in writes {
-            if self.owe(write, peer) {
+            if self.keep_for_retransmission(write, peer) {
                 continue;
             }
-            self.leave_epoch(write, peer);
+            self.remove_from_epoch(write, peer);
             let state = &mut self.requests.writes[write];
             // A write that has no reply yet may be restarted.
             let acked = state.net[peer] == Net::Written && state.is_completed();
@@ -126,7 +126,7 @@ impl Resource {
                     self.mark_out_of_sync(volume, range);
                 }
             } else {
-                self.on_net(write, peer, Net::Lost);
+                self.on_peer_result(write, peer, Net::Lost);
             }
             self.retire(write);
         }
@@ -141,7 +141,7 @@ impl Resource {
         {
             // If the local write fails, the lost disk's copy must not count as success: that disk may return before it
             // is known to be outdated.
-            write.starved |= write.net[peer] != Net::NotSent;
+            write.lacked_replica |= write.net[peer] != Net::NotSent;
         }
         let writes = self.requests.writes.iter().map(|(_, write)| write);
         let sent =

@@ -126,22 +126,22 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     }
 
     /// Converts a [`Kind::ResyncPending`] interval into a resync write. Returns true if the write may start now.
-    pub(in crate::replica) fn turn(&mut self, held: Held, owner: T) -> bool {
+    pub(in crate::replica) fn convert_to_write(&mut self, held: Held, owner: T) -> bool {
         let since = self.next_number;
         self.next_number += 1;
-        let turned = self.entries.get_mut(&held).expect("an interval turns while it is held");
-        (turned.since, turned.kind, turned.owner) = (since, Kind::ResyncWrite, owner);
-        let range = gone_range(held, turned.sectors);
-        let turned = &self.entries[&held];
+        let converted = self.entries.get_mut(&held).expect("an interval turns while it is held");
+        (converted.since, converted.kind, converted.owner) = (since, Kind::ResyncWrite, owner);
+        let range = gone_range(held, converted.sectors);
+        let converted = &self.entries[&held];
         let blockers =
-            self.overlapping(range).filter(|&(other, entry)| turned.waits(held, *other, entry)).count() as u32;
-        self.waiting = self.waiting + usize::from(blockers > 0) - usize::from(turned.blockers > 0);
+            self.overlapping(range).filter(|&(other, entry)| converted.waits(held, *other, entry)).count() as u32;
+        self.waiting = self.waiting + usize::from(blockers > 0) - usize::from(converted.blockers > 0);
         self.entries.get_mut(&held).expect("it has just been looked at").blockers = blockers;
         blockers == 0
     }
 
     /// Transfers an interval to another owner, keeping its position in the queue.
-    pub(in crate::replica) fn hand_over(&mut self, held: Held, owner: T) {
+    pub(in crate::replica) fn set_owner(&mut self, held: Held, owner: T) {
         self.entries.get_mut(&held).expect("an interval is handed over while it is held").owner = owner;
     }
 
@@ -194,13 +194,13 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     /// the peer.
     pub(in crate::replica) fn note_wait(&mut self, held: Held, now: Instant) {
         let range = gone_range(held, self.entries[&held].sectors);
-        let may_take_a_peer = |entry: &Entry<T>| matches!(entry.kind, Kind::ResyncRead | Kind::ResyncPending);
-        let met: Vec<Held> = self
+        let may_depend_on_peer = |entry: &Entry<T>| matches!(entry.kind, Kind::ResyncRead | Kind::ResyncPending);
+        let overlapping_locks: Vec<Held> = self
             .overlapping(range)
-            .filter(|(other, entry)| other.number < held.number && may_take_a_peer(entry))
+            .filter(|(other, entry)| other.number < held.number && may_depend_on_peer(entry))
             .map(|(other, _)| *other)
             .collect();
-        for other in met {
+        for other in overlapping_locks {
             self.awaited.entry(other).or_insert(now);
         }
     }
@@ -263,14 +263,14 @@ mod tests {
     #[test]
     fn local_write_behind_a_resync_request_waits_for_the_resync_write() {
         let mut set = Conflicts::new();
-        let (asked, _) = set.hold(range(0, 8), Kind::ResyncPending, 1);
+        let (requested, _) = set.hold(range(0, 8), Kind::ResyncPending, 1);
         let (peer, _) = set.hold(range(0, 8), Kind::PeerWrite, 2);
         let (own, now) = set.hold(range(0, 8), Kind::LocalWrite, 3);
         assert!(!now);
-        assert!(!set.turn(asked, 4), "the peer's write came before the answer");
+        assert!(!set.convert_to_write(requested, 4), "the peer's write came before the answer");
         let (late, now) = set.hold(range(4, 8), Kind::PeerWrite, 5);
         assert!(!now);
-        for (ended, next) in [(peer, vec![4]), (asked, vec![3]), (own, vec![5]), (late, vec![])] {
+        for (ended, next) in [(peer, vec![4]), (requested, vec![3]), (own, vec![5]), (late, vec![])] {
             let mut ready = Vec::new();
             set.release(ended, &mut ready);
             assert_eq!(ready, next);
@@ -283,7 +283,7 @@ mod tests {
     #[test]
     fn deferred_local_writes_let_a_peer_write_pass() {
         let mut set = Conflicts::new();
-        let (asked, _) = set.hold(range(0, 8), Kind::ResyncPending, 1);
+        let (requested, _) = set.hold(range(0, 8), Kind::ResyncPending, 1);
         let (first, _) = set.hold(range(0, 8), Kind::LocalWrite, 2);
         let (second, _) = set.hold(range(4, 8), Kind::LocalWrite, 3);
         let (peer, now) = set.hold(range(0, 8), Kind::PeerWrite, 4);
@@ -293,8 +293,8 @@ mod tests {
         let waiting = [(first, range(0, 8), Kind::LocalWrite, 2), (second, range(4, 8), Kind::LocalWrite, 3)];
         let deferred = set.defer(&waiting, &mut ready);
         assert_eq!(ready, [4], "only the peer's: the two wait for it, and one for the other");
-        assert!(!set.turn(asked, 5));
-        for (ended, next) in [(peer, vec![5]), (asked, vec![2]), (deferred[0], vec![3]), (deferred[1], vec![])] {
+        assert!(!set.convert_to_write(requested, 5));
+        for (ended, next) in [(peer, vec![5]), (requested, vec![2]), (deferred[0], vec![3]), (deferred[1], vec![])] {
             let mut ready = Vec::new();
             set.release(ended, &mut ready);
             assert_eq!(ready, next);

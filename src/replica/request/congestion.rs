@@ -31,7 +31,7 @@ use crate::replica::state::View;
 /// The first protocol version with the Ahead and Behind states.
 const VERSION_MIN: u32 = 96;
 /// The pause between the last confirmation and the resync, which lets the link drain.
-const BREATH: Duration = Duration::from_secs(1);
+const DRAIN_DELAY: Duration = Duration::from_secs(1);
 
 /// The progress of an Ahead source towards starting the resync.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -56,8 +56,8 @@ impl Resource {
             OnCongestion::Block => {}
             OnCongestion::PullAhead => self.pull_ahead(volume, peer),
             OnCongestion::Disconnect => {
-                let sentence = "the link cannot keep up with the writes (on-congestion disconnect)";
-                self.stand_alone(peer, sentence);
+                let message = "the link cannot keep up with the writes (on-congestion disconnect)";
+                self.stand_alone(peer, message);
             }
         }
     }
@@ -68,8 +68,8 @@ impl Resource {
         let stable = matches!(view.conn, C::Connected | C::SyncSource | C::PausedSyncS | C::VerifyS | C::VerifyT);
         let state = &self.peers[peer];
         // A pending state change request refers to the state that the peer knows.
-        let asked = state.changes.request.is_some() || state.changes.request_overtaken;
-        stable && view.disk == DiskState::UpToDate && self.version(peer) >= VERSION_MIN && !asked
+        let is_requested = state.changes.request.is_some() || state.changes.ignores_next_reply;
+        stable && view.disk == DiskState::UpToDate && self.version(peer) >= VERSION_MIN && !is_requested
     }
 
     fn is_congested(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
@@ -88,7 +88,7 @@ impl Resource {
         at.requests.reuses_resync_uuid =
             matches!(view.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
         at.resync.pull_ahead();
-        self.change_fact(volume, peer, View { conn: ConnectionState::Ahead, ..view });
+        self.force_change(volume, peer, View { conn: ConnectionState::Ahead, ..view });
         if !self.peers[peer].volumes[volume].requests.reuses_resync_uuid {
             self.announce_marks(volume, peer);
         }
@@ -118,16 +118,16 @@ impl Resource {
         }
     }
 
-    /// Starts the resync of an Ahead volume, `BREATH` after everything sent earlier is confirmed.
+    /// Starts the resync of an Ahead volume, `DRAIN_DELAY` after everything sent earlier is confirmed.
     pub(in crate::replica) fn settle_ahead(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.view(volume, peer).conn != ConnectionState::Ahead {
             return;
         }
-        let calm = self.is_calm(volume, peer);
+        let is_idle = self.is_link_idle(volume, peer);
         let now = self.out.now;
         let at = &mut self.peers[peer].volumes[volume];
-        if at.requests.catch_up == CatchUp::Draining && calm {
-            at.requests.catch_up = CatchUp::At(now + BREATH);
+        if at.requests.catch_up == CatchUp::Draining && is_idle {
+            at.requests.catch_up = CatchUp::At(now + DRAIN_DELAY);
         }
         let CatchUp::At(due) = at.requests.catch_up else { return };
         if due <= now {
@@ -137,7 +137,7 @@ impl Resource {
         }
     }
 
-    fn is_calm(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    fn is_link_idle(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let serves = self.resync.active_source_reads(volume, peer).next().is_some();
         self.peers[peer].volumes[volume].requests.in_flight_sectors == 0 && !serves
     }

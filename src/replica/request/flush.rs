@@ -32,9 +32,9 @@ pub(in crate::replica) struct Flush {
     epochs: [u64; PEERS_MAX],
     frozen: bool,
     /// True if the flush was frozen because no up-to-date replica was reachable.
-    starved: bool,
+    lacked_replica: bool,
     /// True if the flush began after a write was lost. New flushes keep failing until this one has reported the loss.
-    is_last_to_fail: bool,
+    clears_write_error: bool,
 }
 
 impl Flush {
@@ -44,7 +44,7 @@ impl Flush {
     }
 
     pub(in crate::replica) fn fail(&mut self) {
-        (self.fails, self.is_last_to_fail) = (true, false);
+        (self.fails, self.clears_write_error) = (true, false);
     }
 }
 
@@ -64,7 +64,8 @@ impl Resource {
         };
         let fails = self.volumes[volume].requests.is_missing_writes;
         let covers = self.volumes[volume].requests.writes_cached;
-        let flush = Flush { id, local, covers, fails, is_last_to_fail: fails, epochs, frozen: false, starved: false };
+        let flush =
+            Flush { id, local, covers, fails, clears_write_error: fails, epochs, frozen: false, lacked_replica: false };
         let flush = self.volumes[volume].requests.flushes.insert(flush);
         if local == Local::Running {
             let operation = DiskOperation::Flush { area: Area::Data };
@@ -114,39 +115,39 @@ impl Resource {
         if state.frozen || state.local == Local::Running {
             return;
         }
-        let (local, fails, starved) = (state.local, state.fails, state.starved);
-        let is_here = local == Local::Done && self.volumes[volume].disk_state == DiskState::UpToDate;
+        let (local, fails, lacked_replica) = (state.local, state.fails, state.lacked_replica);
+        let is_on_local_disk = local == Local::Done && self.volumes[volume].disk_state == DiskState::UpToDate;
         let awaits = |peer: PeerIndex| {
-            let counts = !is_here || self.peers[peer].settings.protocol == ReplicationProtocol::C;
+            let counts = !is_on_local_disk || self.peers[peer].settings.protocol == ReplicationProtocol::C;
             counts && self.peers[peer].log.confirmed_before() < state.epochs[peer]
         };
         if self.peers.indices().any(awaits) {
             return;
         }
         // Epochs also end when their connection does, and then the peer's replica does not count.
-        let is_there = self.peers.indices().any(|peer| self.is_good_there(volume, peer));
-        if !is_here && is_there && !fails && !self.volumes[volume].requests.to_retransmit.is_empty() {
+        let is_on_peer = self.peers.indices().any(|peer| self.is_peer_up_to_date(volume, peer));
+        if !is_on_local_disk && is_on_peer && !fails && !self.volumes[volume].requests.to_retransmit.is_empty() {
             // The peer gets the writes awaiting retransmission once the handshake is done.
             return;
         }
-        let saved = is_here || is_there;
-        let starves = self.suspended_no_data && !saved && !fails;
-        if starves || !self.gate_is_open(volume) {
+        let saved = is_on_local_disk || is_on_peer;
+        let lacks_replica = self.suspended_no_data && !saved && !fails;
+        if lacks_replica || !self.may_send_replies(volume) {
             let state = &mut self.volumes[volume].requests.flushes[flush];
             state.frozen = true;
-            state.starved |= starves;
+            state.lacked_replica |= lacks_replica;
             self.volumes[volume].requests.frozen.push(Frozen::Flush(flush));
             return;
         }
         let state = self.volumes[volume].requests.flushes.remove(flush);
-        if starved && !fails && self.reaches_data(volume) {
+        if lacked_replica && !fails && self.reaches_data(volume) {
             // Admit the request again, since a handshake may be in progress.
             let request = Request { id: state.id, volume: volume.0, kind: RequestKind::Flush };
             return self.volumes[volume].requests.blocked.push_front(request);
         }
-        self.volumes[volume].requests.is_missing_writes &= !state.is_last_to_fail;
+        self.volumes[volume].requests.is_missing_writes &= !state.clears_write_error;
         if saved && local == Local::Failed {
-            self.leave_disk_behind(volume);
+            self.note_disk_missed_write(volume);
         }
         let result = if saved && !fails { Ok(Vec::new()) } else { Err(RequestError::Disk) };
         self.reply(state.id, result);

@@ -6,14 +6,14 @@ use super::conflicts::Kind;
 use super::write::{Content, Stage, Write};
 use crate::model::units::SectorRange;
 use crate::replica::Resource;
-use crate::replica::index::{ParentKey, VolumeIndex, WriteKey};
+use crate::replica::index::{VolumeIndex, WriteKey, WriteRequestKey};
 use crate::replica::volume::Owner;
 
 impl Resource {
     /// Creates a piece and requests its range lock. If the piece must wait, `Resource::run_owner` continues it.
-    pub(in crate::replica) fn begin_piece(
+    pub(in crate::replica) fn lock_piece(
         &mut self,
-        parent: ParentKey,
+        parent: WriteRequestKey,
         volume: VolumeIndex,
         range: SectorRange,
         content: Content,
@@ -23,13 +23,13 @@ impl Resource {
         let (held, now) = self.volumes[volume].conflicts.hold(range, Kind::LocalWrite, Owner::Write(write));
         self.requests.writes[write].held = Some(held);
         if now {
-            self.admit_write(write);
+            self.on_write_locked(write);
         } else {
             self.volumes[volume].conflicts.note_wait(held, self.out.now);
         }
     }
 
-    pub(in crate::replica) fn has_its_sectors(&self, write: WriteKey) -> bool {
+    pub(in crate::replica) fn has_range_lock(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         state.held.is_some_and(|held| self.volumes[state.volume].conflicts.is_running(held))
     }
@@ -43,10 +43,10 @@ impl Resource {
         again.held = Some(held);
         state.stage = Stage::Completed;
         self.volumes[volume].requests.writes_running -= 1;
-        self.dismiss_contenders(old);
+        self.drop_conflicting_writes(old);
         let write = self.requests.writes.insert(again);
-        self.hand_over_late_reads(old, write);
-        self.volumes[volume].conflicts.hand_over(held, Owner::Write(write));
-        self.admit_write(write);
+        self.transfer_deferred_reads(old, write);
+        self.volumes[volume].conflicts.set_owner(held, Owner::Write(write));
+        self.on_write_locked(write);
     }
 }

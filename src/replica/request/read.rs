@@ -45,8 +45,8 @@ enum PieceState {
 }
 
 impl PieceState {
-    fn is_asked_of(&self, asked: PeerIndex) -> bool {
-        matches!(self, Self::Remote { peer, .. } if *peer == asked)
+    fn is_requested_from(&self, requested_peer: PeerIndex) -> bool {
+        matches!(self, Self::Remote { peer, .. } if *peer == requested_peer)
     }
 }
 
@@ -71,7 +71,7 @@ pub(in crate::replica) struct Read {
 
 /// A finished read whose reply waits for unacknowledged writes that it may have seen.
 #[derive(Debug)]
-pub(in crate::replica) struct LateRead {
+pub(in crate::replica) struct DeferredRead {
     id: RequestId,
     volume: VolumeIndex,
     bytes: Vec<Bytes>,
@@ -125,14 +125,14 @@ impl Resource {
 
     /// The number of application reads without a reply.
     pub(in crate::replica) fn reads_pending(&self, volume: VolumeIndex) -> usize {
-        let late = self.requests.late_reads.iter().filter(|read| read.volume == volume).count();
+        let late = self.requests.deferred_reads.iter().filter(|read| read.volume == volume).count();
         late + self.requests.reads.iter().filter(|(_, read)| read.volume == volume).count()
     }
 
     /// The number of read pieces requested from the peer and still outstanding.
     pub(in crate::replica) fn remote_pieces(&self, volume: VolumeIndex, peer: PeerIndex) -> u64 {
         let reads = self.requests.reads.iter().filter(|(_, read)| read.volume == volume);
-        reads.flat_map(|(_, read)| &read.pieces).filter(|piece| piece.state.is_asked_of(peer)).count() as u64
+        reads.flat_map(|(_, read)| &read.pieces).filter(|piece| piece.state.is_requested_from(peer)).count() as u64
     }
 
     /// True if the local disk has current data for the whole range.
@@ -153,7 +153,7 @@ impl Resource {
         disk.bitmap.next_set(slot, first).is_none_or(|set| set >= end)
     }
 
-    fn good_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
+    fn up_to_date_peer(&self, volume: VolumeIndex) -> Option<PeerIndex> {
         self.peers.indices().find(|peer| {
             let view = self.view(volume, *peer);
             view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate
@@ -167,39 +167,39 @@ impl Resource {
         if policy == ReadBalancing::PreferLocal || self.volumes[volume].disk_state != DiskState::UpToDate {
             return false;
         }
-        let Some(peer) = self.good_peer(volume).filter(|peer| self.has_all_of(volume, *peer, range)) else {
+        let Some(peer) = self.up_to_date_peer(volume).filter(|peer| self.peer_has_range(volume, *peer, range)) else {
             return false;
         };
         match policy {
             ReadBalancing::PreferLocal => false,
             ReadBalancing::PreferRemote => true,
             ReadBalancing::RoundRobin => {
-                let turn = &mut self.volumes[volume].requests.reads_from_peer_next;
-                *turn = !*turn;
-                !*turn
+                let next_from_peer = &mut self.volumes[volume].requests.reads_from_peer_next;
+                *next_from_peer = !*next_from_peer;
+                !*next_from_peer
             }
             ReadBalancing::LeastPending => {
                 let at = &self.peers[peer].volumes[volume];
-                let there = at.counters.pending_acks
+                let peer_pending = at.counters.pending_acks
                     + self.remote_pieces(volume, peer)
                     + self.resync.unconfirmed(&at.resync).ranges;
-                self.volumes[volume].in_flight as u64 > there
+                self.volumes[volume].in_flight as u64 > peer_pending
             }
             ReadBalancing::Striping(shift) => range.start.0 >> shift & 1 == 1,
         }
     }
 
-    fn has_all_of(&self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) -> bool {
+    fn peer_has_range(&self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) -> bool {
         let Some(disk) = self.volumes[volume].disk.as_ref() else { return false };
         let (first, end) = range.blocks_touched();
         let slot = disk.slot(self.peers[peer].settings.node_id.index());
         let same = disk.bitmap.next_set(slot, first).is_none_or(|set| set >= end);
-        let is_on_its_way = |write: &Write| {
+        let is_in_flight = |write: &Write| {
             write.volume == volume
                 && write.range.overlaps(range)
                 && matches!(write.net[peer], Net::Sent | Net::Accepted | Net::Retry)
         };
-        same && !self.requests.writes.iter().any(|(_, write)| is_on_its_way(write))
+        same && !self.requests.writes.iter().any(|(_, write)| is_in_flight(write))
     }
 
     fn start_piece(&mut self, read: ReadKey, piece: usize) {
@@ -220,13 +220,13 @@ impl Resource {
             let operation = DiskOperation::Read { area: Area::Data, offset: range.start.byte(), bytes: range.bytes() };
             return self.disk_operation(volume, Pending::LocalRead(key(read, piece)), operation);
         }
-        if let Some(peer) = self.good_peer(volume).filter(|_| !remote_failed) {
+        if let Some(peer) = self.up_to_date_peer(volume).filter(|_| !remote_failed) {
             if !self.volumes[volume].requests.to_retransmit.is_empty() {
                 // The read must not overtake the writes awaiting retransmission.
                 self.requests.reads[read].pieces[piece].state = PieceState::Waiting;
                 return self.volumes[volume].requests.frozen.push(Frozen::Read(key(read, piece)));
             }
-            self.note_asked(read, piece, peer);
+            self.begin_remote_read(read, piece, peer);
             let block_id = BlockId::from_u64(key(read, piece).0 as u64);
             let request = BlockRequest { sector: range.start, block_id, bytes: range.bytes() as u32 };
             return self.send(peer, Stream::Data, volume, &Packet::DataRequest(request));
@@ -241,7 +241,7 @@ impl Resource {
     }
 
     /// Records when a read piece was requested from the peer, for `ko-count`.
-    fn note_asked(&mut self, read: ReadKey, piece: usize, peer: PeerIndex) {
+    fn begin_remote_read(&mut self, read: ReadKey, piece: usize, peer: PeerIndex) {
         let since = self.out.now;
         self.requests.reads[read].pieces[piece].state = PieceState::Remote { peer, since };
         if let Some(link) = self.peers[peer].link_mut() {
@@ -250,7 +250,7 @@ impl Resource {
     }
 
     /// Stops the `ko-count` timer of a piece that the peer has replied to, or never will.
-    fn forget_asked(&mut self, read: ReadKey, piece: usize) {
+    fn end_remote_read(&mut self, read: ReadKey, piece: usize) {
         if let PieceState::Remote { peer, since } = self.requests.reads[read].pieces[piece].state
             && let Some(link) = self.peers[peer].link_mut()
         {
@@ -276,7 +276,7 @@ impl Resource {
         let (volume, range) = (self.requests.reads[read].volume, self.requests.reads[read].pieces[piece].range);
         match result {
             // A flush that failed meanwhile may have lost acknowledged writes.
-            Ok(_) if !self.may_read_locally(volume, range) && self.good_peer(volume).is_some() => {
+            Ok(_) if !self.may_read_locally(volume, range) && self.up_to_date_peer(volume).is_some() => {
                 self.start_piece(read, piece)
             }
             Ok(bytes) => self.end_piece(read, piece, Ok(bytes)),
@@ -298,7 +298,7 @@ impl Resource {
         let key = ReadPieceKey(usize::try_from(block_id.to_u64()).ok()?);
         let (read, piece) = split_key(key);
         let Piece { state, range, .. } = self.requests.reads.get(read)?.pieces.get(piece)?;
-        (state.is_asked_of(peer) && range.start == sector).then_some((read, piece))
+        (state.is_requested_from(peer) && range.start == sector).then_some((read, piece))
     }
 
     pub(in crate::replica) fn on_data_reply(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
@@ -312,31 +312,31 @@ impl Resource {
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         }
         self.peers[peer].volumes[volume].counters.sectors_received += range.sectors;
-        self.forget_asked(read, piece);
+        self.end_remote_read(read, piece);
         self.end_piece(read, piece, Ok(reply.payload));
     }
 
     pub(in crate::replica) fn on_data_refused(&mut self, _volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         if let Some((read, piece)) = self.remote_piece(peer, ack.block_id, ack.sector) {
-            self.forget_asked(read, piece);
+            self.end_remote_read(read, piece);
             self.requests.reads[read].pieces[piece].remote_failed = true;
             self.start_piece(read, piece);
         }
     }
 
     /// Restarts the read pieces that were outstanding at a lost peer.
-    pub(in crate::replica) fn give_up_remote_reads(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn restart_remote_reads(&mut self, peer: PeerIndex) {
         let lost: Vec<(ReadKey, usize)> = self
             .requests
             .reads
             .iter()
             .flat_map(|(read, state)| {
-                let remote = move |(_, piece): &(usize, &Piece)| piece.state.is_asked_of(peer);
+                let remote = move |(_, piece): &(usize, &Piece)| piece.state.is_requested_from(peer);
                 state.pieces.iter().enumerate().filter(remote).map(move |(piece, _)| (read, piece))
             })
             .collect();
         for (read, piece) in lost {
-            self.forget_asked(read, piece);
+            self.end_remote_read(read, piece);
             self.start_piece(read, piece);
         }
     }
@@ -359,7 +359,7 @@ impl Resource {
             return self.reply(state.id, Err(error));
         }
         let seen: Vec<WriteKey> =
-            state.pieces.iter().flat_map(|piece| self.unanswered_writes(state.volume, piece.range)).collect();
+            state.pieces.iter().flat_map(|piece| self.writes_without_reply(state.volume, piece.range)).collect();
         let bytes = state.pieces.into_iter().map(|piece| match piece.state {
             PieceState::Done(bytes) => bytes,
             PieceState::Waiting | PieceState::Local | PieceState::Remote { .. } => {
@@ -369,40 +369,42 @@ impl Resource {
         let bytes = bytes.collect();
         match seen.is_empty() {
             true => self.reply(state.id, Ok(bytes)),
-            false => self.requests.late_reads.push(LateRead { id: state.id, volume: state.volume, bytes, seen }),
+            false => {
+                self.requests.deferred_reads.push(DeferredRead { id: state.id, volume: state.volume, bytes, seen })
+            }
         }
     }
 
     /// The unacknowledged local write pieces that overlap `range` and may already be on a replica.
-    fn unanswered_writes(&self, volume: VolumeIndex, range: SectorRange) -> Vec<WriteKey> {
+    fn writes_without_reply(&self, volume: VolumeIndex, range: SectorRange) -> Vec<WriteKey> {
         let holders = self.volumes[volume].conflicts.holders(range, Kind::LocalWrite).into_iter();
         let writes = holders.filter_map(|owner| if let Owner::Write(write) = owner { Some(write) } else { None });
         writes
             .filter(|write| {
-                self.requests.writes[*write].local != Local::Waiting || self.requests.writes[*write].is_repeated
+                self.requests.writes[*write].local != Local::Waiting || self.requests.writes[*write].is_retry
             })
             .collect()
     }
 
     /// Releases the reads that waited for this write piece. If it failed they fail too, since its data may be on no
     /// surviving replica.
-    pub(in crate::replica) fn answer_late_reads(&mut self, write: WriteKey, failure: Option<RequestError>) {
-        if self.requests.late_reads.is_empty() {
+    pub(in crate::replica) fn reply_to_deferred_reads(&mut self, write: WriteKey, failure: Option<RequestError>) {
+        if self.requests.deferred_reads.is_empty() {
             return;
         }
-        let is_due = |read: &mut LateRead| {
+        let is_due = |read: &mut DeferredRead| {
             let has_seen = read.seen.extract_if(.., |seen| *seen == write).count() > 0;
             has_seen && (read.seen.is_empty() || failure.is_some())
         };
-        for read in self.requests.late_reads.extract_if(.., is_due).collect::<Vec<_>>() {
+        for read in self.requests.deferred_reads.extract_if(.., is_due).collect::<Vec<_>>() {
             self.reply(read.id, failure.map_or(Ok(read.bytes), Err));
         }
     }
 
     /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
-    pub(in crate::replica) fn hand_over_late_reads(&mut self, old: WriteKey, new: WriteKey) {
-        self.requests.writes[new].is_repeated = true;
-        let seen = self.requests.late_reads.iter_mut().flat_map(|read| &mut read.seen);
+    pub(in crate::replica) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
+        self.requests.writes[new].is_retry = true;
+        let seen = self.requests.deferred_reads.iter_mut().flat_map(|read| &mut read.seen);
         seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);
     }
 
@@ -410,7 +412,7 @@ impl Resource {
     pub(in crate::replica) fn fail_reads(&mut self) {
         // A disk read may not complete until the next tenure.
         self.requests.reads.iter_mut().for_each(|(_, read)| read.failed = Some(RequestError::NotPrimary));
-        for read in std::mem::take(&mut self.requests.late_reads) {
+        for read in std::mem::take(&mut self.requests.deferred_reads) {
             self.reply(read.id, Err(RequestError::NotPrimary));
         }
     }

@@ -8,7 +8,7 @@ use crate::model::ids::RequestId;
 use crate::model::mutants::Mutant;
 use crate::replica::Resource;
 use crate::replica::action::RequestError;
-use crate::replica::index::{FlushKey, ParentKey, ReadPieceKey, VolumeIndex, WriteKey};
+use crate::replica::index::{FlushKey, ReadPieceKey, VolumeIndex, WriteKey, WriteRequestKey};
 
 /// A request whose reply is held back until the reply gate opens.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -22,14 +22,15 @@ pub(in crate::replica) enum Frozen {
 impl Resource {
     /// True if replies may be sent: the generation they need is durable, nothing is suspended, and the reply gate is
     /// open.
-    pub(in crate::replica) fn gate_is_open(&self, volume: VolumeIndex) -> bool {
-        let is_named = self.volumes[volume].generations.peer_uuid_deadline.is_none() && !self.is_yet_to_part(volume);
-        (!self.is_gated(volume) && is_named || Mutant::ReplyBeforeGenerationDurable.active())
+    pub(in crate::replica) fn may_send_replies(&self, volume: VolumeIndex) -> bool {
+        let has_uuid = self.volumes[volume].generations.peer_uuid_deadline.is_none()
+            && !self.is_generation_due_before_resync(volume);
+        (!self.replies_await_superblock(volume) && has_uuid || Mutant::ReplyBeforeGenerationDurable.active())
             && self.lease.gate().is_open(self.out.now)
     }
 
     /// True if replies wait for a superblock write that is not durable yet.
-    pub(in crate::replica) fn is_gated(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn replies_await_superblock(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         state
             .requests
@@ -40,7 +41,7 @@ impl Resource {
 
     /// Resumes the replies and peer writes that waited for a superblock to become durable.
     pub(in crate::replica) fn open_gates(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].requests.reply_gate.is_some() && self.gate_is_open(volume) {
+        if self.volumes[volume].requests.reply_gate.is_some() && self.may_send_replies(volume) {
             self.volumes[volume].requests.reply_gate = None;
             self.release_frozen(volume);
         }
@@ -49,7 +50,7 @@ impl Resource {
 
     /// Sends writes awaiting retransmission, then retries every request whose reply was held back.
     pub(in crate::replica) fn release_frozen(&mut self, volume: VolumeIndex) {
-        self.send_owed(volume);
+        self.retransmit_writes(volume);
         for frozen in std::mem::take(&mut self.volumes[volume].requests.frozen) {
             match frozen {
                 Frozen::Write(write) => {
@@ -64,12 +65,12 @@ impl Resource {
     }
 
     /// Counts a completed piece, and replies if it was the last one of its request.
-    pub(in crate::replica) fn finish_piece(&mut self, parent: ParentKey, failure: Option<RequestError>) {
-        let request = &mut self.requests.parents[parent];
+    pub(in crate::replica) fn finish_piece(&mut self, parent: WriteRequestKey, failure: Option<RequestError>) {
+        let request = &mut self.requests.write_requests[parent];
         request.pieces -= 1;
         request.error = request.error.or(failure);
         if request.pieces == 0 {
-            let request = self.requests.parents.remove(parent);
+            let request = self.requests.write_requests.remove(parent);
             self.reply(request.id, request.error.map_or(Ok(Vec::new()), Err));
         }
     }

@@ -2,7 +2,7 @@
 //!
 //! A Primary without a good local disk acknowledges a write once the peer has it, possibly only in its cache. If the
 //! connection ends before the peer confirms the write's epoch, the write may be lost, since a power failure looks like
-//! a network failure. Such a write *awaits retransmission* (`owed`): it is kept with its data, and resent before
+//! a network failure. Such a write *awaits retransmission*: it is kept with its data, and resent before
 //! anything else goes to the peer. A write that cannot be resent is *missing*, and flushes fail to report that. Nothing
 //! is resent to a peer that was Primary too or returns with another generation, since it may have overwritten the
 //! range. A Primary peer's crash is detectable, though, and without one it has every write.
@@ -19,17 +19,17 @@ use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 
 impl Resource {
     /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
-    pub(in crate::replica) fn is_only_there(&self, write: WriteKey, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_only_on_peer(&self, write: WriteKey, peer: PeerIndex) -> bool {
         let state = &self.requests.writes[write];
         state.is_completed()
             && matches!(state.net[peer], Net::Sent | Net::Accepted | Net::Written)
-            && !self.is_saved_here(write)
+            && !self.is_saved_locally(write)
     }
 
     /// Keeps a write for retransmission if only the lost peer had it, and returns true if so. It keeps its epoch
     /// number, which prevents it from being retired.
-    pub(in crate::replica) fn owe(&mut self, write: WriteKey, peer: PeerIndex) -> bool {
-        if !self.is_only_there(write, peer) {
+    pub(in crate::replica) fn keep_for_retransmission(&mut self, write: WriteKey, peer: PeerIndex) -> bool {
+        if !self.is_only_on_peer(write, peer) {
             return false;
         }
         let Write { volume, range, .. } = self.requests.writes[write];
@@ -41,12 +41,12 @@ impl Resource {
     }
 
     /// Retransmits the kept writes to an UpToDate peer, before any other read, write or resync I/O goes there.
-    pub(in crate::replica) fn send_owed(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].requests.to_retransmit.is_empty() || self.is_undecided(volume) {
+    pub(in crate::replica) fn retransmit_writes(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].requests.to_retransmit.is_empty() || self.must_postpone_writes(volume) {
             return;
         }
         if self.volumes[volume].disk_state == DiskState::UpToDate {
-            return self.give_up_owed(volume);
+            return self.fail_retransmissions(volume);
         }
         let is_good = |peer: &PeerIndex| {
             let view = self.view(volume, *peer);
@@ -55,14 +55,14 @@ impl Resource {
         let Some(peer) = self.peers.indices().find(is_good) else { return };
         if self.peers[peer].volumes[volume].requests.peer_was_primary {
             // One of the peer's own writes may be newer.
-            return self.give_up_owed(volume);
+            return self.fail_retransmissions(volume);
         }
-        let owed = std::mem::take(&mut self.volumes[volume].requests.to_retransmit);
+        let writes = std::mem::take(&mut self.volumes[volume].requests.to_retransmit);
         self.log(
             LogLevel::Info,
-            format!("retransmitting {} acknowledged writes that the peer had not confirmed", owed.len()),
+            format!("retransmitting {} acknowledged writes that the peer had not confirmed", writes.len()),
         );
-        self.send_in_order(peer, owed);
+        self.send_in_order(peer, writes);
         self.release_frozen(volume);
     }
 
@@ -70,13 +70,13 @@ impl Resource {
     pub(in crate::replica) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         let mut last = None;
         for write in writes {
-            let epoch = self.leave_epoch(write, peer);
+            let epoch = self.remove_from_epoch(write, peer);
             if epoch != last {
                 // A write issued after another's reply must stay ordered after it.
                 self.close_epoch(peer);
             }
             last = epoch;
-            self.send_again(write, self.requests.writes[write].volume, peer);
+            self.send_write_again(write, self.requests.writes[write].volume, peer);
         }
         self.close_epoch(peer);
         let epoch = self.peers[peer].log.open();
@@ -84,34 +84,34 @@ impl Resource {
         flushes.for_each(|(_, flush)| flush.wait_for(peer, epoch));
     }
 
-    fn send_again(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
+    fn send_write_again(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
         let range = self.requests.writes[write].range;
         if self.piece_limit(volume, peer, &self.requests.writes[write].content) < range.bytes() {
             self.requests.writes[write].net[peer] = Net::Lost;
-            self.note_missing(volume);
+            self.note_lost_write(volume);
             return self.retire(write);
         }
         self.send_write(write, volume, peer);
     }
 
     /// Drops the writes awaiting retransmission, and records that acknowledged writes may be lost.
-    pub(in crate::replica) fn give_up_owed(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn fail_retransmissions(&mut self, volume: VolumeIndex) {
         if !self.volumes[volume].requests.to_retransmit.is_empty() {
-            self.note_missing(volume);
-            self.forget_owed(volume);
+            self.note_lost_write(volume);
+            self.drop_retransmissions(volume);
         }
     }
 
     /// Drops the writes awaiting retransmission without reporting a loss, and resumes the reads and flushes that waited
     /// for them.
-    pub(in crate::replica) fn forget_owed(&mut self, volume: VolumeIndex) {
-        let owed = std::mem::take(&mut self.volumes[volume].requests.to_retransmit);
-        if owed.is_empty() {
+    pub(in crate::replica) fn drop_retransmissions(&mut self, volume: VolumeIndex) {
+        let writes = std::mem::take(&mut self.volumes[volume].requests.to_retransmit);
+        if writes.is_empty() {
             return;
         }
-        for write in owed {
+        for write in writes {
             for peer in self.peers.indices() {
-                self.leave_epoch(write, peer);
+                self.remove_from_epoch(write, peer);
             }
             self.retire(write);
         }
@@ -120,7 +120,7 @@ impl Resource {
     }
 
     /// Records that an acknowledged write may be on no disk. Every flush in progress fails, and so does the next one.
-    pub(in crate::replica) fn note_missing(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn note_lost_write(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         state.requests.is_missing_writes = true;
         state.requests.flushes.iter_mut().for_each(|(_, flush)| flush.fail());

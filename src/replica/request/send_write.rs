@@ -55,7 +55,7 @@ impl Resource {
         let flags = self.data_flags(volume, peer, fua);
         let packet = self.write_packet(write, peer, range, content, flags, sequence);
         self.send(peer, Stream::Data, volume, &packet);
-        self.note_handed(write, peer);
+        self.track_until_sent(write, peer);
     }
 
     fn write_packet(
@@ -114,7 +114,7 @@ impl Resource {
     }
 
     /// For protocol A, records the stream offset at which the write counts as accepted by the socket.
-    fn note_handed(&mut self, write: WriteKey, peer: PeerIndex) {
+    fn track_until_sent(&mut self, write: WriteKey, peer: PeerIndex) {
         if self.peers[peer].settings.protocol != ReplicationProtocol::A {
             return;
         }
@@ -123,9 +123,9 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_handed_to_socket(&mut self, write: WriteKey, peer: PeerIndex) {
+    pub(in crate::replica) fn on_write_sent(&mut self, write: WriteKey, peer: PeerIndex) {
         if self.requests.writes[write].net[peer] == Net::Sent {
-            self.on_net(write, peer, Net::Accepted);
+            self.on_peer_result(write, peer, Net::Accepted);
         }
     }
 

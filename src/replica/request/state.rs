@@ -3,22 +3,22 @@
 use std::collections::VecDeque;
 
 use crate::replica::event::Request;
-use crate::replica::index::{FlushKey, KeyedSlab, ParentKey, ReadKey, WriteKey};
+use crate::replica::index::{FlushKey, KeyedSlab, ReadKey, WriteKey, WriteRequestKey};
 use crate::replica::request::congestion::CatchUp;
 use crate::replica::request::flush::Flush;
-use crate::replica::request::read::{LateRead, Read};
+use crate::replica::request::read::{DeferredRead, Read};
 use crate::replica::request::reply::Frozen;
-use crate::replica::request::write::{Parent, Write};
+use crate::replica::request::write::{Write, WriteRequest};
 
 /// The application requests in progress.
 #[derive(Debug, Default)]
 pub(in crate::replica) struct RequestState {
     /// Application write requests in progress, each split into pieces.
-    pub(in crate::replica) parents: KeyedSlab<ParentKey, Parent>,
+    pub(in crate::replica) write_requests: KeyedSlab<WriteRequestKey, WriteRequest>,
     /// Pieces of writes of applications, until the peer has confirmed their epoch.
     pub(in crate::replica) writes: KeyedSlab<WriteKey, Write>,
     pub(in crate::replica) reads: KeyedSlab<ReadKey, Read>,
-    pub(in crate::replica) late_reads: Vec<LateRead>,
+    pub(in crate::replica) deferred_reads: Vec<DeferredRead>,
 }
 
 /// The application requests of one volume.

@@ -16,11 +16,11 @@ impl Resource {
     pub(in crate::replica) fn submit_write(&mut self, write: WriteKey) {
         let Write { volume, range, .. } = self.requests.writes[write];
         self.requests.writes[write].waiting_for_log = false;
-        if !self.has_its_sectors(write) {
+        if !self.has_range_lock(write) {
             // A peer write passed it while it waited for the log.
             return self.unpin(write);
         }
-        if self.is_undecided(volume) {
+        if self.must_postpone_writes(volume) {
             self.volumes[volume].requests.postponed.push(write);
             return;
         }

@@ -6,12 +6,12 @@ use super::conflicts::Held;
 use crate::model::ids::RequestId;
 use crate::model::units::SectorRange;
 use crate::replica::action::RequestError;
-use crate::replica::index::{ParentKey, PeerIndex, PeerWriteKey, VolumeIndex};
+use crate::replica::index::{PeerIndex, PeerWriteKey, VolumeIndex, WriteRequestKey};
 use crate::replica::settings::PEERS_MAX;
 
 /// An application write request in progress, which counts its outstanding pieces.
 #[derive(Debug)]
-pub(in crate::replica) struct Parent {
+pub(in crate::replica) struct WriteRequest {
     pub(in crate::replica) id: RequestId,
     pub(in crate::replica) pieces: usize,
     pub(in crate::replica) error: Option<RequestError>,
@@ -78,7 +78,7 @@ pub(in crate::replica) enum Stage {
 /// One piece of a write.
 #[derive(Debug)]
 pub(in crate::replica) struct Write {
-    pub(in crate::replica) parent: ParentKey,
+    pub(in crate::replica) parent: WriteRequestKey,
     pub(in crate::replica) volume: VolumeIndex,
     pub(in crate::replica) range: SectorRange,
     pub(in crate::replica) content: Content,
@@ -95,18 +95,18 @@ pub(in crate::replica) struct Write {
     pub(in crate::replica) stage: Stage,
     /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
     /// local disk has it.
-    pub(in crate::replica) starved: bool,
+    pub(in crate::replica) lacked_replica: bool,
     /// True if this is a retry, so an earlier attempt may be on a disk.
-    pub(in crate::replica) is_repeated: bool,
+    pub(in crate::replica) is_retry: bool,
     /// The resync target that already has this write. Its bits are cleared once the local write is done.
     pub(in crate::replica) in_sync_with: Option<PeerIndex>,
     /// The conflicting peer writes that this write displaces (see `concurrent_writes`).
-    pub(in crate::replica) contenders: Vec<PeerWriteKey>,
+    pub(in crate::replica) conflicting_peer_writes: Vec<PeerWriteKey>,
 }
 
 impl Write {
     pub(in crate::replica) fn new(
-        parent: ParentKey,
+        parent: WriteRequestKey,
         volume: VolumeIndex,
         range: SectorRange,
         content: Content,
@@ -125,10 +125,10 @@ impl Write {
             pin: None,
             waiting_for_log: false,
             stage: Stage::Active,
-            starved: false,
-            is_repeated: false,
+            lacked_replica: false,
+            is_retry: false,
             in_sync_with: None,
-            contenders: Vec::new(),
+            conflicting_peer_writes: Vec::new(),
         }
     }
 

@@ -152,11 +152,11 @@ impl Syncer<'_> {
         };
         let use_rle = context.peer_settings.use_rle;
         exchange.sender = Some(BitmapSender::new(disk.bitmap.blocks(), context.facts.version, use_rle));
-        self.pump_bitmap(context)
+        self.send_bitmap_packets(context)
     }
 
     /// Sends bitmap packets until the bitmap ends or the socket's queue is full.
-    pub(in crate::replica) fn pump_bitmap(&mut self, context: &mut Context<'_>) -> Outcome {
+    pub(in crate::replica) fn send_bitmap_packets(&mut self, context: &mut Context<'_>) -> Outcome {
         let most = if context.facts.peer_is_shimai { QUEUED_BYTES_MAX } else { u64::MAX };
         while context.sender.backlog() < most
             && let Some(exchange) = &mut self.state.exchange

@@ -3,7 +3,7 @@
 use super::state::PeerVolumeResync;
 use crate::model::ids::HandlerId;
 use crate::replica::action::LogLevel;
-use crate::replica::admin::handler::{Handler, exit_words};
+use crate::replica::admin::handler::{Handler, describe_exit};
 use crate::replica::output::Output;
 
 /// The state of the before-resync handler for the next resync.
@@ -46,10 +46,10 @@ impl PeerVolumeResync {
         let passes = exit == Some(0) || (handler == Handler::BeforeResyncSource && exit == Some(3));
         if !passes {
             self.before_handler = HandlerState::NotRun;
-            return Err(format!("{} handler {}, dropping connection", handler.name(), exit_words(exit)));
+            return Err(format!("{} handler {}, dropping connection", handler.name(), describe_exit(exit)));
         }
         self.before_handler = HandlerState::Passed;
-        out.log(LogLevel::Debug, format!("{} handler {}", handler.name(), exit_words(exit)));
+        out.log(LogLevel::Debug, format!("{} handler {}", handler.name(), describe_exit(exit)));
         Ok(())
     }
 

@@ -159,7 +159,7 @@ impl Syncer<'_> {
 
     /// Handles the source going Ahead. Resync data already sent is still written and confirmed, but the resync does not
     /// finish, and the source's next resync UUID replaces the current one.
-    pub(in crate::replica) fn fall_behind(&mut self, context: &mut Context<'_>) {
+    pub(in crate::replica) fn become_behind(&mut self, context: &mut Context<'_>) {
         self.state.uuid_is_obsolete = true;
         if let Some(target) = self.state.target_mut() {
             target.final_ping = None;

@@ -107,7 +107,7 @@ impl Syncer<'_> {
         let (volume, peer) = (context.disk.volume, context.peer);
         let key =
             self.shared.target_writes.insert(TargetWrite { volume, peer, range, content, held, abandoned: false });
-        if context.locks.turn(held, Owner::ResyncWrite(key)) {
+        if context.locks.convert_to_write(held, Owner::ResyncWrite(key)) {
             self.start_write(context, key);
         }
     }

@@ -20,7 +20,7 @@ use crate::replica::random::Random;
 use crate::replica::settings::PeerSettings;
 use crate::wire::auth::equal;
 use crate::wire::framing::{Features, PROTOCOL_BEFORE_AGREEMENT, PacketReader};
-use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, Word};
+use crate::wire::packet::{ConnectionFeatures, Packet, Protocol, ResolutionField};
 
 /// The timeout for a resolution connection. Two shimai nodes need a few round trips. Kernel DRBD, which waits half a
 /// second before it sends, never uses one.
@@ -79,8 +79,8 @@ pub(super) struct Session {
 
 impl Session {
     fn send(&self, out: &mut Output, packet: &Packet) {
-        packet.encode(self.version, self.features, VolumeNumber(0), &mut out.heads);
-        let head = out.heads.split().freeze();
+        packet.encode(self.version, self.features, VolumeNumber(0), &mut out.header_buffer);
+        let head = out.header_buffer.split().freeze();
         out.actions.push(Action::Send { socket: self.sockets[0], head, payload: None });
     }
 
@@ -219,9 +219,9 @@ impl PeerSplitBrain {
     /// Replies to the peer's `Protocol` with the local one, and closes the connection.
     fn reply(&mut self, context: &mut Context<'_>, theirs: &Protocol) -> Option<Accepted> {
         let reply = match theirs.word {
-            Some(Word::Decided) if theirs.discard_my_data || context.may_discard => Word::Heard,
-            Some(Word::Decided) => Word::InUse,
-            _ => Word::Undecided,
+            Some(ResolutionField::Decided) if theirs.discard_my_data || context.may_discard => ResolutionField::Heard,
+            Some(ResolutionField::Decided) => ResolutionField::InUse,
+            _ => ResolutionField::Undecided,
         };
         if let Listener::Handshaking { session, .. } = &self.listener {
             session
@@ -231,16 +231,16 @@ impl PeerSplitBrain {
         self.close(context.out, context.peer, Closing::Lingering);
         let name = &context.settings.name;
         match reply {
-            Word::Heard => {
+            ResolutionField::Heard => {
                 let kept = if theirs.discard_my_data { "our" } else { "its" };
                 context.out.log(LogLevel::Warn, format!("the operator of {name} chose to keep {kept} data"));
                 self.set_connect_options(false, false);
                 return Some(Accepted { discards_own: !theirs.discard_my_data });
             }
-            Word::InUse => {
-                let sentence =
+            ResolutionField::InUse => {
+                let message =
                     format!("the operator of {name} chose to keep its data, but this node is in use and keeps its own");
-                context.out.log(LogLevel::Warn, sentence);
+                context.out.log(LogLevel::Warn, message);
             }
             _ => context.out.log(LogLevel::Debug, format!("{name} connected without a split-brain resolution")),
         }

@@ -1,6 +1,6 @@
 //! Split-brain resolution that an operator requests on one node and both nodes carry out.
 //!
-//! The node that got the command connects to the peer and puts the decision in the resolution field (`Word`) of its
+//! The node that got the command connects to the peer and puts the decision in the resolution field (`ResolutionField`) of its
 //! `Protocol` packet, for as long as the operator waits. The peer is in one of two states:
 //!
 //! ```text
@@ -23,7 +23,7 @@
 use super::state::PeerSplitBrain;
 use crate::replica::action::LogLevel;
 use crate::replica::output::Output;
-use crate::wire::packet::{Protocol, Word};
+use crate::wire::packet::{Protocol, ResolutionField};
 
 /// The local operator's split-brain resolution.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -47,7 +47,7 @@ pub(in crate::replica) enum Disconnect {
 
 /// True if the peer's operator has chosen to keep the peer's data.
 pub(in crate::replica) fn peer_keeps_its_data(theirs: &Protocol) -> bool {
-    theirs.word == Some(Word::Decided) && !theirs.discard_my_data
+    theirs.word == Some(ResolutionField::Decided) && !theirs.discard_my_data
 }
 
 impl PeerSplitBrain {
@@ -89,12 +89,12 @@ impl PeerSplitBrain {
 
     /// The resolution field for the local `Protocol` packet. A promotion cancels discard-my-data, and with it the
     /// decision.
-    pub(in crate::replica) fn resolution_field(&self) -> Option<Word> {
+    pub(in crate::replica) fn resolution_field(&self) -> Option<ResolutionField> {
         let applies = match self.decision? {
             Decision::KeepOurs => !self.discard_my_data,
             Decision::KeepTheirs => self.discard_my_data,
         };
-        applies.then_some(Word::Decided)
+        applies.then_some(ResolutionField::Decided)
     }
 
     /// Handles the resolution field of the `Protocol` packet from the peer `name`. `None` if the handshake continues.
@@ -106,18 +106,20 @@ impl PeerSplitBrain {
         theirs: &Protocol,
     ) -> Option<Disconnect> {
         match theirs.word? {
-            Word::Heard => Some(Disconnect::Reconnect(format!("{name} has applied the resolution and will reconnect"))),
-            Word::Undecided => {
+            ResolutionField::Heard => {
+                Some(Disconnect::Reconnect(format!("{name} has applied the resolution and will reconnect")))
+            }
+            ResolutionField::Undecided => {
                 out.log(LogLevel::Debug, format!("connection to {name}: it is StandAlone after a split brain"));
                 Some(Disconnect::RetryLater(format!(
                     "{name} is StandAlone after a split brain; resolve it with shimai split-brain resolve --keep \
                      NODE {resource}"
                 )))
             }
-            Word::InUse => {
+            ResolutionField::InUse => {
                 Some(Disconnect::StandAlone(format!("{name} is Primary and in use, so its data cannot be discarded")))
             }
-            Word::Decided => {
+            ResolutionField::Decided => {
                 let both_keep = self.decision == Some(Decision::KeepOurs) && !theirs.discard_my_data;
                 let reason = "the operators of both nodes chose to keep their own data; choose one node";
                 both_keep.then(|| Disconnect::StandAlone(reason.into()))

@@ -265,12 +265,12 @@ impl Snapshots {
     pub(super) fn abandon(&mut self, context: &mut Context<'_>, reason: &str) {
         let Some(live) = self.live.as_ref() else { return };
         let number = context.disk.settings.number;
-        let sentence = format!(
+        let message = format!(
             "volume {number}: snapshot {} was abandoned, so the writes that this node lost in the split brain \
              cannot be recovered: {reason}",
             live.number
         );
-        context.out.log(LogLevel::Error, sentence);
+        context.out.log(LogLevel::Error, message);
         self.remove(context);
     }
 

@@ -292,13 +292,13 @@ impl Snapshots {
         }
         self.drop_draft(context);
         let (name, number) = (context.resource_name, context.disk.settings.number);
-        let sentence = format!(
+        let message = format!(
             "volume {number}: cannot save the writes of this node that the resync would discard: {reason}. Nothing \
              was discarded. Free space in the state directory and connect again, or discard them permanently: \
              shimai connect --discard-my-data --no-undo {name}"
         );
-        context.out.log(LogLevel::Error, sentence.clone());
-        Outcome::RefuseResync(peer, sentence)
+        context.out.log(LogLevel::Error, message.clone());
+        Outcome::RefuseResync(peer, message)
     }
 
     /// Lets the resync proceed without a snapshot, as after an `invalidate`, where the operator wants the peer's data
@@ -307,7 +307,7 @@ impl Snapshots {
         let Some(&Draft { peer, purpose, .. }) = self.draft.as_ref() else { return Outcome::Continue };
         self.drop_draft(context);
         let number = context.disk.settings.number;
-        let sentence = if context.disk.record.record().differences == DifferenceState::Found {
+        let message = if context.disk.record.record().differences == DifferenceState::Found {
             format!("volume {number}: the resync overwrites the blocks that differ without saving them: {reason}")
         } else {
             format!(
@@ -315,7 +315,7 @@ impl Snapshots {
                  cannot be recovered: {reason}"
             )
         };
-        context.out.log(LogLevel::Warn, sentence);
+        context.out.log(LogLevel::Warn, message);
         Outcome::Proceed(peer, purpose)
     }
 

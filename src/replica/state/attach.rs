@@ -48,7 +48,7 @@ impl Resource {
             return self.run_backing(volume, |backing, cx| backing.fail_attach(cx, command, refusal));
         }
         self.announce_attached_disk(volume, from_metadata);
-        self.answer(command, Ok(()));
+        self.reply_to_command(command, Ok(()));
     }
 
     /// The best disk state that the superblock's flags and this node's knowledge of the peer justify.
@@ -112,7 +112,7 @@ impl Resource {
         let is_compared = self.peers.indices().any(|peer| self.view(volume, peer).pdsk > DiskState::Failed);
         let negotiates = connected && (is_compared || from_metadata != DiskState::Outdated);
         let new = if negotiates { DiskState::Negotiating } else { from_metadata };
-        self.recall_old_peers(volume);
+        self.restore_outdated_peers(volume);
         self.set_disk_state(volume, new);
         if connected {
             self.peers.indices().for_each(|peer| self.send_attach_offer(volume, peer));
@@ -123,7 +123,7 @@ impl Resource {
     pub(in crate::replica) fn on_attach_failed(&mut self, volume: VolumeIndex, command: CommandId, refusal: Refusal) {
         self.set_disk_state(volume, DiskState::Failed);
         self.release_if_drained(volume);
-        self.answer(command, Err(refusal));
+        self.reply_to_command(command, Err(refusal));
     }
 
     /// Refuses to attach a disk on a diskless Primary if it is older than the data that applications have seen.
@@ -134,13 +134,13 @@ impl Resource {
         }
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
-        let sentence = match state.generations.exposed.same_as(own) {
+        let message = match state.generations.exposed.same_as(own) {
             true if self.is_known_stale(volume) => "the peer's disk has newer data than this disk".to_owned(),
             true => "this disk may lack acknowledged writes that only the peer has".to_owned(),
             false => format!("this disk has generation {own}, but applications saw {}", state.generations.exposed),
         };
         let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
-        Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, sentence).next(next))
+        Err(Refusal::configuration(ConfigurationRefusal::DataNotCurrent, message).next(next))
     }
 
     /// True if this Primary's applications may have seen data that the reattached disk lacks. The disk must not serve

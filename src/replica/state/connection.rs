@@ -163,9 +163,9 @@ impl Resource {
         }
         let pause = self.peers[peer].settings.connect_interval;
         let name = self.peers[peer].settings.name.clone();
-        let sentence =
+        let message =
             format!("connection to {name}: reconnecting, because the options changed and the peer may change them too");
-        self.log(LogLevel::Info, sentence);
+        self.log(LogLevel::Info, message);
         self.start_connecting(peer, pause);
     }
 
@@ -180,7 +180,7 @@ impl Resource {
     fn close_link(&mut self, peer: PeerIndex, state: ConnectionState, how: Closing) {
         self.stop_listening(peer);
         if self.peers[peer].link().is_some_and(|link| link.is_up()) {
-            let is_dual_primary = self.may_write_beside(peer);
+            let is_dual_primary = self.may_write_concurrently(peer);
             for (at, volume) in self.peers[peer].volumes.iter_mut().zip(self.volumes.iter()) {
                 // A connection too short to learn the peer's role changes nothing for writes still awaiting
                 // retransmission.
@@ -188,7 +188,7 @@ impl Resource {
                     is_dual_primary || at.requests.peer_was_primary && !volume.requests.to_retransmit.is_empty();
             }
         }
-        let incarnation = self.peers[peer].link().and_then(|link| self.start_in_step(peer, link));
+        let incarnation = self.peers[peer].link().and_then(|link| self.in_sync_incarnation(peer, link));
         if let Some(closed) = self.peers[peer].connection.close(&mut self.out, peer, how) {
             self.set_connection_with(peer, state, closed.peer_is_outdated);
             self.on_link_ended(peer, closed.was_connected, incarnation);
@@ -205,17 +205,17 @@ impl Resource {
         for volume in self.volumes.indices() {
             self.end_negotiation(volume);
         }
-        self.give_up_unconfirmed(peer, incarnation);
-        self.give_up_remote_reads(peer);
+        self.on_unconfirmed_writes_lost(peer, incarnation);
+        self.restart_remote_reads(peer);
         self.orphan_peer_writes(peer);
-        self.make_way();
+        self.requeue_blocking_writes();
         for volume in self.volumes.indices() {
             self.peers[peer].volumes[volume].forget_connection();
             self.abort_resync(volume, peer);
-            self.stop_waiting_for_name(volume);
+            self.stop_waiting_for_peer_uuid(volume);
         }
         self.outdate_stale_disks();
-        self.give_up_peer_request(peer);
+        self.abort_change_request(peer);
         self.abort_resizes(peer);
         if was_connected {
             self.fence_lost_peer(peer);
@@ -239,7 +239,7 @@ impl Resource {
     /// Forces a reconnect, for example because the disk lost cached peer writes. On a Primary, I/O waits for it.
     pub(in crate::replica) fn force_reconnect(&mut self, peer: PeerIndex, reason: &str) {
         if self.role == Role::Primary {
-            self.connection.begin_rejoin(self.out.now, self.may_write_beside(peer));
+            self.connection.begin_rejoin(self.out.now, self.may_write_concurrently(peer));
         }
         self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
     }

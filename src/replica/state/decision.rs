@@ -21,7 +21,7 @@ use crate::wire::packet::AfterSplitBrain;
 
 /// The peer's state, decoded from a P_STATE.
 #[derive(Clone, Copy, Debug)]
-struct Theirs {
+struct PeerState {
     role: Role,
     conn: ConnectionState,
     /// The disk state as sent, which may be Negotiating.
@@ -31,14 +31,14 @@ struct Theirs {
     paused: bool,
 }
 
-fn understand(word: StateWord, inconsistent: bool) -> Option<Theirs> {
+fn decode_peer_state(word: StateWord, inconsistent: bool) -> Option<PeerState> {
     let disk = DiskState::from_number(word.disk())?;
     let real_disk = match disk {
         DiskState::Negotiating if inconsistent => DiskState::Inconsistent,
         DiskState::Negotiating => DiskState::Consistent,
         disk => disk,
     };
-    Some(Theirs {
+    Some(PeerState {
         role: Role::from_number(word.role())?,
         conn: ConnectionState::from_number(word.conn())?,
         disk,
@@ -49,18 +49,18 @@ fn understand(word: StateWord, inconsistent: bool) -> Option<Theirs> {
 
 /// Why a generation comparison does not yield a connection state.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum NoWay {
+enum NoConnection {
     Refused(RefuseReason),
     /// A policy makes this Primary the loser, and it can be demoted.
     DemoteFirst,
     /// The peer's operator has chosen to discard this node's data, and that is possible now.
-    GiveUpFirst,
+    DiscardOwnFirst,
     /// The local operator has chosen to discard the peer's data. The peer has the decision and will end the connection.
-    PeerFirst,
+    AwaitPeerDiscard,
     /// The resync would overwrite a replica that the cluster manager relies on. Holds the explanation.
-    AgainstRecord(&'static str),
+    ContradictsGrantRecord(&'static str),
     /// Writes were kept for retransmission to the peer, but its data differs by more than those.
-    NotAsItLeft,
+    PeerChangedSinceLoss,
 }
 
 /// Makes a Consistent or Outdated disk UpToDate, after a comparison found no difference.
@@ -70,32 +70,32 @@ fn settle_disk(disk: &mut DiskState) {
     }
 }
 
-fn none_primary(word: AfterSplitBrain) -> AfterSplitBrain0 {
-    use AfterSplitBrain as Word;
-    match word {
-        Word::DiscardYoungerPrimary => AfterSplitBrain0::DiscardYoungerPrimary,
-        Word::DiscardOlderPrimary => AfterSplitBrain0::DiscardOlderPrimary,
-        Word::DiscardZeroChanges => AfterSplitBrain0::DiscardZeroChanges,
-        Word::DiscardLeastChanges => AfterSplitBrain0::DiscardLeastChanges,
-        Word::DiscardLocal => AfterSplitBrain0::DiscardLocal,
-        Word::DiscardRemote => AfterSplitBrain0::DiscardRemote,
+fn none_primary(policy: AfterSplitBrain) -> AfterSplitBrain0 {
+    use AfterSplitBrain as ResolutionField;
+    match policy {
+        ResolutionField::DiscardYoungerPrimary => AfterSplitBrain0::DiscardYoungerPrimary,
+        ResolutionField::DiscardOlderPrimary => AfterSplitBrain0::DiscardOlderPrimary,
+        ResolutionField::DiscardZeroChanges => AfterSplitBrain0::DiscardZeroChanges,
+        ResolutionField::DiscardLeastChanges => AfterSplitBrain0::DiscardLeastChanges,
+        ResolutionField::DiscardLocal => AfterSplitBrain0::DiscardLocal,
+        ResolutionField::DiscardRemote => AfterSplitBrain0::DiscardRemote,
         _ => AfterSplitBrain0::Disconnect,
     }
 }
 
-fn one_primary(word: AfterSplitBrain) -> AfterSplitBrain1 {
-    use AfterSplitBrain as Word;
-    match word {
-        Word::Consensus => AfterSplitBrain1::Consensus,
-        Word::DiscardSecondary => AfterSplitBrain1::DiscardSecondary,
-        Word::CallPriLost => AfterSplitBrain1::CallPriLost,
-        Word::ViolentlyAs0p => AfterSplitBrain1::Violently,
+fn one_primary(policy: AfterSplitBrain) -> AfterSplitBrain1 {
+    use AfterSplitBrain as ResolutionField;
+    match policy {
+        ResolutionField::Consensus => AfterSplitBrain1::Consensus,
+        ResolutionField::DiscardSecondary => AfterSplitBrain1::DiscardSecondary,
+        ResolutionField::CallPriLost => AfterSplitBrain1::CallPriLost,
+        ResolutionField::ViolentlyAs0p => AfterSplitBrain1::Violently,
         _ => AfterSplitBrain1::Disconnect,
     }
 }
 
-fn two_primaries(word: AfterSplitBrain) -> AfterSplitBrain2 {
-    match word {
+fn two_primaries(policy: AfterSplitBrain) -> AfterSplitBrain2 {
+    match policy {
         AfterSplitBrain::CallPriLost => AfterSplitBrain2::CallPriLost,
         AfterSplitBrain::ViolentlyAs0p => AfterSplitBrain2::Violently,
         _ => AfterSplitBrain2::Disconnect,
@@ -106,7 +106,7 @@ impl Resource {
     /// Handles a P_STATE from the peer.
     pub(in crate::replica) fn on_state(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
         let tuple = self.peer_tuple(volume, peer);
-        let Some(mut theirs) = understand(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
+        let Some(mut theirs) = decode_peer_state(word, tuple.is_some_and(|tuple| tuple.inconsistent)) else {
             let reason = format!("invalid state word: {:#010x}", word.0);
             return self.lose_connection(peer, ConnectionState::ProtocolError, &reason);
         };
@@ -123,28 +123,28 @@ impl Resource {
             );
         }
         if theirs.conn == ConnectionState::StartingSyncS && self.view(volume, peer).conn == ConnectionState::Connected {
-            self.overtake_answer(volume, peer);
+            self.assume_request_accepted(volume, peer);
         }
         let attaches =
             theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn == ConnectionState::Connected;
         self.peers[peer].volumes[volume].handshake.deferred_state =
-            (attaches && !self.is_at_rest(volume)).then_some(word);
+            (attaches && !self.is_ready_to_compare(volume)).then_some(word);
         if self.peers[peer].volumes[volume].handshake.deferred_state.is_some() {
             return;
         }
-        self.forget_leaving_disk(volume, peer, &mut theirs);
-        self.overlook_old_word(volume, peer, word, &mut theirs);
-        self.consider_end_of_verify(volume, peer, word);
+        self.ignore_stale_state_after_detach(volume, peer, &mut theirs);
+        self.ignore_stale_state_after_skipped_sync(volume, peer, word, &mut theirs);
+        self.check_end_of_verify(volume, peer, word);
         // The local disk may have been lost since the peer's generations were accepted, and then nothing is compared.
         let is_first = self.view(volume, peer).conn == ConnectionState::WfReportParams;
         if is_first || theirs.disk == DiskState::Negotiating {
             theirs.real_disk = self.state_of_arriving_disk(volume, peer, theirs.role, theirs.real_disk);
         }
-        if self.is_old_to_us(volume, peer) || is_first && self.is_other_than_exposed(volume, peer) {
+        if self.is_peer_disk_stale(volume, peer) || is_first && self.is_other_than_exposed(volume, peer) {
             theirs.real_disk = theirs.real_disk.min(DiskState::Outdated);
         }
         let old = self.view(volume, peer);
-        self.consider_end_of_resync(volume, peer, word, old, &mut theirs);
+        self.check_end_of_resync(volume, peer, word, old, &mut theirs);
         let old = self.view(volume, peer);
         let mut new = old;
         if new.conn == ConnectionState::WfReportParams {
@@ -164,24 +164,24 @@ impl Resource {
                         [&mut new.disk, &mut theirs.real_disk].into_iter().for_each(settle_disk);
                     }
                 }
-                Err(NoWay::Refused(reason)) => return self.refuse_handshake(volume, peer, theirs, reason),
-                Err(NoWay::DemoteFirst) => return self.demote_and_meet_again(peer),
-                Err(NoWay::GiveUpFirst) => return self.reconnect_to_discard(peer),
-                Err(NoWay::AgainstRecord(why)) => return self.disconnect_and_retry(peer, why),
-                Err(NoWay::NotAsItLeft) => return self.stop_keeping(peer),
-                Err(NoWay::PeerFirst) => return self.await_peer_resolution(peer),
+                Err(NoConnection::Refused(reason)) => return self.refuse_handshake(volume, peer, theirs, reason),
+                Err(NoConnection::DemoteFirst) => return self.demote_and_reconnect(peer),
+                Err(NoConnection::DiscardOwnFirst) => return self.reconnect_to_discard(peer),
+                Err(NoConnection::ContradictsGrantRecord(why)) => return self.disconnect_and_retry(peer, why),
+                Err(NoConnection::PeerChangedSinceLoss) => return self.give_up_kept_writes(peer),
+                Err(NoConnection::AwaitPeerDiscard) => return self.await_peer_resolution(peer),
             }
             // If the peer may have the current generation while the bitmap is relative to another, continuing alone
             // needs a new one.
             self.peers[peer].volumes[volume].handshake.target_may_be_done = self.has_same_generation(volume, peer);
         }
-        self.take_state(volume, peer, old, new, theirs);
+        self.apply_peer_state(volume, peer, old, new, theirs);
         self.accept_peer_data(volume, peer, word);
     }
 
     /// True if the local disk can be compared: all received writes are done, and the superblock that would be reported
     /// is durable.
-    fn is_at_rest(&self, volume: VolumeIndex) -> bool {
+    fn is_ready_to_compare(&self, volume: VolumeIndex) -> bool {
         let is_written = self.receiver.has_writes_on(volume);
         let state = &self.volumes[volume];
         // A disk that is also attaching has already been announced to the peer.
@@ -190,7 +190,7 @@ impl Resource {
     }
 
     /// Ignores the disk state in a P_STATE that was in flight when this node agreed to the peer's detach.
-    fn forget_leaving_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &mut Theirs) {
+    fn ignore_stale_state_after_detach(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &mut PeerState) {
         let agreed = &mut self.peers[peer].volumes[volume].handshake.detach_agreed;
         if *agreed && theirs.disk > DiskState::Negotiating {
             (theirs.disk, theirs.real_disk) = (DiskState::Failed, DiskState::Failed);
@@ -200,7 +200,13 @@ impl Resource {
     }
 
     /// Ignores the Inconsistent disk state in a P_STATE that was in flight when this node skipped the initial sync.
-    fn overlook_old_word(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord, theirs: &mut Theirs) {
+    fn ignore_stale_state_after_skipped_sync(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        word: StateWord,
+        theirs: &mut PeerState,
+    ) {
         let declared = &mut self.peers[peer].volumes[volume].handshake.declared_equal;
         let is_old = word.pdsk() < DiskState::UpToDate.number();
         if *declared && is_old && theirs.disk == DiskState::Inconsistent {
@@ -212,27 +218,27 @@ impl Resource {
 
     /// Handles a P_STATE in which the target reports the end of the resync, or a late one from a finished resync. The
     /// target stays Inconsistent while its acknowledgements are outstanding.
-    fn consider_end_of_resync(
+    fn check_end_of_resync(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
         word: StateWord,
         old: View,
-        theirs: &mut Theirs,
+        theirs: &mut PeerState,
     ) {
         use ConnectionState as C;
         let is_source = matches!(old.conn, C::SyncSource | C::PausedSyncS);
-        let thinks_done = old.pdsk == DiskState::Inconsistent
+        let peer_reports_done = old.pdsk == DiskState::Inconsistent
             && theirs.real_disk == DiskState::UpToDate
             && old.conn > C::Connected
             && old.disk == DiskState::UpToDate;
-        if thinks_done && theirs.conn > C::Connected && theirs.conn < C::SyncSource {
+        if peer_reports_done && theirs.conn > C::Connected && theirs.conn < C::SyncSource {
             theirs.real_disk = DiskState::Inconsistent;
         } else if is_source
             && theirs.conn == C::Connected
-            && (thinks_done || theirs.real_disk == DiskState::Inconsistent)
+            && (peer_reports_done || theirs.real_disk == DiskState::Inconsistent)
         {
-            if !self.on_target_final_state(volume, peer, word, thinks_done) {
+            if !self.on_target_final_state(volume, peer, word, peer_reports_done) {
                 (theirs.disk, theirs.real_disk) = (DiskState::Inconsistent, DiskState::Inconsistent);
             }
             return;
@@ -248,7 +254,7 @@ impl Resource {
     }
 
     /// Retries the P_STATE packets of attaching peers that were deferred until the local disk was at rest.
-    fn answer_deferred(&mut self) {
+    fn retry_deferred_states(&mut self) {
         for volume in self.volumes.indices() {
             for peer in self.peers.indices() {
                 if let Some(word) = self.peers[peer].volumes[volume].handshake.deferred_state.take() {
@@ -259,24 +265,24 @@ impl Resource {
     }
 
     /// Applies deferred peer states: those of attaching peers, then those of targets whose resync was aborted.
-    pub(in crate::replica) fn settle_late_words(&mut self) {
-        self.answer_deferred();
+    pub(in crate::replica) fn settle_deferred_states(&mut self) {
+        self.retry_deferred_states();
         while let Some((volume, peer, word)) = self.resync.pop_deferred_state() {
-            let is_heard = self.view(volume, peer).conn >= ConnectionState::Connected;
-            if is_heard && self.peers[peer].link().is_some() {
+            let is_established = self.view(volume, peer).conn >= ConnectionState::Connected;
+            if is_established && self.peers[peer].link().is_some() {
                 self.on_state(volume, peer, word);
             }
         }
     }
 
-    fn must_decide(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, theirs: Theirs) -> bool {
+    fn must_decide(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, theirs: PeerState) -> bool {
         use ConnectionState as C;
         let known = self.peers[peer].volumes[volume].handshake.uuids.is_some() && self.volumes[volume].has_disk();
         if !known || theirs.disk < DiskState::Negotiating {
             return false;
         }
         let negotiating = theirs.disk == DiskState::Negotiating || old.disk == DiskState::Negotiating;
-        let forced = std::mem::take(&mut self.peers[peer].volumes[volume].handshake.consider_resync);
+        let forced = std::mem::take(&mut self.peers[peer].volumes[volume].handshake.must_compare_again);
         // The same case as `forced`, but an older P_STATE has undone the agreed state. This is the next P_STATE.
         let declared_good = old.disk == DiskState::Inconsistent
             && old.pdsk == DiskState::Inconsistent
@@ -291,10 +297,15 @@ impl Resource {
 
     /// Compares generations, prepares the outcome (UUID repairs, all bits set for a full resync), and returns the new
     /// connection state.
-    fn decide(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Theirs) -> Result<ConnectionState, NoWay> {
+    fn decide(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        theirs: PeerState,
+    ) -> Result<ConnectionState, NoConnection> {
         if self.lease.is_peer_loss_reported(peer) && self.peers[peer].kept.is_none() {
             // The peer's disk must stay consistent while it is in the in-sync set.
-            return Err(NoWay::AgainstRecord(
+            return Err(NoConnection::ContradictsGrantRecord(
                 "the peer's disk is back, and will be compared once the cluster has recorded its loss",
             ));
         }
@@ -318,8 +329,8 @@ impl Resource {
         let own_disk = self.volumes[volume].disk_state;
         let policies = self.policies(peer, own_disk, theirs);
         let decision = generation::decide(verdict, (&own, own_disk), (&other, theirs.disk), &context, &policies);
-        if !self.may_go_on_with(peer, verdict, decision.outcome) {
-            return Err(NoWay::NotAsItLeft);
+        if !self.may_accept_outcome(peer, verdict, decision.outcome) {
+            return Err(NoConnection::PeerChangedSinceLoss);
         }
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: self {own}"));
@@ -332,26 +343,26 @@ impl Resource {
             self.run_handler(Handler::InitialSplitBrain, Some(volume), Some(peer));
         }
         // An attaching disk is simply refused. Operators resolve only split brains found on connect.
-        let meets = self.view(volume, peer).conn < ConnectionState::Connected;
+        let is_connecting = self.view(volume, peer).conn < ConnectionState::Connected;
         let roles = Roles { own: self.role, peer: theirs.role };
-        let objection = match decision.outcome {
+        let refusal = match decision.outcome {
             Outcome::Target { .. } => self.lease.refusal_as_target(peer, roles, self.own_tuple(volume, peer).as_ref()),
             Outcome::Source { .. } => self.lease.refusal_as_source(peer, roles, &other),
             _ => None,
         };
         // When both attach at once, neither may be Negotiating any more.
         let appears = self.view(volume, peer).pdsk < DiskState::Negotiating;
-        let comes = appears || [own_disk, theirs.disk].contains(&DiskState::Negotiating);
-        if let Some(why) = objection.filter(|_| meets || comes) {
-            return Err(NoWay::AgainstRecord(why));
+        let disk_arrives = appears || [own_disk, theirs.disk].contains(&DiskState::Negotiating);
+        if let Some(why) = refusal.filter(|_| is_connecting || disk_arrives) {
+            return Err(NoConnection::ContradictsGrantRecord(why));
         }
         if let Outcome::Refuse(reason) = decision.outcome {
-            if meets && reason == RefuseReason::SplitBrain {
+            if is_connecting && reason == RefuseReason::SplitBrain {
                 if self.peer_keeps_its_data(peer) && self.may_discard_own_data() {
-                    return Err(NoWay::GiveUpFirst);
+                    return Err(NoConnection::DiscardOwnFirst);
                 }
                 if self.own_resolution_field(peer).is_some() {
-                    return Err(NoWay::PeerFirst);
+                    return Err(NoConnection::AwaitPeerDiscard);
                 }
             }
             let handler = match reason {
@@ -365,19 +376,19 @@ impl Resource {
             if let Some(handler) = handler {
                 self.run_handler(handler, Some(volume), Some(peer));
             }
-            return Err(NoWay::Refused(reason));
+            return Err(NoConnection::Refused(reason));
         }
         if dry_run {
             self.log(LogLevel::Info, format!("volume {number}: dry run: nothing was changed"));
-            return Err(NoWay::Refused(RefuseReason::DryRun));
+            return Err(NoConnection::Refused(RefuseReason::DryRun));
         }
         if decision.demote_first {
             if self.volumes.iter().all(|volume| volume.openers == 0) {
-                return Err(NoWay::DemoteFirst);
+                return Err(NoConnection::DemoteFirst);
             }
             self.run_handler(Handler::PriLostAfterSb, Some(volume), Some(peer));
             self.run_handler(Handler::SplitBrain, Some(volume), Some(peer));
-            return Err(NoWay::Refused(RefuseReason::LoserInUse));
+            return Err(NoConnection::Refused(RefuseReason::LoserInUse));
         }
         let is_target = matches!(decision.outcome, Outcome::Target { .. });
         let wants_undo = self.volumes[volume].settings.split_brain_undo && self.peers[peer].split_brain.wants_undo();
@@ -388,27 +399,27 @@ impl Resource {
         // The split brain, if any, is resolved.
         self.peers[peer].volumes[volume].split_brain.record(None);
         if let Some(repair) = verdict.repair {
-            self.repair(volume, peer, repair, &mut other);
+            self.repair_uuids(volume, peer, repair, &mut other);
         }
-        Ok(self.begin_outcome(volume, peer, decision.outcome))
+        Ok(self.apply_decision(volume, peer, decision.outcome))
     }
 
     /// Disconnects and demotes an unused Primary that a split-brain policy makes the loser. The role must not change
     /// during a handshake, so a new one is needed. That one applies the policy for one Primary fewer, which may decide
     /// differently, so this node also sets discard-my-data. A promotion cancels that.
-    fn demote_and_meet_again(&mut self, peer: PeerIndex) {
+    fn demote_and_reconnect(&mut self, peer: PeerIndex) {
         self.lose_connection(
             peer,
             ConnectionState::NetworkFailure,
             "demoting first, because a policy discards this node's data",
         );
         if self.role == Role::Primary {
-            self.give_up_own(peer);
+            self.discard_own_data(peer);
         }
     }
 
     /// Demotes this node if necessary and sets discard-my-data, as an operator would.
-    pub(in crate::replica) fn give_up_own(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn discard_own_data(&mut self, peer: PeerIndex) {
         if self.role == Role::Primary {
             if self.commands.demotion.is_some() || self.commands.promotion.is_some() {
                 return;
@@ -419,7 +430,7 @@ impl Resource {
     }
 
     /// The `after-sb-*` policies to apply to a split brain. The handshake has checked that they match the peer's.
-    fn policies(&self, peer: PeerIndex, own_disk: DiskState, theirs: Theirs) -> Policies {
+    fn policies(&self, peer: PeerIndex, own_disk: DiskState, theirs: PeerState) -> Policies {
         if self.lease.gate().is_managed() {
             // Under the cluster manager, only a manual override can cause a split brain, and no policy knows which
             // replica is right.
@@ -443,7 +454,7 @@ impl Resource {
         }
     }
 
-    fn repair(
+    fn repair_uuids(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -461,7 +472,7 @@ impl Resource {
         self.superblock_changed(volume);
     }
 
-    fn begin_outcome(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) -> ConnectionState {
+    fn apply_decision(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) -> ConnectionState {
         let (conn, full) = match outcome {
             Outcome::Source { full } => (ConnectionState::WfBitMapS, full),
             Outcome::Target { full } => (ConnectionState::WfBitMapT, full),
@@ -485,22 +496,22 @@ impl Resource {
         conn
     }
 
-    fn refuse_handshake(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: Theirs, reason: RefuseReason) {
-        let sentence = reason.to_string();
+    fn refuse_handshake(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: PeerState, reason: RefuseReason) {
+        let message = reason.to_string();
         if matches!(reason, RefuseReason::UnrelatedData | RefuseReason::SplitBrain) {
             self.note_if_unrelated(volume, peer);
         }
         if self.volumes[volume].disk_state == DiskState::Negotiating
             && self.view(volume, peer).conn == ConnectionState::Connected
         {
-            let sentence = format!("attach refused by the handshake: {sentence}");
-            self.volumes[volume].backing.set_detach_reason(sentence.clone());
-            self.log(LogLevel::Error, sentence);
+            let message = format!("attach refused by the handshake: {message}");
+            self.volumes[volume].backing.set_detach_reason(message.clone());
+            self.log(LogLevel::Error, message);
             self.begin_close(volume);
             return;
         }
         if theirs.disk == DiskState::Negotiating && self.view(volume, peer).conn >= ConnectionState::Connected {
-            self.log(LogLevel::Error, format!("the peer's attach was refused: {sentence}"));
+            self.log(LogLevel::Error, format!("the peer's attach was refused: {message}"));
             self.peers[peer].volumes[volume].handshake.refused_attach = Some(reason);
             // The peer must reach the same result so that it detaches its disk.
             self.send_uuids(volume, peer);
@@ -513,16 +524,16 @@ impl Resource {
         if reason == RefuseReason::PrimaryWouldBecomeTarget
             && (retries || self.begin_due_generations_if_equal(volume, peer))
         {
-            return self.lose_connection(peer, ConnectionState::NetworkFailure, &sentence);
+            return self.lose_connection(peer, ConnectionState::NetworkFailure, &message);
         }
         if matches!(reason, RefuseReason::SplitBrain | RefuseReason::LoserInUse) {
-            return self.stand_alone_and_listen(peer, &sentence);
+            return self.stand_alone_and_listen(peer, &message);
         }
-        self.stand_alone(peer, &sentence);
+        self.stand_alone(peer, &message);
     }
 
     /// Applies the peer's reported state together with the local decision.
-    fn take_state(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, mut new: View, theirs: Theirs) {
+    fn apply_peer_state(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, mut new: View, theirs: PeerState) {
         use ConnectionState as C;
         new.peer = theirs.role;
         new.pdsk = theirs.real_disk;
@@ -532,9 +543,9 @@ impl Resource {
         }
         let is_compared = theirs.disk >= DiskState::Negotiating;
         if new.disk == DiskState::Negotiating && !is_compared && self.may_lack_exposed_data(volume) {
-            let sentence = "the disk being attached is outdated, and the disk to compare it with is gone";
-            self.volumes[volume].backing.set_detach_reason(sentence.to_owned());
-            self.log(LogLevel::Error, sentence);
+            let message = "the disk being attached is outdated, and the disk to compare it with is gone";
+            self.volumes[volume].backing.set_detach_reason(message.to_owned());
+            self.log(LogLevel::Error, message);
             self.fail_disk(volume);
             if self.peers[peer].link().is_none() {
                 // The disk had writes from another Primary, so its failure ended the link. The next handshake starts
@@ -562,7 +573,7 @@ impl Resource {
         }
         if !is_compared {
             let arrives = old.conn < C::Connected || old.disk == DiskState::Negotiating;
-            match self.state_beside_diskless_peer(volume, peer, new.disk, arrives) {
+            match self.state_with_diskless_peer(volume, peer, new.disk, arrives) {
                 Some(disk) => new.disk = disk,
                 None => return self.refuse_as_stale_primary(peer),
             }
@@ -574,7 +585,8 @@ impl Resource {
         if new.pdsk == DiskState::Unknown {
             new.pdsk = DiskState::Diskless;
         }
-        let origin = if old.conn < C::Connected && new.conn >= C::Connected { Origin::Wish } else { Origin::Fact };
+        let origin =
+            if old.conn < C::Connected && new.conn >= C::Connected { Origin::Requested } else { Origin::Forced };
         if new.conn >= C::Connected && old.disk == DiskState::Negotiating && is_compared {
             // The disks were compared, so a resync supplies the writes that the local disk missed.
             self.volumes[volume].generations.disk_missed_writes = false;
@@ -584,8 +596,8 @@ impl Resource {
         }
         if self.role == Role::Primary && theirs.role == Role::Primary && !self.rules(volume).allow_two_primaries {
             // The peer did not ask before its promotion, or did not wait for the reply.
-            let sentence = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
-            return self.refuse_incompatible_state(peer, &sentence);
+            let message = format!("{}: the peer is Primary too", StateRefusal::TwoPrimaries);
+            return self.refuse_incompatible_state(peer, &message);
         }
         let has_writes = self.suspended_no_data || !self.volumes[volume].requests.to_retransmit.is_empty();
         if has_writes
@@ -605,18 +617,18 @@ impl Resource {
         }
         if old.conn < C::Connected {
             self.peers[peer].connection.set_reason(None);
-            self.forget_terms_if_all_connected(peer);
+            self.clear_connect_options_if_connected(peer);
             self.exchange_generations(volume, peer);
         }
         let decided = self.view(volume, peer).conn;
         if decided == C::Behind && theirs.conn == C::Ahead {
-            self.fall_behind(volume, peer);
+            self.become_behind(volume, peer);
         }
         let peer_undecided = theirs.conn <= C::Connected && theirs.disk != DiskState::Negotiating;
-        let we_want_sync = decided > C::Connected && peer_undecided;
+        let is_resync_decided = decided > C::Connected && peer_undecided;
         // An attaching peer waits for the local generations, even if the local disk was attaching at the same time.
         let peer_attaches = theirs.disk == DiskState::Negotiating;
-        if old.conn == C::Connected && (we_want_sync || peer_attaches) {
+        if old.conn == C::Connected && (is_resync_decided || peer_attaches) {
             self.send_state(volume, peer);
         }
         if decided == C::Ahead && theirs.conn == C::Connected {
@@ -634,8 +646,8 @@ impl Resource {
         self.begin_exchange(volume, peer, old.conn);
     }
 
-    /// Clears `discard_my_data` and `has_new_options` once all volumes are connected: both applied only until then.
-    fn forget_terms_if_all_connected(&mut self, peer: PeerIndex) {
+    /// Clears `discard_my_data` and the note of changed options once all volumes are connected. Both apply only until then.
+    fn clear_connect_options_if_connected(&mut self, peer: PeerIndex) {
         let all = self.volumes.indices().all(|volume| self.view(volume, peer).conn >= ConnectionState::Connected);
         if all {
             self.peers[peer].split_brain.keep_my_data();

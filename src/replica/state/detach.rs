@@ -67,7 +67,7 @@ impl Resource {
     /// or after a reattach, and later successful flushes must not hide the loss. If the peer has good data, this disk
     /// is outdated and does not serve without it.
     fn record_lost_cached_writes(&mut self, volume: VolumeIndex) {
-        let is_alone = !self.peers.indices().any(|peer| self.is_good_there(volume, peer));
+        let is_alone = !self.peers.indices().any(|peer| self.is_peer_up_to_date(volume, peer));
         let state = &mut self.volumes[volume];
         if self.role != Role::Primary || state.requests.writes_flushed >= state.requests.writes_cached {
             return;
@@ -75,7 +75,7 @@ impl Resource {
         if is_alone {
             // Report the loss only once.
             state.requests.writes_flushed = state.requests.writes_cached;
-            self.note_missing(volume);
+            self.note_lost_write(volume);
         } else {
             state.generations.disk_missed_writes = true;
         }
@@ -110,13 +110,13 @@ impl Resource {
             use ConnectionState as C;
             let conn = self.view(volume, peer).conn;
             matches!(conn, C::StartingSyncS | C::WfBitMapS | C::SyncSource | C::PausedSyncS)
-                || self.is_asked_to_give_up(volume, peer)
+                || self.is_invalidate_remote_pending(volume, peer)
         });
         let facts = ErrorFacts {
             is_up_to_date: self.volumes[volume].disk_state == DiskState::UpToDate,
             is_resync_source,
-            has_good_peer: self.peers.indices().any(|peer| self.is_good_there(volume, peer)),
-            peer_lacks_writes: self.has_left_peer_behind(volume),
+            has_good_peer: self.peers.indices().any(|peer| self.is_peer_up_to_date(volume, peer)),
+            peer_lacks_writes: self.has_generation_unknown_to_peer(volume),
             is_managed: self.lease.gate().is_managed(),
         };
         match error_action(self.volumes[volume].settings.on_io_error, attempt, facts) {
@@ -175,7 +175,7 @@ impl Resource {
         let tickets: Vec<_> = open.map(|(ticket, _)| ticket).collect();
         for ticket in tickets {
             let pending = self.pending[ticket].abandon(volume);
-            self.conclude(pending, Err(timeout::abandoned(reason)));
+            self.complete_disk_operation(pending, Err(timeout::abandoned(reason)));
         }
     }
 }
@@ -197,7 +197,7 @@ impl Resource {
                 ConfigurationRefusal::MetadataUnreadable,
                 "the disk failed while it was being attached",
             );
-            self.answer(command, Err(refusal));
+            self.reply_to_command(command, Err(refusal));
             self.volumes[volume].disk = None;
             self.set_disk_state(volume, DiskState::Failed);
             return self.release_if_drained(volume);
@@ -234,7 +234,7 @@ impl Resource {
             self.abort_resync(volume, peer);
         }
         self.volumes[volume].backing.abandon_resize(&mut self.out);
-        self.abandon_activity(volume);
+        self.abort_activity_log_waits(volume);
         self.release_frozen(volume);
         self.open_peer_write_gate(volume);
     }
@@ -298,8 +298,8 @@ impl Resource {
 
     /// Aborts or resumes all work that still depended on a disk that is now closed.
     fn on_disk_released(&mut self, volume: VolumeIndex) {
-        self.promotion_lost_disk(volume);
-        self.abandon_activity(volume);
+        self.on_disk_lost_during_promotion(volume);
+        self.abort_activity_log_waits(volume);
         self.release_frozen(volume);
         self.open_peer_write_gate(volume);
         if self.role == Role::Primary {

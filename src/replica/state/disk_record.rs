@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use sha2::{Digest as _, Sha256};
 
-use super::stale_disk::{self, Party, Staleness};
+use super::stale_disk::{self, DiskSide, Staleness};
 use crate::generation::{Outcome, Strategy, Tuple, Verdict};
 use crate::metadata::disk_record::{DifferenceState, DiskRecord, DiskVersion};
 use crate::model::generation_id::GenerationId;
@@ -208,7 +208,7 @@ impl Resource {
         (own, theirs): (Tuple, Tuple),
         (peer_role, peer_disk): (Role, DiskState),
     ) -> Verdict {
-        let party = |record, tuple: Tuple, role, disk| Party {
+        let side = |record, tuple: Tuple, role, disk| DiskSide {
             record,
             tuple,
             is_inconsistent: disk == DiskState::Inconsistent || disk == DiskState::Negotiating && tuple.inconsistent,
@@ -216,8 +216,8 @@ impl Resource {
         };
         let records = &mut self.peers[peer].volumes[volume].handshake.records;
         let finding = records.sent.zip(records.received).and_then(|(sent, received)| {
-            let own = party(sent, own, self.role, self.volumes[volume].disk_state);
-            stale_disk::judge(&own, &party(received, theirs, peer_role, peer_disk), verdict.strategy)
+            let own = side(sent, own, self.role, self.volumes[volume].disk_state);
+            stale_disk::find_stale_disks(&own, &side(received, theirs, peer_role, peer_disk), verdict.strategy)
         });
         records.peer_staleness = finding.and_then(|finding| finding.peer);
         let Some(finding) = finding else { return verdict };
@@ -333,8 +333,8 @@ impl Resource {
         } else if self.peers[peer].link().is_none() && self.commands.promotion.is_none() {
             self.volumes[volume].record.is_stale = false;
             let (number, name) = (self.volumes[volume].settings.number, &self.peers[peer].settings.name);
-            let sentence = format!("volume {number}: this disk lacks writes that {name} has; it needs a full resync");
-            self.log(LogLevel::Warn, sentence);
+            let message = format!("volume {number}: this disk lacks writes that {name} has; it needs a full resync");
+            self.log(LogLevel::Warn, message);
             self.set_full_sync_flag(volume, peer);
             self.set_all_bits(volume, peer);
             self.set_disk_state(volume, DiskState::Inconsistent);

@@ -68,15 +68,15 @@ impl Resource {
 
     /// Applies a state change that has already happened, as opposed to a requested one. An invalid state is logged and
     /// ignored.
-    pub(in crate::replica) fn change_fact(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
-        if let Err(refusal) = self.change(volume, peer, new, Origin::Fact) {
+    pub(in crate::replica) fn force_change(&mut self, volume: VolumeIndex, peer: PeerIndex, new: View) {
+        if let Err(refusal) = self.change(volume, peer, new, Origin::Forced) {
             self.log(LogLevel::Debug, format!("ignored an invalid state: {refusal}"));
         }
     }
 
     fn commit(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         if (old.role, old.disk) != (new.role, new.disk) {
-            self.mark_kept(peer);
+            self.mark_kept_writes(peer);
         }
         self.log_change(volume, peer, old, new);
         // Roles belong to the resource, so the other volumes change too.
@@ -154,8 +154,8 @@ impl Resource {
         let is_uncompared = new.conn == ConnectionState::Connected && new.disk < DiskState::Inconsistent;
         *went_ahead = new.conn == ConnectionState::Ahead || (*went_ahead && is_uncompared);
         self.lease.on_state_change(&mut self.out, old, new);
-        let disk_went = old.pdsk == DiskState::UpToDate && new.pdsk <= DiskState::Inconsistent;
-        if disk_went
+        let disk_was_lost = old.pdsk == DiskState::UpToDate && new.pdsk <= DiskState::Inconsistent;
+        if disk_was_lost
             && (new.conn, new.peer, new.disk) == (ConnectionState::Connected, Role::Primary, DiskState::UpToDate)
         {
             self.mark_last_peer_write(volume, peer);
@@ -163,9 +163,9 @@ impl Resource {
         self.generation_after_change(volume, peer, old, new);
         let both_inconsistent = old.disk == DiskState::Inconsistent && old.pdsk == DiskState::Inconsistent;
         if both_inconsistent && new.disk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate {
-            self.peers[peer].volumes[volume].handshake.consider_resync = true;
+            self.peers[peer].volumes[volume].handshake.must_compare_again = true;
         }
-        self.tell_state(volume, peer, old, new);
+        self.send_state_if_needed(volume, peer, old, new);
         if is_verify(old.conn) && old.conn != new.conn {
             self.leave_verify(volume, peer);
         }
@@ -187,8 +187,8 @@ impl Resource {
         if old.susp_nod && !new.susp_nod {
             self.release_frozen(volume);
         }
-        self.thaw_with_data();
-        self.tell_degraded_primary(volume, peer, old, new);
+        self.resume_if_data_reachable();
+        self.run_degraded_primary_handler(volume, peer, old, new);
     }
 
     /// True if every volume has an UpToDate disk, locally or on a connected peer.
@@ -203,7 +203,7 @@ impl Resource {
     }
 
     /// Resumes I/O that was suspended for lack of data, once all data is reachable again.
-    fn thaw_with_data(&mut self) {
+    fn resume_if_data_reachable(&mut self) {
         if !(self.suspended_no_data || self.connection.is_rejoining()) || !self.reaches_all_data() {
             return;
         }
@@ -227,11 +227,11 @@ impl Resource {
     }
 
     /// Sends P_STATE after a change that the peer cannot infer by itself.
-    fn tell_state(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
+    fn send_state_if_needed(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         if new.conn < ConnectionState::Connected {
             return;
         }
-        let disk_went = old.disk != new.disk
+        let disk_was_lost = old.disk != new.disk
             && (matches!(new.disk, DiskState::Failed | DiskState::Diskless)
                 || (old.disk == DiskState::UpToDate && new.disk == DiskState::Inconsistent));
         let handshake_decided = old.conn < ConnectionState::Connected;
@@ -239,14 +239,14 @@ impl Resource {
         let verified =
             old.conn == ConnectionState::VerifyS && old.conn != new.conn && may_stop_early(self.version(peer));
         let pulled_ahead = old.conn != new.conn && new.conn == ConnectionState::Ahead;
-        if disk_went || handshake_decided || pause || verified || pulled_ahead || old.role != new.role {
+        if disk_was_lost || handshake_decided || pause || verified || pulled_ahead || old.role != new.role {
             self.send_state(volume, peer);
         }
     }
 
     /// Sends P_STATE for all volumes but the first after a role change. The role is per resource, so only the first
     /// volume sees it change, but the peer expects a packet per volume.
-    pub(in crate::replica) fn tell_role_of_further_volumes(&mut self) {
+    pub(in crate::replica) fn send_role_of_other_volumes(&mut self) {
         for volume in self.volumes.indices().skip(1) {
             for peer in self.peers.indices() {
                 if self.view(volume, peer).conn >= ConnectionState::Connected {
@@ -271,7 +271,7 @@ impl Resource {
         }
         for peer in self.peers.indices() {
             let view = View { disk, ..self.view(volume, peer) };
-            self.change_fact(volume, peer, view);
+            self.force_change(volume, peer, view);
         }
     }
 
@@ -280,18 +280,18 @@ impl Resource {
         self.set_connection_with(peer, conn, false);
     }
 
-    /// Like `set_connection`. `peer_is_old` also outdates the peer's disks, as agreed when it disconnected.
+    /// Like `set_connection`. `outdates_peer_disk` also outdates the peer's disks, as agreed when it disconnected.
     pub(in crate::replica) fn set_connection_with(
         &mut self,
         peer: PeerIndex,
         conn: ConnectionState,
-        peer_is_old: bool,
+        outdates_peer_disk: bool,
     ) {
         let old: Vec<View> = self.volumes.indices().map(|volume| self.view(volume, peer)).collect();
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
         for (volume, old) in self.volumes.indices().zip(old) {
-            let left = if peer_is_old { old.with_old_peer() } else { old };
-            let new = transition(old, View { conn, ..left }, self.rules(volume), Origin::Fact);
+            let left = if outdates_peer_disk { old.with_outdated_peer() } else { old };
+            let new = transition(old, View { conn, ..left }, self.rules(volume), Origin::Forced);
             match new {
                 Ok(new) if new != old => self.commit(volume, peer, old, new),
                 Ok(_) => {}

@@ -21,13 +21,13 @@ use crate::metadata::flags::{DeviceFlags, PeerFlags};
 use crate::model::state::{ConnectionState, DiskState, Role};
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
-use crate::replica::admin::handler::{Handler, exit_words};
+use crate::replica::admin::handler::{Handler, describe_exit};
 use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
 
 /// The meaning of a `fence-peer` exit code.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Verdict {
+enum FenceResult {
     /// The peer's disk is in this state at best.
     Peer(DiskState),
     /// The peer is Primary, so the local disk is outdated.
@@ -38,15 +38,15 @@ enum Verdict {
 
 /// Maps a `fence-peer` exit code to its verdict and log text. `None` means that the handler is broken. `is_good` is
 /// true if a local disk is UpToDate.
-fn judge(exit: Option<u8>, is_good: bool) -> Option<(Verdict, &'static str)> {
+fn interpret_exit_code(exit: Option<u8>, is_good: bool) -> Option<(FenceResult, &'static str)> {
     Some(match exit? {
-        3 => (Verdict::Peer(DiskState::Inconsistent), "peer is inconsistent or worse"),
-        4 => (Verdict::Peer(DiskState::Outdated), "peer was fenced"),
+        3 => (FenceResult::Peer(DiskState::Inconsistent), "peer is inconsistent or worse"),
+        4 => (FenceResult::Peer(DiskState::Outdated), "peer was fenced"),
         // This node has started its own generation, or will.
-        5 if is_good => (Verdict::Peer(DiskState::Outdated), "peer is unreachable, assumed to be dead"),
-        5 => (Verdict::Nothing, "peer unreachable, doing nothing since disk != UpToDate"),
-        6 => (Verdict::Own, "peer is active"),
-        7 => (Verdict::Peer(DiskState::Outdated), "peer was stonithed"),
+        5 if is_good => (FenceResult::Peer(DiskState::Outdated), "peer is unreachable, assumed to be dead"),
+        5 => (FenceResult::Nothing, "peer unreachable, doing nothing since disk != UpToDate"),
+        6 => (FenceResult::Own, "peer is active"),
+        7 => (FenceResult::Peer(DiskState::Outdated), "peer was stonithed"),
         _ => return None,
     })
 }
@@ -64,33 +64,32 @@ impl Resource {
         let awaits_record =
             self.lease.gate().is_managed() && self.role == Role::Secondary && self.lease.is_in_sync_set().is_none();
         awaits_record
-            || self
-                .peers
-                .indices()
-                .any(|peer| self.peers[peer].settings.fencing != Fencing::DontCare && !self.was_peer_old(volume, peer))
+            || self.peers.indices().any(|peer| {
+                self.peers[peer].settings.fencing != Fencing::DontCare && !self.was_peer_outdated(volume, peer)
+            })
     }
 
     /// True if the local metadata records the peer's disk as outdated.
-    fn was_peer_old(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    fn was_peer_outdated(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let index = self.generation_index(volume, peer);
         let disk = self.volumes[volume].disk.as_ref();
         disk.is_some_and(|disk| disk.superblock.peer_flag(index, PeerFlags::OUTDATED))
     }
 
     /// Derives from the metadata how this node last went down. Must run before the metadata is rewritten.
-    pub(in crate::replica) fn recall_parting(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn load_last_shutdown(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
-            self.peers[peer].volumes[volume].handshake.last_shutdown = self.parting(volume, peer);
+            self.peers[peer].volumes[volume].handshake.last_shutdown = self.last_shutdown(volume, peer);
         }
     }
 
-    fn parting(&self, volume: VolumeIndex, peer: PeerIndex) -> Parting {
+    fn last_shutdown(&self, volume: VolumeIndex, peer: PeerIndex) -> Parting {
         let index = self.generation_index(volume, peer);
         let crashed_alone = self.volumes[volume].disk.as_ref().is_some_and(|disk| {
             let was_connected = disk.superblock.peer_flag(index, PeerFlags::CONNECTED);
             disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND) && !was_connected
         });
-        match self.was_peer_old(volume, peer) {
+        match self.was_peer_outdated(volume, peer) {
             true => Parting::PeerOutdated,
             // A Primary that attaches a disk has not crashed.
             false if crashed_alone && self.role != Role::Primary => Parting::Alone,
@@ -99,13 +98,13 @@ impl Resource {
     }
 
     /// With a fencing policy, restores an absent peer's Outdated state from the metadata of a newly attached disk.
-    pub(in crate::replica) fn recall_old_peers(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn restore_outdated_peers(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             let is_unknown = view.conn < ConnectionState::WfReportParams && view.pdsk == DiskState::Unknown;
             let has_policy = self.peers[peer].settings.fencing != Fencing::DontCare;
-            if is_unknown && has_policy && self.was_peer_old(volume, peer) {
-                self.change_fact(volume, peer, View { pdsk: DiskState::Outdated, ..view });
+            if is_unknown && has_policy && self.was_peer_outdated(volume, peer) {
+                self.force_change(volume, peer, View { pdsk: DiskState::Outdated, ..view });
             }
         }
     }
@@ -134,7 +133,7 @@ impl Resource {
         }
         if self.lease.gate().is_managed() {
             if !self.lease.report_peer_loss(&mut self.out, peer) {
-                self.on_struck_off(peer);
+                self.on_peer_left_in_sync_set(peer);
             }
             return;
         }
@@ -152,28 +151,28 @@ impl Resource {
 
     /// Applies the result of `fence-peer`. Called only if the peer has not reconnected since the handler started.
     pub(in crate::replica) fn on_fence_ended(&mut self, peer: PeerIndex, exit: Option<u8>) {
-        self.end_silent_handshake(peer);
+        self.drop_stalled_handshake(peer);
         self.peers[peer].changes.fence = None;
         self.out.needs_another_pass = true;
         let is_good = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
-        let ended = exit_words(exit);
+        let ended = describe_exit(exit);
         self.peers[peer].changes.fence_result = Some(format!("the fence-peer handler {ended}"));
-        let Some((verdict, words)) = judge(exit, is_good) else {
+        let Some((verdict, words)) = interpret_exit_code(exit, is_good) else {
             return self.log(LogLevel::Error, format!("fence-peer helper broken: it {ended}"));
         };
         self.log(LogLevel::Info, format!("fence-peer helper {ended} ({words})"));
         if exit == Some(7) && self.peers[peer].settings.fencing != Fencing::ResourceAndStonith {
             self.log(LogLevel::Error, "fence-peer returned 7, and fencing is not resource-and-stonith");
         }
-        self.follow_verdict(peer, verdict);
+        self.apply_fence_result(peer, verdict);
     }
 
     /// Handles the removal of the peer from the in-sync set: its disk is Outdated while it is disconnected.
-    pub(in crate::replica) fn on_struck_off(&mut self, peer: PeerIndex) {
-        self.stop_keeping(peer);
-        let was_told = self.lease.clear_peer_loss(peer);
+    pub(in crate::replica) fn on_peer_left_in_sync_set(&mut self, peer: PeerIndex) {
+        self.give_up_kept_writes(peer);
+        let was_reported = self.lease.clear_peer_loss(peer);
         self.out.needs_another_pass = true;
-        if was_told && self.volumes.indices().any(|volume| self.begins_without_handshake(volume, peer)) {
+        if was_reported && self.volumes.indices().any(|volume| self.begins_without_handshake(volume, peer)) {
             // The peer was only about to join the in-sync set, so the cluster log did not advance, which would have
             // ended the connection.
             self.lose_connection(
@@ -183,23 +182,23 @@ impl Resource {
             );
         }
         if self.peers[peer].link().is_none() {
-            self.follow_verdict(peer, Verdict::Peer(DiskState::Outdated));
+            self.apply_fence_result(peer, FenceResult::Peer(DiskState::Outdated));
         }
     }
 
-    fn follow_verdict(&mut self, peer: PeerIndex, verdict: Verdict) {
+    fn apply_fence_result(&mut self, peer: PeerIndex, verdict: FenceResult) {
         for volume in self.volumes.indices() {
             let view = self.view(volume, peer);
             let new = match verdict {
                 // The disk was attached on a Primary and has waited for this verdict, as a promotion would.
-                Verdict::Peer(pdsk) if (view.role, view.disk) == (Role::Primary, DiskState::Consistent) => {
+                FenceResult::Peer(pdsk) if (view.role, view.disk) == (Role::Primary, DiskState::Consistent) => {
                     View { disk: DiskState::UpToDate, pdsk: view.pdsk.min(pdsk), ..view }
                 }
-                Verdict::Peer(pdsk) => View { pdsk: view.pdsk.min(pdsk), ..view },
-                Verdict::Own => View { disk: view.disk.min(DiskState::Outdated), ..view },
-                Verdict::Nothing => view,
+                FenceResult::Peer(pdsk) => View { pdsk: view.pdsk.min(pdsk), ..view },
+                FenceResult::Own => View { disk: view.disk.min(DiskState::Outdated), ..view },
+                FenceResult::Nothing => view,
             };
-            if let Err(refusal) = self.change(volume, peer, new, Origin::Wish) {
+            if let Err(refusal) = self.change(volume, peer, new, Origin::Requested) {
                 let number = self.volumes[volume].settings.number;
                 self.log(
                     LogLevel::Warn,
@@ -211,7 +210,7 @@ impl Resource {
 
     /// Drops a link whose handshake is unfinished. A hung peer's kernel still accepts connections, so such a peer does
     /// not count as back, and must delay neither the `fence-peer` result nor an operator.
-    pub(in crate::replica) fn end_silent_handshake(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn drop_stalled_handshake(&mut self, peer: PeerIndex) {
         if self.peers[peer].link().is_some_and(|link| !link.is_up()) {
             let reason = "the peer accepted the connection but did not send its state";
             self.lose_connection(peer, ConnectionState::Timeout, reason);
@@ -227,20 +226,22 @@ impl Resource {
             return self.thaw("every in-sync copy has all acknowledged writes");
         }
         let pairs = || self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |volume| (volume, peer)));
-        if pairs().all(|(volume, peer)| self.view(volume, peer).pdsk <= DiskState::Outdated && self.is_away(peer)) {
+        if pairs().all(|(volume, peer)| {
+            self.view(volume, peer).pdsk <= DiskState::Outdated && self.is_peer_disconnected(peer)
+        }) {
             return self.thaw("the peer is not in use");
         }
-        if pairs().all(|(volume, peer)| self.is_followed_again(volume, peer)) {
+        if pairs().all(|(volume, peer)| self.is_peer_replicating_again(volume, peer)) {
             self.thaw("the peer is back");
         }
     }
 
-    fn is_away(&self, peer: PeerIndex) -> bool {
+    fn is_peer_disconnected(&self, peer: PeerIndex) -> bool {
         self.peers[peer].link().is_none()
     }
 
     /// True if the peer is connected again and either lacks nothing, or its own superblock shows that it lacks data.
-    fn is_followed_again(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    fn is_peer_replicating_again(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let (view, at) = (self.view(volume, peer), &self.peers[peer].volumes[volume]);
         let is_settled = view.conn == ConnectionState::Connected || !at.handshake.target_may_be_done;
         view.conn >= ConnectionState::Connected && (is_settled || !at.handshake.generation_due)
@@ -252,16 +253,16 @@ impl Resource {
         if !self.lease.gate().is_frozen() {
             return;
         }
-        self.peers.indices().for_each(|peer| self.stop_keeping(peer));
+        self.peers.indices().for_each(|peer| self.give_up_kept_writes(peer));
         self.lease.thaw();
         self.log(LogLevel::Info, format!("I/O is no longer suspended by fencing: {why}"));
         for peer in self.peers.indices() {
             for volume in self.volumes.indices() {
                 let is_due = std::mem::take(&mut self.peers[peer].volumes[volume].handshake.generation_due);
                 let view = self.view(volume, peer);
-                let is_followed = view.conn >= ConnectionState::Connected && has_contents(view.pdsk);
-                if is_due && !is_followed && view.disk == DiskState::UpToDate {
-                    self.go_on_alone(volume, peer);
+                let is_replicated = view.conn >= ConnectionState::Connected && has_contents(view.pdsk);
+                if is_due && !is_replicated && view.disk == DiskState::UpToDate {
+                    self.continue_alone(volume, peer);
                 }
             }
         }
@@ -281,7 +282,7 @@ impl Resource {
     }
 
     /// Runs `unfence-peer` on the source after a resync, if all disks on both nodes are UpToDate.
-    pub(in crate::replica) fn tell_unfenced(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn run_unfence_handler(&mut self, peer: PeerIndex) {
         let is_good = |volume: VolumeIndex| {
             let view = self.view(volume, peer);
             view.disk == DiskState::UpToDate && view.pdsk == DiskState::UpToDate
@@ -292,7 +293,7 @@ impl Resource {
     }
 
     /// Runs `pri-on-incon-degr` when a Primary has just lost its last UpToDate disk.
-    pub(in crate::replica) fn tell_degraded_primary(
+    pub(in crate::replica) fn run_degraded_primary_handler(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -316,17 +317,17 @@ mod tests {
     fn exit_codes_mean_what_they_mean_to_drbd() {
         use DiskState::{Inconsistent, Outdated};
         for (exit, is_good, expected) in [
-            (Some(3), false, Some(Verdict::Peer(Inconsistent))),
-            (Some(4), false, Some(Verdict::Peer(Outdated))),
-            (Some(5), true, Some(Verdict::Peer(Outdated))),
-            (Some(5), false, Some(Verdict::Nothing)),
-            (Some(6), true, Some(Verdict::Own)),
-            (Some(7), false, Some(Verdict::Peer(Outdated))),
+            (Some(3), false, Some(FenceResult::Peer(Inconsistent))),
+            (Some(4), false, Some(FenceResult::Peer(Outdated))),
+            (Some(5), true, Some(FenceResult::Peer(Outdated))),
+            (Some(5), false, Some(FenceResult::Nothing)),
+            (Some(6), true, Some(FenceResult::Own)),
+            (Some(7), false, Some(FenceResult::Peer(Outdated))),
             (Some(0), true, None),
             (Some(20), true, None),
             (None, true, None),
         ] {
-            assert_eq!(judge(exit, is_good).map(|(verdict, _)| verdict), expected, "{exit:?} {is_good}");
+            assert_eq!(interpret_exit_code(exit, is_good).map(|(verdict, _)| verdict), expected, "{exit:?} {is_good}");
         }
     }
 }

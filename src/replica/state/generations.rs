@@ -22,7 +22,7 @@ use crate::wire::framing::Stream;
 use crate::wire::packet::{Packet, UuidFlags, Uuids};
 
 /// The timeout for a peer to start a new generation and report it.
-const NAMING_PATIENCE: Duration = Duration::from_secs(10);
+const PEER_UUID_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// True if a disk in this state holds data that may have to be compared: it is attached, and neither Unknown nor
 /// Outdated.
@@ -31,7 +31,7 @@ pub(in crate::replica) fn has_contents(disk: DiskState) -> bool {
 }
 
 /// True if this state change takes the target away from a resync source, or makes the source go Ahead.
-fn lost_a_target(old: View, new: View) -> bool {
+fn loses_resync_target(old: View, new: View) -> bool {
     let source = matches!(old.conn, ConnectionState::SyncSource | ConnectionState::PausedSyncS);
     let lost = new.conn < ConnectionState::Connected || new.pdsk <= DiskState::Failed;
     source && (lost || new.conn == ConnectionState::Ahead)
@@ -59,28 +59,28 @@ impl Resource {
         new: View,
     ) {
         let lost = has_contents(old.pdsk) && !has_contents(new.pdsk);
-        let somebody_writes = new.role == Role::Primary || new.peer == Role::Primary;
+        let has_primary = new.role == Role::Primary || new.peer == Role::Primary;
         // The peer's disk failed a write but stays attached. It gets no more writes, and its superblock may not show
         // that yet.
         let connected = ConnectionState::Connected;
-        let spoiled = (old.conn, new.conn) == (connected, connected)
+        let peer_write_failed = (old.conn, new.conn) == (connected, connected)
             && old.pdsk == DiskState::UpToDate
             && new.pdsk == DiskState::Inconsistent;
         // Until a resync has its UUID, an Inconsistent peer shares this node's generation like a good one.
         let left = old.conn >= connected && new.conn < connected && has_contents(old.pdsk);
         // The peer gets no further writes, and may lose this node before it catches up.
         let pulled_ahead = new.conn == ConnectionState::Ahead && old.conn != new.conn;
-        let alone_with_data = (lost || left || spoiled || pulled_ahead) && somebody_writes;
+        let alone_with_data = (lost || left || peer_write_failed || pulled_ahead) && has_primary;
         // A disk becomes UpToDate on a Primary that replicates to no peer.
-        let nobody_follows = !has_contents(new.pdsk) || new.conn < ConnectionState::Connected;
-        let came_alone = new.role == Role::Primary && old.disk != DiskState::UpToDate && nobody_follows;
+        let has_no_replica = !has_contents(new.pdsk) || new.conn < ConnectionState::Connected;
+        let became_up_to_date_alone = new.role == Role::Primary && old.disk != DiskState::UpToDate && has_no_replica;
         // A diskless Primary writes only to this disk, whether it was just promoted or reconnected as Primary. Its own
         // former disk is outdated from now on.
-        let took_over = new.pdsk < DiskState::Inconsistent
+        let serves_diskless_primary = new.pdsk < DiskState::Inconsistent
             && (old.peer != Role::Primary || old.conn < ConnectionState::Connected)
             && new.peer == Role::Primary;
         if old.disk >= DiskState::Inconsistent && new.disk <= DiskState::Failed {
-            self.expose(volume, peer, old.disk);
+            self.record_exposed_generation(volume, peer, old.disk);
         }
         self.record_state_change(volume, peer, old, new);
         if old.conn != new.conn {
@@ -88,7 +88,7 @@ impl Resource {
         }
         if old.pdsk == DiskState::Inconsistent && new.pdsk == DiskState::UpToDate && new.disk < DiskState::Inconsistent
         {
-            self.wait_for_name_of_target(volume, peer);
+            self.wait_for_target_uuid(volume, peer);
         }
         if new.conn >= ConnectionState::Connected && new.pdsk <= DiskState::Failed {
             // A peer without a disk starts no generation, so stop waiting.
@@ -102,9 +102,9 @@ impl Resource {
             if old.conn == ConnectionState::StartingSyncS
                 || self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed
             {
-                self.insist_on_bits(volume, peer);
+                self.force_resync_of_marked_blocks(volume, peer);
             }
-            self.take_back_unheard_start(volume, peer);
+            self.undo_unconfirmed_resync_start(volume, peer);
         }
         let was_linked = old.conn >= ConnectionState::Connected;
         if was_linked != (new.conn >= ConnectionState::Connected) {
@@ -114,7 +114,7 @@ impl Resource {
             self.peers[peer].volumes[volume].handshake.last_shutdown = Parting::Ordinary;
         }
         // A second generation right away would only push the target's out of the history.
-        if lost_a_target(old, new) && current(self) == before && !Mutant::KeepGenerationAfterTargetLoss.active() {
+        if loses_resync_target(old, new) && current(self) == before && !Mutant::KeepGenerationAfterTargetLoss.active() {
             // The target may have finished unnoticed, regardless of the local bits, which may have been set since. It
             // may then share the current generation, so this node must not write alone under it.
             self.peers[peer].volumes[volume].handshake.target_may_be_done = true;
@@ -126,20 +126,21 @@ impl Resource {
             }
         }
         // Check the state rather than the change: a second volume gets its role change through the first.
-        let only_disk = somebody_writes
+        let only_disk = has_primary
             && !has_contents(new.pdsk)
             && (new.role == Role::Primary || new.conn >= ConnectionState::Connected);
         // A resync target adopts the generation sent in the handshake, so start none before the resync ends.
-        let followed = new.conn > ConnectionState::Connected && new.conn < ConnectionState::Ahead;
-        let alone = (alone_with_data || came_alone || took_over || only_disk) && !followed;
+        let is_resyncing = new.conn > ConnectionState::Connected && new.conn < ConnectionState::Ahead;
+        let alone =
+            (alone_with_data || became_up_to_date_alone || serves_diskless_primary || only_disk) && !is_resyncing;
         if alone && new.disk == DiskState::UpToDate && !Mutant::NoGenerationAfterPeerLoss.active() {
-            self.go_on_alone(volume, peer);
+            self.continue_alone(volume, peer);
         }
     }
 
     /// Starts a new generation for writes that only this node will have. If the reply gate says to wait, marks it as
     /// due instead.
-    pub(in crate::replica) fn go_on_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn continue_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         match self.on_replica_lost(peer) {
             OnLoss::Continue => self.begin_generation_alone(volume, peer),
             OnLoss::Wait => {
@@ -151,11 +152,11 @@ impl Resource {
 
     /// Starts a new generation when an in-sync peer fails a write. Its new disk state comes on the other stream,
     /// possibly after the write is acknowledged and the local disk is lost.
-    pub(in crate::replica) fn part_from_refuser(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn begin_generation_after_neg_ack(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
-        let is_in_step = view.conn == ConnectionState::Connected || is_verify(view.conn);
-        if is_in_step && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate) {
-            self.go_on_alone(volume, peer);
+        let is_peer_current = view.conn == ConnectionState::Connected || is_verify(view.conn);
+        if is_peer_current && (view.disk, view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate) {
+            self.continue_alone(volume, peer);
         }
     }
 
@@ -207,10 +208,10 @@ impl Resource {
     /// Records the generation that applications last saw (`exposed`) when the disk, previously in state `old`, is lost.
     /// On a resync target that is the source's generation. If the current generation is not durable yet, no write was
     /// acknowledged under it, so its parent is used.
-    fn expose(&mut self, volume: VolumeIndex, peer: PeerIndex, old: DiskState) {
-        self.wait_for_name(volume, peer, old);
+    fn record_exposed_generation(&mut self, volume: VolumeIndex, peer: PeerIndex, old: DiskState) {
+        self.wait_for_peer_uuid(volume, peer, old);
         if old != DiskState::UpToDate {
-            return self.expose_other_than_disk(volume, peer);
+            return self.set_distinct_exposed_generation(volume, peer);
         }
         let index = self.generation_index(volume, peer);
         let theirs = self.peer_tuple(volume, peer);
@@ -224,22 +225,22 @@ impl Resource {
         }
         let pending = state.requests.reply_gate.is_some_and(|version| !disk.writer.is_durable(version));
         let parent = generations.bitmap[index];
-        let is_unnamed = pending && !parent.is_none();
-        state.generations.exposed = if is_unnamed { parent } else { generations.current };
+        let lacks_new_uuid = pending && !parent.is_none();
+        state.generations.exposed = if lacks_new_uuid { parent } else { generations.current };
         // The peer's disk will pass for the data that applications saw, although it lacks its unconfirmed writes.
         let at = &self.peers[peer];
         let lacks = disk.bitmap.count(disk.slot(at.settings.node_id.index())) > 0 && at.link().is_none();
-        if lacks && self.role == Role::Primary && (is_unnamed || at.volumes[volume].handshake.generation_due) {
-            self.note_missing(volume);
+        if lacks && self.role == Role::Primary && (lacks_new_uuid || at.volumes[volume].handshake.generation_due) {
+            self.note_lost_write(volume);
         }
     }
 
     /// Sets the exposed generation after losing a disk that was not UpToDate and may not have recorded that. Uses the
     /// peer's last generation, unless this node is disconnected and has started a successor of it.
-    fn expose_other_than_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    fn set_distinct_exposed_generation(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let theirs = self.peers[peer].volumes[volume].handshake.known_generation().unwrap_or_default();
-        let is_away = self.peer_tuple(volume, peer).is_none();
-        let own = self.own_tuple(volume, peer).filter(|own| is_away && !own.bitmap.is_none());
+        let is_peer_disconnected = self.peer_tuple(volume, peer).is_none();
+        let own = self.own_tuple(volume, peer).filter(|own| is_peer_disconnected && !own.bitmap.is_none());
         let state = &mut self.volumes[volume];
         state.generations.exposed = own.filter(|own| own.bitmap.same_as(theirs)).map_or(theirs, |own| own.current);
         state.generations.disk_missed_writes |= self.role == Role::Primary;
@@ -248,45 +249,45 @@ impl Resource {
     /// Holds back replies after a Primary loses its disk, until the peer has a new generation. New writes reach only
     /// the peer, while the local superblock still claims equal data. If both nodes lost power now, the local disk would
     /// win as that of a crashed Primary.
-    fn wait_for_name(&mut self, volume: VolumeIndex, peer: PeerIndex, old: DiskState) {
+    fn wait_for_peer_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex, old: DiskState) {
         let view = self.view(volume, peer);
         let is_served = view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate;
         let begins_one = self.peer_tuple(volume, peer).is_some_and(|theirs| theirs.bitmap.is_none());
         // A disk that failed a write may also fail to record that.
-        let says_good =
-            old == DiskState::UpToDate || (view.conn == ConnectionState::Connected && self.is_gated(volume));
-        if self.role == Role::Primary && says_good && is_served && begins_one {
-            self.volumes[volume].generations.peer_uuid_deadline = Some(self.out.now + NAMING_PATIENCE);
+        let reports_good_disk = old == DiskState::UpToDate
+            || (view.conn == ConnectionState::Connected && self.replies_await_superblock(volume));
+        if self.role == Role::Primary && reports_good_disk && is_served && begins_one {
+            self.volumes[volume].generations.peer_uuid_deadline = Some(self.out.now + PEER_UUID_TIMEOUT);
         }
     }
 
-    /// Like `wait_for_name`, for a resync source that lost its disk and whose target turns out to have finished.
-    fn wait_for_name_of_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    /// Like `wait_for_peer_uuid`, for a resync source that lost its disk and whose target turns out to have finished.
+    fn wait_for_target_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let exposed = self.volumes[volume].generations.exposed;
-        let has_named = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
-        if self.role == Role::Primary && !self.peer_tuple(volume, peer).is_some_and(has_named) {
-            self.volumes[volume].generations.peer_uuid_deadline = Some(self.out.now + NAMING_PATIENCE);
+        let has_new_uuid = |theirs: Tuple| theirs.current.same_as(exposed) && !theirs.bitmap.is_none();
+        if self.role == Role::Primary && !self.peer_tuple(volume, peer).is_some_and(has_new_uuid) {
+            self.volumes[volume].generations.peer_uuid_deadline = Some(self.out.now + PEER_UUID_TIMEOUT);
         }
     }
 
     /// Releases the replies that waited for the peer's new generation, because the peer has started it or is gone.
-    pub(in crate::replica) fn stop_waiting_for_name(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn stop_waiting_for_peer_uuid(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].generations.peer_uuid_deadline.take().is_some() {
             self.release_frozen(volume);
         }
     }
 
-    pub(in crate::replica) fn on_naming_timer(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn on_peer_uuid_timer(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].generations.peer_uuid_deadline.is_some_and(|until| until <= self.out.now) {
             let number = self.volumes[volume].settings.number;
             self.log(LogLevel::Warn, format!("volume {number}: the peer did not start a new generation for its disk"));
-            self.stop_waiting_for_name(volume);
+            self.stop_waiting_for_peer_uuid(volume);
         }
     }
 
     /// Sets the crashed-Primary flag if blocks are out of sync. The disks may reconnect with equal generations and the
     /// peer unaware of the pending resync, and then only a crashed Primary's bitmap is used.
-    fn insist_on_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    fn force_resync_of_marked_blocks(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let differs = self.bits_left(volume, peer) > 0;
         if let Some(disk) = self.volumes[volume].disk.as_mut().filter(|_| differs) {
             disk.crashed_primary = true;
@@ -297,7 +298,7 @@ impl Resource {
     /// Cancels a resync between equal generations if the connection ends before the target shows that it has the resync
     /// UUID. The target may still hold the current generation as good. The UUID moves to the history, and the ordinary
     /// rules apply again.
-    pub(in crate::replica) fn take_back_unheard_start(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn undo_unconfirmed_resync_start(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed) {
             return;
         }
@@ -339,18 +340,18 @@ impl Resource {
     ///
     /// Call this only once the target has accepted the resync. Its disk is then Outdated, so it cannot be promoted
     /// unaware of those writes.
-    pub(in crate::replica) fn part_from_target(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn begin_generation_before_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let is_source = self.view(volume, peer).conn == ConnectionState::WfBitMapS;
         if is_source && self.role == Role::Primary && self.peers[peer].volumes[volume].handshake.target_may_be_done {
             self.peers[peer].volumes[volume].handshake.generation_due = false;
             self.begin_generation_after_sync(volume, peer);
         }
-        is_source && self.is_gated(volume)
+        is_source && self.replies_await_superblock(volume)
     }
 
-    /// True if `part_from_target` is still due. No write starts meanwhile, but one from before the handshake may be in
+    /// True if `begin_generation_before_resync` is still due. No write starts meanwhile, but one from before the handshake may be in
     /// flight.
-    pub(in crate::replica) fn is_yet_to_part(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn is_generation_due_before_resync(&self, volume: VolumeIndex) -> bool {
         let waits = |peer: PeerIndex| {
             self.peers[peer].volumes[volume].handshake.target_may_be_done
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapS
@@ -358,13 +359,13 @@ impl Resource {
         self.role == Role::Primary && self.peers.indices().any(waits)
     }
 
-    /// Calls `part_from_target` as soon as the target reports Outdated, which may be long before its bitmap arrives.
+    /// Calls `begin_generation_before_resync` as soon as the target reports Outdated, which may be long before its bitmap arrives.
     /// The local bitmap must be fully sent, because kernel DRBD accepts nothing between its pieces.
-    pub(in crate::replica) fn settle_target(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn settle_generation_before_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let view = self.view(volume, peer);
-        let follows = view.conn == ConnectionState::WfBitMapS && view.pdsk <= DiskState::Outdated;
-        if follows && !self.peers[peer].volumes[volume].resync.is_sending_bitmap() {
-            self.part_from_target(volume, peer);
+        let is_future_target = view.conn == ConnectionState::WfBitMapS && view.pdsk <= DiskState::Outdated;
+        if is_future_target && !self.peers[peer].volumes[volume].resync.is_sending_bitmap() {
+            self.begin_generation_before_resync(volume, peer);
         }
     }
 
@@ -385,11 +386,11 @@ impl Resource {
         let mut random = given.map_or_else(|| self.random.next_u64(), |given| given.0);
         let primary = self.role == Role::Primary;
         let view = self.view(volume, peer);
-        random = self.name_generation(volume, peer, random);
+        random = self.choose_generation_id(volume, peer, random);
         let Some(disk) = self.volumes[volume].disk.as_mut() else { return };
         // Do not alter a UUID from the cluster manager: under it, a node never continues alone without another new one.
         if given.is_none() && view.conn > ConnectionState::Connected && view.pdsk > DiskState::Failed {
-            random = generation::to_be_followed(&disk.superblock.generations, index, random);
+            random = generation::embed_resync_hash(&disk.superblock.generations, index, random);
         }
         generation::new_current(&mut disk.superblock.generations, index, random, primary, rules);
         // No target can hold the new generation as good without knowing of its resync.
@@ -400,7 +401,11 @@ impl Resource {
 
     /// Changes the generation on promotion if a former Primary without a good disk may return knowing the current one.
     /// That node must see that the data has changed, or it would retransmit its old writes over newer ones.
-    pub(in crate::replica) fn part_from_reader(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn change_generation_after_diskless_primary(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+    ) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.peer_may_have_read)
             && !self.has_continuation(volume)
         {
@@ -433,7 +438,7 @@ impl Resource {
     }
 
     /// Sends the UUIDs to connected peers once the new generation is durable.
-    pub(in crate::replica) fn tell_generation(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn send_new_generation(&mut self, volume: VolumeIndex) {
         for peer in self.peers.indices() {
             if self.view(volume, peer).conn >= ConnectionState::Connected {
                 self.send_uuids(volume, peer);
@@ -501,7 +506,7 @@ impl Resource {
     }
 
     /// Sets the cached copy of the peer's generations to the local ones, after a resync has made them equal.
-    pub(in crate::replica) fn equate_generations(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn copy_generations_to_peer_cache(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(own) = self.own_tuple(volume, peer) else { return };
         if let Some(uuids) = self.peers[peer].volumes[volume].handshake.uuids.as_mut() {
             uuids.current = own.current;
@@ -520,38 +525,41 @@ impl Resource {
             // Only this node's writes have changed that disk, so the writes that await retransmission are still valid.
             self.peers[peer].volumes[volume].handshake.last_generation = Some(current);
             self.volumes[volume].generations.exposed = current;
-            self.stop_waiting_for_name(volume);
+            self.stop_waiting_for_peer_uuid(volume);
         }
-        let has_gone_on = self.connection.peer_continued_from(self.volumes[volume].generations.exposed, &uuids);
+        let peer_has_continued = self.connection.peer_continued_from(self.volumes[volume].generations.exposed, &uuids);
         if self.peers[peer].volumes[volume].requests.peer_was_primary
             && !uuids.flags.contains(UuidFlags::CRASHED_PRIMARY)
         {
-            self.forget_owed(volume);
+            self.drop_retransmissions(volume);
         }
         self.peers[peer].volumes[volume].handshake.uuids = Some(uuids);
         self.peers[peer].volumes[volume].split_brain.on_new_uuids();
         let view = self.view(volume, peer);
         if view.disk < DiskState::Inconsistent && self.role == Role::Primary {
             let exposed = self.volumes[volume].generations.exposed;
-            if !exposed.is_none() && !exposed.same_as(current) && !has_gone_on && view.conn < ConnectionState::Connected
+            if !exposed.is_none()
+                && !exposed.same_as(current)
+                && !peer_has_continued
+                && view.conn < ConnectionState::Connected
             {
-                let sentence = format!("Can only connect to data with current UUID={exposed}");
-                return self.refuse_incompatible_state(peer, &sentence);
+                let message = format!("Can only connect to data with current UUID={exposed}");
+                return self.refuse_incompatible_state(peer, &message);
             }
         }
         let before = self.peers[peer].volumes[volume].handshake.last_generation.replace(current);
         if before.is_some_and(|before| !before.same_as(current)) && view.conn < ConnectionState::Connected {
             // The peer may have been Primary meanwhile, so writes awaiting retransmission may be older than its data.
-            self.give_up_owed(volume);
+            self.fail_retransmissions(volume);
         }
         // No application reads an Inconsistent disk. With its generation exposed, a Primary would refuse its own good disk.
         let is_unread = self.role == Role::Primary
             && (is_inconsistent || (view.disk, view.pdsk) == (DiskState::Negotiating, DiskState::Inconsistent));
-        if view.disk < DiskState::Inconsistent && !is_unread && !self.is_old_to_us(volume, peer) {
+        if view.disk < DiskState::Inconsistent && !is_unread && !self.is_peer_disk_stale(volume, peer) {
             // Without a local disk, applications see the peer's generation.
             let before = std::mem::replace(&mut self.volumes[volume].generations.exposed, current);
             if !before.same_as(current) {
-                self.stop_waiting_for_name(volume);
+                self.stop_waiting_for_peer_uuid(volume);
             }
         }
         let fresh = self.own_tuple(volume, peer).is_some_and(|own| own.current.is_just_created());
@@ -562,12 +570,13 @@ impl Resource {
 
     /// True if this node is a diskless Primary and the peer brings a disk of a generation other than the one
     /// applications have seen.
-    pub(in crate::replica) fn is_old_to_us(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_peer_disk_stale(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         // A Consistent peer disk is one that this node went Ahead of. Its earlier packets may still arrive.
-        let comes =
+        let disk_arrives =
             view.pdsk < DiskState::Inconsistent || matches!(view.pdsk, DiskState::Outdated | DiskState::Consistent);
-        (comes || self.peers[peer].volumes[volume].handshake.went_ahead) && self.is_other_than_exposed(volume, peer)
+        (disk_arrives || self.peers[peer].volumes[volume].handshake.went_ahead)
+            && self.is_other_than_exposed(volume, peer)
     }
 
     /// True if this node is a diskless Primary and the peer has reported a generation other than the exposed one.
@@ -591,7 +600,7 @@ impl Resource {
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: accepted generation {current}, initial sync skipped"));
         let view = self.view(volume, peer);
-        self.change_fact(volume, peer, View { disk: DiskState::UpToDate, pdsk: DiskState::UpToDate, ..view });
+        self.force_change(volume, peer, View { disk: DiskState::UpToDate, pdsk: DiskState::UpToDate, ..view });
         self.after_superblock(volume, Then::TargetFinished(peer));
     }
 }

@@ -8,7 +8,7 @@
 //! Each identifier is 16 hexadecimal digits, and either line may be missing. The text may be older than the disks, so it is used
 //! only to show that a disk is stale, never that it is current.
 //!
-//! Not here: what follows from it (`stale`), the file (`engine`).
+//! Not here: what follows from it (`last_disks`), the file (`engine`).
 
 use std::fmt;
 

@@ -4,7 +4,7 @@
 //! leave the record with an Inconsistent copy only. So the Primary marks every block and the connection ends. The manager handles
 //! that like any loss of the peer, and the next handshake begins a full resync.
 //!
-//! Not here: invalidation without a manager, or of a copy that is not in the set (`state_request`).
+//! Not here: invalidation without a manager, or of a copy that is not in the set (`peer_request`).
 
 use crate::control::refusal::StateRefusal;
 use crate::model::ids::CommandId;
@@ -42,7 +42,7 @@ impl Resource {
     /// `invalidate-remote` on the Primary. It is answered when the marks are durable.
     pub(in crate::replica) fn invalidate_in_sync_peer(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
         if let Err(code) = self.mark_for_full_resync(volume, peer) {
-            return self.answer(id, Err(code.into()));
+            return self.reply_to_command(id, Err(code.into()));
         }
         self.volumes[volume].after_pages(Then::Invalidated(id));
         self.lose_connection(peer, ConnectionState::NetworkFailure, RECONNECT_REASON);
@@ -68,10 +68,10 @@ impl Resource {
             } else if is_expected && view.role == Role::Secondary && view.disk > DiskState::Inconsistent {
                 self.commands.invalidating.push((volume, id));
             } else {
-                let sentence =
+                let message =
                     "the copy was not invalidated: a role, disk or connection changed before the resync began";
-                let refusal = Refusal::state(StateRefusal::NeedConnection, sentence);
-                self.answer(id, Err(refusal.next(format!("why {}", self.settings.name))));
+                let refusal = Refusal::state(StateRefusal::NeedConnection, message);
+                self.reply_to_command(id, Err(refusal.next(format!("why {}", self.settings.name))));
             }
         }
     }

@@ -4,7 +4,7 @@
 //! (implicit corrections), *validate* (static rules, then transition rules), commit. Rules and numbers are DRBD 8.4's
 //! (drbd-semantics, "Static validity", "Transition rules", "Implicit corrections").
 //!
-//! `effects` handles the side effects of a change, and `command` decides when the peer must agree.
+//! `effects` handles the side effects of a change, and `admin::command` decides when the peer must agree.
 
 mod attach;
 mod connection;
@@ -15,11 +15,11 @@ pub(super) mod effects;
 pub(super) mod fencing;
 pub(super) mod generations;
 pub(super) mod known_generations;
+pub(super) mod last_disks;
 pub(super) mod managed_invalidate;
 pub(super) mod peer_request;
 pub(super) mod promotion;
 pub(super) mod resync;
-pub(super) mod stale;
 pub(super) mod stale_disk;
 pub(super) mod tenure;
 pub(super) mod tracking;
@@ -72,9 +72,9 @@ pub(super) struct Rules {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Origin {
     /// The change has happened, so only the hard transition rules apply.
-    Fact,
+    Forced,
     /// The change is requested, so any rule may refuse it.
-    Wish,
+    Requested,
 }
 
 impl View {
@@ -96,7 +96,7 @@ impl View {
 
     /// This state with the peer's disk Outdated. An Inconsistent disk stays Inconsistent, which is worse. A missing
     /// disk becomes Outdated, since after the disconnect it would otherwise count as possibly newer.
-    pub(super) fn with_old_peer(self) -> Self {
+    pub(super) fn with_outdated_peer(self) -> Self {
         let pdsk = if self.pdsk == DiskState::Inconsistent { self.pdsk } else { DiskState::Outdated };
         Self { pdsk, ..self }
     }
@@ -127,7 +127,7 @@ pub(super) fn transition(old: View, wanted: View, rules: Rules, origin: Origin) 
     if new == old {
         return Ok(new);
     }
-    if origin == Origin::Wish {
+    if origin == Origin::Requested {
         if let Some(refusal) = static_refusal(new, rules) {
             // A change is allowed if the old state already violated the same rule.
             if static_refusal(old, rules) != Some(refusal) {
@@ -167,17 +167,17 @@ fn sanitize(old: View, mut new: View, rules: Rules) -> View {
             (old.conn >= C::Connected && old_disk == new_disk) || (needs_comparison && other < D::Negotiating)
         };
         let [disk, pdsk] = [new.disk, new.pdsk];
-        let vague = |disk| matches!(disk, D::Consistent | D::Outdated);
-        if vague(disk) && new.conn != C::WfBitMapT && !undecided(old.disk, disk, pdsk) {
+        let is_unconfirmed = |disk| matches!(disk, D::Consistent | D::Outdated);
+        if is_unconfirmed(disk) && new.conn != C::WfBitMapT && !undecided(old.disk, disk, pdsk) {
             new.disk = D::UpToDate;
         }
-        if vague(pdsk) && new.conn != C::WfBitMapS && !undecided(old.pdsk, pdsk, disk) {
+        if is_unconfirmed(pdsk) && new.conn != C::WfBitMapS && !undecided(old.pdsk, pdsk, disk) {
             new.pdsk = D::UpToDate;
         }
     }
     new = pause(new);
-    let is_as_good = rules.differs_in_added_only && new.conn == C::WfSyncUuid;
-    if let Some((disk, pdsk)) = bounds(new.conn).filter(|_| !is_as_good) {
+    let is_equivalent = rules.differs_in_added_only && new.conn == C::WfSyncUuid;
+    if let Some((disk, pdsk)) = bounds(new.conn).filter(|_| !is_equivalent) {
         new.disk = new.disk.clamp(disk.0, disk.1);
         new.pdsk = new.pdsk.clamp(pdsk.0, pdsk.1);
     }
@@ -324,21 +324,21 @@ mod tests {
         }
     }
 
-    fn wish(old: View, new: View) -> Result<View, StateRefusal> {
-        transition(old, new, RULES, Origin::Wish)
+    fn request(old: View, new: View) -> Result<View, StateRefusal> {
+        transition(old, new, RULES, Origin::Requested)
     }
 
     #[test]
     fn promotion_is_refused_where_the_rules_say_so() {
         let old = connected();
         let primary = View { role: Role::Primary, ..old };
-        assert_eq!(wish(old, primary).map(|v| v.role), Ok(Role::Primary));
+        assert_eq!(request(old, primary).map(|v| v.role), Ok(Role::Primary));
         let other = View { peer: Role::Primary, ..old };
-        assert_eq!(wish(other, View { role: Role::Primary, ..other }), Err(StateRefusal::TwoPrimaries));
+        assert_eq!(request(other, View { role: Role::Primary, ..other }), Err(StateRefusal::TwoPrimaries));
         let fresh = View { disk: DiskState::Inconsistent, pdsk: DiskState::Inconsistent, ..old };
-        assert_eq!(wish(fresh, View { role: Role::Primary, ..fresh }), Err(StateRefusal::NoUpToDateDisk));
+        assert_eq!(request(fresh, View { role: Role::Primary, ..fresh }), Err(StateRefusal::NoUpToDateDisk));
         let alone = View { conn: ConnectionState::WfConnection, disk: DiskState::Consistent, ..old };
-        assert_eq!(wish(alone, View { role: Role::Primary, ..alone }), Err(StateRefusal::NoUpToDateDisk));
+        assert_eq!(request(alone, View { role: Role::Primary, ..alone }), Err(StateRefusal::NoUpToDateDisk));
     }
 
     #[test]
@@ -346,28 +346,28 @@ mod tests {
         let old = View { role: Role::Primary, ..connected() };
         let rules = Rules { openers: 1, ..RULES };
         let new = View { role: Role::Secondary, ..old };
-        assert_eq!(transition(old, new, rules, Origin::Wish), Err(StateRefusal::DeviceInUse));
+        assert_eq!(transition(old, new, rules, Origin::Requested), Err(StateRefusal::DeviceInUse));
     }
 
     #[test]
     fn lost_link_makes_peer_state_unknown_unless_inconsistent() {
         let new = View { conn: ConnectionState::NetworkFailure, ..connected() };
-        let new = transition(connected(), new, RULES, Origin::Fact).unwrap();
+        let new = transition(connected(), new, RULES, Origin::Forced).unwrap();
         assert_eq!((new.peer, new.pdsk), (Role::Unknown, DiskState::Unknown));
         let target = View { conn: ConnectionState::SyncSource, pdsk: DiskState::Inconsistent, ..connected() };
-        let new = transition(target, View { conn: ConnectionState::Timeout, ..target }, RULES, Origin::Fact).unwrap();
+        let new = transition(target, View { conn: ConnectionState::Timeout, ..target }, RULES, Origin::Forced).unwrap();
         assert_eq!(new.pdsk, DiskState::Inconsistent, "what is known to be bad is remembered");
     }
 
     #[test]
     fn outdated_disk_stays_outdated_beside_a_diskless_peer() {
         let alone = View { conn: ConnectionState::WfReportParams, disk: DiskState::Outdated, ..connected() };
-        let met = View { conn: ConnectionState::Connected, pdsk: DiskState::Diskless, ..alone };
-        assert_eq!(wish(alone, met).map(|view| view.disk), Ok(DiskState::Outdated));
-        let mirror = View { disk: DiskState::Diskless, pdsk: DiskState::Outdated, ..met };
-        assert_eq!(transition(alone, mirror, RULES, Origin::Fact).map(|view| view.pdsk), Ok(DiskState::Outdated));
-        let compared = View { pdsk: DiskState::UpToDate, ..met };
-        assert_eq!(wish(alone, compared).map(|view| view.disk), Ok(DiskState::UpToDate));
+        let connected_view = View { conn: ConnectionState::Connected, pdsk: DiskState::Diskless, ..alone };
+        assert_eq!(request(alone, connected_view).map(|view| view.disk), Ok(DiskState::Outdated));
+        let mirror = View { disk: DiskState::Diskless, pdsk: DiskState::Outdated, ..connected_view };
+        assert_eq!(transition(alone, mirror, RULES, Origin::Forced).map(|view| view.pdsk), Ok(DiskState::Outdated));
+        let compared = View { pdsk: DiskState::UpToDate, ..connected_view };
+        assert_eq!(request(alone, compared).map(|view| view.disk), Ok(DiskState::UpToDate));
     }
 
     #[test]
@@ -375,13 +375,13 @@ mod tests {
         use ConnectionState::{Connected, SyncSource, VerifyS, VerifyT, WfConnection};
         let old = connected();
         let verifying = View { conn: VerifyS, ..old };
-        assert_eq!(wish(old, verifying).map(|view| view.conn), Ok(VerifyS));
+        assert_eq!(request(old, verifying).map(|view| view.conn), Ok(VerifyS));
         for (conn, refusal) in [
             (WfConnection, StateRefusal::NeedConnection),
             (SyncSource, StateRefusal::ResyncRunning),
             (VerifyT, StateRefusal::ResyncRunning),
         ] {
-            assert_eq!(wish(View { conn, ..old }, verifying), Err(refusal), "{conn}");
+            assert_eq!(request(View { conn, ..old }, verifying), Err(refusal), "{conn}");
         }
         for conn in [VerifyS, VerifyT] {
             let during = View { conn, ..old };
@@ -389,7 +389,7 @@ mod tests {
             let theirs = View { pdsk: DiskState::Inconsistent, ..during };
             for worse in [ours, theirs] {
                 let stopped = View { conn: Connected, ..worse };
-                assert_eq!(transition(during, worse, RULES, Origin::Fact), Ok(stopped));
+                assert_eq!(transition(during, worse, RULES, Origin::Forced), Ok(stopped));
             }
         }
     }
@@ -397,9 +397,9 @@ mod tests {
     #[test]
     fn pause_flag_pauses_and_resumes_a_resync() {
         let source = View { conn: ConnectionState::SyncSource, pdsk: DiskState::Inconsistent, ..connected() };
-        let paused = transition(source, View { user_isp: true, ..source }, RULES, Origin::Fact).unwrap();
+        let paused = transition(source, View { user_isp: true, ..source }, RULES, Origin::Forced).unwrap();
         assert_eq!(paused.conn, ConnectionState::PausedSyncS);
-        let going = transition(paused, View { user_isp: false, ..paused }, RULES, Origin::Fact).unwrap();
-        assert_eq!(going.conn, ConnectionState::SyncSource);
+        let resumed = transition(paused, View { user_isp: false, ..paused }, RULES, Origin::Forced).unwrap();
+        assert_eq!(resumed.conn, ConnectionState::SyncSource);
     }
 }

@@ -26,27 +26,27 @@ const DISK_MASK: u8 = 15;
 
 /// Which node's disks become Outdated in a graceful disconnect.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(in crate::replica) enum Leaving {
+pub(in crate::replica) enum DisconnectMode {
     /// No disk state changes.
     Plain,
     /// The peer's disks become Outdated: this node is Primary and continues alone.
     OutdatesPeer,
     /// The local disks become Outdated: the peer is Primary and continues alone.
-    OutdatesUs,
+    OutdatesLocal,
 }
 
 /// The operation to perform once the peer agrees to a state change request.
 #[derive(Clone, Debug)]
-pub(in crate::replica) enum Agreement {
+pub(in crate::replica) enum RequestedChange {
     Promote(CommandId),
     Detach(CommandId),
-    Disconnect(CommandId, Leaving),
+    Disconnect(CommandId, DisconnectMode),
     Invalidate(CommandId),
     InvalidateRemote(CommandId),
     Verify(CommandId, VerifyRange),
 }
 
-impl Agreement {
+impl RequestedChange {
     fn command(&self) -> CommandId {
         match self {
             Self::Promote(id)
@@ -63,7 +63,7 @@ impl Agreement {
 #[derive(Clone, Debug)]
 pub(in crate::replica) struct PeerRequest {
     volume: VolumeIndex,
-    agreement: Agreement,
+    agreement: RequestedChange,
 }
 
 /// Builds a state change request from its mask and value.
@@ -73,13 +73,19 @@ fn change(mask: StateWord, value: StateWord) -> StateChange {
 
 impl Resource {
     /// Sends a state change request. Refuses the command if another request is outstanding.
-    fn ask_peer(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange, agreement: Agreement) {
-        if self.peers[peer].changes.request.is_some() || self.peers[peer].changes.request_overtaken {
+    fn send_change_request(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        change: StateChange,
+        agreement: RequestedChange,
+    ) {
+        if self.peers[peer].changes.request.is_some() || self.peers[peer].changes.ignores_next_reply {
             let refusal =
                 Refusal::state(StateRefusal::InTransientState, "another state change is being negotiated; try again");
-            return self.on_refused(agreement, refusal);
+            return self.on_change_refused(agreement, refusal);
         }
-        let whole = matches!(agreement, Agreement::Disconnect(..)) && self.version(peer) >= 100;
+        let whole = matches!(agreement, RequestedChange::Disconnect(..)) && self.version(peer) >= 100;
         self.peers[peer].changes.request = Some(PeerRequest { volume, agreement });
         if whole {
             self.send_connection(peer, Stream::Data, &Packet::ConnectionStateChangeRequest(change));
@@ -88,7 +94,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn ask_to_promote(
+    pub(in crate::replica) fn request_promotion(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -101,107 +107,109 @@ impl Resource {
             mask = mask.with_disk(DISK_MASK);
             value = value.with_disk(DiskState::UpToDate.number());
         }
-        self.ask_peer(volume, peer, change(mask, value), Agreement::Promote(id));
+        self.send_change_request(volume, peer, change(mask, value), RequestedChange::Promote(id));
     }
 
-    pub(in crate::replica) fn ask_to_detach(&mut self, volume: VolumeIndex, peer: PeerIndex, id: CommandId) {
+    pub(in crate::replica) fn request_detach(&mut self, volume: VolumeIndex, peer: PeerIndex, id: CommandId) {
         let mask = StateWord::default().with_disk(DISK_MASK);
         let value = StateWord::default().with_disk(DiskState::Failed.number());
-        self.ask_peer(volume, peer, change(mask, value), Agreement::Detach(id));
+        self.send_change_request(volume, peer, change(mask, value), RequestedChange::Detach(id));
     }
 
-    pub(in crate::replica) fn ask_connection(
+    pub(in crate::replica) fn request_connection_change(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
         conn: ConnectionState,
-        agreement: Agreement,
+        agreement: RequestedChange,
     ) {
         let mask = StateWord::default().with_conn(CONN_MASK);
         let value = StateWord::default().with_conn(conn.number());
-        self.ask_peer(volume, peer, change(mask, value), agreement);
+        self.send_change_request(volume, peer, change(mask, value), agreement);
     }
 
-    pub(in crate::replica) fn ask_to_leave(&mut self, peer: PeerIndex, how: Leaving, id: CommandId) {
+    pub(in crate::replica) fn request_disconnect(&mut self, peer: PeerIndex, mode: DisconnectMode, id: CommandId) {
         let outdated = DiskState::Outdated.number();
         let mask = StateWord::default().with_conn(CONN_MASK);
         let value = StateWord::default().with_conn(ConnectionState::Disconnecting.number());
-        let (mask, value) = match how {
-            Leaving::Plain => (mask, value),
-            Leaving::OutdatesPeer => (mask.with_pdsk(DISK_MASK), value.with_pdsk(outdated)),
-            Leaving::OutdatesUs => (mask.with_disk(DISK_MASK), value.with_disk(outdated)),
+        let (mask, value) = match mode {
+            DisconnectMode::Plain => (mask, value),
+            DisconnectMode::OutdatesPeer => (mask.with_pdsk(DISK_MASK), value.with_pdsk(outdated)),
+            DisconnectMode::OutdatesLocal => (mask.with_disk(DISK_MASK), value.with_disk(outdated)),
         };
-        self.ask_peer(VolumeIndex::FIRST, peer, change(mask, value), Agreement::Disconnect(id, how));
+        self.send_change_request(VolumeIndex::FIRST, peer, change(mask, value), RequestedChange::Disconnect(id, mode));
     }
 
     /// Treats the start of the peer's resync as agreement to a pending `invalidate`, whose reply is still on the other
     /// stream.
-    pub(in crate::replica) fn overtake_answer(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(in crate::replica) fn assume_request_accepted(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let request = self.peers[peer].changes.request.as_ref();
-        if request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::Invalidate(_))) {
+        if request.is_some_and(|it| it.volume == volume && matches!(it.agreement, RequestedChange::Invalidate(_))) {
             self.on_change_reply(peer, 1);
-            self.peers[peer].changes.request_overtaken = true;
+            self.peers[peer].changes.ignores_next_reply = true;
         }
     }
 
     /// True if the peer's disk is UpToDate and will stay so. A peer with a pending `invalidate-remote` may already have
     /// discarded its data.
-    pub(in crate::replica) fn is_good_there(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
-        self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_asked_to_give_up(volume, peer)
+    pub(in crate::replica) fn is_peer_up_to_date(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+        self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_invalidate_remote_pending(volume, peer)
     }
 
-    pub(in crate::replica) fn is_asked_to_give_up(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_invalidate_remote_pending(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let request = self.peers[peer].changes.request.as_ref();
-        request.is_some_and(|it| it.volume == volume && matches!(it.agreement, Agreement::InvalidateRemote(_)))
+        request.is_some_and(|it| it.volume == volume && matches!(it.agreement, RequestedChange::InvalidateRemote(_)))
     }
 
     /// Handles the peer's reply to a state change request.
     pub(in crate::replica) fn on_change_reply(&mut self, peer: PeerIndex, code: i32) {
-        if std::mem::take(&mut self.peers[peer].changes.request_overtaken) {
+        if std::mem::take(&mut self.peers[peer].changes.ignores_next_reply) {
             return;
         }
         let Some(PeerRequest { volume, agreement }) = self.peers[peer].changes.request.take() else { return };
-        if let Agreement::Disconnect(id, Leaving::Plain) = agreement
+        if let RequestedChange::Disconnect(id, DisconnectMode::Plain) = agreement
             && code == StateRefusal::PrimaryNop.number()
         {
             // The peer is Primary, and continues alone only if the local disk is outdated.
-            return self.ask_to_leave(peer, Leaving::OutdatesUs, id);
+            return self.request_disconnect(peer, DisconnectMode::OutdatesLocal, id);
         }
         if code < 1 {
             let theirs = StateRefusal::from_number(code);
             let text = theirs.map_or("unknown error", StateRefusal::text);
             let name = &self.peers[peer].settings.name;
-            let sentence = format!("State change was refused by peer node {name}: ({code}) {text}");
+            let message = format!("State change was refused by peer node {name}: ({code}) {text}");
             // Keep a transient code, as when both nodes asked at once, so that the caller knows to retry.
             let code = theirs.filter(|code| code.is_transient()).unwrap_or(StateRefusal::FailedByPeer);
-            return self.on_refused(agreement, Refusal::state(code, sentence));
+            return self.on_change_refused(agreement, Refusal::state(code, message));
         }
         match agreement {
-            Agreement::Promote(id) => self.promotion_agreed(volume, id),
-            Agreement::Detach(id) if self.commands.is_detaching(id) => self.begin_close(volume),
-            Agreement::Detach(_) => {}
-            Agreement::Disconnect(id, how) => {
+            RequestedChange::Promote(id) => self.on_promotion_accepted(volume, id),
+            RequestedChange::Detach(id) if self.commands.is_detaching(id) => self.begin_close(volume),
+            RequestedChange::Detach(_) => {}
+            RequestedChange::Disconnect(id, mode) => {
                 if let Some(link) = self.peers[peer].link_mut() {
-                    link.set_peer_outdated(how == Leaving::OutdatesPeer);
+                    link.set_peer_outdated(mode == DisconnectMode::OutdatesPeer);
                 }
                 self.end_link(peer, ConnectionState::Disconnecting);
                 self.peers[peer].connection.set_reason(Some("disconnected by the operator".into()));
-                if how == Leaving::OutdatesUs {
-                    self.outdate_us();
+                if mode == DisconnectMode::OutdatesLocal {
+                    self.outdate_local_disks();
                 }
-                self.answer(id, Ok(()));
+                self.reply_to_command(id, Ok(()));
             }
-            Agreement::Invalidate(id) if code == AFTER_RECONNECT && self.has_feature(peer, Features::LAST_DISK) => {
+            RequestedChange::Invalidate(id)
+                if code == AFTER_RECONNECT && self.has_feature(peer, Features::LAST_DISK) =>
+            {
                 self.await_full_resync(id, volume, peer);
             }
-            Agreement::Invalidate(id) => {
+            RequestedChange::Invalidate(id) => {
                 match self.start_full_sync(volume, peer, ConnectionState::StartingSyncT) {
                     // Once the superblock is durable, the data stays invalidated whatever happens.
                     Ok(()) => self.after_superblock(volume, Then::Answer(id)),
-                    Err(refusal) => self.answer(id, Err(refusal.into())),
+                    Err(refusal) => self.reply_to_command(id, Err(refusal.into())),
                 }
             }
-            Agreement::InvalidateRemote(id) if self.view(volume, peer).conn > ConnectionState::Connected => {
+            RequestedChange::InvalidateRemote(id) if self.view(volume, peer).conn > ConnectionState::Connected => {
                 // The peer would mistake the running resync's UUID for the new one's. A handshake finds its data
                 // invalidated.
                 self.lose_connection(
@@ -209,96 +217,99 @@ impl Resource {
                     ConnectionState::NetworkFailure,
                     "another resync has started in the meantime",
                 );
-                self.answer(id, Ok(()));
+                self.reply_to_command(id, Ok(()));
             }
-            Agreement::InvalidateRemote(id) => {
+            RequestedChange::InvalidateRemote(id) => {
                 let begun = self.start_full_sync(volume, peer, ConnectionState::StartingSyncS);
                 let view = self.view(volume, peer);
                 if begun.is_err() && view.pdsk > DiskState::Inconsistent {
                     // The peer has invalidated its data anyway, and does not report that until a resync begins.
-                    self.change_fact(volume, peer, View { pdsk: DiskState::Inconsistent, ..view });
+                    self.force_change(volume, peer, View { pdsk: DiskState::Inconsistent, ..view });
                 }
-                self.answer(id, begun.map_err(Refusal::from));
+                self.reply_to_command(id, begun.map_err(Refusal::from));
             }
-            Agreement::Verify(id, part) => {
+            RequestedChange::Verify(id, part) => {
                 let begun = self.begin_verify(volume, peer, part);
                 if begun == Err(StateRefusal::ResyncRunning) {
                     // The peer waits for verify requests, and the protocol cannot cancel a verify.
                     self.lose_connection(peer, ConnectionState::NetworkFailure, "a resync has started in the meantime");
                 }
-                self.answer(id, begun.map_err(Refusal::from));
+                self.reply_to_command(id, begun.map_err(Refusal::from));
             }
         }
     }
 
-    fn on_refused(&mut self, agreement: Agreement, refusal: Refusal) {
-        if let Agreement::Detach(id) = agreement
+    fn on_change_refused(&mut self, agreement: RequestedChange, refusal: Refusal) {
+        if let RequestedChange::Detach(id) = agreement
             && !self.commands.forget_detach(id)
         {
             // The disk was lost meanwhile, and the command already has its reply.
             return;
         }
-        if let Agreement::Promote(id) = agreement {
+        if let RequestedChange::Promote(id) = agreement {
             // Other volumes may have been agreed on already.
             if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id() == id) {
                 self.fail_promotion(refusal);
             }
             return;
         }
-        self.answer(agreement.command(), Err(refusal));
+        self.reply_to_command(agreement.command(), Err(refusal));
     }
 
     /// Resolves the outstanding state change request after the connection is lost.
-    pub(in crate::replica) fn give_up_peer_request(&mut self, peer: PeerIndex) {
-        self.peers[peer].changes.request_overtaken = false;
+    pub(in crate::replica) fn abort_change_request(&mut self, peer: PeerIndex) {
+        self.peers[peer].changes.ignores_next_reply = false;
         let Some(PeerRequest { volume, agreement }) = self.peers[peer].changes.request.take() else { return };
         match agreement {
             // Check the promotion again without the peer.
-            Agreement::Promote(_) => self.restart_promotion(),
+            RequestedChange::Promote(_) => self.restart_promotion(),
             // Check the detach again: this may be the only replica now.
-            Agreement::Detach(id) if self.commands.forget_detach(id) => self.detach(id, volume, false),
-            Agreement::Detach(_) => {}
-            Agreement::Disconnect(id, how) => {
+            RequestedChange::Detach(id) if self.commands.forget_detach(id) => self.detach(id, volume, false),
+            RequestedChange::Detach(_) => {}
+            RequestedChange::Disconnect(id, mode) => {
                 self.commands.disconnect_now.push(peer);
-                if how == Leaving::OutdatesUs {
+                if mode == DisconnectMode::OutdatesLocal {
                     // The peer may have agreed, and may continue without fencing this node.
-                    self.outdate_us();
+                    self.outdate_local_disks();
                 }
-                self.answer(id, Ok(()));
+                self.reply_to_command(id, Ok(()));
             }
-            Agreement::Invalidate(id) | Agreement::InvalidateRemote(id) | Agreement::Verify(id, _) => {
+            RequestedChange::Invalidate(id)
+            | RequestedChange::InvalidateRemote(id)
+            | RequestedChange::Verify(id, _) => {
                 let refusal = Refusal::state(StateRefusal::NeedConnection, "the connection was lost in the meantime");
-                self.answer(id, Err(refusal));
+                self.reply_to_command(id, Err(refusal));
             }
         }
     }
 
     /// Handles the peer's state change request for a volume, and replies.
     pub(in crate::replica) fn on_change_request(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) {
-        if is_leaving(change) {
-            let code = self.agree_to_part(peer, change);
+        if is_disconnect_request(change) {
+            let code = self.check_disconnect_request(peer, change);
             self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
-            return self.after_agreeing_to_part(peer, change, code);
+            return self.apply_accepted_disconnect(peer, change, code);
         }
         let before = self.view(volume, peer).conn;
-        let code = self.agree(volume, peer, change);
+        let code = self.check_change_request(volume, peer, change);
         self.send(peer, Stream::Meta, volume, &Packet::StateChangeReply(code));
         if code >= 1 && self.view(volume, peer).conn != before {
-            self.after_agreeing(volume, peer);
+            self.apply_accepted_change(volume, peer);
         }
     }
 
-    fn agree(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) -> i32 {
+    fn check_change_request(&mut self, volume: VolumeIndex, peer: PeerIndex, change: StateChange) -> i32 {
         let busy = self.peers[peer].changes.request.is_some()
             && self.peers[peer].link().is_some_and(|link| link.resolves_conflicts());
         // A local P_STATE that crossed the peer's reply may have made it forget that it agreed to this node's
         // promotion.
-        let is_contested = change.mask.role() == ROLE_MASK && self.volumes.indices().any(|it| self.is_being_forced(it));
+        let has_open_conflict =
+            change.mask.role() == ROLE_MASK && self.volumes.indices().any(|it| self.is_being_forced(it));
         // The peer may have agreed to the local detach before it requested its own.
         let leaves_no_disk = self.role == Role::Primary
             && self.commands.detaches(volume)
             && (change.mask.disk(), change.value.disk()) == (DISK_MASK, DiskState::Failed.number());
-        if busy || is_contested || leaves_no_disk {
+        if busy || has_open_conflict || leaves_no_disk {
             return StateRefusal::ConcurrentStateChange.number();
         }
         let old = self.view(volume, peer);
@@ -320,8 +331,8 @@ impl Resource {
             return StateRefusal::InTransientState.number();
         }
         let wants_verify = old.conn != new.conn && new.conn == ConnectionState::VerifyT;
-        let unverified = wants_verify.then(|| self.refusal_of_verify(volume, peer)).flatten();
-        if let Some(refusal) = refusal_of_full_sync(old, new.conn).or(unverified) {
+        let unverified = wants_verify.then(|| self.verify_refusal(volume, peer)).flatten();
+        if let Some(refusal) = full_sync_refusal(old, new.conn).or(unverified) {
             return refusal.number();
         }
         let wants_full_sync = old.conn == ConnectionState::Connected && new.conn == ConnectionState::StartingSyncS;
@@ -333,8 +344,8 @@ impl Resource {
         // A Primary that misses the reply keeps using its disk. So only validate here, and start the new generation
         // when it reports the disk gone.
         let changed = match old.peer == Role::Primary && new.pdsk == DiskState::Failed {
-            true => transition(old, new, self.rules(volume), Origin::Wish).map(|_| ()),
-            false => self.change(volume, peer, new, Origin::Wish),
+            true => transition(old, new, self.rules(volume), Origin::Requested).map(|_| ()),
+            false => self.change(volume, peer, new, Origin::Requested),
         };
         self.volumes[volume].openers = openers;
         match changed {
@@ -351,7 +362,7 @@ impl Resource {
     }
 
     /// Starts the full resync or verify that the peer requested and this node has agreed to.
-    fn after_agreeing(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    fn apply_accepted_change(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let conn = self.view(volume, peer).conn;
         if matches!(conn, ConnectionState::StartingSyncS | ConnectionState::StartingSyncT) {
             // The rules have just allowed this state, so both disks exist.
@@ -370,7 +381,7 @@ impl Resource {
         conn: ConnectionState,
     ) -> Result<(), StateRefusal> {
         let view = self.view(volume, peer);
-        if let Some(refusal) = refusal_of_full_sync(view, conn) {
+        if let Some(refusal) = full_sync_refusal(view, conn) {
             // A disk was lost while the request was pending. The peer has been or will be notified.
             return Err(refusal);
         }
@@ -381,14 +392,14 @@ impl Resource {
         } else {
             view.disk
         };
-        self.change_fact(volume, peer, View { conn, disk, ..view });
+        self.force_change(volume, peer, View { conn, disk, ..view });
         self.set_all_bits(volume, peer);
         let view = self.view(volume, peer);
         if view.conn == ConnectionState::StartingSyncT {
             if !Mutant::TargetNotInconsistentFirst.active() {
                 self.hold_peer_writes(volume, peer);
             }
-            self.change_fact(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
+            self.force_change(volume, peer, View { conn: ConnectionState::WfSyncUuid, ..view });
         } else if let Some(disk) = self.volumes[volume].disk.as_mut() {
             // A resync of added space may have been about to start.
             disk.writer.forget_resync(peer);
@@ -399,35 +410,35 @@ impl Resource {
 
     /// Handles the peer's state change request for the whole connection. Only a disconnect is supported.
     pub(in crate::replica) fn on_connection_change_request(&mut self, peer: PeerIndex, change: StateChange) {
-        let code = match is_leaving(change) {
-            true => self.agree_to_part(peer, change),
+        let code = match is_disconnect_request(change) {
+            true => self.check_disconnect_request(peer, change),
             false => StateRefusal::NotSupported.number(),
         };
         self.send_connection(peer, Stream::Meta, &Packet::ConnectionStateChangeReply(code));
-        self.after_agreeing_to_part(peer, change, code);
+        self.apply_accepted_disconnect(peer, change, code);
     }
 
     /// The reply code for the peer's disconnect request. A Primary refuses to be outdated. With a fencing policy, it
     /// agrees only if the peer outdates its own disks.
-    fn agree_to_part(&mut self, peer: PeerIndex, change: StateChange) -> i32 {
+    fn check_disconnect_request(&mut self, peer: PeerIndex, change: StateChange) -> i32 {
         let primary = self.role == Role::Primary;
         if primary && outdates(change.mask.pdsk(), change.value.pdsk()) {
             return StateRefusal::NoUpToDateDisk.number();
         }
-        let is_old_then = outdates(change.mask.disk(), change.value.disk());
+        let becomes_outdated = outdates(change.mask.disk(), change.value.disk());
         let has_data = self.volumes.iter().any(|volume| volume.disk_state == DiskState::UpToDate);
-        if primary && is_old_then && !has_data {
+        if primary && becomes_outdated && !has_data {
             // No UpToDate replica would remain.
             return StateRefusal::NoUpToDateDisk.number();
         }
         let fences = primary && has_data && self.peers[peer].settings.fencing != Fencing::DontCare;
-        if fences && !is_old_then {
+        if fences && !becomes_outdated {
             return StateRefusal::PrimaryNop.number();
         }
         1
     }
 
-    fn after_agreeing_to_part(&mut self, peer: PeerIndex, change: StateChange, code: i32) {
+    fn apply_accepted_disconnect(&mut self, peer: PeerIndex, change: StateChange, code: i32) {
         if code < 1 {
             return;
         }
@@ -439,14 +450,14 @@ impl Resource {
             self.lose_connection(peer, ConnectionState::TearDown, "the peer disconnected and outdated itself");
         } else if outdates(change.mask.pdsk(), change.value.pdsk()) {
             self.lose_connection(peer, ConnectionState::TearDown, "the peer disconnected and continues alone");
-            self.outdate_us();
+            self.outdate_local_disks();
         } else {
-            self.note_leaving(peer);
+            self.note_disconnect_request(peer);
         }
     }
 
     /// Outdates all local disks, because the disconnected peer continues alone.
-    fn outdate_us(&mut self) {
+    fn outdate_local_disks(&mut self) {
         for volume in self.volumes.indices() {
             if self.volumes[volume].disk_state > DiskState::Outdated {
                 self.set_disk_state(volume, DiskState::Outdated);
@@ -454,15 +465,15 @@ impl Resource {
         }
     }
 
-    fn note_leaving(&mut self, peer: PeerIndex) {
+    fn note_disconnect_request(&mut self, peer: PeerIndex) {
         if let Some(link) = self.peers[peer].link_mut() {
-            link.note_peer_leaving();
+            link.note_peer_disconnecting();
         }
     }
 }
 
 /// True if the requested change is a deliberate disconnect.
-fn is_leaving(change: StateChange) -> bool {
+fn is_disconnect_request(change: StateChange) -> bool {
     change.mask.conn() == CONN_MASK && change.value.conn() == ConnectionState::Disconnecting.number()
 }
 
@@ -473,7 +484,7 @@ fn outdates(mask: u8, value: u8) -> bool {
 
 /// Why a full resync cannot start: a disk is missing or still attaching, or the source is not UpToDate. The state rules
 /// alone would silently stay Connected, or treat the source as good.
-pub(in crate::replica) fn refusal_of_full_sync(view: View, conn: ConnectionState) -> Option<StateRefusal> {
+pub(in crate::replica) fn full_sync_refusal(view: View, conn: ConnectionState) -> Option<StateRefusal> {
     let source = match conn {
         ConnectionState::StartingSyncS => view.disk,
         ConnectionState::StartingSyncT => view.pdsk,
@@ -550,7 +561,7 @@ mod tests {
             (StartingSyncS, UpToDate, Diskless, Some(StateRefusal::NoRemoteDisk)),
             (ConnectionState::Connected, Diskless, Diskless, None),
         ] {
-            assert_eq!(refusal_of_full_sync(view(disk, pdsk), conn), expected, "{conn} {disk} {pdsk}");
+            assert_eq!(full_sync_refusal(view(disk, pdsk), conn), expected, "{conn} {disk} {pdsk}");
         }
     }
 }

@@ -21,14 +21,14 @@ use crate::replica::settings::Fencing;
 /// The progress of the `fence-peer` run for an absent peer during a promotion.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fence {
-    Unasked,
-    Asked,
-    Answered,
+    NotStarted,
+    Running,
+    Finished,
 }
 
 /// The result of checking a promotion against the state rules.
-enum Judgement {
-    Go,
+enum PromotionCheck {
+    Allowed,
     /// This peer must be fenced first.
     Fence(PeerIndex),
     Refuse(Refusal),
@@ -54,7 +54,7 @@ pub(in crate::replica) struct Promotion {
     /// The number of superblocks with forced generations that are not durable yet.
     superblocks_left: usize,
     /// True if the caller stopped waiting. The promotion is cancelled if that is still possible.
-    given_up: bool,
+    is_cancelled: bool,
 }
 
 impl Promotion {
@@ -65,7 +65,7 @@ impl Promotion {
 
     /// True while the promotion waits for fencing. The peer may reconnect meanwhile.
     pub(in crate::replica) fn is_fencing(&self) -> bool {
-        self.fence == Fence::Asked
+        self.fence == Fence::Running
     }
 
     /// True if the promotion makes this volume UpToDate, whatever its state is now.
@@ -74,15 +74,15 @@ impl Promotion {
     }
 
     /// The state that the promotion assumes for the peer's disk.
-    fn believed(&self, view: View) -> DiskState {
-        let is_away = view.conn < ConnectionState::Connected && view.pdsk > DiskState::Outdated;
-        if self.outdates_peer && is_away { DiskState::Outdated } else { view.pdsk }
+    fn assumed_peer_disk(&self, view: View) -> DiskState {
+        let is_peer_disconnected = view.conn < ConnectionState::Connected && view.pdsk > DiskState::Outdated;
+        if self.outdates_peer && is_peer_disconnected { DiskState::Outdated } else { view.pdsk }
     }
 
     /// Marks the promotion as abandoned by its caller. Completing it anyway would leave the caller wrong about which
     /// node is Primary.
-    pub(in crate::replica) fn give_up(&mut self) {
-        self.given_up = true;
+    pub(in crate::replica) fn cancel(&mut self) {
+        self.is_cancelled = true;
     }
 }
 
@@ -91,18 +91,20 @@ impl Resource {
         if self.role == Role::Primary {
             if force && !self.volumes.indices().all(|volume| self.reaches_data(volume)) {
                 let name = &self.settings.name;
-                let sentence = "this node is Primary without UpToDate data; a disk cannot be forced UpToDate while \
+                let message = "this node is Primary without UpToDate data; a disk cannot be forced UpToDate while \
                      applications use the volume";
-                let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, sentence);
-                return self
-                    .answer(id, Err(refusal.next(format!("secondary {name} && shimai primary --force {name}"))));
+                let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, message);
+                return self.reply_to_command(
+                    id,
+                    Err(refusal.next(format!("secondary {name} && shimai primary --force {name}"))),
+                );
             }
-            return self.answer(id, Ok(()));
+            return self.reply_to_command(id, Ok(()));
         }
         if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
             let refusal =
                 Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         // An earlier promotion that failed on one volume's disk may have left another volume's superblock in flight.
         self.volumes.iter_mut().filter_map(|volume| volume.disk.as_mut()).for_each(|disk| disk.writer.forget_forced());
@@ -111,23 +113,23 @@ impl Resource {
             force,
             forced: self.volumes.iter().map(|_| false).collect(),
             raised: self.volumes.iter().map(|_| false).collect(),
-            fence: Fence::Unasked,
+            fence: Fence::NotStarted,
             outdates_peer: false,
             retried: false,
             waiting_for_ping: false,
             waiting_for_drain: false,
             superblocks_left: 0,
-            given_up: false,
+            is_cancelled: false,
         });
-        self.judge_promotion();
+        self.check_promotion();
     }
 
     /// Checks the pending promotion for every volume and peer, then proceeds, fences, waits or refuses.
-    fn judge_promotion(&mut self) {
+    fn check_promotion(&mut self) {
         let Some(mut promotion) = self.commands.promotion.clone() else { return };
         let handshakes = self.peers.indices().any(|peer| self.is_in_handshake(peer));
         let ends = |peer: PeerIndex| {
-            self.is_drained(peer) || self.may_write_beside(peer) || Mutant::PromoteWithQueuedPeerWrites.active()
+            self.is_drained(peer) || self.may_write_concurrently(peer) || Mutant::PromoteWithQueuedPeerWrites.active()
         };
         if handshakes || !self.peers.indices().all(ends) {
             // The lost Primary's last writes must be on disk before any new ones, and the role must not change during a
@@ -137,25 +139,25 @@ impl Resource {
             return;
         }
         promotion.waiting_for_drain = false;
-        match self.judge_states(&mut promotion) {
-            Judgement::Go => {
+        match self.check_promotion_states(&mut promotion) {
+            PromotionCheck::Allowed => {
                 self.commands.promotion = Some(promotion);
-                self.agree_on_promotion(VolumeIndex::FIRST);
+                self.request_promotion_from_peers(VolumeIndex::FIRST);
             }
-            Judgement::Fence(peer) => {
-                promotion.fence = Fence::Asked;
+            PromotionCheck::Fence(peer) => {
+                promotion.fence = Fence::Running;
                 self.commands.promotion = Some(promotion);
                 self.begin_fence(peer);
             }
-            Judgement::Refuse(refusal) if self.may_retry(&refusal, &promotion) => {
+            PromotionCheck::Refuse(refusal) if self.may_retry(&refusal, &promotion) => {
                 promotion.retried = true;
                 promotion.waiting_for_ping = true;
                 self.commands.promotion = Some(promotion);
                 self.peers.indices().for_each(|peer| self.ping(peer));
             }
-            Judgement::Refuse(refusal) => {
+            PromotionCheck::Refuse(refusal) => {
                 self.commands.promotion = None;
-                self.answer(promotion.id, Err(refusal));
+                self.reply_to_command(promotion.id, Err(refusal));
             }
         }
     }
@@ -165,74 +167,76 @@ impl Resource {
         two && !promotion.retried && self.peers.iter().any(|peer| peer.link().is_some())
     }
 
-    fn judge_states(&mut self, promotion: &mut Promotion) -> Judgement {
+    fn check_promotion_states(&mut self, promotion: &mut Promotion) -> PromotionCheck {
         for volume in self.volumes.indices() {
             let owner = self.check_owner_for_promotion(volume, promotion.force);
             if let Err(refusal) = owner.and_then(|()| self.check_contents_for_promotion(volume)) {
-                return Judgement::Refuse(refusal);
+                return PromotionCheck::Refuse(refusal);
             }
             if self.peers.is_empty() && self.volumes[volume].disk_state < DiskState::UpToDate {
                 let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
-                let sentence = format!("{}; volume {} is {}", code.text(), state.settings.number, state.disk_state);
-                return Judgement::Refuse(Refusal::state(code, sentence));
+                let message = format!("{}; volume {} is {}", code.text(), state.settings.number, state.disk_state);
+                return PromotionCheck::Refuse(Refusal::state(code, message));
             }
             for peer in self.peers.indices() {
-                while let Some(code) = self.state_against(promotion, volume, peer) {
+                while let Some(code) = self.promotion_refusal(promotion, volume, peer) {
                     let old = self.view(volume, peer);
                     let is_fenced = old.pdsk <= DiskState::Outdated;
                     match code {
                         StateRefusal::NoUpToDateDisk if promotion.force && old.peer == Role::Primary => {
-                            return Judgement::Refuse(self.refuse_force_beside_primary(volume, peer));
+                            return PromotionCheck::Refuse(self.refuse_force_if_peer_is_primary(volume, peer));
                         }
                         StateRefusal::NoUpToDateDisk if promotion.force && may_be_forced(old.disk) => {
                             promotion.forced[volume] = true;
                         }
-                        StateRefusal::NoUpToDateDisk if self.may_be_raised(old) && is_fenced => {
+                        StateRefusal::NoUpToDateDisk if self.may_become_up_to_date(old) && is_fenced => {
                             promotion.raised[volume] = true;
                         }
                         StateRefusal::NoUpToDateDisk
-                            if self.may_be_raised(old) && promotion.fence == Fence::Unasked =>
+                            if self.may_become_up_to_date(old) && promotion.fence == Fence::NotStarted =>
                         {
-                            return Judgement::Fence(peer);
+                            return PromotionCheck::Fence(peer);
                         }
-                        StateRefusal::PrimaryNop if promotion.fence == Fence::Unasked => return Judgement::Fence(peer),
+                        StateRefusal::PrimaryNop if promotion.fence == Fence::NotStarted => {
+                            return PromotionCheck::Fence(peer);
+                        }
                         StateRefusal::PrimaryNop if promotion.force && !promotion.outdates_peer => {
                             self.log(LogLevel::Warn, "Forced into split brain situation!");
                             promotion.outdates_peer = true;
                         }
-                        code => return Judgement::Refuse(self.explain_promotion(volume, peer, code)),
+                        code => return PromotionCheck::Refuse(self.explain_promotion(volume, peer, code)),
                     }
                 }
             }
         }
-        Judgement::Go
+        PromotionCheck::Allowed
     }
 
     /// The state rules' objection to the promotion of one volume, after applying the overrides decided so far.
-    fn state_against(&self, promotion: &Promotion, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
+    fn promotion_refusal(&self, promotion: &Promotion, volume: VolumeIndex, peer: PeerIndex) -> Option<StateRefusal> {
         let old = self.view(volume, peer);
         let is_current = promotion.makes_current(volume);
         let disk = if is_current { DiskState::UpToDate } else { old.disk };
-        let wanted = View { role: Role::Primary, disk, pdsk: promotion.believed(old), ..old };
-        let code = transition(old, wanted, self.rules(volume), Origin::Wish).err()?;
+        let wanted = View { role: Role::Primary, disk, pdsk: promotion.assumed_peer_disk(old), ..old };
+        let code = transition(old, wanted, self.rules(volume), Origin::Requested).err()?;
         // For data that the promotion makes UpToDate, only the peer's fencing state still matters.
         (!is_current || code == StateRefusal::PrimaryNop).then_some(code)
     }
 
     /// True if the disk becomes UpToDate as soon as the absent peer is known not to be in use.
-    fn may_be_raised(&self, view: View) -> bool {
+    fn may_become_up_to_date(&self, view: View) -> bool {
         let has_policy = self.peers.iter().any(|peer| peer.settings.fencing != Fencing::DontCare);
         has_policy && view.disk == DiskState::Consistent && view.conn < ConnectionState::Connected
     }
 
     /// The other Primary has no good disk either. Its applications would read this node's old data.
-    fn refuse_force_beside_primary(&self, volume: VolumeIndex, peer: PeerIndex) -> Refusal {
+    fn refuse_force_if_peer_is_primary(&self, volume: VolumeIndex, peer: PeerIndex) -> Refusal {
         let (resource, name) = (&self.settings.name, &self.peers[peer].settings.name);
         let number = self.volumes[volume].settings.number;
-        let sentence = format!(
+        let message = format!(
             "cannot declare volume {number} UpToDate: {name} is Primary, and its applications would read this older data"
         );
-        Refusal::state(StateRefusal::NoUpToDateDisk, sentence).next(format!("secondary {resource}    (on {name})"))
+        Refusal::state(StateRefusal::NoUpToDateDisk, message).next(format!("secondary {resource}    (on {name})"))
     }
 
     fn explain_promotion(&self, volume: VolumeIndex, peer: PeerIndex, code: StateRefusal) -> Refusal {
@@ -247,19 +251,19 @@ impl Resource {
             StateRefusal::NoUpToDateDisk => {
                 let view = self.view(volume, peer);
                 let is_connected = view.conn >= ConnectionState::Connected;
-                let sentence = format!("{}: volume {number} is {disk} here and {} on {name}", code.text(), view.pdsk);
+                let message = format!("{}: volume {number} is {disk} here and {} on {name}", code.text(), view.pdsk);
                 let next = if disk == DiskState::Diskless && view.pdsk <= DiskState::Failed && is_connected {
                     format!("attach {resource}/{number}    (on the node whose disk was in use last)")
                 } else if disk == DiskState::Diskless {
                     format!("attach {resource}/{number}")
                 } else if is_connected && view.pdsk <= DiskState::Failed {
                     // Forcing this node would discard acknowledged writes that only the peer's disk has.
-                    let sentence = format!("{sentence}, where the disk that is not attached may hold newer data");
+                    let message = format!("{message}, where the disk that is not attached may hold newer data");
                     let next = format!(
                         "attach {resource}/{number}    (on {name}; if that disk is permanently lost: shimai \
                          primary --force {resource})"
                     );
-                    return Refusal::state(code, sentence).next(next);
+                    return Refusal::state(code, message).next(next);
                 } else if is_connected {
                     format!("primary --force {resource}")
                 } else if view.conn == ConnectionState::StandAlone {
@@ -270,7 +274,7 @@ impl Resource {
                          copy: shimai primary --force {resource})"
                     )
                 };
-                Refusal::state(code, sentence).next(next)
+                Refusal::state(code, message).next(next)
             }
             StateRefusal::PrimaryNop => {
                 let found = towards.changes.fence_result.as_deref().unwrap_or("its state is unknown");
@@ -284,27 +288,27 @@ impl Resource {
     }
 
     /// Asks the peer to agree to the promotion, one volume at a time starting at `from`, then promotes.
-    fn agree_on_promotion(&mut self, from: VolumeIndex) {
+    fn request_promotion_from_peers(&mut self, from: VolumeIndex) {
         let Some(promotion) = self.commands.promotion.clone() else { return };
         for volume in self.volumes.indices().skip(from.0) {
             let asked = self.peers.indices().find(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
             if let Some(peer) = asked {
-                return self.ask_to_promote(volume, peer, promotion.forced[volume], promotion.id);
+                return self.request_promotion(volume, peer, promotion.forced[volume], promotion.id);
             }
         }
         self.promote();
     }
 
-    pub(in crate::replica) fn promotion_agreed(&mut self, volume: VolumeIndex, id: CommandId) {
+    pub(in crate::replica) fn on_promotion_accepted(&mut self, volume: VolumeIndex, id: CommandId) {
         if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id == id) {
-            return self.agree_on_promotion(VolumeIndex(volume.0 + 1));
+            return self.request_promotion_from_peers(VolumeIndex(volume.0 + 1));
         }
         // The promotion was cancelled meanwhile, but the peer now considers this node Primary.
-        self.tell_role();
+        self.resend_role();
     }
 
     /// Resends the state of all volumes, because the peer may have agreed to a promotion that does not happen.
-    fn tell_role(&mut self) {
+    fn resend_role(&mut self) {
         for volume in self.volumes.indices() {
             for peer in self.peers.indices() {
                 if self.view(volume, peer).conn >= ConnectionState::Connected {
@@ -316,7 +320,7 @@ impl Resource {
 
     /// Cancels an abandoned promotion, unless it has already forced data or changed the role.
     fn end_abandoned_promotion(&mut self) {
-        let is_early = |promotion: &Promotion| promotion.given_up && promotion.superblocks_left == 0;
+        let is_early = |promotion: &Promotion| promotion.is_cancelled && promotion.superblocks_left == 0;
         if self.role == Role::Primary || !self.commands.promotion.as_ref().is_some_and(is_early) {
             return;
         }
@@ -327,20 +331,20 @@ impl Resource {
     /// Fails the pending promotion, and notifies peers that may have agreed to it.
     pub(in crate::replica) fn fail_promotion(&mut self, refusal: Refusal) {
         if let Some(promotion) = self.commands.promotion.take() {
-            self.tell_role();
-            self.answer(promotion.id, Err(refusal));
+            self.resend_role();
+            self.reply_to_command(promotion.id, Err(refusal));
         }
     }
 
     /// Checks the promotion again, because the connection ended while the peer's agreement was pending.
     pub(in crate::replica) fn restart_promotion(&mut self) {
-        self.commands.rejudge_promotion = true;
+        self.commands.recheck_promotion = true;
     }
 
     /// Retries a refused promotion once the ping that it waited for has a result.
     pub(in crate::replica) fn retry_promotion(&mut self) {
         if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.waiting_for_ping) {
-            self.commands.rejudge_promotion = true;
+            self.commands.recheck_promotion = true;
         }
     }
 
@@ -357,14 +361,14 @@ impl Resource {
         if self.role == Role::Primary && self.volumes.indices().all(|volume| !self.role_is_pending(volume)) {
             return self.promotion_is_done();
         }
-        if std::mem::take(&mut self.commands.rejudge_promotion) || drain || ping || fenced {
+        if std::mem::take(&mut self.commands.recheck_promotion) || drain || ping || fenced {
             if let Some(promotion) = self.commands.promotion.as_mut() {
                 promotion.waiting_for_ping = false;
                 if fenced {
-                    promotion.fence = Fence::Answered;
+                    promotion.fence = Fence::Finished;
                 }
             }
-            self.judge_promotion();
+            self.check_promotion();
         }
     }
 
@@ -377,11 +381,12 @@ impl Resource {
             // The disk was lost while the peer's agreement was pending.
             let disk = self.volumes[volume].disk_state;
             let number = self.volumes[volume].settings.number;
-            let sentence = format!("{}: volume {number} is {disk} now", StateRefusal::NoUpToDateDisk.text());
-            return self.fail_promotion(Refusal::state(StateRefusal::NoUpToDateDisk, sentence));
+            let message = format!("{}: volume {number} is {disk} now", StateRefusal::NoUpToDateDisk.text());
+            return self.fail_promotion(Refusal::state(StateRefusal::NoUpToDateDisk, message));
         }
-        let is_rival = |peer: &PeerIndex| self.peers[*peer].role == Role::Primary && !self.allows_two_primaries(*peer);
-        if let Some(peer) = self.peers.indices().find(is_rival) {
+        let is_other_primary =
+            |peer: &PeerIndex| self.peers[*peer].role == Role::Primary && !self.allows_two_primaries(*peer);
+        if let Some(peer) = self.peers.indices().find(is_other_primary) {
             // A local P_STATE made the peer forget its agreement, and this node agreed to the peer's promotion before
             // the reply arrived.
             return self.fail_promotion(self.explain_promotion(VolumeIndex::FIRST, peer, StateRefusal::TwoPrimaries));
@@ -393,21 +398,21 @@ impl Resource {
             && self.peers.indices().any(|peer| self.awaits_added_space_resync(peer))
         {
             // The new role would end the connection to the only good copy.
-            let sentence = "a volume is growing, and the data is on the peer; try again";
-            return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
+            let message = "a volume is growing, and the data is on the peer; try again";
+            return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, message));
         }
         // A handshake may have made the disk UpToDate meanwhile. A new generation that the peer lacks would then
         // separate equal replicas.
         let is_forced =
             |volume: &VolumeIndex| promotion.forced[*volume] && self.volumes[*volume].disk_state != DiskState::UpToDate;
         let forced: Vec<VolumeIndex> = self.volumes.indices().filter(is_forced).collect();
-        if forced.iter().any(|volume| self.is_to_be_target(*volume)) {
-            let sentence =
+        if forced.iter().any(|volume| self.will_be_resync_target(*volume)) {
+            let message =
                 "the peer's disk was attached in the meantime, and this disk is being resynced from it; try again";
-            return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, sentence));
+            return self.fail_promotion(Refusal::state(StateRefusal::InTransientState, message));
         }
         if forced.is_empty() {
-            return self.take_role();
+            return self.become_primary();
         }
         promotion.superblocks_left = forced.len();
         self.commands.promotion = Some(promotion);
@@ -419,7 +424,7 @@ impl Resource {
         }
     }
 
-    fn is_to_be_target(&self, volume: VolumeIndex) -> bool {
+    fn will_be_resync_target(&self, volume: VolumeIndex) -> bool {
         let mut views = self.peers.indices().map(|peer| self.view(volume, peer));
         views.any(|view| view.conn > ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
     }
@@ -432,12 +437,12 @@ impl Resource {
     }
 
     /// Continues once a forced generation is durable. The peer must receive it before the new role.
-    pub(in crate::replica) fn forced_generation_is_durable(&mut self, volume: VolumeIndex) {
-        self.tell_generation(volume);
+    pub(in crate::replica) fn on_forced_generation_durable(&mut self, volume: VolumeIndex) {
+        self.send_new_generation(volume);
         let Some(promotion) = self.commands.promotion.as_mut() else { return };
         promotion.superblocks_left -= 1;
         if promotion.superblocks_left == 0 {
-            self.take_role();
+            self.become_primary();
         }
     }
 
@@ -447,7 +452,7 @@ impl Resource {
         self.role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
     }
 
-    fn take_role(&mut self) {
+    fn become_primary(&mut self) {
         let Some(promotion) = self.commands.promotion.clone() else { return };
         for volume in self.volumes.indices() {
             for peer in self.peers.indices() {
@@ -456,18 +461,18 @@ impl Resource {
                 // A disconnected node's Consistent disk becomes UpToDate through the promotion.
                 let raised = promotion.raised[volume] && view.disk == DiskState::Consistent;
                 let disk = if forced || raised { DiskState::UpToDate } else { view.disk };
-                let pdsk = promotion.believed(view);
-                self.change_fact(volume, peer, View { role: Role::Primary, disk, pdsk, ..view });
+                let pdsk = promotion.assumed_peer_disk(view);
+                self.force_change(volume, peer, View { role: Role::Primary, disk, pdsk, ..view });
             }
         }
         self.role = Role::Primary;
-        self.tell_role_of_further_volumes();
+        self.send_role_of_other_volumes();
         self.peers.iter_mut().for_each(|peer| peer.split_brain.keep_my_data());
         // From now on, applications may write beyond the size that the shrink requested.
         self.volumes.iter_mut().for_each(|volume| volume.backing.forget_unanswered_shrink());
         self.commands.promotion = Some(promotion);
         for volume in self.volumes.indices().filter(|volume| self.volumes[*volume].has_disk()).collect::<Vec<_>>() {
-            self.take_role_on_disk(volume);
+            self.record_primary_role(volume);
         }
         if self.lease.gate().is_frozen() {
             // The peer was lost while the promotion was being prepared.
@@ -476,17 +481,17 @@ impl Resource {
         self.peers.indices().for_each(|peer| self.reconnect_if_awaiting_added_space(peer));
     }
 
-    fn take_role_on_disk(&mut self, volume: VolumeIndex) {
+    fn record_primary_role(&mut self, volume: VolumeIndex) {
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             generation::become_primary(&mut disk.superblock.generations);
         }
         for peer in self.peers.indices() {
             let view = self.view(volume, peer);
             if view.conn < ConnectionState::Connected || view.pdsk <= DiskState::Failed {
-                self.part_from_reader(volume, peer);
+                self.change_generation_after_diskless_primary(volume, peer);
                 if self.lease.gate().counts(peer) {
                     // The peer may hold a newer grant by now, so the cluster log decides whether this node continues.
-                    self.go_on_alone(volume, peer);
+                    self.continue_alone(volume, peer);
                 } else {
                     self.begin_generation_alone(volume, peer);
                 }
@@ -508,13 +513,13 @@ impl Resource {
         state.has_disk() && state.generations.promotion_gate.is_some_and(|version| !durable(version))
     }
 
-    pub(in crate::replica) fn promoted_on_disk(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn on_primary_role_durable(&mut self, volume: VolumeIndex) {
         self.volumes[volume].generations.promotion_gate = None;
         self.settle_blocked(volume);
     }
 
     /// Fails a forced promotion whose disk was lost while its generation was being written.
-    pub(in crate::replica) fn promotion_lost_disk(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn on_disk_lost_during_promotion(&mut self, volume: VolumeIndex) {
         self.volumes[volume].generations.promotion_gate = None;
         let waits = self.commands.promotion.as_ref();
         if self.role == Role::Primary || !waits.is_some_and(|promotion| promotion.forced[volume]) {
@@ -522,28 +527,29 @@ impl Resource {
         }
         if let Some(promotion) = self.commands.promotion.take() {
             let refusal = Refusal::state(StateRefusal::NoUpToDateDisk, "the disk failed during the promotion");
-            self.answer(promotion.id, Err(refusal));
+            self.reply_to_command(promotion.id, Err(refusal));
         }
     }
 
     fn promotion_is_done(&mut self) {
         if let Some(promotion) = self.commands.promotion.take() {
             self.log(LogLevel::Info, "this node is Primary");
-            self.answer(promotion.id, Ok(()));
+            self.reply_to_command(promotion.id, Ok(()));
         }
     }
 
     pub(in crate::replica) fn begin_demotion(&mut self, id: CommandId) {
         if self.role == Role::Secondary && self.commands.promotion.is_none() {
-            return self.answer(id, Ok(()));
+            return self.reply_to_command(id, Ok(()));
         }
         if self.commands.promotion.is_some() || self.commands.demotion.is_some() {
             let refusal =
                 Refusal::state(StateRefusal::InTransientState, "another role change is in progress; try again");
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
-        if let Some(refusal) = self.refuse_while_open().filter(|_| self.commands.leaving_clients != Some(id)) {
-            return self.answer(id, Err(refusal));
+        if let Some(refusal) = self.refuse_while_open().filter(|_| self.commands.demotion_with_open_clients != Some(id))
+        {
+            return self.reply_to_command(id, Err(refusal));
         }
         self.commands.demotion = Some(id);
     }
@@ -551,20 +557,20 @@ impl Resource {
     /// Performs the pending demotion once no I/O is in flight. Called at the end of each event.
     pub(in crate::replica) fn settle_demotion(&mut self) {
         let is_stuck = self.lease.has_lost_every_copy();
-        let has_a_successor =
+        let has_successor =
             self.lease.gate().is_managed() && !self.lease.gate().is_over() && (is_stuck || !self.reaches_all_data());
-        let left = self.commands.leaving_clients.filter(|_| has_a_successor);
+        let left = self.commands.demotion_with_open_clients.filter(|_| has_successor);
         if let Some(id) = self.commands.demotion.take_if(|id| left == Some(*id)) {
             // Requests that wait for data can never complete here, and the successor has the data.
             self.revoke_tenure(id);
         }
         let Some(id) = self.commands.demotion else { return };
         // The clients left without a flush that would have waited for these writes.
-        self.volumes.indices().for_each(|volume| self.give_up_owed(volume));
+        self.volumes.indices().for_each(|volume| self.fail_retransmissions(volume));
         // The role must not change during a handshake.
         let busy = self.peers.indices().any(|peer| self.is_in_handshake(peer))
             || self.lease.awaits_manager()
-            || self.volumes.indices().any(|volume| !self.is_quiet(volume))
+            || self.volumes.indices().any(|volume| !self.has_no_requests_in_flight(volume))
             || self.peers.iter().any(|peer| peer.log.len() > 0)
             || !self.requests.writes.is_empty();
         if busy {
@@ -572,11 +578,11 @@ impl Resource {
             return;
         }
         self.commands.demotion = None;
-        let leaves_clients = self.lease.gate().is_over() || self.commands.leaving_clients == Some(id);
-        if let Some(refusal) = self.refuse_while_open().filter(|_| !leaves_clients) {
+        let ignores_open_clients = self.lease.gate().is_over() || self.commands.demotion_with_open_clients == Some(id);
+        if let Some(refusal) = self.refuse_while_open().filter(|_| !ignores_open_clients) {
             // A client opened a volume meanwhile. A Primary's data is never discarded.
             self.peers.iter_mut().for_each(|peer| peer.split_brain.keep_my_data());
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         self.demote(id);
     }
@@ -595,7 +601,7 @@ impl Resource {
         for volume in self.volumes.indices() {
             for peer in self.peers.indices() {
                 let view = self.view(volume, peer);
-                self.change_fact(volume, peer, View { role: Role::Secondary, susp_nod: false, ..view });
+                self.force_change(volume, peer, View { role: Role::Secondary, susp_nod: false, ..view });
             }
         }
         self.role = Role::Secondary;
@@ -603,12 +609,12 @@ impl Resource {
         self.outdate_stale_disks();
         self.connection.end_rejoin();
         self.volumes.iter_mut().for_each(|volume| volume.requests.is_missing_writes = false);
-        self.tell_role_of_further_volumes();
+        self.send_role_of_other_volumes();
         self.log(LogLevel::Info, "this node is Secondary");
         let disks: Vec<VolumeIndex> =
             self.volumes.indices().filter(|volume| self.volumes[*volume].has_disk()).collect();
         if disks.is_empty() {
-            return self.answer(id, Ok(()));
+            return self.reply_to_command(id, Ok(()));
         }
         self.commands.demoted.push((id, disks.len()));
         for volume in &disks {
@@ -619,16 +625,16 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn demoted_pages(&mut self, volume: VolumeIndex) {
+    pub(in crate::replica) fn on_demotion_bitmap_written(&mut self, volume: VolumeIndex) {
         self.after_superblock(volume, Then::Demoted);
     }
 
-    pub(in crate::replica) fn demoted_on_disk(&mut self) {
+    pub(in crate::replica) fn on_secondary_role_durable(&mut self) {
         let Some((_, left)) = self.commands.demoted.first_mut() else { return };
         *left -= 1;
         if *left == 0 {
             let (id, _) = self.commands.demoted.remove(0);
-            self.answer(id, Ok(()));
+            self.reply_to_command(id, Ok(()));
         }
     }
 }

@@ -81,7 +81,7 @@ impl Resource {
     }
 
     /// True if this source has no bits left, so the target may be done and its P_STATE in flight.
-    pub(in crate::replica) fn has_served_all(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn has_no_bits_left(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         is_source(self.view(volume, peer).conn) && self.bits_left(volume, peer) == 0
     }
 
@@ -99,7 +99,7 @@ impl Resource {
             self.on_replica_lost(peer);
             return;
         }
-        if self.part_from_target(volume, peer) {
+        if self.begin_generation_before_resync(volume, peer) {
             // The target must learn its future generation before it learns of the resync.
             return self.after_superblock(volume, Then::SourcePages(peer));
         }
@@ -133,14 +133,14 @@ impl Resource {
             let reason = "the volume grew while the peer's disk had other blocks out of sync; exchanging bitmaps again";
             return self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
         }
-        if self.part_from_target(volume, peer) {
+        if self.begin_generation_before_resync(volume, peer) {
             // A promotion started a generation while the UUID was being written. The target must learn of that first.
             return self.after_superblock(volume, Then::SourceReady(peer));
         }
         let Some(start) = self.with_syncer(volume, peer, |syncer, context| syncer.start_source(context)) else {
             return;
         };
-        self.change_fact(volume, peer, View { conn: ConnectionState::SyncSource, ..view });
+        self.force_change(volume, peer, View { conn: ConnectionState::SyncSource, ..view });
         self.send(peer, Stream::Data, volume, &Packet::SyncUuid(start.uuid));
         if start.is_finished && self.peers[peer].link().is_some() {
             self.finish_source(volume, peer, true);
@@ -156,14 +156,14 @@ impl Resource {
         self.abort_source_reads(volume, peer);
         if is_clean && let Some(disk) = self.volumes[volume].disk.as_mut() {
             generation::resync_finished_source(&mut disk.superblock.generations, index, rules);
-            self.equate_generations(volume, peer);
+            self.copy_generations_to_peer_cache(volume, peer);
         }
         let view = self.view(volume, peer);
         let pdsk = if is_clean { DiskState::UpToDate } else { view.pdsk };
         summary.log_on_source(&mut self.out, self.volumes[volume].settings.number);
-        self.change_fact(volume, peer, View { conn: ConnectionState::Connected, pdsk, ..view });
+        self.force_change(volume, peer, View { conn: ConnectionState::Connected, pdsk, ..view });
         self.superblock_changed(volume);
-        self.tell_unfenced(peer);
+        self.run_unfence_handler(peer);
     }
 }
 
@@ -235,7 +235,7 @@ impl Resource {
         // The bitmap is on disk, so the full-sync flag is no longer needed.
         disk.superblock.set_peer_flag(index, PeerFlags::FULL_SYNC, false);
         // Inconsistent even if paused, because the source's application writes arrive from now on.
-        self.change_fact(volume, peer, View { conn: start.conn, disk: DiskState::Inconsistent, ..view });
+        self.force_change(volume, peer, View { conn: start.conn, disk: DiskState::Inconsistent, ..view });
         let version = self.superblock_changed(volume).filter(|_| !Mutant::TargetNotInconsistentFirst.active());
         self.volumes[volume].receiver.await_superblock(version);
         self.volumes[volume].after_superblock(Then::TargetReady(peer));
@@ -244,7 +244,7 @@ impl Resource {
 
     /// Starts requesting ranges once the superblock with the resync UUID is durable.
     pub(in crate::replica) fn on_target_uuid_durable(&mut self, volume: VolumeIndex, peer: PeerIndex) {
-        self.send_owed(volume);
+        self.retransmit_writes(volume);
         self.with_syncer(volume, peer, |syncer, context| syncer.on_uuid_durable(context));
     }
 
@@ -259,11 +259,11 @@ impl Resource {
         {
             let is_primary = self.role == Role::Primary;
             generation::resync_finished_target(&mut disk.superblock.generations, index, &source, is_primary, rules);
-            self.equate_generations(volume, peer);
+            self.copy_generations_to_peer_cache(volume, peer);
         }
         summary.log_on_target(&mut self.out, self.volumes[volume].settings.number);
         let disk = if summary.is_clean() { DiskState::UpToDate } else { DiskState::Inconsistent };
-        self.change_fact(volume, peer, View { conn: ConnectionState::Connected, disk, ..self.view(volume, peer) });
+        self.force_change(volume, peer, View { conn: ConnectionState::Connected, disk, ..self.view(volume, peer) });
         self.volumes[volume].after_pages(Then::TargetPagesFinal(peer));
         self.run_handler(Handler::AfterResyncTarget, Some(volume), Some(peer));
     }

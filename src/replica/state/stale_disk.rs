@@ -20,7 +20,7 @@ pub(in crate::replica) enum Staleness {
 
 /// One side of the handshake.
 #[derive(Clone, Copy, Debug)]
-pub(in crate::replica) struct Party {
+pub(in crate::replica) struct DiskSide {
     pub(in crate::replica) record: RecordMessage,
     pub(in crate::replica) tuple: Tuple,
     pub(in crate::replica) is_inconsistent: bool,
@@ -51,7 +51,7 @@ pub(in crate::replica) fn staleness(disk: &RecordMessage, witness: &RecordMessag
 }
 
 /// As [`staleness`], and a disk with a new record is also stale if it has missed a resync that the witness took part in.
-fn staleness_of(disk: &Party, witness: &Party, is_witness_current: bool) -> Option<Staleness> {
+fn staleness_of(disk: &DiskSide, witness: &DiskSide, is_witness_current: bool) -> Option<Staleness> {
     let is_unknown =
         ![0, disk.record.disk].contains(&witness.record.peer_disk) && disk.record.disk != witness.record.disk;
     // The target of an unfinished resync has not yet updated its history.
@@ -64,7 +64,7 @@ fn staleness_of(disk: &Party, witness: &Party, is_witness_current: bool) -> Opti
 }
 
 /// Checks both disks. `strategy` is what the generations say; `None` leaves it as it is.
-pub(in crate::replica) fn judge(own: &Party, peer: &Party, strategy: Strategy) -> Option<Finding> {
+pub(in crate::replica) fn find_stale_disks(own: &DiskSide, peer: &DiskSide, strategy: Strategy) -> Option<Finding> {
     use Strategy as S;
     let is_blank = own.tuple.current.is_just_created() || peer.tuple.current.is_just_created();
     let is_refused = matches!(strategy, S::Unrelated | S::NeedsProtocol(_) | S::NeedsFeature { .. });
@@ -94,7 +94,7 @@ mod tests {
     use super::*;
     use crate::model::generation_id::GenerationId;
 
-    fn party(own: (u64, u64), known: (u64, u64), generation: u64) -> Party {
+    fn side(own: (u64, u64), known: (u64, u64), generation: u64) -> DiskSide {
         let record = RecordMessage {
             disk: own.0,
             counter: own.1,
@@ -103,23 +103,23 @@ mod tests {
             ..Default::default()
         };
         let tuple = Tuple { current: GenerationId(generation), ..Tuple::default() };
-        Party { record, tuple, is_inconsistent: false, is_serving: false }
+        DiskSide { record, tuple, is_inconsistent: false, is_serving: false }
     }
 
-    fn strategy(own: &Party, peer: &Party, by_generations: Strategy) -> Option<Strategy> {
-        judge(own, peer, by_generations).map(|finding| finding.strategy)
+    fn strategy(own: &DiskSide, peer: &DiskSide, by_generations: Strategy) -> Option<Strategy> {
+        find_stale_disks(own, peer, by_generations).map(|finding| finding.strategy)
     }
 
     #[test]
     fn counter_at_or_above_the_known_one_is_trusted() {
-        let own = party((1, 9), (2, 7), 100);
-        assert_eq!(strategy(&own, &party((2, 7), (1, 9), 100), Strategy::NoSync), None);
-        assert_eq!(strategy(&own, &party((2, 8), (1, 8), 100), Strategy::NoSync), None);
+        let own = side((1, 9), (2, 7), 100);
+        assert_eq!(strategy(&own, &side((2, 7), (1, 9), 100), Strategy::NoSync), None);
+        assert_eq!(strategy(&own, &side((2, 8), (1, 8), 100), Strategy::NoSync), None);
     }
 
     #[test]
     fn interrupted_resync_resumes_although_the_targets_record_was_erased() {
-        let (mut source, mut target) = (party((1, 9), (2, 7), 100), party((3, 1), (0, 0), 200));
+        let (mut source, mut target) = (side((1, 9), (2, 7), 100), side((3, 1), (0, 0), 200));
         (source.tuple.bitmap, source.tuple.history[0]) = (GenerationId(200), GenerationId(50));
         assert_eq!(strategy(&source, &target, Strategy::SourceBitmap), Some(Strategy::SourceFull));
         target.is_inconsistent = true;
@@ -128,7 +128,7 @@ mod tests {
 
     #[test]
     fn reverted_disk_is_fully_resynced_even_if_it_looks_like_a_crashed_primary() {
-        let (own, peer) = (party((1, 9), (2, 7), 100), party((2, 6), (1, 8), 100));
+        let (own, peer) = (side((1, 9), (2, 7), 100), side((2, 6), (1, 8), 100));
         for by_generations in [Strategy::NoSync, Strategy::SourceBitmap, Strategy::TargetBitmap] {
             assert_eq!(strategy(&own, &peer, by_generations), Some(Strategy::SourceFull));
         }
@@ -136,15 +136,15 @@ mod tests {
 
     #[test]
     fn reverted_disk_with_new_writes_is_a_split_brain() {
-        let own = party((1, 9), (2, 7), 100);
-        assert_eq!(strategy(&own, &party((2, 6), (1, 8), 200), Strategy::TargetBitmap), Some(Strategy::SplitBrain));
-        let serving = Party { is_serving: true, ..party((2, 6), (1, 8), 100) };
+        let own = side((1, 9), (2, 7), 100);
+        assert_eq!(strategy(&own, &side((2, 6), (1, 8), 200), Strategy::TargetBitmap), Some(Strategy::SplitBrain));
+        let serving = DiskSide { is_serving: true, ..side((2, 6), (1, 8), 100) };
         assert_eq!(strategy(&own, &serving, Strategy::NoSync), Some(Strategy::SplitBrain));
     }
 
     #[test]
     fn replaced_disk_is_fully_resynced() {
-        let finding = judge(&party((1, 9), (3, 1), 200), &party((2, 7), (1, 8), 100), Strategy::SourceBitmap);
+        let finding = find_stale_disks(&side((1, 9), (3, 1), 200), &side((2, 7), (1, 8), 100), Strategy::SourceBitmap);
         assert_eq!(
             finding,
             Some(Finding { own: None, peer: Some(Staleness::Replaced), strategy: Strategy::SourceFull })
@@ -153,15 +153,15 @@ mod tests {
 
     #[test]
     fn older_clone_of_the_own_disk_is_fully_resynced_unless_it_was_seeded() {
-        let clone = party((1, 8), (2, 7), 100);
-        assert_eq!(strategy(&party((1, 9), (2, 8), 100), &clone, Strategy::NoSync), Some(Strategy::SourceFull));
-        assert_eq!(strategy(&party((1, 8), (2, 7), 100), &clone, Strategy::NoSync), None);
-        assert_eq!(strategy(&party((1, 9), (0, 0), 200), &clone, Strategy::SourceBitmap), None);
+        let clone = side((1, 8), (2, 7), 100);
+        assert_eq!(strategy(&side((1, 9), (2, 8), 100), &clone, Strategy::NoSync), Some(Strategy::SourceFull));
+        assert_eq!(strategy(&side((1, 8), (2, 7), 100), &clone, Strategy::NoSync), None);
+        assert_eq!(strategy(&side((1, 9), (0, 0), 200), &clone, Strategy::SourceBitmap), None);
     }
 
     #[test]
     fn disk_with_an_erased_record_is_trusted_unless_its_history_differs() {
-        let (mut own, peer) = (party((1, 9), (2, 7), 200), party((4, 0), (0, 0), 100));
+        let (mut own, peer) = (side((1, 9), (2, 7), 200), side((4, 0), (0, 0), 100));
         assert_eq!(strategy(&own, &peer, Strategy::SourceBitmap), None);
         own.tuple.history[0] = GenerationId(50);
         assert_eq!(strategy(&own, &peer, Strategy::SourceBitmap), Some(Strategy::SourceFull));
@@ -181,15 +181,15 @@ mod tests {
         for _ in 0..20_000 {
             let [own, peer] = [(); 2].map(|()| {
                 let (own, known) = ((random.u64(1..4), random.u64(..3)), (random.u64(..4), random.u64(..3)));
-                let mut party = party(own, known, random.u64(1..3) * 100);
-                party.tuple.history[0] = GenerationId(random.u64(..2) * 50);
-                Party { is_inconsistent: random.u8(..4) == 0, is_serving: random.bool(), ..party }
+                let mut side = side(own, known, random.u64(1..3) * 100);
+                side.tuple.history[0] = GenerationId(random.u64(..2) * 50);
+                DiskSide { is_inconsistent: random.u8(..4) == 0, is_serving: random.bool(), ..side }
             });
             let given =
                 [S::NoSync, S::SourceBitmap, S::SourceFull, S::SplitBrainRecoverable, S::Unrelated][random.usize(..5)];
-            let theirs = judge(&peer, &own, mirror(given));
+            let theirs = find_stale_disks(&peer, &own, mirror(given));
             let mirrored = theirs.map(|it| Finding { own: it.peer, peer: it.own, strategy: mirror(it.strategy) });
-            assert_eq!(judge(&own, &peer, given), mirrored);
+            assert_eq!(find_stale_disks(&own, &peer, given), mirrored);
         }
     }
 }

@@ -31,8 +31,8 @@ pub(in crate::replica) enum OnLoss {
 impl Resource {
     /// Starts the generations that the cluster log has assigned to the volumes.
     pub(in crate::replica) fn on_generations_assigned(&mut self, generations: Vec<GenerationId>) {
-        self.peers.indices().for_each(|peer| self.stop_keeping(peer));
-        for (volume, generation) in self.volumes.indices().zip(generations) {
+        self.peers.indices().for_each(|peer| self.give_up_kept_writes(peer));
+        for (volume, generation) in self.volumes.indices().zip(generations.into_iter()) {
             for peer in self.peers.indices() {
                 if self.volumes[volume].disk_state >= DiskState::Consistent {
                     self.volumes[volume].generations.next_uuid = Some(generation);
@@ -97,7 +97,7 @@ impl Resource {
                 self.on_replica_lost(peer);
             }
         }
-        if !self.is_saved_here(write) {
+        if !self.is_saved_locally(write) {
             self.lease.report_own_loss(&mut self.out);
         }
     }
@@ -109,7 +109,7 @@ impl Resource {
     /// Confirms to the manager that the local replica (`is_own`) or every peer's has all acknowledged writes.
     pub(in crate::replica) fn confirm_in_sync(&self, is_own: bool) -> Result<(), Refusal> {
         let mut views = self.peers.indices().flat_map(|peer| self.volumes.indices().map(move |it| self.view(it, peer)));
-        let has_everything = if is_own {
+        let has_all_writes = if is_own {
             // Only a Primary reports the loss of its disk.
             self.role == Role::Primary
                 && self.lease.gate().counts_own()
@@ -119,7 +119,7 @@ impl Resource {
             views.all(|view| view.conn >= ConnectionState::Connected && view.pdsk == DiskState::UpToDate)
         };
         let refusal = || Refusal::state(StateRefusal::InTransientState, "that copy has fallen behind again");
-        has_everything.then_some(()).ok_or_else(refusal)
+        has_all_writes.then_some(()).ok_or_else(refusal)
     }
 
     /// True if a reattached local disk must not be compared yet, which could make it a resync target. It may be the
@@ -134,16 +134,16 @@ impl Resource {
     pub(in crate::replica) fn revoke_tenure(&mut self, id: CommandId) {
         if !self.lease.gate().is_managed() {
             let refusal = Refusal::state(StateRefusal::InTransientState, "this resource has no manager");
-            return self.answer(id, Err(refusal));
+            return self.reply_to_command(id, Err(refusal));
         }
         if self.role == Role::Secondary && self.commands.promotion.is_none() && self.commands.demotion.is_none() {
             // Already demoted: keep the connection to replicate from the successor.
             self.end_tenure();
-            return self.answer(id, Ok(()));
+            return self.reply_to_command(id, Ok(()));
         }
         let reason = "the manager has taken the grant back";
         self.fail_promotion(Refusal::state(StateRefusal::InTransientState, reason));
-        self.peers.indices().for_each(|peer| self.stop_keeping(peer));
+        self.peers.indices().for_each(|peer| self.give_up_kept_writes(peer));
         self.lease.revoke();
         for peer in self.peers.indices() {
             self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
@@ -157,10 +157,10 @@ impl Resource {
         }
         if self.role != Role::Primary {
             self.end_tenure();
-            return self.answer(id, Ok(()));
+            return self.reply_to_command(id, Ok(()));
         }
         if let Some(earlier) = self.commands.demotion.replace(id) {
-            self.answer(earlier, Ok(()));
+            self.reply_to_command(earlier, Ok(()));
         }
     }
 
@@ -226,7 +226,7 @@ impl Resource {
     pub(in crate::replica) fn settle_takeover(&mut self) {
         if !self.commands.takeovers.is_empty() && self.peers.indices().all(|peer| self.is_drained(peer)) {
             for id in std::mem::take(&mut self.commands.takeovers) {
-                self.answer(id, Ok(()));
+                self.reply_to_command(id, Ok(()));
             }
         }
     }

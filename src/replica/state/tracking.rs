@@ -7,7 +7,7 @@ use crate::model::ids::HandlerId;
 use crate::model::state::StateWord;
 use crate::model::time::Instant;
 use crate::replica::state::disk_record::RecordExchange;
-use crate::replica::state::stale::LastDisks;
+use crate::replica::state::last_disks::LastDisks;
 use crate::wire::packet::Uuids;
 
 /// What is known about a volume's data generations, apart from the superblock.
@@ -50,7 +50,7 @@ pub(in crate::replica) struct PeerChanges {
     pub(in crate::replica) request: Option<crate::replica::state::peer_request::PeerRequest>,
     /// True if the reply to a state change request is still to come on the other stream, but the change has already
     /// begun.
-    pub(in crate::replica) request_overtaken: bool,
+    pub(in crate::replica) ignores_next_reply: bool,
     /// The `fence-peer` run whose result is awaited.
     pub(in crate::replica) fence: Option<HandlerId>,
     /// How the last `fence-peer` run ended, for display.
@@ -73,7 +73,7 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     pub(in crate::replica) generation_due: bool,
     /// True if both disks were Inconsistent and the peer was forced UpToDate, so its next P_STATE must trigger a
     /// comparison.
-    pub(in crate::replica) consider_resync: bool,
+    pub(in crate::replica) must_compare_again: bool,
     /// True if a resync between equal generations has its UUID, but the target has not shown that it received it.
     pub(in crate::replica) equal_start_unconfirmed: bool,
     /// True if this node was source of a resync that may have finished on the target, and has not started a generation
@@ -118,7 +118,7 @@ impl PeerVolumeHandshake {
         self.detached_disk = LastDisk::Unknown;
         self.records = RecordExchange::default();
         self.sent_changed_blocks = None;
-        self.consider_resync = false;
+        self.must_compare_again = false;
         self.detach_agreed = false;
         self.declared_equal = false;
         self.deferred_state = None;

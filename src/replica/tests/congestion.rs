@@ -7,11 +7,11 @@ use crate::replica::settings::{Congestion, OnCongestion};
 use crate::wire::framing::Features;
 use crate::wire::packet::{BarrierId, Data, DataFlags, ReplicationProtocol};
 
-const NAME: GenerationId = GenerationId(0x3000);
-const NEXT_NAME: GenerationId = GenerationId(0x4000);
+const RESYNC_UUID: GenerationId = GenerationId(0x3000);
+const NEXT_RESYNC_UUID: GenerationId = GenerationId(0x4000);
 
 /// Settings with which one block in flight already counts as congestion.
-fn impatient() -> Settings {
+fn congested_settings() -> Settings {
     let mut settings = settings();
     settings.peers[0].protocol = ReplicationProtocol::A;
     settings.peers[0].congestion = Congestion { policy: OnCongestion::PullAhead, fill_sectors: 8, extents: 1237 };
@@ -19,12 +19,12 @@ fn impatient() -> Settings {
 }
 
 /// A Primary with a connected, in-sync peer.
-fn serving() -> Scene {
-    let mut scene = Scene::begin_with(impatient());
-    scene.shake_hands(&EQUAL);
-    scene.promote();
-    scene.said.clear();
-    scene
+fn serving() -> Fixture {
+    let mut fixture = Fixture::with_settings(congested_settings());
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    fixture.sent.clear();
+    fixture
 }
 
 fn data_of(packet: &Packet) -> Option<Data> {
@@ -67,148 +67,148 @@ fn reply(block: u64, byte: u8) -> Packet {
     Packet::ResyncDataReply(ReadReply { sector, block_id, digest: Bytes::new(), payload })
 }
 
-fn anew(block: u64) -> Packet {
+fn out_of_sync(block: u64) -> Packet {
     Packet::OutOfSync { sector: BlockIndex(block).sector(), bytes: 4096 }
 }
 
 /// The peer was UpToDate until now, so a comparison after a crash must show that it lacks writes.
 #[test]
 fn first_reply_when_ahead_waits_for_a_new_generation() {
-    let mut scene = serving();
-    let before = scene.generations();
-    let first = scene.write(1, 1);
-    assert_eq!(scene.replies.get(&first), Some(&true));
-    scene.holds_back = is_metadata_write;
-    let second = scene.write(2, 1);
-    let state = scene.state();
+    let mut fixture = serving();
+    let before = fixture.generations();
+    let first = fixture.write(1, 1);
+    assert_eq!(fixture.replies.get(&first), Some(&true));
+    fixture.hold_filter = is_metadata_write;
+    let second = fixture.write(2, 1);
+    let state = fixture.state();
     assert_eq!((state.conn, state.pdsk), (ConnectionState::Ahead, DiskState::Consistent));
-    let sent: Vec<u64> = scene.heard_all(data_of).iter().map(|data| data.sector.block().0).collect();
-    assert_eq!((sent, scene.heard_all(announced_of), scene.bits()), (vec![1], vec![2], vec![2]));
-    assert_eq!(scene.heard_all(conn_of), [ConnectionState::Ahead.number()]);
-    assert_eq!(scene.replies.get(&second), None);
+    let sent: Vec<u64> = fixture.all_sent(data_of).iter().map(|data| data.sector.block().0).collect();
+    assert_eq!((sent, fixture.all_sent(announced_of), fixture.bits()), (vec![1], vec![2], vec![2]));
+    assert_eq!(fixture.all_sent(conn_of), [ConnectionState::Ahead.number()]);
+    assert_eq!(fixture.replies.get(&second), None);
 
-    scene.let_go();
-    assert_eq!(scene.replies.get(&second), Some(&true));
-    let now = scene.generations();
+    fixture.release_disk_operations();
+    assert_eq!(fixture.replies.get(&second), Some(&true));
+    let now = fixture.generations();
     assert!(!now.current.same_as(before.current));
     assert!(now.bitmap[0].same_as(before.current));
-    scene.lose_power();
-    assert!(scene.generations().current.same_as(now.current));
-    assert!(scene.bits().contains(&2));
+    fixture.lose_power();
+    assert!(fixture.generations().current.same_as(now.current));
+    assert!(fixture.bits().contains(&2));
 }
 
 #[test]
 fn ahead_source_announces_blocks_marked_for_other_reasons() {
-    let mut settings = impatient();
+    let mut settings = congested_settings();
     settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
-    let mut scene = Scene::begin_with(settings);
-    scene.shake_hands(&EQUAL);
-    scene.promote();
-    scene.machine.set_bits(VolumeIndex(0), PeerIndex(0), SectorRange { start: BlockIndex(9).sector(), sectors: 8 });
-    [1, 2].into_iter().for_each(|block| _ = scene.write(block, 1));
-    scene.holds_back = |operation| matches!(operation, DiskOperation::Read { .. });
-    scene.read(5, 1);
-    scene.fail_held();
-    [5, 9].into_iter().for_each(|block| _ = scene.write(block, 1));
-    assert_eq!((scene.heard_all(announced_of), scene.bits()), (vec![9, 2, 5], vec![2, 5, 9]));
+    let mut fixture = Fixture::with_settings(settings);
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    fixture.resource.set_bits(VolumeIndex(0), PeerIndex(0), SectorRange { start: BlockIndex(9).sector(), sectors: 8 });
+    [1, 2].into_iter().for_each(|block| _ = fixture.write(block, 1));
+    fixture.hold_filter = |operation| matches!(operation, DiskOperation::Read { .. });
+    fixture.read(5, 1);
+    fixture.fail_held();
+    [5, 9].into_iter().for_each(|block| _ = fixture.write(block, 1));
+    assert_eq!((fixture.all_sent(announced_of), fixture.bits()), (vec![9, 2, 5], vec![2, 5, 9]));
 }
 
 #[test]
 fn the_resync_begins_a_second_after_the_last_confirmation() {
-    let mut scene = serving();
-    scene.write(1, 1);
-    scene.write(2, 1);
-    scene.pass(Duration::from_secs(100));
-    assert_eq!(scene.state().conn, ConnectionState::Ahead);
-    let barrier = scene.heard(barrier_of);
-    scene.say(Stream::Meta, &Packet::BarrierAck { barrier, writes: 1 });
-    scene.pass(Duration::from_millis(999));
-    assert_eq!(scene.state().conn, ConnectionState::Ahead);
-    scene.pass(Duration::from_millis(1));
-    assert_eq!(scene.state().conn, ConnectionState::SyncSource);
-    assert_eq!(scene.heard_all(sync_uuid_of).len(), 1);
+    let mut fixture = serving();
+    fixture.write(1, 1);
+    fixture.write(2, 1);
+    fixture.advance_time(Duration::from_secs(100));
+    assert_eq!(fixture.state().conn, ConnectionState::Ahead);
+    let barrier = fixture.last_sent(barrier_of);
+    fixture.peer_sends(Stream::Meta, &Packet::BarrierAck { barrier, writes: 1 });
+    fixture.advance_time(Duration::from_millis(999));
+    assert_eq!(fixture.state().conn, ConnectionState::Ahead);
+    fixture.advance_time(Duration::from_millis(1));
+    assert_eq!(fixture.state().conn, ConnectionState::SyncSource);
+    assert_eq!(fixture.all_sent(sync_uuid_of).len(), 1);
 }
 
 /// No data is in flight, but too many extents are active. No confirmation will arrive to trigger the resync.
 #[test]
 fn too_many_active_extents_count_as_congestion() {
-    let mut settings = impatient();
+    let mut settings = congested_settings();
     settings.peers[0].congestion = Congestion { policy: OnCongestion::PullAhead, fill_sectors: 0, extents: 1 };
-    let mut scene = Scene::begin_with(settings);
-    scene.shake_hands(&EQUAL);
-    scene.promote();
-    scene.write(1, 1);
-    assert_eq!(scene.state().conn, ConnectionState::Ahead);
-    scene.pass(Duration::from_secs(1));
-    assert_eq!(scene.state().conn, ConnectionState::SyncSource);
+    let mut fixture = Fixture::with_settings(settings);
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    fixture.write(1, 1);
+    assert_eq!(fixture.state().conn, ConnectionState::Ahead);
+    fixture.advance_time(Duration::from_secs(1));
+    assert_eq!(fixture.state().conn, ConnectionState::SyncSource);
 }
 
 /// The target has cleared the bit for the write. The source's bit stays because the block was rewritten, and the target
 /// must learn that.
 #[test]
 fn a_mirrored_write_that_is_confirmed_late_is_announced_again() {
-    let mut scene = Scene::begin_with(impatient());
-    scene.become_source(&[5, 6]);
-    assert_eq!(scene.state().conn, ConnectionState::SyncSource);
-    scene.write(5, 1);
-    let block_id = scene.heard(data_of).block_id;
-    scene.write(7, 1);
-    assert_eq!(scene.state().conn, ConnectionState::Ahead);
-    scene.write(5, 1);
-    scene.said.clear();
-    scene.say(Stream::Meta, &Packet::ResyncWriteAck(BlockAck { block_id, ..ack(5, 1) }));
-    assert_eq!((scene.bits(), scene.heard_all(announced_of)), (vec![5, 6, 7], vec![5]));
+    let mut fixture = Fixture::with_settings(congested_settings());
+    fixture.become_source(&[5, 6]);
+    assert_eq!(fixture.state().conn, ConnectionState::SyncSource);
+    fixture.write(5, 1);
+    let block_id = fixture.last_sent(data_of).block_id;
+    fixture.write(7, 1);
+    assert_eq!(fixture.state().conn, ConnectionState::Ahead);
+    fixture.write(5, 1);
+    fixture.sent.clear();
+    fixture.peer_sends(Stream::Meta, &Packet::ResyncWriteAck(BlockAck { block_id, ..ack(5, 1) }));
+    assert_eq!((fixture.bits(), fixture.all_sent(announced_of)), (vec![5, 6, 7], vec![5]));
 }
 
 #[test]
 fn ahead_source_cancels_new_requests_and_accepts_acks_of_sent_data() {
-    let mut scene = Scene::begin_with(impatient());
-    scene.become_source(&[5, 6]);
-    scene.say(Stream::Data, &request(5));
-    scene.write(7, 1);
-    scene.write(8, 1);
-    assert_eq!(scene.state().conn, ConnectionState::Ahead);
+    let mut fixture = Fixture::with_settings(congested_settings());
+    fixture.become_source(&[5, 6]);
+    fixture.peer_sends(Stream::Data, &request(5));
+    fixture.write(7, 1);
+    fixture.write(8, 1);
+    assert_eq!(fixture.state().conn, ConnectionState::Ahead);
     // This write overlaps a range that is being served.
-    scene.write(5, 1);
-    assert_eq!(scene.heard_all(announced_of), [8]);
-    scene.say(Stream::Data, &request(6));
-    assert_eq!(scene.heard_all(cancelled_of), [BlockIndex(6).sector()]);
+    fixture.write(5, 1);
+    assert_eq!(fixture.all_sent(announced_of), [8]);
+    fixture.peer_sends(Stream::Data, &request(6));
+    assert_eq!(fixture.all_sent(cancelled_of), [BlockIndex(6).sector()]);
 
-    let barrier = scene.heard(barrier_of);
-    scene.say(Stream::Meta, &Packet::BarrierAck { barrier, writes: 1 });
-    scene.pass(Duration::from_secs(2));
-    assert_eq!(scene.state().conn, ConnectionState::Ahead, "something is served");
-    scene.say(Stream::Meta, &Packet::ResyncWriteAck(ack(5, 1)));
-    assert_eq!((scene.bits(), scene.heard_all(announced_of)), (vec![5, 6, 8], vec![8, 5]));
-    scene.pass(Duration::from_secs(1));
-    assert_eq!(scene.state().conn, ConnectionState::SyncSource);
+    let barrier = fixture.last_sent(barrier_of);
+    fixture.peer_sends(Stream::Meta, &Packet::BarrierAck { barrier, writes: 1 });
+    fixture.advance_time(Duration::from_secs(2));
+    assert_eq!(fixture.state().conn, ConnectionState::Ahead, "something is served");
+    fixture.peer_sends(Stream::Meta, &Packet::ResyncWriteAck(ack(5, 1)));
+    assert_eq!((fixture.bits(), fixture.all_sent(announced_of)), (vec![5, 6, 8], vec![8, 5]));
+    fixture.advance_time(Duration::from_secs(1));
+    assert_eq!(fixture.state().conn, ConnectionState::SyncSource);
 }
 
 #[test]
 fn behind_target_acks_received_data_and_sends_no_more_requests() {
-    let mut scene = Scene::begin();
-    scene.become_target(&[3, 9]);
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
-    assert_eq!(scene.heard_all(asked_of).len(), 2);
-    scene.say(Stream::Data, &reply(3, 0xaa));
-    scene.say_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
-    assert_eq!((scene.state().conn, scene.bits()), (ConnectionState::Behind, vec![9]));
-    scene.say(Stream::Data, &reply(9, 0xbb));
-    assert_eq!(scene.heard_all(confirmed_of).len(), 2);
-    assert_eq!(scene.bits(), Vec::<u64>::new());
+    let mut fixture = Fixture::new();
+    fixture.become_target(&[3, 9]);
+    fixture.peer_sends(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
+    assert_eq!(fixture.all_sent(requested_sector_of).len(), 2);
+    fixture.peer_sends(Stream::Data, &reply(3, 0xaa));
+    fixture.peer_sends_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
+    assert_eq!((fixture.state().conn, fixture.bits()), (ConnectionState::Behind, vec![9]));
+    fixture.peer_sends(Stream::Data, &reply(9, 0xbb));
+    assert_eq!(fixture.all_sent(confirmed_of).len(), 2);
+    assert_eq!(fixture.bits(), Vec::<u64>::new());
 
-    scene.say(Stream::Data, &anew(9));
-    scene.pass(Duration::from_secs(5));
-    let state = scene.state();
+    fixture.peer_sends(Stream::Data, &out_of_sync(9));
+    fixture.advance_time(Duration::from_secs(5));
+    let state = fixture.state();
     assert_eq!((state.conn, state.disk), (ConnectionState::Behind, DiskState::Inconsistent), "this is not the end");
-    scene.say(Stream::Data, &Packet::SyncUuid(NEXT_NAME));
-    scene.pass(Duration::from_millis(200));
-    assert_eq!(scene.heard_all(asked_of).last(), Some(&BlockIndex(9).sector()));
-    scene.say(Stream::Data, &reply(9, 0xcc));
-    scene.say(Stream::Meta, &Packet::PingAck);
-    let state = scene.state();
+    fixture.peer_sends(Stream::Data, &Packet::SyncUuid(NEXT_RESYNC_UUID));
+    fixture.advance_time(Duration::from_millis(200));
+    assert_eq!(fixture.all_sent(requested_sector_of).last(), Some(&BlockIndex(9).sector()));
+    fixture.peer_sends(Stream::Data, &reply(9, 0xcc));
+    fixture.peer_sends(Stream::Meta, &Packet::PingAck);
+    let state = fixture.state();
     assert_eq!(
-        (state.conn, state.disk, scene.block_on_disk(9)),
+        (state.conn, state.disk, fixture.block_on_disk(9)),
         (ConnectionState::Connected, DiskState::UpToDate, 0xcc)
     );
 }
@@ -217,19 +217,19 @@ fn behind_target_acks_received_data_and_sends_no_more_requests() {
 #[test]
 fn resync_reply_older_than_out_of_sync_packet_clears_no_bits() {
     for equal in [true, false] {
-        let mut scene = Scene::begin();
-        scene.become_target(&[3]);
-        scene.say(Stream::Data, &Packet::SyncUuid(NAME));
-        scene.say_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
-        scene.say(Stream::Data, &anew(3));
+        let mut fixture = Fixture::new();
+        fixture.become_target(&[3]);
+        fixture.peer_sends(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
+        fixture.peer_sends_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
+        fixture.peer_sends(Stream::Data, &out_of_sync(3));
         match equal {
-            true => scene.say(Stream::Meta, &Packet::ResyncIsInSync(ack(3, 1))),
-            false => scene.say(Stream::Data, &reply(3, 0xaa)),
+            true => fixture.peer_sends(Stream::Meta, &Packet::ResyncIsInSync(ack(3, 1))),
+            false => fixture.peer_sends(Stream::Data, &reply(3, 0xaa)),
         }
-        assert_eq!(scene.bits(), [3]);
-        scene.say(Stream::Data, &Packet::SyncUuid(NEXT_NAME));
-        scene.pass(Duration::from_millis(200));
-        assert_eq!(scene.heard_all(asked_of).len(), 2, "it is asked for again");
+        assert_eq!(fixture.bits(), [3]);
+        fixture.peer_sends(Stream::Data, &Packet::SyncUuid(NEXT_RESYNC_UUID));
+        fixture.advance_time(Duration::from_millis(200));
+        assert_eq!(fixture.all_sent(requested_sector_of).len(), 2, "it is asked for again");
     }
 }
 
@@ -238,16 +238,16 @@ fn resync_reply_older_than_out_of_sync_packet_clears_no_bits() {
 #[test]
 fn sync_uuid_overtaken_by_ahead_admits_writes_but_starts_no_resync() {
     for again in [false, true] {
-        let mut scene = Scene::begin();
+        let mut fixture = Fixture::new();
         if again {
-            scene.shake_hands(&EQUAL);
-            scene.say_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
-            scene.say(Stream::Data, &anew(3));
+            fixture.complete_handshake(&EQUAL);
+            fixture.peer_sends_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
+            fixture.peer_sends(Stream::Data, &out_of_sync(3));
         } else {
-            scene.become_target(&[3]);
+            fixture.become_target(&[3]);
         }
-        scene.holds_back = is_metadata_write;
-        scene.say(Stream::Data, &Packet::SyncUuid(NAME));
+        fixture.hold_filter = is_metadata_write;
+        fixture.peer_sends(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
         let data = Data {
             sector: BlockIndex(8).sector(),
             block_id: BlockId::from_u64(1),
@@ -256,55 +256,58 @@ fn sync_uuid_overtaken_by_ahead_admits_writes_but_starts_no_resync() {
             digest: Bytes::new(),
             payload: Bytes::from(vec![0xdd; 4096]),
         };
-        scene.say(Stream::Data, &Packet::Data(data));
-        scene.say_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
-        assert_eq!(scene.block_on_disk(8), 0);
-        scene.let_go();
-        let state = scene.state();
+        fixture.peer_sends(Stream::Data, &Packet::Data(data));
+        fixture.peer_sends_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
+        assert_eq!(fixture.block_on_disk(8), 0);
+        fixture.release_disk_operations();
+        let state = fixture.state();
         assert_eq!((state.conn, state.disk), (ConnectionState::Behind, DiskState::Inconsistent));
-        assert_eq!(scene.block_on_disk(8), 0xdd);
-        assert_eq!(scene.heard_all(asked_of).len(), 0);
-        scene.say(Stream::Data, &Packet::SyncUuid(NEXT_NAME));
-        assert_eq!((scene.state().conn, scene.heard_all(asked_of).len()), (ConnectionState::SyncTarget, 1));
+        assert_eq!(fixture.block_on_disk(8), 0xdd);
+        assert_eq!(fixture.all_sent(requested_sector_of).len(), 0);
+        fixture.peer_sends(Stream::Data, &Packet::SyncUuid(NEXT_RESYNC_UUID));
+        assert_eq!(
+            (fixture.state().conn, fixture.all_sent(requested_sector_of).len()),
+            (ConnectionState::SyncTarget, 1)
+        );
     }
 }
 
-fn targeted_by_a_kernel(settings: Settings, blocks: &[u64]) -> Scene {
-    let mut scene = Scene::begin_with(settings);
-    scene.become_target(blocks);
-    scene.machine.peers[PeerIndex(0)].link_mut().expect("it is up").set_features(Features(0xf));
-    scene.say(Stream::Data, &Packet::SyncUuid(NAME));
-    scene
+fn target_of_kernel_drbd(settings: Settings, blocks: &[u64]) -> Fixture {
+    let mut fixture = Fixture::with_settings(settings);
+    fixture.become_target(blocks);
+    fixture.resource.peers[PeerIndex(0)].link_mut().expect("it is up").set_features(Features(0xf));
+    fixture.peer_sends(Stream::Data, &Packet::SyncUuid(RESYNC_UUID));
+    fixture
 }
 
 /// Kernel DRBD does not announce a write to a block that it still has marked, and the target's ack then clears that
 /// mark.
 #[test]
 fn blocks_with_unprocessed_acks_are_recopied_when_kernel_goes_ahead() {
-    let mut scene = targeted_by_a_kernel(impatient(), &[3, 9]);
-    scene.say(Stream::Data, &reply(3, 0xaa));
-    assert_eq!((scene.heard_all(confirmed_of).len(), scene.bits()), (1, vec![9]));
-    scene.say_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
-    assert_eq!(scene.bits(), [3, 9]);
-    scene.say(Stream::Data, &reply(9, 0xbb));
-    assert_eq!((scene.heard_all(confirmed_of).len(), scene.bits()), (2, vec![3, 9]));
+    let mut fixture = target_of_kernel_drbd(congested_settings(), &[3, 9]);
+    fixture.peer_sends(Stream::Data, &reply(3, 0xaa));
+    assert_eq!((fixture.all_sent(confirmed_of).len(), fixture.bits()), (1, vec![9]));
+    fixture.peer_sends_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
+    assert_eq!(fixture.bits(), [3, 9]);
+    fixture.peer_sends(Stream::Data, &reply(9, 0xbb));
+    assert_eq!((fixture.all_sent(confirmed_of).len(), fixture.bits()), (2, vec![3, 9]));
 }
 
 #[test]
 fn blocks_with_processed_acks_are_not_recopied_when_kernel_goes_ahead() {
-    for hears in [true, false] {
-        let mut settings = impatient();
+    for receives in [true, false] {
+        let mut settings = congested_settings();
         settings.volumes[0].resync.rate_kib = 40;
-        let mut scene = targeted_by_a_kernel(settings, &[3, 9, 14]);
-        scene.say(Stream::Data, &reply(3, 0xaa));
-        if hears {
-            scene.say(Stream::Meta, &Packet::PingAck);
+        let mut fixture = target_of_kernel_drbd(settings, &[3, 9, 14]);
+        fixture.peer_sends(Stream::Data, &reply(3, 0xaa));
+        if receives {
+            fixture.peer_sends(Stream::Meta, &Packet::PingAck);
         }
-        scene.pass(Duration::from_millis(100));
-        assert_eq!(scene.heard_all(asked_of).len(), 2);
-        scene.say(Stream::Data, &reply(9, 0xbb));
-        scene.say_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
-        assert_eq!(scene.bits(), if hears { vec![9, 14] } else { vec![3, 9, 14] });
+        fixture.advance_time(Duration::from_millis(100));
+        assert_eq!(fixture.all_sent(requested_sector_of).len(), 2);
+        fixture.peer_sends(Stream::Data, &reply(9, 0xbb));
+        fixture.peer_sends_state(ConnectionState::Ahead, DiskState::UpToDate, DiskState::Consistent);
+        assert_eq!(fixture.bits(), if receives { vec![9, 14] } else { vec![3, 9, 14] });
     }
 }
 
@@ -312,72 +315,72 @@ fn blocks_with_processed_acks_are_not_recopied_when_kernel_goes_ahead() {
 #[test]
 fn source_that_went_ahead_mid_resync_starts_a_generation_after_restart() {
     for restarts in [1, 2] {
-        let mut scene = Scene::begin_with(impatient());
-        scene.become_source(&[1, 2]);
-        let name = scene.generations().bitmap[0];
-        scene.write(8, 1);
-        scene.write(9, 1);
-        assert_eq!(scene.state().conn, ConnectionState::Ahead);
-        let told = scene.generations();
-        assert_eq!(told.bitmap[0], name);
+        let mut fixture = Fixture::with_settings(congested_settings());
+        fixture.become_source(&[1, 2]);
+        let name = fixture.generations().bitmap[0];
+        fixture.write(8, 1);
+        fixture.write(9, 1);
+        assert_eq!(fixture.state().conn, ConnectionState::Ahead);
+        let announced = fixture.generations();
+        assert_eq!(announced.bitmap[0], name);
 
-        (0..restarts).for_each(|_| scene.lose_power());
-        scene.promote();
-        assert!(!scene.generations().current.same_as(told.current));
-        assert_eq!(scene.generations().bitmap[0], name, "the bits count from where they did");
+        (0..restarts).for_each(|_| fixture.lose_power());
+        fixture.promote();
+        assert!(!fixture.generations().current.same_as(announced.current));
+        assert_eq!(fixture.generations().bitmap[0], name, "the bits count from where they did");
 
-        let parted = scene.generations();
-        scene.lose_power();
-        scene.promote();
-        let again = GenerationSet { current: parted.current, ..scene.generations() };
-        assert_eq!(again, parted, "another one would push out of the history what the target has");
+        let diverged = fixture.generations();
+        fixture.lose_power();
+        fixture.promote();
+        let again = GenerationSet { current: diverged.current, ..fixture.generations() };
+        assert_eq!(again, diverged, "another one would push out of the history what the target has");
     }
 }
 
 #[test]
 fn stale_state_packet_does_not_make_a_behind_peer_uptodate() {
-    let mut scene = Scene::begin_with(impatient());
-    scene.shake_hands(&EQUAL);
-    scene.promote();
-    scene.write(8, 1);
-    scene.write(9, 1);
-    assert_eq!(scene.state().conn, ConnectionState::Ahead);
-    scene.order(Command::Detach { volume: 0, force: true });
-    scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
-    assert_eq!(scene.state().pdsk, DiskState::Outdated);
+    let mut fixture = Fixture::with_settings(congested_settings());
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    fixture.write(8, 1);
+    fixture.write(9, 1);
+    assert_eq!(fixture.state().conn, ConnectionState::Ahead);
+    fixture.run_command(Command::Detach { volume: 0, force: true });
+    fixture.peer_sends_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
+    assert_eq!(fixture.state().pdsk, DiskState::Outdated);
 }
 
 #[test]
 fn late_resync_completion_does_not_make_a_behind_target_uptodate() {
-    let mut scene = Scene::begin_with(impatient());
-    scene.become_source(&[3]);
-    scene.write(8, 1);
-    scene.write(9, 1);
-    assert_eq!((scene.state().conn, scene.state().pdsk), (ConnectionState::Ahead, DiskState::Inconsistent));
-    scene.order(Command::Detach { volume: 0, force: true });
-    scene.say_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
-    assert_eq!(scene.state().pdsk, DiskState::Outdated);
+    let mut fixture = Fixture::with_settings(congested_settings());
+    fixture.become_source(&[3]);
+    fixture.write(8, 1);
+    fixture.write(9, 1);
+    assert_eq!((fixture.state().conn, fixture.state().pdsk), (ConnectionState::Ahead, DiskState::Inconsistent));
+    fixture.run_command(Command::Detach { volume: 0, force: true });
+    fixture.peer_sends_state(ConnectionState::Connected, DiskState::UpToDate, DiskState::UpToDate);
+    assert_eq!(fixture.state().pdsk, DiskState::Outdated);
 }
 
 /// The target has never sent a request, so it may still have the common generation.
 #[test]
 fn unacknowledged_resync_uuid_is_kept_after_a_new_generation() {
-    let mut scene = serving();
-    scene.command(Command::InvalidateRemote { volume: 0 });
-    scene.say(Stream::Meta, &Packet::StateChangeReply(1));
-    let name = scene.heard(sync_uuid_of);
+    let mut fixture = serving();
+    fixture.command(Command::InvalidateRemote { volume: 0 });
+    fixture.peer_sends(Stream::Meta, &Packet::StateChangeReply(1));
+    let name = fixture.last_sent(sync_uuid_of);
     for block in [1, 3] {
-        assert_eq!(scene.state().conn, ConnectionState::SyncSource);
-        scene.write(block, 1);
-        scene.write(block + 1, 1);
-        assert_eq!(scene.state().conn, ConnectionState::Ahead);
+        assert_eq!(fixture.state().conn, ConnectionState::SyncSource);
+        fixture.write(block, 1);
+        fixture.write(block + 1, 1);
+        assert_eq!(fixture.state().conn, ConnectionState::Ahead);
         if block == 1 {
-            scene.confirm(1);
-            scene.pass(Duration::from_secs(1));
+            fixture.confirm(1);
+            fixture.advance_time(Duration::from_secs(1));
         }
     }
-    scene.cut();
-    let generations = scene.generations();
+    fixture.close_from_peer();
+    let generations = fixture.generations();
     assert!(generations.history[..2].iter().any(|id| id.same_as(COMMON)), "{generations:?}");
     assert!(generations.bitmap[0].same_as(name));
 }
@@ -385,16 +388,16 @@ fn unacknowledged_resync_uuid_is_kept_after_a_new_generation() {
 /// Writes to marked blocks are not announced, so the target would finish its resync without them.
 #[test]
 fn failed_flush_while_ahead_forces_a_new_handshake() {
-    let mut settings = impatient();
+    let mut settings = congested_settings();
     settings.volumes[0].on_io_error = crate::replica::settings::OnIoError::PassOn;
-    let mut scene = Scene::begin_with(settings);
-    scene.shake_hands(&EQUAL);
-    scene.promote();
-    scene.write(1, 1);
-    scene.write(2, 1);
-    assert_eq!(scene.state().conn, ConnectionState::Ahead);
-    scene.holds_back = is_data_flush;
-    scene.flush();
-    scene.fail_held();
-    assert!(scene.state().conn < ConnectionState::Connected && scene.bits().contains(&9));
+    let mut fixture = Fixture::with_settings(settings);
+    fixture.complete_handshake(&EQUAL);
+    fixture.promote();
+    fixture.write(1, 1);
+    fixture.write(2, 1);
+    assert_eq!(fixture.state().conn, ConnectionState::Ahead);
+    fixture.hold_filter = is_data_flush;
+    fixture.flush();
+    fixture.fail_held();
+    assert!(fixture.state().conn < ConnectionState::Connected && fixture.bits().contains(&9));
 }

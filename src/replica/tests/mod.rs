@@ -11,21 +11,21 @@ mod divergence;
 mod fencing;
 mod flushes;
 mod handlers;
-mod hostile;
+mod handshake;
+mod malicious_peer;
 mod options;
+mod packet_validation;
 mod reads;
-mod requests;
 mod resize;
 mod resolution;
 mod resync;
-mod rules;
 mod snapshot;
+mod state_changes;
 mod store;
 mod tenure;
 mod timeouts;
 mod two_primaries;
 mod verify;
-mod words;
 mod writes;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -68,18 +68,18 @@ const VERSION: u32 = 101;
 /// The generation that both nodes share at the start of a test.
 const COMMON: GenerationId = GenerationId(0x1000);
 /// The generation of a peer that continued alone.
-const THEIRS: GenerationId = GenerationId(0x2000);
+const PEER_GENERATION: GenerationId = GenerationId(0x2000);
 /// The start time recorded for every local generation, in seconds since 1970.
-const BEGAN: u64 = 1_700_000_000;
+const START_TIME: u64 = 1_700_000_000;
 
-fn introduction(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
+fn cluster_handshake(node: &str, epoch: Option<u64>, floor: u64) -> Introduction {
     let (charter, incarnation) = (Charter { number: 1, random: 5 }, Incarnation { counter: 1, random: 7 });
     Introduction { charter, resource: "data".into(), node: node.into(), incarnation, epoch, floor }
 }
 
 /// The `Expectation` of a manager that has applied the log up to this node's grant.
-fn acquaintance(epoch: Option<u64>, floor: u64) -> Expectation {
-    let own = introduction("alice", epoch, floor);
+fn expectation(epoch: Option<u64>, floor: u64) -> Expectation {
+    let own = cluster_handshake("alice", epoch, floor);
     Expectation { own, peer: "bob".into(), latest: None, epoch: floor, precedence: Precedence::Generations }
 }
 
@@ -97,14 +97,14 @@ fn settings() -> Settings {
         discard_granularity: 0,
         ..VolumeSettings::with_defaults(VolumeNumber(0))
     };
-    let patience = Duration::from_secs(1000);
+    let timeout = Duration::from_secs(1000);
     let peer = PeerSettings {
         use_rle: false,
-        timeout: patience,
+        timeout,
         ko_count: 0,
-        ping_interval: patience,
-        ping_timeout: patience,
-        connect_interval: patience,
+        ping_interval: timeout,
+        ping_timeout: timeout,
+        connect_interval: timeout,
         barrier_delay: Duration::ZERO,
         ..PeerSettings::with_defaults("bob", NodeId::new(1).expect("a node id"))
     };
@@ -122,7 +122,7 @@ fn settings() -> Settings {
 }
 
 /// The values that the scripted peer sends in a handshake.
-struct Theirs {
+struct PeerHandshake {
     current: GenerationId,
     bitmap: GenerationId,
     changed_blocks: u64,
@@ -131,7 +131,7 @@ struct Theirs {
 }
 
 /// A peer that still has the common generation and no changes.
-const EQUAL: Theirs = Theirs {
+const EQUAL: PeerHandshake = PeerHandshake {
     current: COMMON,
     bitmap: GenerationId::NONE,
     changed_blocks: 0,
@@ -139,33 +139,33 @@ const EQUAL: Theirs = Theirs {
     dry_run: false,
 };
 /// A peer that continued alone under a new generation.
-const NEWER: Theirs = Theirs { current: THEIRS, bitmap: COMMON, changed_blocks: 1, ..EQUAL };
+const NEWER: PeerHandshake = PeerHandshake { current: PEER_GENERATION, bitmap: COMMON, changed_blocks: 1, ..EQUAL };
 
 /// Decodes and counts the bytes that the node sends on one socket.
-struct Mouth {
+struct SocketOutput {
     reader: PacketReader,
     bytes: u64,
 }
 
-struct Scene {
+struct Fixture {
     settings: Settings,
-    machine: Resource,
+    resource: Resource,
     now: Instant,
     view: Vec<u8>,
     stable: Vec<u8>,
     /// Selects the disk operations that stay pending until the test releases them.
-    holds_back: fn(&DiskOperation) -> bool,
-    held_back: Vec<(Ticket, DiskOperation)>,
-    mouths: BTreeMap<SocketId, Mouth>,
+    hold_filter: fn(&DiskOperation) -> bool,
+    held_operations: Vec<(Ticket, DiskOperation)>,
+    outputs: BTreeMap<SocketId, SocketOutput>,
     /// The sockets of the last link: data, meta.
     link: [SocketId; 2],
     dialled: u64,
     /// True while the node has paused reading the data stream.
     is_throttled: bool,
-    said: Vec<Packet>,
-    answers: BTreeMap<u64, bool>,
+    sent: Vec<Packet>,
+    command_results: BTreeMap<u64, bool>,
     replies: BTreeMap<u64, bool>,
-    asked: u64,
+    last_id: u64,
     /// The handlers that were started and have not ended.
     handlers: Vec<(HandlerId, Handler)>,
     /// All snapshot store operations requested so far.
@@ -191,35 +191,35 @@ struct Scene {
     forgets_metadata: bool,
 }
 
-impl Scene {
+impl Fixture {
     /// A disconnected node with an attached disk that was in sync with the peer's.
-    fn begin() -> Self {
-        Self::begin_with(settings())
+    fn new() -> Self {
+        Self::with_settings(settings())
     }
 
-    fn begin_with(settings: Settings) -> Self {
+    fn with_settings(settings: Settings) -> Self {
         let layout = Layout::compute(Format::V08, Placement::Internal, DEVICE_BYTES as u64, 1, Striping::default())
             .expect("room");
-        let disk = prepared(&layout);
-        let mut scene = Self {
-            machine: Resource::new(settings.clone()),
+        let disk = formatted_disk(&layout);
+        let mut fixture = Self {
+            resource: Resource::new(settings.clone()),
             settings,
             now: Instant::from_nanos(1_000_000_000),
             view: disk.clone(),
             stable: disk,
-            holds_back: |_| false,
-            held_back: Vec::new(),
-            mouths: BTreeMap::new(),
+            hold_filter: |_| false,
+            held_operations: Vec::new(),
+            outputs: BTreeMap::new(),
             link: [SocketId(0); 2],
             dialled: 0,
             is_throttled: false,
-            said: Vec::new(),
-            answers: BTreeMap::new(),
+            sent: Vec::new(),
+            command_results: BTreeMap::new(),
             replies: BTreeMap::new(),
-            asked: 0,
+            last_id: 0,
             handlers: Vec::new(),
             lost: Vec::new(),
-            peer_start: introduction("bob", None, 1).incarnation,
+            peer_start: cluster_handshake("bob", None, 1).incarnation,
             overtaken: Vec::new(),
             stored: Vec::new(),
             holds_stores: false,
@@ -231,16 +231,16 @@ impl Scene {
             operations_left: None,
             forgets_metadata: false,
         };
-        scene.attach();
-        scene
+        fixture.attach();
+        fixture
     }
 
     fn event(&mut self, event: Event) {
         let mut events = VecDeque::from([event]);
         while let Some(event) = events.pop_front() {
             let mut actions = Vec::new();
-            self.machine.handle(self.now, event, &mut actions);
-            self.machine.check();
+            self.resource.handle(self.now, event, &mut actions);
+            self.resource.check();
             events.extend(actions.into_iter().filter_map(|action| self.perform(action)));
         }
     }
@@ -248,11 +248,11 @@ impl Scene {
     fn perform(&mut self, action: Action) -> Option<Event> {
         match action {
             Action::Disk { .. } | Action::Remember { .. } if self.is_exhausted() => None,
-            Action::Disk { ticket, operation, .. } if (self.holds_back)(&operation) => {
-                self.held_back.push((ticket, operation));
+            Action::Disk { ticket, operation, .. } if (self.hold_filter)(&operation) => {
+                self.held_operations.push((ticket, operation));
                 None
             }
-            Action::Disk { ticket, operation, .. } => Some(self.end(ticket, &operation)),
+            Action::Disk { ticket, operation, .. } => Some(self.complete_operation(ticket, &operation)),
             Action::Remember { ticket, sizes, .. } => {
                 self.remembered = Some(sizes);
                 Some(Event::Disk { ticket, result: Ok(Bytes::new()) })
@@ -266,22 +266,22 @@ impl Scene {
                 let socket = SocketId(self.dialled);
                 let stream = if self.dialled % 2 == 1 { Stream::Data } else { Stream::Meta };
                 self.link[usize::from(stream == Stream::Meta)] = socket;
-                self.mouths.insert(socket, Mouth { reader: PacketReader::new(stream), bytes: 0 });
+                self.outputs.insert(socket, SocketOutput { reader: PacketReader::new(stream), bytes: 0 });
                 Some(Event::Dialled { peer, socket })
             }
             Action::Send { socket, head, payload } => {
-                let mouth = self.mouths.get_mut(&socket)?;
+                let output = self.outputs.get_mut(&socket)?;
                 for bytes in [Some(head), payload].into_iter().flatten() {
-                    mouth.bytes += bytes.len() as u64;
-                    mouth.reader.push(bytes);
+                    output.bytes += bytes.len() as u64;
+                    output.reader.push(bytes);
                 }
-                while let Some((_, packet)) = mouth.reader.next().expect("what we say can be understood") {
-                    self.said.push(packet);
+                while let Some((_, packet)) = output.reader.next().expect("what we say can be understood") {
+                    self.sent.push(packet);
                 }
-                Some(Event::Sent { socket, total: mouth.bytes })
+                Some(Event::Sent { socket, total: output.bytes })
             }
             Action::Close { socket, .. } => {
-                self.mouths.remove(&socket);
+                self.outputs.remove(&socket);
                 None
             }
             Action::Reply { id, result } => {
@@ -291,7 +291,7 @@ impl Scene {
             }
             Action::Answer { id, result } => {
                 result.as_ref().err().map(|refusal| self.refusals.insert(id.0, refusal.clone()));
-                self.answers.insert(id.0, result.is_ok());
+                self.command_results.insert(id.0, result.is_ok());
                 None
             }
             Action::RunHandler { id, handler, .. } => {
@@ -322,7 +322,7 @@ impl Scene {
                 }
             }
             Action::NoteGeneration { volume, generation, began } => {
-                Some(Event::GenerationsNoted { volume, began: vec![(generation, began.unwrap_or(BEGAN))] })
+                Some(Event::GenerationsNoted { volume, began: vec![(generation, began.unwrap_or(START_TIME))] })
             }
             Action::Throttle { stop, .. } => {
                 self.is_throttled = stop;
@@ -350,7 +350,7 @@ impl Scene {
     }
 
     /// Completes the held store operations and stops holding new ones.
-    fn let_stores_go(&mut self) {
+    fn release_store_operations(&mut self) {
         self.holds_stores = false;
         for (ticket, result) in std::mem::take(&mut self.held_stores) {
             self.event(Event::Stored { ticket, result });
@@ -370,7 +370,7 @@ impl Scene {
     }
 
     /// Performs a disk operation and returns its completion event.
-    fn end(&mut self, ticket: Ticket, operation: &DiskOperation) -> Event {
+    fn complete_operation(&mut self, ticket: Ticket, operation: &DiskOperation) -> Event {
         let span = |offset: u64, bytes: u64| offset as usize..(offset + bytes) as usize;
         let mut result = Bytes::new();
         match operation {
@@ -394,18 +394,18 @@ impl Scene {
     }
 
     /// Completes all held disk operations and stops holding new ones.
-    fn let_go(&mut self) {
-        self.holds_back = |_| false;
-        for (ticket, operation) in std::mem::take(&mut self.held_back) {
-            let event = self.end(ticket, &operation);
+    fn release_disk_operations(&mut self) {
+        self.hold_filter = |_| false;
+        for (ticket, operation) in std::mem::take(&mut self.held_operations) {
+            let event = self.complete_operation(ticket, &operation);
             self.event(event);
         }
     }
 
     /// Fails all held disk operations and stops holding new ones.
     fn fail_held(&mut self) {
-        self.holds_back = |_| false;
-        for (ticket, _) in std::mem::take(&mut self.held_back) {
+        self.hold_filter = |_| false;
+        for (ticket, _) in std::mem::take(&mut self.held_operations) {
             let error = DiskError { operation: "write", offset: 0, bytes: 0, reason: "Input/output error".into() };
             self.event(Event::Disk { ticket, result: Err(error) });
         }
@@ -414,18 +414,18 @@ impl Scene {
     /// Simulates a power loss: a new state machine attaches the disk with only its durable contents.
     fn lose_power(&mut self) {
         self.view.clone_from(&self.stable);
-        self.holds_back = |_| false;
-        self.held_back.clear();
+        self.hold_filter = |_| false;
+        self.held_operations.clear();
         self.operations_left = None;
-        self.mouths.clear();
+        self.outputs.clear();
         self.dialled = self.dialled.next_multiple_of(2);
-        self.machine = Resource::new(self.settings.clone());
+        self.resource = Resource::new(self.settings.clone());
         self.attach();
     }
 
-    fn pass(&mut self, time: Duration) {
+    fn advance_time(&mut self, time: Duration) {
         let until = self.now + time;
-        while let Some(deadline) = self.machine.next_deadline().filter(|deadline| *deadline <= until) {
+        while let Some(deadline) = self.resource.next_deadline().filter(|deadline| *deadline <= until) {
             self.now = self.now.max(deadline);
             self.event(Event::Timer);
         }
@@ -433,21 +433,21 @@ impl Scene {
     }
 
     fn command(&mut self, command: Command) -> u64 {
-        self.asked += 1;
-        self.event(Event::Command { id: CommandId(self.asked), command });
-        self.asked
+        self.last_id += 1;
+        self.event(Event::Command { id: CommandId(self.last_id), command });
+        self.last_id
     }
 
     /// Runs a command and asserts that it succeeds at once.
-    fn order(&mut self, command: Command) {
+    fn run_command(&mut self, command: Command) {
         let text = format!("{command:?}");
         let id = self.command(command);
-        assert_eq!(self.answers.get(&id), Some(&true), "{text}");
+        assert_eq!(self.command_results.get(&id), Some(&true), "{text}");
     }
 
     fn attach(&mut self) {
         let facts = self.device();
-        self.order(Command::Attach { volume: 0, facts });
+        self.run_command(Command::Attach { volume: 0, facts });
     }
 
     fn device(&self) -> DeviceFacts {
@@ -462,43 +462,43 @@ impl Scene {
     }
 
     fn write(&mut self, block: u64, blocks: u64) -> u64 {
-        self.asked += 1;
-        let payload = Bytes::from(vec![self.asked as u8; (blocks * 4096) as usize]);
+        self.last_id += 1;
+        let payload = Bytes::from(vec![self.last_id as u8; (blocks * 4096) as usize]);
         let kind = RequestKind::Write { start: BlockIndex(block).sector(), payload, fua: false };
-        self.event(Event::Request(Request { id: RequestId(self.asked), volume: 0, kind }));
-        self.asked
+        self.event(Event::Request(Request { id: RequestId(self.last_id), volume: 0, kind }));
+        self.last_id
     }
 
     fn read(&mut self, block: u64, blocks: u64) -> u64 {
-        self.asked += 1;
+        self.last_id += 1;
         let kind =
             RequestKind::Read(SectorRange { start: BlockIndex(block).sector(), sectors: blocks * BLOCK_SECTORS });
-        self.event(Event::Request(Request { id: RequestId(self.asked), volume: 0, kind }));
-        self.asked
+        self.event(Event::Request(Request { id: RequestId(self.last_id), volume: 0, kind }));
+        self.last_id
     }
 
     fn flush(&mut self) -> u64 {
-        self.asked += 1;
-        self.event(Event::Request(Request { id: RequestId(self.asked), volume: 0, kind: RequestKind::Flush }));
-        self.asked
+        self.last_id += 1;
+        self.event(Event::Request(Request { id: RequestId(self.last_id), volume: 0, kind: RequestKind::Flush }));
+        self.last_id
     }
 
     /// Sends the peer's WriteAck for the last write.
     fn acknowledge(&mut self) {
-        let data = self.heard(data_of);
+        let data = self.last_sent(data_of);
         self.acknowledge_one(&data);
     }
 
     fn acknowledge_one(&mut self, data: &Data) {
         let (sector, block_id, sequence) = (data.sector, data.block_id, data.sequence);
         let bytes = data.payload.len() as u32;
-        self.say(Stream::Meta, &Packet::WriteAck(BlockAck { sector, block_id, bytes, sequence }));
+        self.peer_sends(Stream::Meta, &Packet::WriteAck(BlockAck { sector, block_id, bytes, sequence }));
     }
 
     /// Sends the peer's BarrierAck for the last closed epoch, with this write count.
     fn confirm(&mut self, writes: u32) {
-        let barrier = self.heard(barrier_of);
-        self.say(Stream::Meta, &Packet::BarrierAck { barrier, writes });
+        let barrier = self.last_sent(barrier_of);
+        self.peer_sends(Stream::Meta, &Packet::BarrierAck { barrier, writes });
     }
 
     /// The features that the scripted peer offers.
@@ -509,7 +509,7 @@ impl Scene {
         }
     }
 
-    fn say(&mut self, stream: Stream, packet: &Packet) {
+    fn peer_sends(&mut self, stream: Stream, packet: &Packet) {
         let mut bytes = BytesMut::new();
         let payload = packet.encode(VERSION, self.features(), VolumeNumber(0), &mut bytes);
         bytes.extend_from_slice(payload.as_deref().unwrap_or_default());
@@ -517,17 +517,17 @@ impl Scene {
         self.event(Event::Received { socket, bytes: bytes.freeze() });
     }
 
-    fn say_state(&mut self, conn: ConnectionState, disk: DiskState, pdsk: DiskState) {
+    fn peer_sends_state(&mut self, conn: ConnectionState, disk: DiskState, pdsk: DiskState) {
         let word = StateWord::default()
             .with_role(Role::Secondary.number())
-            .with_peer(self.machine.role().number())
+            .with_peer(self.resource.role().number())
             .with_conn(conn.number())
             .with_disk(disk.number())
             .with_pdsk(pdsk.number());
-        self.say(Stream::Data, &Packet::State(word));
+        self.peer_sends(Stream::Data, &Packet::State(word));
     }
 
-    fn say_uuids(&mut self, theirs: &Theirs) {
+    fn peer_sends_uuids(&mut self, theirs: &PeerHandshake) {
         let uuids = Uuids {
             current: theirs.current,
             bitmap: theirs.bitmap,
@@ -535,87 +535,87 @@ impl Scene {
             dirty_bits: theirs.changed_blocks,
             flags: UuidFlags::default(),
         };
-        self.say(Stream::Data, &Packet::Uuids(uuids));
+        self.peer_sends(Stream::Data, &Packet::Uuids(uuids));
     }
 
     /// Sends the peer's complete bitmap, with these blocks set.
-    fn say_bits(&mut self, blocks: &[u64]) {
-        let mut bitmap = Bitmap::new(self.machine.device_sectors(0).div_ceil(BLOCK_SECTORS), 1);
+    fn peer_sends_bitmap(&mut self, blocks: &[u64]) {
+        let mut bitmap = Bitmap::new(self.resource.device_sectors(0).div_ceil(BLOCK_SECTORS), 1);
         for block in blocks {
             bitmap.set_range(0, BlockIndex(*block), BlockIndex(block + 1));
         }
         let theirs = Bits(bitmap);
         let mut sender = BitmapSender::new(theirs.bits(), VERSION, false);
         while let Some(packet) = sender.next(&theirs) {
-            self.say(Stream::Data, &packet);
+            self.peer_sends(Stream::Data, &packet);
         }
     }
 
     /// Connects and sends the peer's whole handshake except its state.
-    fn greet(&mut self, theirs: &Theirs) {
+    fn begin_handshake(&mut self, theirs: &PeerHandshake) {
         self.open_streams(theirs);
-        self.say_uuids(theirs);
+        self.peer_sends_uuids(theirs);
     }
 
     /// Connects and runs the handshake through the sizes, without the peer's UUIDs and state.
-    fn open_streams(&mut self, theirs: &Theirs) {
-        self.agree_on_terms(theirs);
-        let sizes = Sizes { max_bio_size: theirs.request_bytes_max, ..self.heard(sizes_of) };
-        self.say(Stream::Data, &Packet::Sizes(sizes));
+    fn open_streams(&mut self, theirs: &PeerHandshake) {
+        self.exchange_options(theirs);
+        let sizes = Sizes { max_bio_size: theirs.request_bytes_max, ..self.last_sent(sizes_of) };
+        self.peer_sends(Stream::Data, &Packet::Sizes(sizes));
     }
 
     /// Runs the handshake up to, but not including, the sizes. The peer echoes the options that must match.
-    fn agree_on_terms(&mut self, theirs: &Theirs) {
-        self.said.clear();
+    fn exchange_options(&mut self, theirs: &PeerHandshake) {
+        self.sent.clear();
         if self.settings.is_managed {
-            self.event(Event::Acquainted(vec![acquaintance(Some(1), 1)]));
+            self.event(Event::Acquainted(vec![expectation(Some(1), 1)]));
         }
-        self.order(Command::Connect { discard_my_data: false, without_undo: false });
+        self.run_command(Command::Connect { discard_my_data: false, without_undo: false });
         let features = self.features();
         for socket in self.link {
-            self.mouths.get_mut(&socket).expect("dialled").reader.agree(VERSION, features);
+            self.outputs.get_mut(&socket).expect("dialled").reader.agree(VERSION, features);
         }
-        self.say(
+        self.peer_sends(
             Stream::Data,
             &Packet::ConnectionFeatures(ConnectionFeatures { features, ..ConnectionFeatures::OURS }),
         );
-        let protocol = Protocol { dry_run: theirs.dry_run, ..self.heard(protocol_of) };
-        let parameters = self.heard(parameters_of);
-        self.say(Stream::Data, &Packet::Protocol(protocol));
+        let protocol = Protocol { dry_run: theirs.dry_run, ..self.last_sent(protocol_of) };
+        let parameters = self.last_sent(parameters_of);
+        self.peer_sends(Stream::Data, &Packet::Protocol(protocol));
         if self.settings.is_managed {
-            let theirs = Introduction { incarnation: self.peer_start, ..introduction("bob", None, 1) };
-            self.say(Stream::Data, &Packet::Introduction(theirs));
+            let theirs = Introduction { incarnation: self.peer_start, ..cluster_handshake("bob", None, 1) };
+            self.peer_sends(Stream::Data, &Packet::Introduction(theirs));
         }
-        self.say(Stream::Data, &Packet::SyncParam(parameters));
+        self.peer_sends(Stream::Data, &Packet::SyncParam(parameters));
     }
 
-    fn shake_hands(&mut self, theirs: &Theirs) {
-        self.greet(theirs);
-        self.say_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
+    fn complete_handshake(&mut self, theirs: &PeerHandshake) {
+        self.begin_handshake(theirs);
+        self.peer_sends_state(ConnectionState::WfReportParams, DiskState::UpToDate, DiskState::Unknown);
     }
 
     /// Closes the connection from the peer's side and leaves the node StandAlone.
-    fn cut(&mut self) {
+    fn close_from_peer(&mut self) {
         self.event(Event::Closed { socket: self.link[0], reason: "cut".into() });
-        self.cut_again();
+        self.force_disconnect();
     }
 
     /// Forces a disconnect, so that the next handshake starts from scratch.
-    fn cut_again(&mut self) {
-        self.order(Command::Disconnect { force: true });
+    fn force_disconnect(&mut self) {
+        self.run_command(Command::Disconnect { force: true });
         self.dialled = self.dialled.next_multiple_of(2);
     }
 
     /// Force-detaches the local disk, and lets the peer report its new generation.
     fn lose_disk(&mut self) {
-        self.order(Command::Detach { volume: 0, force: true });
-        self.say_uuids(&NEWER);
+        self.run_command(Command::Detach { volume: 0, force: true });
+        self.peer_sends_uuids(&NEWER);
     }
 
     /// Sends the peer's request to become Primary.
-    fn ask_for_promotion(&mut self) {
+    fn peer_requests_promotion(&mut self) {
         let [mask, value] = [3, Role::Primary.number()].map(|role| StateWord::default().with_role(role));
-        self.say(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
+        self.peer_sends(Stream::Data, &Packet::StateChangeRequest(crate::wire::packet::StateChange { mask, value }));
     }
 
     /// Sends a one-block write from the peer as Primary.
@@ -623,16 +623,16 @@ impl Scene {
         let (sector, block_id, flags) =
             (BlockIndex(block).sector(), BlockId::from_u64(block), DataFlags::SEND_WRITE_ACK);
         let data = Data { sector, block_id, sequence: 1, flags, digest: Bytes::new(), payload: vec![7; 4096].into() };
-        self.say(Stream::Data, &Packet::Data(data));
+        self.peer_sends(Stream::Data, &Packet::Data(data));
     }
 
     /// Promotes the node, with the agreement of the peer if it is connected.
     fn promote(&mut self) {
         let id = self.command(Command::Primary { force: false });
         if self.state().conn >= ConnectionState::Connected {
-            self.say(Stream::Meta, &Packet::StateChangeReply(1));
+            self.peer_sends(Stream::Meta, &Packet::StateChangeReply(1));
         }
-        assert_eq!(self.answers.get(&id), Some(&true), "{:?}", self.refusals.get(&id));
+        assert_eq!(self.command_results.get(&id), Some(&true), "{:?}", self.refusals.get(&id));
     }
 
     /// Makes the node a Primary that wrote these blocks alone and is now resync source.
@@ -641,16 +641,16 @@ impl Scene {
         for block in blocks {
             self.write(*block, 1);
         }
-        self.shake_hands(&EQUAL);
+        self.complete_handshake(&EQUAL);
         assert_eq!(self.state().conn, ConnectionState::WfBitMapS);
-        self.say_bits(&[]);
+        self.peer_sends_bitmap(&[]);
     }
 
     /// Makes the node the target of a peer that wrote these blocks alone, waiting for the resync UUID.
     fn become_target(&mut self, blocks: &[u64]) {
-        self.shake_hands(&NEWER);
+        self.complete_handshake(&NEWER);
         assert_eq!(self.state().conn, ConnectionState::WfBitMapT);
-        self.say_bits(blocks);
+        self.peer_sends_bitmap(blocks);
         assert_eq!(self.state().conn, ConnectionState::WfSyncUuid);
     }
 
@@ -666,26 +666,26 @@ impl Scene {
     }
 
     fn state(&self) -> View {
-        self.machine.view(VolumeIndex(0), PeerIndex(0))
+        self.resource.view(VolumeIndex(0), PeerIndex(0))
     }
 
     fn generations(&self) -> GenerationSet {
-        self.machine.volume_facts(0).generations.expect("a disk").clone()
+        self.resource.volume_facts(0).generations.expect("a disk").clone()
     }
 
     /// The blocks marked out of sync.
     fn bits(&self) -> Vec<u64> {
-        let bitmap = self.machine.volume_facts(0).bitmap.expect("a disk");
+        let bitmap = self.resource.volume_facts(0).bitmap.expect("a disk");
         (0..bitmap.blocks()).filter(|block| bitmap.is_set(0, BlockIndex(*block))).collect()
     }
 
     /// The last packet of a kind that the node sent.
-    fn heard<T>(&self, kind: fn(&Packet) -> Option<T>) -> T {
-        self.said.iter().rev().find_map(kind).expect("it was said")
+    fn last_sent<T>(&self, kind: fn(&Packet) -> Option<T>) -> T {
+        self.sent.iter().rev().find_map(kind).expect("it was said")
     }
 
-    fn heard_all<T>(&self, kind: fn(&Packet) -> Option<T>) -> Vec<T> {
-        self.said.iter().filter_map(kind).collect()
+    fn all_sent<T>(&self, kind: fn(&Packet) -> Option<T>) -> Vec<T> {
+        self.sent.iter().filter_map(kind).collect()
     }
 
     fn block_on_disk(&self, block: u64) -> u8 {
@@ -693,7 +693,7 @@ impl Scene {
     }
 }
 
-fn prepared(layout: &Layout) -> Vec<u8> {
+fn formatted_disk(layout: &Layout) -> Vec<u8> {
     let mut disk = vec![0; DEVICE_BYTES];
     let mut superblock = Superblock::fresh(layout);
     superblock.generations.current = COMMON;
@@ -780,7 +780,7 @@ fn sync_uuid_of(packet: &Packet) -> Option<GenerationId> {
 }
 
 /// The first sector of a resync request, with or without a checksum.
-fn asked_of(packet: &Packet) -> Option<Sector> {
+fn requested_sector_of(packet: &Packet) -> Option<Sector> {
     match packet {
         Packet::ResyncDataRequest(request) | Packet::ChecksumResyncRequest { request, .. } => Some(request.sector),
         _ => None,

@@ -18,33 +18,33 @@ fn shrink_to(sectors: u64) -> Command {
     Command::Resize { volume: 0, sectors: Some(sectors), assume_peer_has_space: false, assume_clean: false }
 }
 
-impl Scene {
+impl Fixture {
     /// An attached file with an XFS file system.
     fn on_xfs_file(settings: Settings) -> Self {
-        let mut scene = Self::begin_with(settings);
-        scene.order(Command::Detach { volume: 0, force: false });
+        let mut fixture = Self::with_settings(settings);
+        fixture.run_command(Command::Detach { volume: 0, force: false });
         let (data_store, metadata_store) = (StoreId::default(), StoreId::default());
         let label = Label { owner: Owner::new(1, "data", 0), data_store, metadata_store };
-        scene.store_event(StoreEvent::Opened(Box::new(OpenedStore {
+        fixture.store_event(StoreEvent::Opened(Box::new(OpenedStore {
             expected: ExpectedOwner { label, recorded: None, force: false },
             head: Some(xfs_head()),
             data_needs_flushes: true,
             metadata_needs_flushes: false,
         })));
-        scene.attach();
-        scene
+        fixture.attach();
+        fixture
     }
 
     fn store_event(&mut self, event: StoreEvent) {
         let mut actions = Vec::new();
-        self.machine.handle_store(self.now, 0, event, &mut actions);
+        self.resource.handle_store(self.now, 0, event, &mut actions);
         let events: Vec<_> = actions.into_iter().filter_map(|action| self.perform(action)).collect();
         events.into_iter().for_each(|event| self.event(event));
     }
 
-    fn peer_asks_to_shrink(&mut self, sectors: u64, flags: u16) {
-        let sizes = Sizes { u_size: sectors, c_size: 0, flags, ..self.heard(sizes_of) };
-        self.say(Stream::Data, &Packet::Sizes(sizes));
+    fn peer_requests_shrink(&mut self, sectors: u64, flags: u16) {
+        let sizes = Sizes { u_size: sectors, c_size: 0, flags, ..self.last_sent(sizes_of) };
+        self.peer_sends(Stream::Data, &Packet::Sizes(sizes));
     }
 
     fn stable_superblock(&self) -> &[u8] {
@@ -54,76 +54,76 @@ impl Scene {
 
 #[test]
 fn unchecked_shrink_from_the_peer_is_refused_if_it_cuts_the_contents() {
-    let mut scene = Scene::on_xfs_file(settings());
-    scene.shake_hands(&EQUAL);
-    scene.peer_asks_to_shrink(XFS_SECTORS, 0);
-    assert_eq!((scene.machine.device_sectors(0), scene.state().conn), (XFS_SECTORS, ConnectionState::Connected));
-    scene.peer_asks_to_shrink(XFS_SECTORS - 8, 0);
-    assert_eq!((scene.machine.device_sectors(0), scene.state().conn), (XFS_SECTORS, ConnectionState::StandAlone));
+    let mut fixture = Fixture::on_xfs_file(settings());
+    fixture.complete_handshake(&EQUAL);
+    fixture.peer_requests_shrink(XFS_SECTORS, 0);
+    assert_eq!((fixture.resource.device_sectors(0), fixture.state().conn), (XFS_SECTORS, ConnectionState::Connected));
+    fixture.peer_requests_shrink(XFS_SECTORS - 8, 0);
+    assert_eq!((fixture.resource.device_sectors(0), fixture.state().conn), (XFS_SECTORS, ConnectionState::StandAlone));
 }
 
 #[test]
 fn forced_shrink_is_flagged_and_accepted_by_the_peer() {
-    let mut requester = Scene::on_xfs_file(settings());
-    requester.shake_hands(&EQUAL);
+    let mut requester = Fixture::on_xfs_file(settings());
+    requester.complete_handshake(&EQUAL);
     requester.promote();
     let refused = requester.command(shrink_to(8));
     assert!(requester.refusals[&refused].sentence.contains("an XFS file system of 2 MiB"));
-    requester.store_event(StoreEvent::ResizeForced(CommandId(requester.asked + 1)));
+    requester.store_event(StoreEvent::ResizeForced(CommandId(requester.last_id + 1)));
     requester.command(shrink_to(8));
-    let mut peer = Scene::on_xfs_file(settings());
-    peer.shake_hands(&EQUAL);
-    peer.peer_asks_to_shrink(8, requester.heard(sizes_of).flags);
-    assert_eq!([&requester, &peer].map(|scene| scene.machine.device_sectors(0)), [8; 2]);
+    let mut peer = Fixture::on_xfs_file(settings());
+    peer.complete_handshake(&EQUAL);
+    peer.peer_requests_shrink(8, requester.last_sent(sizes_of).flags);
+    assert_eq!([&requester, &peer].map(|fixture| fixture.resource.device_sectors(0)), [8; 2]);
 }
 
 #[test]
 fn contents_that_were_overwritten_do_not_prevent_a_shrink() {
-    let mut scene = Scene::on_xfs_file(settings());
-    scene.promote();
-    scene.write(0, 1);
-    scene.order(shrink_to(8));
+    let mut fixture = Fixture::on_xfs_file(settings());
+    fixture.promote();
+    fixture.write(0, 1);
+    fixture.run_command(shrink_to(8));
 }
 
 #[test]
 fn store_that_needs_flushes_gets_them_despite_the_options() {
     let mut settings = settings();
     (settings.volumes[0].disk_flushes, settings.volumes[0].md_flushes) = (false, false);
-    let mut scene = Scene::on_xfs_file(settings);
-    scene.forgets_metadata = true;
-    scene.shake_hands(&EQUAL);
-    assert!(Label::decode(scene.stable_superblock()).is_some(), "the superblock of the connected disk is stable");
-    scene.receive_write(3);
-    scene.say(Stream::Data, &Packet::Barrier(BarrierId([1, 0, 0, 0])));
-    assert_eq!(scene.stable[3 * 4096], 7);
+    let mut fixture = Fixture::on_xfs_file(settings);
+    fixture.forgets_metadata = true;
+    fixture.complete_handshake(&EQUAL);
+    assert!(Label::decode(fixture.stable_superblock()).is_some(), "the superblock of the connected disk is stable");
+    fixture.receive_write(3);
+    fixture.peer_sends(Stream::Data, &Packet::Barrier(BarrierId([1, 0, 0, 0])));
+    assert_eq!(fixture.stable[3 * 4096], 7);
 }
 
 #[test]
 fn unlabelled_disk_is_labelled_only_when_it_is_in_use() {
-    let mut scene = Scene::on_xfs_file(settings());
-    assert_eq!(Label::decode(scene.stable_superblock()), None);
-    scene.promote();
-    assert_eq!(Label::decode(scene.stable_superblock()).map(|label| label.owner), Some(Owner::new(1, "data", 0)));
+    let mut fixture = Fixture::on_xfs_file(settings());
+    assert_eq!(Label::decode(fixture.stable_superblock()), None);
+    fixture.promote();
+    assert_eq!(Label::decode(fixture.stable_superblock()).map(|label| label.owner), Some(Owner::new(1, "data", 0)));
 }
 
 #[test]
 fn unlabelled_disk_that_is_larger_than_the_peers_is_promoted_only_by_force() {
-    let mut scene = Scene::on_xfs_file(settings());
-    scene.agree_on_terms(&EQUAL);
-    let sizes = Sizes { d_size: XFS_SECTORS, c_size: XFS_SECTORS, ..scene.heard(sizes_of) };
-    scene.say(Stream::Data, &Packet::Sizes(sizes));
-    assert_eq!(scene.state().conn, ConnectionState::StandAlone);
-    let refused = scene.command(Command::Primary { force: false });
-    assert!(scene.refusals[&refused].sentence.contains("no owner label"));
-    scene.order(Command::Primary { force: true });
+    let mut fixture = Fixture::on_xfs_file(settings());
+    fixture.exchange_options(&EQUAL);
+    let sizes = Sizes { d_size: XFS_SECTORS, c_size: XFS_SECTORS, ..fixture.last_sent(sizes_of) };
+    fixture.peer_sends(Stream::Data, &Packet::Sizes(sizes));
+    assert_eq!(fixture.state().conn, ConnectionState::StandAlone);
+    let refused = fixture.command(Command::Primary { force: false });
+    assert!(fixture.refusals[&refused].sentence.contains("no owner label"));
+    fixture.run_command(Command::Primary { force: true });
 }
 
 #[test]
 fn damaged_data_is_recorded_in_intact_metadata_before_the_disk_is_released() {
-    let mut scene = Scene::on_xfs_file(settings());
-    scene.store_event(StoreEvent::Damaged(Damage { reason: "truncated".into(), metadata_is_intact: true }));
-    assert_eq!(scene.state().disk, DiskState::Diskless);
-    scene.lose_power();
-    assert_eq!(scene.state().disk, DiskState::Inconsistent);
-    assert_eq!(scene.bits().len() as u64, scene.machine.device_sectors(0) / BLOCK_SECTORS);
+    let mut fixture = Fixture::on_xfs_file(settings());
+    fixture.store_event(StoreEvent::Damaged(Damage { reason: "truncated".into(), metadata_is_intact: true }));
+    assert_eq!(fixture.state().disk, DiskState::Diskless);
+    fixture.lose_power();
+    assert_eq!(fixture.state().disk, DiskState::Inconsistent);
+    assert_eq!(fixture.bits().len() as u64, fixture.resource.device_sectors(0) / BLOCK_SECTORS);
 }

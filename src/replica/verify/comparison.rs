@@ -126,7 +126,7 @@ impl Verifier<'_> {
     pub(super) fn compare_with(&mut self, context: &mut Context<'_>, key: ComparisonKey, digest: Bytes) {
         let state = &mut self.comparisons[key];
         (state.stage, state.peer_digest) = (Stage::Due, digest);
-        if context.locks.turn(state.held, Owner::Comparison(key)) {
+        if context.locks.convert_to_write(state.held, Owner::Comparison(key)) {
             self.continue_comparison(context, key);
         }
     }

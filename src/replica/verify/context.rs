@@ -52,7 +52,7 @@ pub(in crate::replica) struct Facts {
     /// True while a size change is not durable.
     pub(in crate::replica) is_resizing: bool,
     /// True if a resync of added space is about to start.
-    pub(in crate::replica) is_to_sync_added: bool,
+    pub(in crate::replica) will_resync_added_space: bool,
 }
 
 impl Facts {
@@ -74,7 +74,7 @@ impl Facts {
             (view.pdsk < DiskState::Inconsistent, R::NoRemoteDisk),
             (self.algorithm(peer).is_none(), R::NoVerifyAlg),
             (self.version < VERSION_MIN, R::NotSupported),
-            (view.conn > ConnectionState::Connected || self.is_to_sync_added, R::ResyncRunning),
+            (view.conn > ConnectionState::Connected || self.will_resync_added_space, R::ResyncRunning),
             (view.disk != DiskState::UpToDate || view.pdsk != DiskState::UpToDate, R::NoUpToDateDisk),
         ];
         rows.into_iter().find(|(broken, _)| *broken).map(|(_, refusal)| refusal)
@@ -85,7 +85,7 @@ impl Facts {
         (self.view.conn == ConnectionState::Connected || is_verify(self.view.conn))
             && (self.view.disk, self.view.pdsk) == (DiskState::UpToDate, DiskState::UpToDate)
             && !self.is_resizing
-            && !self.is_to_sync_added
+            && !self.will_resync_added_space
     }
 }
 

@@ -112,7 +112,7 @@ impl VerifyWaiters {
         let (name, other) = (context.resource_name, &context.peer_settings.name);
         let number = context.disk.settings.number;
         let kib = |blocks: u64| blocks * BLOCK_BYTES / 1024;
-        let (sentence, next) = match self.last {
+        let (message, next) = match self.last {
             None => (format!("no verify of volume {number} has run"), "verify"),
             Some(VerifyResult { differing: differing @ 1.., .. }) => {
                 let size = kib(differing);
@@ -131,7 +131,7 @@ impl VerifyWaiters {
             }
             Some(_) => return Ok(()),
         };
-        Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence).next(format!("{next} {name}")))
+        Err(Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("{next} {name}")))
     }
 }
 
@@ -152,7 +152,7 @@ impl Verifier<'_> {
         if !self.state.is_running() && context.disk.is_record_durable() {
             for id in std::mem::take(&mut self.waiters.commands) {
                 let result = self.waiters.reply(context);
-                context.out.answer(id, result);
+                context.out.reply_to_command(id, result);
             }
         }
     }

@@ -137,8 +137,8 @@ impl<'a> Repairer<'a> {
     }
 
     fn begin_own_job(&mut self, context: &mut Context<'_>, command: CommandId, task: Task) -> bool {
-        if let Some(refusal) = self.refusal_of_new_job(context) {
-            context.out.answer(command, Err(refusal));
+        if let Some(refusal) = self.new_job_refusal(context) {
+            context.out.reply_to_command(command, Err(refusal));
             return false;
         }
         let id = context.random.next_u64();
@@ -156,10 +156,10 @@ impl<'a> Repairer<'a> {
         }
     }
 
-    fn refusal_of_new_job(&self, context: &Context<'_>) -> Option<Refusal> {
+    fn new_job_refusal(&self, context: &Context<'_>) -> Option<Refusal> {
         let number = context.disk.settings.number;
         let busy = || Refusal::state(StateRefusal::InTransientState, format!("a repair of volume {number} is running"));
-        refusal_by_state(context).or_else(|| self.state.job.is_some().then(busy))
+        state_refusal(context).or_else(|| self.state.job.is_some().then(busy))
     }
 
     /// Sends a step of the volume's job.
@@ -180,7 +180,7 @@ impl<'a> Repairer<'a> {
                 // A late step of a job that has ended here.
                 _ => return Outcome::Continue,
             };
-            if let Some(refusal) = self.refusal_of_new_job(context) {
+            if let Some(refusal) = self.new_job_refusal(context) {
                 context
                     .sender
                     .send_extension(context.out, &Extension::Repair(id, RepairStep::Failed(refusal.sentence)));
@@ -283,7 +283,7 @@ impl<'a> Repairer<'a> {
     /// Ends the job if the states no longer allow it.
     pub(super) fn check(&mut self, context: &mut Context<'_>) {
         let Some(job) = &self.state.job else { return };
-        if let Some(refusal) = refusal_by_state(context) {
+        if let Some(refusal) = state_refusal(context) {
             self.fail(context, &refusal.sentence);
         } else if job.needs_snapshot && matches!(job.stage, Stage::Copying(_)) && !context.snapshots.has_live() {
             self.fail(context, "the snapshot of the overwritten blocks was removed");
@@ -354,27 +354,27 @@ impl<'a> Repairer<'a> {
             differences::save_marks(context);
             let (number, other) = (context.disk.settings.number, &context.peer_settings.name);
             let kib = job.repaired_blocks * BLOCK_BYTES / 1024;
-            let sentence = match job.task {
+            let message = match job.task {
                 Task::Source => format!("volume {number}: repair copied {kib} KiB to {other}"),
                 _ => format!("volume {number}: repair copied {kib} KiB from {other}"),
             };
-            context.out.log(LogLevel::Info, sentence);
+            context.out.log(LogLevel::Info, message);
         }
         if let Err(refusal) = &result {
             context.out.log(LogLevel::Warn, refusal.sentence.clone());
         }
         if let Some(id) = job.command {
-            context.out.answer(id, result);
+            context.out.reply_to_command(id, result);
         }
         context.out.needs_another_pass = true;
     }
 }
 
 /// Why a job cannot begin, or cannot go on.
-fn refusal_by_state(context: &Context<'_>) -> Option<Refusal> {
+fn state_refusal(context: &Context<'_>) -> Option<Refusal> {
     let (view, number) = (context.facts.view, context.disk.settings.number);
     let (name, other) = (context.resource_name, &context.peer_settings.name);
-    let (code, sentence, next) = if view.conn != ConnectionState::Connected {
+    let (code, message, next) = if view.conn != ConnectionState::Connected {
         let code = if view.conn < ConnectionState::Connected {
             StateRefusal::NeedConnection
         } else {
@@ -384,28 +384,28 @@ fn refusal_by_state(context: &Context<'_>) -> Option<Refusal> {
         (code, format!("volume {number} is {state}, not Connected"), "why")
     } else if !context.facts.are_both_current() {
         let (own, theirs) = (view.disk, view.pdsk);
-        let sentence = format!(
+        let message = format!(
             "volume {number} is {own} here and {theirs} on {other}; a repair needs two UpToDate disks and no resize"
         );
-        (StateRefusal::NoUpToDateDisk, sentence, "why")
+        (StateRefusal::NoUpToDateDisk, message, "why")
     } else if !context.facts.has_extension {
-        let sentence = format!(
+        let message = format!(
             "{other} runs DRBD or an older shimai and cannot repair online. Make the node with the right data Primary, \
              then disconnect and connect: the resync copies the marked blocks from the Primary"
         );
-        (StateRefusal::NotSupported, sentence, "differences")
+        (StateRefusal::NotSupported, message, "differences")
     } else if (view.role, view.peer) == (Role::Primary, Role::Primary) {
         (StateRefusal::TwoPrimaries, "both nodes are Primary; a repair allows only one".to_owned(), "secondary")
     } else {
         return None;
     };
-    Some(Refusal::state(code, sentence).next(format!("{next} {name}")))
+    Some(Refusal::state(code, message).next(format!("{next} {name}")))
 }
 
 fn failure(context: &Context<'_>, reason: &str) -> Refusal {
     let (name, number) = (context.resource_name, context.disk.settings.number);
-    let sentence = format!("the repair of volume {number} stopped: {reason}");
-    Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence).next(format!("why {name}"))
+    let message = format!("the repair of volume {number} stopped: {reason}");
+    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message).next(format!("why {name}"))
 }
 
 /// The sectors of some blocks; `None` if they reach beyond the volume.

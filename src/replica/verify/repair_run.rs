@@ -117,7 +117,7 @@ impl Repairer<'_> {
             return None;
         }
         (run.stage, run.payload) = (Stage::Due, payload);
-        if context.locks.turn(run.held, Owner::Repair(key)) {
+        if context.locks.convert_to_write(run.held, Owner::Repair(key)) {
             self.continue_run(context, key);
         }
         Some(())

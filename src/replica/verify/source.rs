@@ -59,16 +59,16 @@ impl Verifier<'_> {
         context: &mut Context<'_>,
         range: VerifyRange,
     ) -> Result<Option<Outcome>, Refusal> {
-        let moves_the_end = context.facts.view.conn == ConnectionState::VerifyS && range.start.is_none();
-        if let Some(code) = context.facts.verify_refusal(context.peer_settings).filter(|_| !moves_the_end) {
+        let changes_end = context.facts.view.conn == ConnectionState::VerifyS && range.start.is_none();
+        if let Some(code) = context.facts.verify_refusal(context.peer_settings).filter(|_| !changes_end) {
             return Err(explain_refusal(context, code));
         }
         if range.stop.is_some() && !may_stop_early(context.facts.version) {
-            let sentence =
+            let message =
                 format!("{}: the peer does not support a stop sector for verify", StateRefusal::NotSupported.text());
-            return Err(Refusal::state(StateRefusal::NotSupported, sentence));
+            return Err(Refusal::state(StateRefusal::NotSupported, message));
         }
-        if !moves_the_end {
+        if !changes_end {
             return Ok(None);
         }
         if let Some(verify) = &mut self.state.running {

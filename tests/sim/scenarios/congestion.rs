@@ -5,7 +5,7 @@ use std::time::Duration;
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::event::Command;
 use shimai::replica::settings::{Congestion, OnCongestion};
-use shimai::wire::command::Command as Word;
+use shimai::wire::command::Command as PacketType;
 use shimai::wire::packet::ReplicationProtocol;
 
 use super::Scenario;
@@ -30,7 +30,7 @@ fn congested(seed: u64) -> Scenario {
 
 /// Holds back barrier acks and writes until the first node is Ahead, then writes some more.
 fn overload(scenario: &mut Scenario) {
-    scenario.sim.filter.hold_rules = vec![(1, Word::BarrierAck)];
+    scenario.sim.filter.hold_rules = vec![(1, PacketType::BarrierAck)];
     (0..12).for_each(|number| _ = scenario.write(0, 512 + number * 32, 32));
     scenario.assert_connection(0, ConnectionState::Ahead);
     scenario.until_requests_done();
@@ -57,9 +57,9 @@ fn a_source_pulls_ahead_and_the_target_catches_up() {
         scenario.sim.release_held();
         scenario.run_for(500 * MILLISECOND);
         scenario.expect(scenario.facts(0).connection == ConnectionState::Ahead, "a second has not passed");
-        let bitmaps = scenario.sim.filter.sent(0, Word::CompressedBitmap) + scenario.sim.filter.sent(0, Word::Bitmap);
+        let bitmaps = scenario.sim.filter.sent(0, PacketType::CompressedBitmap) + scenario.sim.filter.sent(0, PacketType::Bitmap);
         until_synced(&mut scenario);
-        let exchanged = scenario.sim.filter.sent(0, Word::CompressedBitmap) + scenario.sim.filter.sent(0, Word::Bitmap);
+        let exchanged = scenario.sim.filter.sent(0, PacketType::CompressedBitmap) + scenario.sim.filter.sent(0, PacketType::Bitmap);
         scenario.expect(exchanged == bitmaps, "no bitmaps are exchanged");
         scenario.end();
     }
@@ -71,10 +71,10 @@ fn a_source_pulls_ahead_of_a_target_that_catches_up() {
     for seed in 410..418 {
         let mut scenario = congested(seed);
         scenario.sim.release_held();
-        scenario.sim.filter.hold_rules = vec![(1, Word::ResyncWriteAck)];
+        scenario.sim.filter.hold_rules = vec![(1, PacketType::ResyncWriteAck)];
         scenario.assert_connection(0, ConnectionState::SyncSource);
         scenario.until("something is served", |sim| sim.filter.held() > 0);
-        scenario.sim.filter.hold_rules.push((1, Word::BarrierAck));
+        scenario.sim.filter.hold_rules.push((1, PacketType::BarrierAck));
         (0..12).for_each(|number| _ = scenario.write(0, 12_000 + number * 32, 32));
         scenario.assert_connection(0, ConnectionState::Ahead);
         (0..8).for_each(|number| _ = scenario.write(0, 4096 + number * 64, 8));
@@ -161,7 +161,7 @@ fn congested_link_stays_connected_without_pull_ahead() {
         profile.peer.version_max = version;
         profile.peer.congestion.policy = policy;
         let mut scenario = Scenario::serving(profile);
-        scenario.sim.filter.hold_rules = vec![(1, Word::BarrierAck)];
+        scenario.sim.filter.hold_rules = vec![(1, PacketType::BarrierAck)];
         (0..12).for_each(|number| _ = scenario.write(0, 512 + number * 32, 32));
         scenario.run_for(SECOND);
         scenario.expect(scenario.facts(0).connection == ConnectionState::Connected, "connected");
@@ -175,7 +175,7 @@ fn on_congestion_disconnect_drops_a_congested_link() {
     let mut profile = profile(470);
     profile.peer.congestion.policy = OnCongestion::Disconnect;
     let mut scenario = Scenario::serving(profile);
-    scenario.sim.filter.hold_rules = vec![(1, Word::BarrierAck)];
+    scenario.sim.filter.hold_rules = vec![(1, PacketType::BarrierAck)];
     (0..12).for_each(|number| _ = scenario.write(0, 512 + number * 32, 32));
     scenario.assert_connection(0, ConnectionState::StandAlone);
     scenario.until_requests_done();

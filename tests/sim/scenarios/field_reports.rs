@@ -2,7 +2,7 @@
 
 use shimai::model::state::{ConnectionState, DiskState};
 use shimai::replica::event::{Command, Event};
-use shimai::wire::command::Command as Word;
+use shimai::wire::command::Command as PacketType;
 
 use super::Scenario;
 use crate::profile::{Fault, Profile, SECOND};
@@ -90,7 +90,7 @@ fn drbd_143_missed_finish() {
         scenario.until_disconnected(0);
         scenario.command(0, Command::Outdate { volume: 0 });
         scenario.until_disk(0, DiskState::Outdated);
-        let handshakes = |scenario: &Scenario| scenario.sim.filter.sent(0, Word::Protocol);
+        let handshakes = |scenario: &Scenario| scenario.sim.filter.sent(0, PacketType::Protocol);
         let before = handshakes(&scenario);
         scenario.sim.network.blocked = [false; 2];
         scenario.until_in_sync();

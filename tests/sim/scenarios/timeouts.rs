@@ -4,7 +4,7 @@ use shimai::model::state::ConnectionState;
 use shimai::replica::event::Command;
 use shimai::replica::handler::Handler;
 use shimai::replica::settings::Fencing;
-use shimai::wire::command::Command as Word;
+use shimai::wire::command::Command as PacketType;
 
 use super::Scenario;
 use crate::profile::{Fault, MILLISECOND, Profile, SECOND};
@@ -111,7 +111,7 @@ fn a_write_behind_a_resync_waits_for_a_hanging_disk_as_long_as_any_other() {
     for seed in 740..746 {
         let mut scenario = Scenario::with_outdated_peer(Profile::plain(seed, 16), &[0, 64]);
         scenario.start(1);
-        scenario.until("a block is on its way", |sim| sim.filter.sent(0, Word::ResyncDataReply) > 0);
+        scenario.until("a block is on its way", |sim| sim.filter.sent(0, PacketType::ResyncDataReply) > 0);
         scenario.stall_disk(1, 100 * SECOND);
         let since = scenario.sim.now;
         scenario.write(0, 0, 8);

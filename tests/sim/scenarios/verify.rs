@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use shimai::model::state::ConnectionState;
 use shimai::replica::event::Command;
-use shimai::wire::command::Command as Word;
+use shimai::wire::command::Command as PacketType;
 use shimai::wire::packet::ReplicationProtocol;
 
 use super::Scenario;
@@ -85,7 +85,7 @@ fn verify_does_not_mark_writes_in_flight() {
         scenario.verify(source);
         let mut writes = 0;
         while scenario.facts(source).connection == ConnectionState::VerifyS && writes < 3000 {
-            let requests = scenario.sim.filter.sent(source, Word::OnlineVerifyRequest);
+            let requests = scenario.sim.filter.sent(source, PacketType::OnlineVerifyRequest);
             let place = (requests * 8 + seed * 7 % 61).saturating_sub(writes * 37 % 200);
             scenario.write(0, place.min(16_000 * 2 - 64), 8 + writes % 48);
             writes += 1;
@@ -108,17 +108,17 @@ fn interrupted_verify_resumes_where_it_stopped() {
         let mut scenario = Scenario::serving(with_a_digest(seed));
         let source = (seed % 2) as usize;
         scenario.verify(source);
-        let half = |sim: &Simulation| sim.filter.sent(source, Word::OnlineVerifyRequest) > 2000;
+        let half = |sim: &Simulation| sim.filter.sent(source, PacketType::OnlineVerifyRequest) > 2000;
         scenario.until("half is compared", half);
         scenario.sim.cut(crate::profile::Fault::Cut);
         scenario.until_disconnected(source);
         scenario.until_in_sync();
         scenario.run_for(SECOND);
-        let before = scenario.sim.filter.sent(source, Word::OnlineVerifyRequest);
+        let before = scenario.sim.filter.sent(source, PacketType::OnlineVerifyRequest);
         scenario.verify(source);
         scenario.until_verified();
         let blocks = scenario.sim.layouts[0].usable_sectors.div_ceil(8);
-        let requests = scenario.sim.filter.sent(source, Word::OnlineVerifyRequest) - before;
+        let requests = scenario.sim.filter.sent(source, PacketType::OnlineVerifyRequest) - before;
         scenario.expect(requests < blocks - 1000 && before + requests >= blocks, "it goes on, and leaves nothing out");
         scenario.end();
     }

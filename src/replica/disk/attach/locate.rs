@@ -53,12 +53,12 @@ impl Search {
         if let [first, other, ..] = valid[..]
             && !is_moving
         {
-            let sentence = format!(
+            let message = format!(
                 "found metadata both at the disk's previous end ({first} bytes) and at its current end ({other}): \
                  another tool moved it, or one belongs to another disk (check-resize --forget uses the one at the \
                  current end)"
             );
-            return Err(Refusal::configuration(ConfigurationRefusal::NoMetadata, sentence));
+            return Err(Refusal::configuration(ConfigurationRefusal::NoMetadata, message));
         }
         let chosen = valid.first().copied().unwrap_or(facts.metadata_bytes);
         let (size, candidate) =

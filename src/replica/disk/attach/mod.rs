@@ -92,16 +92,16 @@ impl Backing {
         facts: DeviceFacts,
     ) -> bool {
         let refusal = if cx.disk.state != DiskState::Diskless || self.is_attaching() {
-            let sentence = format!("volume {} already has a disk", cx.facts.number);
-            Refusal::configuration(ConfigurationRefusal::AlreadyAttached, sentence)
+            let message = format!("volume {} already has a disk", cx.facts.number);
+            Refusal::configuration(ConfigurationRefusal::AlreadyAttached, message)
         } else if Search::new(cx.disk.settings.placement, facts).next_offset().is_none() {
-            let sentence = format!("a device of {} bytes has no room for metadata", facts.metadata_bytes);
+            let message = format!("a device of {} bytes has no room for metadata", facts.metadata_bytes);
             cx.out.actions.push(Action::ReleaseDisk { volume: cx.disk.volume.0 });
-            Refusal::configuration(ConfigurationRefusal::MetaDiskTooSmall, sentence)
+            Refusal::configuration(ConfigurationRefusal::MetaDiskTooSmall, message)
         } else {
             return true;
         };
-        cx.out.answer(command, Err(refusal));
+        cx.out.reply_to_command(command, Err(refusal));
         false
     }
 
@@ -259,16 +259,16 @@ impl Backing {
     fn apply_replay(&mut self, cx: &mut Context<'_>, command: CommandId, replay: &Replay) {
         let disk = cx.disk.attached.as_mut().expect("made before its log is applied");
         let was_primary = disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND);
-        let mut sentence = None;
+        let mut message = None;
         match replay {
             Replay::Hot { extents, .. } if was_primary && !Mutant::SkipActivityLogReplay.active() => {
                 disk.mark_extents(extents.iter().copied());
                 let megabytes = extents.len() * 4;
-                sentence = Some(format!("marked {megabytes} MB as out of sync from the activity log"));
+                message = Some(format!("marked {megabytes} MB as out of sync from the activity log"));
             }
             Replay::Unusable { .. } if was_primary => {
                 (0..disk.bitmap.slots()).for_each(|slot| disk.bitmap.set_all(slot));
-                sentence = Some("the activity log is unusable: everything is marked out of sync".into());
+                message = Some("the activity log is unusable: everything is marked out of sync".into());
             }
             Replay::Empty | Replay::Hot { .. } | Replay::Unusable { .. } => {}
         }
@@ -284,8 +284,8 @@ impl Backing {
         disk.after_pages(Then::BitmapWritten);
         let stage = if matches!(replay, Replay::Empty) { Stage::LogEmptied } else { Stage::Replayed };
         self.attach = Some(Attach { command, stage });
-        if let Some(sentence) = sentence {
-            cx.out.log(LogLevel::Info, format!("volume {}: {sentence}", cx.facts.number));
+        if let Some(message) = message {
+            cx.out.log(LogLevel::Info, format!("volume {}: {message}", cx.facts.number));
         }
     }
 
@@ -336,7 +336,7 @@ impl Backing {
                     cx.begin_move(found, layout);
                     Outcome::Continue
                 }
-                Ok(Place::Stays(layout)) => {
+                Ok(Place::Unchanged(layout)) => {
                     cx.stay_in_place(found, layout);
                     self.place_metadata(cx)
                 }

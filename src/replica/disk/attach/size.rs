@@ -24,13 +24,13 @@ pub(super) fn initial_sectors(cx: &Context<'_>, superblock: &Superblock, most: u
     let agreed = superblock.effective_size_sectors;
     let wanted = cx.disk.settings.size_sectors;
     if wanted > most {
-        let sentence = format!("`size` asks for {wanted} sectors, but the disk has room for {most}");
-        return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
+        let message = format!("`size` asks for {wanted} sectors, but the disk has room for {most}");
+        return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message));
     }
     let consistent = superblock.flags.contains(DeviceFlags::CONSISTENT);
     if consistent && agreed > most {
-        let sentence = format!("the replicated device had {agreed} sectors, but the disk has room for {most}");
-        return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence));
+        let message = format!("the replicated device had {agreed} sectors, but the disk has room for {most}");
+        return Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message));
     }
     let size = if agreed == 0 { most } else { agreed.min(most) };
     let size = if wanted == 0 { size } else { size.min(wanted) };
@@ -68,8 +68,8 @@ impl Backing {
                 return Err(SizeConflict::Renegotiate(peer.index));
             }
             // The peer's disk is the smaller one, and holds no usable data.
-            let sentence = format!("this disk holds a device of {own} sectors, but the peer has room for {sectors}");
-            return Err(SizeConflict::Refused(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence)));
+            let message = format!("this disk holds a device of {own} sectors, but the peer has room for {sectors}");
+            return Err(SizeConflict::Refused(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message)));
         }
         cx.set_sectors(sectors);
         if sectors != own {
@@ -84,6 +84,6 @@ fn check_fit(sectors: u64, most: u64) -> Result<(), Refusal> {
     if sectors <= most {
         return Ok(());
     }
-    let sentence = format!("the replicated device has {sectors} sectors, but the disk has room for {most}");
-    Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence))
+    let message = format!("the replicated device has {sectors} sectors, but the disk has room for {most}");
+    Err(Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message))
 }

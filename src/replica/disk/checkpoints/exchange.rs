@@ -10,7 +10,7 @@ use crate::replica::disk::attached::Disk;
 use crate::replica::output::Output;
 use crate::replica::receiver::read_queue::SERVING_BYTES_MAX;
 use crate::wire::framing::Stream;
-use crate::wire::packet::{CheckpointWord, Packet, Says};
+use crate::wire::packet::{CheckpointContent, CheckpointMessage, Packet};
 
 /// The services and facts for the checkpoints of one volume.
 pub(in crate::replica) struct Context<'a> {
@@ -29,14 +29,14 @@ pub(in crate::replica) struct Context<'a> {
 }
 
 impl Context<'_> {
-    fn send(&mut self, id: CheckpointId, round: u32, says: Says) {
+    fn send(&mut self, id: CheckpointId, round: u32, says: CheckpointContent) {
         if let Some(sender) = &mut self.sender {
-            sender.send(self.out, Stream::Data, &Packet::Checkpoint(CheckpointWord { id, round, says }));
+            sender.send(self.out, Stream::Data, &Packet::Checkpoint(CheckpointMessage { id, round, says }));
         }
     }
 
     /// Sends a message if the peer is in sync. Otherwise `Checkpoints::settle` announces the checkpoints once it is.
-    fn send_if_in_sync(&mut self, id: CheckpointId, round: u32, says: Says) {
+    fn send_if_in_sync(&mut self, id: CheckpointId, round: u32, says: CheckpointContent) {
         if self.peer_in_sync.is_some() {
             self.send(id, round, says);
         }
@@ -64,12 +64,12 @@ impl Checkpoints {
     /// Deletes a checkpoint on both nodes.
     pub(in crate::replica) fn delete(&mut self, cx: &mut Context<'_>, id: CheckpointId) {
         self.forget(id);
-        cx.send_if_in_sync(id, 0, Says::Forgot);
+        cx.send_if_in_sync(id, 0, CheckpointContent::Forgot);
     }
 
     fn add(&mut self, cx: &mut Context<'_>, id: CheckpointId, changes: Changes) -> Outcome {
         self.complete.insert(id, changes);
-        cx.send_if_in_sync(id, 0, Says::Has);
+        cx.send_if_in_sync(id, 0, CheckpointContent::Has);
         let Some(&oldest) = self.complete.keys().next().filter(|_| self.complete.len() > CHECKPOINTS_MAX) else {
             return Outcome::Continue;
         };
@@ -91,8 +91,8 @@ impl Checkpoints {
         let is_in_sync = cx.peer_in_sync.is_some();
         if std::mem::replace(&mut self.was_in_sync, is_in_sync) != is_in_sync {
             (self.fetching, self.may_fetch) = (None, true);
-            self.deleted.iter().for_each(|id| cx.send_if_in_sync(*id, 0, Says::Forgot));
-            self.complete.keys().for_each(|id| cx.send_if_in_sync(*id, 0, Says::Has));
+            self.deleted.iter().for_each(|id| cx.send_if_in_sync(*id, 0, CheckpointContent::Forgot));
+            self.complete.keys().for_each(|id| cx.send_if_in_sync(*id, 0, CheckpointContent::Has));
         }
         if is_in_sync
             && self.fetching.is_none()
@@ -102,39 +102,45 @@ impl Checkpoints {
             self.round = self.round.wrapping_add(1);
             self.fetching = Some((id, Changes::new(cx.sectors * SECTOR_BYTES)));
             self.mark_differences(cx);
-            cx.send(id, self.round, Says::Wants(0));
+            cx.send(id, self.round, CheckpointContent::Wants(0));
         }
     }
 
     /// Handles a checkpoint message from the peer.
-    pub(in crate::replica) fn on_message(&mut self, cx: &mut Context<'_>, message: CheckpointWord) -> Outcome {
-        let CheckpointWord { id, round, says } = message;
+    pub(in crate::replica) fn on_message(&mut self, cx: &mut Context<'_>, message: CheckpointMessage) -> Outcome {
+        let CheckpointMessage { id, round, says } = message;
         self.may_fetch = true;
         let fetched = self.fetching.as_mut().filter(|(fetched, _)| (*fetched, self.round) == (id, round));
         match (says, fetched) {
-            (Says::Has, _) if !self.deleted.contains(&id) => {
+            (CheckpointContent::Has, _) if !self.deleted.contains(&id) => {
                 self.on_peer.insert(id);
                 if self.on_peer.len() > IDS_MAX {
                     self.on_peer.pop_first();
                 }
             }
-            (Says::Forgot, _) => self.forget(id),
-            (Says::Wants(from), _) => return self.send_page(cx, id, round, from),
-            (Says::Page(number, page), Some((_, changes))) => {
+            (CheckpointContent::Forgot, _) => self.forget(id),
+            (CheckpointContent::Wants(from), _) => return self.send_page(cx, id, round, from),
+            (CheckpointContent::Page(number, page), Some((_, changes))) => {
                 changes.merge(number, &page);
-                cx.send_if_in_sync(id, round, Says::Wants(number.saturating_add(1)));
+                cx.send_if_in_sync(id, round, CheckpointContent::Wants(number.saturating_add(1)));
             }
-            (Says::End(known_bytes), Some((_, changes))) => {
+            (CheckpointContent::End(known_bytes), Some((_, changes))) => {
                 changes.limit(known_bytes);
                 self.mark_differences(cx);
                 let (_, changes) = self.fetching.take().expect("it was there just now");
                 return self.add(cx, id, changes);
             }
-            (Says::Lacks, Some(_)) => {
+            (CheckpointContent::Lacks, Some(_)) => {
                 self.fetching = None;
                 self.on_peer.remove(&id);
             }
-            (Says::Has | Says::Page(..) | Says::End(_) | Says::Lacks, _) => {}
+            (
+                CheckpointContent::Has
+                | CheckpointContent::Page(..)
+                | CheckpointContent::End(_)
+                | CheckpointContent::Lacks,
+                _,
+            ) => {}
         }
         Outcome::Continue
     }
@@ -149,10 +155,10 @@ impl Checkpoints {
             self.mark_differences(cx);
         }
         let says = match self.complete.get(&id).filter(|_| cx.peer_in_sync.is_some()) {
-            None => Says::Lacks,
+            None => CheckpointContent::Lacks,
             Some(changes) => match changes.pages(from).next() {
-                Some((number, page)) => Says::Page(number, Box::new(*page)),
-                None => Says::End(changes.known_bytes()),
+                Some((number, page)) => CheckpointContent::Page(number, Box::new(*page)),
+                None => CheckpointContent::End(changes.known_bytes()),
             },
         };
         cx.send(id, round, says);

@@ -37,13 +37,13 @@ impl Checkpoints {
 
     /// Encodes the checkpoints into `saved` after a clean close.
     pub(in crate::replica::disk) fn save(&mut self, disk: &Disk) {
-        self.saved = (is_sealed(disk) && !self.complete.is_empty()).then(|| encode(stamp(disk), &self.complete));
+        self.saved = (is_sealed(disk) && !self.complete.is_empty()).then(|| encode(identity(disk), &self.complete));
     }
 
     /// Restores the saved checkpoints if they match the attaching disk. Must run before any write to it.
     pub(in crate::replica::disk) fn restore(&mut self, disk: &mut Disk) {
         let saved = self.saved.take().and_then(|bytes| decode(&bytes));
-        self.complete = saved.filter(|(of, _)| *of == stamp(disk)).map(|(_, complete)| complete).unwrap_or_default();
+        self.complete = saved.filter(|(of, _)| *of == identity(disk)).map(|(_, complete)| complete).unwrap_or_default();
         self.complete.retain(|id, _| !self.deleted.contains(id));
         if is_sealed(disk) {
             disk.superblock.device_uuid = 0;
@@ -56,16 +56,16 @@ fn is_sealed(disk: &Disk) -> bool {
 }
 
 /// Distinguishes a disk from other disks, and from itself after it was used elsewhere.
-type Stamp = [u64; 3];
+type DiskIdentity = [u64; 3];
 
-fn stamp(Disk { superblock, .. }: &Disk) -> Stamp {
+fn identity(Disk { superblock, .. }: &Disk) -> DiskIdentity {
     [superblock.device_uuid, superblock.generations.current.masked(), superblock.generations.history[0].masked()]
 }
 
 /// Encodes checkpoints: magic and stamp; per checkpoint its ID, known bytes, page count and numbered pages; then a
 /// CRC-32C of all that.
-fn encode(stamp: Stamp, complete: &BTreeMap<CheckpointId, Changes>) -> Bytes {
-    let mut out: Vec<u8> = [MAGIC].into_iter().chain(stamp).flat_map(u64::to_be_bytes).collect();
+fn encode(identity: DiskIdentity, complete: &BTreeMap<CheckpointId, Changes>) -> Bytes {
+    let mut out: Vec<u8> = [MAGIC].into_iter().chain(identity).flat_map(u64::to_be_bytes).collect();
     for (id, changes) in complete {
         out.extend([id.0, changes.known_bytes(), changes.pages(0).count() as u64].map(u64::to_be_bytes).concat());
         for (number, page) in changes.pages(0) {
@@ -79,11 +79,11 @@ fn encode(stamp: Stamp, complete: &BTreeMap<CheckpointId, Changes>) -> Bytes {
 
 /// Decodes saved checkpoints and the stamp of their disk. `None` if the data is damaged.
 #[must_use]
-pub fn decode(bytes: &[u8]) -> Option<(Stamp, BTreeMap<CheckpointId, Changes>)> {
+pub fn decode(bytes: &[u8]) -> Option<(DiskIdentity, BTreeMap<CheckpointId, Changes>)> {
     let (mut rest, _) = bytes.split_last_chunk().filter(|(rest, sum)| crc32c::crc32c(rest).to_be_bytes() == **sum)?;
     let three = |rest: &mut &[u8]| Some([rest.try_get_u64().ok()?, rest.try_get_u64().ok()?, rest.try_get_u64().ok()?]);
     rest.try_get_u64().ok().filter(|magic| *magic == MAGIC)?;
-    let (stamp, mut complete) = (three(&mut rest)?, BTreeMap::new());
+    let (identity, mut complete) = (three(&mut rest)?, BTreeMap::new());
     while !rest.is_empty() && complete.len() < CHECKPOINTS_MAX {
         let [id, known_bytes, pages] = three(&mut rest)?;
         let mut changes = Changes::new(known_bytes);
@@ -94,7 +94,7 @@ pub fn decode(bytes: &[u8]) -> Option<(Stamp, BTreeMap<CheckpointId, Changes>)> 
         }
         complete.insert(CheckpointId(id), changes);
     }
-    Some((stamp, complete))
+    Some((identity, complete))
 }
 
 #[cfg(test)]

@@ -68,11 +68,11 @@ impl Backing {
             store.contents.accept_size();
             // The volume has this size already, and no node may be Primary yet.
             if options.sectors.is_none_or(|sectors| sectors == cx.disk.sectors) {
-                return cx.out.answer(id, Ok(()));
+                return cx.out.reply_to_command(id, Ok(()));
             }
         }
         if let Err(refusal) = self.check_resize(cx, options) {
-            return cx.out.answer(id, Err(refusal));
+            return cx.out.reply_to_command(id, Err(refusal));
         }
         self.resize.command = Some(Resize { id, options, force, stage: Stage::Measuring, limit_before: None });
         measure(cx);
@@ -81,7 +81,7 @@ impl Backing {
     fn check_resize(&self, cx: &Context<'_>, options: ResizeOptions) -> Result<(), Refusal> {
         use ConfigurationRefusal as C;
         let (name, number) = (&cx.resource.name, cx.facts.number);
-        let transient = |sentence: &str| Err(Refusal::state(StateRefusal::InTransientState, sentence));
+        let transient = |message: &str| Err(Refusal::state(StateRefusal::InTransientState, message));
         if self.resize.command.is_some() || self.is_resizing() {
             return transient("another resize is in progress; try again");
         }
@@ -93,23 +93,23 @@ impl Backing {
             return Err(refusal.next(format!("attach {name}/{number}")));
         }
         if options.sectors.is_some_and(|_| options.limit() == 0) {
-            let sentence = format!("a size of {} sectors is too small: the minimum is 8", options.sectors.unwrap_or(0));
-            return Err(Refusal::configuration(C::InvalidRequest, sentence));
+            let message = format!("a size of {} sectors is too small: the minimum is 8", options.sectors.unwrap_or(0));
+            return Err(Refusal::configuration(C::InvalidRequest, message));
         }
         for peer in cx.facts.peers() {
             let view = peer.view;
             if view.conn > ConnectionState::Connected {
-                let sentence = format!("{}; volume {number} is {}", C::ResizeDuringResync.text(), view.conn);
+                let message = format!("{}; volume {number} is {}", C::ResizeDuringResync.text(), view.conn);
                 return Err(
-                    Refusal::configuration(C::ResizeDuringResync, sentence).next(format!("wait-sync {name}/{number}"))
+                    Refusal::configuration(C::ResizeDuringResync, message).next(format!("wait-sync {name}/{number}"))
                 );
             }
             if peer.only_secondary_is_in_sync && !options.assume_clean {
                 return transient("only the Secondary's copy is in sync; try again when both copies are");
             }
             if view.role == Role::Secondary && view.peer == Role::Secondary {
-                let sentence = format!("{}; both nodes are Secondary", C::ResizeWithoutPrimary.text());
-                return Err(Refusal::configuration(C::ResizeWithoutPrimary, sentence).next(format!("primary {name}")));
+                let message = format!("{}; both nodes are Secondary", C::ResizeWithoutPrimary.text());
+                return Err(Refusal::configuration(C::ResizeWithoutPrimary, message).next(format!("primary {name}")));
             }
             if view.conn == ConnectionState::Connected && options.assume_clean && peer.version < ASSUME_CLEAN_VERSION {
                 let code = C::AssumeCleanNeedsPeer;
@@ -131,7 +131,7 @@ impl Backing {
         let sectors = match checked {
             Ok(sectors) => sectors,
             Err(refusal) => {
-                cx.out.answer(resize.id, Err(refusal));
+                cx.out.reply_to_command(resize.id, Err(refusal));
                 return Outcome::Continue;
             }
         };
@@ -181,12 +181,12 @@ impl Backing {
             Ok(())
         } else {
             let peers: Vec<_> = cx.facts.peers().map(|peer| cx.peer_names[peer.index]).collect();
-            let sentence = format!(
+            let message = format!(
                 "volume {} has {size} sectors, not {requested}: {} has no room for more",
                 cx.facts.number,
                 peers.join(", ")
             );
-            let refusal = Refusal::configuration(ConfigurationRefusal::DiskTooSmall, sentence);
+            let refusal = Refusal::configuration(ConfigurationRefusal::DiskTooSmall, message);
             Err(refusal.next(format!("resize {}    (after growing the peer's disk)", cx.resource.name)))
         };
         self.reply_to_resize(cx.out, result);
@@ -194,7 +194,7 @@ impl Backing {
 
     pub(super) fn reply_to_resize(&mut self, out: &mut Output, result: Result<(), Refusal>) {
         if let Some(resize) = self.resize.command.take() {
-            out.answer(resize.id, result);
+            out.reply_to_command(resize.id, result);
         }
     }
 
@@ -207,7 +207,7 @@ impl Backing {
             self.resize.limit = limit;
             self.resize.unanswered_shrink = (role != Role::Primary).then_some(requested);
         }
-        let sentence = match requested {
+        let message = match requested {
             _ if limit_before.is_some() => {
                 "the connection was lost during the resize; the volume may keep its size, so try again \
                  after it reconnects"
@@ -221,7 +221,7 @@ impl Backing {
                  them"
             }
         };
-        self.reply_to_resize(out, Err(Refusal::state(StateRefusal::NeedConnection, sentence)));
+        self.reply_to_resize(out, Err(Refusal::state(StateRefusal::NeedConnection, message)));
     }
 
     /// Fails a command because the peer lost its disk before reporting its capacity.
@@ -241,20 +241,20 @@ fn target_size(cx: &Context<'_>, options: ResizeOptions, force: bool) -> Result<
     let is_short_of_bitmap = disk.layout.usable_sectors < disk.facts.data_bytes / SECTOR_BYTES
         && disk.layout.placement != Placement::Internal;
     if limit > room && is_short_of_bitmap || limit == 0 && is_short_of_bitmap && room <= cx.disk.sectors {
-        let sentence = format!(
+        let message = format!(
             "the external metadata of volume {number} has room for the bitmap of {room} sectors; the disk has {}",
             disk.facts.data_bytes / SECTOR_BYTES
         );
-        return Err(Refusal::configuration(C::MetaDiskTooSmall, sentence));
+        return Err(Refusal::configuration(C::MetaDiskTooSmall, message));
     }
     if limit > room {
-        let sentence = format!("volume {number} cannot have {limit} sectors: its disk has room for {room}");
-        return Err(Refusal::configuration(C::DiskTooSmall, sentence));
+        let message = format!("volume {number} cannot have {limit} sectors: its disk has room for {room}");
+        return Err(Refusal::configuration(C::DiskTooSmall, message));
     }
     let sectors = if limit == 0 { room } else { limit };
     if sectors < cx.disk.sectors && limit == 0 {
-        let sentence = format!("{}; its disk has room for {room} sectors", C::ImplicitShrink.text());
-        return Err(Refusal::configuration(C::ImplicitShrink, sentence));
+        let message = format!("{}; its disk has room for {room} sectors", C::ImplicitShrink.text());
+        return Err(Refusal::configuration(C::ImplicitShrink, message));
     }
     for peer in cx.facts.peers() {
         let (view, name) = (peer.view, cx.peer_names[peer.index]);
@@ -263,12 +263,12 @@ fn target_size(cx: &Context<'_>, options: ResizeOptions, force: bool) -> Result<
             return Err(peer_has_no_disk(cx, peer.index));
         }
         if view.conn < ConnectionState::Connected && grows && !options.assume_peer_has_space {
-            let sentence = format!(
+            let message = format!(
                 "{name} is not connected, so it is unknown whether it has room for {sectors} sectors (if it \
                  has, use --assume-peer-has-space)"
             );
             return Err(
-                Refusal::configuration(C::InvalidRequest, sentence).next(format!("connect {}", cx.resource.name))
+                Refusal::configuration(C::InvalidRequest, message).next(format!("connect {}", cx.resource.name))
             );
         }
     }
@@ -280,7 +280,7 @@ fn target_size(cx: &Context<'_>, options: ResizeOptions, force: bool) -> Result<
 
 fn peer_has_no_disk(cx: &Context<'_>, peer: PeerIndex) -> Refusal {
     let (name, number) = (cx.peer_names[peer], cx.facts.number);
-    let sentence = format!("{name} has no disk for volume {number}, so its maximum size is unknown");
-    Refusal::configuration(ConfigurationRefusal::InvalidRequest, sentence)
+    let message = format!("{name} has no disk for volume {number}, so its maximum size is unknown");
+    Refusal::configuration(ConfigurationRefusal::InvalidRequest, message)
         .next(format!("attach {}/{number}    (on {name})", cx.resource.name))
 }

@@ -123,7 +123,7 @@ impl Backing {
                 cx.begin_move(facts, layout);
                 Outcome::Continue
             }
-            Ok(Place::Stays(layout)) => {
+            Ok(Place::Unchanged(layout)) => {
                 cx.stay_in_place(facts, layout);
                 self.on_metadata_placed(cx, Ok(()))
             }

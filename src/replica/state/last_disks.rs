@@ -115,7 +115,7 @@ impl Resource {
 
     /// Records the disk that is or was in `state`, unless its generation is not durable yet.
     pub(in crate::replica) fn record_own_disk(&mut self, volume: VolumeIndex, state: DiskState) {
-        let Some(own) = self.own_identifiers(volume).filter(|_| !self.is_gated(volume)) else { return };
+        let Some(own) = self.own_identifiers(volume).filter(|_| !self.replies_await_superblock(volume)) else { return };
         match state {
             DiskState::Inconsistent => self.volumes[volume].generations.last_disks.own = LastDisk::NothingNewer,
             state if state > DiskState::Inconsistent => {
@@ -208,7 +208,7 @@ impl Resource {
         else {
             return false;
         };
-        // A continuation holds only this Primary's own writes, and `left_behind` says whether there are any.
+        // A continuation holds only this Primary's own writes, and `disk_missed_writes` says whether there are any.
         let is_own_writes = self.role == Role::Primary && generation::is_continuation_of(peer.current, own.current);
         generation::is_older(&own, &peer) && !is_own_writes
     }
@@ -264,21 +264,21 @@ impl Resource {
             && state.requests.writes_flushed < state.requests.writes_cached
         {
             state.requests.writes_flushed = state.requests.writes_cached;
-            self.note_missing(volume);
+            self.note_lost_write(volume);
         }
     }
 
     /// Returns the state of this node's disk beside a peer without one. `disk` is what the disk's own metadata says, and
     /// `arrives` is true when the disk or the connection is new. `None`: the disk is stale and this node is Primary.
-    pub(in crate::replica) fn state_beside_diskless_peer(
+    pub(in crate::replica) fn state_with_diskless_peer(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
         disk: DiskState,
         arrives: bool,
     ) -> Option<DiskState> {
-        let is_judged = disk >= DiskState::Consistent && self.exchanges_last_disk(peer);
-        let Some(own) = self.own_identifiers(volume).filter(|_| is_judged) else { return Some(disk) };
+        let is_checked = disk >= DiskState::Consistent && self.exchanges_last_disk(peer);
+        let Some(own) = self.own_identifiers(volume).filter(|_| is_checked) else { return Some(disk) };
         let record = self.peers[peer].volumes[volume].handshake.detached_disk;
         let freshness = generation::freshness(&own, record);
         let is_stale = self.is_known_stale(volume);
@@ -300,7 +300,7 @@ impl Resource {
         })
     }
 
-    /// The mirror of [`Self::state_beside_diskless_peer`] on the node without a disk. The peer has sent `disk` before it could
+    /// The mirror of [`Self::state_with_diskless_peer`] on the node without a disk. The peer has sent `disk` before it could
     /// use this node's record. Where the record decides nothing, the peer's next state packet does.
     pub(in crate::replica) fn state_of_arriving_disk(
         &self,
@@ -309,10 +309,10 @@ impl Resource {
         role: Role,
         disk: DiskState,
     ) -> DiskState {
-        let is_judged = self.volumes[volume].disk_state < DiskState::Negotiating
+        let is_checked = self.volumes[volume].disk_state < DiskState::Negotiating
             && disk >= DiskState::Consistent
             && self.exchanges_last_disk(peer);
-        let Some(theirs) = self.peer_tuple(volume, peer).filter(|_| is_judged) else { return disk };
+        let Some(theirs) = self.peer_tuple(volume, peer).filter(|_| is_checked) else { return disk };
         let record = self.own_record(volume);
         match (role, generation::freshness(&theirs, record)) {
             (_, Freshness::Current) => DiskState::UpToDate,
@@ -326,17 +326,17 @@ impl Resource {
     /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
     pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
         let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
-        let sentence =
+        let message =
             format!("{}: this disk is {}, and this node is Primary", code.text(), state.backing.metadata_disk_state());
         let next = format!("secondary {}    (unless the peer comes back)", self.settings.name);
-        Refusal::state(code, sentence).next(next)
+        Refusal::state(code, message).next(next)
     }
 
     /// Whether this node has begun a generation without a peer that it still sees as UpToDate. That peer has refused a write, and
     /// its state packet has not arrived yet.
-    pub(in crate::replica) fn has_left_peer_behind(&self, volume: VolumeIndex) -> bool {
+    pub(in crate::replica) fn has_generation_unknown_to_peer(&self, volume: VolumeIndex) -> bool {
         self.own_identifiers(volume).is_some_and(|own| !own.bitmap.is_none())
-            && self.sole_peer().is_some_and(|peer| self.is_good_there(volume, peer))
+            && self.sole_peer().is_some_and(|peer| self.is_peer_up_to_date(volume, peer))
     }
 
     /// A Primary with a stale disk has met the node whose detached disk is newer. Its data cannot be replaced while it is Primary.
@@ -349,7 +349,12 @@ impl Resource {
 impl Resource {
     /// Returns the identifier for the generation that begins now, from `random`. A Secondary that continues for a Primary without
     /// a disk makes it a continuation, so that the Primary recognises it even if the connection ends before it is sent.
-    pub(in crate::replica) fn name_generation(&mut self, volume: VolumeIndex, peer: PeerIndex, random: u64) -> u64 {
+    pub(in crate::replica) fn choose_generation_id(
+        &mut self,
+        volume: VolumeIndex,
+        peer: PeerIndex,
+        random: u64,
+    ) -> u64 {
         let Some(own) = self.own_identifiers(volume) else { return random };
         let is_ordinary = !self.is_being_forced(volume)
             && !own.current.is_just_created()
@@ -398,7 +403,7 @@ impl Resource {
         let is_unused = (old.role, old.disk) == (Role::Primary, DiskState::UpToDate)
             && unused.id.same_as(own.current)
             && unused.parent.same_as(own.bitmap)
-            && (is_unwritten || self.is_gated(volume));
+            && (is_unwritten || self.replies_await_superblock(volume));
         if is_unused {
             let state = &mut self.volumes[volume];
             state.generations.exposed = unused.parent;

@@ -14,7 +14,7 @@
 //! hot. No two acknowledged ones overlap, because the peer is in the in-sync set during the retransmission and would
 //! briefly have the older data.
 //!
-//! `owed` handles writes that only the peer had.
+//! `retransmit` handles writes that only the peer had.
 
 use crate::generation::{Outcome, Tuple, Verdict};
 use crate::model::member::Incarnation;
@@ -27,7 +27,7 @@ use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 
 /// The unconfirmed writes to resend if the peer reconnects in time.
 #[derive(Debug)]
-pub(in crate::replica) struct Kept {
+pub(in crate::replica) struct KeptWrites {
     /// The incarnation of the peer's daemon that has all other writes.
     start: Incarnation,
     writes: Vec<WriteKey>,
@@ -36,18 +36,18 @@ pub(in crate::replica) struct Kept {
 impl Resource {
     /// The peer's incarnation, if it has every acknowledged write and no disconnect or loss report is pending. Call it
     /// before the link ends.
-    pub(in crate::replica) fn start_in_step(&self, peer: PeerIndex, link: &Link) -> Option<Incarnation> {
-        let has_all = self.volumes.indices().all(|volume| self.is_in_step(volume, peer));
-        link.incarnation().filter(|_| has_all && !link.peer_is_leaving() && !self.lease.awaits_manager())
+    pub(in crate::replica) fn in_sync_incarnation(&self, peer: PeerIndex, link: &Link) -> Option<Incarnation> {
+        let has_all = self.volumes.indices().all(|volume| self.is_peer_current(volume, peer));
+        link.incarnation().filter(|_| has_all && !link.is_peer_disconnecting() && !self.lease.awaits_manager())
     }
 
-    pub(in crate::replica) fn is_in_step(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(in crate::replica) fn is_peer_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         (view.conn, view.peer, view.pdsk) == (ConnectionState::Connected, Role::Secondary, DiskState::UpToDate)
     }
 
     /// True if nothing has changed since the peer was lost, so that it can lack only its unconfirmed writes.
-    fn has_stood_still(&self, peer: PeerIndex) -> bool {
+    fn is_unchanged_since_loss(&self, peer: PeerIndex) -> bool {
         let is_unchanged = |volume: VolumeIndex| {
             let state = &self.volumes[volume];
             let is_equal = |own: Tuple| own.bitmap.is_none() && own.changed_blocks == 0;
@@ -68,16 +68,19 @@ impl Resource {
         start: Option<Incarnation>,
         writes: Vec<WriteKey>,
     ) -> Vec<WriteKey> {
-        let Some(start) = start.filter(|_| self.has_stood_still(peer) && !self.overlap(&writes)) else { return writes };
-        self.peers[peer].kept = Some(Kept { start, writes });
+        let Some(start) = start.filter(|_| self.is_unchanged_since_loss(peer) && !self.overlap(&writes)) else {
+            return writes;
+        };
+        self.peers[peer].kept = Some(KeptWrites { start, writes });
         Vec::new()
     }
 
     /// True if any two acknowledged writes in the list overlap.
     fn overlap(&self, writes: &[WriteKey]) -> bool {
-        let answered = writes.iter().map(|write| &self.requests.writes[*write]).filter(|write| write.is_completed());
+        let acknowledged =
+            writes.iter().map(|write| &self.requests.writes[*write]).filter(|write| write.is_completed());
         let mut places: Vec<_> =
-            answered.map(|write| ((write.volume, write.range.start), (write.volume, write.range.end()))).collect();
+            acknowledged.map(|write| ((write.volume, write.range.start), (write.volume, write.range.end()))).collect();
         places.sort_unstable();
         places.windows(2).any(|pair| pair[1].0 < pair[0].1)
     }
@@ -89,35 +92,35 @@ impl Resource {
 
     /// True if this handshake outcome is allowed. A peer reported as lost must stay consistent while in the in-sync
     /// set, so it may need no resync or UUID repair.
-    pub(in crate::replica) fn may_go_on_with(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
+    pub(in crate::replica) fn may_accept_outcome(&self, peer: PeerIndex, verdict: Verdict, outcome: Outcome) -> bool {
         !self.lease.is_peer_loss_reported(peer) || outcome == Outcome::NoSync && verdict.repair.is_none()
     }
 
     /// Resends the kept writes once the same peer is back in sync, or stops keeping them if anything has changed.
     /// Called after each event.
-    pub(in crate::replica) fn settle_kept(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn settle_kept_writes(&mut self, peer: PeerIndex) {
         let Some(kept) = &self.peers[peer].kept else { return };
         let volumes = || self.volumes.indices();
         let is_other =
             self.peers[peer].link().and_then(|link| link.incarnation()).is_some_and(|start| start != kept.start);
         let has_changed = |volume: VolumeIndex| {
-            self.view(volume, peer).conn >= ConnectionState::Connected && !self.is_in_step(volume, peer)
+            self.view(volume, peer).conn >= ConnectionState::Connected && !self.is_peer_current(volume, peer)
         };
         let is_too_long = |write: &WriteKey| {
             let write = &self.requests.writes[*write];
             self.piece_limit(write.volume, peer, &write.content) < write.range.bytes()
         };
-        let is_back = volumes().all(|volume| self.is_in_step(volume, peer));
-        let takes_less = is_back && kept.writes.iter().any(is_too_long);
-        if is_other || takes_less || !self.has_stood_still(peer) || volumes().any(has_changed) {
-            self.stop_keeping(peer);
+        let is_back = volumes().all(|volume| self.is_peer_current(volume, peer));
+        let has_lower_limit = is_back && kept.writes.iter().any(is_too_long);
+        if is_other || has_lower_limit || !self.is_unchanged_since_loss(peer) || volumes().any(has_changed) {
+            self.give_up_kept_writes(peer);
         } else if is_back {
             self.resend(peer);
         }
     }
 
     fn resend(&mut self, peer: PeerIndex) {
-        let Some(Kept { mut writes, .. }) = self.peers[peer].kept.take() else { return };
+        let Some(KeptWrites { mut writes, .. }) = self.peers[peer].kept.take() else { return };
         let name = self.peers[peer].settings.name.clone();
         self.log(
             LogLevel::Info,
@@ -133,18 +136,18 @@ impl Resource {
         self.out.needs_another_pass = true;
     }
 
-    /// Marks the kept writes out of sync instead of resending them. For use during a state change; `stop_keeping`
+    /// Marks the kept writes out of sync instead of resending them. For use during a state change; `give_up_kept_writes`
     /// follows after the event.
-    pub(in crate::replica) fn mark_kept(&mut self, peer: PeerIndex) {
+    pub(in crate::replica) fn mark_kept_writes(&mut self, peer: PeerIndex) {
         if let Some(writes) = self.peers[peer].kept.as_mut().map(|kept| std::mem::take(&mut kept.writes)) {
-            self.give_up_writes(peer, writes);
+            self.abandon_writes(peer, writes);
         }
     }
 
     /// Gives up retransmission and treats the loss as an ordinary one. A handshake begun meanwhile reported too few
     /// changes, so its connection is dropped.
-    pub(in crate::replica) fn stop_keeping(&mut self, peer: PeerIndex) {
-        self.mark_kept(peer);
+    pub(in crate::replica) fn give_up_kept_writes(&mut self, peer: PeerIndex) {
+        self.mark_kept_writes(peer);
         if self.peers[peer].kept.take().is_some() {
             let reason = "what it lacks is not sent again, and is compared when the cluster knows of its loss";
             self.lose_connection(peer, ConnectionState::NetworkFailure, reason);
