@@ -7,6 +7,7 @@ mod docs;
 mod files;
 mod layers;
 mod purity;
+mod replica;
 mod repository;
 mod rust_text;
 mod supported;

@@ -1,0 +1,73 @@
+//! The structure of `src/replica`: its structs stay small, and only the coordinating folders see the whole resource.
+
+use crate::repository::{Violation, assert_clean, lines, sources, violation};
+use crate::rust_text::{code_of, has_word, without_strings, without_tests};
+
+const FIELDS_MAX: usize = 20;
+
+/// The folders that may contain `impl Resource`, as the files directly in `src/replica` may.
+const COORDINATING: &[&str] = &["admin", "dispatch", "request", "state"];
+
+#[test]
+fn replica_structs_have_at_most_20_fields() {
+    assert_clean(sources("src/replica", "rs"), large_structs);
+}
+
+#[test]
+fn only_coordinating_folders_implement_resource() {
+    assert_clean(sources("src/replica", "rs"), misplaced_impls);
+}
+
+#[test]
+fn a_planted_large_struct_is_caught() {
+    let with_fields = |visibility: &str, count: usize| {
+        let field = "    /// Note: a comment.\n    pub(in crate::replica) field: Vec<\n        a::B,\n    >,\n";
+        format!("//! Words.\n{visibility}struct Large {{\n{}}}\n", field.repeat(count))
+    };
+    let path = "src/replica/peer.rs";
+    assert_eq!(large_structs(path, &with_fields("", FIELDS_MAX)), []);
+    assert_eq!(lines(large_structs(path, &with_fields("", FIELDS_MAX + 1))), [2]);
+    assert_eq!(lines(large_structs(path, &with_fields("pub ", FIELDS_MAX + 1))), [2]);
+    assert_eq!(lines(large_structs(path, &with_fields("pub(in crate::replica) ", FIELDS_MAX + 1))), [2]);
+}
+
+#[test]
+fn a_planted_impl_of_resource_in_a_sub_machine_is_caught() {
+    let planted = "//! Words.\nimpl Resource {\n}\nimpl crate::replica::Resource {\n}\nimpl ResourceFacts {\n}\n";
+    assert_eq!(lines(misplaced_impls("src/replica/disk/attach/mod.rs", planted)), [2, 4]);
+    assert_eq!(misplaced_impls("src/replica/dispatch/disk.rs", planted), []);
+    assert_eq!(misplaced_impls("src/replica/invariants.rs", planted), []);
+}
+
+/// Returns the structs with more than [`FIELDS_MAX`] fields. Tests are exempt, and so are the released settings.
+fn large_structs(path: &str, text: &str) -> Vec<Violation> {
+    if path == "src/replica/settings.rs" || path.contains("/tests") {
+        return Vec::new();
+    }
+    let code = code_of(text);
+    let code: Vec<String> = without_tests(&code).lines().map(without_strings).collect();
+    let mut violations = Vec::new();
+    for (index, line) in code.iter().enumerate() {
+        if has_word(line, "struct") && line.ends_with('{') {
+            let body = code[index + 1..].iter().take_while(|line| line.trim() != "}");
+            let fields = body.filter(|line| line.replace("::", "").contains(':')).count();
+            if fields > FIELDS_MAX {
+                violations.push(violation(path, index + 1, format!("{fields} fields: group those of one subject")));
+            }
+        }
+    }
+    violations
+}
+
+/// Returns each `impl Resource` in the folder of a sub-machine.
+fn misplaced_impls(path: &str, text: &str) -> Vec<Violation> {
+    let folder = path.strip_prefix("src/replica/").and_then(|inside| inside.split_once('/'));
+    if folder.is_none_or(|(folder, _)| COORDINATING.contains(&folder)) {
+        return Vec::new();
+    }
+    let is_impl = |line: &str| line.trim_start().starts_with("impl") && has_word(line, "Resource");
+    let message = "`impl Resource` in a sub-machine: take a context and return an outcome";
+    let code = code_of(text);
+    let found = code.lines().enumerate().filter(|(_, line)| is_impl(line));
+    found.map(|(index, _)| violation(path, index + 1, message.into())).collect()
+}
