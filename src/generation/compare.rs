@@ -10,7 +10,7 @@
 //! Each rule is symmetric or has a mirror rule, so `compare(a, b)` and `compare(b, a)` give opposite directions for any
 //! input.
 
-use super::rotation::{is_derived, orphan_sync_id, has_resync_hash};
+use super::rotation::{has_resync_hash, is_derived, orphan_sync_id};
 use super::rules::{Repair, Rule, Strategy, Verdict};
 use super::tuple::{Context, Tuple};
 use crate::model::generation_id::GenerationId;

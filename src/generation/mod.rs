@@ -25,9 +25,10 @@ pub use self::decide::{Decision, Outcome, RefuseReason, Side, decide};
 pub(crate) use self::freshness::{Freshness, LastDisk, freshness, is_older};
 pub use self::policy::{AfterSplitBrain0, AfterSplitBrain1, AfterSplitBrain2, Policies, RoleConflict};
 pub use self::rotation::{
-    HistoryRules, adopt_skip_initial_sync, become_primary, become_secondary, follow_source_start, new_current,
-    new_current_by_admin, push, rename_current, resync_finished_source, resync_finished_target, resync_may_have_ended,
-    resync_started_source, resync_started_target, skip_initial_sync, embed_resync_hash, tuple_of, has_resync_hash,
+    HistoryRules, adopt_skip_initial_sync, become_primary, become_secondary, embed_resync_hash, follow_source_start,
+    has_resync_hash, new_current, new_current_by_admin, push, rename_current, resync_finished_source,
+    resync_finished_target, resync_may_have_ended, resync_started_source, resync_started_target, skip_initial_sync,
+    tuple_of,
 };
 pub(crate) use self::rotation::{continuation_of, is_continuation_of};
 pub use self::rules::{Repair, Rule, Strategy, Verdict};

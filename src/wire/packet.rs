@@ -18,12 +18,14 @@ use super::fields::Fields;
 use super::framing::{Features, Header, PROTOCOL_BEFORE_AGREEMENT, header_bytes};
 use super::introduction;
 
-pub use super::checkpoint::{CheckpointMessage, CheckpointContent};
+pub use super::checkpoint::{CheckpointContent, CheckpointMessage};
 pub use super::data::{
     BarrierId, BlockAck, BlockId, BlockRequest, Data, DataFlags, Pattern, REQUEST_BYTES_MAX, ReadReply, TRIM_BYTES_MAX,
     Trim,
 };
-pub use super::handshake::{AfterSplitBrain, ConnectionFeatures, Protocol, ReplicationProtocol, SyncParam, ResolutionField};
+pub use super::handshake::{
+    AfterSplitBrain, ConnectionFeatures, Protocol, ReplicationProtocol, ResolutionField, SyncParam,
+};
 pub use super::volume_facts::{Divergence, QueueLimits, Sizes, StateChange, UuidFlags, Uuids};
 
 // The names that release 0.1.0 used.

@@ -52,7 +52,7 @@ impl Resource {
             state.settings = settings;
         }
         let mut sends_all_parameters = false;
-        for (peer, (wanted, digests)) in self.peers.indices().zip(peers.into_iter()) {
+        for (peer, (wanted, digests)) in self.peers.indices().zip(peers) {
             sends_all_parameters |= self.apply_net_options(peer, wanted, digests);
         }
         for (volume, before) in self.volumes.indices().zip(paces) {

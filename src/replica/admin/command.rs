@@ -40,7 +40,7 @@ pub(in crate::replica) struct Commands {
     wait_connect: Vec<CommandId>,
     wait_sync: Vec<(VolumeIndex, CommandId)>,
     /// The command that is resolving a split brain.
-    pub(in crate::replica) resolving: Option<CommandId>,
+    pub(super) resolving: Option<CommandId>,
     down: Option<CommandId>,
     /// Commands that wait for the last writes of a closed connection to finish.
     pub(in crate::replica) takeovers: Vec<CommandId>,
@@ -49,7 +49,7 @@ pub(in crate::replica) struct Commands {
     /// Peers to disconnect at the end of this event.
     pub(in crate::replica) disconnect_now: Vec<PeerIndex>,
     /// Digests for `Adjust` commands that have not arrived yet.
-    pub(in crate::replica) staged_digests: BTreeMap<CommandId, Vec<Digests>>,
+    pub(super) staged_digests: BTreeMap<CommandId, Vec<Digests>>,
 }
 
 impl Commands {
@@ -169,7 +169,7 @@ impl Resource {
         Ok(())
     }
 
-    pub(in crate::replica) fn refuse_to_discard(&self) -> Result<(), Refusal> {
+    pub(super) fn refuse_to_discard(&self) -> Result<(), Refusal> {
         if self.role != Role::Primary {
             return Ok(());
         }

@@ -78,7 +78,7 @@ pub(in crate::replica) fn describe_exit(exit: Option<u8>) -> String {
 
 impl Resource {
     /// True if this handler is configured.
-    pub(in crate::replica) fn has_handler(&self, handler: Handler) -> bool {
+    fn has_handler(&self, handler: Handler) -> bool {
         self.settings.handlers.contains_key(&handler)
     }
 

@@ -1,6 +1,6 @@
 //! What the operator sees and asks for: commands, status, `why` and handlers.
 
-pub(super) mod adjust;
+mod adjust;
 pub(super) mod command;
 pub mod handler;
 pub mod inspect;
@@ -8,6 +8,6 @@ pub mod refusal;
 mod resolve;
 pub(super) mod status;
 pub(super) mod tenure_facts;
-pub(super) mod warnings;
+mod warnings;
 pub mod why;
-pub(super) mod why_causes;
+mod why_causes;

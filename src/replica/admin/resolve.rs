@@ -50,7 +50,7 @@ impl Resource {
     }
 
     /// Replies to the resolve command once the resync runs, or once the connection attempt has stopped.
-    pub(in crate::replica) fn settle_resolving(&mut self) {
+    pub(super) fn settle_resolving(&mut self) {
         use ConnectionState as C;
         let Some(id) = self.commands.resolving else { return };
         let volumes = self.volumes.indices();

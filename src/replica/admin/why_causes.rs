@@ -22,7 +22,7 @@ const DESTRUCTIVE: &[(&[&str], &str)] = &[
 ];
 
 /// Adds to the advice what each destructive command in it destroys.
-pub(in crate::replica) fn add_consequences(advice: &mut String) {
+pub(super) fn add_consequences(advice: &mut String) {
     let commands: Vec<Vec<&str>> =
         advice.split("shimai ").skip(1).map(|rest| rest.split([' ', ')', ';']).collect()).collect();
     let is_advised = |start: &[&str]| commands.iter().any(|words| words.starts_with(start));
@@ -37,7 +37,7 @@ pub(in crate::replica) fn add_consequences(advice: &mut String) {
 }
 
 /// The advice for a volume without a disk, where the reason says that a plain attach would fail again.
-pub(in crate::replica) fn remedy_for_attach(name: &str, volume: &VolumeStatus) -> Option<String> {
+pub(super) fn remedy_for_attach(name: &str, volume: &VolumeStatus) -> Option<String> {
     let (reason, target) = (volume.reason.as_deref()?, format!("{name}/{}", volume.number));
     if reason.contains("the disk has grown;") {
         Some(format!("shimai check-resize {target} && shimai attach {target}"))
@@ -62,11 +62,7 @@ fn is_stalled(sync: &SyncStatus) -> bool {
 }
 
 /// A stalled resync or verify, with the party that it waits for.
-pub(in crate::replica) fn stalled(
-    status: &ResourceStatus,
-    peer: &PeerStatus,
-    volume: &PeerVolumeStatus,
-) -> Option<Explanation> {
+pub(super) fn stalled(status: &ResourceStatus, peer: &PeerStatus, volume: &PeerVolumeStatus) -> Option<Explanation> {
     let sync = volume.sync.as_ref().filter(|sync| is_stalled(sync))?;
     let (name, other, number, percent) = (&status.name, &peer.name, volume.number, sync.done_percent);
     let what = match volume.replication {

@@ -21,7 +21,7 @@ impl NamedHash {
     }
 
     /// The name for the wire; empty without a hash.
-    pub(in crate::replica) fn wire_name(hash: Option<&Self>) -> String {
+    pub(super) fn wire_name(hash: Option<&Self>) -> String {
         hash.map(|hash| hash.name.clone()).unwrap_or_default()
     }
 }

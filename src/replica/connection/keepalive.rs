@@ -81,7 +81,7 @@ impl Link {
 
     /// The time by which the handshake must finish and the peer must have announced its volumes. It allows for the half
     /// second that kernel DRBD waits before it sends.
-    pub(in crate::replica) fn handshake_deadline(&self, settings: &PeerSettings) -> Instant {
+    pub(super) fn handshake_deadline(&self, settings: &PeerSettings) -> Instant {
         self.keepalive.opened + 4 * settings.ping_timeout + Duration::from_secs(2)
     }
 

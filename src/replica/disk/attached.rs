@@ -60,7 +60,7 @@ impl Disk {
     }
 
     /// Marks whole extents as different from every peer.
-    pub(in crate::replica) fn mark_extents(&mut self, extents: impl IntoIterator<Item = ExtentIndex>) {
+    pub(super) fn mark_extents(&mut self, extents: impl IntoIterator<Item = ExtentIndex>) {
         for extent in extents {
             let first = u64::from(extent.0) * EXTENT_BLOCKS;
             let end = (first + EXTENT_BLOCKS).min(self.bitmap.blocks());

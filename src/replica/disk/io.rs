@@ -148,7 +148,7 @@ impl LocalDisk<'_> {
 
     /// Registers an operation as in flight, and returns its ticket.
     #[inline]
-    pub(in crate::replica) fn ticket(&mut self, now: Instant, pending: Pending) -> Ticket {
+    pub(super) fn ticket(&mut self, now: Instant, pending: Pending) -> Ticket {
         *self.in_flight += 1;
         self.pending.insert(Ticketed { pending, since: Some(now) })
     }

@@ -113,12 +113,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_checkpoint_message(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        message: CheckpointMessage,
-    ) {
+    pub(super) fn on_checkpoint_message(&mut self, volume: VolumeIndex, peer: PeerIndex, message: CheckpointMessage) {
         if self.has_feature(peer, Features::WORDS) {
             // The previous packet may have changed a state.
             self.settle_checkpoints(volume);

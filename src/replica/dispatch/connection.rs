@@ -224,7 +224,7 @@ impl Resource {
     }
 
     /// True if the ping with this number has been acknowledged.
-    pub(in crate::replica) fn is_ping_acked(&self, peer: PeerIndex, ping: u64) -> bool {
+    pub(super) fn is_ping_acked(&self, peer: PeerIndex, ping: u64) -> bool {
         self.peers[peer].link().is_some_and(|link| link.pings_acked() >= ping)
     }
 

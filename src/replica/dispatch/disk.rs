@@ -217,7 +217,7 @@ impl Resource {
 
     /// Makes sure that PRIMARY_IND is set before a diskless Primary writes here. The flags of a Negotiating disk do not
     /// track its state yet.
-    pub(in crate::replica) fn ensure_primary_ind(&mut self, volume: VolumeIndex) {
+    pub(super) fn ensure_primary_ind(&mut self, volume: VolumeIndex) {
         let state = &self.volumes[volume];
         let counts = state.disk.as_ref().is_some_and(|disk| disk.superblock.flags.contains(DeviceFlags::PRIMARY_IND));
         if !counts && state.disk_state == DiskState::Negotiating {
@@ -284,7 +284,7 @@ impl Resource {
     }
 
     /// See [`Backing::apply_sizes`].
-    pub(in crate::replica) fn on_new_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
+    pub(super) fn on_new_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
         let (outcome, applied) = self.with_backing(volume, |backing, cx| backing.apply_sizes(cx, peer, theirs));
         self.route_disk(volume, outcome);
         if let Some(applied) = applied {

@@ -124,13 +124,7 @@ impl Resource {
     }
 
     /// Sends P_SIZES. A `c_size` of 0 asks the peer for its own.
-    pub(in crate::replica) fn send_sizes(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        c_size: Option<u64>,
-        flags: u16,
-    ) {
+    pub(super) fn send_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, c_size: Option<u64>, flags: u16) {
         let (local, has_limits) = (self.local_sizes(volume, peer), self.has_feature(peer, Features::WSAME));
         let sizes = self.peers[peer].volumes[volume].connection.announce_sizes(local, has_limits, c_size, flags);
         self.send(peer, Stream::Data, volume, &Packet::Sizes(sizes));

@@ -44,7 +44,7 @@ impl Resource {
     }
 
     /// Sends this node's cluster handshake, if the peer supports grants.
-    pub(in crate::replica) fn send_cluster_handshake(&mut self, peer: PeerIndex) {
+    pub(super) fn send_cluster_handshake(&mut self, peer: PeerIndex) {
         if let Some(own) = self.lease.own_handshake(peer).filter(|_| self.has_feature(peer, Features::GRANTS)) {
             self.send_connection(peer, Stream::Data, &Packet::Introduction(own.clone()));
         }
@@ -52,7 +52,7 @@ impl Resource {
 
     /// Checks the peer's cluster handshake (`None` if it sends none), and disconnects if it is refused. Returns true if
     /// the connection continues.
-    pub(in crate::replica) fn on_cluster_handshake(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {
+    pub(super) fn on_cluster_handshake(&mut self, peer: PeerIndex, found: Option<&Introduction>) -> bool {
         let result = self.lease.check_handshake(&mut self.out, peer, found);
         result.map_err(|reason| self.disconnect_and_retry(peer, &reason)).is_ok()
     }

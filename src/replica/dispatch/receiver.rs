@@ -104,11 +104,11 @@ impl Resource {
         self.receive_write(volume, peer, IncomingWrite::from_data(data, is_intact));
     }
 
-    pub(in crate::replica) fn on_zeroes(&mut self, volume: VolumeIndex, peer: PeerIndex, zeroes: &Trim, is_trim: bool) {
+    pub(super) fn on_zeroes(&mut self, volume: VolumeIndex, peer: PeerIndex, zeroes: &Trim, is_trim: bool) {
         self.receive_write(volume, peer, IncomingWrite::from_zeroes(zeroes, is_trim));
     }
 
-    pub(in crate::replica) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
+    pub(super) fn on_write_same(&mut self, volume: VolumeIndex, peer: PeerIndex, pattern: &Pattern) {
         let is_intact = self.is_digest_valid(peer, &pattern.digest, &pattern.block);
         let incoming = IncomingWrite::from_pattern(pattern, is_intact, self.volumes[volume].device_sectors);
         self.receive_write(volume, peer, incoming);
@@ -141,7 +141,7 @@ impl Resource {
         self.advance_peer_write(key, ReceiverState::on_extents_pinned);
     }
 
-    pub(in crate::replica) fn on_peer_written(&mut self, key: PeerWriteKey, result: Result<(), DiskError>) {
+    pub(super) fn on_peer_written(&mut self, key: PeerWriteKey, result: Result<(), DiskError>) {
         if let Err(error) = &result {
             let write = self.receiver.write(key);
             self.on_data_error(write.header().volume, error, Attempt::write(write.is_stable()));
@@ -261,12 +261,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_epoch_flushed(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        result: Result<(), DiskError>,
-    ) {
+    pub(super) fn on_epoch_flushed(&mut self, volume: VolumeIndex, peer: PeerIndex, result: Result<(), DiskError>) {
         if let Err(error) = result {
             // This ends the connection: the epoch stays unconfirmed.
             self.on_data_error(volume, &error, Attempt::Flush);
@@ -279,7 +274,7 @@ impl Resource {
 
 /// Reads.
 impl Resource {
-    pub(in crate::replica) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
+    pub(super) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
         self.peers[peer].receiver.queue_read(volume, read);
         self.start_queued_reads(peer);
         self.update_throttle(peer);
@@ -330,7 +325,7 @@ impl Resource {
         self.with_receiver(volume, peer, |receiver, context| receiver.start_read(context, key));
     }
 
-    pub(in crate::replica) fn on_peer_read(&mut self, key: PeerReadKey, result: Result<Bytes, DiskError>) {
+    pub(super) fn on_peer_read(&mut self, key: PeerReadKey, result: Result<Bytes, DiskError>) {
         let (volume, peer) = self.receiver.read_owner(key);
         let error = result.as_ref().err().cloned();
         self.with_receiver(volume, peer, |receiver, context| receiver.finish_read(context, key, result.ok()));

@@ -128,7 +128,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_ping_ack_for_resync(&mut self, peer: PeerIndex) {
+    pub(super) fn on_ping_ack_for_resync(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             let ping = self.peers[peer].volumes[volume].resync.source_start_ping();
             if ping.is_some_and(|ping| self.is_ping_acked(peer, ping)) {
@@ -158,18 +158,12 @@ impl Resource {
         self.run_syncer(volume, peer, |syncer, context| syncer.start_read(context, key));
     }
 
-    pub(in crate::replica) fn on_source_read(&mut self, key: SourceReadKey, result: Result<Bytes, DiskError>) {
+    pub(super) fn on_source_read(&mut self, key: SourceReadKey, result: Result<Bytes, DiskError>) {
         let (volume, peer) = self.resync.source_read_owner(key);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_read(context, key, result));
     }
 
-    pub(in crate::replica) fn on_resync_ack(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        ack: &BlockAck,
-        is_positive: bool,
-    ) {
+    pub(super) fn on_resync_ack(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck, is_positive: bool) {
         self.run_syncer(volume, peer, |syncer, context| syncer.on_ack(context, ack, is_positive));
     }
 
@@ -202,7 +196,7 @@ impl Resource {
         self.run_syncer(volume, peer, |syncer, context| syncer.on_sync_uuid(context, uuid));
     }
 
-    pub(in crate::replica) fn on_resync_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn on_resync_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.peers[peer].volumes[volume].resync.next_tick().is_some() {
             self.with_syncer(volume, peer, |syncer, context| syncer.on_tick(context));
         }
@@ -214,7 +208,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_target_checksum(
+    pub(super) fn on_target_checksum(
         &mut self,
         volume: VolumeIndex,
         number: u64,
@@ -230,12 +224,12 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
+    pub(super) fn on_resync_data(&mut self, volume: VolumeIndex, peer: PeerIndex, reply: ReadReply) {
         let is_intact = self.is_digest_valid(peer, &reply.digest, &reply.payload);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_data(context, reply, is_intact));
     }
 
-    pub(in crate::replica) fn on_resync_reply(
+    pub(super) fn on_resync_reply(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -251,12 +245,12 @@ impl Resource {
         self.with_syncer(volume, peer, |syncer, context| syncer.start_write(context, key));
     }
 
-    pub(in crate::replica) fn on_target_written(&mut self, key: TargetWriteKey, result: Result<(), DiskError>) {
+    pub(super) fn on_target_written(&mut self, key: TargetWriteKey, result: Result<(), DiskError>) {
         let (volume, peer) = self.resync.target_write_owner(key);
         self.run_syncer(volume, peer, |syncer, context| syncer.on_written(context, key, result));
     }
 
-    pub(in crate::replica) fn on_target_flushed(
+    pub(super) fn on_target_flushed(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,

@@ -88,12 +88,12 @@ impl Resource {
     }
 
     /// Abandons the undo snapshot if the attached disk is not as this node left it.
-    pub(in crate::replica) fn check_snapshot_disk(&mut self, volume: VolumeIndex) {
+    pub(super) fn check_snapshot_disk(&mut self, volume: VolumeIndex) {
         self.with_snapshots(volume, Snapshots::check_attached_disk);
     }
 
     /// True if the current superblock may be written; see [`Snapshots::prepare_superblock_write`].
-    pub(in crate::replica) fn snapshot_allows_superblock(&mut self, volume: VolumeIndex) -> bool {
+    pub(super) fn snapshot_allows_superblock(&mut self, volume: VolumeIndex) -> bool {
         self.with_snapshots(volume, Snapshots::prepare_superblock_write)
     }
 
@@ -146,7 +146,7 @@ impl Resource {
 
 /// Divergence reports and the resolution.
 impl Resource {
-    pub(in crate::replica) fn send_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn send_divergence(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let own = self.own_tuple(volume, peer).filter(|_| self.has_feature(peer, Features::WORDS));
         let Some((own, disk)) = own.zip(self.volumes[volume].disk.as_ref()) else { return };
         let since = self.generation_began(volume.0);
@@ -198,7 +198,7 @@ impl Resource {
     }
 
     /// Passes bytes that arrive while this node is StandAlone to the resolution connection, if there is one.
-    pub(in crate::replica) fn on_resolution_received(&mut self, peer: PeerIndex, socket: SocketId, bytes: &Bytes) {
+    pub(super) fn on_resolution_received(&mut self, peer: PeerIndex, socket: SocketId, bytes: &Bytes) {
         if self.peers[peer].split_brain.resolution_deadline().is_none() {
             return;
         }

@@ -165,20 +165,15 @@ impl Resource {
         self.with_verifier(volume, peer, |verifier, context| verifier.abort(context));
     }
 
-    pub(in crate::replica) fn on_verify_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn on_verify_tick(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_tick(context));
     }
 
-    pub(in crate::replica) fn on_verify_request(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        request: BlockRequest,
-    ) {
+    pub(super) fn on_verify_request(&mut self, volume: VolumeIndex, peer: PeerIndex, request: BlockRequest) {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_request(context, request));
     }
 
-    pub(in crate::replica) fn on_verify_reply(
+    pub(super) fn on_verify_reply(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -189,18 +184,12 @@ impl Resource {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_reply(context, range, Some(digest)));
     }
 
-    pub(in crate::replica) fn on_verify_refused(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        sector: Sector,
-        bytes: u32,
-    ) {
+    pub(super) fn on_verify_refused(&mut self, volume: VolumeIndex, peer: PeerIndex, sector: Sector, bytes: u32) {
         let range = SectorRange::from_bytes(sector, u64::from(bytes));
         self.run_verifier(volume, peer, |verifier, context| verifier.on_reply(context, range, None));
     }
 
-    pub(in crate::replica) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
+    pub(super) fn on_verify_result(&mut self, volume: VolumeIndex, peer: PeerIndex, ack: &BlockAck) {
         self.run_verifier(volume, peer, |verifier, context| verifier.on_result(context, ack));
     }
 
@@ -209,7 +198,7 @@ impl Resource {
     }
 
     /// Finishes a verify whose final ping is acknowledged, so that no results are in flight.
-    pub(in crate::replica) fn on_ping_ack_for_verify(&mut self, peer: PeerIndex) {
+    pub(super) fn on_ping_ack_for_verify(&mut self, peer: PeerIndex) {
         for volume in self.volumes.indices() {
             if self.peers[peer].volumes[volume].verify.final_ping().is_some_and(|ping| self.is_ping_acked(peer, ping)) {
                 self.run_verifier(volume, peer, |verifier, context| verifier.finish(context));
@@ -222,7 +211,7 @@ impl Resource {
         self.with_verifier(volume, peer, |verifier, context| verifier.continue_comparison(context, key));
     }
 
-    pub(in crate::replica) fn on_comparison_read(&mut self, key: ComparisonKey, result: Result<Bytes, DiskError>) {
+    pub(super) fn on_comparison_read(&mut self, key: ComparisonKey, result: Result<Bytes, DiskError>) {
         let (volume, peer) = (self.verify.comparison_volume(key), self.verify.comparison_peer(key));
         self.run_verifier(volume, peer, |verifier, context| verifier.on_read(context, key, result.as_ref().ok()));
         if let Err(error) = result {
@@ -233,18 +222,12 @@ impl Resource {
 
 /// Repair.
 impl Resource {
-    pub(in crate::replica) fn on_repair_step(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        id: u64,
-        step: RepairStep,
-    ) {
+    pub(super) fn on_repair_step(&mut self, volume: VolumeIndex, peer: PeerIndex, id: u64, step: RepairStep) {
         let outcome = self.with_repairer(volume, peer, |repairer, context| repairer.on_step(context, id, step));
         self.route_verify(volume, peer, outcome);
     }
 
-    pub(in crate::replica) fn on_repair_snapshot(&mut self, volume: VolumeIndex, result: Result<(), &str>) {
+    pub(super) fn on_repair_snapshot(&mut self, volume: VolumeIndex, result: Result<(), &str>) {
         if let Some(peer) = self.volumes[volume].verify.repair_peer() {
             self.with_repairer(volume, peer, |repairer, context| repairer.on_snapshot(context, result));
         }
@@ -261,7 +244,7 @@ impl Resource {
         self.with_repairer(volume, peer, |repairer, context| repairer.continue_run(context, key));
     }
 
-    pub(in crate::replica) fn on_repair_io(&mut self, key: RunKey, result: Result<Bytes, DiskError>) {
+    pub(super) fn on_repair_io(&mut self, key: RunKey, result: Result<Bytes, DiskError>) {
         let (volume, peer) = (self.verify.run_volume(key), self.verify.run_peer(key));
         let done = self.with_repairer(volume, peer, |repairer, context| repairer.on_disk(context, key, result));
         if let Err((error, attempt)) = done {
@@ -322,7 +305,7 @@ impl Resource {
             .sum()
     }
 
-    pub(in crate::replica) fn difference_state(&self, volume: VolumeIndex) -> DifferenceState {
+    fn difference_state(&self, volume: VolumeIndex) -> DifferenceState {
         self.volumes[volume].record.record().differences
     }
 

@@ -11,7 +11,7 @@ use crate::replica::index::{PeerWriteKey, VolumeIndex, WriteKey};
 const PEER_WRITE: u64 = 1 << 63;
 
 /// The token of an application's write.
-pub(in crate::replica) const fn token_of_write(write: WriteKey) -> u64 {
+const fn token_of_write(write: WriteKey) -> u64 {
     write.0 as u64
 }
 
@@ -66,7 +66,7 @@ impl Resource {
     }
 
     /// Resumes a write that waited for `must_postpone_writes` to clear. The disk in whose log it was pinned may be gone.
-    pub(in crate::replica) fn resume_postponed(&mut self, write: WriteKey) {
+    pub(super) fn resume_postponed(&mut self, write: WriteKey) {
         let Write { volume, pin, .. } = self.requests.writes[write];
         let incarnation = self.volumes[volume].disk.as_ref().map(|disk| disk.incarnation);
         if pin.is_some() && pin == incarnation && self.has_range_lock(write) {
@@ -78,7 +78,7 @@ impl Resource {
     }
 
     /// Releases a write's extents while it waits for its range again, since other writes may need the log slots.
-    pub(in crate::replica) fn unpin(&mut self, write: WriteKey) {
+    pub(super) fn unpin(&mut self, write: WriteKey) {
         let state = &mut self.requests.writes[write];
         let (volume, range) = (state.volume, state.range);
         if let Some(incarnation) = state.pin.take() {

@@ -53,7 +53,7 @@ impl Resource {
 
     /// True if writes must wait while it is decided, or made durable, which node's data is current. This also applies
     /// to admitted writes that waited for their range or the log.
-    pub(in crate::replica) fn must_postpone_writes(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn must_postpone_writes(&self, volume: VolumeIndex) -> bool {
         use ConnectionState as C;
         let state = &self.volumes[volume];
         let undecided = matches!(state.disk_state, DiskState::Attaching | DiskState::Negotiating);
@@ -82,7 +82,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn begin_request(&mut self, request: Request) {
+    fn begin_request(&mut self, request: Request) {
         if self.role != Role::Primary {
             return self.reply(request.id, Err(RequestError::NotPrimary));
         }
@@ -107,14 +107,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn begin_write(
-        &mut self,
-        id: RequestId,
-        volume: VolumeIndex,
-        range: SectorRange,
-        content: &Content,
-        fua: bool,
-    ) {
+    fn begin_write(&mut self, id: RequestId, volume: VolumeIndex, range: SectorRange, content: &Content, fua: bool) {
         let most = self.piece_sectors(volume, content);
         if !self.reaches_data(volume) {
             // Fail the write: no up-to-date replica is reachable.
@@ -132,7 +125,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn piece_sectors(&self, volume: VolumeIndex, content: &Content) -> u64 {
+    fn piece_sectors(&self, volume: VolumeIndex, content: &Content) -> u64 {
         let peers = self.peers.indices().filter(|peer| self.view(volume, *peer).conn >= ConnectionState::Connected);
         let limit = |peer: PeerIndex| self.piece_limit(volume, peer, content);
         let most = match content {
@@ -143,7 +136,7 @@ impl Resource {
     }
 
     /// The most bytes of this kind of content that the peer accepts in one packet.
-    pub(in crate::replica) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
+    pub(super) fn piece_limit(&self, volume: VolumeIndex, peer: PeerIndex, content: &Content) -> u64 {
         match content {
             Content::Data(_) => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()),
             Content::Zeroes { unmap } => self.zero_piece_bytes(volume, peer, *unmap),

@@ -42,7 +42,7 @@ impl Resource {
     }
 
     /// Records a write's new replication state for one peer, and completes the write if possible.
-    pub(in crate::replica) fn on_peer_result(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
+    pub(super) fn on_peer_result(&mut self, write: WriteKey, peer: PeerIndex, net: Net) {
         let (volume, range) = (self.requests.writes[write].volume, self.requests.writes[write].range);
         let old = self.requests.writes[write].net[peer];
         if old == Net::Written && net == Net::Accepted {
@@ -69,7 +69,7 @@ impl Resource {
         self.try_complete(write);
     }
 
-    pub(in crate::replica) fn try_complete(&mut self, write: WriteKey) {
+    pub(super) fn try_complete(&mut self, write: WriteKey) {
         let state = &self.requests.writes[write];
         if state.stage != Stage::Active || matches!(state.local, Local::Waiting | Local::Running) {
             return;
@@ -105,7 +105,7 @@ impl Resource {
     }
 
     /// True if the write needs nothing more from this peer to complete under the replication protocol.
-    pub(in crate::replica) fn is_complete_on_peer(&self, write: WriteKey, peer: PeerIndex) -> bool {
+    fn is_complete_on_peer(&self, write: WriteKey, peer: PeerIndex) -> bool {
         match self.requests.writes[write].net[peer] {
             Net::Sent | Net::Retry => false,
             Net::Accepted => {
@@ -117,7 +117,7 @@ impl Resource {
 
     /// True if an up-to-date replica has the write. A resync target does not count, because it cannot serve reads.
     /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect.
-    pub(in crate::replica) fn is_saved(&self, write: WriteKey) -> bool {
+    fn is_saved(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         let on_peer = |peer: PeerIndex| state.net[peer] == Net::Written && self.is_peer_up_to_date(state.volume, peer);
         self.is_saved_locally(write) || (!state.lacked_replica && self.peers.indices().any(on_peer))
@@ -128,7 +128,7 @@ impl Resource {
         state.local == Local::Done && self.volumes[state.volume].disk_state == DiskState::UpToDate
     }
 
-    pub(in crate::replica) fn complete_write(&mut self, write: WriteKey) {
+    fn complete_write(&mut self, write: WriteKey) {
         let state = &mut self.requests.writes[write];
         state.stage = Stage::Completed;
         let (volume, parent) = (state.volume, state.parent);
@@ -142,7 +142,7 @@ impl Resource {
         self.volumes[volume].requests.writes_running -= 1;
         self.release_range_lock(volume, held);
         self.drop_conflicting_writes(write);
-        for (peer, epoch) in self.peers.indices().zip(epochs.into_iter()) {
+        for (peer, epoch) in self.peers.indices().zip(epochs) {
             if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open())
                 && !Mutant::ConcurrentPeerWritesToOneBlock.active()
             {
@@ -157,7 +157,7 @@ impl Resource {
 
     /// Notes that only the peer has data that applications have seen. An attached disk has the range in its bitmap; a
     /// dropped disk has no such record.
-    pub(in crate::replica) fn note_disk_missed_write(&mut self, volume: VolumeIndex) {
+    pub(super) fn note_disk_missed_write(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         state.generations.disk_missed_writes |= state.disk_state < DiskState::Inconsistent;
     }

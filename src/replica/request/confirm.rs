@@ -17,7 +17,7 @@ impl Resource {
     /// Closes the write epoch, so that writes issued after this write's reply fall into a later one. If both disks have
     /// the write, later writes are ordered anyway and a barrier only adds an unrequested flush, so it may be delayed
     /// and shared (`barrier-delay`).
-    pub(in crate::replica) fn close_epoch_after_write(&mut self, write: WriteKey, peer: PeerIndex) {
+    pub(super) fn close_epoch_after_write(&mut self, write: WriteKey, peer: PeerIndex) {
         let (state, settings) = (&self.requests.writes[write], &self.peers[peer].settings);
         let may_wait = settings.protocol == ReplicationProtocol::C
             && !settings.barrier_delay.is_zero()
@@ -48,7 +48,7 @@ impl Resource {
     }
 
     /// Handles the peer's confirmation of a write epoch that contained `writes`.
-    pub(in crate::replica) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(super) fn on_epoch_confirmed(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         for write in writes {
             self.remove_from_epoch(write, peer);
             let state = &mut self.requests.writes[write];
@@ -65,7 +65,7 @@ impl Resource {
 
     /// Detaches a write from its epoch, which was confirmed or abandoned, or no longer contains it. Returns the epoch's
     /// number.
-    pub(in crate::replica) fn remove_from_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
+    pub(super) fn remove_from_epoch(&mut self, write: WriteKey, peer: PeerIndex) -> Option<u64> {
         let state = &mut self.requests.writes[write];
         let (volume, sectors) = (state.volume, state.range.sectors);
         let epoch = state.epoch[peer].take()?;
@@ -75,7 +75,7 @@ impl Resource {
     }
 
     /// Frees a completed write and unpins its extents, once every peer has confirmed it or been given up on.
-    pub(in crate::replica) fn retire(&mut self, write: WriteKey) {
+    pub(super) fn retire(&mut self, write: WriteKey) {
         let Some(state) = self.requests.writes.get(write) else { return };
         let busy = !state.is_completed() || state.local == Local::Running || state.epoch.iter().any(Option::is_some);
         if busy {
@@ -106,7 +106,7 @@ impl Resource {
     }
 
     /// Handles writes that the peer will never confirm: keeps them for retransmission or marks them out of sync.
-    pub(in crate::replica) fn abandon_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(super) fn abandon_writes(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         if !writes.is_empty() {
             let name = self.peers[peer].settings.name.clone();
             self.log(LogLevel::Debug, format!("{} unconfirmed writes to {name} marked out of sync", writes.len()));

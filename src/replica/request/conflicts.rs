@@ -141,7 +141,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     }
 
     /// Transfers an interval to another owner, keeping its position in the queue.
-    pub(in crate::replica) fn set_owner(&mut self, held: Held, owner: T) {
+    pub(super) fn set_owner(&mut self, held: Held, owner: T) {
         self.entries.get_mut(&held).expect("an interval is handed over while it is held").owner = owner;
     }
 
@@ -180,7 +180,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
     }
 
     /// The owners of the intervals of `kind` that overlap `range`, in arrival order.
-    pub(in crate::replica) fn holders(&self, range: SectorRange, kind: Kind) -> Vec<T> {
+    pub(super) fn holders(&self, range: SectorRange, kind: Kind) -> Vec<T> {
         let mut found: Vec<_> = self
             .overlapping(range)
             .filter(|(_, entry)| entry.kind == kind)
@@ -192,7 +192,7 @@ impl<T: Copy + PartialEq> Conflicts<T> {
 
     /// Records that a local write starts waiting, on each earlier resync or verify interval whose release may depend on
     /// the peer.
-    pub(in crate::replica) fn note_wait(&mut self, held: Held, now: Instant) {
+    pub(super) fn note_wait(&mut self, held: Held, now: Instant) {
         let range = gone_range(held, self.entries[&held].sectors);
         let may_depend_on_peer = |entry: &Entry<T>| matches!(entry.kind, Kind::ResyncRead | Kind::ResyncPending);
         let overlapping_locks: Vec<Held> = self

@@ -47,7 +47,7 @@ pub(in crate::replica) enum CatchUp {
 
 impl Resource {
     /// Applies `on-congestion` before a write is sent: goes Ahead or disconnects if too much is in flight.
-    pub(in crate::replica) fn relieve_congestion(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn relieve_congestion(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let policy = self.peers[peer].settings.congestion.policy;
         if policy == OnCongestion::Block || !self.may_pull_ahead(volume, peer) || !self.is_congested(volume, peer) {
             return;
@@ -106,7 +106,7 @@ impl Resource {
 
     /// Announces a range again if it is marked locally. The target cleared its bits for a mirrored write, but the range
     /// may have been rewritten here since.
-    pub(in crate::replica) fn announce_again(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+    pub(super) fn announce_again(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         let (first, end) = range.blocks_touched();
         let marked = self.volumes[volume]

@@ -39,7 +39,7 @@ pub(in crate::replica) struct Flush {
 
 impl Flush {
     /// Makes the flush wait for the epochs before `epoch`, after the writes that it covers were resent to the peer.
-    pub(in crate::replica) fn wait_for(&mut self, peer: PeerIndex, epoch: u64) {
+    pub(super) fn wait_for(&mut self, peer: PeerIndex, epoch: u64) {
         self.epochs[peer] = epoch;
     }
 
@@ -49,7 +49,7 @@ impl Flush {
 }
 
 impl Resource {
-    pub(in crate::replica) fn begin_flush(&mut self, id: RequestId, volume: VolumeIndex) {
+    pub(super) fn begin_flush(&mut self, id: RequestId, volume: VolumeIndex) {
         let mut epochs = [0; PEERS_MAX];
         for (peer, epoch) in self.peers.indices().zip(epochs.iter_mut()) {
             self.close_epoch(peer);
@@ -103,7 +103,7 @@ impl Resource {
     }
 
     /// Unfreezes a flush and tries to complete it.
-    pub(in crate::replica) fn try_complete_flush(&mut self, volume: VolumeIndex, flush: FlushKey) {
+    pub(super) fn try_complete_flush(&mut self, volume: VolumeIndex, flush: FlushKey) {
         if let Some(state) = self.volumes[volume].requests.flushes.get_mut(flush) {
             state.frozen = false;
         }

@@ -11,7 +11,7 @@ use crate::replica::volume::Owner;
 
 impl Resource {
     /// Creates a piece and requests its range lock. If the piece must wait, `Resource::run_owner` continues it.
-    pub(in crate::replica) fn lock_piece(
+    pub(super) fn lock_piece(
         &mut self,
         parent: WriteRequestKey,
         volume: VolumeIndex,
@@ -29,14 +29,14 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn has_range_lock(&self, write: WriteKey) -> bool {
+    pub(super) fn has_range_lock(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         state.held.is_some_and(|held| self.volumes[state.volume].conflicts.is_running(held))
     }
 
     /// Restarts a write that no replica could take, now that one is reachable. It keeps its position in the range
     /// queue. The first attempt is retired when its epoch is confirmed.
-    pub(in crate::replica) fn restart_write(&mut self, old: WriteKey) {
+    pub(super) fn restart_write(&mut self, old: WriteKey) {
         let state = &mut self.requests.writes[old];
         let mut again = Write::new(state.parent, state.volume, state.range, state.content.clone(), state.fua);
         let (volume, held) = (state.volume, state.held.take().expect("a running write holds its interval"));

@@ -259,7 +259,7 @@ impl Resource {
     }
 
     /// Retries a read piece that waited for data, on every replica that is reachable now.
-    pub(in crate::replica) fn restart_read(&mut self, key: ReadPieceKey) {
+    pub(super) fn restart_read(&mut self, key: ReadPieceKey) {
         let (read, piece) = split_key(key);
         if self.suspended_no_data {
             let volume = self.requests.reads[read].volume;
@@ -388,7 +388,7 @@ impl Resource {
 
     /// Releases the reads that waited for this write piece. If it failed they fail too, since its data may be on no
     /// surviving replica.
-    pub(in crate::replica) fn reply_to_deferred_reads(&mut self, write: WriteKey, failure: Option<RequestError>) {
+    pub(super) fn reply_to_deferred_reads(&mut self, write: WriteKey, failure: Option<RequestError>) {
         if self.requests.deferred_reads.is_empty() {
             return;
         }
@@ -402,7 +402,7 @@ impl Resource {
     }
 
     /// Makes reads that saw, or may still see, the first attempt of a restarted write wait for the new attempt.
-    pub(in crate::replica) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
+    pub(super) fn transfer_deferred_reads(&mut self, old: WriteKey, new: WriteKey) {
         self.requests.writes[new].is_retry = true;
         let seen = self.requests.deferred_reads.iter_mut().flat_map(|read| &mut read.seen);
         seen.filter(|seen| **seen == old).for_each(|seen| *seen = new);

@@ -22,7 +22,7 @@ pub(in crate::replica) enum Frozen {
 impl Resource {
     /// True if replies may be sent: the generation they need is durable, nothing is suspended, and the reply gate is
     /// open.
-    pub(in crate::replica) fn may_send_replies(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn may_send_replies(&self, volume: VolumeIndex) -> bool {
         let has_uuid = self.volumes[volume].generations.peer_uuid_deadline.is_none()
             && !self.is_generation_due_before_resync(volume);
         (!self.replies_await_superblock(volume) && has_uuid || Mutant::ReplyBeforeGenerationDurable.active())
@@ -65,7 +65,7 @@ impl Resource {
     }
 
     /// Counts a completed piece, and replies if it was the last one of its request.
-    pub(in crate::replica) fn finish_piece(&mut self, parent: WriteRequestKey, failure: Option<RequestError>) {
+    pub(super) fn finish_piece(&mut self, parent: WriteRequestKey, failure: Option<RequestError>) {
         let request = &mut self.requests.write_requests[parent];
         request.pieces -= 1;
         request.error = request.error.or(failure);

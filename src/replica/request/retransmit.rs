@@ -19,7 +19,7 @@ use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 
 impl Resource {
     /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
-    pub(in crate::replica) fn is_only_on_peer(&self, write: WriteKey, peer: PeerIndex) -> bool {
+    pub(super) fn is_only_on_peer(&self, write: WriteKey, peer: PeerIndex) -> bool {
         let state = &self.requests.writes[write];
         state.is_completed()
             && matches!(state.net[peer], Net::Sent | Net::Accepted | Net::Written)
@@ -28,7 +28,7 @@ impl Resource {
 
     /// Keeps a write for retransmission if only the lost peer had it, and returns true if so. It keeps its epoch
     /// number, which prevents it from being retired.
-    pub(in crate::replica) fn keep_for_retransmission(&mut self, write: WriteKey, peer: PeerIndex) -> bool {
+    pub(super) fn keep_for_retransmission(&mut self, write: WriteKey, peer: PeerIndex) -> bool {
         if !self.is_only_on_peer(write, peer) {
             return false;
         }
@@ -67,7 +67,7 @@ impl Resource {
     }
 
     /// Resends writes from a previous connection, keeping their epoch boundaries. Pending flushes wait for them.
-    pub(in crate::replica) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
+    pub(super) fn send_in_order(&mut self, peer: PeerIndex, writes: Vec<WriteKey>) {
         let mut last = None;
         for write in writes {
             let epoch = self.remove_from_epoch(write, peer);

@@ -16,7 +16,7 @@ static ZEROES: [u8; 1 << 20] = [0; 1 << 20];
 
 impl Resource {
     /// How many bytes of zeroes one packet to this peer may cover.
-    pub(in crate::replica) fn zero_piece_bytes(&self, volume: VolumeIndex, peer: PeerIndex, unmap: bool) -> u64 {
+    pub(super) fn zero_piece_bytes(&self, volume: VolumeIndex, peer: PeerIndex, unmap: bool) -> u64 {
         match self.zero_packet(peer, unmap) {
             ZeroPacket::Data => u64::from(self.peers[peer].volumes[volume].connection.max_request_bytes()),
             ZeroPacket::Trim | ZeroPacket::Zeroes if self.has_feature(peer, Features::WSAME) => 64 << 20,
@@ -37,7 +37,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn send_write(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn send_write(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
         if self.peers[peer].log.open_writes() >= self.epoch_writes_max(peer) {
             self.close_epoch(peer);
         }
@@ -130,7 +130,7 @@ impl Resource {
     }
 
     /// Sends P_OUT_OF_SYNC for a range that was written only locally.
-    pub(in crate::replica) fn send_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+    pub(super) fn send_out_of_sync(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let packet = Packet::OutOfSync { sector: range.start, bytes: range.bytes() as u32 };
         self.send(peer, Stream::Data, volume, &packet);
     }

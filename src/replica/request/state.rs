@@ -14,11 +14,11 @@ use crate::replica::request::write::{Write, WriteRequest};
 #[derive(Debug, Default)]
 pub(in crate::replica) struct RequestState {
     /// Application write requests in progress, each split into pieces.
-    pub(in crate::replica) write_requests: KeyedSlab<WriteRequestKey, WriteRequest>,
+    pub(super) write_requests: KeyedSlab<WriteRequestKey, WriteRequest>,
     /// Pieces of writes of applications, until the peer has confirmed their epoch.
     pub(in crate::replica) writes: KeyedSlab<WriteKey, Write>,
     pub(in crate::replica) reads: KeyedSlab<ReadKey, Read>,
-    pub(in crate::replica) deferred_reads: Vec<DeferredRead>,
+    pub(super) deferred_reads: Vec<DeferredRead>,
 }
 
 /// The application requests of one volume.
@@ -27,7 +27,7 @@ pub(in crate::replica) struct VolumeRequests {
     /// Requests that may not begin now, oldest first.
     pub(in crate::replica) blocked: VecDeque<Request>,
     /// Admitted writes that are not submitted yet, because a handshake or a resync start forbids it.
-    pub(in crate::replica) postponed: Vec<WriteKey>,
+    pub(super) postponed: Vec<WriteKey>,
     /// Requests whose reply waits for a new generation or the reply gate, oldest first.
     pub(in crate::replica) frozen: Vec<Frozen>,
     /// The superblock version that must be durable before any reply is sent.
@@ -44,7 +44,7 @@ pub(in crate::replica) struct VolumeRequests {
     pub(in crate::replica) writes_cached: u64,
     pub(in crate::replica) writes_flushed: u64,
     /// For round-robin `read-balancing`: true if the next read goes to the peer.
-    pub(in crate::replica) reads_from_peer_next: bool,
+    pub(super) reads_from_peer_next: bool,
 }
 
 /// The replication of one volume's application writes to one peer.
@@ -53,9 +53,9 @@ pub(in crate::replica) struct PeerVolumeRequests {
     /// True if the peer was also Primary on the last connection, so its writes may be newer than those sent from here.
     pub(in crate::replica) peer_was_primary: bool,
     /// Sectors of writes that were sent and are not confirmed with their epoch.
-    pub(in crate::replica) in_flight_sectors: u64,
+    pub(super) in_flight_sectors: u64,
     /// The progress towards the resync while this node is Ahead.
-    pub(in crate::replica) catch_up: CatchUp,
+    pub(super) catch_up: CatchUp,
     /// True if this node went Ahead during a resync, whose UUID the next resync reuses.
     pub(in crate::replica) reuses_resync_uuid: bool,
 }

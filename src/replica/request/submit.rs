@@ -13,7 +13,7 @@ use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
 
 impl Resource {
     /// Submits a write to the local disk and the peers, once it has its range and extents.
-    pub(in crate::replica) fn submit_write(&mut self, write: WriteKey) {
+    pub(super) fn submit_write(&mut self, write: WriteKey) {
         let Write { volume, range, .. } = self.requests.writes[write];
         self.requests.writes[write].waiting_for_log = false;
         if !self.has_range_lock(write) {
@@ -39,13 +39,7 @@ impl Resource {
         self.try_complete(write);
     }
 
-    pub(in crate::replica) fn submit_to_peer(
-        &mut self,
-        write: WriteKey,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        range: SectorRange,
-    ) {
+    fn submit_to_peer(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         if self.view(volume, peer).replicates() {
             self.relieve_congestion(volume, peer);
         }
@@ -67,7 +61,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn submit_to_disk(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
+    fn submit_to_disk(&mut self, write: WriteKey, volume: VolumeIndex, range: SectorRange) {
         let fua = self.requests.writes[write].fua;
         let offset = range.start.byte();
         let operation = match &self.requests.writes[write].content {
@@ -90,7 +84,7 @@ impl Resource {
     }
 
     /// Marks a replicated write in the other bitmap slots, which no peer owns yet.
-    pub(in crate::replica) fn mark_unallocated(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
+    fn mark_unallocated(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
         let node = self.peers[peer].settings.node_id.index();
         let Some(disk) = self.volumes[volume].disk.as_mut().filter(|disk| disk.bitmap.slots() > 1) else { return };
         let slot = disk.slot(node);

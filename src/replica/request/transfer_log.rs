@@ -64,7 +64,7 @@ impl TransferLog {
     }
 
     /// Schedules the open epoch to be closed at `due`, unless it already has a deadline.
-    pub(in crate::replica) fn close_by(&mut self, due: Instant) {
+    pub(super) fn close_by(&mut self, due: Instant) {
         self.epochs.back_mut().expect("a write is in it").due.get_or_insert(due);
     }
 
@@ -73,12 +73,12 @@ impl TransferLog {
     }
 
     /// Writes in the open epoch.
-    pub(in crate::replica) fn open_writes(&self) -> usize {
+    pub(super) fn open_writes(&self) -> usize {
         self.epochs.back().map_or(0, |epoch| epoch.writes.len())
     }
 
     /// Number of the open epoch.
-    pub(in crate::replica) fn open(&self) -> u64 {
+    pub(super) fn open(&self) -> u64 {
         self.front + (self.epochs.len() as u64).max(1) - 1
     }
 
@@ -142,7 +142,7 @@ impl TransferLog {
     }
 
     /// Every epoch before this number is confirmed.
-    pub(in crate::replica) fn confirmed_before(&self) -> u64 {
+    pub(super) fn confirmed_before(&self) -> u64 {
         self.front
     }
 

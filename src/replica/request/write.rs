@@ -13,7 +13,7 @@ use crate::replica::settings::PEERS_MAX;
 #[derive(Debug)]
 pub(in crate::replica) struct WriteRequest {
     pub(in crate::replica) id: RequestId,
-    pub(in crate::replica) pieces: usize,
+    pub(super) pieces: usize,
     pub(in crate::replica) error: Option<RequestError>,
 }
 
@@ -91,17 +91,17 @@ pub(in crate::replica) struct Write {
     /// The incarnation of the disk in whose activity log the write is pinned.
     pub(in crate::replica) pin: Option<u64>,
     /// True while the write waits for its activity log extents.
-    pub(in crate::replica) waiting_for_log: bool,
+    pub(super) waiting_for_log: bool,
     pub(in crate::replica) stage: Stage,
     /// True if no up-to-date replica could take the write, or the one that had it was lost. It is restarted unless the
     /// local disk has it.
-    pub(in crate::replica) lacked_replica: bool,
+    pub(super) lacked_replica: bool,
     /// True if this is a retry, so an earlier attempt may be on a disk.
-    pub(in crate::replica) is_retry: bool,
+    pub(super) is_retry: bool,
     /// The resync target that already has this write. Its bits are cleared once the local write is done.
-    pub(in crate::replica) in_sync_with: Option<PeerIndex>,
+    pub(super) in_sync_with: Option<PeerIndex>,
     /// The conflicting peer writes that this write displaces (see `concurrent_writes`).
-    pub(in crate::replica) conflicting_peer_writes: Vec<PeerWriteKey>,
+    pub(super) conflicting_peer_writes: Vec<PeerWriteKey>,
 }
 
 impl Write {

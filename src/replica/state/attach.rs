@@ -127,7 +127,7 @@ impl Resource {
     }
 
     /// Refuses to attach a disk on a diskless Primary if it is older than the data that applications have seen.
-    pub(in crate::replica) fn check_data_is_current(&self, volume: VolumeIndex) -> Result<(), Refusal> {
+    pub(super) fn check_data_is_current(&self, volume: VolumeIndex) -> Result<(), Refusal> {
         let connected = self.peers.indices().any(|peer| self.view(volume, peer).pdsk == DiskState::UpToDate);
         if connected || !self.may_lack_exposed_data(volume) || self.may_compare_with_stale_peer(volume) {
             return Ok(());
@@ -145,7 +145,7 @@ impl Resource {
 
     /// True if this Primary's applications may have seen data that the reattached disk lacks. The disk must not serve
     /// I/O until it is compared with a disk that has that data.
-    pub(in crate::replica) fn may_lack_exposed_data(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn may_lack_exposed_data(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
         let own = state.disk.as_ref().expect("attached").superblock.generations.current;
         let other = !state.generations.exposed.is_none() && !state.generations.exposed.same_as(own);

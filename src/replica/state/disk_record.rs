@@ -133,7 +133,7 @@ impl RecordState {
 
 impl Resource {
     /// Changes the record, and has the superblock written if that made a difference.
-    pub(in crate::replica) fn update_disk_record(&mut self, volume: VolumeIndex, change: impl FnOnce(&mut DiskRecord)) {
+    fn update_disk_record(&mut self, volume: VolumeIndex, change: impl FnOnce(&mut DiskRecord)) {
         let mut disk = self.volumes[volume].parts(volume, &mut self.pending, &mut self.ready).disk;
         disk.update_record(&mut self.out, change);
     }
@@ -193,14 +193,14 @@ impl Resource {
 
     /// The handshake has compared the records of all volumes. After a start, the cluster manager leaves a disk Consistent and does
     /// not promote it until this has happened.
-    pub(in crate::replica) fn note_records_compared(&mut self, peer: PeerIndex) {
+    pub(super) fn note_records_compared(&mut self, peer: PeerIndex) {
         if self.volumes.iter().all(|volume| !volume.record.is_stale) {
             self.lease.confirm_membership(peer);
         }
     }
 
     /// Corrects what the generations say if a disk was reverted or replaced. `peer_disk` is the state that the peer reported.
-    pub(in crate::replica) fn check_disk_records(
+    pub(super) fn check_disk_records(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -243,7 +243,7 @@ impl Resource {
     }
 
     /// The handshake has accepted the peer's disk: the bitmap refers to that disk from here on.
-    pub(in crate::replica) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
+    pub(super) fn accept_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, outcome: Outcome) {
         let RecordExchange { received, peer_staleness, .. } = self.peers[peer].volumes[volume].handshake.records;
         let Some(theirs) = received else {
             // DRBD or an older shimai: its disk cannot be recognized later.

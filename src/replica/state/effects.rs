@@ -192,7 +192,7 @@ impl Resource {
     }
 
     /// True if every volume has an UpToDate disk, locally or on a connected peer.
-    pub(in crate::replica) fn reaches_all_data(&self) -> bool {
+    pub(super) fn reaches_all_data(&self) -> bool {
         self.volumes.indices().all(|volume| {
             self.peers.indices().any(|peer| {
                 let view = self.view(volume, peer);
@@ -246,7 +246,7 @@ impl Resource {
 
     /// Sends P_STATE for all volumes but the first after a role change. The role is per resource, so only the first
     /// volume sees it change, but the peer expects a packet per volume.
-    pub(in crate::replica) fn send_role_of_other_volumes(&mut self) {
+    pub(super) fn send_role_of_other_volumes(&mut self) {
         for volume in self.volumes.indices().skip(1) {
             for peer in self.peers.indices() {
                 if self.view(volume, peer).conn >= ConnectionState::Connected {
@@ -276,17 +276,12 @@ impl Resource {
     }
 
     /// Sets a connection state below Connected for all volumes.
-    pub(in crate::replica) fn set_connection(&mut self, peer: PeerIndex, conn: ConnectionState) {
+    pub(super) fn set_connection(&mut self, peer: PeerIndex, conn: ConnectionState) {
         self.set_connection_with(peer, conn, false);
     }
 
     /// Like `set_connection`. `outdates_peer_disk` also outdates the peer's disks, as agreed when it disconnected.
-    pub(in crate::replica) fn set_connection_with(
-        &mut self,
-        peer: PeerIndex,
-        conn: ConnectionState,
-        outdates_peer_disk: bool,
-    ) {
+    pub(super) fn set_connection_with(&mut self, peer: PeerIndex, conn: ConnectionState, outdates_peer_disk: bool) {
         let old: Vec<View> = self.volumes.indices().map(|volume| self.view(volume, peer)).collect();
         self.peers[peer].conn = conn.min(ConnectionState::WfReportParams);
         for (volume, old) in self.volumes.indices().zip(old) {

@@ -51,13 +51,7 @@ impl Resource {
         self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.peer_index(node))
     }
 
-    pub(in crate::replica) fn generation_after_change(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        old: View,
-        new: View,
-    ) {
+    pub(super) fn generation_after_change(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         let lost = has_contents(old.pdsk) && !has_contents(new.pdsk);
         let has_primary = new.role == Role::Primary || new.peer == Role::Primary;
         // The peer's disk failed a write but stays attached. It gets no more writes, and its superblock may not show
@@ -140,7 +134,7 @@ impl Resource {
 
     /// Starts a new generation for writes that only this node will have. If the reply gate says to wait, marks it as
     /// due instead.
-    pub(in crate::replica) fn continue_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn continue_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         match self.on_replica_lost(peer) {
             OnLoss::Continue => self.begin_generation_alone(volume, peer),
             OnLoss::Wait => {
@@ -195,12 +189,12 @@ impl Resource {
     }
 
     /// Calls `begin_due_generations` if the peer still has this volume's current generation.
-    pub(in crate::replica) fn begin_due_generations_if_equal(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(super) fn begin_due_generations_if_equal(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.has_same_generation(volume, peer) && self.begin_due_generations(peer)
     }
 
     /// True if the peer's last reported current generation equals the local one.
-    pub(in crate::replica) fn has_same_generation(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(super) fn has_same_generation(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let (own, theirs) = (self.own_tuple(volume, peer), self.peer_tuple(volume, peer));
         own.zip(theirs).is_some_and(|(own, theirs)| own.current.same_as(theirs.current))
     }
@@ -271,7 +265,7 @@ impl Resource {
     }
 
     /// Releases the replies that waited for the peer's new generation, because the peer has started it or is gone.
-    pub(in crate::replica) fn stop_waiting_for_peer_uuid(&mut self, volume: VolumeIndex) {
+    pub(super) fn stop_waiting_for_peer_uuid(&mut self, volume: VolumeIndex) {
         if self.volumes[volume].generations.peer_uuid_deadline.take().is_some() {
             self.release_frozen(volume);
         }
@@ -298,7 +292,7 @@ impl Resource {
     /// Cancels a resync between equal generations if the connection ends before the target shows that it has the resync
     /// UUID. The target may still hold the current generation as good. The UUID moves to the history, and the ordinary
     /// rules apply again.
-    pub(in crate::replica) fn undo_unconfirmed_resync_start(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    fn undo_unconfirmed_resync_start(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.equal_start_unconfirmed) {
             return;
         }
@@ -317,7 +311,7 @@ impl Resource {
 
     /// Starts a new generation before continuing without the peer: always if the cluster manager has supplied one,
     /// otherwise if the peer may have the current one.
-    pub(in crate::replica) fn begin_generation_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn begin_generation_alone(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].generations.next_uuid.is_some() {
             self.peers[peer].volumes[volume].handshake.target_may_be_done = false;
             return self.begin_generation(volume, peer);
@@ -328,7 +322,7 @@ impl Resource {
 
     /// Starts a new generation if a lost resync target may have finished, even though the bitmap UUID is set. The
     /// resync UUID stays as the bitmap's base, and the generation that the target may have is remembered.
-    pub(in crate::replica) fn begin_generation_after_sync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    fn begin_generation_after_sync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if std::mem::take(&mut self.peers[peer].volumes[volume].handshake.target_may_be_done) {
             self.begin_generation(volume, peer);
         }
@@ -340,7 +334,7 @@ impl Resource {
     ///
     /// Call this only once the target has accepted the resync. Its disk is then Outdated, so it cannot be promoted
     /// unaware of those writes.
-    pub(in crate::replica) fn begin_generation_before_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(super) fn begin_generation_before_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let is_source = self.view(volume, peer).conn == ConnectionState::WfBitMapS;
         if is_source && self.role == Role::Primary && self.peers[peer].volumes[volume].handshake.target_may_be_done {
             self.peers[peer].volumes[volume].handshake.generation_due = false;
@@ -370,7 +364,7 @@ impl Resource {
     }
 
     /// Starts a new generation unless the peer's bitmap UUID is already set.
-    pub(in crate::replica) fn begin_generation_if_none(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    fn begin_generation_if_none(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let index = self.generation_index(volume, peer);
         let counts =
             self.volumes[volume].disk.as_ref().is_none_or(|disk| !disk.superblock.generations.bitmap[index].is_none());
@@ -401,11 +395,7 @@ impl Resource {
 
     /// Changes the generation on promotion if a former Primary without a good disk may return knowing the current one.
     /// That node must see that the data has changed, or it would retransmit its old writes over newer ones.
-    pub(in crate::replica) fn change_generation_after_diskless_primary(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-    ) {
+    pub(super) fn change_generation_after_diskless_primary(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if !std::mem::take(&mut self.peers[peer].volumes[volume].handshake.peer_may_have_read)
             && !self.has_continuation(volume)
         {
@@ -506,7 +496,7 @@ impl Resource {
     }
 
     /// Sets the cached copy of the peer's generations to the local ones, after a resync has made them equal.
-    pub(in crate::replica) fn copy_generations_to_peer_cache(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn copy_generations_to_peer_cache(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let Some(own) = self.own_tuple(volume, peer) else { return };
         if let Some(uuids) = self.peers[peer].volumes[volume].handshake.uuids.as_mut() {
             uuids.current = own.current;
@@ -570,7 +560,7 @@ impl Resource {
 
     /// True if this node is a diskless Primary and the peer brings a disk of a generation other than the one
     /// applications have seen.
-    pub(in crate::replica) fn is_peer_disk_stale(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(super) fn is_peer_disk_stale(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let view = self.view(volume, peer);
         // A Consistent peer disk is one that this node went Ahead of. Its earlier packets may still arrive.
         let disk_arrives =
@@ -580,7 +570,7 @@ impl Resource {
     }
 
     /// True if this node is a diskless Primary and the peer has reported a generation other than the exposed one.
-    pub(in crate::replica) fn is_other_than_exposed(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(super) fn is_other_than_exposed(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let exposed = self.volumes[volume].generations.exposed;
         let current = self.peers[peer].volumes[volume].handshake.known_generation();
         let is_other = !exposed.is_none() && current.is_some_and(|current| !exposed.same_as(current));

@@ -91,7 +91,7 @@ impl Resource {
         self.tracks_last_disks() && self.has_feature(peer, Features::LAST_DISK)
     }
 
-    pub(in crate::replica) fn tracks_last_disks(&self) -> bool {
+    pub(super) fn tracks_last_disks(&self) -> bool {
         !self.lease.gate().is_managed() && !self.peers.is_empty() && !Mutant::IgnoreDetachedDisk.active()
     }
 
@@ -126,13 +126,7 @@ impl Resource {
     }
 
     /// Called for every change of state, before the peer is notified of it.
-    pub(in crate::replica) fn record_state_change(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        old: View,
-        new: View,
-    ) {
+    pub(super) fn record_state_change(&mut self, volume: VolumeIndex, peer: PeerIndex, old: View, new: View) {
         let uses_peer = new.conn >= ConnectionState::Connected && new.pdsk == DiskState::UpToDate;
         let records = &mut self.volumes[volume].generations.last_disks;
         records.has_used_peer = new.role == Role::Primary && (records.has_used_peer || uses_peer);
@@ -143,7 +137,7 @@ impl Resource {
     }
 
     /// The peer has sent the generations of its attached disk.
-    pub(in crate::replica) fn record_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: &Uuids) {
+    pub(super) fn record_peer_disk(&mut self, volume: VolumeIndex, peer: PeerIndex, uuids: &Uuids) {
         self.peers[peer].volumes[volume].handshake.detached_disk = LastDisk::Unknown;
         let link = self.peers[peer].link();
         if link.and_then(|link| link.peer_protocol()).is_some_and(|protocol| protocol.dry_run) {
@@ -174,7 +168,7 @@ impl Resource {
     }
 
     /// Sends the record of this node's disk if that is not attached. A state packet follows.
-    pub(in crate::replica) fn send_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn send_last_disk(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         if self.volumes[volume].disk_state < DiskState::Negotiating && self.exchanges_last_disk(peer) {
             self.send(peer, Stream::Data, volume, &Packet::Uuids(encode(self.own_record(volume))));
         }
@@ -189,7 +183,7 @@ impl Resource {
 
     /// The peer calls its disk UpToDate although it has received this node's record: the disk was found current, or an operator
     /// has promoted it. From then on this node's detached disk has nothing that counts.
-    pub(in crate::replica) fn accept_peer_data(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
+    pub(super) fn accept_peer_data(&mut self, volume: VolumeIndex, peer: PeerIndex, word: StateWord) {
         let view = self.view(volume, peer);
         let has_record =
             word.conn() >= ConnectionState::Connected.number() && word.pdsk() <= DiskState::Failed.number();
@@ -203,7 +197,7 @@ impl Resource {
 /// Using the records.
 impl Resource {
     /// Whether the peer's disk was last seen with data that this node's disk lacks.
-    pub(in crate::replica) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn is_known_stale(&self, volume: VolumeIndex) -> bool {
         let Some((own, peer)) = self.own_identifiers(volume).zip(self.volumes[volume].generations.last_disks.peer)
         else {
             return false;
@@ -214,7 +208,7 @@ impl Resource {
     }
 
     /// Outdates the disks of a disconnected Secondary that are known to be stale.
-    pub(in crate::replica) fn outdate_stale_disks(&mut self) {
+    pub(super) fn outdate_stale_disks(&mut self) {
         let is_alone = self.peers.iter().all(|peer| peer.link().is_none());
         for volume in self.volumes.indices() {
             let is_trusted = self.volumes[volume].disk_state > DiskState::Outdated;
@@ -225,14 +219,14 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn log_stale_disk(&mut self, volume: VolumeIndex) {
+    pub(super) fn log_stale_disk(&mut self, volume: VolumeIndex) {
         let Some(peer) = self.peers.sole_peer() else { return };
         let (number, name) = (self.volumes[volume].settings.number, &peer.settings.name);
         self.log(LogLevel::Warn, format!("volume {number}: this disk is Outdated: the disk on {name} has newer data"));
     }
 
     /// Whether the peer's record proves that its detached disk has nothing that this node's disk lacks.
-    pub(in crate::replica) fn is_proven_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(super) fn is_proven_current(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let record = self.peers[peer].volumes[volume].handshake.detached_disk;
         let is_current = |own: Tuple| generation::freshness(&own, record) == Freshness::Current;
         matches!(record, LastDisk::Exact(_))
@@ -240,14 +234,14 @@ impl Resource {
             && self.own_identifiers(volume).is_some_and(is_current)
     }
 
-    pub(in crate::replica) fn is_connected_with_records(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn is_connected_with_records(&self, volume: VolumeIndex) -> bool {
         let is_connected = |peer: PeerIndex| self.view(volume, peer).conn >= ConnectionState::Connected;
         self.peers.indices().any(|peer| is_connected(peer) && self.exchanges_last_disk(peer))
     }
 
     /// Whether a Primary may attach a disk that might lack writes, because the peer's disk is not UpToDate either and a handshake
     /// can find the newer one. Without this, each disk would wait for the other.
-    pub(in crate::replica) fn may_compare_with_stale_peer(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn may_compare_with_stale_peer(&self, volume: VolumeIndex) -> bool {
         let exposed = self.volumes[volume].generations.exposed;
         self.is_connected_with_records(volume)
             && self
@@ -257,7 +251,7 @@ impl Resource {
     }
 
     /// A Primary serves again from a disk that failed while the peer's seemed good. That disk may have lost unflushed writes.
-    pub(in crate::replica) fn report_lost_cache(&mut self, volume: VolumeIndex) {
+    pub(super) fn report_lost_cache(&mut self, volume: VolumeIndex) {
         let state = &mut self.volumes[volume];
         if self.role == Role::Primary
             && state.generations.disk_missed_writes
@@ -270,7 +264,7 @@ impl Resource {
 
     /// Returns the state of this node's disk beside a peer without one. `disk` is what the disk's own metadata says, and
     /// `arrives` is true when the disk or the connection is new. `None`: the disk is stale and this node is Primary.
-    pub(in crate::replica) fn state_with_diskless_peer(
+    pub(super) fn state_with_diskless_peer(
         &mut self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -302,7 +296,7 @@ impl Resource {
 
     /// The mirror of [`Self::state_with_diskless_peer`] on the node without a disk. The peer has sent `disk` before it could
     /// use this node's record. Where the record decides nothing, the peer's next state packet does.
-    pub(in crate::replica) fn state_of_arriving_disk(
+    pub(super) fn state_of_arriving_disk(
         &self,
         volume: VolumeIndex,
         peer: PeerIndex,
@@ -324,7 +318,7 @@ impl Resource {
     }
 
     /// The refusal for a Primary that attaches a disk which is not UpToDate while it reaches no other good one.
-    pub(in crate::replica) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
+    pub(super) fn refuse_old_disk_of_primary(&self, volume: VolumeIndex) -> Refusal {
         let (code, state) = (StateRefusal::NoUpToDateDisk, &self.volumes[volume]);
         let message =
             format!("{}: this disk is {}, and this node is Primary", code.text(), state.backing.metadata_disk_state());
@@ -334,13 +328,13 @@ impl Resource {
 
     /// Whether this node has begun a generation without a peer that it still sees as UpToDate. That peer has refused a write, and
     /// its state packet has not arrived yet.
-    pub(in crate::replica) fn has_generation_unknown_to_peer(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn has_generation_unknown_to_peer(&self, volume: VolumeIndex) -> bool {
         self.own_identifiers(volume).is_some_and(|own| !own.bitmap.is_none())
             && self.sole_peer().is_some_and(|peer| self.is_peer_up_to_date(volume, peer))
     }
 
     /// A Primary with a stale disk has met the node whose detached disk is newer. Its data cannot be replaced while it is Primary.
-    pub(in crate::replica) fn refuse_as_stale_primary(&mut self, peer: PeerIndex) {
+    pub(super) fn refuse_as_stale_primary(&mut self, peer: PeerIndex) {
         self.stand_alone(peer, &RefuseReason::PrimaryWouldBecomeTarget.to_string());
     }
 }
@@ -349,12 +343,7 @@ impl Resource {
 impl Resource {
     /// Returns the identifier for the generation that begins now, from `random`. A Secondary that continues for a Primary without
     /// a disk makes it a continuation, so that the Primary recognises it even if the connection ends before it is sent.
-    pub(in crate::replica) fn choose_generation_id(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        random: u64,
-    ) -> u64 {
+    pub(super) fn choose_generation_id(&mut self, volume: VolumeIndex, peer: PeerIndex, random: u64) -> u64 {
         let Some(own) = self.own_identifiers(volume) else { return random };
         let is_ordinary = !self.is_being_forced(volume)
             && !own.current.is_just_created()
@@ -373,14 +362,14 @@ impl Resource {
     }
 
     /// Whether the current generation is a continuation. A promotion must rename it, since other writes follow.
-    pub(in crate::replica) fn has_continuation(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn has_continuation(&self, volume: VolumeIndex) -> bool {
         self.own_identifiers(volume).filter(|own| !own.bitmap.is_none()).is_some_and(|own| {
             [own.bitmap, own.history[0]].into_iter().any(|parent| generation::is_continuation_of(own.current, parent))
         })
     }
 
     /// Whether the peer's `generation` holds the data that this Primary's applications know, plus only their own writes.
-    pub(in crate::replica) fn continues_exposed_data(
+    pub(super) fn continues_exposed_data(
         &self,
         volume: VolumeIndex,
         peer: PeerIndex,

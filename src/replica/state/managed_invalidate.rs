@@ -16,7 +16,7 @@ use crate::replica::disk::metadata_writer::Then;
 use crate::replica::index::{PeerIndex, VolumeIndex};
 
 /// The reply to a request for a full resync that the next connection will begin. Only with `Features::LAST_DISK`.
-pub(in crate::replica) const AFTER_RECONNECT: i32 = 2;
+pub(super) const AFTER_RECONNECT: i32 = 2;
 
 const RECONNECT_REASON: &str = "the invalidated copy leaves the cluster's in-sync set before its resync";
 
@@ -27,11 +27,7 @@ impl Resource {
     }
 
     /// Marks every block for the peer, unless the peer's copy is the only one in the set.
-    pub(in crate::replica) fn mark_for_full_resync(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-    ) -> Result<(), StateRefusal> {
+    pub(super) fn mark_for_full_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) -> Result<(), StateRefusal> {
         if !self.lease.gate().counts_own() || self.lease.awaits_manager() {
             return Err(StateRefusal::InTransientState);
         }
@@ -49,7 +45,7 @@ impl Resource {
     }
 
     /// The Primary has replied [`AFTER_RECONNECT`] to `invalidate` on this node.
-    pub(in crate::replica) fn await_full_resync(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn await_full_resync(&mut self, id: CommandId, volume: VolumeIndex, peer: PeerIndex) {
         // The Primary's marks are not durable yet. With these, any resync is a full one.
         self.set_all_bits(volume, peer);
         self.commands.invalidating.push((volume, id));

@@ -11,16 +11,16 @@ mod connection;
 pub(super) mod decision;
 mod detach;
 pub(super) mod disk_record;
-pub(super) mod effects;
-pub(super) mod fencing;
-pub(super) mod generations;
+mod effects;
+mod fencing;
+mod generations;
 pub(super) mod known_generations;
-pub(super) mod last_disks;
-pub(super) mod managed_invalidate;
+mod last_disks;
+mod managed_invalidate;
 pub(super) mod peer_request;
 pub(super) mod promotion;
 pub(super) mod resync;
-pub(super) mod stale_disk;
+mod stale_disk;
 pub(super) mod tenure;
 pub(super) mod tracking;
 
@@ -59,13 +59,13 @@ pub(super) struct Rules {
     /// The fencing policy, or `DontCare` without a local disk.
     pub(super) fencing: Fencing,
     /// Another volume of the resource sees the peer as Primary.
-    pub(super) other_volume_peer_primary: bool,
+    other_volume_peer_primary: bool,
     /// True if the pending resync covers only space added by a resize. The target has every write and new ones are
     /// mirrored, so it keeps its disk state in WFSyncUUID. If it were Outdated, losing the source's disk would leave
     /// only an outdated replica.
-    pub(super) differs_in_added_only: bool,
+    differs_in_added_only: bool,
     /// A Consistent disk beside a node without one stays Consistent: that node's record decides whether it is current.
-    pub(super) uses_last_disk: bool,
+    uses_last_disk: bool,
 }
 
 /// Whether a state change has already happened or is only requested.

@@ -94,13 +94,7 @@ impl Resource {
         }
     }
 
-    pub(in crate::replica) fn request_promotion(
-        &mut self,
-        volume: VolumeIndex,
-        peer: PeerIndex,
-        forced: bool,
-        id: CommandId,
-    ) {
+    pub(super) fn request_promotion(&mut self, volume: VolumeIndex, peer: PeerIndex, forced: bool, id: CommandId) {
         let mut mask = StateWord::default().with_role(ROLE_MASK);
         let mut value = StateWord::default().with_role(Role::Primary.number());
         if forced {
@@ -156,7 +150,7 @@ impl Resource {
         self.view(volume, peer).pdsk == DiskState::UpToDate && !self.is_invalidate_remote_pending(volume, peer)
     }
 
-    pub(in crate::replica) fn is_invalidate_remote_pending(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(super) fn is_invalidate_remote_pending(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let request = self.peers[peer].changes.request.as_ref();
         request.is_some_and(|it| it.volume == volume && matches!(it.agreement, RequestedChange::InvalidateRemote(_)))
     }
@@ -257,7 +251,7 @@ impl Resource {
     }
 
     /// Resolves the outstanding state change request after the connection is lost.
-    pub(in crate::replica) fn abort_change_request(&mut self, peer: PeerIndex) {
+    pub(super) fn abort_change_request(&mut self, peer: PeerIndex) {
         self.peers[peer].changes.ignores_next_reply = false;
         let Some(PeerRequest { volume, agreement }) = self.peers[peer].changes.request.take() else { return };
         match agreement {

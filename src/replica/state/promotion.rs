@@ -64,7 +64,7 @@ impl Promotion {
     }
 
     /// True while the promotion waits for fencing. The peer may reconnect meanwhile.
-    pub(in crate::replica) fn is_fencing(&self) -> bool {
+    pub(super) fn is_fencing(&self) -> bool {
         self.fence == Fence::Running
     }
 
@@ -299,7 +299,7 @@ impl Resource {
         self.promote();
     }
 
-    pub(in crate::replica) fn on_promotion_accepted(&mut self, volume: VolumeIndex, id: CommandId) {
+    pub(super) fn on_promotion_accepted(&mut self, volume: VolumeIndex, id: CommandId) {
         if self.commands.promotion.as_ref().is_some_and(|promotion| promotion.id == id) {
             return self.request_promotion_from_peers(VolumeIndex(volume.0 + 1));
         }
@@ -329,7 +329,7 @@ impl Resource {
     }
 
     /// Fails the pending promotion, and notifies peers that may have agreed to it.
-    pub(in crate::replica) fn fail_promotion(&mut self, refusal: Refusal) {
+    pub(super) fn fail_promotion(&mut self, refusal: Refusal) {
         if let Some(promotion) = self.commands.promotion.take() {
             self.resend_role();
             self.reply_to_command(promotion.id, Err(refusal));
@@ -337,7 +337,7 @@ impl Resource {
     }
 
     /// Checks the promotion again, because the connection ended while the peer's agreement was pending.
-    pub(in crate::replica) fn restart_promotion(&mut self) {
+    pub(super) fn restart_promotion(&mut self) {
         self.commands.recheck_promotion = true;
     }
 
@@ -447,7 +447,7 @@ impl Resource {
     }
 
     /// True if a forced promotion is about to make this volume UpToDate.
-    pub(in crate::replica) fn is_being_forced(&self, volume: VolumeIndex) -> bool {
+    pub(super) fn is_being_forced(&self, volume: VolumeIndex) -> bool {
         let promotion = self.commands.promotion.as_ref();
         self.role != Role::Primary && promotion.is_some_and(|it| it.superblocks_left > 0 && it.forced[volume])
     }
@@ -519,7 +519,7 @@ impl Resource {
     }
 
     /// Fails a forced promotion whose disk was lost while its generation was being written.
-    pub(in crate::replica) fn on_disk_lost_during_promotion(&mut self, volume: VolumeIndex) {
+    pub(super) fn on_disk_lost_during_promotion(&mut self, volume: VolumeIndex) {
         self.volumes[volume].generations.promotion_gate = None;
         let waits = self.commands.promotion.as_ref();
         if self.role == Role::Primary || !waits.is_some_and(|promotion| promotion.forced[volume]) {

@@ -56,7 +56,7 @@ impl Resource {
     }
 
     /// Aborts the resync after the connection or a disk is lost. The remaining bits stay set.
-    pub(in crate::replica) fn abort_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
+    pub(super) fn abort_resync(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         self.peers[peer].volumes[volume].resync.cancel_start();
         if let Some(disk) = self.volumes[volume].disk.as_mut() {
             disk.writer.forget_resync(peer);
@@ -74,7 +74,7 @@ impl Resource {
     }
 
     /// True if this node is about to be source of a resync for a resize or an invalidate.
-    pub(in crate::replica) fn begins_without_handshake(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
+    pub(super) fn begins_without_handshake(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         let conn = self.view(volume, peer).conn;
         matches!(conn, ConnectionState::Connected | ConnectionState::StartingSyncS)
             && self.is_about_to_be_source(volume, peer)
@@ -194,7 +194,7 @@ impl Resource {
 
     /// Sends the bitmap replies once every volume has its undo snapshot. Otherwise, if one snapshot ran out of space,
     /// the other volumes would be overwritten and belong to a different history.
-    pub(in crate::replica) fn send_bitmap_replies(&mut self, peer: PeerIndex) {
+    pub(super) fn send_bitmap_replies(&mut self, peer: PeerIndex) {
         let awaits_snapshot = |volume: VolumeIndex| {
             self.peers[peer].volumes[volume].split_brain.needs_snapshot()
                 && self.view(volume, peer).conn == ConnectionState::WfBitMapT

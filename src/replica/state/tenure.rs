@@ -32,7 +32,7 @@ impl Resource {
     /// Starts the generations that the cluster log has assigned to the volumes.
     pub(in crate::replica) fn on_generations_assigned(&mut self, generations: Vec<GenerationId>) {
         self.peers.indices().for_each(|peer| self.give_up_kept_writes(peer));
-        for (volume, generation) in self.volumes.indices().zip(generations.into_iter()) {
+        for (volume, generation) in self.volumes.indices().zip(generations) {
             for peer in self.peers.indices() {
                 if self.volumes[volume].disk_state >= DiskState::Consistent {
                     self.volumes[volume].generations.next_uuid = Some(generation);
@@ -51,7 +51,7 @@ impl Resource {
 
     /// Under a cluster manager, the UUID for a generation that DRBD's own rules require. The cluster log may learn of
     /// it late, or never.
-    pub(in crate::replica) fn interim_generation(&mut self, volume: VolumeIndex) -> Option<GenerationId> {
+    pub(super) fn interim_generation(&mut self, volume: VolumeIndex) -> Option<GenerationId> {
         let is_interim = self.lease.gate().is_managed() && !self.is_being_forced(volume);
         let disk = self.volumes[volume].disk.as_ref().filter(|_| is_interim)?;
         Some(disk.superblock.generations.current.interim(self.random.next_u64(), self.role == Role::Primary))
@@ -124,7 +124,7 @@ impl Resource {
 
     /// True if a reattached local disk must not be compared yet, which could make it a resync target. It may be the
     /// last in-sync replica, since the log can have dropped a peer that is still connected.
-    pub(in crate::replica) fn must_delay_comparison(&self) -> bool {
+    pub(super) fn must_delay_comparison(&self) -> bool {
         self.lease.is_own_loss_reported()
             && self.role == Role::Primary
             && self.peers.iter().any(|peer| peer.link().is_some())
@@ -194,7 +194,7 @@ impl Resource {
     }
 
     /// Marks submitted but unacknowledged writes out of sync, because it is unknown which disks have them.
-    pub(in crate::replica) fn mark_writes_in_doubt(&mut self, volume: VolumeIndex) {
+    pub(super) fn mark_writes_in_doubt(&mut self, volume: VolumeIndex) {
         let is_in_doubt =
             |write: &Write| write.volume == volume && !write.is_completed() && write.local != Local::Waiting;
         let in_doubt = self.requests.writes.iter().filter(|(_, write)| is_in_doubt(write));
@@ -233,7 +233,7 @@ impl Resource {
 
     /// Disconnects because the two nodes' states are incompatible. Retries under a cluster manager; otherwise goes
     /// StandAlone until an operator intervenes.
-    pub(in crate::replica) fn refuse_incompatible_state(&mut self, peer: PeerIndex, reason: &str) {
+    pub(super) fn refuse_incompatible_state(&mut self, peer: PeerIndex, reason: &str) {
         if self.lease.gate().is_managed() {
             self.disconnect_and_retry(peer, reason)
         } else {

@@ -16,12 +16,12 @@ pub(in crate::replica) struct VolumeGenerations {
     /// After losing the local disk: the deadline until which replies wait for the peer to report its new generation.
     pub(in crate::replica) peer_uuid_deadline: Option<Instant>,
     /// The superblock version that records the Primary role. No request starts until it is durable.
-    pub(in crate::replica) promotion_gate: Option<u64>,
+    pub(super) promotion_gate: Option<u64>,
     /// The generation that a diskless Primary shows to its applications.
     pub(in crate::replica) exposed: GenerationId,
-    pub(in crate::replica) last_disks: LastDisks,
+    pub(super) last_disks: LastDisks,
     /// The UUID for the next generation, if the cluster manager has supplied one.
-    pub(in crate::replica) next_uuid: Option<GenerationId>,
+    pub(super) next_uuid: Option<GenerationId>,
     /// The start times of local generations in seconds since 1970, newest last. For display.
     pub(in crate::replica) start_times: Vec<(GenerationId, u64)>,
     /// True if writes reached only the peer while the local disk was absent or failing. That disk is outdated until a
@@ -54,7 +54,7 @@ pub(in crate::replica) struct PeerChanges {
     /// The `fence-peer` run whose result is awaited.
     pub(in crate::replica) fence: Option<HandlerId>,
     /// How the last `fence-peer` run ended, for display.
-    pub(in crate::replica) fence_result: Option<String>,
+    pub(super) fence_result: Option<String>,
 }
 
 /// What the comparison of a volume's generations with a peer depends on.
@@ -65,7 +65,7 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     /// The peer's generations as it last sent them.
     pub(in crate::replica) uuids: Option<Uuids>,
     /// The record of its disk, while it has none attached.
-    pub(in crate::replica) detached_disk: LastDisk,
+    pub(super) detached_disk: LastDisk,
     pub(in crate::replica) records: RecordExchange,
     /// The number of out-of-sync blocks last reported to the peer.
     pub(in crate::replica) sent_changed_blocks: Option<u64>,
@@ -73,7 +73,7 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     pub(in crate::replica) generation_due: bool,
     /// True if both disks were Inconsistent and the peer was forced UpToDate, so its next P_STATE must trigger a
     /// comparison.
-    pub(in crate::replica) must_compare_again: bool,
+    pub(super) must_compare_again: bool,
     /// True if a resync between equal generations has its UUID, but the target has not shown that it received it.
     pub(in crate::replica) equal_start_unconfirmed: bool,
     /// True if this node was source of a resync that may have finished on the target, and has not started a generation
@@ -83,11 +83,11 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     /// have read from this disk, and must then be able to see whether another node was Primary meanwhile. The
     /// superblock does not record this, so it is assumed for a disk attached while disconnected, unless a cluster
     /// manager rules out such a Primary.
-    pub(in crate::replica) peer_may_have_read: bool,
+    pub(super) peer_may_have_read: bool,
     /// The peer's last known generation, from any connection.
-    pub(in crate::replica) last_generation: Option<GenerationId>,
+    pub(super) last_generation: Option<GenerationId>,
     /// True if this node has agreed to the peer's detach, so states that still show that disk are stale.
-    pub(in crate::replica) detach_agreed: bool,
+    pub(super) detach_agreed: bool,
     /// True if this node has skipped the initial sync, and the peer has sent no state that reflects it yet.
     pub(in crate::replica) declared_equal: bool,
     /// The P_STATE of an attaching peer, deferred until the local disk can be compared, for example during a forced
@@ -95,19 +95,19 @@ pub(in crate::replica) struct PeerVolumeHandshake {
     pub(in crate::replica) deferred_state: Option<StateWord>,
     /// True if this node is Ahead, or was when it lost its disk. The peer lacks writes, whatever it reports about an
     /// earlier resync.
-    pub(in crate::replica) went_ahead: bool,
+    pub(super) went_ahead: bool,
     /// Why the handshake refused the last disk that the peer attached on this connection.
     pub(in crate::replica) refused_attach: Option<RefuseReason>,
 }
 
 impl PeerVolumeHandshake {
     /// The peer's current generation or, if it has not sent one, its last known one.
-    pub(in crate::replica) fn known_generation(&self) -> Option<GenerationId> {
+    pub(super) fn known_generation(&self) -> Option<GenerationId> {
         self.uuids.as_ref().map(|uuids| uuids.current).or(self.last_generation)
     }
 
     /// Clears the peer's UUIDs, so that nothing is compared until it sends them again.
-    pub(in crate::replica) fn forget_uuids(&mut self) {
+    pub(super) fn forget_uuids(&mut self) {
         self.last_generation = self.known_generation();
         self.uuids = None;
     }

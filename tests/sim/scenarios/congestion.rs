@@ -57,9 +57,11 @@ fn a_source_pulls_ahead_and_the_target_catches_up() {
         scenario.sim.release_held();
         scenario.run_for(500 * MILLISECOND);
         scenario.expect(scenario.facts(0).connection == ConnectionState::Ahead, "a second has not passed");
-        let bitmaps = scenario.sim.filter.sent(0, PacketType::CompressedBitmap) + scenario.sim.filter.sent(0, PacketType::Bitmap);
+        let bitmaps =
+            scenario.sim.filter.sent(0, PacketType::CompressedBitmap) + scenario.sim.filter.sent(0, PacketType::Bitmap);
         until_synced(&mut scenario);
-        let exchanged = scenario.sim.filter.sent(0, PacketType::CompressedBitmap) + scenario.sim.filter.sent(0, PacketType::Bitmap);
+        let exchanged =
+            scenario.sim.filter.sent(0, PacketType::CompressedBitmap) + scenario.sim.filter.sent(0, PacketType::Bitmap);
         scenario.expect(exchanged == bitmaps, "no bitmaps are exchanged");
         scenario.end();
     }
