@@ -1,6 +1,6 @@
 //! Emulates DRBD's tools, which monitoring and resource agents call, and the Pacemaker tools that agents call.
 //!
-//! A `drbdadm` or `drbdsetup` command line is either translated into `run_shimai` command lines ([`ToolCommand::Commands`]) or is
+//! A `drbdadm` or `drbdsetup` command line is either translated into `shimai` command lines ([`ToolCommand::Commands`]) or is
 //! a configuration query (`shell`). Commands that manage the kernel module have no equivalent and are refused.
 
 mod drbdadm;
@@ -86,7 +86,7 @@ pub fn run_as_tool(program: &OsStr, command_line: impl IntoIterator<Item = OsStr
 /// A parsed command line of an emulated tool.
 #[derive(Debug, PartialEq, Eq)]
 enum ToolCommand {
-    /// `run_shimai` command lines without the program name, one per target. The highest exit code is returned.
+    /// `shimai` command lines without the program name, one per target. The highest exit code is returned.
     Commands(Vec<Vec<String>>),
     /// A wait command with timeouts. Timeouts that were not given come from the configuration, if the tool reads it.
     Wait {
@@ -124,7 +124,7 @@ impl ToolCommand {
     }
 }
 
-/// Runs `command_line` as a `run_shimai` command line, and returns the exit code.
+/// Runs `command_line` as a `shimai` command line, and returns the exit code.
 fn run_shimai(command_line: Vec<String>) -> u8 {
     try_parse_arguments(with_program_name(command_line)).map_or_else(
         |exit| exit,
@@ -142,7 +142,7 @@ fn run_shimai(command_line: Vec<String>) -> u8 {
     )
 }
 
-/// Parses only the common options and environment variables of `run_shimai`, using a dummy command.
+/// Parses only the common options and environment variables of `shimai`, using a dummy command.
 fn arguments(common: Vec<String>) -> Result<Arguments, ToolError> {
     let command_line = with_program_name(common.into_iter().chain(["sample-config".to_owned()]).collect());
     try_parse_arguments(command_line).map_err(|exit| ToolError { message: String::new(), exit })
@@ -193,11 +193,11 @@ fn take_net_timeout(command: &str, common: &mut Vec<String>, options: &mut Vec<S
     }
 }
 
-/// Options that take `yes` or `no` in DRBD's tools, but are plain flags in `run_shimai`.
+/// Options that take `yes` or `no` in DRBD's tools, but are plain flags in `shimai`.
 const FLAGS: [&str; 6] =
     ["force", "discard-my-data", "clear-bitmap", "assume-clean", "assume-peer-has-space", "tentative"];
 
-/// Converts an option to `run_shimai`'s form. Returns `None` for a flag set to `no`.
+/// Converts an option to `shimai`'s form. Returns `None` for a flag set to `no`.
 fn convert_flag(argument: &str) -> Option<String> {
     match option(argument) {
         Some((name, Some("yes"))) if FLAGS.contains(&name) => Some(format!("--{name}")),
@@ -206,7 +206,7 @@ fn convert_flag(argument: &str) -> Option<String> {
     }
 }
 
-/// The `run_shimai` options that the emulated tools also accept. Each takes a value.
+/// The `shimai` options that the emulated tools also accept. Each takes a value.
 const OWN_OPTIONS: [&str; 3] = ["node", "run-dir", "timeout"];
 
 #[cfg(test)]

@@ -1,6 +1,6 @@
-//! Replaces DRBD's agent by the built-in `volume`, and adds the `disk_steps` resources that create the block devices.
+//! Replaces DRBD's agent by the built-in `volume`, and adds the `disk` resources that create the block devices.
 //!
-//! Kernel DRBD has its devices wherever it runs. A shimai volume has one only where a `disk_steps` resource runs, so each
+//! Kernel DRBD has its devices wherever it runs. A shimai volume has one only where a `disk` resource runs, so each
 //! volume that anything depends on gets one, before its first user.
 
 use std::collections::{BTreeMap, BTreeSet};
