@@ -58,3 +58,35 @@ groups:
         labels: { severity: info }
         annotations:
           summary: "The disks of {{ $labels.name }} were not compared for 35 days: shimai verify {{ $labels.name }}"
+      - alert: ShimaiPoolLow
+        expr: shimai_pool_free_bytes / shimai_pool_size_bytes < 0.1 and shimai_pool_thin == 0 and shimai_pool_disks > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The pool {{ $labels.pool }} on {{ $labels.instance }} has little room for snapshots and growth: shimai pool list"
+      - alert: ShimaiThinPoolFilling
+        expr: shimai_pool_used_ratio >= 0.8 and shimai_pool_thin == 1
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "The thin pool {{ $labels.pool }} on {{ $labels.instance }} is {{ $value | humanizePercentage }} full; extend it with lvextend"
+      - alert: ShimaiPoolUnavailable
+        expr: shimai_pool_up == 0 and shimai_pool_disks > 0
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The pool {{ $labels.pool }} on {{ $labels.instance }} cannot be measured: shimai pool list"
+      - alert: ShimaiScheduleOverdue
+        # A schedule that has never succeeded counts from its creation.
+        expr: >-
+          time() - max by (job, name, schedule) (shimai_schedule_last_success_timestamp_seconds > 0 or shimai_schedule_created_timestamp_seconds)
+          > 2 * max by (job, name, schedule) (shimai_schedule_interval_seconds)
+        for: 5m
+        labels: { severity: warning }
+        annotations:
+          summary: "The scheduled {{ $labels.schedule }} of {{ $labels.name }} has not succeeded for two intervals: shimai schedule list {{ $labels.name }}"
+      - alert: ShimaiCertificateExpiring
+        expr: shimai_certificate_expiry_timestamp_seconds - time() < 30 * 86400
+        labels: { severity: warning }
+        annotations:
+          summary: "{{ $labels.file }} on {{ $labels.instance }} expires within 30 days; replace it, and run there: systemctl reload shimaid"

@@ -27,3 +27,56 @@ tests:
           - { labels: '{alertname="ShimaiLastDrill",cluster_name="idle"}', value: 1 }
           - { labels: '{alertname="ShimaiNoQuorum",instance="a"}', value: 1 }
           - { labels: '{alertname="ShimaiNodeSilent",instance="b"}', value: 1 }
+  - interval: 1m
+    input_series:
+      - { series: 'shimai_pool_thin{pool="low"}', values: 0+0x20 }
+      - { series: 'shimai_pool_size_bytes{pool="low"}', values: 100+0x20 }
+      - { series: 'shimai_pool_free_bytes{pool="low"}', values: 5+0x20 }
+      - { series: 'shimai_pool_used_ratio{pool="low"}', values: 0.95+0x20 }
+      - { series: 'shimai_pool_disks{pool="low"}', values: 2+0x20 }
+      - { series: 'shimai_pool_thin{pool="roomy"}', values: 0+0x20 }
+      - { series: 'shimai_pool_size_bytes{pool="roomy"}', values: 100+0x20 }
+      - { series: 'shimai_pool_free_bytes{pool="roomy"}', values: 50+0x20 }
+      - { series: 'shimai_pool_used_ratio{pool="roomy"}', values: 0.5+0x20 }
+      - { series: 'shimai_pool_disks{pool="roomy"}', values: 2+0x20 }
+      - { series: 'shimai_pool_thin{pool="unused"}', values: 0+0x20 }
+      - { series: 'shimai_pool_size_bytes{pool="unused"}', values: 100+0x20 }
+      - { series: 'shimai_pool_free_bytes{pool="unused"}', values: 5+0x20 }
+      - { series: 'shimai_pool_used_ratio{pool="unused"}', values: 0.95+0x20 }
+      - { series: 'shimai_pool_disks{pool="unused"}', values: 0+0x20 }
+      - { series: 'shimai_pool_thin{pool="filling"}', values: 1+0x20 }
+      - { series: 'shimai_pool_size_bytes{pool="filling"}', values: 100+0x20 }
+      - { series: 'shimai_pool_free_bytes{pool="filling"}', values: 20+0x20 }
+      - { series: 'shimai_pool_used_ratio{pool="filling"}', values: 0.8+0x20 }
+      - { series: 'shimai_pool_disks{pool="filling"}', values: 2+0x20 }
+      - { series: 'shimai_pool_thin{pool="thin"}', values: 1+0x20 }
+      - { series: 'shimai_pool_size_bytes{pool="thin"}', values: 100+0x20 }
+      - { series: 'shimai_pool_free_bytes{pool="thin"}', values: 21+0x20 }
+      - { series: 'shimai_pool_used_ratio{pool="thin"}', values: 0.79+0x20 }
+      - { series: 'shimai_pool_disks{pool="thin"}', values: 2+0x20 }
+      - { series: 'shimai_pool_up{pool="gone"}', values: 0+0x20 }
+      - { series: 'shimai_pool_disks{pool="gone"}', values: 1+0x20 }
+      - { series: 'shimai_schedule_interval_seconds{name="late",schedule="backup"}', values: 120+0x20 }
+      - { series: 'shimai_schedule_last_success_timestamp_seconds{name="late",schedule="backup"}', values: 100+0x20 }
+      - { series: 'shimai_schedule_created_timestamp_seconds{name="late",schedule="backup"}', values: -9000+0x20 }
+      - { series: 'shimai_schedule_interval_seconds{name="punctual",schedule="backup"}', values: 120+0x20 }
+      - { series: 'shimai_schedule_last_success_timestamp_seconds{name="punctual",schedule="backup"}', values: 800+0x20 }
+      - { series: 'shimai_schedule_created_timestamp_seconds{name="punctual",schedule="backup"}', values: -9000+0x20 }
+      - { series: 'shimai_schedule_interval_seconds{name="never",schedule="backup"}', values: 120+0x20 }
+      - { series: 'shimai_schedule_last_success_timestamp_seconds{name="never",schedule="backup"}', values: 0+0x20 }
+      - { series: 'shimai_schedule_created_timestamp_seconds{name="never",schedule="backup"}', values: -9000+0x20 }
+      - { series: 'shimai_schedule_interval_seconds{name="new",schedule="backup"}', values: 120+0x20 }
+      - { series: 'shimai_schedule_last_success_timestamp_seconds{name="new",schedule="backup"}', values: 0+0x20 }
+      - { series: 'shimai_schedule_created_timestamp_seconds{name="new",schedule="backup"}', values: 800+0x20 }
+      - { series: 'shimai_certificate_expiry_timestamp_seconds{file="soon"}', values: 2500000+0x20 }
+      - { series: 'shimai_certificate_expiry_timestamp_seconds{file="later"}', values: 2700000+0x20 }
+    promql_expr_test:
+      - expr: sum without (severity, alertstate) (ALERTS{alertstate="firing"})
+        eval_time: 15m
+        exp_samples:
+          - { labels: '{alertname="ShimaiPoolLow",pool="low"}', value: 1 }
+          - { labels: '{alertname="ShimaiThinPoolFilling",pool="filling"}', value: 1 }
+          - { labels: '{alertname="ShimaiPoolUnavailable",pool="gone"}', value: 1 }
+          - { labels: '{alertname="ShimaiScheduleOverdue",name="late",schedule="backup"}', value: 1 }
+          - { labels: '{alertname="ShimaiScheduleOverdue",name="never",schedule="backup"}', value: 1 }
+          - { labels: '{alertname="ShimaiCertificateExpiring",file="soon"}', value: 1 }
