@@ -50,7 +50,7 @@ fn links_lead_to_files_and_headings() {
 /// The number of command blocks on each page. Tests in `tests/cluster` run every block, so before you raise a number, add
 /// the new block to one of them; `ecosystem/doc_commands.rs` is the usual place.
 const COMMAND_BLOCKS: &[(&str, usize)] = &[
-    ("README.md", 1),
+    ("README.md", 2),
     ("docs/dev/scheduler.md", 1),
     ("docs/guide/backup.md", 3),
     ("docs/guide/clients.md", 7),
@@ -62,6 +62,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/guide/operations.md", 19),
     ("docs/guide/pacemaker.md", 2),
     ("docs/guide/pools.md", 2),
+    ("docs/guide/res-files.md", 3),
     ("docs/guide/services.md", 2),
     ("docs/guide/shared-storage.md", 12),
     ("docs/guide/snapshots.md", 5),
@@ -71,8 +72,8 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
     ("docs/install.md", 3),
     ("docs/reference/commands.md", 2),
     ("docs/reference/nbd.md", 2),
-    ("docs/tutorial.ja.md", 6),
-    ("docs/tutorial.md", 6),
+    ("docs/tutorial.ja.md", 7),
+    ("docs/tutorial.md", 7),
 ];
 
 #[test]

@@ -2,7 +2,7 @@
 
 use super::clients::Verifier;
 use super::testbed::{CHARLIE, NAMES, Testbed};
-use super::{CLIENTS, INSTALL, TUTORIAL, doc_file, failover_count};
+use super::{CLIENTS, INSTALL, RES_FILES, doc_file, failover_count};
 use crate::harness::tools::find;
 use std::fs;
 
@@ -87,7 +87,7 @@ fn haproxy_is_a_resource_beside_its_address() {
 fn a_master_of_vrrp_is_promoted_only_when_that_is_safe() {
     find("keepalived");
     let testbed = Testbed::new(2, 32);
-    testbed.run_section(TUTORIAL, "Replicate a disk");
+    testbed.run_section(RES_FILES, "Replicate a disk");
     testbed.sh(0, "shimai secondary data && shimai check promotable | grep fencing");
     testbed.sh_on_both(
         "sed -i 's/net {/net { fencing resource-only;/' /etc/drbd.d/data.res && systemctl reload shimai@data",

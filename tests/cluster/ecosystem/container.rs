@@ -6,7 +6,7 @@
 
 use super::clients::Verifier;
 use super::testbed::{CHARLIE, Testbed};
-use super::{INSTALL, LoopDevice, TUTORIAL, repo_path};
+use super::{INSTALL, LoopDevice, RES_FILES, repo_path};
 use crate::doc_cluster::{commands, section};
 use crate::harness::tools::find;
 use std::fs;
@@ -47,10 +47,10 @@ fn a_volume_and_its_address_fail_over_between_containers() {
     let mut testbed = Testbed::new(3, 32);
     let _disks = [0, 1].map(|side| prepare(&testbed, side));
     // Without the package there is no group `shimai`.
-    testbed.sh(0, &commands(section(TUTORIAL, "Replicate a disk"))[1].replace(" -g shimai", ""));
+    testbed.sh(0, &commands(section(RES_FILES, "Replicate a disk"))[1].replace(" -g shimai", ""));
     testbed.write_file("/etc/drbd.d/data.res", &testbed.sh(0, "cat /etc/drbd.d/data.res"));
     testbed.run_section(INSTALL, "Containers");
-    testbed.run_section(&TUTORIAL.replace("systemctl disable --now shimai@data", ":"), "Create the cluster");
+    testbed.run_section(&RES_FILES.replace("systemctl disable --now shimai@data", ":"), "Create the cluster");
     testbed.sh(CHARLIE, "shimai resource create address vip address=10.77.0.100/24 --with data");
     let client = Verifier::start(&testbed, "10.77.0.100");
     testbed.sh_on_both("podman healthcheck run shimai && grep 'CapEff.*0003000$' /proc/$(podman inspect -f {{.State.Pid}} shimai)/status");

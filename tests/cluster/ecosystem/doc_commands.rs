@@ -4,7 +4,7 @@
 
 use super::pacemaker::start_cluster;
 use super::testbed::{CHARLIE, NAMES, Testbed, poll_slowly};
-use super::{INSTALL, LoopDevice, OPERATIONS, TUTORIAL, repo_path};
+use super::{INSTALL, LoopDevice, OPERATIONS, RES_FILES, repo_path};
 use crate::doc_cluster::{ADDRESSES, after_first_block, block, commands, section};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
@@ -13,7 +13,7 @@ use crate::ipmi::bmc;
 use crate::operations::BackgroundProcess;
 use std::fs;
 
-/// Pages, and the start of a section title in each, whose commands work on the tutorial's cluster.
+/// Pages, and the start of a section title in each, whose commands work on the `.res` guide's cluster.
 const SECTIONS: [(&str, &str); 15] = [
     ("guide/operations.md", "Check health"),
     ("guide/cluster.md", "Quorum"),
@@ -104,7 +104,7 @@ pub(super) const CERTIFICATES: &str = r#"set -e; echo 127.0.0.1 alpha.example.or
 #[test]
 fn a_pair_without_a_manager_is_made_backed_up_split_and_encrypted_as_the_pages_say() {
     let (testbed, readme) = (Testbed::new(2, 32), read("../README.md"));
-    let tour = section(&readme, "Example");
+    let tour = section(&readme, "Without a cluster");
     let write = |side, pattern: u8| testbed.sh(side, &format!("qemu-io -f raw {VOLUME} -c 'write -P {pattern} 0 4k'"));
     let end = "shimai shutdown && while pgrep -x shimaid; do sleep 0.1; done";
     testbed.sh_on_both("dpkg --unpack shimai.deb");
@@ -183,10 +183,10 @@ impl Hardware {
 #[test]
 fn documented_two_node_setups_work_without_an_arbiter() {
     let mut testbed = Testbed::new(2, 32);
-    testbed.run_section(TUTORIAL, "Replicate a disk");
+    testbed.run_section(RES_FILES, "Replicate a disk");
     testbed.run_section(INSTALL, "Privileges");
     testbed.run_section(
-        &TUTORIAL.split_inclusive('\n').filter(|it| !it.contains("charlie")).collect::<String>(),
+        &RES_FILES.split_inclusive('\n').filter(|it| !it.contains("charlie")).collect::<String>(),
         "Create the cluster",
     );
     let (_hardware, cluster) = (Hardware::new(&testbed), Hardware::page("guide/cluster.md"));

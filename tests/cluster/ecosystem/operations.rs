@@ -5,7 +5,7 @@
 
 use super::doc_commands::{CERTIFICATES, VOLUME};
 use super::testbed::{CHARLIE, NAMES, Testbed};
-use super::{OPERATIONS, TUTORIAL};
+use super::{OPERATIONS, RES_FILES};
 use crate::doc_cluster::{after_first_block, section};
 use crate::harness::disks::first_difference;
 use std::fs::File;
@@ -26,7 +26,7 @@ fn second_block(title: &str) -> &'static str {
     after_first_block(section(OPERATIONS, title))
 }
 
-/// The tutorial's cluster, with a pattern on the volume.
+/// The `.res` guide's cluster, with a pattern on the volume.
 fn filled_cluster() -> Testbed {
     let testbed = Testbed::new(3, DISK_MIB).clustered();
     testbed.sh(testbed.wait_until_serving(), &format!("qemu-io -f raw {VOLUME} -c 'write -P 7 0 {FILLED_BYTES}'"));
@@ -42,7 +42,7 @@ fn assert_both_copies_intact(testbed: &Testbed) {
 #[test]
 fn mounted_volume_keeps_its_files_through_standby_move_and_growth() {
     let testbed = Testbed::new(3, DISK_MIB).clustered();
-    testbed.run_section(TUTORIAL, "Run PostgreSQL");
+    testbed.run_section(RES_FILES, "Mount a file system");
     testbed.sh(testbed.wait_until_serving(), "echo kept >/srv/database/file");
     let read_file = "grep kept /srv/database/file";
 
@@ -118,7 +118,7 @@ fn adding_and_removing_a_volume_and_a_member_leaves_other_data_alone() {
 #[test]
 fn reload_serves_the_new_certificate_without_a_restart() {
     let testbed = Testbed::new(2, DISK_MIB);
-    testbed.run_section(TUTORIAL, "Replicate a disk");
+    testbed.run_section(RES_FILES, "Replicate a disk");
     let options = "SHIMAI_NBD_LISTEN=0.0.0.0:10809\\nSHIMAI_NBD_TLS_CERTIFICATES=/etc/pki/shimai\\n";
     testbed.sh_on_both(&format!("{CERTIFICATES}; chown -R shimai .; printf '{options}' >>/etc/default/shimai"));
     testbed.sh_on_both("systemctl restart shimaid");

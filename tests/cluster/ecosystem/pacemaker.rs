@@ -3,7 +3,7 @@
 use super::balancers::HTTPD;
 use super::clients::wait_for_increase;
 use super::testbed::{NAMES, Testbed, poll_slowly};
-use super::{INSTALL, MONITORING, Server, TUTORIAL, doc_file, failover_count};
+use super::{INSTALL, MONITORING, RES_FILES, Server, doc_file, failover_count};
 use crate::harness::network::inside;
 use crate::harness::pacemaker::{CIB, corosync_configuration};
 use crate::harness::tools::{find, run, spawn};
@@ -32,11 +32,11 @@ const APPEND_CGI: &str =
     "#!/bin/sh\necho $QUERY_STRING >>/var/www/book && sync /var/www/book && printf '\\r\\n%s\\n' $QUERY_STRING\n";
 const CLIENT: &str = "while n=$((n + 1)); do curl -sf -m 2 192.168.1.100/cgi-bin/book?$n; sleep 0.1; done";
 
-/// Returns the tutorial's pair, with the fencing handlers from the Pacemaker guide.
+/// Returns the `.res` guide's pair, with the fencing handlers from the Pacemaker guide.
 fn pair(resource: &str) -> Testbed {
     ["pcs", "crm", "pacemakerd", "nbdfuse"].into_iter().for_each(|program| drop(find(program)));
     let testbed = Testbed::new(2, 32);
-    testbed.run_section(TUTORIAL, "Replicate a disk");
+    testbed.run_section(RES_FILES, "Replicate a disk");
     testbed.sh(0, "shimai attach-device data && mkfs.ext4 -q /dev/drbd0 && mount /dev/drbd0 /mnt");
     testbed.write_file("/mnt/cgi-bin/book", APPEND_CGI);
     testbed.sh(0, "umount /mnt && shimai detach-device data");
@@ -44,7 +44,7 @@ fn pair(resource: &str) -> Testbed {
     testbed.run_section(INSTALL, "Privileges");
     let fencing = doc_file(PAGE, "in the resource")
         .replace("net {", "net { ping-int 4; ping-timeout 20; timeout 30; connect-int 4;");
-    // The tutorial's resource has a `net` section, which the page's options join.
+    // The `.res` guide's resource has a `net` section, which the page's options join.
     let (net, handlers) = fencing.split_once('}').expect("the page has a net section");
     let text = testbed.sh(0, "cat /etc/drbd.d/data.res").replace("net {", &format!("{handlers}{net}"));
     let text = text.replace("data {", &format!("{resource} {{"));
@@ -249,7 +249,7 @@ fn a_killed_agent_and_maintenance_do_no_harm_and_a_split_brain_is_refused() {
 fn ocf_tester_passes_each_agent_and_wrong_calls_have_their_codes() {
     ["ocf-tester", "xmllint"].into_iter().for_each(|program| drop(find(program)));
     let testbed = Testbed::new(2, 32);
-    testbed.run_section(TUTORIAL, "Replicate a disk");
+    testbed.run_section(RES_FILES, "Replicate a disk");
     let agents = "/usr/lib/ocf/resource.d/shimai";
     // An idle client would keep the volume open after the virtual IP is removed.
     let vip = format!("OCF_RESKEY_ip=10.77.0.100 {agents}/vip");

@@ -1,8 +1,8 @@
 //! Tests of the Debian package: installation, the tutorial, upgrade and removal.
 
 use super::clients::Verifier;
-use super::testbed::{CHARLIE, PACKAGE, Testbed, package};
-use super::{CLIENTS, MONITORING, OPERATIONS, TUTORIAL, repo_path};
+use super::testbed::{CHARLIE, PACKAGE, Testbed, package, poll_slowly};
+use super::{CLIENTS, MONITORING, OPERATIONS, RES_FILES, TUTORIAL, repo_path};
 use crate::doc_cluster::{commands, section};
 use crate::harness::clients::qemu_io;
 use crate::harness::tools::{run, tool};
@@ -11,11 +11,18 @@ use std::fs;
 /// The minimal Debian root created by debootstrap.
 const CLEAN: &str = "target/debian";
 
+const CAP_SYS_RESOURCE: u64 = 1 << 24;
+
+fn capability_bounding_set() -> u64 {
+    let own = fs::read_to_string("/proc/self/status").unwrap();
+    own.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:\t")?, 16).ok()).unwrap()
+}
+
 #[test]
 fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing() {
-    assert!(commands(section(TUTORIAL, "Replicate a disk")).len() <= 6);
+    assert!(commands(section(RES_FILES, "Replicate a disk")).len() <= 6);
     let mut testbed = Testbed::with_system(2, 32, &repo_path(CLEAN), &PACKAGE);
-    testbed.run_section(TUTORIAL, "Replicate a disk");
+    testbed.run_section(RES_FILES, "Replicate a disk");
     let uri = |testbed: &Testbed, side| {
         format!("nbd+unix:///data?socket={}", testbed.path(side, "/run/shimai/data.nbd").display())
     };
@@ -25,9 +32,7 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
     );
     let status = testbed.sh(0, "cat /proc/$(systemctl show -P MainPID shimaid)/status");
     // CAP_NET_ADMIN and CAP_NET_RAW, and CAP_SYS_RESOURCE if the host can grant it.
-    let own = fs::read_to_string("/proc/self/status").unwrap();
-    let bounding = own.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:\t")?, 16).ok()).unwrap();
-    let capabilities = format!("CapEff:\t{:016x}", 0x3000 | (bounding & (1 << 24)));
+    let capabilities = format!("CapEff:\t{:016x}", 0x3000 | (capability_bounding_set() & CAP_SYS_RESOURCE));
     assert!(status.contains(&capabilities) && !status.contains("Uid:\t0"), "{status}");
     testbed.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
     testbed.sh(0, "ls /usr/share/man/man8/shimai-primary.8.gz && bash /usr/share/bash-completion/completions/shimai");
@@ -85,10 +90,21 @@ const AWS: &str = "#!/bin/sh\ncase $2 in replace-route) echo \"$4 $6 $8\" >>/rou
 
 #[test]
 fn the_tutorials_database_survives_its_machine_and_a_route_follows() {
-    let mut testbed = Testbed::new(3, 192);
-    ["Replicate a disk", "Create the cluster"].iter().for_each(|title| drop(testbed.run_section(TUTORIAL, title)));
+    let mut testbed = Testbed::new(3, 1);
+    let tutorial = &TUTORIAL.replace("10G", "128M").replace("20G", "160M");
+    testbed.run_section(tutorial, "Create the cluster");
+    testbed.sh_on_both("shimai run-as-root | grep 'already runs as root'");
+    testbed.run_section(tutorial, "Create a volume");
+    testbed.run_all_blocks(tutorial, "Run PostgreSQL");
+    assert!(testbed.run_section(tutorial, "Return to a snapshot").contains(" 42\n"));
+    // A mounted ext4 grows only with CAP_SYS_RESOURCE, which containers often lack.
+    if capability_bounding_set() & CAP_SYS_RESOURCE == 0 {
+        testbed.write_file("/usr/sbin/resize2fs", "#!/bin/sh\n");
+    }
     testbed.wait_until_serving();
-    testbed.run_all_blocks(TUTORIAL, "Run PostgreSQL");
+    testbed.run_section(tutorial, "Grow the volume");
+    testbed
+        .sh(testbed.wait_until_serving(), "blockdev --getsize64 $(findmnt -no SOURCE /srv/data) | grep -x 167772160");
     testbed.sh(
         CHARLIE,
         "PGPASSWORD=wrong psql -h 10.77.0.100 -U postgres -l 2>&1 | grep 'password authentication failed'",
@@ -107,6 +123,36 @@ fn the_tutorials_database_survives_its_machine_and_a_route_follows() {
         journal.contains("up resource=data") && journal.contains(" is lost") && !journal.contains("run directory"),
         "{journal}"
     );
+}
+
+#[test]
+fn readme_commands_are_refused_until_the_daemons_run_as_root() {
+    let testbed = Testbed::new(3, 1);
+    testbed.run_section(&TUTORIAL.replace("shimai run-as-root ", ": "), "Create the cluster");
+    // XFS, because a mounted ext4 cannot grow without CAP_SYS_RESOURCE.
+    let readme = &include_str!("../../../README.md").replace("10G", "300M --fs xfs").replace("20G", "400M");
+    let refusal = testbed.try_sh(0, &commands(section(readme, "Example"))[0]).unwrap_err();
+    assert!(refusal.contains("`shimai run-as-root`"), "{refusal}");
+    testbed.sh(0, "runuser -u nobody shimai run-as-root 2>&1 | grep 'only root'");
+
+    // The unprivileged daemon can create a volume without a mount, which keeps its data when the daemon becomes root.
+    let plain = "qemu-io -f raw 'nbd+unix:///plain?socket=/run/shimai/plain.nbd' -c";
+    let on_primary = |line: &str| poll_slowly(line, || testbed.try_sh(0, line).or_else(|_| testbed.try_sh(1, line)));
+    testbed.sh(0, "shimai volume create plain --size 4M");
+    on_primary(&format!("{plain} 'write -P 7 0 4k'"));
+    testbed.sh_on_both("shimai run-as-root | grep 'another member' && until shimai top -1; do sleep 0.3; done");
+    on_primary(&format!("{plain} 'read -P 7 0 4k'"));
+
+    testbed.run_section(readme, "Example");
+    let mib: u64 = on_primary("findmnt /srv/data >&2 && df -m --output=size /srv/data | tail -1").parse().unwrap();
+    assert!(mib > 300, "{mib}");
+    let complete = |words: &str| {
+        let script = "source /usr/share/bash-completion/completions/shimai; COMP_WORDS=(shimai \"$@\"); COMP_CWORD=$#; \
+                      _shimai_with_names shimai \"${!#}\" \"${COMP_WORDS[-2]}\"; echo ${COMPREPLY[@]}";
+        testbed.sh(CHARLIE, &format!("bash -c '{script}' - {words}"))
+    };
+    let completions = ["volume gr", "volume grow d", "snapshot rollback data before-u", "volume create x --pool d"];
+    assert_eq!(completions.map(complete), ["grow", "data", "before-upgrade", "default"]);
 }
 
 #[test]

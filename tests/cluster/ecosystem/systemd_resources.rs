@@ -8,9 +8,9 @@ const UNIT: &str = "[Service]\nExecStart=/bin/sleep infinity\n";
 #[test]
 fn unit_moves_when_the_daemon_is_stopped_restarted_or_shut_down_and_a_failed_unit_is_not_running() {
     let mut testbed = Testbed::new(3, 32);
-    testbed.run_section(super::TUTORIAL, "Replicate a disk");
+    testbed.run_section(super::RES_FILES, "Replicate a disk");
     testbed.run_section(INSTALL, "Privileges");
-    testbed.run_section(super::TUTORIAL, "Create the cluster");
+    testbed.run_section(super::RES_FILES, "Create the cluster");
     testbed.write_file("/etc/systemd/system/web.service", UNIT);
     testbed.sh_on_both("systemctl daemon-reload");
     let first = testbed.wait_until_serving();

@@ -1,7 +1,7 @@
 //! Test machines that boot systemd (`tests/tools/boot`) on one switch, each with a copy of the Debian package. They can
 //! be powered off and on.
 
-use super::{MONITORING, PREFIX, TUTORIAL, repo_path};
+use super::{MONITORING, PREFIX, RES_FILES, repo_path};
 use crate::doc_cluster::{after_first_block, commands, section};
 use crate::harness::disks::make_sparse;
 use crate::harness::network::inside;
@@ -81,11 +81,11 @@ impl Testbed {
         self.set_up(side, disk_bytes, &PACKAGE);
     }
 
-    /// Sets up the tutorial's cluster, with its ports open.
+    /// Sets up the `.res` guide's cluster, with its ports open.
     pub(super) fn clustered(self) -> Self {
-        self.run_section(TUTORIAL, "Replicate a disk");
+        self.run_section(RES_FILES, "Replicate a disk");
         self.run_section(MONITORING, "Health checks");
-        self.run_section(TUTORIAL, "Create the cluster");
+        self.run_section(RES_FILES, "Create the cluster");
         self.wait_until_serving();
         self
     }

@@ -1,13 +1,13 @@
 //! The local block devices of two Primaries, as a cluster file system uses them.
 
-use super::TUTORIAL;
+use super::RES_FILES;
 use super::testbed::Testbed;
 
 /// The machines have no NBD driver, so `attach-device` creates loop devices.
 #[test]
 fn direct_read_from_a_loop_device_returns_the_other_primarys_write() {
     let testbed = Testbed::new(2, 32);
-    testbed.run_section(TUTORIAL, "Replicate a disk");
+    testbed.run_section(RES_FILES, "Replicate a disk");
     testbed.sh_on_both("sed -i 's/net {/& allow-two-primaries yes;/' /etc/drbd.d/data.res && shimai adjust data");
     testbed.sh_on_both("shimai primary data && shimai attach-device data && readlink /dev/drbd0 | grep /dev/loop");
     for (pattern, writer) in [(1, 0), (2, 0), (3, 1), (4, 1)] {

@@ -31,7 +31,7 @@ const START_AS_ROOT: &str = "mkdir -p /etc/drbd.d /etc/systemd/system/shimaid.se
     ln -sf /dev/null /etc/systemd/system/shimaid.service.d/unprivileged.conf && \
     systemctl daemon-reload && systemctl start shimaid";
 
-/// The tutorial's resource.
+/// The `.res` guide's resource.
 const RESOURCE: &str = "resource data {
     device /dev/drbd0; disk /dev/vg/data; meta-disk internal;
     on alpha { address 10.77.0.1:7789; }

@@ -15,7 +15,7 @@ const IN_SYNC: &str = "shimai status | grep -F 'up to date on [ alpha bravo ]'";
 struct Cluster(Guest);
 
 impl Cluster {
-    /// The tutorial's cluster, with the daemons running as root.
+    /// The `.res` guide's cluster, with the daemons running as root.
     fn start(guest: Guest) -> Self {
         let cluster = Self(guest);
         cluster
