@@ -201,6 +201,15 @@ async fn resize(
     out: &ReplySink,
 ) -> Result<(), RequestError> {
     let (name, number) = (running.name(), number(running, volume));
+    if super::volumes::definition_path(node, name).is_some() {
+        // The next start would apply the size in the cluster's log again, and could cut off data.
+        let message = format!("{name} is a volume, so the cluster sets its size");
+        return Err(RequestError::Cluster {
+            message,
+            is_usage: false,
+            next: Some(format!("volume grow {name} --size SIZE")),
+        });
+    }
     let written = node.config_for(name).and_then(|config| node.resolve(&config, name)).ok();
     let of_volume = |resource: &Resource| {
         let found = resource.volumes.iter().find(|volume| volume.number.0 == number);

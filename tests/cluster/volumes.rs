@@ -57,6 +57,7 @@ fn options_and_size_change_while_a_client_stays_connected() {
     lab.wait_until_idle();
     lab.assert_copies_equal("data");
     assert_eq!(lab.ok(0, "adjust --dry-run data"), "");
+    assert!(lab.refused(lab.primary("data"), "resize data --size 12M").contains("volume grow data"));
 }
 
 #[test]
