@@ -206,7 +206,7 @@ pub(crate) const FULL: &[Step] = &[
         "PostgreSQL on `map`, and Pacemaker behind a watchdog, under systemd on an emulated kernel",
         || run(&mut cargo_release(&["--test", "cluster", "ecosystem::units::", "--", "--test-threads=1"])),
     ),
-    function("workloads", "NFS, iSCSI, OCFS2 and GFS2 through the failure of a node, on emulated kernels", || {
+    function("workloads", "LVM pools; NFS, iSCSI, OCFS2 and GFS2 through a node failure; emulated kernels", || {
         packages::install_for(|step| step == "cluster")?;
         run(Command::new("tests/tools/workloads/fetch").arg("target/workloads"))?;
         run(&mut cargo_release(&["--test", "cluster", "ecosystem::workloads::", "--", "--test-threads=1"]))

@@ -1,3 +1,5 @@
+//! Tests of directory pools, disk sizes and disk names.
+
 use std::cell::Cell;
 use std::fs;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
@@ -67,6 +69,14 @@ fn finished_disk_is_preallocated_private_and_never_built_again() {
     assert_eq!(fixture.build(1, 9), disk);
     assert_eq!(fs::read(&disk.path).unwrap()[MIB as usize], 7);
     assert_eq!(fixture.names(), [FIRST]);
+}
+
+#[test]
+fn pool_in_the_documented_layout_is_recognized() {
+    let fixture = Fixture::new();
+    assert_eq!(fs::read_to_string(fixture.path(".shimai-pool")).unwrap(), "files\n");
+    fs::write(fixture.path("data-00000000000000ab.img"), "").unwrap();
+    assert_eq!(fixture.storage.exists(&disk(0xab)), Ok(true));
 }
 
 #[test]

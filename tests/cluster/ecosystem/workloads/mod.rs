@@ -1,4 +1,5 @@
-//! NFS, iSCSI, OCFS2 and GFS2 on shimai volumes, set up with the commands of `docs/guide/shared-storage.md`.
+//! NFS, iSCSI, OCFS2 and GFS2 on shimai volumes, set up with the commands of `docs/guide/shared-storage.md`, and
+//! pools on LVM.
 //!
 //! They need Debian's kernel and minutes of emulation, so only `cargo xtask full workloads` runs them.
 //! `SHIMAI_WORKLOADS_PACKAGE` names a Debian package of shimai to test in place of this build.
