@@ -50,6 +50,17 @@ fn file_system_is_writable_again_after_a_kill_while_it_is_frozen() {
         cluster.wait(2, "! shimai snapshot list data | grep lost");
     }
     cluster.sh(2, "shimai snapshot create data kept");
+
+    // What is left if the process that holds the freeze is killed together with the daemon.
+    cluster.sh(
+        2,
+        r#"shimai shutdown; mkdir -p /srv/left /run/shimai/frozen; truncate -s 8M /run/shimai/image
+        mkfs.ext4 -q /run/shimai/image; mount "$(losetup --find --show /run/shimai/image)" /srv/left
+        fsfreeze --freeze /srv/left; printf '%s\n/srv/left' "$(stat -c %d /srv/left)" >/run/shimai/frozen/left"#,
+    );
+    cluster.start_daemon(2);
+    // Freezing fails while the file system is frozen.
+    cluster.wait(2, "fsfreeze --freeze /srv/left; fsfreeze --unfreeze /srv/left");
 }
 
 #[test]

@@ -73,7 +73,7 @@ impl Machines {
     }
 
     /// Starts a daemon that has exited, so that it dies at the point in `RUN/crash-at`.
-    fn start_daemon(&self, side: usize) {
+    pub(crate) fn start_daemon(&self, side: usize) {
         let dir = self.dir.path().join(NAMES[side]).display().to_string();
         self.wait(side, "! pgrep -r R,S,D -x shimaid");
         self.sh(

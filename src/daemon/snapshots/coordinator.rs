@@ -34,8 +34,8 @@ const PREPARE_TIMEOUT: Duration = Duration::from_secs(120);
 /// How long a peer may take to confirm the writes that protocol A or B has already acknowledged.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// How long the holder of a new grant may take to become Primary.
-const PROMOTION_TIMEOUT: Duration = Duration::from_secs(10);
+/// How long the holder of a new grant may take to become Primary, or to resume I/O after losing its peer.
+const SERVING_TIMEOUT: Duration = Duration::from_secs(10);
 
 const POLL_INTERVAL: Duration = Duration::from_millis(2);
 
@@ -102,7 +102,7 @@ impl Coordinator {
     }
 
     async fn take(&self, snapshot: &Snapshot, version: u64) -> Result<Capture, String> {
-        let running = self.wait_for_promotion().await?;
+        let running = self.wait_until_serving().await?;
         let file_system = MountedFileSystem::find(self.node.run_dir(), &self.volume).await?;
         if let Some(file_system) = &file_system {
             file_system.flush().await?;
@@ -132,17 +132,18 @@ impl Coordinator {
         Ok(capture)
     }
 
-    async fn wait_for_promotion(&self) -> Result<Arc<RunningResource>, String> {
-        let deadline = Instant::now() + PROMOTION_TIMEOUT;
+    async fn wait_until_serving(&self) -> Result<Arc<RunningResource>, String> {
+        let deadline = Instant::now() + SERVING_TIMEOUT;
         loop {
             let running = self.node.find(&self.volume).ok_or("the resource is not running")?;
             let status = status(&running).await?;
-            if status.suspended.any() {
-                return Err(format!("the I/O of {} is suspended", self.volume));
-            } else if status.role == Role::Primary {
-                return Ok(running);
-            } else if Instant::now() >= deadline {
-                return Err("the resource is no longer Primary here".into());
+            let obstacle = match status.role {
+                Role::Primary if !status.suspended.any() => return Ok(running),
+                Role::Primary => format!("the I/O of {} is suspended", self.volume),
+                _ => "the resource is no longer Primary here".to_owned(),
+            };
+            if Instant::now() >= deadline {
+                return Err(obstacle);
             }
             sleep(10 * POLL_INTERVAL).await;
         }
