@@ -1,6 +1,6 @@
 //! Keeps the NBD exports `VOLUME@SNAPSHOT` of the running resources equal to this node's ready parts.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Weak};
 
 use tokio::sync::oneshot;
@@ -54,7 +54,7 @@ pub(super) async fn update(node: &Arc<Node>, volume: &str, version: u64) -> Resu
     let (sender, uris) = oneshot::channel();
     {
         // Reading the state and sending under one lock keeps an older list from overtaking a newer one.
-        let _activated = lock(&node.snapshots.activated);
+        let _turn = lock(&node.snapshots.export_turn);
         let state = manager.upgrade().ok_or(MANAGER_STOPPED)?.consensus().latest();
         let export = |(name, snapshot, disk): (&String, &Snapshot, &Disk)| SnapshotExport {
             id: disk.id.0,
@@ -69,17 +69,11 @@ pub(super) async fn update(node: &Arc<Node>, volume: &str, version: u64) -> Resu
     uris.await.map_err(|_| "the resource is not running".to_owned())
 }
 
-/// Makes the device of a part available, once per run of the daemon.
+/// Makes the device of a part available. It may have been deactivated while the resource was stopped.
 async fn activate(node: &Node, state: &ClusterState, disk: Disk) -> Result<(), String> {
-    let is_active = lock(&node.snapshots.activated).contains(&disk.id);
-    let Some(pool) = disk.pool.as_deref().filter(|_| !is_active) else { return Ok(()) };
-    let (pool, id) = (PoolStorage::open(node.state_dir(), state.catalog(), pool)?, disk.id);
-    blocking(move || pool.activate(&disk)).await?;
-    let mut activated = lock(&node.snapshots.activated);
-    let existing: BTreeSet<DiskId> = state.catalog().disks().map(|(_, disk)| disk.id).collect();
-    activated.retain(|id| existing.contains(id));
-    activated.insert(id);
-    Ok(())
+    let Some(pool) = disk.pool.as_deref() else { return Ok(()) };
+    let pool = PoolStorage::open(node.state_dir(), state.catalog(), pool)?;
+    blocking(move || pool.activate(&disk)).await
 }
 
 fn ready_parts<'a>(

@@ -15,7 +15,7 @@ mod exports;
 mod freeze;
 mod part;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
 use std::time::Duration;
 
@@ -48,8 +48,8 @@ const MANAGER_STOPPED: &str = "the manager has stopped";
 pub(super) struct Snapshots {
     /// The parts that a task is building here.
     parts: Mutex<BTreeMap<DiskId, part::PartEntry>>,
-    /// The parts whose devices this daemon has activated.
-    activated: Mutex<BTreeSet<DiskId>>,
+    /// Held while a list of exports is read from the state and sent to a resource.
+    export_turn: Mutex<()>,
     /// Notified when a resource has started, and so exports no snapshot yet.
     pub(super) resource_started: Notify,
 }

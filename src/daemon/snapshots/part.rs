@@ -235,7 +235,11 @@ fn flush(path: &Path) -> Result<u64, String> {
     let measure = || {
         let file = std::fs::File::open(path)?;
         file.sync_data()?;
-        let length = file.metadata()?.len();
+        let (is_file, length) = file.metadata().map(|found| (found.is_file(), found.len()))?;
+        // A block device rejects `SEEK_HOLE`.
+        if !is_file {
+            return Ok(0);
+        }
         let holes = holes::find(&file.into(), 0..length, usize::MAX)?;
         Ok(length - holes.iter().map(|hole| hole.end - hole.start).sum::<u64>())
     };
