@@ -30,6 +30,11 @@ pub(super) struct LvmPool<'a> {
 
 impl LvmPool<'_> {
     pub(super) fn usage(&self) -> Result<PoolUsage, String> {
+        self.measure(true)
+    }
+
+    /// Measures the pool. An inactive thin pool is activated if `may_activate`, and is an error otherwise.
+    pub(super) fn measure(&self, may_activate: bool) -> Result<PoolUsage, String> {
         let mut usage = PoolUsage::default();
         let Some(thin_pool) = self.thin_pool else {
             let group = lvm_report::group(&report("vgs", lvm_report::GROUP_COLUMNS, &[self.group])?)?;
@@ -39,6 +44,9 @@ impl LvmPool<'_> {
         };
         let mut found = self.thin_pool_report(thin_pool)?;
         if found.used_percent.is_none() && !found.has_failed {
+            if !may_activate {
+                return Err(format!("the thin pool {} is not active", self.qualified(thin_pool)));
+            }
             lvm(&["lvchange", "--activate", "y", &self.qualified(thin_pool)])?;
             found = self.thin_pool_report(thin_pool)?;
         }

@@ -129,6 +129,14 @@ impl PoolStorage {
         on_backend!(self.backend()?, pool => pool.usage())
     }
 
+    /// Like [`PoolStorage::usage`], for monitoring. It leaves a thin pool inactive, because that may be under repair.
+    fn passive_usage(&self) -> Result<PoolUsage, String> {
+        match self.backend()? {
+            Backend::Directory(pool) => pool.usage(),
+            Backend::Lvm(pool) => pool.measure(false),
+        }
+    }
+
     /// Whether the finished disk exists. Fails if the pool is unreachable.
     pub(super) fn exists(&self, disk: &Disk) -> Result<bool, String> {
         if disk.pool.is_none() {

@@ -43,7 +43,9 @@ impl UsageCache {
             cache.entry((*pool).to_owned()).or_insert_with(|| {
                 let ((sender, measurement), storage) =
                     (watch::channel(None), PoolStorage::open(state_dir, catalog, pool));
-                tokio::task::spawn_blocking(move || sender.send(Some(storage.and_then(|it| it.usage()))).is_ok());
+                tokio::task::spawn_blocking(move || {
+                    sender.send(Some(storage.and_then(|it| it.passive_usage()))).is_ok()
+                });
                 (now, measurement)
             });
         }
