@@ -14,7 +14,7 @@ const RUN_DIRS: [&str; 2] = ["/run/shimai", "/run/bravo"];
 /// Creates the volume group `vg0` in memory, with a thin pool and two logical volumes that are not shimai's. The extents
 /// behind those hold old data.
 const SET_UP_LVM: &str = "modprobe brd rd_nr=1 rd_size=262144 && vgcreate vg0 /dev/ram0 && \
-    lvcreate --size 64M --thinpool thin vg0 && lvcreate --virtualsize 64M --name foreign --thin vg0/thin && \
+    lvcreate --size 64M --chunksize 64k --thinpool thin vg0 && lvcreate --virtualsize 64M --name foreign --thin vg0/thin && \
     lvcreate --size 4M --name shimai-plain-0000000000000001 vg0 && lvcreate --size 32M --name old vg0 && \
     tr '\\0' x </dev/zero | dd of=/dev/vg0/old bs=1M count=32 iflag=fullblock conv=fsync && lvremove --yes vg0/old";
 
@@ -76,8 +76,16 @@ impl Cluster {
 
     fn assert_copies_equal(&self, volume: &str, bytes: u64) {
         let record = self.wait_until_ready(volume);
+        println!("{record}");
         let [one, other] = [0, 1].map(|copy| record["copies"][copy]["path"].as_str().unwrap());
         self.sh(&format!("cmp --bytes {bytes} {one} {other}"));
+    }
+
+    /// Writes to the foreign thin volume, from chunk `start` on, until the pool's 1024 chunks are `percent` full.
+    fn fill_thin_pool(&self, start: u32, percent: u32) {
+        let used: u32 = self.sh("dmsetup status vg0-thin-tpool | cut -d' ' -f6 | cut -d/ -f1").parse().unwrap();
+        let count = 1024 * percent / 100 - used;
+        self.sh(&format!("dd if=/dev/zero of=/dev/vg0/foreign bs=64k seek={start} count={count} conv=fsync"));
     }
 
     /// Takes a volume through a snapshot, growth and a rollback.
@@ -132,10 +140,10 @@ fn lvm_and_thin_pools_serve_snapshot_grow_roll_back_and_remove_only_their_own_vo
         cluster.assert_snapshot_has(volume, 1);
     }
 
-    let fill = |mib: u64| format!("dd if=/dev/zero of=/dev/vg0/foreign bs=1M count={mib} conv=fsync");
-    cluster.sh(&format!("lvchange --activate y vg0/foreign && {}", fill(52)));
+    cluster.sh("lvchange --activate y vg0/foreign");
+    cluster.fill_thin_pool(0, 85);
     cluster.guest.wait("shimai status | grep 'thin.*% full'");
-    cluster.sh(&fill(61));
+    cluster.fill_thin_pool(900, 96);
     cluster.assert_refused("volume create more --size 8M --pool thin", "% full");
     cluster.assert_refused("snapshot create tdata second", "full");
 
