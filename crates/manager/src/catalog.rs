@@ -13,8 +13,8 @@ use super::consensus::{CallError, ProposeError};
 use super::member::message::ROLLOUT;
 use super::status::now;
 use crate::Boxed;
-use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, can_apply};
-use shimai_cluster::state::{ClusterState, Entry};
+use shimai_cluster::catalog::{CATALOG_LEVEL, CatalogError, Edit, can_apply, is_online};
+use shimai_cluster::state::{ClusterState, Entry, MemberKind};
 use shimai_io::random::random_u64;
 
 /// The body of a [`ROLLOUT`] call that a daemon answers with its [`CATALOG_LEVEL`] in decimal. Release 0.1.0 refuses the call.
@@ -124,7 +124,7 @@ impl Manager {
         Box::pin(async move {
             let state = self.wait_for_current_state().await?;
             self.check_members_support_catalog(&state).await?;
-            Ok(state)
+            if state.catalog().version == 0 { self.wait_for_joined_nodes().await } else { Ok(state) }
         })
     }
 
@@ -133,9 +133,9 @@ impl Manager {
         if state.catalog().version > 0 {
             return Ok(());
         }
-        let (mut outdated, mut silent) = (Vec::new(), Vec::new());
+        let (mut outdated, mut silent, deadline) = (Vec::new(), Vec::new(), Instant::now() + LEVEL_TIMEOUT);
         for member in state.members.keys().map(String::as_str).filter(|member| *member != self.consensus.node()) {
-            match self.consensus.call(member, ROLLOUT, CATALOG_LEVEL_REQUEST.into(), LEVEL_TIMEOUT).await {
+            match self.ask_catalog_level(member, deadline).await {
                 Ok(reply) if serde_json::from_slice::<u32>(&reply).is_ok_and(|level| level >= CATALOG_LEVEL) => {}
                 Ok(_) | Err(CallError::Failed { .. }) => outdated.push(member),
                 Err(_) => silent.push(member),
@@ -149,6 +149,29 @@ impl Manager {
             _ => return Ok(()),
         };
         Err(CatalogError::new(message).next("cluster status"))
+    }
+
+    /// Asks a member for its level. One that has just joined has no connection yet, so the call is repeated until `deadline`.
+    async fn ask_catalog_level(&self, member: &str, deadline: Instant) -> Result<Vec<u8>, CallError> {
+        loop {
+            match self.consensus.call(member, ROLLOUT, CATALOG_LEVEL_REQUEST.into(), LEVEL_TIMEOUT).await {
+                Err(CallError::Unreachable { .. }) if Instant::now() < deadline => sleep(RETRY_DELAY).await,
+                result => return result,
+            }
+        }
+    }
+
+    /// Waits briefly until the leader has admitted all nodes, so that the first volume can follow the last join at once.
+    async fn wait_for_joined_nodes(&self) -> Result<Arc<ClusterState>, CatalogError> {
+        let deadline = Instant::now() + LEVEL_TIMEOUT;
+        loop {
+            let state = self.wait_for_current_state().await?;
+            let are_online = state.members.iter().all(|(name, it)| it.kind != MemberKind::Node || is_online(&state, name));
+            if are_online || Instant::now() >= deadline {
+                return Ok(state);
+            }
+            sleep(RETRY_DELAY).await;
+        }
     }
 
     /// The TLS configurations with this member's certificate. The server's also accepts a client without a certificate, so the caller must
