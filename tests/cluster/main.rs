@@ -68,7 +68,6 @@ mod volume_commands;
 mod volume_crashes;
 mod volume_file_systems;
 mod volume_lab;
-mod volume_reports;
 mod volumes;
 mod writer;
 #[path = "../sim/zones.rs"]

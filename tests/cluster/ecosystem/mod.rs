@@ -23,6 +23,7 @@ mod systemd_resources;
 mod testbed;
 mod two_primaries;
 mod units;
+mod volume_reports;
 mod web_ui;
 mod workloads;
 

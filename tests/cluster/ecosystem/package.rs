@@ -11,11 +11,10 @@ use std::fs;
 /// The minimal Debian root created by debootstrap.
 const CLEAN: &str = "target/debian";
 
-const CAP_SYS_RESOURCE: u64 = 1 << 24;
-
-fn capability_bounding_set() -> u64 {
-    let own = fs::read_to_string("/proc/self/status").unwrap();
-    own.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:\t")?, 16).ok()).unwrap()
+/// Makes the volume of a page small. It also gets XFS, because a mounted ext4 grows only with `CAP_SYS_RESOURCE`, which
+/// containers often lack.
+fn with_small_volume(page: &str) -> String {
+    page.replace("10G", "300M --fs xfs").replace("20G", "400M")
 }
 
 #[test]
@@ -32,7 +31,9 @@ fn six_commands_make_a_replicated_volume_and_removing_the_package_loses_nothing(
     );
     let status = testbed.sh(0, "cat /proc/$(systemctl show -P MainPID shimaid)/status");
     // CAP_NET_ADMIN and CAP_NET_RAW, and CAP_SYS_RESOURCE if the host can grant it.
-    let capabilities = format!("CapEff:\t{:016x}", 0x3000 | (capability_bounding_set() & CAP_SYS_RESOURCE));
+    let own = fs::read_to_string("/proc/self/status").unwrap();
+    let bounding = own.lines().find_map(|line| u64::from_str_radix(line.strip_prefix("CapBnd:\t")?, 16).ok()).unwrap();
+    let capabilities = format!("CapEff:\t{:016x}", 0x3000 | (bounding & (1 << 24)));
     assert!(status.contains(&capabilities) && !status.contains("Uid:\t0"), "{status}");
     testbed.sh(0, "systemd-analyze security --threshold=35 shimaid && cd /lib/systemd/system && systemd-analyze verify --recursive-errors=no --man=no shimai*.service");
     testbed.sh(0, "ls /usr/share/man/man8/shimai-primary.8.gz && bash /usr/share/bash-completion/completions/shimai");
@@ -91,20 +92,15 @@ const AWS: &str = "#!/bin/sh\ncase $2 in replace-route) echo \"$4 $6 $8\" >>/rou
 #[test]
 fn the_tutorials_database_survives_its_machine_and_a_route_follows() {
     let mut testbed = Testbed::new(3, 1);
-    let tutorial = &TUTORIAL.replace("10G", "128M").replace("20G", "160M");
+    let tutorial = &with_small_volume(TUTORIAL);
     testbed.run_section(tutorial, "Create the cluster");
     testbed.sh_on_both("shimai run-as-root | grep 'already runs as root'");
     testbed.run_section(tutorial, "Create a volume");
     testbed.run_all_blocks(tutorial, "Run PostgreSQL");
     assert!(testbed.run_section(tutorial, "Return to a snapshot").contains(" 42\n"));
-    // A mounted ext4 grows only with CAP_SYS_RESOURCE, which containers often lack.
-    if capability_bounding_set() & CAP_SYS_RESOURCE == 0 {
-        testbed.write_file("/usr/sbin/resize2fs", "#!/bin/sh\n");
-    }
     testbed.wait_until_serving();
     testbed.run_section(tutorial, "Grow the volume");
-    testbed
-        .sh(testbed.wait_until_serving(), "blockdev --getsize64 $(findmnt -no SOURCE /srv/data) | grep -x 167772160");
+    testbed.sh(testbed.wait_until_serving(), "[ $(df -m --output=size /srv/data | tail -1) -gt 300 ]");
     testbed.sh(
         CHARLIE,
         "PGPASSWORD=wrong psql -h 10.77.0.100 -U postgres -l 2>&1 | grep 'password authentication failed'",
@@ -129,8 +125,7 @@ fn the_tutorials_database_survives_its_machine_and_a_route_follows() {
 fn readme_commands_are_refused_until_the_daemons_run_as_root() {
     let testbed = Testbed::new(3, 1);
     testbed.run_section(&TUTORIAL.replace("shimai run-as-root ", ": "), "Create the cluster");
-    // XFS, because a mounted ext4 cannot grow without CAP_SYS_RESOURCE.
-    let readme = &include_str!("../../../README.md").replace("10G", "300M --fs xfs").replace("20G", "400M");
+    let readme = &with_small_volume(include_str!("../../../README.md"));
     let refusal = testbed.try_sh(0, &commands(section(readme, "Example"))[0]).unwrap_err();
     assert!(refusal.contains("`shimai run-as-root`"), "{refusal}");
     testbed.sh(0, "runuser -u nobody shimai run-as-root 2>&1 | grep 'only root'");

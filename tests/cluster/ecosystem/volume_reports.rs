@@ -1,10 +1,10 @@
 //! Pools, volumes, snapshots and schedules in `status`, `why`, `dump`, the timeline, the metrics and the status page.
 
+use super::repo_path;
 use crate::harness::network::inside;
 use crate::harness::tools::{find, run, tool};
 use crate::volume_lab::VolumeLab;
 use std::fs;
-use std::path::Path;
 
 #[track_caller]
 fn assert_contains(text: &str, parts: &[&str]) {
@@ -79,11 +79,9 @@ fn status_page_lists_volumes_and_pools_and_metrics_have_its_certificate() {
     {
         lab.ok(0, line);
     }
-    let (repository, namespace) = (Path::new(env!("CARGO_MANIFEST_DIR")), &lab.nodes[2].namespace);
+    let namespace = &lab.nodes[2].namespace;
     let mut browser = inside(namespace, "node");
-    browser
-        .arg(repository.join("tests/tools/page/volumes.js"))
-        .args([repository.join("target/page"), find("chromium")]);
+    browser.arg(repo_path("tests/tools/page/volumes.js")).args([repo_path("target/page"), find("chromium")]);
     run(browser.arg("https://localhost:9942/").env("TMPDIR", &dir));
 
     let metrics = run(inside(namespace, "curl").args(["-sfk", "https://localhost:9942/metrics"]));
