@@ -185,7 +185,7 @@ impl Controller {
 
     pub(super) fn drive_holder(&mut self, event: HolderEvent) {
         let mut actions = Vec::new();
-        self.holder.handle(self.now, &self.state, event, &mut actions);
+        self.holder.handle_with_polling(self.now, &self.state, event, &mut actions);
         actions.into_iter().for_each(|action| self.apply_holder_action(action));
     }
 

@@ -260,6 +260,28 @@ impl Holder {
         self.renew(now, actions);
     }
 
+    /// Like [`Self::handle`], but for `Meets` and `Carries` it leaves the other resources and the renewal to the next event. These two
+    /// events are repeated for every resource at every poll, so a pass over all leases for each would be quadratic.
+    pub(crate) fn handle_with_polling(
+        &mut self,
+        now: Instant,
+        state: &ClusterState,
+        event: Event,
+        actions: &mut Vec<Action>,
+    ) {
+        let (Event::Meets { resource, .. } | Event::Carries { resource, .. }) = &event else {
+            return self.handle(now, state, event, actions);
+        };
+        let resource = resource.clone();
+        // A new record can start or end a grant, which the renewal must name at once.
+        let known_version = self.leases.get(&resource).map(LeaseState::record_version);
+        if known_version != state.grants.record(&resource).map(|record| record.version) {
+            return self.handle(now, state, event, actions);
+        }
+        self.dispatch(now, event);
+        self.with_lease(now, &resource, actions, LeaseState::settle);
+    }
+
     /// The epoch of the grant under which this node sends data, as used in the cluster handshake. `None` after a
     /// demotion, even if the log still shows the grant.
     #[must_use]

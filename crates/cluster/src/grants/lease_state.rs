@@ -121,6 +121,11 @@ impl LeaseState {
         self.epoch().filter(|_| self.held.as_ref().is_some_and(|held| held.stage != RoleStage::Demoted))
     }
 
+    /// The version of the grant record that was processed last.
+    pub(super) fn record_version(&self) -> u64 {
+        self.record.version
+    }
+
     /// Processes a new version of the grant record, which may start or end a tenure.
     pub(super) fn on_record(&mut self, record: &Record, context: &mut HolderContext<'_>) {
         if record.version == self.record.version {
