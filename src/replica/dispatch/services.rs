@@ -67,11 +67,6 @@ impl Resource {
         self.volumes[volume].disk.as_ref().map_or(0, |disk| disk.bits_left(self.peers[peer].settings.node_id))
     }
 
-    pub(in crate::replica) fn set_bits(&mut self, volume: VolumeIndex, peer: PeerIndex, range: SectorRange) {
-        let node = self.peers[peer].settings.node_id;
-        self.local_disk(volume).set_bits(node, range);
-    }
-
     pub(in crate::replica) fn set_all_bits(&mut self, volume: VolumeIndex, peer: PeerIndex) {
         let node = self.peers[peer].settings.node_id;
         self.local_disk(volume).set_all_bits(node);

@@ -104,7 +104,11 @@ fn ahead_source_announces_blocks_marked_for_other_reasons() {
     let mut fixture = Fixture::with_settings(settings);
     fixture.complete_handshake(&EQUAL);
     fixture.promote();
-    fixture.resource.set_bits(VolumeIndex(0), PeerIndex(0), SectorRange { start: BlockIndex(9).sector(), sectors: 8 });
+    let node = fixture.settings.peers[0].node_id;
+    fixture
+        .resource
+        .local_disk(VolumeIndex(0))
+        .set_bits(node, SectorRange { start: BlockIndex(9).sector(), sectors: 8 });
     [1, 2].into_iter().for_each(|block| _ = fixture.write(block, 1));
     fixture.hold_filter = |operation| matches!(operation, DiskOperation::Read { .. });
     fixture.read(5, 1);
