@@ -71,7 +71,7 @@ impl Server {
             direct,
             resync_order: ResyncOrder::default(),
             handler_calls: broadcast::Sender::new(1),
-            lock_timeout: Duration::from_secs(10),
+            lock_patience: Duration::from_secs(10),
             undo: None,
             manager: None,
         };

@@ -171,7 +171,9 @@ fn execute_resolved(arguments: &Arguments) -> anyhow::Result<u8> {
         Command::Backups(BackupCommand::Restore(options)) => backup::restore(common, options),
         Command::Devices(command) => device::perform(common, command),
         Command::Map(options) => map::map(options),
-        Command::Watching(monitoring::MonitoringCommand::Storage(command)) => super::storage::perform(arguments, command),
+        Command::Watching(monitoring::MonitoringCommand::Storage(command)) => {
+            super::storage::perform(arguments, command)
+        }
         Command::Watching(command) => monitoring::perform(common, command),
         Command::Import(options) => import::import(common, options),
         Command::Demo(options) => demo::demo(options),

@@ -11,7 +11,7 @@ const STEP_PERCENT: f64 = 10.0;
 #[derive(Clone, Debug, PartialEq)]
 pub struct Progress<'a> {
     /// What is being done or waited for.
-    pub message: &'a str,
+    pub sentence: &'a str,
     /// The completed share, from 0 to 100.
     pub percent: Option<f64>,
     /// The current throughput.
@@ -56,7 +56,7 @@ impl<W: Write> ProgressLine<W> {
         }
         if self.has_changed(progress) {
             writeln!(self.out, "{}", render_line(progress))?;
-            self.last = Some((progress.message.to_owned(), progress.percent.unwrap_or(0.0)));
+            self.last = Some((progress.sentence.to_owned(), progress.percent.unwrap_or(0.0)));
         }
         Ok(())
     }
@@ -74,7 +74,7 @@ impl<W: Write> ProgressLine<W> {
     /// True if the sentence changed, or the progress grew by `STEP_PERCENT` since the last line.
     fn has_changed(&self, progress: &Progress<'_>) -> bool {
         match &self.last {
-            Some((message, percent)) if message == progress.message => {
+            Some((message, percent)) if message == progress.sentence => {
                 progress.percent.is_some_and(|now| now >= percent + STEP_PERCENT)
             }
             _ => true,
@@ -93,7 +93,7 @@ pub(super) fn truncate_to_width(line: &str, columns: usize) -> String {
 
 /// `resync of data [========>...........] 42.5%  118 MiB/s  0:01:12 left`
 fn render_line(progress: &Progress<'_>) -> String {
-    let mut line = progress.message.to_owned();
+    let mut line = progress.sentence.to_owned();
     if let Some(percent) = progress.percent {
         let percent = percent.clamp(0.0, 100.0);
         let done = (percent / 100.0 * BAR_WIDTH as f64) as usize;
@@ -123,7 +123,7 @@ mod tests {
     use super::*;
 
     const HALF_WAY: Progress<'static> = Progress {
-        message: "resync of data",
+        sentence: "resync of data",
         percent: Some(42.5),
         rate_bytes_per_s: Some(118 << 20),
         seconds_left: Some(72),
@@ -156,7 +156,7 @@ mod tests {
     #[test]
     fn non_terminal_output_gets_only_significant_updates() {
         let at = |percent| Progress { percent: Some(percent), rate_bytes_per_s: None, seconds_left: None, ..HALF_WAY };
-        let other = Progress { message: "waiting for bravo", ..at(0.0) };
+        let other = Progress { sentence: "waiting for bravo", ..at(0.0) };
         let text = output_of(false, 80, &[at(1.0), at(5.0), at(11.5), at(12.0), other]);
         assert_eq!(text.lines().count(), 3, "{text}");
     }

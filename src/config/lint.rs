@@ -46,12 +46,12 @@ pub struct Lint {
     /// The column.
     pub column: u32,
     /// The message.
-    pub message: String,
+    pub sentence: String,
 }
 
 impl std::fmt::Display for Lint {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "{}:{}:{}: {}", self.file, self.line, self.column, self.message)
+        write!(f, "{}:{}:{}: {}", self.file, self.line, self.column, self.sentence)
     }
 }
 
@@ -90,12 +90,17 @@ struct Lints<'a> {
 
 impl Lints<'_> {
     fn report(&mut self, place: &Place, message: String) {
-        self.findings.push(Lint { file: place.file.to_string(), line: place.line, column: place.column, message });
+        self.findings.push(Lint {
+            file: place.file.to_string(),
+            line: place.line,
+            column: place.column,
+            sentence: message,
+        });
     }
 
     /// Like `report`, but skips duplicates, such as a setting that many resources inherit.
     fn report_once(&mut self, place: &Place, message: String) {
-        let lint = Lint { file: place.file.to_string(), line: place.line, column: place.column, message };
+        let lint = Lint { file: place.file.to_string(), line: place.line, column: place.column, sentence: message };
         if !self.findings.contains(&lint) {
             self.findings.push(lint);
         }

@@ -54,7 +54,7 @@ fn long_secret_is_accepted_in_a_file_for_drbd_8() {
     let config = load_valid(&format!("resource r {{ net {{ cram-hmac-alg sha1; shared-secret {secret}; }} {TWO} }}"));
     assert_eq!(config.resolve("r", "alice").unwrap().peers[0].net.shared_secret, Some(secret));
     assert!(
-        config.lint(None, &supported_limits()).iter().any(|lint| lint.message.contains("longer than the 63 bytes"))
+        config.lint(None, &supported_limits()).iter().any(|lint| lint.sentence.contains("longer than the 63 bytes"))
     );
 }
 
@@ -63,7 +63,7 @@ fn ipv4_number_with_a_leading_zero_is_octal() {
     let text = |address| format!("resource r {{ {} }}", TWO.replace("10.0.0.1", address));
     let config = load_valid(&text("10.000.010.001"));
     assert_eq!(config.resolve("r", "bob").unwrap().peers[0].address.ip(), Some([10, 0, 8, 1].into()));
-    assert!(config.lint(None, &supported_limits()).iter().any(|lint| lint.message.contains("means 10.0.8.1")));
+    assert!(config.lint(None, &supported_limits()).iter().any(|lint| lint.sentence.contains("means 10.0.8.1")));
     for address in ["10.0.0.09", "10.0.0.0001", "10.0.01", "10.0.0.256"] {
         assert!(load(&text(address)).is_err(), "{address}");
     }
@@ -438,8 +438,8 @@ fn relation_findings(sections: &str) -> Vec<String> {
     let lints = config
         .lint(None, &supported_limits())
         .into_iter()
-        .filter(|lint| !lint.message.contains("yet") && !lint.message.contains("not supported"));
-    lints.map(|lint| format!("{}: {}", lint.line, lint.message)).collect()
+        .filter(|lint| !lint.sentence.contains("yet") && !lint.sentence.contains("not supported"));
+    lints.map(|lint| format!("{}: {}", lint.line, lint.sentence)).collect()
 }
 
 #[test]

@@ -193,7 +193,9 @@ fn describe_cluster(node: &Node, report: &mut Report) {
 fn timeline(manager: &Manager, message: fn(&TimelineEvent) -> String) -> Vec<TimelineEntry> {
     let state = manager.consensus().latest();
     let latest = state.timeline.after(state.timeline.last().saturating_sub(TIMELINE_MAX as u64));
-    latest.map(|it| TimelineEntry { number: it.number, cause: it.cause, at_s: it.at.0, message: message(it) }).collect()
+    latest
+        .map(|it| TimelineEntry { number: it.number, cause: it.cause, at_s: it.at.0, sentence: message(it) })
+        .collect()
 }
 
 /// The sentence for readers over HTTP, who are not administrators.

@@ -148,7 +148,7 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
         true => (consensus::RaftTiming::TIGHT, LeaseTiming::TIGHT),
         false => (consensus::RaftTiming::default(), LeaseTiming::ORDINARY),
     };
-    let settings = Settings { dir, listen, patience: raft_timing, timing, host };
+    let settings = Settings { folder: dir, listen, patience: raft_timing, timing, host };
     let manager = match Manager::start(settings, volume_requests, replica_events, rollouts).await {
         Ok(manager) => Arc::new(manager),
         Err(StartError::Store(StoreError::Missing { path })) => {
@@ -239,7 +239,7 @@ pub(super) fn store_hazards(node: &Node) -> Vec<Hazard> {
             node.state_dir().display(),
             shared.name
         );
-        Some(Hazard { id: "LOG-BESIDE-DATA", sentence: message, fix: "shutdown".into(), property: None })
+        Some(Hazard { id: "LOG-BESIDE-DATA", sentence: message, cure: "shutdown".into(), property: None })
     };
     node.names().into_iter().filter_map(hazard).collect()
 }

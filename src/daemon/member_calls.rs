@@ -20,7 +20,9 @@ pub(super) async fn ask<Q: Serialize + Sync, R: DeserializeOwned>(
 ) -> Result<R, String> {
     let json = serde_json::to_string(question).map_err(|error| error.to_string())?;
     match manager.consensus().call(node, ROLLOUT, [topic, &json].join(" ").into_bytes(), limit).await {
-        Ok(reply) => serde_json::from_slice(&reply).map_err(|error| format!("cannot read the reply of {node}: {error}")),
+        Ok(reply) => {
+            serde_json::from_slice(&reply).map_err(|error| format!("cannot read the reply of {node}: {error}"))
+        }
         Err(CallError::Failed { why, .. }) => Err(why),
         Err(error) => Err(error.to_string()),
     }

@@ -245,7 +245,7 @@ pub(super) fn extended_specification(
         resync_order: context.resync_order,
         manager: context.manager.map(|manager_link| manager_link.words),
         handler_calls: context.handler_calls,
-        lock_timeout: LOCK_TIMEOUT,
+        lock_patience: LOCK_TIMEOUT,
         undo: context.state_dir.clone().map(|state_directory| UndoSpec {
             state_directory,
             retention: resource.options.split_brain_undo_retention,

@@ -729,7 +729,7 @@ impl ResourceLoop {
             let code = ConfigurationRefusal::AlreadyAttached;
             return callback(Err(refuse(code, format!("{}: {how}", paths.data.display()))));
         }
-        let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_timeout, self.mailbox.clone());
+        let (direct, timeout, mailbox) = (self.spec.direct, self.spec.lock_patience, self.mailbox.clone());
         let minor = self.spec.settings.volumes.get(volume).map_or(0, |volume| volume.minor);
         let kept = self.spec.state_dir.as_ref().map(|directory| size_record::file(directory, minor));
         let checkpoints = self.checkpoints_file(volume);

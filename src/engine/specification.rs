@@ -68,7 +68,7 @@ pub struct ResourceSpec {
     /// The channel that reports handler calls to `events` clients. Sending never blocks.
     pub handler_calls: broadcast::Sender<HandlerCall>,
     /// The timeout for locking a disk during an attach, usually [`LOCK_TIMEOUT`].
-    pub lock_timeout: Duration,
+    pub lock_patience: Duration,
     /// The settings for split-brain undo snapshots. With `None`, none can be saved, and a resync that would need one
     /// does not start.
     pub undo: Option<UndoSpec>,

@@ -78,8 +78,7 @@ pub struct TimelineEntry {
     /// The time of the event, in seconds since 1970.
     pub at_s: u64,
     /// The description of the event.
-    #[serde(rename = "sentence")]
-    pub message: String,
+    pub sentence: String,
 }
 
 /// One problem, with the explanation that `shimai why` gives.

@@ -45,7 +45,7 @@ impl Screen {
         lines.push(String::new());
         for event in report.timeline.iter().rev().take(TIMELINE_EVENTS) {
             let cause = event.cause.map(|cause| format!(" <- #{cause}")).unwrap_or_default();
-            lines.push(format!("{}  #{}{cause}  {}", time(event.at_s), event.number, event.message));
+            lines.push(format!("{}  #{}{cause}  {}", time(event.at_s), event.number, event.sentence));
         }
         // This text partly comes from agents and peers, which must not be able to send terminal escape sequences.
         lines.iter().map(|line| line.replace(char::is_control, " ")).collect()

@@ -154,7 +154,7 @@ async fn handle_command(line: &str, addresses: &Addresses, renewals: &mut BTreeM
         }
         _ => panic!("{line}"),
     };
-    format!("{} {}", report.code, report.message).trim_end().to_owned()
+    format!("{} {}", report.code, report.words).trim_end().to_owned()
 }
 
 async fn renew(addresses: Addresses, service: String) {

@@ -60,7 +60,8 @@ fn bad_input_is_refused_with_the_cause_and_leaves_nothing() {
 #[test]
 fn concurrent_creates_get_distinct_ports_and_one_name_is_created_once() {
     let lab = VolumeLab::new();
-    let create = |side: usize, name: &str| lab.node(side).shimai(&["volume", "create", name, "--size", "2M"]).exit == Some(0);
+    let create =
+        |side: usize, name: &str| lab.node(side).shimai(&["volume", "create", name, "--size", "2M"]).exit == Some(0);
     let results = std::thread::scope(|scope| {
         let threads = [(0, "one"), (1, "one"), (2, "two")].map(|(side, name)| scope.spawn(move || create(side, name)));
         threads.map(|thread| thread.join().unwrap())
@@ -103,7 +104,9 @@ fn resource_outside_the_cluster_is_adopted_once_both_nodes_are_secondary() {
     lab.ok(0, "volume delete data --keep-disks --yes");
     for side in 0..2 {
         let node = lab.node(side);
-        until("the definition is withdrawn", WAIT_TIMEOUT, || fs::metadata(node.dir.join("state/volumes/data.res.kept")));
+        until("the definition is withdrawn", WAIT_TIMEOUT, || {
+            fs::metadata(node.dir.join("state/volumes/data.res.kept"))
+        });
         fs::write(node.config(), &text).unwrap();
     }
     assert!(lab.refused(2, "volume create data --size 8M").contains("volume adopt data"));

@@ -35,7 +35,7 @@ fn accepted(version: &str, text: &str, remark: &str) -> Config {
         config.resolve("r", "alice").unwrap().peers
     );
     let lints = config.lint(Some("r"), &SupportedLimits { peers_max: 1, macs: Vec::new(), digests: vec!["crct10dif"] });
-    let messages: String = lints.iter().map(|lint| lint.message.as_str()).collect();
+    let messages: String = lints.iter().map(|lint| lint.sentence.as_str()).collect();
     assert!(messages.contains(remark) && messages.is_empty() == remark.is_empty(), "{text}\n{messages}");
     config
 }

@@ -30,7 +30,7 @@ fn a_node_is_powered_off_by_its_bmc_and_on_again() {
         survivor.fence(FenceAction::Reboot);
         let confirmation = survivor.confirmation().await;
         assert!(!is_alive(node), "it is dead when that is said");
-        assert_eq!((confirmation.incarnation, confirmation.is_powered_off), (Some(INCARNATION), true));
+        assert_eq!((confirmation.incarnation, confirmation.ends_the_run), (Some(INCARNATION), true));
         wait_until("the node starts again", || bmc.starts() == 2 && bmc.node().is_some_and(is_alive));
         while survivor.service.look(|fencing, _| fencing.is_busy_with("n2")).await {
             tokio::task::yield_now().await;
@@ -60,7 +60,7 @@ fn the_next_level_has_its_turn_when_a_bmc_has_no_power() {
         let node = bmc.node().unwrap();
         survivor.fence(FenceAction::Off);
         let confirmation = survivor.confirmation().await;
-        assert_eq!(confirmation.source, ConfirmationSource::Devices(vec!["b".into()]));
+        assert_eq!(confirmation.proof, ConfirmationSource::Devices(vec!["b".into()]));
         assert!(!is_alive(node));
         let history = survivor.history().await;
         assert!(history.contains("level 1, a off: ") && history.contains("level 2, b status: done"), "{history}");
@@ -82,8 +82,8 @@ fn device_that_falsely_reports_success_is_reported_and_skipped() {
         let first = survivor.report().await;
         assert!(matches!(&first, FenceReport::Lied { device, node } if device == "liar" && node == "n2"), "{first}");
         let confirmation = survivor.confirmation().await;
-        assert_eq!(confirmation.source, ConfirmationSource::Devices(vec!["dummy".into()]));
-        assert!(!confirmation.is_powered_off, "nobody has said that this device cuts the power");
+        assert_eq!(confirmation.proof, ConfirmationSource::Devices(vec!["dummy".into()]));
+        assert!(!confirmation.ends_the_run, "nobody has said that this device cuts the power");
         assert_eq!(std::fs::read_to_string(&state).unwrap(), "off");
     });
 }

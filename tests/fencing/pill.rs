@@ -68,8 +68,8 @@ fn a_node_that_is_told_on_the_disk_ends_itself() {
         survivor.fence(FenceAction::Off);
         let confirmation = survivor.confirmation().await;
         assert_eq!(victim.try_wait().unwrap().and_then(|status| status.code()), Some(POWERED_OFF));
-        assert_eq!(confirmation.source, ConfirmationSource::Devices(vec!["pill".into()]));
-        assert!(!confirmation.is_powered_off, "a pair does not build on a pill");
+        assert_eq!(confirmation.proof, ConfirmationSource::Devices(vec!["pill".into()]));
+        assert!(!confirmation.ends_the_run, "a pair does not build on a pill");
     });
 }
 

@@ -119,10 +119,10 @@ pub fn status(state: &ClusterState, has_quorum: bool) -> Status {
     }
     for (service, resource) in state.configuration().map(granted_volumes).unwrap_or_default() {
         let Some(record) = state.grants.record(&resource) else { continue };
-        let has_restarted = record.in_sync.iter().any(|(name, in_sync)| Some(*in_sync) != state.start_of(name));
+        let has_restarted = record.counted.iter().any(|(name, in_sync)| Some(*in_sync) != state.start_of(name));
         for (name, node) in &mut status.nodes {
             let latest = state.start_of(name);
-            let score = match record.in_sync.get(name) {
+            let score = match record.counted.get(name) {
                 None => OUT_OF_SYNC_SCORE,
                 Some(_) if node.attributes.contains_key(&diskless_attribute(&resource)) => OUT_OF_SYNC_SCORE,
                 Some(_) if latest.is_some() && record.unfit.get(name) == latest.as_ref() => OUT_OF_SYNC_SCORE,
@@ -304,7 +304,7 @@ pub(super) mod tests {
         }
         let configuration = commands::load(&written(&state), text).unwrap().configuration;
         let (at, by, description) = (Timestamp(0), String::new(), String::new());
-        let revision = Revision { number: 0, at, by, description, configuration };
+        let revision = Revision { number: 0, at, by, sentence: description, configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).unwrap();
         state
     }

@@ -25,7 +25,7 @@ pub struct Voter {
     /// Whether the member is a node or an arbiter.
     pub kind: MemberKind,
     /// Whether the member is currently reachable.
-    pub is_reachable: bool,
+    pub is_heard: bool,
     /// The member's number of votes, at least 1.
     pub votes: usize,
 }
@@ -34,7 +34,7 @@ pub struct Voter {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct TiebreakerState {
     /// In a two-node cluster, how this node would continue if its peer were lost now.
-    pub method: Option<FailoverMethod>,
+    pub means: Option<FailoverMethod>,
     /// Why the quorum disk gives this node no vote, if so.
     pub disk: Option<String>,
     /// Why this node must not fence, claim the quorum disk or take over a volume, if so.
@@ -49,7 +49,7 @@ pub struct VoterSet {
     /// The `no-quorum-policy`.
     pub policy: NoQuorum,
     /// The state of this node's tie-breakers.
-    pub tiebreakers: TiebreakerState,
+    pub readiness: TiebreakerState,
     /// The in-sync set of each replicated volume.
     pub copies: BTreeMap<String, BTreeSet<String>>,
 }
@@ -101,13 +101,13 @@ impl VoterSet {
     pub fn of(state: &ClusterState, voters: &BTreeMap<String, (usize, bool)>, tiebreakers: TiebreakerState) -> Self {
         let members = state.members.iter().filter_map(|(name, member)| {
             let (votes, is_reachable) = *voters.get(name).filter(|(votes, _)| *votes > 0)?;
-            Some(Voter { name: name.clone(), kind: member.kind, is_reachable, votes })
+            Some(Voter { name: name.clone(), kind: member.kind, is_heard: is_reachable, votes })
         });
         let voters: Vec<Voter> = members.collect();
         let policy = state.configuration().map(|configuration| configuration.options.no_quorum);
         let copies =
-            state.grants.records().map(|(name, record)| (name.into(), record.in_sync.keys().cloned().collect()));
-        Self { voters, policy: policy.unwrap_or(NoQuorum::Stop), tiebreakers, copies: copies.collect() }
+            state.grants.records().map(|(name, record)| (name.into(), record.counted.keys().cloned().collect()));
+        Self { voters, policy: policy.unwrap_or(NoQuorum::Stop), readiness: tiebreakers, copies: copies.collect() }
     }
 
     /// The total votes of the voters that `matches` selects.
@@ -116,7 +116,7 @@ impl VoterSet {
     }
 
     fn reachable_votes(&self) -> usize {
-        self.votes(|voter| voter.is_reachable)
+        self.votes(|voter| voter.is_heard)
     }
 
     /// The total number of votes.
@@ -153,8 +153,8 @@ impl VoterSet {
     /// What happens if this member is lost in addition to those that are already missing.
     #[must_use]
     pub fn without(&self, name: &str) -> LossImpact {
-        let left = self.votes(|voter| voter.is_reachable && voter.name != name);
-        match (left >= self.needed(), self.is_even_split() && left > 0, self.tiebreakers.method) {
+        let left = self.votes(|voter| voter.is_heard && voter.name != name);
+        match (left >= self.needed(), self.is_even_split() && left > 0, self.readiness.means) {
             (true, ..) => LossImpact::GoesOn { left },
             (false, true, Some(FailoverMethod::Fencing)) => LossImpact::AfterFencing,
             (false, true, Some(FailoverMethod::Register)) => LossImpact::WithDisk,
@@ -177,8 +177,7 @@ impl VoterSet {
         let mut text = format!("Votes: {reachable} of {all} are present, {needed} are needed: {verdict}");
         for voter in &self.voters {
             let kind = if voter.kind == MemberKind::Arbiter { " (arbiter)" } else { "" };
-            let _ =
-                write!(text, "\n  * {}{kind}: {}", voter.name, if voter.is_reachable { "heard" } else { "MISSING" });
+            let _ = write!(text, "\n  * {}{kind}: {}", voter.name, if voter.is_heard { "heard" } else { "MISSING" });
             if voter.votes > 1 {
                 let _ = write!(text, ", {} votes", voter.votes);
             }
@@ -195,7 +194,7 @@ impl VoterSet {
     /// The warning that a two-voter cluster cannot fail over automatically, if it applies.
     #[must_use]
     pub fn warning(&self) -> Option<&'static str> {
-        (self.is_even_split() && self.tiebreakers.method.is_none()).then_some(NO_THIRD_VOTE)
+        (self.is_even_split() && self.readiness.means.is_none()).then_some(NO_THIRD_VOTE)
     }
 
     /// All current warnings about quorum and tie-breakers.
@@ -206,8 +205,8 @@ impl VoterSet {
     }
 
     fn tiebreaker_problems(&self) -> impl Iterator<Item = String> {
-        let disk = self.tiebreakers.disk.iter().map(|why| format!("the quorum disk gives this node no vote: {why}"));
-        let veto = self.tiebreakers.veto.iter();
+        let disk = self.readiness.disk.iter().map(|why| format!("the quorum disk gives this node no vote: {why}"));
+        let veto = self.readiness.veto.iter();
         disk.chain(veto.map(|why| format!("this node will not fence or take over a volume: {why}")))
     }
 
@@ -221,7 +220,7 @@ impl VoterSet {
             "\n\nQuorum needs {needed} of {all} votes, so {} may be missing. If one more member is lost:",
             all - needed
         );
-        for voter in self.voters.iter().filter(|voter| voter.is_reachable) {
+        for voter in self.voters.iter().filter(|voter| voter.is_heard) {
             let _ =
                 write!(text, "\n  * {}: {}", voter.name, self.describe_impact(self.without(&voter.name), voter.kind));
             let lost = self.volumes_only_on(&voter.name);
@@ -288,11 +287,11 @@ mod tests {
         let voter = |name: &str| Voter {
             name: name.trim_matches(['(', ')', '*', '+']).to_owned(),
             kind: if name.contains('*') { MemberKind::Arbiter } else { MemberKind::Node },
-            is_reachable: !name.starts_with('('),
+            is_heard: !name.starts_with('('),
             votes: 1 + name.matches('+').count(),
         };
         let voters = names.split(' ').map(voter).collect();
-        VoterSet { voters, policy: NoQuorum::Stop, tiebreakers: TiebreakerState::default(), copies: BTreeMap::new() }
+        VoterSet { voters, policy: NoQuorum::Stop, readiness: TiebreakerState::default(), copies: BTreeMap::new() }
     }
 
     #[test]
@@ -323,7 +322,7 @@ mod tests {
         case("a+ b+", "a", LossImpact::ByHand);
         case("a+ b c (d)", "b", LossImpact::GoesOn { left: 3 });
         let ready = |method| VoterSet {
-            tiebreakers: TiebreakerState { method, ..TiebreakerState::default() },
+            readiness: TiebreakerState { means: method, ..TiebreakerState::default() },
             ..voter_set("a b")
         };
         assert_eq!(ready(Some(FailoverMethod::Register)).without("b"), LossImpact::WithDisk);

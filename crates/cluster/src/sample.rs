@@ -41,13 +41,14 @@ impl Sample {
 
     pub(crate) fn configure(&mut self, configuration: Configuration) {
         let (by, description) = (String::new(), String::new());
-        self.state.revisions = vec![Arc::new(Revision { number: 1, at: Timestamp(0), by, description, configuration })];
+        self.state.revisions =
+            vec![Arc::new(Revision { number: 1, at: Timestamp(0), by, sentence: description, configuration })];
     }
 
     pub(crate) fn grant(&mut self, holder: Option<&str>, in_sync: &[&str]) {
         let record = GrantRecord {
             holder: holder.map(|node| Grantee { node: node.into(), incarnation: INCARNATION }),
-            in_sync: in_sync.iter().map(|node| ((*node).to_owned(), INCARNATION)).collect(),
+            counted: in_sync.iter().map(|node| ((*node).to_owned(), INCARNATION)).collect(),
             ..GrantRecord::default()
         };
         self.state.grants = serde_json::from_value(serde_json::json!({ "records": { "data": record } })).unwrap();

@@ -71,8 +71,7 @@ pub struct Revision {
     /// The user who made the change, and on which node.
     pub by: String,
     /// The command or a description of the change.
-    #[serde(rename = "sentence")]
-    pub description: String,
+    pub sentence: String,
     /// The complete configuration after the change.
     pub configuration: Configuration,
 }
@@ -83,8 +82,7 @@ pub struct ClusterState {
     /// The cluster's name.
     pub name: String,
     /// The current voter-set epoch.
-    #[serde(rename = "charter")]
-    pub epoch: Charter,
+    pub charter: Charter,
     /// Members by name.
     pub members: BTreeMap<String, Member>,
     /// Members that are about to leave. They keep their vote until the removal is committed.
@@ -330,10 +328,10 @@ impl ClusterState {
     }
 
     fn create(&mut self, name: &str, epoch: Charter) -> Result<(), Refusal> {
-        if self.epoch != Charter::default() {
+        if self.charter != Charter::default() {
             return Err(Refusal::Founded(self.name.clone()));
         }
-        (self.name, self.epoch) = (name.to_owned(), epoch);
+        (self.name, self.charter) = (name.to_owned(), epoch);
         Ok(())
     }
 
@@ -410,11 +408,11 @@ impl ClusterState {
     }
 
     fn rewrite_voters(&mut self, epoch: Charter, dead: Option<&str>) -> Result<(), Refusal> {
-        let latest = self.epoch.number;
+        let latest = self.charter.number;
         if epoch.number != latest + 1 {
             return Err(Refusal::Charter { latest, found: epoch.number });
         }
-        self.epoch = epoch;
+        self.charter = epoch;
         self.armed.clear();
         // Clear the dead node's status, so that the next plan does not fence it again.
         self.status.nodes.extend(dead.map(|node| (node.to_owned(), NodeStatus::default())));
@@ -593,7 +591,7 @@ mod tests {
             let (by, description) = ("root".into(), "property set".into());
             Entry::Configure {
                 from,
-                revision: Revision { number: 0, at: Timestamp(0), by, description, configuration },
+                revision: Revision { number: 0, at: Timestamp(0), by, sentence: description, configuration },
             }
         };
         apply_entry(&mut state, change(0)).unwrap();

@@ -223,7 +223,7 @@ impl Manager {
             number: 0,
             at: now(),
             by: by.to_owned(),
-            description: limits::truncate_command(shimai_model::text::single_line(
+            sentence: limits::truncate_command(shimai_model::text::single_line(
                 &commands::mask_secret_arguments(arguments).join(" "),
             )),
             configuration: change.configuration.clone(),
@@ -325,7 +325,7 @@ impl Manager {
                 let mut text = String::new();
                 for revision in &state.revisions {
                     let at = shimai_io::date::date(revision.at.0);
-                    let _ = writeln!(text, "{:4}  {at}  {}  {}", revision.number, revision.by, revision.description);
+                    let _ = writeln!(text, "{:4}  {at}  {}  {}", revision.number, revision.by, revision.sentence);
                 }
                 text_outcome(text.trim_end().to_owned())
             }

@@ -56,7 +56,8 @@ impl Manager {
         Box::pin(async move {
             let _turn = self.catalog_turn.lock().await;
             let deadline = Instant::now() + UPDATE_WINDOW;
-            let random = || random_u64().map_err(|error| CatalogError::new(format!("cannot get random bytes: {error}")));
+            let random =
+                || random_u64().map_err(|error| CatalogError::new(format!("cannot get random bytes: {error}")));
             while Instant::now() < deadline {
                 let (state, id) = (self.wait_for_current_state().await?, random()?);
                 let mut edit = Edit::new(&state, now(), random()?);
@@ -81,7 +82,9 @@ impl Manager {
                 Err(_) => {}
             }
             let mut states = self.consensus.state();
-            let _ = timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|state| !can_apply(state, entry)).await.is_ok() }).await;
+            let _ =
+                timeout(CATCH_UP_TIMEOUT, async { states.wait_for(|state| !can_apply(state, entry)).await.is_ok() })
+                    .await;
             let state = self.consensus.latest();
             if !can_apply(&state, entry) {
                 return Ok(state);
@@ -142,9 +145,13 @@ impl Manager {
             }
         }
         let message = match (outdated.join(", "), silent.join(", ")) {
-            (nodes, _) if !nodes.is_empty() => format!("pools and volumes need a newer shimai on {nodes}; upgrade there first"),
+            (nodes, _) if !nodes.is_empty() => {
+                format!("pools and volumes need a newer shimai on {nodes}; upgrade there first")
+            }
             (_, nodes) if !nodes.is_empty() => {
-                format!("the first pool or volume needs the version of every member, but there is no reply from {nodes}; start shimaid there")
+                format!(
+                    "the first pool or volume needs the version of every member, but there is no reply from {nodes}; start shimaid there"
+                )
             }
             _ => return Ok(()),
         };
@@ -166,7 +173,8 @@ impl Manager {
         let deadline = Instant::now() + LEVEL_TIMEOUT;
         loop {
             let state = self.wait_for_current_state().await?;
-            let are_online = state.members.iter().all(|(name, it)| it.kind != MemberKind::Node || is_online(&state, name));
+            let are_online =
+                state.members.iter().all(|(name, it)| it.kind != MemberKind::Node || is_online(&state, name));
             if are_online || Instant::now() >= deadline {
                 return Ok(state);
             }

@@ -90,7 +90,7 @@ const FORCE_RETRY_DELAY: Duration = Duration::from_millis(100);
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The directory with the member's certificate and log, created by `joining`.
-    pub dir: PathBuf,
+    pub folder: PathBuf,
     /// The addresses to listen on for other members.
     pub listen: Vec<SocketAddr>,
     /// The heartbeat and election timeouts, which must be the same on all members.
@@ -140,10 +140,13 @@ impl Manager {
         rollouts: mpsc::UnboundedSender<consensus::MemberCall>,
     ) -> Boxed<'static, Result<Self, StartError>> {
         Box::pin(async move {
-            let Settings { dir, listen, patience: raft_timing, timing, host } = settings;
+            let Settings { folder: dir, listen, patience: raft_timing, timing, host } = settings;
             let thread = PriorityThread::start("consensus").map_err(StartError::Thread)?;
-            let started =
-                thread.runtime().spawn(Consensus::start(consensus::Settings { dir, listen, timing: raft_timing }));
+            let started = thread.runtime().spawn(Consensus::start(consensus::Settings {
+                folder: dir,
+                listen,
+                timing: raft_timing,
+            }));
             let (consensus, calls) = started.await.map_err(|error| StartError::Thread(error.into()))??;
             let entries = consensus.entries();
             let (fencing, reports) = FencingService::start(FenceAgents::of_member(&consensus));

@@ -51,7 +51,7 @@ impl Manager {
         let leader = self.consensus().leadership().borrow().leader.clone();
         effective::add_cluster_attributes(&mut status, &state.name, leader.as_deref());
         let members = self.consensus().members().into_iter();
-        let last_contacts = members.filter_map(|(name, member)| Some((name, member.last_contact?))).collect();
+        let last_contacts = members.filter_map(|(name, member)| Some((name, member.heard?))).collect();
         self_stop::mark_possibly_running(
             configuration,
             &mut status,
@@ -73,12 +73,7 @@ impl Manager {
             has_quorum: *self.consensus().has_quorum().borrow(),
             arbiters: arbiters.map(|(name, _)| name.clone()).collect(),
             revision: state.revisions.last().map(|revision| {
-                (
-                    revision.number,
-                    shimai_io::date::date(revision.at.0),
-                    revision.by.clone(),
-                    revision.description.clone(),
-                )
+                (revision.number, shimai_io::date::date(revision.at.0), revision.by.clone(), revision.sentence.clone())
             }),
             warnings: [self.electorate(&state).warnings(), unfencing::warnings(&state.status)].concat(),
         };
@@ -113,7 +108,7 @@ impl Manager {
             members: consensus.members().into_iter().map(|(name, member)| member_line(now, name, &member)).collect(),
             turned_away: rejected
                 .into_iter()
-                .map(|(caller, it)| RejectedPeer { peer: caller, why: it.why, ago_s: ago(it.at) })
+                .map(|(caller, it)| RejectedPeer { who: caller, why: it.why, ago_s: ago(it.at) })
                 .collect(),
             leader,
             ..Overview::default()
@@ -191,7 +186,7 @@ impl Manager {
 }
 
 pub(super) fn has_recent_contact(now: Instant, member: &MemberStatus) -> bool {
-    member.last_contact.is_some_and(|at| now.since(at) < MISSING_AFTER)
+    member.heard.is_some_and(|at| now.since(at) < MISSING_AFTER)
 }
 
 fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine {
@@ -203,7 +198,7 @@ fn member_line(now: Instant, name: String, member: &MemberStatus) -> MemberLine 
         is_voter: member.votes > 0,
         is_leaving: member.is_leaving,
         is_heard: has_recent_contact(now, member),
-        silent_for_s: member.last_contact.map(|at| now.since(at).as_secs_f64()),
+        silent_for_s: member.heard.map(|at| now.since(at).as_secs_f64()),
         paths: member.paths.iter().map(|path| path_line(now, path)).collect(),
     }
 }

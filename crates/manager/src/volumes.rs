@@ -45,7 +45,9 @@ impl Manager {
     ) -> Result<(), AdminError> {
         let mut replies: BTreeMap<String, VolumeDefinitions> = BTreeMap::new();
         for reference in new_references(before, &change.configuration) {
-            if self.consensus.latest().catalog().volumes.contains_key(&reference.resource) && reference.is_of_volume_zero() {
+            if self.consensus.latest().catalog().volumes.contains_key(&reference.resource)
+                && reference.is_of_volume_zero()
+            {
                 continue;
             }
             if !replies.contains_key(&reference.resource) {

@@ -67,7 +67,12 @@ impl Pipeline {
             self.progress_shown_at = Instant::now();
             let percent = Some(at as f64 * 100.0 / self.connection.bytes as f64);
             // Progress output is optional, so ignore write errors.
-            let _ = self.progress_line.show(&Progress { message, percent, rate_bytes_per_s: None, seconds_left: None });
+            let _ = self.progress_line.show(&Progress {
+                sentence: message,
+                percent,
+                rate_bytes_per_s: None,
+                seconds_left: None,
+            });
         }
     }
 }

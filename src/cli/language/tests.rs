@@ -120,7 +120,7 @@ fn all_help_is_translated() {
         own.flatten().map(ToString::to_string).chain(command.get_subcommands().flat_map(help_texts)).collect()
     }
     let mut all = help_texts(&translate_help(Language::Japanese, Arguments::command()));
-    all.extend(COMMANDS.iter().map(|verb| JAPANESE.translate(verb.description)));
+    all.extend(COMMANDS.iter().map(|verb| JAPANESE.translate(verb.sentence)));
     all.retain(|help| help.is_ascii() && help.contains(' '));
     assert_eq!(all, [""; 0]);
 }

@@ -52,7 +52,8 @@ pub(super) fn volume(volume: &VolumeView) -> String {
         ("vip", &volume.vip),
         ("problem", &volume.problem),
     ];
-    let mut rows = vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.clone())];
+    let mut rows =
+        vec![("size", format_size(volume.size)), ("pool", volume.pool.clone()), ("state", volume.state.clone())];
     rows.extend(optional.into_iter().filter_map(|(name, value)| Some((name, value.clone()?))));
     rows.extend(volume.options.iter().map(|(name, value)| (name.as_str(), value.clone())));
     let copy = |copy: &CopyView| {
@@ -104,8 +105,10 @@ fn or_none(value: &Option<impl ToString>) -> String {
 /// Aligns rows under a header. Control characters in the cells are escaped.
 fn table<const N: usize>(header: [&str; N], rows: impl Iterator<Item = [String; N]>) -> String {
     let escape = |cell: String| printable(&cell).replace('\n', " ");
-    let rows: Vec<[String; N]> = std::iter::once(header.map(str::to_owned)).chain(rows).map(|row| row.map(escape)).collect();
-    let widths: [usize; N] = std::array::from_fn(|column| rows.iter().map(|row| row[column].width()).max().unwrap_or(0));
+    let rows: Vec<[String; N]> =
+        std::iter::once(header.map(str::to_owned)).chain(rows).map(|row| row.map(escape)).collect();
+    let widths: [usize; N] =
+        std::array::from_fn(|column| rows.iter().map(|row| row[column].width()).max().unwrap_or(0));
     let line = |row: &[String; N]| {
         let cells = row.iter().zip(widths).map(|(cell, width)| cell.clone() + &" ".repeat(width + 2 - cell.width()));
         cells.collect::<String>().trim_end().to_owned()

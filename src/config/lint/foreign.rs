@@ -184,7 +184,12 @@ pub fn lint_foreign(file: &str, text: &str, hosts: &[(String, IpAddr)]) -> Vec<L
     let mut found = Vec::new();
     for (at, line) in text.lines.iter().enumerate() {
         for ScriptRule { code, message, .. } in RULES.iter().filter(|rule| (rule.is_violated)(&text, at)) {
-            found.push(Lint { file: file.into(), line: line.number, column: 1, message: format!("{code}: {message}") });
+            found.push(Lint {
+                file: file.into(),
+                line: line.number,
+                column: 1,
+                sentence: format!("{code}: {message}"),
+            });
         }
     }
     found

@@ -42,14 +42,24 @@ pub(super) struct ExistingCopy {
     is_in_sync: bool,
 }
 
-pub(super) async fn adopt(manager: &Manager, state: &ClusterState, name: &str, pool: Option<&str>) -> Result<Vec<String>, CatalogError> {
+pub(super) async fn adopt(
+    manager: &Manager,
+    state: &ClusterState,
+    name: &str,
+    pool: Option<&str>,
+) -> Result<Vec<String>, CatalogError> {
     catalog::check_name("volume", name)?;
     if state.catalog().volumes.contains_key(name) {
-        return Err(CatalogError::usage(format!("the volume {name} exists already")).next(format!("volume show {name}")));
+        return Err(
+            CatalogError::usage(format!("the volume {name} exists already")).next(format!("volume show {name}"))
+        );
     }
     let mut hosts: BTreeMap<String, ExistingCopy> = BTreeMap::new();
-    for (node, _) in state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node)) {
-        let reply: Result<Option<ExistingCopy>, String> = member_calls::ask(manager, node, TOPIC, &name, CALL_TIMEOUT).await;
+    for (node, _) in
+        state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
+    {
+        let reply: Result<Option<ExistingCopy>, String> =
+            member_calls::ask(manager, node, TOPIC, &name, CALL_TIMEOUT).await;
         let copy = reply.map_err(|why| CatalogError::new(format!("cannot adopt {name} on {node}: {why}")))?;
         hosts.extend(copy.map(|copy| (node.clone(), copy)));
     }
@@ -73,14 +83,23 @@ fn merged(name: &str, hosts: &BTreeMap<String, ExistingCopy>) -> Result<Volume, 
     let [one, other] = hosts.values().collect::<Vec<_>>()[..] else {
         return Err(match hosts.is_empty() {
             true => CatalogError::usage(format!("no online node defines {name} in its .res files")),
-            false => CatalogError::new(format!("cannot adopt {name}: it must be on two online nodes of this cluster, but is on {nodes}")),
+            false => CatalogError::new(format!(
+                "cannot adopt {name}: it must be on two online nodes of this cluster, but is on {nodes}"
+            )),
         }
         .next("node list"));
     };
-    let differing = one.options.keys().chain(other.options.keys()).find(|key| one.options.get(*key) != other.options.get(*key));
+    let differing =
+        one.options.keys().chain(other.options.keys()).find(|key| one.options.get(*key) != other.options.get(*key));
     let are_paired = one.peer_address == other.copy.address && other.peer_address == one.copy.address;
-    if let Some(what) = differing.map(String::as_str).or((!are_paired).then_some("address")).or((one.size != other.size).then_some("size")) {
-        return Err(CatalogError::new(format!("cannot adopt {name}: its definitions on {nodes} differ in {what}; make the files equal first")));
+    if let Some(what) = differing
+        .map(String::as_str)
+        .or((!are_paired).then_some("address"))
+        .or((one.size != other.size).then_some("size"))
+    {
+        return Err(CatalogError::new(format!(
+            "cannot adopt {name}: its definitions on {nodes} differ in {what}; make the files equal first"
+        )));
     }
     let mut volume = Volume::default();
     (volume.size, volume.options) = (one.size, one.options.clone());
@@ -90,7 +109,11 @@ fn merged(name: &str, hosts: &BTreeMap<String, ExistingCopy>) -> Result<Volume, 
 }
 
 /// Adds what is missing for the cluster to promote the volume: its cluster resource, and an in-sync set.
-fn put_under_cluster_control(edit: &mut Edit<'_>, name: &str, hosts: &BTreeMap<String, ExistingCopy>) -> Result<(), CatalogError> {
+fn put_under_cluster_control(
+    edit: &mut Edit<'_>,
+    name: &str,
+    hosts: &BTreeMap<String, ExistingCopy>,
+) -> Result<(), CatalogError> {
     let configuration = edit.configuration();
     if effective::unprotected_volumes(&configuration).values().any(|resource| resource == name) {
         return Err(CatalogError::new(format!("cannot adopt {name}: its peer runs kernel DRBD")));
@@ -110,7 +133,10 @@ fn put_under_cluster_control(edit: &mut Edit<'_>, name: &str, hosts: &BTreeMap<S
         return Err(CatalogError::new(message).next(format!("why {name}")));
     }
     if !is_resource {
-        edit.configure(&format!("resource create {name} volume promotable clone-max={}", hosts.len()), &format!("volume adopt {name}"))?;
+        edit.configure(
+            &format!("resource create {name} volume promotable clone-max={}", hosts.len()),
+            &format!("volume adopt {name}"),
+        )?;
     }
     edit.change_grant(name, GrantChange::Seed { nodes: hosts.keys().cloned().collect(), generation });
     Ok(())
@@ -135,14 +161,21 @@ pub(super) async fn local_copy(node: &Node, name: &str) -> Result<Option<Existin
     };
     let path = volume.disk.clone().filter(|_| volume.number.0 == 0 && peer.more_paths.is_empty());
     let path = path.ok_or("only a resource with a local disk as volume 0 and one network path can be adopted")?;
-    if let Some(what) = crate::daemon::adjust::needs_restart(&running.resource(), &node.resolve(&config, name).map_err(|it| it.to_string())?) {
+    if let Some(what) = crate::daemon::adjust::needs_restart(
+        &running.resource(),
+        &node.resolve(&config, name).map_err(|it| it.to_string())?,
+    ) {
         return Err(format!("the files differ from the running resource in {what}"));
     }
     let status = running.status().await.map_err(|error| error.to_string())?;
-    let local = status.volumes.first().filter(|it| it.disk > DiskState::Negotiating).ok_or("the disk is not attached")?;
+    let local =
+        status.volumes.first().filter(|it| it.disk > DiskState::Negotiating).ok_or("the disk is not attached")?;
     let link = status.peers.first().and_then(|peer| peer.volumes.first());
     let socket = |address: &crate::config::Address| {
-        address.ip().map(|ip| SocketAddr::new(ip, address.port)).ok_or_else(|| format!("{} is not a plain IP address", address.host))
+        address
+            .ip()
+            .map(|ip| SocketAddr::new(ip, address.port))
+            .ok_or_else(|| format!("{} is not a plain IP address", address.host))
     };
     let mut copy = VolumeCopy::default();
     (copy.node_id, copy.minor, copy.address) = (status.node_id, volume.minor, Some(socket(&peer.my_address)?));
@@ -155,7 +188,8 @@ pub(super) async fn local_copy(node: &Node, name: &str) -> Result<Option<Existin
         generation: generation_ids::read(volume).await.map_err(|error| error.to_string())?.generations.current.0 & !1,
         is_primary: status.role == Role::Primary,
         is_in_sync: local.disk == DiskState::UpToDate
-            && link.is_some_and(|it| it.replication == ConnectionState::Connected && it.peer_disk == DiskState::UpToDate),
+            && link
+                .is_some_and(|it| it.replication == ConnectionState::Connected && it.peer_disk == DiskState::UpToDate),
     }))
 }
 
@@ -178,13 +212,24 @@ fn options(config: &Config, resource: &Resource) -> BTreeMap<String, String> {
         scopes.extend([&sections.options, &sections.net, &sections.disk, &sections.handlers]);
     }
     scopes.extend(host.map(|host| &host.options));
-    scopes.extend(written.volumes.iter().chain(host.into_iter().flat_map(|host| &host.volumes)).map(|volume| &volume.disk_options));
+    scopes.extend(
+        written
+            .volumes
+            .iter()
+            .chain(host.into_iter().flat_map(|host| &host.volumes))
+            .map(|volume| &volume.disk_options),
+    );
     scopes.extend(written.meshes.iter().map(|mesh| &mesh.net));
     for connection in &written.connections {
-        scopes.extend([&connection.net, &connection.disk].into_iter().chain(connection.volumes.iter().map(|(_, options)| options)));
+        scopes.extend(
+            [&connection.net, &connection.disk]
+                .into_iter()
+                .chain(connection.volumes.iter().map(|(_, options)| options)),
+        );
     }
     // The record has the size itself.
-    let lines = scopes.into_iter().flat_map(|options| &options.0).filter(|line| line.spec.effect && line.spec.name != "size");
+    let lines =
+        scopes.into_iter().flat_map(|options| &options.0).filter(|line| line.spec.effect && line.spec.name != "size");
     lines.map(|line| (format!("{}.{}", line.spec.section.keyword(), line.spec.name), line.value.clone())).collect()
 }
 

@@ -59,7 +59,11 @@ pub(in crate::daemon) async fn probe(manager: &Manager, node: &str, volume: &str
 }
 
 pub(super) async fn local_status(node: &Node, name: &str) -> VolumeProbe {
-    let mut probe = VolumeProbe { problem: volumes::problem(node, name), percent: volumes::percent(node, name), ..VolumeProbe::default() };
+    let mut probe = VolumeProbe {
+        problem: volumes::problem(node, name),
+        percent: volumes::percent(node, name),
+        ..VolumeProbe::default()
+    };
     if let Some(running) = node.find(name)
         && let Ok(status) = running.status().await
     {
@@ -81,14 +85,18 @@ pub(super) struct Users {
 
 /// Fails if a process, a block device or an NBD client uses the volume on a node.
 pub(super) async fn check_unused(manager: &Manager, node: &str, name: &str) -> Result<(), CatalogError> {
-    let users: Users = member_calls::ask(manager, node, USERS_TOPIC, &name, CALL_TIMEOUT)
-        .await
-        .map_err(|why| CatalogError::new(format!("cannot ask {node} whether {name} is in use: {why}")).next("node list"))?;
+    let users: Users = member_calls::ask(manager, node, USERS_TOPIC, &name, CALL_TIMEOUT).await.map_err(|why| {
+        CatalogError::new(format!("cannot ask {node} whether {name} is in use: {why}")).next("node list")
+    })?;
     let processes = users.processes.join(", ");
     Err(CatalogError::new(match users {
         _ if !processes.is_empty() => format!("{name} is in use on {node} by {processes}; stop those processes first"),
-        Users { has_device: true, .. } => format!("{name} is in use on {node} as a block device; run `shimai detach-device {name}` there first"),
-        Users { has_client: true, .. } => format!("{name} is in use on {node} by an NBD client; disconnect the client first"),
+        Users { has_device: true, .. } => {
+            format!("{name} is in use on {node} as a block device; run `shimai detach-device {name}` there first")
+        }
+        Users { has_client: true, .. } => {
+            format!("{name} is in use on {node} by an NBD client; disconnect the client first")
+        }
         _ => return Ok(()),
     }))
 }
@@ -102,7 +110,8 @@ pub(super) async fn local_users(node: &Node, name: &str) -> Users {
     if mount.is_some_and(|mount| mount.state == MountState::Unformatted) {
         return Users::default();
     }
-    let (run_dir, name) = (std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned()), name.to_owned());
+    let (run_dir, name) =
+        (std::path::absolute(node.run_dir()).unwrap_or_else(|_| node.run_dir().to_owned()), name.to_owned());
     let inspect = move || {
         let mounted = mounted_at(&run_dir, &name);
         Users {
@@ -128,7 +137,12 @@ pub(super) struct Needs {
 
 impl Needs {
     pub(super) fn of(name: &str, volume: &Volume) -> Self {
-        Self { name: name.into(), fs: volume.mount.as_ref().map(|mount| mount.fs.clone()), directory: volume.mount.as_ref().map(|mount| mount.directory.clone()), vip: volume.vip.clone() }
+        Self {
+            name: name.into(),
+            fs: volume.mount.as_ref().map(|mount| mount.fs.clone()),
+            directory: volume.mount.as_ref().map(|mount| mount.directory.clone()),
+            vip: volume.vip.clone(),
+        }
     }
 }
 
@@ -174,7 +188,9 @@ pub(super) async fn offers(
     pool_on: impl Fn(&str) -> Option<String>,
 ) -> NodeOffers {
     let mut calls = JoinSet::new();
-    for (node, _) in state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node)) {
+    for (node, _) in
+        state.members.iter().filter(|(node, it)| it.kind == MemberKind::Node && catalog::is_online(state, node))
+    {
         let pool = pool_on(node).filter(|pool| state.catalog().has_pool_on(pool, node));
         let (manager, node, needs) = (Arc::clone(manager), node.clone(), needs.cloned());
         calls.spawn(async move { (offer(&manager, &node, needs, pool).await, node) });
@@ -186,14 +202,20 @@ async fn offer(manager: &Manager, node: &str, needs: Option<Needs>, pool: Option
     let mut offer = NodeOffer::default();
     if let Some(needs) = needs {
         match member_calls::ask::<_, Host>(manager, node, HOST_TOPIC, &needs, CALL_TIMEOUT).await {
-            Ok(host) => (offer.objection, offer.is_in_files, offer.minors, offer.ports) = (host.objection, host.is_in_files, host.minors, host.ports),
+            Ok(host) => {
+                (offer.objection, offer.is_in_files, offer.minors, offer.ports) =
+                    (host.objection, host.is_in_files, host.minors, host.ports)
+            }
             Err(why) => offer.objection = Some(CatalogError::new(why).next("node list")),
         }
     }
     if let Some(pool) = pool.filter(|_| offer.objection.is_none()) {
         match pools::usage_on(manager, node, &pool).await {
             Ok(usage) => offer.usage = usage,
-            Err(why) => offer.objection = Some(CatalogError::new(format!("cannot use the pool {pool} on {node}: {why}")).next("pool list")),
+            Err(why) => {
+                offer.objection =
+                    Some(CatalogError::new(format!("cannot use the pool {pool} on {node}: {why}")).next("pool list"))
+            }
         }
     }
     offer
@@ -206,7 +228,8 @@ pub(super) fn local_host(node: &Node, needs: &Needs) -> Host {
         && let Some(hidden) = hidden_by(Path::new(directory), needed_directories(node))
     {
         let (name, hidden) = (node.name(), hidden.display());
-        let message = format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
+        let message =
+            format!("cannot mount a volume on {directory}: that would hide {hidden}, which shimaid on {name} needs");
         host.objection = Some(CatalogError::usage(message));
     }
     host.cannot_grow_ext4 = effective_capabilities() & EXT4_GROWTH_CAPABILITY == 0;
@@ -250,13 +273,16 @@ fn hidden_by(mount_point: &Path, needed: Vec<PathBuf>) -> Option<PathBuf> {
 /// Why this node could not mount the volume or hold its address.
 fn objection(node: &str, needs: &Needs) -> Option<String> {
     if needs.vip.is_some() && effective_capabilities() & ADDRESS_CAPABILITIES != ADDRESS_CAPABILITIES {
-        return Some(format!("a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"));
+        return Some(format!(
+            "a virtual IP needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"
+        ));
     }
     let address = needs.vip.as_ref().and_then(|vip| vip.split('/').next()?.parse().ok());
     if let Some(address) = address.filter(|address| !is_on_a_network(*address)) {
         return Some(format!("no interface of {node} is on the network of {address}"));
     }
-    let existing = needs.directory.as_ref().and_then(|directory| Path::new(directory).ancestors().find(|it| it.exists()));
+    let existing =
+        needs.directory.as_ref().and_then(|directory| Path::new(directory).ancestors().find(|it| it.exists()));
     if let Some(path) = existing.filter(|path| !path.is_dir()) {
         return Some(format!("cannot mount on {node}: {} is not a directory", path.display()));
     }
@@ -265,10 +291,14 @@ fn objection(node: &str, needs: &Needs) -> Option<String> {
         _ => ("mkfs.ext4", "e2fsprogs"),
     };
     if !nix::unistd::geteuid().is_root() {
-        return Some(format!("mounting needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"));
+        return Some(format!(
+            "mounting needs root, but shimaid on {node} does not run as root; run `shimai run-as-root` there"
+        ));
     }
-    let is_installed = |program: &str| PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).exists());
-    let (program, package) = [("nbdfuse", "libnbd-bin"), ("losetup", "mount"), file_system].into_iter().find(|(it, _)| !is_installed(it))?;
+    let is_installed =
+        |program: &str| PROGRAM_DIRECTORIES.iter().any(|directory| Path::new(directory).join(program).exists());
+    let (program, package) =
+        [("nbdfuse", "libnbd-bin"), ("losetup", "mount"), file_system].into_iter().find(|(it, _)| !is_installed(it))?;
     Some(format!("mounting needs {program}, which is not installed on {node}; install the package {package} there"))
 }
 
@@ -310,7 +340,9 @@ mod tests {
         let pool = dir.path().join("srv/pool");
         fs::create_dir_all(&pool).unwrap();
         std::os::unix::fs::symlink("srv", dir.path().join("link")).unwrap();
-        for (mount_point, hides) in [("srv", true), ("srv/pool", true), ("link", true), ("srv/po", false), ("srv/pool/x", false)] {
+        for (mount_point, hides) in
+            [("srv", true), ("srv/pool", true), ("link", true), ("srv/po", false), ("srv/pool/x", false)]
+        {
             assert_eq!(hidden_by(&dir.path().join(mount_point), vec![pool.clone()]).is_some(), hides, "{mount_point}");
         }
     }
@@ -318,7 +350,10 @@ mod tests {
     #[test]
     fn port_is_taken_only_by_a_listener() {
         let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
-        assert!(listening_ports(&fs::read_to_string("/proc/net/tcp").unwrap()).contains(&listener.local_addr().unwrap().port()));
+        assert!(
+            listening_ports(&fs::read_to_string("/proc/net/tcp").unwrap())
+                .contains(&listener.local_addr().unwrap().port())
+        );
         let table = "sl local_address rem_address st\n0: 0100007F:4268 00000000:0000 0A 0\n1: 0100007F:4269 0100007F:1 01 0\n2: x:y z 0A\n3:";
         assert_eq!(listening_ports(table), [17_000]);
     }

@@ -116,16 +116,24 @@ impl Run<'_> {
             return (request.clone(), None);
         }
         let is_candidate = |node: &&String| request.nodes.is_empty() || request.nodes.contains(node);
-        let nodes: Vec<_> = before.members.keys().filter(is_candidate).filter(|node| catalog::is_online(before, node)).collect();
+        let nodes: Vec<_> =
+            before.members.keys().filter(is_candidate).filter(|node| catalog::is_online(before, node)).collect();
         let support = probe::file_system_support(&self.manager, &nodes).await;
         let Some(node) = support.without_ext4_growth else { return (request.clone(), None) };
         let mut xfs = request.clone();
         xfs.fs = Some("xfs".into());
         let fits = catalog::check_new_volume(&Edit::new(before, Timestamp::default(), 0), &xfs, origin).is_ok();
         if request.fs.is_none() && fits && !support.lacks_xfs {
-            return (xfs, Some(format!("the file system is XFS, because shimaid on {node} lacks CAP_SYS_RESOURCE to grow a mounted ext4")));
+            return (
+                xfs,
+                Some(format!(
+                    "the file system is XFS, because shimaid on {node} lacks CAP_SYS_RESOURCE to grow a mounted ext4"
+                )),
+            );
         }
-        let warning = format!("WARNING: the ext4 file system cannot grow while it is mounted, because shimaid on {node} lacks CAP_SYS_RESOURCE");
+        let warning = format!(
+            "WARNING: the ext4 file system cannot grow while it is mounted, because shimaid on {node} lacks CAP_SYS_RESOURCE"
+        );
         (request.clone(), Some(warning))
     }
 
@@ -135,7 +143,9 @@ impl Run<'_> {
         let is_ext4 = before.catalog().volume(name)?.mount.as_ref().is_some_and(|mount| mount.fs == "ext4");
         let primary = catalog::holder(before, name).map(str::to_owned);
         let service = catalog::mount_service(name);
-        let Some(primary) = primary.filter(|node| is_ext4 && has_reached(before, node, &service, "start")) else { return Ok(()) };
+        let Some(primary) = primary.filter(|node| is_ext4 && has_reached(before, node, &service, "start")) else {
+            return Ok(());
+        };
         match probe::file_system_support(&self.manager, &[&primary]).await.without_ext4_growth {
             Some(node) => Err(CatalogError::new(format!(
                 "cannot grow {name}: a mounted ext4 file system grows only with CAP_SYS_RESOURCE, which shimaid on {node} lacks; give \

@@ -119,7 +119,10 @@ impl Waiter<'_> {
             {
                 return pending(format!("starting {service}"), [&primary], false);
             }
-            if awaits_growth && mount_state == Some(MountState::NeedsGrow) && services.contains(&catalog::mount_service(name)) {
+            if awaits_growth
+                && mount_state == Some(MountState::NeedsGrow)
+                && services.contains(&catalog::mount_service(name))
+            {
                 return pending(format!("growing the file system of {name} on {primary}"), [&primary], true);
             }
             Ok(None)

@@ -168,7 +168,7 @@ fn spec(directory: &tempfile::TempDir, number: u8, addresses: [SocketAddr; 2]) -
         resync_order: ResyncOrder::default(),
         manager: None,
         handler_calls: broadcast::Sender::new(1),
-        lock_timeout: EVENT_TIMEOUT,
+        lock_patience: EVENT_TIMEOUT,
         undo: None,
     }
 }

@@ -56,7 +56,7 @@ impl Invariants {
 
     /// Returns the store of a member that has the whole log.
     pub(crate) fn store(&self) -> Store {
-        Store { log: self.log.clone(), committed: self.log.len(), epoch: self.state().epoch, ..Store::default() }
+        Store { log: self.log.clone(), committed: self.log.len(), epoch: self.state().charter, ..Store::default() }
     }
 
     pub(crate) fn state(&self) -> &ClusterState {
@@ -76,7 +76,7 @@ impl Invariants {
     }
 
     pub(crate) fn is_in_sync_set(&self, host: HostId) -> bool {
-        self.record().is_some_and(|record| record.in_sync.contains_key(NAMES[host]))
+        self.record().is_some_and(|record| record.counted.contains_key(NAMES[host]))
     }
 
     fn apply(&mut self, slot: Rc<LogEntry>) -> bool {
@@ -142,7 +142,7 @@ impl ClusterSimulation {
             if after.forced.len() > before.forced.len() {
                 self.history.forced.push(self.order);
                 self.pair.oracle.copies.iter_mut().for_each(|copies| copies[other].is_discarded = before.epoch > 0);
-            } else if !before.in_sync.contains_key(&holder.node) {
+            } else if !before.counted.contains_key(&holder.node) {
                 self.fail("C8", format_args!("{} was granted and did not count", holder.node));
             }
             if after.epoch != before.epoch + 1 {
@@ -154,7 +154,7 @@ impl ClusterSimulation {
                 self.fail("C1", format_args!("{} is followed while its lease lives for {left:?} more", NAMES[other]));
             }
         }
-        let counts = |record: &Record| after.holder.as_ref().is_some_and(|it| record.in_sync.contains_key(&it.node));
+        let counts = |record: &Record| after.holder.as_ref().is_some_and(|it| record.counted.contains_key(&it.node));
         if after.epoch == before.epoch && counts(&after) && !counts(before) {
             self.pair.count("own disks counted again");
         }
@@ -245,7 +245,7 @@ impl ClusterSimulation {
             (self.clients.iter().all(|it| self.now < it.replied_at + 2 * SECOND), "clients wait"),
             ((0..self.pair.volumes()).all(is_in_sync), "the copies are not in sync"),
             (self.pair.operator.to_grow.is_empty(), "a volume does not grow"),
-            (record.in_sync.len() == DATA, "not everybody counts"),
+            (record.counted.len() == DATA, "not everybody counts"),
             (has_address(holder) && !has_address(1 - holder), "the address is not where it belongs"),
             (self.desired.is_applied(self.invariants.state()) && self.hosts.iter().all(is_idle), "plans do not end"),
         ];
@@ -261,7 +261,7 @@ impl ClusterSimulation {
 
 fn describe_entry(entry: &Entry) -> String {
     match entry {
-        Entry::Configure { revision, .. } => revision.description.clone(),
+        Entry::Configure { revision, .. } => revision.sentence.clone(),
         Entry::Report(Report::Operation { node, service, record, .. }) => {
             format!(
                 "{} {:?} of {service} on {node}: {} for {}",

@@ -43,18 +43,13 @@ impl DesiredSettings {
         let bare = effective::written(&ClusterState { members: state.members.clone(), ..ClusterState::default() });
         let ConfigurationChange { configuration, .. } =
             commands::load(&bare, &text).unwrap_or_else(|error| panic!("{error}"));
-        let revision = Revision {
-            number: 0,
-            at: Timestamp(0),
-            by: "root".into(),
-            description: format!("{self:?}"),
-            configuration,
-        };
+        let revision =
+            Revision { number: 0, at: Timestamp(0), by: "root".into(), sentence: format!("{self:?}"), configuration };
         Entry::Configure { from: state.revision(), revision }
     }
 
     pub(crate) fn is_applied(self, state: &ClusterState) -> bool {
-        state.revisions.last().is_some_and(|revision| revision.description == format!("{self:?}"))
+        state.revisions.last().is_some_and(|revision| revision.sentence == format!("{self:?}"))
     }
 }
 

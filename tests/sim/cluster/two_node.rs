@@ -114,7 +114,7 @@ impl Process {
     /// True if both nodes vote in this store's voter-set epoch. A simulated member keeps its number after a wipe, so
     /// log entries from an earlier epoch must not count.
     fn has_two_voters(&self) -> bool {
-        self.state.epoch == self.raft.store.epoch && self.voters.len() == 2 && self.raft.voters().len() == 2
+        self.state.charter == self.raft.store.epoch && self.voters.len() == 2 && self.raft.voters().len() == 2
     }
 
     /// True if this node is armed to fence its peer and continue alone.

@@ -20,26 +20,26 @@ pub struct OcfResult {
     /// The OCF exit code: 0 for success or running, 7 for not running.
     pub code: u8,
     /// An explanation for the operator, or empty.
-    pub message: String,
+    pub words: String,
 }
 
 impl OcfResult {
     /// A report of success, or that the service is running.
     #[must_use]
     pub const fn good() -> Self {
-        Self { code: code::OK, message: String::new() }
+        Self { code: code::OK, words: String::new() }
     }
 
     /// A report that the service is cleanly stopped.
     #[must_use]
     pub fn stopped(message: impl Into<String>) -> Self {
-        Self { code: code::NOT_RUNNING, message: message.into() }
+        Self { code: code::NOT_RUNNING, words: message.into() }
     }
 
     /// A report that the operation or the running service failed. Another node may succeed.
     #[must_use]
     pub fn failed(message: impl Into<String>) -> Self {
-        Self { code: FAILED, message: message.into() }
+        Self { code: FAILED, words: message.into() }
     }
 
     /// Whether the operation succeeded or the service is running.
@@ -57,7 +57,7 @@ impl OcfResult {
 
 impl From<&ParameterError> for OcfResult {
     fn from(error: &ParameterError) -> Self {
-        Self { code: code::NOT_CONFIGURED, message: error.to_string() }
+        Self { code: code::NOT_CONFIGURED, words: error.to_string() }
     }
 }
 
@@ -67,7 +67,7 @@ impl From<&AssignError> for OcfResult {
             AssignError::NoInterface { .. } | AssignError::NoNetwork { .. } => code::NOT_INSTALLED,
             AssignError::NoHost { .. } | AssignError::Label { .. } => code::BAD_ARGUMENTS,
         };
-        Self { code, message: error.to_string() }
+        Self { code, words: error.to_string() }
     }
 }
 
@@ -159,7 +159,7 @@ mod tests {
             let addresses = ["192.0.2.1", "192.0.2.2"].map(|address| (virtual_ip(address), link, is_claimed));
             let report = check_addresses(&addresses, present);
             assert_eq!(report.code, code, "{report:?}");
-            assert!(report.message.contains(message), "{report:?}");
+            assert!(report.words.contains(message), "{report:?}");
         };
         let both = [ours("192.0.2.1", "eth0"), ours("192.0.2.2", "eth0")];
         check(LinkState::Up, true, &both, 0, "");

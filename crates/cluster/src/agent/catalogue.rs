@@ -162,9 +162,9 @@ impl Description {
             Self::Device(metadata) => {
                 let current = metadata.parameters.iter().filter(|it| !it.is_deprecated && it.name != "action");
                 let lines: String = current
-                    .map(|it| line(&it.name, &[(it.is_required, "required")], it.default.as_deref(), &it.description))
+                    .map(|it| line(&it.name, &[(it.is_required, "required")], it.default.as_deref(), &it.words))
                     .collect();
-                format!("{agent} - {}\n\nParameters:{lines}", metadata.description)
+                format!("{agent} - {}\n\nParameters:{lines}", metadata.words)
             }
             Self::Silent => match agent.parse::<AgentName>().map(|name| name.class) {
                 Ok(AgentClass::Native(Native::Vip)) => {

@@ -156,7 +156,7 @@ fn nodes_to_save(state: &ClusterState, name: &str, operation: &Operation) -> BTr
     let mut nodes = record.candidates(|node| state.start_of(node));
     if nodes.is_empty() {
         // A disk that could not be attached may still have the only current data.
-        nodes.extend(record.in_sync.keys().map(String::as_str).take(1));
+        nodes.extend(record.counted.keys().map(String::as_str).take(1));
     }
     let is_complete = |node: &&str| operation.nodes.get(*node).is_some_and(|progress| !progress.was_resync_target);
     if nodes.iter().any(is_complete) {

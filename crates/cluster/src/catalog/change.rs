@@ -10,8 +10,8 @@ use super::create::{
 };
 use super::size::checked_size;
 use super::{
-    Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress, SNAPSHOTS_MAX,
-    Source, Stage, Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
+    Catalog, CatalogError, DiskId, Edit, Failure, MountState, NodeOffers, Operation, OperationKind, Progress,
+    SNAPSHOTS_MAX, Source, Stage, Volume, VolumeCopy, format_size, holder, is_in_sync, is_online, resources,
 };
 use crate::report::timeline::StorageKind;
 

@@ -6,8 +6,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::size::checked_size;
 use super::{
-    Catalog, CatalogError, DEFAULT_POOL, Edit, Mount, MountState, NewVolume, Operation, OperationKind, PoolUsage, Progress,
-    Snapshot, SnapshotState, Source, Stage, VOLUMES_MAX, Volume, check_name, format_size, is_online, resources,
+    Catalog, CatalogError, DEFAULT_POOL, Edit, Mount, MountState, NewVolume, Operation, OperationKind, PoolUsage,
+    Progress, Snapshot, SnapshotState, Source, Stage, VOLUMES_MAX, Volume, check_name, format_size, is_online,
+    resources,
 };
 use crate::address::parameters::VipParameters;
 use crate::configuration::Configuration;
@@ -31,7 +32,8 @@ const XFS_BYTES_MIN: u64 = 300 << 20;
 
 /// A node stops working if an empty file system hides one of these.
 const SYSTEM_DIRECTORIES: [&str; 15] = [
-    "/", "/bin", "/boot", "/dev", "/etc", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/tmp", "/usr", "/var", "/var/lib",
+    "/", "/bin", "/boot", "/dev", "/etc", "/lib", "/lib64", "/proc", "/run", "/sbin", "/sys", "/tmp", "/usr", "/var",
+    "/var/lib",
 ];
 
 /// What a node has replied when it was asked whether it can take a disk of a volume.
@@ -79,15 +81,19 @@ pub fn check_new_volume(edit: &Edit<'_>, request: &NewVolume, origin: Origin<'_>
     let (catalog, name) = (&edit.catalog, &request.name);
     check_unused_name(catalog, name)?;
     let (mut volume, source) = match origin {
-        Origin::Blank { size } => {
-            (Volume { size: checked_size(size)?, pool: DEFAULT_POOL.into(), uses_member_tls: true, ..Volume::default() }, None)
-        }
+        Origin::Blank { size } => (
+            Volume { size: checked_size(size)?, pool: DEFAULT_POOL.into(), uses_member_tls: true, ..Volume::default() },
+            None,
+        ),
         Origin::Snapshot { volume, snapshot } => {
             let (size, source) = (finished_snapshot(catalog, volume, snapshot)?.size, catalog.volume(volume)?);
             // The options of an adopted volume may configure its own TLS.
             let options = source.options.iter().filter(|(name, _)| *name != "net.tls");
             let options = options.map(|(name, value)| (name.clone(), value.clone())).collect();
-            (Volume { size, pool: source.pool.clone(), options, uses_member_tls: true, ..Volume::default() }, Some(source))
+            (
+                Volume { size, pool: source.pool.clone(), options, uses_member_tls: true, ..Volume::default() },
+                Some(source),
+            )
         }
     };
     volume.pool = request.pool.clone().unwrap_or(volume.pool);
@@ -112,7 +118,8 @@ pub fn plan_create(
 ) -> Result<u64, CatalogError> {
     let name = &request.name;
     if let Some((node, _)) = offers.iter().find(|(_, offer)| offer.is_in_files) {
-        let message = format!("a .res file on {node} defines {name} already; choose another name, or adopt that resource");
+        let message =
+            format!("a .res file on {node} defines {name} already; choose another name, or adopt that resource");
         return Err(CatalogError::new(message).next(format!("volume adopt {name}")));
     }
     let snapshot = match origin {
@@ -151,7 +158,9 @@ pub(super) fn new_operation(edit: &mut Edit<'_>, kind: OperationKind, size: u64)
 pub(super) fn check_unused_name(catalog: &Catalog, name: &str) -> Result<(), CatalogError> {
     check_name("volume", name)?;
     if catalog.volumes.contains_key(name) {
-        return Err(CatalogError::usage(format!("the volume {name} exists already")).next(format!("volume show {name}")));
+        return Err(
+            CatalogError::usage(format!("the volume {name} exists already")).next(format!("volume show {name}"))
+        );
     }
     if catalog.volumes.len() >= VOLUMES_MAX {
         let message = format!("cannot add {name}: the cluster has {VOLUMES_MAX} volumes, which is the limit");
@@ -175,7 +184,9 @@ pub(super) fn check_pool(catalog: &Catalog, pool: &str) -> Result<(), CatalogErr
 pub(super) fn check_node(state: &ClusterState, node: &str) -> Result<(), CatalogError> {
     let error = match state.members.get(node) {
         None => CatalogError::usage(format!("there is no node {node:?} in this cluster")),
-        Some(member) if member.kind == MemberKind::Arbiter => CatalogError::usage(format!("{node} is an arbiter, which has no disks")),
+        Some(member) if member.kind == MemberKind::Arbiter => {
+            CatalogError::usage(format!("{node} is an arbiter, which has no disks"))
+        }
         Some(_) if !is_online(state, node) => CatalogError::new(format!("{node} is offline")),
         Some(_) => return Ok(()),
     };
@@ -189,7 +200,11 @@ pub(super) fn check_pool_on(catalog: &Catalog, pool: &str, node: &str) -> Result
     }
 }
 
-pub(super) fn finished_snapshot<'a>(catalog: &'a Catalog, volume: &str, name: &str) -> Result<&'a Snapshot, CatalogError> {
+pub(super) fn finished_snapshot<'a>(
+    catalog: &'a Catalog,
+    volume: &str,
+    name: &str,
+) -> Result<&'a Snapshot, CatalogError> {
     let record = catalog.volume(volume)?;
     let error = match record.snapshots.get(name) {
         None => CatalogError::usage(format!("the volume {volume} has no snapshot {name:?}")),
@@ -208,7 +223,10 @@ pub(super) fn is_finished(snapshot: &Snapshot) -> bool {
 
 /// A node without a part of the snapshot gets the data from its peer.
 pub(super) fn source_on(snapshot: &Snapshot, node: &str) -> Source {
-    snapshot.parts.get(node).map_or(Source::Peer, |part| Source::Snapshot { disk: part.disk.clone(), bytes: snapshot.size })
+    snapshot
+        .parts
+        .get(node)
+        .map_or(Source::Peer, |part| Source::Snapshot { disk: part.disk.clone(), bytes: snapshot.size })
 }
 
 pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Result<(), CatalogError> {
@@ -216,17 +234,26 @@ pub(super) fn check_has_source(operation: &Operation, snapshot: &Snapshot) -> Re
         return Ok(());
     }
     let nodes = snapshot.parts.keys().map(String::as_str).collect::<Vec<_>>().join(", ");
-    Err(CatalogError::new(format!("the snapshot is only on {nodes}, and none of those nodes can get a copy of the volume")).next("node list"))
+    Err(CatalogError::new(format!(
+        "the snapshot is only on {nodes}, and none of those nodes can get a copy of the volume"
+    ))
+    .next("node list"))
 }
 
 /// Checks that a pool on a node can take `bytes` more, and returns its free space after the disks that are still to be built.
-pub(super) fn check_room(catalog: &Catalog, offers: &NodeOffers, (pool, node): (&str, &str), bytes: u64) -> Result<u64, CatalogError> {
+pub(super) fn check_room(
+    catalog: &Catalog,
+    offers: &NodeOffers,
+    (pool, node): (&str, &str),
+    bytes: u64,
+) -> Result<u64, CatalogError> {
     let offer = offers.get(node).ok_or_else(|| CatalogError::new(format!("{node} is offline")).next("node list"))?;
     if let Some(objection) = &offer.objection {
         return Err(objection.clone());
     }
     let is_unbuilt = |progress: &Progress| {
-        progress.stage == Stage::Planned && progress.new_disk.as_ref().is_some_and(|disk| disk.pool.as_deref() == Some(pool))
+        progress.stage == Stage::Planned
+            && progress.new_disk.as_ref().is_some_and(|disk| disk.pool.as_deref() == Some(pool))
     };
     let operations = catalog.volumes.values().filter_map(|volume| volume.operation.as_ref());
     let promised: u64 = operations.filter(|it| it.nodes.get(node).is_some_and(is_unbuilt)).map(|it| it.size).sum();
@@ -276,20 +303,29 @@ fn mount_point(text: &str) -> Result<String, CatalogError> {
     let parts: Vec<&str> = text.split('/').filter(|part| !part.is_empty()).collect();
     let has_bad_part = parts.iter().any(|part| matches!(*part, "." | "..") || part.len() > 255);
     if !text.starts_with('/') || text.len() > 1024 || text.contains(char::is_control) || has_bad_part {
-        return Err(CatalogError::usage(format!("invalid mount point {text:?}: expected an absolute path such as /srv/data")));
+        return Err(CatalogError::usage(format!(
+            "invalid mount point {text:?}: expected an absolute path such as /srv/data"
+        )));
     }
     let directory = format!("/{}", parts.join("/"));
     if SYSTEM_DIRECTORIES.contains(&directory.as_str()) || matches!(parts.first(), Some(&("dev" | "proc" | "sys"))) {
-        return Err(CatalogError::usage(format!("cannot mount a volume on {directory}: the system needs that directory")));
+        return Err(CatalogError::usage(format!(
+            "cannot mount a volume on {directory}: the system needs that directory"
+        )));
     }
     Ok(directory)
 }
 
 fn check_named_nodes(edit: &Edit<'_>, request: &NewVolume, pool: &str) -> Result<(), CatalogError> {
-    if !request.nodes.is_empty() && (request.nodes.len() != COPIES || BTreeSet::from_iter(&request.nodes).len() != COPIES) {
+    if !request.nodes.is_empty()
+        && (request.nodes.len() != COPIES || BTreeSet::from_iter(&request.nodes).len() != COPIES)
+    {
         return Err(CatalogError::usage("a volume has two copies, so --nodes needs two different nodes"));
     }
-    request.nodes.iter().try_for_each(|node| check_node(edit.state, node).and_then(|()| check_pool_on(&edit.catalog, pool, node)))
+    request
+        .nodes
+        .iter()
+        .try_for_each(|node| check_node(edit.state, node).and_then(|()| check_pool_on(&edit.catalog, pool, node)))
 }
 
 /// The IP address in the text of a virtual IP, which may end with a prefix length.
@@ -302,9 +338,15 @@ fn check_address(edit: &Edit<'_>, configuration: &Configuration, vip: &str) -> R
     VipParameters::parse(&parameters).map_err(|error| CatalogError::usage(format!("--vip: {error}")))?;
     let ip = ip_of(vip);
     let is_same = |other: &str| ip_of(other) == ip;
-    let volume = edit.catalog.volumes.iter().find(|(_, it)| it.vip.as_deref().is_some_and(is_same)).map(|(name, _)| name.clone());
+    let volume = edit
+        .catalog
+        .volumes
+        .iter()
+        .find(|(_, it)| it.vip.as_deref().is_some_and(is_same))
+        .map(|(name, _)| name.clone());
     let member = edit.state.members.iter().find(|(_, it)| it.addresses.iter().any(|address| Some(address.ip()) == ip));
-    let service = ["address", "ip"].iter().find_map(|parameter| resources::service_with(configuration, parameter, is_same));
+    let service =
+        ["address", "ip"].iter().find_map(|parameter| resources::service_with(configuration, parameter, is_same));
     match volume.or(service).or(member.map(|(name, _)| name.clone())) {
         Some(owner) => Err(CatalogError::usage(format!("the address {vip} belongs to {owner} already"))),
         None => Ok(()),
@@ -317,7 +359,9 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), C
     let provider = volume_users::providers(&configuration).get(name).map(|it| (*it).to_owned());
     let user = || volume_users::uses(&configuration).into_iter().find(|it| it.resource == name).map(|it| it.user);
     if let Some(service) = provider.or_else(user) {
-        let message = format!("the cluster resource {service} refers to a volume {name} already; choose another name, or adopt that volume");
+        let message = format!(
+            "the cluster resource {service} refers to a volume {name} already; choose another name, or adopt that volume"
+        );
         return Err(CatalogError::usage(message).next(format!("volume adopt {name}")));
     }
     if let Some(vip) = &volume.vip {
@@ -327,14 +371,17 @@ fn check_resources(edit: &Edit<'_>, name: &str, volume: &Volume) -> Result<(), C
     if let Some(mount) = &volume.mount {
         let is_same = |other: &str| other.trim_end_matches('/') == mount.directory;
         let is_unmounted_rival = |it: &Volume| it.mount.as_ref().is_some_and(|it| is_same(&it.directory));
-        let pending = || edit.catalog.volumes.iter().find(|(_, it)| is_unmounted_rival(it)).map(|(name, _)| name.clone());
+        let pending =
+            || edit.catalog.volumes.iter().find(|(_, it)| is_unmounted_rival(it)).map(|(name, _)| name.clone());
         if let Some(owner) = pending().or_else(|| resources::service_with(&configuration, "directory", is_same)) {
             return Err(CatalogError::usage(format!("{} is the mount point of {owner} already", mount.directory)));
         }
         commands.push(resources::mount_command(name, mount));
     }
     let trial = Edit::new(edit.state, edit.now, 0).configure(&commands.join("\n"), "");
-    trial.map_err(|error| CatalogError::usage(format!("cannot create the cluster resources of {name}: {error}")).next("resource list"))
+    trial.map_err(|error| {
+        CatalogError::usage(format!("cannot create the cluster resources of {name}: {error}")).next("resource list")
+    })
 }
 
 /// Prefers nodes that have the snapshot of a clone, then those with the most free space, then those with the fewest volumes.
@@ -353,7 +400,8 @@ fn choose_nodes(
             return Err(CatalogError::new(format!("{node} is in standby or is leaving the cluster")).next("node list"));
         }
         if configuration.options.is_maintained || resources::has_flag(&configuration, node, "maintenance") {
-            return Err(CatalogError::new(format!("{node} is in maintenance, so the cluster starts nothing there")).next("node list"));
+            return Err(CatalogError::new(format!("{node} is in maintenance, so the cluster starts nothing there"))
+                .next("node list"));
         }
         check_room(catalog, offers, (&volume.pool, node), volume.size)
     };
@@ -380,7 +428,10 @@ fn choose_nodes(
         return Err(CatalogError::new(message).next("cluster token"));
     };
     let reasons = objections.iter().map(|it| it.message.as_str()).collect::<Vec<_>>().join("\n");
-    Err(CatalogError { next, ..CatalogError::new(format!("cannot create {name}: fewer than two nodes can take a copy\n{reasons}")) })
+    Err(CatalogError {
+        next,
+        ..CatalogError::new(format!("cannot create {name}: fewer than two nodes can take a copy\n{reasons}"))
+    })
 }
 
 /// The next slot whose minor number and port are free on all nodes that replied. The search goes round, so that a new volume does not get
@@ -392,7 +443,8 @@ fn free_slot(catalog: &Catalog, offers: &NodeOffers) -> Result<u16, CatalogError
         ports.extend(volume.copies.values().filter_map(|copy| Some(copy.address?.port())).chain([volume.port]));
         minors.extend(volume.copies.values().map(|copy| copy.minor));
     }
-    let is_free = |slot: &u16| !ports.contains(&(PORT_BASE + slot)) && !minors.contains(&(MINOR_BASE + u32::from(*slot)));
+    let is_free =
+        |slot: &u16| !ports.contains(&(PORT_BASE + slot)) && !minors.contains(&(MINOR_BASE + u32::from(*slot)));
     let slot = (0..SLOTS).map(|step| (catalog.next_slot % SLOTS + step) % SLOTS).find(is_free);
     slot.ok_or_else(|| CatalogError::new("no port from 17000 to 17999 is free on all nodes"))
 }

@@ -85,7 +85,8 @@ impl<'a> Edit<'a> {
     pub fn configure(&mut self, commands: &str, description: &str) -> Result<(), CatalogError> {
         let before = self.configuration();
         let change = commands::load(&before, commands).map_err(|error| CatalogError::new(error.source.to_string()))?;
-        limits::check_change(Some(&before), &change.configuration).map_err(|excess| CatalogError::new(excess.to_string()))?;
+        limits::check_change(Some(&before), &change.configuration)
+            .map_err(|excess| CatalogError::new(excess.to_string()))?;
         self.configuration = Some(change.configuration);
         self.descriptions.push(single_line(description));
         Ok(())
@@ -111,7 +112,12 @@ impl<'a> Edit<'a> {
             base: before.version,
             pools: changes(&before.pools, &after.pools),
             added_tombstones: added.map(|(_, tombstone)| tombstone.clone()).collect(),
-            removed_tombstones: before.tombstones.keys().filter(|id| !after.tombstones.contains_key(*id)).copied().collect(),
+            removed_tombstones: before
+                .tombstones
+                .keys()
+                .filter(|id| !after.tombstones.contains_key(*id))
+                .copied()
+                .collect(),
             next_slot: after.next_slot,
             changes_placement: !self.grants.is_empty() || volumes.keys().any(moves),
             volumes,
@@ -120,13 +126,17 @@ impl<'a> Edit<'a> {
         };
         let description = limits::truncate_command(self.descriptions.join("; "));
         let (from, at) = (self.state.revision(), self.now);
-        let revision = |configuration| (from, Revision { number: 0, at, by: node.into(), description, configuration });
+        let revision =
+            |configuration| (from, Revision { number: 0, at, by: node.into(), sentence: description, configuration });
         Some(transaction.to_entry(node, self.configuration.map(revision)))
     }
 }
 
 /// The records that differ, with `None` for a removed one.
-fn changes<T: Clone + PartialEq>(before: &BTreeMap<String, T>, after: &BTreeMap<String, T>) -> BTreeMap<String, Option<T>> {
+fn changes<T: Clone + PartialEq>(
+    before: &BTreeMap<String, T>,
+    after: &BTreeMap<String, T>,
+) -> BTreeMap<String, Option<T>> {
     let changed = before.keys().chain(after.keys()).filter(|name| before.get(*name) != after.get(*name));
     changed.map(|name| (name.clone(), after.get(name).cloned())).collect()
 }

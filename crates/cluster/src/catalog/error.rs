@@ -49,7 +49,9 @@ pub fn check_name(what: &str, name: &str) -> Result<(), CatalogError> {
         && name.len() <= NAME_BYTES_MAX
         && name.chars().all(|c| c.is_ascii_alphanumeric() || matches!(c, '_' | '-'));
     if name == "all" {
-        return Err(CatalogError::usage(format!("invalid {what} name \"all\": commands use that word for every resource")));
+        return Err(CatalogError::usage(format!(
+            "invalid {what} name \"all\": commands use that word for every resource"
+        )));
     }
     if is_valid {
         return Ok(());
@@ -69,7 +71,9 @@ mod tests {
         for name in ["a", "Data_1-b", &"x".repeat(32)] {
             assert_eq!(check_name("volume", name), Ok(()));
         }
-        for name in ["", "all", "1a", "-a", "_a", "a/b", "../a", "a.b", "a@b", "a b", "a\n", "a\"", "é", &"x".repeat(33)] {
+        for name in
+            ["", "all", "1a", "-a", "_a", "a/b", "../a", "a.b", "a@b", "a b", "a\n", "a\"", "é", &"x".repeat(33)]
+        {
             assert!(check_name("volume", name).is_err_and(|error| error.is_usage), "{name:?}");
         }
     }

@@ -77,5 +77,5 @@ pub fn holder<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
 /// Whether the copy of a volume on a node has every acknowledged write.
 #[must_use]
 pub fn is_in_sync(state: &ClusterState, volume: &str, node: &str) -> bool {
-    state.grants.record(volume).is_some_and(|record| record.in_sync.contains_key(node))
+    state.grants.record(volume).is_some_and(|record| record.counted.contains_key(node))
 }

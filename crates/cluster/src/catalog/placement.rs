@@ -24,7 +24,12 @@ pub(crate) fn add_bans(configuration: &mut Configuration, state: &ClusterState) 
         };
         for node in configuration.nodes.iter().map(|node| &node.name) {
             if let Some(reason) = ban_reason(state, volume, node) {
-                configuration.locations.push(Location::new(format!("{resource}-{reason}-on-{node}"), &root.id, node, Score::NEVER));
+                configuration.locations.push(Location::new(
+                    format!("{resource}-{reason}-on-{node}"),
+                    &root.id,
+                    node,
+                    Score::NEVER,
+                ));
             }
         }
     }
@@ -44,7 +49,8 @@ fn ban_reason(state: &ClusterState, volume: &Volume, node: &str) -> Option<&'sta
 /// Whether a change of a volume's record can change its bans.
 pub(super) fn differs(before: Option<&Volume>, after: Option<&Volume>) -> bool {
     fn allowed(volume: Option<&Volume>) -> BTreeMap<&String, u64> {
-        let copies = volume.into_iter().flat_map(|volume| volume.copies.iter().filter(|(node, _)| volume.may_run_on(node)));
+        let copies =
+            volume.into_iter().flat_map(|volume| volume.copies.iter().filter(|(node, _)| volume.may_run_on(node)));
         copies.map(|(node, copy)| (node, copy.member)).collect()
     }
     allowed(before) != allowed(after)

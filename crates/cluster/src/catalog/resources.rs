@@ -49,7 +49,8 @@ pub fn check_volumes_are_kept(catalog: &Catalog, before: &Configuration, after: 
 /// The commands that create the volume's resource and its virtual IP.
 pub(super) fn create_commands(name: &str, volume: &Volume, copies: usize) -> String {
     let mut lines = vec![format!("resource create {name} volume promotable clone-max={copies}")];
-    let address = |vip: &String| format!("resource create {} vip address={} --with {name}", address_service(name), quoted(vip));
+    let address =
+        |vip: &String| format!("resource create {} vip address={} --with {name}", address_service(name), quoted(vip));
     lines.extend(volume.vip.as_ref().map(address));
     lines.join("\n")
 }
@@ -68,7 +69,8 @@ pub(super) fn own_services(configuration: &Configuration, name: &str, volume: &V
         found.is_some_and(|it| it.parameters.get(parameter).is_some_and(|it| it == value))
     };
     let mount = Some(mount_service(name)).filter(|id| volume.mount.is_some() && has(id, "volume", name));
-    let address = Some(address_service(name)).filter(|id| volume.vip.as_ref().is_some_and(|vip| has(id, "address", vip)));
+    let address =
+        Some(address_service(name)).filter(|id| volume.vip.as_ref().is_some_and(|vip| has(id, "address", vip)));
     mount.into_iter().chain(address).chain(volume_service(configuration, name)).collect()
 }
 
@@ -84,8 +86,14 @@ pub(super) fn foreign_users(configuration: &Configuration, name: &str, volume: &
 }
 
 /// The primitive whose parameter has a value that `matches` accepts.
-pub(super) fn service_with(configuration: &Configuration, parameter: &str, matches: impl Fn(&str) -> bool) -> Option<String> {
-    let has = |service: &&Service| primitive(service).and_then(|it| it.parameters.get(parameter)).is_some_and(|it| matches(it));
+pub(super) fn service_with(
+    configuration: &Configuration,
+    parameter: &str,
+    matches: impl Fn(&str) -> bool,
+) -> Option<String> {
+    let has = |service: &&Service| {
+        primitive(service).and_then(|it| it.parameters.get(parameter)).is_some_and(|it| matches(it))
+    };
     draft::all(&configuration.services).into_iter().find(has).map(|service| service.id.clone())
 }
 

@@ -92,7 +92,7 @@ pub fn delete_schedule(edit: &mut Edit<'_>, volume: &str, job: JobKind) -> Resul
 #[must_use]
 pub fn job_runner<'a>(state: &'a ClusterState, volume: &str) -> Option<&'a str> {
     let primary = holder(state, volume).filter(|node| is_online(state, node))?;
-    let mut in_sync = state.grants.record(volume)?.in_sync.iter();
+    let mut in_sync = state.grants.record(volume)?.counted.iter();
     let secondary = in_sync.find(|(node, incarnation)| *node != primary && is_running(state, node, **incarnation));
     Some(secondary.map_or(primary, |(node, _)| node.as_str()))
 }

@@ -64,7 +64,9 @@ mod tests {
 
     #[test]
     fn size_needs_a_unit_and_is_rounded_up_to_a_block() {
-        for (text, bytes) in [("10G", 10 << 30), ("1.5TiB", 3 << 39), ("8m", 8 << 20), ("1025K", 1028 << 10), ("1P", 1 << 50)] {
+        for (text, bytes) in
+            [("10G", 10 << 30), ("1.5TiB", 3 << 39), ("8m", 8 << 20), ("1025K", 1028 << 10), ("1P", 1 << 50)]
+        {
             assert_eq!(parse_size(text), Ok(bytes), "{text}");
         }
         for (text, expected) in [

@@ -8,8 +8,8 @@ use serde::{Deserialize, Serialize};
 
 use super::advance::{advance, undo};
 use super::{
-    Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Progress, Source, Stage, Volume, change, holder,
-    resources,
+    Catalog, CatalogError, Disk, Edit, Failure, MountState, Operation, OperationKind, Progress, Source, Stage, Volume,
+    change, holder, resources,
 };
 use crate::state::ClusterState;
 
@@ -183,7 +183,9 @@ fn record_success(edit: &mut Edit<'_>, node: &str, name: &str, step: &Step, resu
         }
         (Step::ExtendDisk { .. }, StepResult::Done) => progress?.stage = Stage::Prepared,
         (Step::ConfirmStopped { .. }, StepResult::Done) => progress?.stage = Stage::Stopped,
-        (Step::CheckDisk { .. }, StepResult::Done) => volume.copies.get_mut(node)?.member = edit.state.members.get(node)?.number,
+        (Step::CheckDisk { .. }, StepResult::Done) => {
+            volume.copies.get_mut(node)?.member = edit.state.members.get(node)?.number
+        }
         (Step::Resize { .. }, StepResult::Done) => volume.needs_resize = false,
         (Step::GrowFileSystem { .. }, StepResult::Done) => volume.mount.as_mut()?.state = MountState::Ready,
         _ => return None,
@@ -206,7 +208,8 @@ fn record_failure(edit: &mut Edit<'_>, node: &str, name: &str, reason: &str) {
         return;
     }
     // Without this, a replaced node that has no room would plan the same replacement again and again.
-    let is_replace = |volume: &&mut Volume| volume.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Replace);
+    let is_replace =
+        |volume: &&mut Volume| volume.operation.as_ref().is_some_and(|it| it.kind == OperationKind::Replace);
     let copy = edit.catalog.volumes.get_mut(name).filter(is_replace).and_then(|volume| volume.copies.get_mut(node));
     if let Some((copy, member)) = copy.zip(edit.state.members.get(node)) {
         copy.member = member.number;
@@ -233,9 +236,11 @@ fn record_format(edit: &mut Edit<'_>, node: &str, name: &str) {
 /// # Errors
 /// [`Step::Format`] is not due on the node, so the node must not format.
 pub fn begin_format(edit: &mut Edit<'_>, node: &str, volume: &str) -> Result<(), CatalogError> {
-    let is_due = steps_in(edit.state, &edit.catalog, node, volume).iter().any(|step| matches!(step, Step::Format { .. }));
+    let is_due =
+        steps_in(edit.state, &edit.catalog, node, volume).iter().any(|step| matches!(step, Step::Format { .. }));
     let mount = edit.volume(volume)?.mount.as_mut().filter(|_| is_due);
-    let mount = mount.ok_or_else(|| CatalogError::new(format!("{volume} no longer needs a file system from {node}")))?;
+    let mount =
+        mount.ok_or_else(|| CatalogError::new(format!("{volume} no longer needs a file system from {node}")))?;
     mount.format_attempt += 1;
     mount.formatted_by = Some(node.into());
     Ok(())

@@ -74,10 +74,14 @@ impl Transaction {
         let json = serde_json::to_string(self).expect("its keys are strings");
         match revision {
             Some((from, revision)) => {
-                let description = [revision.description.as_str(), &json].join(SEPARATOR);
-                Entry::Configure { from, revision: Revision { description, ..revision } }
+                let description = [revision.sentence.as_str(), &json].join(SEPARATOR);
+                Entry::Configure { from, revision: Revision { sentence: description, ..revision } }
             }
-            None => Entry::Report(Report::Attribute { node: node.into(), name: CATALOG_ATTRIBUTE.into(), value: Some(json) }),
+            None => Entry::Report(Report::Attribute {
+                node: node.into(),
+                name: CATALOG_ATTRIBUTE.into(),
+                value: Some(json),
+            }),
         }
     }
 
@@ -88,9 +92,9 @@ impl Transaction {
                 Some((serde_json::from_str(json).ok()?, None))
             }
             Entry::Configure { from, revision } => {
-                let (description, json) = revision.description.split_once(SEPARATOR)?;
+                let (description, json) = revision.sentence.split_once(SEPARATOR)?;
                 let transaction = serde_json::from_str(json).ok()?;
-                Some((transaction, Some((*from, Revision { description: description.into(), ..revision.clone() }))))
+                Some((transaction, Some((*from, Revision { sentence: description.into(), ..revision.clone() }))))
             }
             _ => None,
         }
@@ -98,7 +102,8 @@ impl Transaction {
 
     /// Whether the catalog and the grant records still have the versions that the change is based on.
     pub(crate) fn fits(&self, state: &ClusterState) -> bool {
-        let is_current = |(resource, version, _): &(String, u64, GrantChange)| *version == grant_version(state, resource);
+        let is_current =
+            |(resource, version, _): &(String, u64, GrantChange)| *version == grant_version(state, resource);
         self.base == state.catalog().version && self.grants.iter().all(is_current)
     }
 

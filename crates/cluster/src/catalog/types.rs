@@ -531,11 +531,16 @@ mod tombstone_list {
 
     use super::{DiskId, Tombstone};
 
-    pub(super) fn serialize<S: Serializer>(all: &BTreeMap<DiskId, Tombstone>, serializer: S) -> Result<S::Ok, S::Error> {
+    pub(super) fn serialize<S: Serializer>(
+        all: &BTreeMap<DiskId, Tombstone>,
+        serializer: S,
+    ) -> Result<S::Ok, S::Error> {
         serializer.collect_seq(all.values())
     }
 
-    pub(super) fn deserialize<'a, D: Deserializer<'a>>(deserializer: D) -> Result<BTreeMap<DiskId, Tombstone>, D::Error> {
+    pub(super) fn deserialize<'a, D: Deserializer<'a>>(
+        deserializer: D,
+    ) -> Result<BTreeMap<DiskId, Tombstone>, D::Error> {
         Ok(Vec::<Tombstone>::deserialize(deserializer)?.into_iter().map(|it| (it.disk.id, it)).collect())
     }
 }

@@ -19,14 +19,14 @@ pub struct Hazard {
     /// A description of what can go wrong.
     pub sentence: String,
     /// The command that fixes the hazard, without the leading `shimai`.
-    pub fix: String,
+    pub cure: String,
     /// The cluster property that causes the hazard, if any.
     pub property: Option<&'static str>,
 }
 
 impl fmt::Display for Hazard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "{}: {}\n  shimai {}", self.id, self.sentence, self.fix)
+        write!(f, "{}: {}\n  shimai {}", self.id, self.sentence, self.cure)
     }
 }
 
@@ -60,7 +60,7 @@ pub fn hazards(written: &Configuration) -> Vec<Hazard> {
 }
 
 fn hazard(id: &'static str, message: impl Into<String>, fix: impl Into<String>) -> Hazard {
-    Hazard { id, sentence: message.into(), fix: fix.into(), property: None }
+    Hazard { id, sentence: message.into(), cure: fix.into(), property: None }
 }
 
 fn kind(primitive: &Primitive) -> &str {
@@ -334,7 +334,7 @@ mod tests {
         let found = hazards(&configuration);
         assert_eq!(found.iter().map(|hazard| hazard.id).collect::<Vec<_>>(), expected, "{text}");
         for hazard in found {
-            for command in hazard.fix.split(" && shimai ") {
+            for command in hazard.cure.split(" && shimai ") {
                 let change = load(&configuration, command).unwrap_or_else(|error| panic!("{command}: {error}"));
                 configuration = change.configuration;
             }

@@ -19,7 +19,7 @@ pub struct CommandSpec {
     /// The syntax of the arguments.
     pub grammar: &'static str,
     /// The command's description.
-    pub description: &'static str,
+    pub sentence: &'static str,
     /// Example arguments that work.
     pub example: &'static str,
     handler: fn(&mut Draft, &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError>,
@@ -491,7 +491,7 @@ pub fn explain(arguments: &[String]) -> Result<String, CommandError> {
     if let Ok((spec, count)) = find_command(arguments)
         && (count > 1 || spec.path == arguments[..count].join(" "))
     {
-        let CommandSpec { path, grammar: syntax, description, example, .. } = spec;
+        let CommandSpec { path, grammar: syntax, sentence: description, example, .. } = spec;
         let description = [*description, super::wait::help(spec)].concat();
         let text = format!("shimai {path} {syntax}\n\n{description}\n\nFor example: shimai {path} {example}\n");
         return Ok(text.replace(" \n", "\n"));
@@ -510,7 +510,7 @@ fn overview(specs: Vec<&CommandSpec>) -> String {
     let mut text = String::new();
     let width = specs.iter().map(|spec| spec.path.len()).max().unwrap_or_default();
     for spec in specs {
-        let _ = writeln!(text, "  {:width$}  {}", spec.path, spec.description);
+        let _ = writeln!(text, "  {:width$}  {}", spec.path, spec.sentence);
     }
     text
 }
@@ -531,7 +531,7 @@ pub fn manual() -> String {
             let _ = write!(text, "\n## {first}\n\n");
             group = first;
         }
-        let CommandSpec { path, grammar: syntax, description, example, .. } = spec;
+        let CommandSpec { path, grammar: syntax, sentence: description, example, .. } = spec;
         let _ = write!(text, "`{}`  \n{description}", format!("{path} {syntax}").trim_end());
         text.push_str(super::wait::help(spec));
         if !example.is_empty() {

@@ -87,7 +87,9 @@ pub(super) fn show(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result
 
 #[cfg(test)]
 mod tests {
-    use crate::commands::{ConfigurationChange, ParsedCommand, difference, load, read, render, replace, without_secrets};
+    use crate::commands::{
+        ConfigurationChange, ParsedCommand, difference, load, read, render, replace, without_secrets,
+    };
     use crate::configuration::Configuration;
 
     const CLUSTER: &str = "resource template create site apache port=80 password=sesame meta priority=5

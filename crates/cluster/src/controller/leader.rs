@@ -259,7 +259,8 @@ impl Controller {
         &mut self,
         ConfigurationChange { configuration, sentence: description, .. }: ConfigurationChange,
     ) {
-        let revision = Revision { number: 0, at: self.date, by: self.node.clone(), description, configuration };
+        let revision =
+            Revision { number: 0, at: self.date, by: self.node.clone(), sentence: description, configuration };
         self.actions.push(Action::Propose(Box::new(Entry::Configure { from: self.state.revision(), revision })));
     }
 

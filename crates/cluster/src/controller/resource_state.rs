@@ -448,7 +448,7 @@ impl Controller {
     pub fn force(&self, resource: &str) -> Option<ForceRequest> {
         let found = self.replicas.get(resource)?.carried()?;
         let record = self.state.grants.record(resource);
-        let others = record.iter().flat_map(|record| record.in_sync.keys()).filter(|node| **node != self.node);
+        let others = record.iter().flat_map(|record| record.counted.keys()).filter(|node| **node != self.node);
         Some(ForceRequest {
             resource: resource.to_owned(),
             node: self.node.clone(),
@@ -489,7 +489,7 @@ impl Controller {
     fn handshake_data(&self, resource: &str) -> HandshakeData {
         let record = self.state.grants.record(resource);
         let epoch = record.map_or(0, |record| record.epoch);
-        let in_sync = record.iter().flat_map(|record| record.in_sync.keys().cloned()).collect();
+        let in_sync = record.iter().flat_map(|record| record.counted.keys().cloned()).collect();
         let own = Introduction {
             charter: self.membership.charter,
             resource: resource.to_owned(),
@@ -556,7 +556,7 @@ impl Controller {
         let is_held = self.holds_grant(resource);
         let Some(resource_state) = self.resource_states.get_mut(resource) else { return };
         resource_state.disk_lost_at.take_if(|_| !is_held);
-        let is_last = self.state.grants.record(resource).is_some_and(|record| record.in_sync.keys().eq([&self.node]));
+        let is_last = self.state.grants.record(resource).is_some_and(|record| record.counted.keys().eq([&self.node]));
         let lacks_data = resource_state.is_up && self.replicas.get(resource).is_some_and(ReplicaStatus::lacks_data);
         let is_diskless = if is_held {
             is_last && resource_state.disk_lost_at.is_some()

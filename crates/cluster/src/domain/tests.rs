@@ -47,7 +47,7 @@ impl Simulation {
         simulation
             .state
             .revisions
-            .push(Revision { number: 1, at: simulation.now, by, description, configuration }.into());
+            .push(Revision { number: 1, at: simulation.now, by, sentence: description, configuration }.into());
         up.chars().for_each(|node| simulation.join(&node.to_string()));
         simulation.settle();
         simulation

@@ -80,7 +80,8 @@ impl Simulation {
         let leader = LeaderId { term: 1, member: 1 };
         let mut state = ClusterState::default();
         let (by, description) = (String::new(), String::new());
-        let revision = Revision { number: 0, at: Timestamp(0), by, description, configuration: configuration() };
+        let revision =
+            Revision { number: 0, at: Timestamp(0), by, sentence: description, configuration: configuration() };
         state.apply(leader, &Entry::Configure { from: 0, revision }).unwrap();
         state.status.has_quorum = true;
         for node in NODES {

@@ -441,7 +441,7 @@ impl Transition {
     #[must_use]
     pub fn status(&self, now: Instant) -> TransitionStatus<'_> {
         let mut status =
-            TransitionStatus { number: self.number, abort_reason: self.abort.as_ref(), ..TransitionStatus::default() };
+            TransitionStatus { number: self.number, halt: self.abort.as_ref(), ..TransitionStatus::default() };
         for step in &self.steps {
             let open =
                 step.prerequisites.iter().map(|need| &self.steps[*need]).filter(|need| need.state != StepState::Done);

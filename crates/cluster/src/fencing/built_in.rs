@@ -40,7 +40,7 @@ pub(super) fn metadata(agent: &str) -> Option<FenceMetadata> {
     let parameter = |name: &str, description: &str| FenceParameter {
         name: name.into(),
         is_required: true,
-        description: description.into(),
+        words: description.into(),
         ..FenceParameter::default()
     };
     let supported = |names: &[&str]| {
@@ -68,7 +68,7 @@ pub(super) fn metadata(agent: &str) -> Option<FenceMetadata> {
         ),
         _ => return None,
     };
-    Some(FenceMetadata { name: agent.into(), description: description.into(), parameters, actions })
+    Some(FenceMetadata { name: agent.into(), words: description.into(), parameters, actions })
 }
 
 /// The time after the last contact by which a watchdog with `timeout` has certainly reset its node. Allows for clock

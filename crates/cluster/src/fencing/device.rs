@@ -129,8 +129,7 @@ pub struct ActionOptions {
     /// The action's timeout.
     pub timeout: Option<Duration>,
     /// The number of attempts within the timeout.
-    #[serde(rename = "tries")]
-    pub attempts: Option<u32>,
+    pub tries: Option<u32>,
 }
 
 /// The delay before a device fences a node.
@@ -281,7 +280,7 @@ impl FenceDevice {
                     "timeout" => options.timeout = Some(time()?),
                     "retries" => {
                         let attempts = value.parse().ok().filter(|attempts| (1..=100).contains(attempts));
-                        options.attempts = Some(attempts.ok_or_else(|| invalid("1 to 100"))?);
+                        options.tries = Some(attempts.ok_or_else(|| invalid("1 to 100"))?);
                     }
                     _ => return Err(unknown()),
                 }
@@ -316,7 +315,7 @@ impl FenceDevice {
     /// The number of attempts of an action within its timeout.
     #[must_use]
     pub fn tries(&self, verb: FenceVerb) -> u32 {
-        self.manners.get(&verb).and_then(|options| options.attempts).unwrap_or(ATTEMPTS_DEFAULT)
+        self.manners.get(&verb).and_then(|options| options.tries).unwrap_or(ATTEMPTS_DEFAULT)
     }
 
     /// How to determine which nodes the device can fence: as configured, or else the best method available.

@@ -263,7 +263,13 @@ impl Fencer {
             (operation.request.incarnation, operation.started_at, progress.is_powered_off);
         operation.end = Some(FenceOutcome::Confirmed(proof.clone()));
         self.confirm(
-            Confirmation { node: node.to_owned(), incarnation, is_powered_off, source: proof, asked: requested_at },
+            Confirmation {
+                node: node.to_owned(),
+                incarnation,
+                ends_the_run: is_powered_off,
+                proof,
+                asked: requested_at,
+            },
             actions,
         );
         self.begin_power_on(now, node);
@@ -286,7 +292,7 @@ impl Fencer {
             operation.is_withdrawn || !operation.request.is_persistent && operation.pass >= self.settings.rounds_max;
         let (incarnation, passes, attempts) =
             (operation.request.incarnation, operation.pass, operation.attempts_of_pass());
-        let failure = FenceFailure { node: node.to_owned(), incarnation, passes, is_final, attempts };
+        let failure = FenceFailure { node: node.to_owned(), incarnation, rounds: passes, is_final, tries: attempts };
         actions.push(Action::Report(FenceReport::Failed(failure)));
         if is_final {
             return self.finish_operation(now, node, Some(FenceOutcome::Failed));

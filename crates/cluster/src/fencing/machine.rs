@@ -298,12 +298,12 @@ impl Fencer {
                 begun: started_at,
                 took,
                 end,
-                attempts,
+                tries: attempts,
             });
         } else {
             self.finish_operation(now, &node, Some(FenceOutcome::Confirmed(proof.clone())));
         }
-        self.confirm(Confirmation { node, incarnation, is_powered_off: true, source: proof, asked: queried }, actions);
+        self.confirm(Confirmation { node, incarnation, ends_the_run: true, proof, asked: queried }, actions);
     }
 
     fn on_withdrawn(&mut self, now: Instant, node: String, actions: &mut Vec<Action>) {

@@ -38,8 +38,7 @@ pub struct FenceMetadata {
     /// The agent's name.
     pub name: String,
     /// The agent's short description.
-    #[serde(rename = "words")]
-    pub description: String,
+    pub words: String,
     /// The parameters that the agent accepts.
     pub parameters: Vec<FenceParameter>,
     /// The actions that the agent supports.
@@ -60,8 +59,7 @@ pub struct FenceParameter {
     /// The value that the agent uses if the parameter is unset.
     pub default: Option<String>,
     /// The parameter's short description.
-    #[serde(rename = "words")]
-    pub description: String,
+    pub words: String,
 }
 
 /// An action that a fence agent supports.
@@ -129,7 +127,7 @@ fn read_tag(found: &mut Option<FenceMetadata>, tag: &BytesStart<'_>) -> Result<(
     if name == "resource-agent" {
         *found = Some(FenceMetadata {
             name: value(tag, "name")?.unwrap_or_default(),
-            description: value(tag, "shortdesc")?.unwrap_or_default(),
+            words: value(tag, "shortdesc")?.unwrap_or_default(),
             ..FenceMetadata::default()
         });
         return Ok(());
@@ -165,7 +163,7 @@ fn value(tag: &BytesStart<'_>, name: &str) -> Result<Option<String>, quick_xml::
 
 fn append_description(found: &mut Option<FenceMetadata>, description: &str) {
     if let Some(parameter) = found.as_mut().and_then(|found| found.parameters.last_mut()) {
-        parameter.description.push_str(description);
+        parameter.words.push_str(description);
     }
 }
 
@@ -194,10 +192,10 @@ pub(super) mod tests {
     #[test]
     fn parameters_and_actions_are_read() {
         let metadata = FenceMetadata::parse(POWER).unwrap();
-        assert_eq!((metadata.name.as_str(), metadata.description.as_str()), ("fence_ipmilan", "Fence agent for IPMI"));
+        assert_eq!((metadata.name.as_str(), metadata.words.as_str()), ("fence_ipmilan", "Fence agent for IPMI"));
         let ip = metadata.parameter("ip").unwrap();
         assert_eq!((ip.is_required, ip.obsoletes.as_deref()), (true, Some("ipaddr")));
-        assert_eq!(ip.description, "Address <or> name!");
+        assert_eq!(ip.words, "Address <or> name!");
         assert_eq!(metadata.parameter("action").unwrap().default.as_deref(), Some("reboot"));
         assert!(metadata.offers("off") && !metadata.offers("metadata-all") && !metadata.lets_in());
     }

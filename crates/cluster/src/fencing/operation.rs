@@ -143,7 +143,7 @@ impl FenceOperation {
             begun: self.started_at,
             took,
             end,
-            attempts: self.attempts,
+            tries: self.attempts,
         })
     }
 

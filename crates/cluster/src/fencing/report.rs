@@ -73,9 +73,9 @@ pub struct Confirmation {
     /// The fenced incarnation; `None` if the node was never seen.
     pub incarnation: Option<Incarnation>,
     /// Whether the node is certainly powered off. Two-node failover requires this.
-    pub is_powered_off: bool,
+    pub ends_the_run: bool,
     /// The source of the confirmation.
-    pub source: ConfirmationSource,
+    pub proof: ConfirmationSource,
     /// When the first fencing request arrived.
     pub asked: Instant,
 }
@@ -97,11 +97,11 @@ pub struct FenceFailure {
     /// The target's incarnation.
     pub incarnation: Option<Incarnation>,
     /// The number of passes so far.
-    pub passes: u32,
+    pub rounds: u32,
     /// Whether no retry follows.
     pub is_final: bool,
     /// The attempts of this pass.
-    pub attempts: Vec<Attempt>,
+    pub tries: Vec<Attempt>,
 }
 
 /// One attempt of a fence action on one device.
@@ -150,7 +150,7 @@ pub struct FenceRecord {
     /// The operation's outcome.
     pub end: FenceOutcome,
     /// The attempts, oldest first.
-    pub attempts: Vec<Attempt>,
+    pub tries: Vec<Attempt>,
 }
 
 /// The outcome of a fencing operation.
@@ -167,7 +167,7 @@ pub enum FenceOutcome {
 impl fmt::Display for FenceReport {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Self::Confirmed(Confirmation { node, is_powered_off, source, .. }) => {
+            Self::Confirmed(Confirmation { node, ends_the_run: is_powered_off, proof: source, .. }) => {
                 write!(f, "{node} is fenced, confirmed by {source}")?;
                 if *is_powered_off {
                     Ok(())
@@ -217,7 +217,7 @@ impl fmt::Display for ConfirmationSource {
 
 impl fmt::Display for FenceFailure {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let Self { node, passes, is_final, attempts, .. } = self;
+        let Self { node, rounds: passes, is_final, tries: attempts, .. } = self;
         write!(f, "{node} cannot be fenced (attempt {passes}{})", if *is_final { ", the last one" } else { "" })?;
         for (index, attempt) in attempts.iter().enumerate() {
             write!(f, "{} {attempt}", if index == 0 { ":" } else { ";" })?;

@@ -81,7 +81,7 @@ pub struct PoisonPill {
     /// The incarnation that the order applies to.
     pub incarnation: Incarnation,
     /// Whether the node must reboot or power off.
-    pub action: SelfFenceAction,
+    pub ending: SelfFenceAction,
     /// The name of the order's sender.
     pub by: String,
 }
@@ -151,7 +151,7 @@ impl PoisonPill {
         let mut body = Vec::new();
         body.put_u64_le(self.number);
         put_incarnation(&mut body, self.incarnation);
-        body.put_u8(match self.action {
+        body.put_u8(match self.ending {
             SelfFenceAction::Reboot => 1,
             SelfFenceAction::Off => 2,
         });
@@ -171,7 +171,7 @@ impl PoisonPill {
             2 => SelfFenceAction::Off,
             _ => return Err(SlotError::Contents),
         };
-        Ok(Some(Self { number, incarnation, action, by: text(&mut body)? }))
+        Ok(Some(Self { number, incarnation, ending: action, by: text(&mut body)? }))
     }
 }
 
@@ -209,8 +209,8 @@ impl QuorumMark {
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut body = Vec::new();
-        body.put_u64_le(self.epoch.number);
-        body.put_u64_le(self.epoch.random);
+        body.put_u64_le(self.charter.number);
+        body.put_u64_le(self.charter.random);
         body.put_u8(self.claims.into());
         encode_block(4, &body)
     }
@@ -222,7 +222,7 @@ impl QuorumMark {
     pub fn decode(block: &[u8]) -> Result<Option<Self>, SlotError> {
         let Some(mut body) = decode_block(4, block)? else { return Ok(None) };
         let epoch = Charter { number: body.get_u64_le(), random: body.get_u64_le() };
-        Ok(Some(Self { epoch, claims: body.get_u8() != 0 }))
+        Ok(Some(Self { charter: epoch, claims: body.get_u8() != 0 }))
     }
 }
 
@@ -288,11 +288,11 @@ mod tests {
         let directory = SlotDirectory { disk: 9, names: vec!["n1".into(), "n2".into()] };
         assert_eq!(SlotDirectory::decode(&directory.encode().unwrap()), Ok(directory.clone()));
         assert_eq!((directory.order_block("n2"), directory.order_block("n3")), (Some(4), None));
-        let pill = PoisonPill { number: 5, incarnation: START, action: SelfFenceAction::Off, by: "n1".into() };
+        let pill = PoisonPill { number: 5, incarnation: START, ending: SelfFenceAction::Off, by: "n1".into() };
         assert_eq!(PoisonPill::decode(&pill.encode()), Ok(Some(pill)));
         let heartbeat = SlotHeartbeat { incarnation: START, beat: 3, patience_ms: 10_000, watchdog_ms: 0, taken: 5 };
         assert_eq!(SlotHeartbeat::decode(&heartbeat.encode()), Ok(Some(heartbeat)));
-        let mark = QuorumMark { epoch: Charter { number: 3, random: 9 }, claims: true };
+        let mark = QuorumMark { charter: Charter { number: 3, random: 9 }, claims: true };
         assert_eq!(QuorumMark::decode(&mark.encode()), Ok(Some(mark)));
     }
 
@@ -308,7 +308,7 @@ mod tests {
     #[test]
     fn the_bytes_of_an_order_are_these() {
         let block =
-            PoisonPill { number: 5, incarnation: START, action: SelfFenceAction::Reboot, by: "n1".into() }.encode();
+            PoisonPill { number: 5, incarnation: START, ending: SelfFenceAction::Reboot, by: "n1".into() }.encode();
         let expected =
             b"shimaiPP\x02\0\0\0\x02\0\0\0\x05\0\0\0\0\0\0\0\x07\0\0\0\0\0\0\0\x02\x01\0\0\0\0\0\0\x01\x02n1\0";
         assert_eq!((&block[..expected.len()], block.len()), (&expected[..], BLOCK));

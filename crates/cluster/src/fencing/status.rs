@@ -43,7 +43,9 @@ impl Fencer {
             lines.push(format!("{node}: {}", operation.describe(now)));
             lines.extend(operation.attempts().iter().map(|attempt| format!("  {attempt}")));
         }
-        for FenceRecord { node, verb, by, begun: started_at, took, end, attempts, .. } in self.history.iter().rev() {
+        for FenceRecord { node, verb, by, begun: started_at, took, end, tries: attempts, .. } in
+            self.history.iter().rev()
+        {
             let (ago, by) = (age(now.since(*started_at)), by.join(", "));
             lines.push(format!("{node}: {verb} {ago} ago, requested by {by}: {end} ({:.1} s)", took.as_secs_f64()));
             lines.extend(attempts.iter().map(|attempt| format!("  {attempt}")));

@@ -115,7 +115,7 @@ impl Simulation {
 
     /// Records a report, and asserts that the confirming devices have really cut the power.
     fn on_report(&mut self, report: FenceReport) {
-        if let FenceReport::Confirmed(Confirmation { source: ConfirmationSource::Devices(names), .. }) = &report {
+        if let FenceReport::Confirmed(Confirmation { proof: ConfirmationSource::Devices(names), .. }) = &report {
             assert!(
                 names.iter().all(|name| self.switched_off.contains(name)),
                 "{names:?}, and off are {:?}",
@@ -203,7 +203,7 @@ fn check(devices: &[(&str, Behaviour)], levels: &str, calls: &str, last: &str) -
 #[test]
 fn reboot_is_confirmed_while_the_node_is_off_and_then_powers_it_on() {
     let simulation = check(&[("a", Behaviour::Works)], "", "a off, a status, a on", "n2 is fenced, confirmed by a");
-    assert!(simulation.confirmations()[0].is_powered_off);
+    assert!(simulation.confirmations()[0].ends_the_run);
     let lines = simulation.fencer.history_lines(simulation.now).join("\n");
     assert_eq!(
         lines,
@@ -331,11 +331,11 @@ fn an_operator_types_the_name_of_a_node_that_is_off() {
     simulation.send(confirm("n2"));
     let confirmation = simulation.fencer.confirmation("n2").unwrap();
     assert_eq!(
-        (confirmation.incarnation, confirmation.is_powered_off),
+        (confirmation.incarnation, confirmation.ends_the_run),
         (Some(incarnation(1)), true),
         "what was asked for"
     );
-    assert_eq!(confirmation.source, ConfirmationSource::Operator("eve".into()));
+    assert_eq!(confirmation.proof, ConfirmationSource::Operator("eve".into()));
     simulation.settle();
     assert_eq!(simulation.confirmations().len(), 1, "what the device answers later is not heard");
 }

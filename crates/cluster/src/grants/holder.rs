@@ -417,7 +417,7 @@ impl Holder {
         self.sent.insert(self.nonce, now);
         self.last_renewal = Some((grants.clone(), now));
         let (node, incarnation, nonce) = (self.node.clone(), self.incarnation, self.nonce);
-        actions.push(Action::Renew(Renewal { node, incarnation, nonce, last_contact: self.last_reply, grants }));
+        actions.push(Action::Renew(Renewal { node, incarnation, nonce, heard: self.last_reply, grants }));
     }
 }
 

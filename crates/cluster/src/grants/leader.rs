@@ -355,7 +355,7 @@ impl TermState {
     /// Records which replies the holder has received, according to its renewal.
     fn record_acknowledgement(&mut self, renewal: &Renewal) {
         let has_acknowledged = |first: &UnacknowledgedReply| {
-            first.incarnation != renewal.incarnation || renewal.last_contact.is_some_and(|nonce| nonce >= first.nonce)
+            first.incarnation != renewal.incarnation || renewal.heard.is_some_and(|nonce| nonce >= first.nonce)
         };
         if self.unacknowledged.get(&renewal.node).is_some_and(has_acknowledged) {
             self.unacknowledged.remove(&renewal.node);

@@ -132,7 +132,7 @@ impl LeaseState {
             return;
         }
         let resource = context.resource.to_owned();
-        let is_in_sync = record.in_sync.contains_key(context.node);
+        let is_in_sync = record.counted.contains_key(context.node);
         if self.reported_in_sync.replace(is_in_sync) != Some(is_in_sync) {
             context.actions.push(Action::Standing { resource, is_counted: is_in_sync });
         }
@@ -171,7 +171,7 @@ impl LeaseState {
             durable: BTreeMap::new(),
             advancing: BTreeMap::new(),
             disk_generations: Vec::new(),
-            required: self.record.in_sync.keys().cloned().collect(),
+            required: self.record.counted.keys().cloned().collect(),
             lost: Vec::new(),
             mirrored_peer: None,
             has_caught_up: false,
@@ -246,7 +246,7 @@ impl LeaseState {
     /// an in-sync replica.
     pub(super) fn on_local_state(&mut self, is_current: bool) {
         let Some(held) = &mut self.held else { return };
-        let counts = |it: &Grantee| self.record.in_sync.contains_key(&it.node) && !held.has_lost(&it.node);
+        let counts = |it: &Grantee| self.record.counted.contains_key(&it.node) && !held.has_lost(&it.node);
         held.has_caught_up = is_current && (held.has_caught_up || held.mirrored_peer.as_ref().is_some_and(counts));
     }
 
@@ -357,7 +357,7 @@ impl LeaseState {
         assert!(held.tenure <= held.epoch && held.epoch <= self.record.epoch, "an epoch that nobody granted");
         let is_required = |node: &String| held.required.contains(node) || held.sent_permit.is_none();
         assert!(
-            self.record.in_sync.keys().all(is_required)
+            self.record.counted.keys().all(is_required)
                 || Mutant::ReplyWithoutRecordUpdate.active()
                 || Mutant::ReplyBeforeRecordUpdate.active()
                 || Mutant::FailedLocalDiskStaysInSync.active(),
@@ -404,7 +404,7 @@ impl HeldGrant {
 
     /// The incarnation of `node` that is in the in-sync set or has a pending `Count`.
     fn in_sync_incarnation(&self, record: &Record, node: &str) -> Option<Incarnation> {
-        record.in_sync.get(node).copied().or_else(|| self.pending_counts.get(node).map(|(incarnation, _)| *incarnation))
+        record.counted.get(node).copied().or_else(|| self.pending_counts.get(node).map(|(incarnation, _)| *incarnation))
     }
 
     /// Proposes the most urgent record change, and repeats it periodically, because a refused proposal gets no reply.
@@ -444,7 +444,7 @@ impl HeldGrant {
             let is_overlooked = Mutant::ReplyWithoutRecordUpdate.active()
                 || Mutant::FailedLocalDiskStaysInSync.active() && node == context.node;
             self.in_sync_incarnation(record, node).is_some()
-                && record.in_sync.keys().any(|other| other != node)
+                && record.counted.keys().any(|other| other != node)
                 && !is_overlooked
         };
         // If both replicas are lost, keep the one that failed last.
@@ -455,7 +455,7 @@ impl HeldGrant {
         if self.durable != record.current() {
             return None;
         }
-        let is_new = |replica: &Grantee| !record.in_sync.contains_key(&replica.node) && !self.has_lost(&replica.node);
+        let is_new = |replica: &Grantee| !record.counted.contains_key(&replica.node) && !self.has_lost(&replica.node);
         let own = record.holder.as_ref().filter(|own| self.has_caught_up && is_new(own));
         // Before the local disk rejoins the set, the record must forget the generation in which it was dropped.
         if let Some(on_disk) =
@@ -474,7 +474,7 @@ impl HeldGrant {
     fn update_required(&mut self, record: &Record, context: &mut HolderContext<'_>) {
         let resource = || context.resource.to_owned();
         let current = record.current();
-        let mut target: BTreeSet<String> = record.in_sync.keys().chain(self.pending_counts.keys()).cloned().collect();
+        let mut target: BTreeSet<String> = record.counted.keys().chain(self.pending_counts.keys()).cloned().collect();
         if self.has_verified_disk() && self.durable != current && self.advancing != current {
             self.advancing.clone_from(&current);
             context.actions.push(Action::Advance { resource: resource(), generations: current.clone() });

@@ -30,7 +30,7 @@ const REWRITE_INTERVAL: Duration = Duration::from_secs(2);
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct QuorumMark {
     /// The node's voter-set epoch.
-    pub epoch: Charter,
+    pub charter: Charter,
     /// Whether the node claims the vote, to continue alone from that epoch.
     pub claims: bool,
 }
@@ -71,10 +71,10 @@ impl QuorumDisk {
     pub(super) fn complete(&mut self, now: Instant, other: Option<QuorumMark>) -> Option<Vote> {
         let own = self.writing.take()?;
         let vote = match other {
-            Some(other) if other.epoch == own.epoch && (!other.claims || Mutant::IgnorePeerDiskClaim.active()) => {
+            Some(other) if other.charter == own.charter && (!other.claims || Mutant::IgnorePeerDiskClaim.active()) => {
                 Vote::Free
             }
-            Some(other) if other.epoch == own.epoch || other.epoch.number > own.epoch.number => Vote::Taken,
+            Some(other) if other.charter == own.charter || other.charter.number > own.charter.number => Vote::Taken,
             _ => Vote::Unknown,
         };
         self.written = Some((own, now, vote));
@@ -83,7 +83,7 @@ impl QuorumDisk {
 
     /// The vote last read in this voter-set epoch; `Unknown` if that reading is stale because the disk hangs.
     pub(super) fn vote(&self, now: Instant, epoch: Charter) -> Vote {
-        let latest = self.written.filter(|(own, at, _)| own.epoch == epoch && now.since(*at) < 3 * REWRITE_INTERVAL);
+        let latest = self.written.filter(|(own, at, _)| own.charter == epoch && now.since(*at) < 3 * REWRITE_INTERVAL);
         latest.map_or(Vote::Unknown, |(.., vote)| vote)
     }
 }

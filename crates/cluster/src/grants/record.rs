@@ -25,8 +25,7 @@ pub struct Record {
     pub holder: Option<Grantee>,
     /// The in-sync set: the nodes whose replicas have every acknowledged write, each with the incarnation that was
     /// added.
-    #[serde(rename = "counted")]
-    pub in_sync: BTreeMap<String, Incarnation>,
+    pub counted: BTreeMap<String, Incarnation>,
     /// In-sync nodes that got the grant but had no disk or the wrong one. That incarnation is not granted the resource
     /// again.
     pub unfit: BTreeMap<String, Incarnation>,
@@ -242,7 +241,7 @@ impl Record {
     #[must_use]
     pub fn candidates(&self, latest: impl Fn(&str) -> Option<Incarnation>) -> Vec<&str> {
         let is_fit = |node: &String| self.unfit.get(node).is_none_or(|unfit| latest(node) != Some(*unfit));
-        let fit = self.in_sync.iter().filter(|(node, _)| is_fit(node));
+        let fit = self.counted.iter().filter(|(node, _)| is_fit(node));
         let (not_restarted, restarted): (Vec<_>, Vec<_>) = fit.partition(|(node, start)| latest(node) == Some(**start));
         not_restarted.into_iter().chain(restarted).map(|(node, _)| node.as_str()).collect()
     }
@@ -256,7 +255,7 @@ impl Record {
         match entry {
             GrantEntry::Grant { grantee, after, generations, judged: expiry_checked_by } => {
                 self.check_grant(by, grantee, *after, *expiry_checked_by, latest)?;
-                if !self.in_sync.contains_key(&grantee.node) && !Mutant::GrantToAnyReplica.active() {
+                if !self.counted.contains_key(&grantee.node) && !Mutant::GrantToAnyReplica.active() {
                     return Err(GrantRefusal::NotCounted(grantee.node.clone()));
                 }
                 if self.unfit.get(&grantee.node) == Some(&grantee.incarnation) {
@@ -266,18 +265,18 @@ impl Record {
             }
             GrantEntry::Drop { claim, node, generations } => {
                 self.check_holder(claim)?;
-                if self.in_sync.keys().all(|other| other == node) {
+                if self.counted.keys().all(|other| other == node) {
                     return Err(GrantRefusal::LastReplica(node.clone()));
                 }
                 // The node may not be in the set but have a pending `Count`, which the new version makes stale.
-                self.in_sync.remove(node);
+                self.counted.remove(node);
                 let is_own = self.holder.as_ref().is_some_and(|holder| holder.node == *node);
                 if is_own && generations.is_empty() { Ok(()) } else { self.start_generations(generations) }
             }
             GrantEntry::Count { claim, replica } => {
                 self.check_holder(claim)?;
                 check_latest(replica, latest)?;
-                self.in_sync.insert(replica.node.clone(), replica.incarnation);
+                self.counted.insert(replica.node.clone(), replica.incarnation);
                 self.unfit.remove(&replica.node);
                 self.clear_parents();
                 Ok(())
@@ -298,7 +297,7 @@ impl Record {
                 self.check_holder(claim)?;
                 let holder = self.holder.take();
                 if let Some(PreForceState { in_sync, generations }) = self.before_force.take_if(|_| *is_unfit) {
-                    (self.in_sync, self.generations) = (in_sync, generations);
+                    (self.counted, self.generations) = (in_sync, generations);
                     self.forced.pop();
                 }
                 self.unfit.extend(holder.filter(|_| *is_unfit).map(|holder| (holder.node, holder.incarnation)));
@@ -309,7 +308,7 @@ impl Record {
                     return Err(GrantRefusal::Version { expected: *version, found: self.version });
                 }
                 self.check_grant(by, grantee, self.epoch, *expiry_checked_by, latest)?;
-                if let Some(node) = self.in_sync.keys().find(|node| **node != grantee.node && !lost.contains(*node)) {
+                if let Some(node) = self.counted.keys().find(|node| **node != grantee.node && !lost.contains(*node)) {
                     return Err(GrantRefusal::NotNamed(node.clone()));
                 }
                 self.force(grantee, lost, found, generations)
@@ -347,13 +346,13 @@ impl Record {
 
     fn grant(&mut self, grantee: &Grantee, generations: &BTreeMap<u16, u64>) -> Result<(), GrantRefusal> {
         let had_holder = self.holder.is_some();
-        let is_alone = self.in_sync.keys().eq([&grantee.node]);
+        let is_alone = self.counted.keys().eq([&grantee.node]);
         // The only in-sync replica needs no new generation, because no other replica ever had its current one.
         if had_holder && !is_alone {
             self.start_generations(generations)?;
-            self.in_sync.clear();
+            self.counted.clear();
         }
-        self.in_sync.insert(grantee.node.clone(), grantee.incarnation);
+        self.counted.insert(grantee.node.clone(), grantee.incarnation);
         self.set_holder(grantee);
         Ok(())
     }
@@ -374,7 +373,7 @@ impl Record {
         let former = PreForceState {
             generations: std::mem::replace(&mut self.generations, generations.iter().map(chain).collect()),
             in_sync: std::mem::replace(
-                &mut self.in_sync,
+                &mut self.counted,
                 BTreeMap::from([(grantee.node.clone(), grantee.incarnation)]),
             ),
         };
@@ -458,7 +457,7 @@ impl GrantLedger {
         record.version += 1;
         if let GrantChange::Uncount { node } = change {
             if record.holder.is_none() {
-                record.in_sync.remove(node);
+                record.counted.remove(node);
             }
             return;
         }
@@ -466,7 +465,7 @@ impl GrantLedger {
         let forced = std::mem::take(&mut record.forced);
         *record = Record { epoch: record.epoch + 1, version: record.version, forced, ..Record::default() };
         if let GrantChange::Seed { nodes, generation } = change {
-            record.in_sync = nodes.iter().map(|node| (node.clone(), latest(node).unwrap_or_default())).collect();
+            record.counted = nodes.iter().map(|node| (node.clone(), latest(node).unwrap_or_default())).collect();
             record.generations.insert(0, GenerationChain { current: *generation, parents: Vec::new() });
         }
     }

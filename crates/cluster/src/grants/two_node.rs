@@ -395,7 +395,7 @@ impl TwoNodeFailover {
     /// Keeps this node's mark on the quorum disk in line with the stage. A winning claim is never withdrawn; the next
     /// mark names a later voter-set epoch.
     fn update_mark(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
-        let mark = QuorumMark { epoch: view.epoch, claims: matches!(self.stage, FailoverStage::Claiming { .. }) };
+        let mark = QuorumMark { charter: view.epoch, claims: matches!(self.stage, FailoverStage::Claiming { .. }) };
         if view.means == Some(FailoverMethod::Register)
             && self.stage != FailoverStage::Rewriting
             && self.quorum_disk.begin(now, mark)

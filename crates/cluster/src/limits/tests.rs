@@ -22,7 +22,7 @@ fn with_rule(rule: &str) -> Configuration {
 }
 
 fn revision(number: u64, configuration: Configuration) -> Revision {
-    Revision { number, at: Timestamp(0), by: String::new(), description: String::new(), configuration }
+    Revision { number, at: Timestamp(0), by: String::new(), sentence: String::new(), configuration }
 }
 
 #[test]

@@ -83,7 +83,8 @@ impl Cluster {
         let Some(mut change) = change else { return };
         if commands::review(&before, &mut change).is_ok() {
             let ConfigurationChange { configuration, sentence: description, .. } = change;
-            let revision = Revision { number: 0, at: Timestamp(0), by: String::new(), description, configuration };
+            let revision =
+                Revision { number: 0, at: Timestamp(0), by: String::new(), sentence: description, configuration };
             self.state.apply(LeaderId::default(), &Entry::Configure { from: self.state.revision(), revision }).unwrap();
             self.change_and_settle(|_| {});
         }

@@ -100,7 +100,7 @@ struct Partitions<'a> {
 
 impl<'a> Partitions<'a> {
     fn new(state: &ClusterState, voting: &'a VoterSet, failures: &'a SimulatedFailures) -> Self {
-        let voters = voting.voters.iter().filter(|voter| voter.is_reachable && !failures.lost.contains(&voter.name));
+        let voters = voting.voters.iter().filter(|voter| voter.is_heard && !failures.lost.contains(&voter.name));
         let alive: Vec<&str> = voters.map(|voter| voter.name.as_str()).collect();
         let reachable = |leader: &&str| -> Vec<&str> {
             alive.iter().copied().filter(|other| other == leader || failures.can_reach(leader, other)).collect()
@@ -108,7 +108,7 @@ impl<'a> Partitions<'a> {
         // Elections repeat until a leader can reach enough voters, so take the best-connected member.
         let votes = |partition: &Vec<&str>| voting.votes(|voter| partition.contains(&voter.name.as_str()));
         let most = alive.iter().map(reachable).max_by_key(votes).unwrap_or_default();
-        let (quorate, failover_method) = match (&alive[..], voting.tiebreakers.method) {
+        let (quorate, failover_method) = match (&alive[..], voting.readiness.means) {
             _ if votes(&most) >= voting.needed() => (most, None),
             ([one], failover_method @ Some(_)) => (vec![*one], failover_method),
             ([one, other], failover_method @ Some(_)) => {
@@ -192,11 +192,11 @@ fn promoted<'a>(plan: &'a Plan, service: &str) -> Option<&'a str> {
 
 /// Describes which node would serve a volume, and where its second copy would be.
 fn volume(record: &Record, partitions: &Partitions<'_>, next: Option<&str>) -> String {
-    if record.in_sync.is_empty() {
+    if record.counted.is_empty() {
         return "no copy has been declared UpToDate yet, so no node serves it".into();
     }
     let holder = record.holder.as_ref().map(|holder| holder.node.as_str());
-    let replicas = record.in_sync.keys().map(String::as_str);
+    let replicas = record.counted.keys().map(String::as_str);
     let good: Vec<&str> = replicas.clone().filter(|node| partitions.has_good_disk(node)).collect();
     let waits = || {
         let all: Vec<&str> = replicas.clone().collect();
@@ -316,7 +316,7 @@ constraint order promote data-clone then start vip
         apply(Entry::Grant { resource: "data".into(), entry: grants::GrantEntry::Count { claim, replica } });
         let configuration = commands::load(&effective::written(&state), SERVICES).expect("it is right").configuration;
         let revision =
-            Revision { number: 0, at: Timestamp(0), by: String::new(), description: String::new(), configuration };
+            Revision { number: 0, at: Timestamp(0), by: String::new(), sentence: String::new(), configuration };
         state.apply(leader, &Entry::Configure { from: 0, revision }).expect("it fits");
         let done = [("a", "data", "start"), ("a", "data", "promote"), ("b", "data", "start"), ("a", "vip", "start")];
         for (call, (node, service, operation)) in done.into_iter().enumerate() {

@@ -99,8 +99,7 @@ pub struct PathLine {
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct RejectedPeer {
     /// The peer's name or address.
-    #[serde(rename = "who")]
-    pub peer: String,
+    pub who: String,
     /// Why it was rejected.
     pub why: String,
     /// Seconds since the last rejection.
@@ -174,7 +173,7 @@ impl Overview {
         let volume = |(resource, record): (&str, &crate::grants::Record)| VolumeLine {
             resource: resource.to_owned(),
             granted_to: record.holder.as_ref().map(|holder| holder.node.clone()),
-            current_on: record.in_sync.keys().cloned().collect(),
+            current_on: record.counted.keys().cloned().collect(),
             dependents: dependents.remove(resource).unwrap_or_default(),
         };
         self.volumes = state.grants.records().map(volume).collect();
@@ -211,7 +210,7 @@ impl Overview {
         if !self.turned_away.is_empty() {
             text.push_str("\n\nRejected Connections:");
         }
-        for RejectedPeer { peer, why, ago_s } in &self.turned_away {
+        for RejectedPeer { who: peer, why, ago_s } in &self.turned_away {
             let _ = write!(text, "\n  * {peer}: {why} ({} ago)", format_seconds(*ago_s));
         }
         text.push_str("\n\nCurrent Activity:");
@@ -315,11 +314,7 @@ mod tests {
                 MemberLine { paths: vec![path(false)], ..member("charlie", 3, Some(130.0)) },
                 MemberLine { is_voter: false, ..member("delta", 4, None) },
             ],
-            turned_away: vec![RejectedPeer {
-                peer: "old".into(),
-                why: "it has another certificate".into(),
-                ago_s: 3.0,
-            }],
+            turned_away: vec![RejectedPeer { who: "old".into(), why: "it has another certificate".into(), ago_s: 3.0 }],
             work: LeaderActivity {
                 doing: vec!["transition 7: 1 of 2 actions are complete".into(), "  start web on a: for 3 s".into()],
                 idle: None,

@@ -174,15 +174,15 @@ fn write_volumes(text: &mut String, state: &ClusterState) {
     let unprotected = state.configuration().map(effective::unprotected_volumes).unwrap_or_default();
     let is_granted = |resource: &str| unprotected.values().all(|other| other != resource);
     let records =
-        state.grants.records().filter(|(resource, record)| is_granted(resource) && !record.in_sync.is_empty());
+        state.grants.records().filter(|(resource, record)| is_granted(resource) && !record.counted.is_empty());
     let mut lines: Vec<String> = Vec::new();
     for (resource, record) in records {
         let holder = record.holder.as_ref().map_or("nobody", |holder| &holder.node);
-        let in_sync: Vec<&str> = record.in_sync.keys().map(String::as_str).collect();
+        let in_sync: Vec<&str> = record.counted.keys().map(String::as_str).collect();
         lines.push(format!("  * {resource}: granted to {holder}, up to date on [ {} ]", in_sync.join(" ")));
     }
     for resource in state.configuration().map(effective::granted_volumes).unwrap_or_default().into_values() {
-        if state.grants.record(&resource).is_none_or(|record| record.in_sync.is_empty()) {
+        if state.grants.record(&resource).is_none_or(|record| record.counted.is_empty()) {
             lines.push(format!(
                 "  * {resource}: WAITING for an initial Primary: run `shimai primary --force {resource}` on the \
                  node that has the data"
@@ -287,7 +287,7 @@ mod tests {
                     resource create address vip ip=192.0.2.1 --group site\n";
         let configuration = commands::load(&effective::written(&state), text).expect("it can be read").configuration;
         let (at, by) = (Timestamp(0), "root".to_owned());
-        let revision = Revision { number: 0, at, by, description: "config load".into(), configuration };
+        let revision = Revision { number: 0, at, by, sentence: "config load".into(), configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).expect("it fits");
         let configuration = effective::configuration(&state);
         let plan = schedule(&configuration, &effective::status(&state, true), Timestamp(0));

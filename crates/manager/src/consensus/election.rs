@@ -66,7 +66,7 @@ impl Inner {
     /// postpone nothing while there are learners.
     pub(super) async fn send_heartbeats(self: Arc<Self>, mut alarm: Alarm) {
         let mut leadership = self.channels.leadership.subscribe();
-        let pause = self.settings.timing.idle_heartbeat;
+        let pause = self.settings.timing.calm_heartbeat;
         let mut last = clock::now();
         while leadership.wait_for(Leadership::is_ours).await.is_ok() {
             let all_vote = self.raft.metrics().borrow().membership_config.membership().learner_ids().next().is_none();

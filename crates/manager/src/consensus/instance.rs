@@ -33,7 +33,7 @@ impl RaftInstance {
         channels: Channels,
         since: Option<Instant>,
     ) -> Result<Self, StartError> {
-        let identity = Identity::read(&settings.dir)?;
+        let identity = Identity::read(&settings.folder)?;
         let tls = TlsSettings::new(&identity)?;
         let config = Arc::new(settings.timing.raft_config()?);
         let Store { log, machine, header: head } = store;

@@ -75,7 +75,7 @@ const URGENT_BYTES_MAX: usize = 16 << 10;
 #[derive(Clone, Debug)]
 pub struct Settings {
     /// The member's directory, created by `joining::found` or `joining::join`.
-    pub dir: PathBuf,
+    pub folder: PathBuf,
     /// The addresses to listen on. Peers connect to the addresses in the member list.
     pub listen: Vec<SocketAddr>,
     /// The timeouts, which must be the same on all members.
@@ -152,7 +152,7 @@ pub struct MemberStatus {
     /// Whether the member is leaving the cluster.
     pub is_leaving: bool,
     /// When the last message from the member arrived. For this member itself, now.
-    pub last_contact: Option<Instant>,
+    pub heard: Option<Instant>,
     /// The incarnation that sent that message. The log may not have it yet.
     pub start: Option<Incarnation>,
     /// The network paths to the member. Empty for this member itself.
@@ -238,8 +238,8 @@ impl Consensus {
     /// # Errors
     /// The directory or the listening addresses cannot be used.
     pub async fn start(settings: Settings) -> Result<(Self, mpsc::Receiver<MemberCall>), StartError> {
-        let identity = Identity::read(&settings.dir)?;
-        let store = Store::open(&settings.dir, &identity.cluster())?;
+        let identity = Identity::read(&settings.folder)?;
+        let store = Store::open(&settings.folder, &identity.cluster())?;
         let (calls, receiver) = mpsc::channel(CALLS_MAX);
         let channels = Channels {
             leadership: watch::Sender::default(),
@@ -289,7 +289,7 @@ impl Consensus {
 
     async fn restart_in_epoch(&self, epoch: Charter, dead: Option<String>, since: Instant) -> Result<(), StartError> {
         let former = self.stop_instance().await;
-        let store = Store::rewrite(&former.settings.dir, epoch, dead, former.machine.clone())?;
+        let store = Store::rewrite(&former.settings.folder, epoch, dead, former.machine.clone())?;
         let instance =
             RaftInstance::start(former.settings.clone(), store, former.channels.clone(), Some(since)).await?;
         *self.0.instance.write().unwrap_or_else(PoisonError::into_inner) = instance;
@@ -529,7 +529,7 @@ impl Inner {
             };
             let (votes, is_leaving) = (voters.get(&member.number).copied().unwrap_or(0), state.leaving.contains(name));
             let (number, kind, paths) = (member.number, member.kind, peer.paths);
-            (name.clone(), MemberStatus { number, kind, votes, is_leaving, last_contact, start, paths })
+            (name.clone(), MemberStatus { number, kind, votes, is_leaving, heard: last_contact, start, paths })
         };
         state.members.iter().map(status).collect()
     }

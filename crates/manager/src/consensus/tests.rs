@@ -109,7 +109,7 @@ impl Node {
     fn start(&mut self) {
         let runtime = Builder::new_multi_thread().worker_threads(2).enable_all().build().unwrap();
         let (dir, listen) = (self.dir.path().to_owned(), vec![self.address]);
-        let settings = Settings { dir, listen, timing: self.timing };
+        let settings = Settings { folder: dir, listen, timing: self.timing };
         let (consensus, mut calls) = runtime.block_on(Consensus::start(settings)).unwrap();
         runtime.spawn(async move {
             while let Some(call) = calls.recv().await {
@@ -249,7 +249,7 @@ fn three_members_keep_one_log_when_the_leader_is_killed() {
     assert_eq!(received, TRIO.map(|(name, _)| attribute(name)));
     let states: Vec<_> = nodes.iter().map(|node| node.consensus().state().borrow().clone()).collect();
     assert!(states.iter().all(|state| *state == states[0]));
-    assert_eq!((states[0].name.as_str(), states[0].epoch.number), ("test", 1));
+    assert_eq!((states[0].name.as_str(), states[0].charter.number), ("test", 1));
 
     let leader = leader_of(&nodes);
     let leader_term = nodes[leader].consensus().leadership().borrow().reign.expect("it leads");
@@ -320,7 +320,7 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     (0..2).for_each(|_| block_on(nodes[0].consensus().go_alone(epoch, Some("b".into()), clock::now())).unwrap());
     nodes[0].commit_marker("alone");
     let consensus = nodes[0].consensus();
-    assert_eq!((consensus.charter(), consensus.latest().epoch, consensus.incarnation()), (epoch, epoch, start));
+    assert_eq!((consensus.charter(), consensus.latest().charter, consensus.incarnation()), (epoch, epoch, start));
     let now = consensus.leadership().borrow().reign.expect("it leads itself");
     assert!(
         leader_term.is_none_or(|before| before.number < now.number),
@@ -500,7 +500,7 @@ fn configure(consensus: &Consensus, round: usize) -> (Vec<String>, Vec<String>) 
         loop {
             let from = consensus.state().borrow().revision();
             let (by, configuration) = (String::new(), Configuration::default());
-            let revision = Revision { number: 0, at: Timestamp(0), by, description: message.clone(), configuration };
+            let revision = Revision { number: 0, at: Timestamp(0), by, sentence: message.clone(), configuration };
             match block_on(consensus.propose(Entry::Configure { from, revision })) {
                 Ok(Ok(())) => done.push(message),
                 Ok(Err(Refusal::Revision { .. })) | Err(ProposeError::NoLeader) => continue,
@@ -538,7 +538,7 @@ fn proposal_results_match_the_log_while_leaders_are_killed() {
     for node in &nodes {
         node.wait_for_marker("the end");
         let state = node.consensus().state().borrow().clone();
-        let mut written: Vec<&String> = state.revisions.iter().map(|revision| &revision.description).collect();
+        let mut written: Vec<&String> = state.revisions.iter().map(|revision| &revision.sentence).collect();
         let missing: Vec<_> = done.iter().filter(|message| !written.contains(message)).collect();
         assert!(missing.is_empty(), "answered and not there: {missing:?}");
         written.retain(|message| !done.contains(message));
@@ -586,7 +586,7 @@ fn timing_with(shortest: Duration, longest: Duration) -> RaftTiming {
     RaftTiming {
         election: (shortest, longest),
         heartbeat: Duration::from_millis(100),
-        idle_heartbeat: Duration::from_millis(200),
+        calm_heartbeat: Duration::from_millis(200),
         silence: longest,
     }
 }
@@ -597,7 +597,7 @@ fn silence_timeout_fits_heartbeat_election_and_lease_timeouts() {
     for (timing, lease) in
         [(RaftTiming::default(), grants::LeaseTiming::ORDINARY), (RaftTiming::TIGHT, grants::LeaseTiming::TIGHT)]
     {
-        assert!(timing.idle_heartbeat + timing.heartbeat * 3 <= timing.silence);
+        assert!(timing.calm_heartbeat + timing.heartbeat * 3 <= timing.silence);
         assert!(timing.silence <= timing.election.1 * 2 && timing.silence * 5 / 4 <= lease.unheard());
     }
 }
@@ -669,7 +669,7 @@ fn follower_whose_replies_are_lost_has_no_quorum() {
         other.wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
         other.proxies[0].passes_replies.send_replace(false);
         other.wait("misses a leader that hears it", |consensus| !*consensus.has_quorum().borrow());
-        let received = leader.consensus().members()[other.name].last_contact.expect("it was heard");
+        let received = leader.consensus().members()[other.name].heard.expect("it was heard");
         let led_for = other.consensus().majority_heard();
         other.proxies[0].passes_replies.send_replace(true);
         led_for.is_none_or(|led_for| led_for.since(received) > other.timing.silence * 5 / 4)
@@ -696,7 +696,7 @@ fn inconsistent_timeouts_are_refused_with_their_values() {
     let mut node = Node::new("a", MemberKind::Node);
     joining::create_cluster(node.dir.path(), "test", &node.newcomer()).unwrap();
     node.timing.heartbeat = node.timing.election.0;
-    let settings = Settings { dir: node.dir.path().into(), listen: Vec::new(), timing: node.timing };
+    let settings = Settings { folder: node.dir.path().into(), listen: Vec::new(), timing: node.timing };
     let error = block_on(Consensus::start(settings)).unwrap_err().to_string();
     assert!(error.contains("the heartbeat 150ms and the election timeouts 150ms and 300ms"), "{error}");
 }

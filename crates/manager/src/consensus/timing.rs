@@ -24,7 +24,7 @@ pub struct RaftTiming {
     pub heartbeat: Duration,
     /// The heartbeat interval while a majority replies. Lease renewals count as heartbeats, so a value slightly above
     /// their interval makes most heartbeats unnecessary.
-    pub idle_heartbeat: Duration,
+    pub calm_heartbeat: Duration,
     /// The silence after which a follower considers its leader lost, and a leader its majority. Raft waits for the
     /// maximum election timeout plus another one anyway, so a value up to that sum does not delay an election.
     pub silence: Duration,
@@ -35,7 +35,7 @@ impl RaftTiming {
     pub const TIGHT: Self = Self {
         election: (Duration::from_millis(50), Duration::from_millis(100)),
         heartbeat: Duration::from_millis(20),
-        idle_heartbeat: Duration::from_millis(35),
+        calm_heartbeat: Duration::from_millis(35),
         silence: Duration::from_millis(100),
     };
 
@@ -66,7 +66,7 @@ impl Default for RaftTiming {
         Self {
             election: (Duration::from_millis(150), Duration::from_millis(300)),
             heartbeat: Duration::from_millis(50),
-            idle_heartbeat: Duration::from_millis(400),
+            calm_heartbeat: Duration::from_millis(400),
             silence: Duration::from_millis(575),
         }
     }

@@ -292,10 +292,7 @@ impl PillDisk {
         // Zero means "no request acknowledged".
         let number = random::random_u64()?.max(1);
         let started_at = clock::now();
-        self.write_request(
-            node,
-            &PoisonPill { number, incarnation: first.incarnation, action: ending, by: own.to_owned() },
-        )?;
+        self.write_request(node, &PoisonPill { number, incarnation: first.incarnation, ending, by: own.to_owned() })?;
         let mut watch = HeartbeatWatch { number, first, last: first, written: clock::now(), changed_at: clock::now() };
         loop {
             clock::pause(POLL_INTERVAL);

@@ -95,7 +95,7 @@ impl FencingService {
         let mut lines = Vec::new();
         for agent in self.agents.installed() {
             lines.push(match self.agents.describe(&agent).await {
-                Ok(metadata) => format!("{agent} - {}", metadata.description),
+                Ok(metadata) => format!("{agent} - {}", metadata.words),
                 Err(error) => error.to_string(),
             });
         }

@@ -151,7 +151,7 @@ impl SlotReader {
         self.heartbeat.taken = request.as_ref().map_or(0, |request| request.number);
         self.disk.write_heartbeat(&self.node, &self.heartbeat)?;
         Ok(request.map(|request| {
-            SlotEvent::FenceRequest(request.action, format!("{} requested it through the shared disk", request.by))
+            SlotEvent::FenceRequest(request.ending, format!("{} requested it through the shared disk", request.by))
         }))
     }
 }

@@ -120,7 +120,7 @@ impl Consensus {
     /// This member cannot sign, or there are too many tokens.
     pub fn invite(&self, invitation: Invitation) -> Result<JoinToken, AdmissionError> {
         let inner = self.inner();
-        let authority = Authority::read(&inner.settings.dir)?;
+        let authority = Authority::read(&inner.settings.folder)?;
         let mut secret = [0; 16];
         fill_random(&mut secret)?;
         let secret = hexadecimal(&secret);
@@ -145,7 +145,7 @@ impl Inner {
     /// Admits a new node that presents a token, and issues its certificate.
     pub(crate) async fn admit(&self, join_request: &JoinRequest) -> Result<JoinReply, AdmissionError> {
         let JoinRequest { newcomer, secret, request } = join_request;
-        let authority = Authority::read(&self.settings.dir)?;
+        let authority = Authority::read(&self.settings.folder)?;
         let may_replace = self.channels.invitations.redeem(secret, &newcomer.node, &key_fingerprint(request)?)?;
         if !may_replace && self.state.borrow().members.contains_key(&newcomer.node) {
             return Err(AdmissionError::Taken(newcomer.node.clone()));

@@ -87,7 +87,7 @@ impl MemberTask {
                 let lease_end = self.start_address_lease(&service);
                 return self.spawn_call(number, async move {
                     let report = acquire_addresses(&addresses, &service, &parameters, &lease_end).await;
-                    AgentResult::because(report.code, report.message)
+                    AgentResult::because(report.code, report.words)
                 });
             }
             "stop" => _ = self.address_leases.remove(&service),
@@ -99,7 +99,7 @@ impl MemberTask {
                 "monitor" => addresses.monitor(&service, &parameters).await,
                 other => return unimplemented_result(other),
             };
-            AgentResult::because(report.code, report.message)
+            AgentResult::because(report.code, report.words)
         });
     }
 

@@ -98,11 +98,11 @@ impl MemberTask {
                     at: status::now(),
                 };
                 self.propose_until_committed(Entry::Report(report), || None);
-                self.record_fencing_stage(confirmation.node, FencingStage::Succeeded(confirmation.source.to_string()));
+                self.record_fencing_stage(confirmation.node, FencingStage::Succeeded(confirmation.proof.to_string()));
             }
             FenceReport::Failed(failure) if failure.is_final => {
                 self.fail_fencing(&failure.node, "every device has failed".to_owned());
-                let why = failure.attempts.last().map_or("no device can fence it".to_owned(), ToString::to_string);
+                let why = failure.tries.last().map_or("no device can fence it".to_owned(), ToString::to_string);
                 self.record_fencing_stage(failure.node, FencingStage::Failed(why));
             }
             FenceReport::Void { node, .. } => self.fail_fencing(&node, "fencing is no longer needed".to_owned()),

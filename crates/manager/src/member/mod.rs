@@ -279,8 +279,7 @@ impl MemberTask {
 
     fn membership_view(&self) -> MembershipView {
         let members = self.controller.is_leading().then(|| self.consensus.members()).into_iter().flatten();
-        let contacts =
-            members.filter_map(|(name, it)| Some((name, Contact { heard: it.last_contact?, start: it.start })));
+        let contacts = members.filter_map(|(name, it)| Some((name, Contact { heard: it.heard?, start: it.start })));
         MembershipView {
             charter: self.consensus.charter(),
             has_quorum: self.has_quorum,

@@ -135,7 +135,7 @@ impl MemberTask {
         self.watch_peer(now);
         self.notify_two_node(TwoNodeEvent::Tick);
         let found = TiebreakerState {
-            method: self.two_node.ready_tiebreaker,
+            means: self.two_node.ready_tiebreaker,
             disk: self.quorum_disk_error(now),
             veto: self.veto.why.clone(),
         };
@@ -196,7 +196,7 @@ impl MemberTask {
 
     fn watch_peer(&mut self, now: Instant) {
         let other = self.two_node.other.as_ref().and_then(|other| self.consensus.members().remove(other));
-        if let Some((at, incarnation)) = other.and_then(|other| other.last_contact.zip(other.start))
+        if let Some((at, incarnation)) = other.and_then(|other| other.heard.zip(other.start))
             && self.two_node.last_contact.is_none_or(|before| before < at)
         {
             (self.two_node.last_contact, self.two_node.is_loss_reported) = (Some(at), false);
@@ -318,7 +318,7 @@ impl MemberTask {
         let Some((request, fence_target)) = &self.two_node.fence_target else { return };
         let (request, Grantee { node: wanted, incarnation }) = (*request, fence_target.clone());
         let is_confirmed = match report {
-            FenceReport::Confirmed(it) if it.node == wanted => it.is_powered_off && it.incarnation == Some(incarnation),
+            FenceReport::Confirmed(it) if it.node == wanted => it.ends_the_run && it.incarnation == Some(incarnation),
             FenceReport::Failed(it) if it.node == wanted && it.is_final => false,
             FenceReport::Void { node, .. } | FenceReport::Refused { node, .. } if *node == wanted => false,
             _ => return,

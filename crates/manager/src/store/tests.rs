@@ -278,7 +278,7 @@ fn stored_rule_that_nests_deeper_than_the_json_default_loads() {
     let text = format!("resource create x Dummy\nconstraint location x rule score=1 {rule}");
     let configuration = shimai_cluster::commands::load(&Configuration::default(), &text).unwrap().configuration;
     let (at, by, message) = (shimai_cluster::status::Timestamp(0), String::new(), String::new());
-    let revision = shimai_cluster::state::Revision { number: 0, at, by, description: message, configuration };
+    let revision = shimai_cluster::state::Revision { number: 0, at, by, sentence: message, configuration };
     let dir = tempfile::tempdir().unwrap();
     Store::create(dir.path(), header(), vec![Entry::Configure { from: 0, revision }]).unwrap();
     assert_eq!(read_store(dir.path()).unwrap().entries.len(), 2);

@@ -174,7 +174,8 @@ mod tests {
             fingerprint: "f".into(),
             incarnation: starts(&[5, 6]).pop(),
         };
-        let directory = MemberDirectory { epoch, members: BTreeMap::from([("b".to_owned(), member)]), catalog_level: 1 };
+        let directory =
+            MemberDirectory { epoch, members: BTreeMap::from([("b".to_owned(), member)]), catalog_level: 1 };
         let hello = Hello::new("b", 3, epoch, starts(&[5, 6, 7]));
         let validate = |change: &dyn Fn(&mut Hello), seen| {
             let mut hello = hello.clone();
@@ -186,7 +187,10 @@ mod tests {
         assert_eq!(older.to_string(), "b uses protocol version 1, but this member uses 3");
         assert!(!older.makes_store_obsolete(), "another program makes it a member again");
         let released = Hello { catalog_level: None, ..hello.clone() };
-        assert_eq!(directory.validate(&released, "f", None), Err(Rejection::Version { node: "b".into(), expected: 4, found: 3 }));
+        assert_eq!(
+            directory.validate(&released, "f", None),
+            Err(Rejection::Version { node: "b".into(), expected: 4, found: 3 })
+        );
         assert_eq!(MemberDirectory { catalog_level: 0, ..directory.clone() }.validate(&released, "f", None), Ok(()));
         assert_eq!(directory.validate(&hello, "g", None), Err(Rejection::Certificate("b".into())));
         assert!(matches!(validate(&|hello| hello.node = "c".into(), None), Err(Rejection::UnknownMember(_))));

@@ -59,7 +59,11 @@ fn replace_deletes_a_disk_only_while_the_other_copy_could_serve_alone() {
         assert!(during.step("data"));
         fault(&mut during);
         during.settle("data");
-        assert_eq!((during.volume("data").copies["a"].disk.id, during.in_sync("data")), (old, vec!["a", "b"]), "fault {number}");
+        assert_eq!(
+            (during.volume("data").copies["a"].disk.id, during.in_sync("data")),
+            (old, vec!["a", "b"]),
+            "fault {number}"
+        );
         assert!(during.volume("data").failure.is_some() && during.volume("data").may_run_on("a"), "fault {number}");
     }
     healthy.replace("a").unwrap();

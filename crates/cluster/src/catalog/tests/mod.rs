@@ -36,7 +36,10 @@ fn success(step: &Step) -> StepResult {
 
 impl Cluster {
     fn new() -> Self {
-        let offer = NodeOffer { usage: PoolUsage { free: 1 << 30, reads_zeroes: true, ..PoolUsage::default() }, ..NodeOffer::default() };
+        let offer = NodeOffer {
+            usage: PoolUsage { free: 1 << 30, reads_zeroes: true, ..PoolUsage::default() },
+            ..NodeOffer::default()
+        };
         let offers = NODES.iter().map(|node| ((*node).to_owned(), offer.clone())).collect();
         let mut cluster = Self { state: ClusterState::default(), offers, edits: 0 };
         NODES.iter().for_each(|node| cluster.admit(node));
@@ -68,14 +71,20 @@ impl Cluster {
     }
 
     /// Prepares a change without committing it.
-    fn propose<T>(&mut self, change: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>) -> Result<(T, Option<Entry>), CatalogError> {
+    fn propose<T>(
+        &mut self,
+        change: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>,
+    ) -> Result<(T, Option<Entry>), CatalogError> {
         self.edits += 1;
         let mut edit = Edit::new(&self.state, Timestamp(1), self.edits << 32);
         let value = change(&mut edit, &self.offers)?;
         Ok((value, edit.into_entry(self.edits, "a")))
     }
 
-    fn edit<T>(&mut self, change: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>) -> Result<T, CatalogError> {
+    fn edit<T>(
+        &mut self,
+        change: impl FnOnce(&mut Edit<'_>, &NodeOffers) -> Result<T, CatalogError>,
+    ) -> Result<T, CatalogError> {
         let (value, entry) = self.propose(change)?;
         assert!(entry.is_none_or(|entry| self.apply(&entry)));
         Ok(value)
@@ -111,7 +120,9 @@ impl Cluster {
     /// Lets the first due step of an online node succeed. Returns false if there is none.
     fn step(&mut self, name: &str) -> bool {
         let due = |node: &&'static str| Some((*node, due_steps(&self.state, node, name).into_iter().next()?));
-        let Some((node, step)) = NODES.iter().filter(|node| is_online(&self.state, node)).find_map(due) else { return false };
+        let Some((node, step)) = NODES.iter().filter(|node| is_online(&self.state, node)).find_map(due) else {
+            return false;
+        };
         if matches!(step, Step::Format { .. }) {
             self.edit(|edit, _| begin_format(edit, node, name)).unwrap();
         }
@@ -142,7 +153,8 @@ impl Cluster {
     fn grant(&mut self, name: &str, node: &str) -> bool {
         let after = self.state.grants.record(name).map_or(0, |record| record.epoch);
         let generations = [(0, 0x1000 + 2 * after)].into();
-        let entry = GrantEntry::Grant { grantee: self.grantee(node), after, generations, judged: Some(LeaderId::default()) };
+        let entry =
+            GrantEntry::Grant { grantee: self.grantee(node), after, generations, judged: Some(LeaderId::default()) };
         self.apply(&Entry::Grant { resource: name.into(), entry })
     }
 
@@ -161,7 +173,12 @@ impl Cluster {
     /// Adds a finished snapshot with a part on each of `nodes`.
     fn add_snapshot(&mut self, name: &str, snapshot: &str, nodes: &[&str]) {
         let add = |edit: &mut Edit<'_>, _: &NodeOffers| {
-            let part = |node: &&str| ((*node).to_owned(), SnapshotPart { disk: edit.new_disk(name, DEFAULT_POOL), incarnation: None, is_ready: true });
+            let part = |node: &&str| {
+                (
+                    (*node).to_owned(),
+                    SnapshotPart { disk: edit.new_disk(name, DEFAULT_POOL), incarnation: None, is_ready: true },
+                )
+            };
             let parts = nodes.iter().map(part).collect();
             let volume = edit.volume(name)?;
             let record = Snapshot { size: volume.size, state: SnapshotState::Taken, parts, ..Snapshot::default() };

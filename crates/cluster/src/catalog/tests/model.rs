@@ -39,7 +39,11 @@ impl Model {
         let (choice, other) = (self.below(10), if name == VOLUMES[0] { VOLUMES[1] } else { VOLUMES[0] });
         let plan = |edit: &mut Edit<'_>, offers: &NodeOffers| match choice {
             0..=2 => {
-                let origin = if choice == 0 { Origin::Snapshot { volume: other, snapshot: "s" } } else { Origin::Blank { size: MIB } };
+                let origin = if choice == 0 {
+                    Origin::Snapshot { volume: other, snapshot: "s" }
+                } else {
+                    Origin::Blank { size: MIB }
+                };
                 let volume = check_new_volume(edit, &request(name), origin)?;
                 plan_create(edit, &request(name), origin, volume, offers).map(drop)
             }
@@ -58,7 +62,8 @@ impl Model {
     fn snapshot(&mut self, name: &str) {
         let volume = self.cluster.state.catalog().volumes.get(name);
         if volume.is_some_and(|it| it.operation.is_none() && it.snapshots.is_empty()) {
-            let nodes: Vec<&'static str> = NODES.into_iter().filter(|node| is_in_sync(&self.cluster.state, name, node)).collect();
+            let nodes: Vec<&'static str> =
+                NODES.into_iter().filter(|node| is_in_sync(&self.cluster.state, name, node)).collect();
             self.cluster.add_snapshot(name, "s", &nodes);
             let parts = &self.cluster.volume(name).snapshots["s"].parts;
             self.disks.extend(parts.iter().map(|(node, part)| ((node.clone(), part.disk.id), true)));
@@ -139,7 +144,11 @@ impl Model {
         }
         for ((node, name), disk) in &self.running {
             let copy = catalog.volumes.get(*name).and_then(|volume| volume.copies.get(*node));
-            assert_eq!(copy.map(|copy| copy.disk.id), Some(*disk), "{name} runs on {node} with a disk that is not its copy");
+            assert_eq!(
+                copy.map(|copy| copy.disk.id),
+                Some(*disk),
+                "{name} runs on {node} with a disk that is not its copy"
+            );
         }
     }
 
@@ -185,7 +194,14 @@ fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
     for seed in 0..25 {
         let cluster = Cluster::new();
         let views = NODES.map(|node| (node, Arc::new(cluster.state.clone()))).into();
-        let mut model = Model { cluster, random: seed, disks: BTreeMap::new(), views, running: BTreeMap::new(), in_flight: Vec::new() };
+        let mut model = Model {
+            cluster,
+            random: seed,
+            disks: BTreeMap::new(),
+            views,
+            running: BTreeMap::new(),
+            in_flight: Vec::new(),
+        };
         println!("seed {seed}");
         for _ in 0..1000 {
             model.random_event();
@@ -193,9 +209,16 @@ fn no_disk_is_leaked_or_lost_and_every_operation_ends() {
         }
         model.calm_down();
         let state = &model.cluster.state;
-        assert!(state.catalog().tombstones.is_empty() && state.catalog().volumes.values().all(|it| it.operation.is_none()), "{:#?}", state.catalog());
+        assert!(
+            state.catalog().tombstones.is_empty() && state.catalog().volumes.values().all(|it| it.operation.is_none()),
+            "{:#?}",
+            state.catalog()
+        );
         assert_eq!(model.disks.len(), state.catalog().disks().count());
         seen.extend(state.timeline.after(0).filter_map(|event| Some(event.storage()?.0.name())));
     }
-    assert!(seen.iter().eq(&["disk-replaced", "operation-undone", "rolled-back", "volume-created", "volume-deleted"]), "{seen:?}");
+    assert!(
+        seen.iter().eq(&["disk-replaced", "operation-undone", "rolled-back", "volume-created", "volume-deleted"]),
+        "{seen:?}"
+    );
 }

@@ -42,7 +42,8 @@ fn invalid_create_is_refused_with_the_cause() {
     let mut cluster = Cluster::with_volume(mounted());
     cluster.configure("resource create web-ip Dummy\nresource create store volume resource=old promotable");
     let text = |value: &str| Some(value.to_owned());
-    let nodes = |names: &[&str]| NewVolume { nodes: names.iter().map(|it| (*it).to_owned()).collect(), ..request("new") };
+    let nodes =
+        |names: &[&str]| NewVolume { nodes: names.iter().map(|it| (*it).to_owned()).collect(), ..request("new") };
     let mount = |directory: &str, fs: &str| NewVolume { mount: text(directory), fs: text(fs), ..request("new") };
     for (request, expected) in [
         (request("data"), "exists already"),
@@ -93,7 +94,10 @@ fn create_is_undone_if_a_build_fails_or_a_node_is_lost() {
         cluster.record("b", "data", &build, &success(&build));
         let catalog = cluster.state.catalog();
         assert_eq!((catalog.volumes.len(), catalog.tombstones.len(), services(&cluster).len()), (0, 2, 0));
-        assert_eq!(cluster.state.timeline.after(0).last().unwrap().detail, if is_lost { "b went offline" } else { "b: no room" });
+        assert_eq!(
+            cluster.state.timeline.after(0).last().unwrap().detail,
+            if is_lost { "b went offline" } else { "b: no room" }
+        );
     }
 }
 
@@ -156,8 +160,14 @@ fn rollback_stops_the_volume_last_and_saves_only_disks_that_are_known_to_be_equa
 fn clone_goes_where_the_snapshot_is_and_is_never_formatted() {
     let mut cluster = Cluster::with_volume(mounted());
     cluster.add_snapshot("data", "s", &["b"]);
-    let (clone, origin) = (NewVolume { mount: Some("/mnt".into()), ..request("copy") }, Origin::Snapshot { volume: "data", snapshot: "s" });
-    assert_refused(cluster.plan(&NewVolume { nodes: vec!["a".into(), "c".into()], ..clone.clone() }, origin), "only on b");
+    let (clone, origin) = (
+        NewVolume { mount: Some("/mnt".into()), ..request("copy") },
+        Origin::Snapshot { volume: "data", snapshot: "s" },
+    );
+    assert_refused(
+        cluster.plan(&NewVolume { nodes: vec!["a".into(), "c".into()], ..clone.clone() }, origin),
+        "only on b",
+    );
     assert_refused(cluster.plan(&clone, Origin::Snapshot { volume: "data", snapshot: "t" }), "no snapshot");
     cluster.plan(&clone, origin).unwrap();
     assert_refused(cluster.edit(|edit, _| plan_delete(edit, "data", false)), "its clone copy");
@@ -169,8 +179,12 @@ fn clone_goes_where_the_snapshot_is_and_is_never_formatted() {
 #[test]
 fn replace_never_discards_a_disk_that_is_in_sync() {
     let mut cluster = Cluster::with_volume(NewVolume::default());
-    let replace = |cluster: &mut Cluster, node| cluster.edit(|edit, offers| plan_replace(edit, "data", node, DEFAULT_POOL, offers));
-    let drop = |node: &'static str| move |claim| GrantEntry::Drop { claim, node: node.into(), generations: [(0, 0x2000)].into() };
+    let replace = |cluster: &mut Cluster, node| {
+        cluster.edit(|edit, offers| plan_replace(edit, "data", node, DEFAULT_POOL, offers))
+    };
+    let drop = |node: &'static str| {
+        move |claim| GrantEntry::Drop { claim, node: node.into(), generations: [(0, 0x2000)].into() }
+    };
     assert_refused(replace(&mut cluster, "c"), "c has no copy");
     assert!(cluster.grant("data", "a"));
     let old = cluster.volume("data").copies["b"].disk.id;

@@ -45,7 +45,7 @@ fn every_example_of_the_table_works() {
             assert!(!is_same || may_be_same, "{line} changes nothing");
             assert!(!change.sentence.is_empty(), "{line}");
         }
-        assert!(help(&split_arguments(spec.path)).contains(spec.description), "{line}");
+        assert!(help(&split_arguments(spec.path)).contains(spec.sentence), "{line}");
     }
 }
 

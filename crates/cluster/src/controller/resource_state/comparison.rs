@@ -17,7 +17,7 @@ impl Controller {
     /// The resource's grant record, if its in-sync set has both this node and another one.
     fn shared_record(&self, resource: &str) -> Option<&Record> {
         let record = self.state.grants.record(resource)?;
-        (record.in_sync.len() > 1 && record.in_sync.contains_key(&self.node)).then_some(record)
+        (record.counted.len() > 1 && record.counted.contains_key(&self.node)).then_some(record)
     }
 
     /// Ends the wait if the disks were compared, need no comparison, or have waited too long. `is_log_current` is false while the
@@ -50,7 +50,7 @@ impl Controller {
     /// from the in-sync set at once, so it would be too late to wait after that grant.
     pub(super) fn must_delay_promotion(&self, resource: &str) -> bool {
         let is_promotion_after_restart =
-            |record: &Record| record.holder.is_some() && record.in_sync.get(&self.node) != Some(&self.incarnation);
+            |record: &Record| record.holder.is_some() && record.counted.get(&self.node) != Some(&self.incarnation);
         self.resource_states
             .get(resource)
             .is_some_and(|resource_state| !resource_state.is_up || resource_state.uncompared_since.is_some())

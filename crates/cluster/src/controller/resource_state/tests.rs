@@ -230,5 +230,5 @@ fn granted_copy_that_was_reverted_releases_the_grant_and_leaves_the_peer_in_sync
     fixture
         .change_disk(|disk| *disk = VolumeStatus { has_disk: true, is_inconsistent: true, ..VolumeStatus::default() });
     let record = fixture.state.grants.record("data").unwrap();
-    assert!(!fixture.status.is_serving && record.holder.is_none() && record.in_sync.contains_key("b"));
+    assert!(!fixture.status.is_serving && record.holder.is_none() && record.counted.contains_key("b"));
 }

@@ -19,7 +19,7 @@ pub struct TransitionStatus<'a> {
     /// abort.
     pub waiting: Vec<(&'a StepDescription, Vec<&'a StepDescription>)>,
     /// Why the transition was aborted, if it was.
-    pub abort_reason: Option<&'a AbortReason>,
+    pub halt: Option<&'a AbortReason>,
 }
 
 impl fmt::Display for AbortReason {
@@ -45,7 +45,7 @@ impl fmt::Display for TransitionStatus<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let steps = self.over + self.running.len() + self.waiting.len();
         write!(f, "transition {}: {} of {steps} actions are complete", self.number, self.over)?;
-        if let Some(abort_reason) = self.abort_reason {
+        if let Some(abort_reason) = self.halt {
             write!(f, "; the transition is aborted: {abort_reason}")?;
         }
         for (step, age) in &self.running {

@@ -17,8 +17,7 @@ fn at(seconds: u64) -> Instant {
 fn state(services: Vec<Service>) -> ClusterState {
     let node = |name: &str| Node { name: name.into(), id: format!("id-{name}"), ..Node::default() };
     let configuration = Configuration { nodes: ["a", "b", "c"].map(node).into(), services, ..Configuration::default() };
-    let revision =
-        Revision { number: 0, at: Timestamp(0), by: "root".into(), description: String::new(), configuration };
+    let revision = Revision { number: 0, at: Timestamp(0), by: "root".into(), sentence: String::new(), configuration };
     let mut state = ClusterState::default();
     state.apply(LEADER, &Entry::Configure { from: 0, revision }).unwrap();
     state

@@ -349,7 +349,7 @@ fn resynced_local_disk_rejoins_the_in_sync_set_and_survives_peer_loss() {
     assert!(!fixture.state.grants.record("data").unwrap().fits(&BTreeMap::from([(0, 8)])), "the disk as it failed");
     let actions = fixture.handle(240, Event::Tick);
     fixture.commit_proposal(&actions);
-    assert!(fixture.state.grants.record("data").unwrap().in_sync.keys().eq(["a"]));
+    assert!(fixture.state.grants.record("data").unwrap().counted.keys().eq(["a"]));
 }
 
 #[test]

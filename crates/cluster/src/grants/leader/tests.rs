@@ -62,13 +62,8 @@ impl Fixture {
     fn renew(&mut self, milliseconds: u64, last_reply: Option<u64>) -> Vec<Action> {
         self.nonce += 1;
         let (node, incarnation, nonce) = ("a".into(), INCARNATION, self.nonce);
-        let renewal = Renewal {
-            node,
-            incarnation,
-            nonce,
-            last_contact: last_reply,
-            grants: BTreeMap::from([("data".into(), 1)]),
-        };
+        let renewal =
+            Renewal { node, incarnation, nonce, heard: last_reply, grants: BTreeMap::from([("data".into(), 1)]) };
         match self.handle(milliseconds, Event::Renewal(renewal)).as_slice() {
             [Action::Confirm { round }] => self.handle(milliseconds, Event::Confirmed { round: *round }),
             actions => panic!("{actions:?}"),
@@ -121,7 +116,7 @@ fn an_answer_needs_a_round_that_began_after_the_renewal() {
     let mut fixture = Fixture::new();
     let renewal = |nonce| {
         let grants = BTreeMap::from([("data".into(), 1)]);
-        Event::Renewal(Renewal { node: "a".into(), incarnation: INCARNATION, nonce, last_contact: None, grants })
+        Event::Renewal(Renewal { node: "a".into(), incarnation: INCARNATION, nonce, heard: None, grants })
     };
     assert_eq!(fixture.handle(10_100, renewal(1)), [Action::Confirm { round: 1 }]);
     assert_eq!(fixture.handle(10_110, renewal(2)), []);

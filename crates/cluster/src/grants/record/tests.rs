@@ -90,7 +90,7 @@ impl Fixture {
     }
 
     fn in_sync(&self) -> BTreeSet<String> {
-        self.record().in_sync.into_keys().collect()
+        self.record().counted.into_keys().collect()
     }
 }
 
@@ -265,6 +265,6 @@ fn forced_grant_is_undone_if_the_disk_is_unusable() {
     let claim = fixture.claim();
     fixture.apply(GrantEntry::Release { claim, is_unfit: true }).unwrap();
     let after = fixture.record();
-    assert_eq!((after.in_sync, after.generations, after.forced), (before.in_sync, before.generations, before.forced));
+    assert_eq!((after.counted, after.generations, after.forced), (before.counted, before.generations, before.forced));
     assert!(after.unfit.contains_key("b") && after.before_force.is_none());
 }

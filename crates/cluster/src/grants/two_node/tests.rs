@@ -54,7 +54,7 @@ impl Fixture {
     fn handle(&mut self, milliseconds: u64, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         let Self { ref state, ref voters, is_leading, method, is_vetoed, .. } = *self;
-        let view = View { state, voters, is_leading, epoch: state.epoch, means: method, is_vetoed };
+        let view = View { state, voters, is_leading, epoch: state.charter, means: method, is_vetoed };
         self.failover.handle(at(milliseconds), view, event, &mut actions);
         actions
     }
@@ -172,13 +172,13 @@ fn veto_delays_fencing_until_it_is_lifted() {
 }
 
 fn mark(number: u64, claims: bool) -> QuorumMark {
-    QuorumMark { epoch: Charter { number, random: 0 }, claims }
+    QuorumMark { charter: Charter { number, random: 0 }, claims }
 }
 
 /// A node in voter-set epoch 7 whose claim is being written to the quorum disk.
 fn claiming() -> Fixture {
     let mut fixture = Fixture { method: Some(FailoverMethod::Register), ..Fixture::new() };
-    fixture.state.epoch.number = 7;
+    fixture.state.charter.number = 7;
     assert_eq!(fixture.handle(0, Event::Tick), [Action::Mark(mark(7, false))]);
     assert_eq!(fixture.handle(100, Event::Lost), [Action::StopConsensus], "one write at a time");
     let free = Event::Marked { other: Some(mark(7, false)) };

@@ -262,7 +262,7 @@ fn of_grant(
     advice: ReplicaAdvice<'_>,
 ) -> Vec<HealthWarning> {
     let why = format!("shimai why {service}");
-    let Some(record) = state.grants.record(resource).filter(|record| !record.in_sync.is_empty()) else {
+    let Some(record) = state.grants.record(resource).filter(|record| !record.counted.is_empty()) else {
         let rule = "a new volume is served once an operator has chosen the copy to start from";
         return vec![warning(resource, "no copy is known to be up to date", rule, why)];
     };
@@ -278,7 +278,7 @@ fn of_grant(
     let is_down = |node: &&String| {
         storage::StorageReport::stored(&state.status, node, resource).is_some_and(|report| !report.condition.is_up)
     };
-    let replicas: Vec<&String> = record.in_sync.keys().filter(is_active).filter(|node| !is_down(node)).collect();
+    let replicas: Vec<&String> = record.counted.keys().filter(is_active).filter(|node| !is_down(node)).collect();
     let [only] = replicas[..] else { return found };
     let other = match nodes.get(only.as_str()) {
         Some(condition) => condition.peer.as_ref(),

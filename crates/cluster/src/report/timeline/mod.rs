@@ -217,8 +217,8 @@ impl Timeline {
 
     /// Adds the event for a configuration change.
     pub(crate) fn on_revision(&mut self, revision: &Revision) {
-        let mut description: String = revision.description.chars().take(COMMAND_LENGTH_MAX).collect();
-        description.extend((description.len() < revision.description.len()).then_some('…'));
+        let mut description: String = revision.sentence.chars().take(COMMAND_LENGTH_MAX).collect();
+        description.extend((description.len() < revision.sentence.len()).then_some('…'));
         self.add(Some(revision.at), EventKind::Configured, &revision.by, [], &description);
     }
 
