@@ -21,7 +21,7 @@ const PAGES: u64 = BLOCKS / (8 * PAGE_BYTES as u64);
 /// Begins and completes a write in an inactive extent, including the log record that activates it.
 fn write_to_inactive_extent(log: &mut ActivityLog, extent: ExtentIndex, admitted: &mut Vec<u64>) {
     if log.begin(0, extent, extent) == Begin::Queued {
-        black_box(log.next_record().expect("a request waits"));
+        black_box(log.next_record().expect("a request is queued"));
         log.record_written(admitted);
         log.admit_waiting(admitted);
     }

@@ -43,12 +43,12 @@ struct Server {
 impl Server {
     fn new(direct: bool) -> Self {
         // Use the build directory, which is on a disk. The temporary directory may be a tmpfs.
-        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the build's folder takes files");
+        let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR")).expect("the target directory is writable");
         let data = dir.path().join("disk");
         std::fs::write(&data, vec![0x5a; DISK_BYTES]).expect("there is room");
         let place = MetadataLocation { path: data.clone(), placement: Placement::Internal };
         let new = NewMetadata { force: true, ..NewMetadata::plain(Format::V08, 1) };
-        create_md(&place, &new).expect("a file is a good disk");
+        create_md(&place, &new).expect("metadata can be created on a regular file");
         let any_port = SocketAddr::from(([127, 0, 0, 1], 0));
         let spec = ResourceSpec {
             settings: support::settings(0),
@@ -84,7 +84,7 @@ impl Server {
     fn request(&self, begin: impl FnOnce(ReplyCallback)) {
         let (sender, receiver) = mpsc::channel();
         begin(Box::new(move |result| drop(sender.send(result))));
-        receiver.recv_timeout(Duration::from_secs(60)).expect("an answer").expect("a good one");
+        receiver.recv_timeout(Duration::from_secs(60)).expect("an answer").expect("the command succeeds");
     }
 }
 
@@ -116,7 +116,7 @@ impl LoadClient {
         let count = self.socket.read(&mut self.buffer).expect("the resource serves");
         assert!(count > 0, "the resource closed");
         self.client.push(Bytes::copy_from_slice(&self.buffer[..count]));
-        self.client.handle(&mut self.events).expect("a good server");
+        self.client.handle(&mut self.events).expect("the server's replies are valid");
     }
 
     /// Completes `requests` reads or writes, with up to `DEPTH` in flight.

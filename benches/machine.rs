@@ -149,7 +149,7 @@ impl Simulation {
             Action::Dial { peer } => self.connect(node, peer),
             Action::Send { socket, head, payload } => self.send(node, socket, head, payload),
             Action::Reply { result, .. } => {
-                result.expect("a good disk");
+                result.expect("the simulated disk does not fail");
                 self.replies += 1;
             }
             _ => {}
@@ -224,7 +224,7 @@ fn requests(criterion: &mut Criterion) {
         let events = (simulation.handled - before) / PASSES;
         let count = (change.allocations + change.reallocations) as f64 / (PASSES * DEPTH) as f64;
         let per_request = events as f64 / DEPTH as f64;
-        println!("{name}: {count:.2} allocations a request, {per_request:.2} events a request on all nodes");
+        println!("{name}: {count:.2} allocations per request, {per_request:.2} events per request on all nodes");
         // Throughput is counted in events handled by the state machines.
         group.throughput(Throughput::Elements(events));
         group.bench_function(name, |bencher| bencher.iter(|| pass(&mut simulation)));

@@ -67,7 +67,7 @@ fn decode(criterion: &mut Criterion) {
         group.throughput(Throughput::Elements(BATCH as u64)).bench_function(name, |bencher| {
             bencher.iter(|| {
                 reader.push(chunk.clone());
-                while let Some(packet) = reader.next().expect("our own bytes") {
+                while let Some(packet) = reader.next().expect("the benchmark encoded these bytes") {
                     black_box(packet);
                 }
             });

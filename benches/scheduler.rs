@@ -143,7 +143,7 @@ fn after_node_loss(configuration: &Configuration) -> ClusterState {
         }
         execute_plan(&mut state, &plan);
     }
-    panic!("it does not settle:\n{}", schedule(configuration, &state.status, NOW));
+    panic!("the scheduler does not converge:\n{}", schedule(configuration, &state.status, NOW));
 }
 
 fn median(configuration: &Configuration, state: &ClusterState) -> (Duration, usize) {

@@ -70,7 +70,7 @@ fn aio_parallel_passes_while_the_peer_is_cut_off_and_while_it_is_killed() {
             cluster.cut(&cluster.a);
             cluster.network.heal();
         }
-        assert_eq!(client.try_wait().unwrap(), None, "it has seen all of that");
+        assert_eq!(client.try_wait().unwrap(), None, "the client must still be running");
         assert_eq!(ended("aio-parallel", &mut client, LONG), Some(0), "{}", fs::read_to_string(&log).unwrap());
         cluster.assert_in_sync_and_identical();
     }

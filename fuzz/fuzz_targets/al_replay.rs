@@ -33,7 +33,7 @@ fuzz_target!(|input: &[u8]| {
     for block in &ring {
         if let Ok(record) = ActivityRecord::decode(block) {
             let again = ActivityRecord::decode(&record.encode());
-            assert_eq!(again.as_ref(), Ok(&record), "a record comes back as it went");
+            assert_eq!(again.as_ref(), Ok(&record), "a record must round-trip");
         }
     }
     let _ = replay(ring.iter().map(<[u8; BLOCK]>::as_slice));

@@ -28,13 +28,13 @@ fn arbitrary_length(count: usize, page: usize, words: usize, bytes: &[u8]) {
     decode_page(page, bytes, &mut slots);
     let (first, before) = (encoded(&slots, page), slots.clone());
     decode_page(page, &first, &mut slots);
-    assert_eq!(slots, before, "a page that is written and read changes nothing");
+    assert_eq!(slots, before, "writing and reading a page must change nothing");
     for other in (0..8).filter(|&other| other != page) {
         let untouched: Vec<Vec<u64>> = slots.iter().map(|slot| vec![FILL; slot.len()]).collect();
         assert_eq!(
             encoded(&slots, other),
             encoded(&untouched, other),
-            "page {other} is none of page {page}'s business"
+            "page {other} must not be affected by page {page}"
         );
     }
 }
@@ -43,7 +43,7 @@ fn arbitrary_length(count: usize, page: usize, words: usize, bytes: &[u8]) {
 fn whole_page(count: usize, page: usize, bytes: &[u8; PAGE]) {
     let mut slots = vec![vec![0; (page + 1) * PAGE / 8]; count];
     decode_page(page, bytes, &mut slots);
-    assert_eq!(&encoded(&slots, page), bytes, "a page comes back as it went");
+    assert_eq!(&encoded(&slots, page), bytes, "a page must round-trip");
     assert!(page_count(slots[0].len() as u64 * 64, count as u32) > page, "the page is part of the area");
 }
 

@@ -16,7 +16,7 @@ fuzz_target!(|input: &[u8]| {
 fn check_runs(payload: &[u8], from: u64, bits: u64) {
     let mut position = from;
     let result = decode(payload, from, bits, &mut |first, end| {
-        assert!(position <= first && first < end && end <= bits, "{first}..{end} behind {position}, of {bits}");
+        assert!(position <= first && first < end && end <= bits, "{first}..{end} after {position}, of {bits}");
         position = end;
     });
     if let Ok(end) = result {
@@ -32,7 +32,7 @@ fn round_trip(words: &[u8]) {
         let decoded = decode(&payload, at, source.bits(), &mut |first, end| {
             (first..end).for_each(|bit| copy[(bit / 8) as usize] |= 1 << (bit % 8));
         });
-        assert_eq!(decoded, Ok(end), "our own code is understood");
+        assert_eq!(decoded, Ok(end), "our own encoding must decode");
         for bit in at..end {
             assert_eq!(Bits(&copy).is_set(bit), source.is_set(bit), "bit {bit}");
         }

@@ -7,6 +7,6 @@ use shimai::cluster::cib::{self, Cib};
 fuzz_target!(|input: &[u8]| {
     match Cib::parse(&String::from_utf8_lossy(input)) {
         Ok(read) => assert!(cib::write(&read.configuration).contains("<cib")),
-        Err(error) => assert!(!error.to_string().is_empty(), "a refusal has words"),
+        Err(error) => assert!(!error.to_string().is_empty(), "an error must have a message"),
     }
 });

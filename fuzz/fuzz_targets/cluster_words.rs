@@ -11,18 +11,20 @@ use shimai::cluster::status::Status;
 fuzz_target!(|input: &[u8]| {
     let text = String::from_utf8_lossy(input);
     let _ = shimai::cli::language::translate(shimai::cluster::report::timeline::Language::Japanese, &text);
-    let nodes =
-        commands::load(&Configuration::default(), "node add a\nnode add b").expect("these are nodes").configuration;
+    let nodes = commands::load(&Configuration::default(), "node add a\nnode add b")
+        .expect("the node commands are valid")
+        .configuration;
     let _ = commands::read(&nodes, &text.split(' ').map(str::to_owned).collect::<Vec<_>>());
-    let served = commands::load(&nodes, "resource create web Dummy").expect("this is a service").configuration;
+    let served =
+        commands::load(&nodes, "resource create web Dummy").expect("the resource command is valid").configuration;
     if let Some(change) = Wishes::read(&served, input).ok().and_then(|it| it.follow(&served, &Status::default())) {
-        assert_eq!(commands::check(&change.configuration), Ok(()), "what a policy may want makes sense");
+        assert_eq!(commands::check(&change.configuration), Ok(()), "a change made by a policy must be valid");
     }
     let mut importer = commands::foreign::Importer::default();
     importer.read("file", &text);
     let _ = importer.finish();
     if let Ok(change) = commands::import(&nodes, &text, false) {
-        assert_eq!(commands::check(&change.configuration), Ok(()), "what is taken makes sense");
+        assert_eq!(commands::check(&change.configuration), Ok(()), "an accepted change must be valid");
         assert!(!commands::render(&change.configuration).is_empty() || change.configuration.nodes.is_empty());
     }
 });

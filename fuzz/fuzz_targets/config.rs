@@ -25,8 +25,8 @@ fuzz_target!(|input: &[u8]| {
     let config = match Config::load(FILE, &files(input)) {
         Ok(config) => config,
         Err(errors) => {
-            assert!(!errors.is_empty(), "a refusal has a reason");
-            errors.iter().for_each(|error| assert!(!error.to_string().is_empty(), "a reason has words"));
+            assert!(!errors.is_empty(), "a rejected configuration must have an error");
+            errors.iter().for_each(|error| assert!(!error.to_string().is_empty(), "an error must have a message"));
             return;
         }
     };
@@ -40,7 +40,7 @@ fuzz_target!(|input: &[u8]| {
     with_dump.0.insert(FILE.to_owned(), text.clone().into_bytes());
     match Config::load(FILE, &with_dump) {
         Ok(again) => {
-            assert_eq!(without_comments(&again.dump(NODE)), without_comments(&text), "a dump reads back as itself")
+            assert_eq!(without_comments(&again.dump(NODE)), without_comments(&text), "a dump must round-trip")
         }
         Err(errors) => panic!("our own dump is refused: {}\n{text}", errors[0]),
     }

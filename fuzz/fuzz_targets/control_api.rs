@@ -6,12 +6,12 @@ use shimai::control::{decode_request, decode_response, encode};
 
 fuzz_target!(|input: &[u8]| {
     match decode_request(input) {
-        Ok(request) => assert_eq!(decode_request(&encode(&request)), Ok(request), "a request comes back as it went"),
-        Err(error) => assert!(!error.to_string().is_empty(), "a refusal has words"),
+        Ok(request) => assert_eq!(decode_request(&encode(&request)), Ok(request), "a request must round-trip"),
+        Err(error) => assert!(!error.to_string().is_empty(), "an error must have a message"),
     }
     if let Ok(response) = decode_response(input) {
         let line = encode(&response);
-        let again = decode_response(&line).expect("our own response is understood");
-        assert_eq!(encode(&again), line, "a response comes back as it went");
+        let again = decode_response(&line).expect("our own response decodes");
+        assert_eq!(encode(&again), line, "a response must round-trip");
     }
 });

@@ -74,7 +74,7 @@ fn serve(host: &mut Host, requests: &[u8], end: usize) -> Promises {
     for &[place, what] in requests.as_chunks().0.iter().take(REQUESTS_MAX) {
         let block = u64::from(place) % EXTENTS * EXTENT_BLOCKS + u64::from(place) / EXTENTS;
         host.request(block, what);
-        let (request, result) = host.replies.pop().expect("the disk answers at once");
+        let (request, result) = host.replies.pop().expect("the simulated disk completes synchronously");
         assert!(result.is_ok(), "{request:?}");
         let legal = promises.entry(block).or_insert_with(|| vec![zeroes.clone()]);
         match &request.kind {

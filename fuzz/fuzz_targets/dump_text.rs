@@ -23,16 +23,16 @@ fuzz_target!(|input: &[u8]| {
     let words = dump.bitmap_for(&layout);
     let slots: Vec<&[u64]> = words.iter().map(Vec::as_slice).collect();
     let mut printed = String::new();
-    write(&superblock, &layout, &slots, &mut printed).expect("a String takes all");
+    write(&superblock, &layout, &slots, &mut printed).expect("writing to a String cannot fail");
     match parse(&printed) {
         Ok(again) => {
             // drbdmeta 9.22 cannot parse `members`, so shimai reads that field but does not print it.
             let expected = Superblock { members: 0, ..superblock.clone() };
-            assert_eq!(again.superblock_for(&layout), expected, "fields come back as they went");
+            assert_eq!(again.superblock_for(&layout), expected, "fields must round-trip");
             // Padding follows the volume's blocks, and drbdmeta does not print its last half word.
             let used = superblock.effective_size_sectors.div_ceil(8 * 64) as usize;
             let bits = |slots: &[Vec<u64>]| slots.iter().map(|slot| slot[..used].to_vec()).collect::<Vec<_>>();
-            assert_eq!(bits(&again.bitmap_for(&layout)), bits(&words), "bits come back as they went");
+            assert_eq!(bits(&again.bitmap_for(&layout)), bits(&words), "bits must round-trip");
         }
         Err(error) => assert!(!is_clean, "our own dump is refused: {error}\n{printed}"),
     }

@@ -6,6 +6,6 @@ use shimai::manager::joining::Token;
 
 fuzz_target!(|input: &[u8]| {
     if let Ok(token) = String::from_utf8_lossy(input).parse::<Token>() {
-        assert_eq!(token.to_string().parse(), Ok(token), "a token comes back as it went");
+        assert_eq!(token.to_string().parse(), Ok(token), "a token must round-trip");
     }
 });

@@ -30,9 +30,11 @@ fuzz_target!(|input: &[u8]| {
     let _ = probe(&block, &[fields]);
     let Ok(unverified) = UnverifiedSuperblock::decode(&block) else { return };
     let Ok((superblock, layout)) = unverified.judge(placement, device_bytes) else { return };
-    let again = UnverifiedSuperblock::decode(&superblock.encode()).expect("it has the magic");
-    let (superblock_again, layout_again) = again.judge(placement, device_bytes).expect("it was good before");
-    assert!((superblock_again, layout_again) == (superblock, layout), "a good superblock stays as it is");
+    let again =
+        UnverifiedSuperblock::decode(&superblock.encode()).expect("the encoded superblock has the magic number");
+    let (superblock_again, layout_again) =
+        again.judge(placement, device_bytes).expect("the superblock was valid before encoding");
+    assert!((superblock_again, layout_again) == (superblock, layout), "a valid superblock must round-trip");
 });
 
 fn raw(fields: &[u8]) -> [u8; BLOCK] {

@@ -16,10 +16,14 @@ fuzz_target!(|input: &[u8]| {
         session.push(step.bytes);
         session.handle(&Shelf, &mut outputs);
         session.check();
-        assert!(!was_closed || outputs.is_empty(), "a session that is over says nothing");
-        assert!(tls != Tls::Required || session.export().is_none(), "plain text opens nothing");
+        assert!(!was_closed || outputs.is_empty(), "a closed session must produce no output");
+        assert!(tls != Tls::Required || session.export().is_none(), "no export may be opened without TLS");
         if outputs.contains(&Output::StartTls) {
-            assert_eq!(outputs.last(), Some(&Output::StartTls), "plain text is not answered inside TLS");
+            assert_eq!(
+                outputs.last(),
+                Some(&Output::StartTls),
+                "plain-text input must not be processed after STARTTLS"
+            );
             tls = Tls::Started;
         }
         let ends = outputs.iter().filter(|output| matches!(output, Output::Close(_))).count();

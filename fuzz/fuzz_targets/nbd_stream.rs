@@ -42,7 +42,7 @@ fuzz_target!(|input: &[u8]| {
     let (mut told, (mut due, disk)) = (answers(&server.sent, is_extended), model(&stream, is_extended));
     told.sort();
     due.sort();
-    assert_eq!(told, due, "each request has its answer, and there is no other");
+    assert_eq!(told, due, "each request must have exactly one reply");
     assert!(server.disk == disk, "the disk holds what was written");
 });
 
@@ -159,7 +159,7 @@ fn answers(mut sent: &[u8], is_extended: bool) -> Vec<(u64, Answer)> {
                 let (flags, kind, cookie) = (sent.get_u16(), sent.get_u16(), sent.get_u64());
                 sent.advance(if is_extended { 8 } else { 0 });
                 let bytes = sent.get_uint(length_bytes(is_extended));
-                let mut body = sent.split_off(..bytes as usize).expect("a chunk is as long as it says");
+                let mut body = sent.split_off(..bytes as usize).expect("the chunk has its declared length");
                 match (flags, kind) {
                     (1, 0) => (cookie, Answer::Done),
                     (0 | 1, _) if kind == 5 + u16::from(is_extended) => {
@@ -240,7 +240,7 @@ fn model(mut stream: &[u8], is_extended: bool) -> (Vec<(u64, Answer)>, Disk) {
                 due.extend(contexts.iter().map(|context| (cookie, status(context))));
                 continue;
             }
-            _ => unreachable!("the others have been answered"),
+            _ => unreachable!("other commands were replied to above"),
         };
         due.push((cookie, answer));
     }

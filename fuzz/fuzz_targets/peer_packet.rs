@@ -35,7 +35,7 @@ fuzz_target!(|input: &[u8]| {
                 }
                 Ok(None) => break,
                 Err(error) => {
-                    assert_eq!(reader.next(), Err(error), "an error stays");
+                    assert_eq!(reader.next(), Err(error), "the reader must keep returning its error");
                     return;
                 }
             }

@@ -12,7 +12,7 @@ mod manager {
         let read = std::pin::pin!(frame::Frame::read(&mut bytes, frame::MESSAGE_MAX));
         match read.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
             std::task::Poll::Ready(frame) => frame.ok().map(|frame| frame.body),
-            std::task::Poll::Pending => unreachable!("all bytes are there"),
+            std::task::Poll::Pending => unreachable!("the whole input is in memory"),
         }
     }
 }
@@ -49,7 +49,7 @@ constraint order promote data-clone then start address
 const STEPS_MAX: usize = 64;
 
 /// A message between cluster members.
-#[expect(clippy::large_enum_variant, reason = "there are few")]
+#[expect(clippy::large_enum_variant, reason = "few of these values exist at a time")]
 #[derive(Serialize, Deserialize)]
 enum Message {
     Entry(Entry),
@@ -115,7 +115,8 @@ impl Node {
         let member = Member { number: 1, kind, addresses, fingerprint, incarnation: None };
         node.follow(&Entry::Found { name: "demo".into(), charter: Charter { number: 1, random: 1 } });
         node.follow(&Entry::Admit { node: NODE.into(), member });
-        let change = commands::load(&effective::written(&node.state), SERVICES).expect("these are services");
+        let change =
+            commands::load(&effective::written(&node.state), SERVICES).expect("the service commands are valid");
         let (by, sentence, configuration) = (String::new(), String::new(), change.configuration);
         node.follow(&Entry::Configure {
             from: 0,
@@ -128,7 +129,7 @@ impl Node {
     }
 
     fn say(&mut self, message: &Message) {
-        self.messages.push_back(serde_json::to_vec(message).expect("messages have text for keys"));
+        self.messages.push_back(serde_json::to_vec(message).expect("messages have only string keys"));
     }
 
     fn hear_next(&mut self, change: impl FnOnce(&mut Vec<u8>)) {

@@ -49,7 +49,7 @@ fuzz_target!(|meeting: Meeting| {
     let context = context.mirrored();
     let there = decide(compare(&peer, &own, &context), (&peer, peer_disk), (&own, own_disk), &context, &policies);
     assert!(here.agrees_with(&there), "{:?} here, {:?} there", here.outcome, there.outcome);
-    assert!(there.agrees_with(&here), "agreement goes both ways");
+    assert!(there.agrees_with(&here), "agreement must be symmetric");
     let _ = (here.sentence(), there.sentence(), here.rule());
 });
 

@@ -55,16 +55,16 @@ impl Node {
     pub(crate) fn start(network: &Network, host: &str) -> Self {
         let mut command = tool("nsenter");
         command.arg(format!("--net=/run/netns/{}", network.namespace(host)));
-        command.arg(std::env::current_exe().expect("this program has a file")).env(NODE_VAR, host);
+        command.arg(std::env::current_exe().expect("the path of this program is known")).env(NODE_VAR, host);
         let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().expect("a node can be started");
-        let commands = child.stdin.take().expect("it has a pipe");
-        let replies = BufReader::new(child.stdout.take().expect("it has a pipe"));
+        let commands = child.stdin.take().expect("the pipe was requested");
+        let replies = BufReader::new(child.stdout.take().expect("the pipe was requested"));
         Self { child, commands, replies }
     }
 
     /// Sends a command to the node and returns its reply.
     pub(crate) fn request(&mut self, command: &str) -> String {
-        writeln!(self.commands, "{command}").expect("the node lives");
+        writeln!(self.commands, "{command}").expect("the node is running");
         let mut reply = String::new();
         self.replies.read_line(&mut reply).expect("the node answers");
         reply.trim_end().to_owned()
@@ -104,10 +104,10 @@ pub(crate) fn run_node(name: &str) {
     }
     let runtime =
         tokio::runtime::Builder::new_multi_thread().worker_threads(2).enable_all().build().expect("a runtime");
-    let addresses = runtime.block_on(async { Addresses::begin() }).expect("root may do it");
+    let addresses = runtime.block_on(async { Addresses::begin() }).expect("the test runs as root");
     let (mut renewals, mut kept) = (BTreeMap::new(), None);
     for line in std::io::stdin().lines() {
-        let line = line.expect("orders are text");
+        let line = line.expect("commands are UTF-8");
         let reply = match line.split_once(' ') {
             Some(("cling", address)) => {
                 kept = TcpStream::connect((address, SILENT_PORT)).ok();
@@ -123,7 +123,7 @@ pub(crate) fn run_node(name: &str) {
 }
 
 fn wait_for_close(mut stream: &TcpStream) -> String {
-    stream.set_read_timeout(Some(CLIENT_TIMEOUT)).expect("it is more than nothing");
+    stream.set_read_timeout(Some(CLIENT_TIMEOUT)).expect("the timeout is not zero");
     let ended = stream.read_exact(&mut [0]);
     ended.map_or_else(|error| error.kind().to_string(), |()| "with a word".to_owned())
 }

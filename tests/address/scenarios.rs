@@ -80,8 +80,8 @@ fn expires_when_process_stops() {
     let begin = Instant::now();
     for address in [IPV4, IPV6] {
         // The kernel takes 1.0 to 1.3 seconds. The rest is margin for a busy machine.
-        wait::until("it has left", Duration::from_secs(3).saturating_sub(begin.elapsed()), || {
-            if network.has("a", address) { Err("it is there") } else { Ok(()) }
+        wait::until("the address is removed", Duration::from_secs(3).saturating_sub(begin.elapsed()), || {
+            if network.has("a", address) { Err("the address is still present") } else { Ok(()) }
         });
     }
     b.request_ok(&format!("start {start}"));
@@ -89,7 +89,7 @@ fn expires_when_process_stops() {
         assert_eq!(client.request(&format!("visit {address}")), "b");
     }
     // Let the lease expire. A new lease after SIGCONT must not restore an address that another node now has.
-    wait::until("the lease is over", SHORT, || {
+    wait::until("the lease has expired", SHORT, || {
         if begin.elapsed() > Duration::from_secs(4) { Ok(()) } else { Err("not yet") }
     });
     a.signal(Signal::SIGCONT);
@@ -110,7 +110,7 @@ fn duplicate_address() {
     for (address, free) in [(IPV4, "10.78.0.101"), (IPV6, "2001:db8:78::101")] {
         let reply = a.request(&format!("start web permanent ip={free},{address}"));
         assert!(reply.starts_with("1 ") && reply.contains(address) && reply.contains(&mac_address("c")), "{reply}");
-        assert!(!network.has("a", address) && !network.has("a", free), "all or none");
+        assert!(!network.has("a", address) && !network.has("a", free), "either all addresses are added or none");
         a.request_ok(&format!("start web permanent ip={address} duplicate-check=no"));
         a.request_ok(&format!("stop web ip={address}"));
     }
@@ -174,8 +174,8 @@ fn route() {
     a.request_ok(&format!("start web permanent ip={IPV4},{IPV6}"));
     a.request_ok(&format!("start web lease ip={IPV4},{IPV6}"));
     a.signal(Signal::SIGSTOP);
-    wait::until("they have left", SHORT, || {
-        if network.has("a", IPV4) || network.has("a", IPV6) { Err("they are there") } else { Ok(()) }
+    wait::until("the addresses are removed", SHORT, || {
+        if network.has("a", IPV4) || network.has("a", IPV6) { Err("the addresses are still present") } else { Ok(()) }
     });
     for (family, route) in [("-4", ipv4), ("-6", ipv6)] {
         let status = network.ip("a", &[family, "route", "show", route]);
@@ -198,7 +198,7 @@ fn restart() {
     let mut a = Node::start(&network, "a");
     a.request_ok(&format!("monitor lasting ip={permanent}"));
     let reply = a.request(&format!("monitor lent ip={leased}"));
-    assert!(reply.starts_with("7 "), "its lease was the former process's: {reply}");
+    assert!(reply.starts_with("7 "), "the lease belonged to the previous process: {reply}");
     a.request_ok(&format!("start lasting permanent ip={permanent}"));
     a.request_ok(&format!("stop lasting ip={permanent}"));
     assert!(permanent.split(',').chain(leased.split(',')).all(|address| !network.has("a", address)));

@@ -47,7 +47,7 @@ fn create(lab: &Lab, sample: &str, options: &[&str], recipient: &str) {
 
 /// Waits until, for each entry of `wanted`, one line of the file contains all its strings. Returns the lines.
 fn wait_for(path: &Path, wanted: &[&[&str]]) -> Vec<String> {
-    until("everything is told", WAIT_TIMEOUT, || {
+    until("all alerts are delivered", WAIT_TIMEOUT, || {
         let text = String::from_utf8_lossy(&fs::read(path).unwrap_or_default()).into_owned();
         let has_line = |parts: &&[&str]| text.lines().any(|line| parts.iter().all(|part| line.contains(part)));
         if wanted.iter().all(has_line) { Ok(text.lines().map(str::to_owned).collect()) } else { Err(text) }
@@ -60,7 +60,7 @@ fn failover_calls_alert_agents_and_appears_in_the_timeline() {
     let service = lab.scratch().join("diary");
     create(&lab, "alert_file.sh.sample", &["debug_exec_order=false"], &service.display().to_string());
     let last = lab.nodes[1].ok(&["timeline", "-1", "--json"]);
-    let last: serde_json::Value = serde_json::from_str(last.lines().last().expect("much has happened")).unwrap();
+    let last: serde_json::Value = serde_json::from_str(last.lines().last().expect("the log is not empty")).unwrap();
     let after = format!("--after={}", last["number"]);
 
     lab.kill(0);
@@ -70,7 +70,7 @@ fn failover_calls_alert_agents_and_appears_in_the_timeline() {
     wait_for(&service, &wanted);
 
     let timeline = |side: usize, language: &str| lab.nodes[side].ok(&["timeline", "-1", &after, "--lang", language]);
-    let output = until("the fail-over has an end", WAIT_TIMEOUT, || {
+    let output = until("the failover is complete in the timeline", WAIT_TIMEOUT, || {
         let output = timeline(1, "en");
         if output.contains("Fail-over from alpha succeeded: data") { Ok(output) } else { Err(output) }
     });
@@ -90,7 +90,7 @@ fn failover_calls_alert_agents_and_appears_in_the_timeline() {
     lab.start(0);
     wait_for(&service, &[&["Node 'alpha' is now 'member'"]]);
     let timeline = |side: usize| lab.nodes[side].shimai(&["timeline", "-1", &after, "--lang", "en"]).out;
-    until("both tell the same", WAIT_TIMEOUT, || {
+    until("both nodes show the same timeline", WAIT_TIMEOUT, || {
         let (one, other) = (timeline(0), timeline(1));
         if one == other && one.contains("Node alpha has joined") { Ok(()) } else { Err(format!("{one}\n{other}")) }
     });
@@ -99,7 +99,7 @@ fn failover_calls_alert_agents_and_appears_in_the_timeline() {
         (fs::read_to_string(service).unwrap(), lab.nodes[1].ok(&["timeline", "-1", "--lang", "en"]));
     let late = service.matches("Node 'alpha' is now 'lost'").count() > output.matches("Node alpha is lost").count();
     println!("{output}\n{service}");
-    assert!(!late, "alpha tells of what is long past");
+    assert!(!late, "alpha raised an alert for an old event");
 }
 
 /// A running snmptrapd. Dropping it kills the process.

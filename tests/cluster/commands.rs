@@ -24,7 +24,7 @@ fn user_of_a_volume_follows_it_and_commands_wait_for_that() {
     let mut lab = Lab::unstarted();
     let root = lab.scratch().to_owned();
     install(&root.join("resource.d/shimai/export"), EXPORT);
-    std::os::unix::fs::symlink(crate::harness::node::SHIMAI, root.join("shimai")).expect("the directory is ours");
+    std::os::unix::fs::symlink(crate::harness::node::SHIMAI, root.join("shimai")).expect("the directory is writable");
     lab.nodes.iter_mut().for_each(|node| node.environment.push(("OCF_ROOT", root.display().to_string())));
     let lab = lab.started();
     let runs = || ["alpha", "bravo"].map(|node| root.join(format!("runs-{node}")).exists());
@@ -45,7 +45,7 @@ fn user_of_a_volume_follows_it_and_commands_wait_for_that() {
     fails("resource delete data", "in use by files");
 
     lab.wait_in_sync();
-    fs::write(root.join("held"), "").expect("the directory is ours");
+    fs::write(root.join("held"), "").expect("the directory is writable");
     fails("node standby bravo --wait=1", "still busy after 1s");
     fs::remove_file(root.join("held")).expect("it was written");
     assert!(lab.run(0, "node standby bravo --wait").contains("bravo runs no resources"));
@@ -66,7 +66,7 @@ fn user_of_a_volume_follows_it_and_commands_wait_for_that() {
 #[test]
 fn command_whose_leader_hangs_is_committed_once_by_the_next_leader() {
     let mut lab = Lab::new();
-    let leader = until("a member leads", WAIT_TIMEOUT, || {
+    let leader = until("a leader is elected", WAIT_TIMEOUT, || {
         let status = lab.run(ARBITER, "status");
         (0..3).find(|side| status.contains(&format!("Current DC: {}", lab.nodes[*side].name))).ok_or(status)
     });

@@ -40,11 +40,12 @@ impl DocCluster {
         let configuration = block(text, "").or_else(|| block(head, "")).unwrap_or_default();
         let configuration = configuration.replace(ADDRESSES[0], ADDRESSES[1]);
         let network = Network::new(names.len());
-        let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a folder");
+        let dir =
+            tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("a temporary directory can be created");
         let machines = names.iter().zip(&network.namespaces).map(|(name, namespace)| {
             let dir = dir.path().join(name);
-            fs::create_dir_all(dir.join("disks")).expect("the folder is ours");
-            fs::write(dir.join("drbd.conf"), &configuration).expect("the folder is ours");
+            fs::create_dir_all(dir.join("disks")).expect("the directory is writable");
+            fs::write(dir.join("drbd.conf"), &configuration).expect("the directory is writable");
             for disk in configuration.split(DISKS).skip(1).filter_map(|rest| rest.split(';').next()) {
                 make_sparse(&dir.join("disks").join(disk), DISK_BYTES);
             }
@@ -60,7 +61,7 @@ impl DocCluster {
             let mut args = line.split_whitespace().skip_while(|arg| *arg != "create").skip(1);
             last_service = args.next().map(str::to_owned).or(last_service);
         }
-        cluster.wait_started(&last_service.expect("the page makes services"));
+        cluster.wait_started(&last_service.expect("the page creates services"));
         cluster
     }
 
@@ -83,7 +84,7 @@ impl DocCluster {
         for machine in machines {
             let stdout = assert_success(machine, command, &machine.run(command, &[]));
             if let Some((name, command)) = remote.and_then(|remote| remote.trim().split_once(' ')) {
-                let other = self.machines().find(|machine| machine.name == name).expect("it is one of them");
+                let other = self.machines().find(|machine| machine.name == name).expect("the machine exists");
                 assert_success(other, command, &other.run(command, stdout.as_bytes()));
             }
         }
@@ -108,20 +109,20 @@ impl DocCluster {
 
     /// Runs a command on the first running machine, and returns its standard output and error.
     pub(crate) fn output_of(&self, line: &str) -> String {
-        let result = self.machines().next().expect("one is left").run(line, &[]);
+        let result = self.machines().next().expect("a machine is still running").run(line, &[]);
         String::from_utf8_lossy(&result.stdout).into_owned() + &String::from_utf8_lossy(&result.stderr)
     }
 
     /// Runs a script on the first machine, and returns its standard output. Every command in it must succeed.
     pub(crate) fn script(&self, script: &str) -> String {
-        let machine = self.machines().next().expect("one is left");
+        let machine = self.machines().next().expect("a machine is still running");
         assert_success(machine, script, &machine.run(&format!("set -ex\n{script}"), &[]))
     }
 
     /// Repeats a command on the first machine until it succeeds.
     pub(crate) fn wait_for(&self, command: &str) {
         until(command, LONG, || {
-            let result = self.machines().next().expect("one is left").run(command, &[]);
+            let result = self.machines().next().expect("a machine is still running").run(command, &[]);
             if result.status.success() {
                 return Ok(());
             }
@@ -134,7 +135,7 @@ impl DocCluster {
     pub(crate) fn power_off(&mut self, name: &str) {
         println!("{name} loses its power");
         let is_it = |machine: &Option<Machine>| machine.as_ref().is_some_and(|machine| machine.name == name);
-        let side = self.machines.iter().position(is_it).expect("it has power");
+        let side = self.machines.iter().position(is_it).expect("the machine is powered on");
         // The addresses belong to the network namespace, which outlives the machine.
         self.network.unplug(side);
         drop(self.machines[side].take());
@@ -190,13 +191,13 @@ pub(crate) fn block<'a>(text: &'a str, language: &str) -> Option<&'a str> {
 
 /// What follows a section's first block of commands.
 pub(crate) fn after_first_block(section: &str) -> &str {
-    section.split_once("```sh").and_then(|(_, rest)| rest.split_once("```")).expect("it has commands").1
+    section.split_once("```sh").and_then(|(_, rest)| rest.split_once("```")).expect("the section has a shell block").1
 }
 
 /// Returns the commands in a section's first `sh` block. Lines that end in a backslash or inside single quotes are
 /// joined.
 pub(crate) fn commands(section: &str) -> Vec<String> {
-    let block = block(section, "sh").expect("it has commands").replace(ADDRESSES[0], ADDRESSES[1]);
+    let block = block(section, "sh").expect("the section has a shell block").replace(ADDRESSES[0], ADDRESSES[1]);
     let mut found: Vec<String> = Vec::new();
     let mut is_open = false;
     for line in block.lines().filter(|line| !line.is_empty()) {

@@ -22,8 +22,8 @@ struct Demo {
 impl Demo {
     fn new() -> Self {
         assert_root();
-        let dir = TempDir::new().expect("there is room for a folder");
-        fs::create_dir(dir.path().join("files")).expect("the folder is ours");
+        let dir = TempDir::new().expect("a temporary directory can be created");
+        fs::create_dir(dir.path().join("files")).expect("the directory is writable");
         Self { dir }
     }
 
@@ -31,8 +31,8 @@ impl Demo {
     fn run(&self, args: &[&str]) -> (Option<i32>, String, Value) {
         let report = self.dir.path().join("report.json");
         // Run without `shimaid` in the same directory, as after `cargo run`.
-        let alone = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("there is room for a folder");
-        fs::hard_link(SHIMAI, alone.path().join("shimai")).expect("both are in cargo's folder");
+        let alone = TempDir::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a temporary directory can be created");
+        fs::hard_link(SHIMAI, alone.path().join("shimai")).expect("both paths are in cargo's target directory");
         let mut command = Command::new(alone.path().join("shimai"));
         command.args(["demo", "--cluster", "--report"]).arg(&report).args(args);
         command.env("TMPDIR", self.dir.path().join("files")).env("NO_COLOR", "1");
@@ -48,14 +48,15 @@ impl Demo {
         let files = self.dir.path().join("files");
         let name = files.to_string_lossy().into_owned();
         until("all processes have ended", WAIT_TIMEOUT, || {
-            let entries = fs::read_dir("/proc").expect("it is there").flatten();
+            let entries = fs::read_dir("/proc").expect("/proc is mounted").flatten();
             // A process may exit while it is being read.
             let lines = entries.filter_map(|entry| fs::read(entry.path().join("cmdline")).ok());
             let lines = lines.map(|line| String::from_utf8_lossy(&line).replace('\0', " "));
             let left: Vec<String> = lines.filter(|line| line.contains(&name)).collect();
             if left.is_empty() { Ok(()) } else { Err(left.join("\n")) }
         });
-        let left: Vec<_> = fs::read_dir(files).expect("the folder is ours").flatten().map(|it| it.path()).collect();
+        let left: Vec<_> =
+            fs::read_dir(files).expect("the directory is writable").flatten().map(|it| it.path()).collect();
         assert!(left.is_empty(), "files are left: {left:?}");
     }
 }
@@ -75,7 +76,7 @@ fn the_cluster_of_the_demonstration_passes_its_drill() {
     let rows = report["findings"].as_array().expect("a list");
     assert!(rows.iter().filter(|row| row["verdict"] == "passed").count() >= 12, "{text}");
     assert!(rows.iter().all(|row| row["lost"] == 0), "{text}");
-    assert!(report["acknowledged"].as_u64().is_some_and(|writes| writes > 100), "clients were there: {text}");
+    assert!(report["acknowledged"].as_u64().is_some_and(|writes| writes > 100), "clients must have written: {text}");
 }
 
 #[test]
@@ -85,7 +86,7 @@ fn an_address_whose_agent_does_nothing_is_found() {
     assert_eq!(exit, Some(10), "{text}");
     let (verdict, observation) = row(&report, "the volume is moved away");
     assert!(verdict == "failed" && observation.contains("gets no replies, although bob serves"), "{text}");
-    assert_eq!(row(&report, "loses its power").0, "passed", "what does not need the address to move is well: {text}");
+    assert_eq!(row(&report, "loses its power").0, "passed", "faults that need no address move must pass: {text}");
 }
 
 #[test]
@@ -132,6 +133,6 @@ fn a_cluster_is_drilled_from_its_arbiter_and_is_as_before_afterwards() {
     let result = lab.nodes[ARBITER].shimai(&[&drill[..], &more].concat());
     assert_eq!(result.exit, Some(0), "{result:?}");
     assert!(result.out.contains("2 passed, 0 failed, 0 skipped"), "{result:?}");
-    assert!(lab.is_primary(0), "it is served where it was");
+    assert!(lab.is_primary(0), "the Primary has not moved");
     lab.wait_in_sync();
 }

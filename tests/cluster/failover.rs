@@ -34,7 +34,7 @@ fn gap(writer: &Writer, fail_node: impl FnOnce()) -> Duration {
     crate::pause(Duration::from_millis(5));
     let acknowledged = writer.acknowledged();
     until("writes are answered again", WAIT_TIMEOUT, || {
-        if writer.acknowledged() > acknowledged { Ok(()) } else { Err("none is") }
+        if writer.acknowledged() > acknowledged { Ok(()) } else { Err("no new write was acknowledged") }
     });
     started.elapsed()
 }
@@ -60,11 +60,11 @@ fn measure_pacemaker(token: u32, runs: usize) -> Vec<Duration> {
     let mut managers = cluster.nodes().map(|node| Some(Manager::start_with(node, token)));
     let both = "Online: [ alpha bravo ]";
     managers.iter().flatten().for_each(|manager| manager.wait_for(&[both]));
-    managers[0].as_ref().expect("it has just begun").run_line(GUIDE);
+    managers[0].as_ref().expect("the manager was just started").run_line(GUIDE);
     let writer = Writer::start(cluster.nodes().map(|node| local_connector(node.nbd_socket())).into(), 81);
     let mut gaps = Vec::new();
     for _ in 0..runs {
-        let primary = until("both nodes are well, and one serves", LONG, || {
+        let primary = until("both nodes are healthy, and one serves", LONG, || {
             let states =
                 cluster.nodes().map(|node| node.try_status().ok().filter(|it| is_connected(it) && is_in_sync(it)));
             let roles = states.each_ref().map(|state| state.as_ref().map(|state| state.role));
@@ -105,10 +105,10 @@ fn failover_time_is_measured_under_shimai_and_pacemaker() {
             running.map(|(name, benchmark)| (name, scope.spawn(move || benchmark(runs)))).collect();
         benchmarks
             .into_iter()
-            .map(|(name, benchmark)| (name, benchmark.join().expect("everybody is followed")))
+            .map(|(name, benchmark)| (name, benchmark.join().expect("every failover completes")))
             .collect::<Vec<_>>()
     });
-    println!("{:24} {:>6} {:>9} {:>9} {:>9}", "until writes go on", "runs", "median", "9 of 10", "worst");
+    println!("{:24} {:>6} {:>9} {:>9} {:>9}", "until writes resume", "runs", "median", "9 of 10", "worst");
     for (name, mut gaps) in times {
         gaps.sort();
         let at = |part: usize| format!("{:.2} s", gaps[(gaps.len() * part / 100).min(gaps.len() - 1)].as_secs_f32());

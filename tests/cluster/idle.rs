@@ -22,7 +22,7 @@ fn measure_bare_heartbeats(length: Duration) -> Duration {
     let listener = TcpListener::bind("127.0.0.1:0").expect("there is a loopback");
     let mut peers = [(); 2].map(|()| {
         let ours = listener.local_addr().and_then(TcpStream::connect).expect("it listens");
-        let (theirs, _) = listener.accept().expect("it was called");
+        let (theirs, _) = listener.accept().expect("a connection is pending");
         std::thread::spawn(move || std::io::copy(&mut &theirs, &mut &theirs));
         ours
     });

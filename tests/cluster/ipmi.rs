@@ -30,7 +30,7 @@ pub(crate) fn bmc(hub: &str, address: &str, dir: &Path, chassis: &str, machine: 
         path("chassis").display()
     );
     for (name, text) in [("lan.conf", lan.as_str()), ("commands", COMMANDS), ("password", "sesame")] {
-        fs::write(path(name), text).expect("the folder is ours");
+        fs::write(path(name), text).expect("the directory is writable");
         fs::set_permissions(path(name), fs::Permissions::from_mode(0o600)).expect("the file is ours");
     }
     let mut command = inside(hub, "ipmi_sim");
@@ -62,7 +62,7 @@ fn a_node_whose_service_does_not_stop_loses_its_power_at_the_second_level() {
     shop.run("stonith level add 1 alpha broken");
     shop.run("stonith level add 2 alpha bmc");
     shop.assert_refused("fence check", "broken: PROBLEM: the device does not respond");
-    fs::write(shop.lab.scratch().join("stuck-alpha"), "").expect("the folder is ours");
+    fs::write(shop.lab.scratch().join("stuck-alpha"), "").expect("the directory is writable");
     shop.crash("alpha");
     shop.wait_for_actions(&["power off", "start bravo"]);
     shop.lab.wait_served_by(1);

@@ -113,11 +113,12 @@ impl Lab {
     pub(crate) fn with_volumes(volumes: u16) -> Self {
         assert_root();
         let network = Network::new(3);
-        let dir = tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("there is room for a folder");
+        let dir =
+            tempfile::Builder::new().prefix("shimai-cluster-").tempdir().expect("a temporary directory can be created");
         // Keep the continuous client writes from throttling resyncs.
         let options = Options { volumes, disk_mib: 32, disk: vec!["c-min-rate 0"], ..Options::default() };
         let files = NODES.map(|name| {
-            fs::create_dir_all(dir.path().join(name)).expect("the folder is ours");
+            fs::create_dir_all(dir.path().join(name)).expect("the directory is writable");
             let files = (0..volumes).map(|volume| {
                 let disk = dir.path().join(name).join(format!("disk{volume}.img"));
                 make_sparse(&disk, options.disk_mib << 20);
@@ -137,7 +138,7 @@ impl Lab {
             let metadata = disks.iter().map(place).collect();
             let namespace = network.namespaces[side].clone();
             let mut node = Node::new(name, namespace, dir.path().join(name), (disks, metadata));
-            fs::write(node.config(), &text).expect("the folder is ours");
+            fs::write(node.config(), &text).expect("the directory is writable");
             if side != ARBITER {
                 node.ok(&["create-md", "--force", RESOURCE]);
                 node.daemon_arguments = vec!["--nbd-listen".into(), "0.0.0.0:10809".into()];
@@ -164,7 +165,7 @@ impl Lab {
             node.wait("the volume runs", WAIT_TIMEOUT, |_| true);
         }
         // No copy is up to date until the operator forces one.
-        until("the first data is declared good", WAIT_TIMEOUT, || {
+        until("the initial forced promotion succeeds", WAIT_TIMEOUT, || {
             let result = self.nodes[0].shimai(&["primary", "--force", "--yes", RESOURCE]);
             if result.exit == Some(0) { Ok(()) } else { Err(result.err) }
         });
@@ -195,7 +196,7 @@ impl Lab {
 
     /// Shuts a node's daemon down gracefully and waits for it to exit.
     pub(crate) fn stop_daemon(&mut self, side: usize) {
-        println!("{} is to end", self.nodes[side].name);
+        println!("{} is stopped", self.nodes[side].name);
         assert_eq!(self.nodes[side].stop(), Some(0), "{}", self.nodes[side].log_tail());
         self.is_running[side] = false;
     }
@@ -214,7 +215,7 @@ impl Lab {
         self.is_running[side] = !is_frozen;
         if is_frozen {
             // One thread receives the signal, and must be scheduled to stop the others.
-            until("all threads stand still", WAIT_TIMEOUT, || {
+            until("all threads are stopped", WAIT_TIMEOUT, || {
                 if is_process_frozen(self.nodes[side].process()) { Ok(()) } else { Err("some still run") }
             });
         }
@@ -232,8 +233,8 @@ impl Lab {
 
     /// The node that serves the volume; waits until there is one.
     pub(crate) fn serving(&self) -> usize {
-        until("somebody serves the volume", WAIT_TIMEOUT, || {
-            (0..2).find(|side| self.is_primary(*side)).ok_or("nobody does")
+        until("a node serves the volume", WAIT_TIMEOUT, || {
+            (0..2).find(|side| self.is_primary(*side)).ok_or("no node serves it")
         })
     }
 
@@ -304,7 +305,7 @@ impl Lab {
 
     /// Asserts that both disks are identical and all daemons are alive. Clients must have stopped writing.
     pub(crate) fn check_copies(&mut self) {
-        until("nothing is under way", WAIT_TIMEOUT, || {
+        until("no operation is in progress", WAIT_TIMEOUT, || {
             let is_done = |node: &Node| node.try_status().is_ok_and(|status| is_in_sync(&status) && is_idle(&status));
             if self.nodes[..2].iter().all(is_done) { Ok(()) } else { Err(self.summary()) }
         });
@@ -322,7 +323,7 @@ impl Lab {
 
     /// Like `recover`, for any client. `acknowledged` returns the client's count of acknowledged writes.
     pub(crate) fn recover_while(&mut self, acknowledged: impl Fn() -> u64) {
-        println!("everything is mended");
+        println!("all faults are cleared");
         self.network.heal();
         let started = Instant::now();
         self.restart_stopped();
@@ -384,6 +385,6 @@ pub(crate) fn spawn_with_input(node: &Node, args: &[&str], input: &str) -> std::
     command.arg("--config").arg(node.config()).args(["--node", node.name, "--run-dir"]).arg(node.run_dir());
     command.args(args).stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped());
     let mut child = command.spawn().expect("shimai can be run");
-    child.stdin.take().expect("it was piped").write_all(input.as_bytes()).expect("it reads what it is told");
+    child.stdin.take().expect("it was piped").write_all(input.as_bytes()).expect("the command reads its input");
     child
 }

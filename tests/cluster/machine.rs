@@ -23,11 +23,11 @@ pub(crate) struct Machine {
 impl Machine {
     /// Boots the machine. `dir` must already contain `drbd.conf` and the disk.
     pub(crate) fn boot(name: &'static str, namespace: &str, dir: PathBuf) -> Self {
-        fs::create_dir_all(dir.join("bin")).expect("the folder is ours");
+        fs::create_dir_all(dir.join("bin")).expect("the directory is writable");
         for (program, path) in [("shimai", SHIMAI), ("shimaid", SHIMAID)] {
-            symlink(path, dir.join("bin").join(program)).expect("the folder is ours");
+            symlink(path, dir.join("bin").join(program)).expect("the directory is writable");
         }
-        let log = File::create(dir.join("machine.log")).expect("the folder is ours");
+        let log = File::create(dir.join("machine.log")).expect("the directory is writable");
         let errors = log.try_clone().expect("a descriptor can be copied");
         let mut command = inside(namespace, "unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "sh"]);
@@ -84,7 +84,7 @@ impl Drop for Machine {
         kill(&mut self.first_process);
         // The init process of a PID namespace exits after all others.
         until(&format!("{}'s processes are gone", self.name), SHORT, || {
-            if !self.process.is_empty() && first.exists() { Err("they are not") } else { Ok(()) }
+            if !self.process.is_empty() && first.exists() { Err("the processes still exist") } else { Ok(()) }
         });
         drop(view);
         Cgroup::clear_all_of(&self.dir.join("run"));

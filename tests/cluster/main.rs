@@ -14,7 +14,7 @@ mod agents;
 mod alerts;
 mod commands;
 #[path = "../crash_rig/mod.rs"]
-#[allow(dead_code, reason = "the torture with a kernel uses the rest")]
+#[allow(dead_code, reason = "the kernel torture test uses the rest")]
 mod crash_rig;
 mod crashes;
 mod doc_cluster;

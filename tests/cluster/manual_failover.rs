@@ -15,8 +15,8 @@ fn survivor_of_two_takes_over_only_after_fence_ack() {
         let votes = lab.nodes[1].ok(&["quorum", "status"]);
         if votes.contains("this partition has NO quorum") { Ok(()) } else { Err(votes) }
     });
-    assert!(!lab.is_primary(1), "nobody has said that alpha is dead");
-    until("bravo goes on alone", WAIT_TIMEOUT, || {
+    assert!(!lab.is_primary(1), "alpha has not been confirmed dead");
+    until("bravo continues alone", WAIT_TIMEOUT, || {
         let result = lab.nodes[1].shimai(&["fence", "ack", "alpha"]);
         if result.exit == Some(0) { Ok(()) } else { Err(result.err) }
     });

@@ -19,14 +19,14 @@ fn store_restored_from_backup_is_detected_and_the_member_rejoins() {
     for (side, is_same_file, number) in [(ARBITER, true, 4), (1, false, 5)] {
         let log = lab.scratch().join(lab.nodes[side].name).join("state/cluster/log");
         lab.kill(side);
-        let backup = fs::read(&log).expect("it is a member");
+        let backup = fs::read(&log).expect("a member has a log file");
         lab.start(side);
         lab.run(side, &format!("node attribute alpha after={number}"));
         lab.kill(side);
         if !is_same_file {
-            fs::rename(&log, log.with_extension("old")).expect("the folder is ours");
+            fs::rename(&log, log.with_extension("old")).expect("the directory is writable");
         }
-        fs::write(&log, backup).expect("the folder is ours");
+        fs::write(&log, backup).expect("the directory is writable");
         lab.start(side);
         lab.wait_for_output(side, "cluster status --json", &format!("\"number\": {number}"));
         lab.wait_for_output(side, "quorum status", "3 of 3");
@@ -64,7 +64,9 @@ fn failover_works_with_wall_clocks_an_hour_off() {
         lab.nodes[side].environment.extend(variables.map(|(name, value)| (name, value.to_owned())));
     }
     let mut lab = lab.started();
-    let hour = |side: usize| fs::read_to_string(lab.nodes[side].log()).expect("it has begun")[..13].to_owned();
+    let hour = |side: usize| {
+        fs::read_to_string(lab.nodes[side].log()).expect("the daemon has created its log")[..13].to_owned()
+    };
     assert!(hour(1) < hour(ARBITER), "{:?} and {:?}", hour(1), hour(ARBITER));
     let (writer, observers) = (lab.writer(101), lab.observers());
     for side in 0..2 {
@@ -91,7 +93,7 @@ fn join_interrupted_at_any_moment_completes_or_can_be_retried() {
         lab.network.unplug(1);
         pause(Duration::from_millis(1200));
         lab.network.heal();
-        until("bravo has joined, or does when it is typed again", WAIT_TIMEOUT, || {
+        until("bravo has joined, or joins on a retry", WAIT_TIMEOUT, || {
             let output = first.take().unwrap_or_else(join).wait_with_output().expect("it is our child");
             if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
         });

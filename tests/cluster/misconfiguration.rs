@@ -82,7 +82,7 @@ fn volume_runs_only_on_nodes_that_define_it() {
     cluster.fails("resource create files mount volume=dta directory=/srv/files", "no node can run the volume dta");
     cluster.fails("resource create raw disk volume=data/3", "data has no volume 3");
     let file = lab.scratch().join("batch");
-    fs::write(&file, "resource create dta volume promotable\n").expect("the directory is ours");
+    fs::write(&file, "resource create dta volume promotable\n").expect("the directory is writable");
     cluster.fails(&format!("config load {}", file.display()), "no node can run the volume dta");
     cluster.fails("resource create dta volume promotable --force --wait", "dta: Stopped");
     assert!(lab.run(0, "why dta").contains("dta-is-not-defined-on-bravo"));

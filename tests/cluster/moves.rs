@@ -140,7 +140,7 @@ fn planned_moves_are_no_error_for_a_client_that_verifies_what_it_writes() {
             lab.wait_in_sync();
             until("fio has written and verified", WAIT_TIMEOUT, || {
                 assert!(!client.is_finished(), "fio has met an error after {number} moves");
-                if passes.load(Ordering::Relaxed) > before { Ok(()) } else { Err("it is at it") }
+                if passes.load(Ordering::Relaxed) > before { Ok(()) } else { Err("fio has not finished a pass") }
             });
         }
         is_over.store(true, Ordering::Relaxed);

@@ -69,7 +69,7 @@ impl Observers {
     /// Stops the observers, and asserts that the history is linearizable and has no reply from an ended tenure.
     pub(crate) fn stop(mut self) {
         self.shared.should_stop.store(true, Ordering::Relaxed);
-        self.threads.drain(..).for_each(|thread| thread.join().expect("no witness panics"));
+        self.threads.drain(..).for_each(|thread| thread.join().expect("no observer panics"));
         let observations = self.shared.observations();
         assert_eq!(observations.stale_reply, None);
         (0..BLOCKS).for_each(|block| observations.history.judge(block).expect("the history is linearizable"));
@@ -85,7 +85,7 @@ impl Drop for Observers {
 impl Shared {
     /// Locks the observations and advances the logical clock.
     fn observations(&self) -> MutexGuard<'_, Observations> {
-        let mut observations = self.observations.lock().expect("no witness panics");
+        let mut observations = self.observations.lock().expect("no observer panics");
         observations.order += 1;
         observations
     }

@@ -93,11 +93,11 @@ impl ShopCluster {
                 Err(format!("{action_log}{seen}"))
             }
         });
-        fs::write(path, "").expect("the folder is ours");
+        fs::write(path, "").expect("the directory is writable");
     }
 
     pub(crate) fn crash(&self, node: &str) {
-        fs::remove_file(self.lab.scratch().join(format!("runs-{node}"))).expect("it runs there");
+        fs::remove_file(self.lab.scratch().join(format!("runs-{node}"))).expect("the service runs on this node");
     }
 }
 
@@ -133,11 +133,11 @@ fn configuration_is_validated_changed_saved_and_restored() {
     shop.wait_for_actions(&["stop alpha", "start alpha"]);
 
     let file = shop.lab.scratch().join("saved").display().to_string();
-    fs::write(&file, "node standby bravo\nresource update shop sing=1").expect("the folder is ours");
+    fs::write(&file, "node standby bravo\nresource update shop sing=1").expect("the directory is writable");
     let revisions = shop.run("config history").lines().count();
     shop.assert_refused(&format!("config load {file}"), "no parameter \"sing\"");
     shop.run(&format!("config save {file}"));
-    assert_eq!(fs::metadata(&file).expect("it is there").permissions().mode() & 0o777, 0o600);
+    assert_eq!(fs::metadata(&file).expect("the file exists").permissions().mode() & 0o777, 0o600);
     let saved = shop.run("config show --secrets");
     shop.run("resource delete shop");
     shop.wait_for_actions(&["stop alpha"]);
@@ -230,11 +230,11 @@ fn node_settles_after_losing_quorum_while_a_deleted_service_stops() {
     let mut shop = ShopCluster::start();
     let (agent, gate) = (shop.lab.scratch().join("resource.d/lab/shop"), shop.lab.scratch().join("gate"));
     install(&agent.with_extension("new"), &AGENT.replace("stop) ", "stop) until [ -e gate ]; do sleep 0.1; done; "));
-    fs::rename(agent.with_extension("new"), agent).expect("the folder is ours");
+    fs::rename(agent.with_extension("new"), agent).expect("the directory is writable");
     shop.lab.run(0, "resource delete shop");
     [1, ARBITER].into_iter().for_each(|side| shop.lab.kill(side));
     shop.lab.wait_for_output(0, "quorum status", "1 of 3");
-    fs::write(gate, "").expect("the folder is ours");
+    fs::write(gate, "").expect("the directory is writable");
     shop.lab.wait_for_output(0, "cluster promote data --alone bravo", "name them all");
     shop.lab.run(0, "cluster promote data --alone bravo charlie");
     assert!(!shop.lab.scratch().join("runs-alpha").exists());

@@ -9,7 +9,7 @@ use std::time::Instant;
 fn assert_stops_serving(observers: &Observers, node: usize, cut: Instant) {
     let end = cut + LEASE;
     crate::pause((end + LEASE).saturating_duration_since(Instant::now()));
-    assert!(!observers.has_served_since(node, end), "a node that hears nobody answers nothing when its lease is over");
+    assert!(!observers.has_served_since(node, end), "an isolated node must not reply after its lease expires");
 }
 
 #[test]
@@ -33,7 +33,7 @@ fn isolated_primary_fails_over() {
         if observers.has_served_since(1, cut) { Ok(()) } else { Err("not yet") }
     });
     assert_stops_serving(&observers, 0, cut);
-    until("the one that is cut off stops by itself", WAIT_TIMEOUT, || {
+    until("the isolated node demotes itself", WAIT_TIMEOUT, || {
         if lab.is_primary(0) { Err("it is Primary") } else { Ok(()) }
     });
     lab.finish(writer, observers);
@@ -73,7 +73,7 @@ fn a_primary_without_arbiter_and_secondary_stops_until_one_is_back() {
     assert_stops_serving(&observers, 0, cut);
     lab.start(ARBITER);
     writer.wait_for(100, WAIT_TIMEOUT);
-    assert!(lab.is_primary(0), "the only copy that is there goes on");
+    assert!(lab.is_primary(0), "the only reachable copy keeps serving");
     lab.finish(writer, observers);
 }
 

@@ -15,10 +15,12 @@ fn primary_frozen_past_its_lease_serves_nothing_and_demotes() {
         if observers.has_served_since(1, stopped) { Ok(()) } else { Err("not yet") }
     });
     lab.set_frozen(0, false);
-    lab.nodes[0].wait("it steps down", WAIT_TIMEOUT, |status| status.role == shimai::model::state::Role::Secondary);
+    lab.nodes[0].wait("the old Primary is demoted", WAIT_TIMEOUT, |status| {
+        status.role == shimai::model::state::Role::Secondary
+    });
     writer.wait_for(100, WAIT_TIMEOUT);
-    assert!(!observers.has_served_since(0, stopped), "nothing was answered that came after the end");
-    assert!(lab.is_primary(1), "the new one stays");
+    assert!(!observers.has_served_since(0, stopped), "no request that arrived after the lease expired may be served");
+    assert!(lab.is_primary(1), "the new Primary keeps its role");
     lab.finish(writer, observers);
 }
 

@@ -15,7 +15,7 @@ fn policy_exec_places_services_and_invalid_output_is_ignored() {
     install(&dir.join("policy"), POLICY);
     let mut round = 0;
     let mut answers = |shop: &ShopCluster, result: &str| {
-        fs::write(dir.join("answer"), result).expect("the folder is ours");
+        fs::write(dir.join("answer"), result).expect("the directory is writable");
         // Change the program's input, so that it runs again.
         round += 1;
         shop.run(&format!("node attribute alpha round={round}"));
@@ -25,7 +25,7 @@ fn policy_exec_places_services_and_invalid_output_is_ignored() {
     shop.wait_for_actions(&["stop alpha", "start bravo"]);
     shop.lab.wait_served_by(1);
     shop.wait_for_output("why shop", "policy-exec-shop-on-bravo");
-    let input = fs::read_to_string(dir.join("told")).expect("it was asked");
+    let input = fs::read_to_string(dir.join("told")).expect("the policy program was called");
     assert!(input.contains(r#""shop":{"running_on":["alpha"]"#), "{input}");
 
     answers(&shop, r#"{"shop": ["alpha", "charlie"]}"#);
@@ -42,7 +42,7 @@ fn policy_exec_places_services_and_invalid_output_is_ignored() {
     shop.wait_for_actions(&["stop alpha"]);
     let lines = shop.run("config show");
     let lines = lines.lines().filter(|line| !line.contains("policy-exec-shop"));
-    fs::write(&saved, lines.collect::<Vec<_>>().join("\n")).expect("the folder is ours");
+    fs::write(&saved, lines.collect::<Vec<_>>().join("\n")).expect("the directory is writable");
     shop.run(&format!("config load {saved} --replace"));
     shop.wait_for_output("constraint list", "policy-exec-shop");
     shop.wait_for_actions(&[]);
@@ -54,7 +54,7 @@ fn policy_exec_places_services_and_invalid_output_is_ignored() {
     shop.lab.kill(1);
     shop.lab.wait_served_by(0);
     shop.run("property unset policy-exec");
-    until("nothing of it is left", WAIT_TIMEOUT, || {
+    until("the policy's constraints are removed", WAIT_TIMEOUT, || {
         let constraints = shop.run("constraint list");
         if constraints.contains("policy-exec") { Err(constraints) } else { Ok(()) }
     });
@@ -92,7 +92,7 @@ fn fenced_node_runs_nothing_until_rebooted_and_unfenced() {
             lines.sort_unstable();
             if lines == expected { Ok(()) } else { Err(text.clone()) }
         });
-        fs::write(dir.join("switched"), "").expect("the folder is ours");
+        fs::write(dir.join("switched"), "").expect("the directory is writable");
     };
     shop.run("stonith create disk fence_keys pcmk_host_list=alpha,bravo");
     shop.run("constraint location shop prefers alpha=50");
@@ -100,28 +100,28 @@ fn fenced_node_runs_nothing_until_rebooted_and_unfenced() {
     switched(&["on alpha", "on bravo"]);
     // Changed keys must not be mistaken for having been fenced.
     for node in ["alpha", "bravo"] {
-        fs::remove_file(dir.join(format!("key-{node}"))).expect("it was let in");
+        fs::remove_file(dir.join(format!("key-{node}"))).expect("the node was unfenced");
     }
     shop.run("stonith update disk pcmk_host_map=alpha:1;bravo:2");
     switched(&["on alpha", "on bravo"]);
     shop.wait_for_actions(&[]);
 
-    fs::write(dir.join("stuck-alpha"), "").expect("the folder is ours");
+    fs::write(dir.join("stuck-alpha"), "").expect("the directory is writable");
     shop.crash("alpha");
-    until("alpha has found out, and ended itself", WAIT_TIMEOUT, || fs::read(dir.join("ended")));
+    until("alpha has noticed and fenced itself", WAIT_TIMEOUT, || fs::read(dir.join("ended")));
     shop.lab.kill(0);
     // alpha learns that it was fenced only when it rejoins. Its reboot is therefore a second loss, which is fenced too.
     switched(&["off alpha", "off alpha"]);
     shop.wait_for_output("status", "OFFLINE: [ alpha ]");
     shop.wait_for_actions(&["start bravo"]);
 
-    fs::remove_file(dir.join("stuck-alpha")).expect("it is there");
-    fs::write(dir.join("broken"), "").expect("the folder is ours");
-    fs::remove_dir_all(shop.lab.nodes[0].run_dir()).expect("a reboot empties it");
+    fs::remove_file(dir.join("stuck-alpha")).expect("the file exists");
+    fs::write(dir.join("broken"), "").expect("the directory is writable");
+    fs::remove_dir_all(shop.lab.nodes[0].run_dir()).expect("the run directory can be removed, as by a reboot");
     shop.lab.start(0);
     shop.wait_for_output("status", "alpha is not unfenced, so it runs no services: disk: on: exit code 1");
     shop.wait_for_actions(&[]);
-    fs::remove_file(dir.join("broken")).expect("it is there");
+    fs::remove_file(dir.join("broken")).expect("the file exists");
     switched(&["on alpha"]);
     shop.wait_for_actions(&["stop bravo", "start alpha"]);
 }

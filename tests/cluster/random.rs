@@ -36,7 +36,7 @@ fn inject_fault(lab: &mut Lab, rng: &mut Rng, frozen: &mut Vec<usize>) {
             lab.network.drop_packets(side, other);
         }
         5 => {
-            println!("{side} and {other} are parted");
+            println!("{side} and {other} are partitioned");
             lab.network.partition(side, other);
         }
         6 if side != ARBITER && lab.is_running(side) => {
@@ -55,7 +55,7 @@ fn maybe_start_command(lab: &Lab, rng: &mut Rng) -> Option<Child> {
     let lines =
         ["resource move data alpha --promoted", "resource move data bravo --promoted", "service freeze data-clone"];
     let line = lines.get(rng.below(9) as usize)?;
-    println!("somebody types: {line}");
+    println!("operator command: {line}");
     let admin_command = spawn_with_input(&lab.nodes[rng.below(2) as usize], &line.split(' ').collect::<Vec<_>>(), "");
     crate::pause(Duration::from_millis(rng.below(150)));
     Some(admin_command)
@@ -63,11 +63,11 @@ fn maybe_start_command(lab: &Lab, rng: &mut Rng) -> Option<Child> {
 
 /// Waits until the service and the virtual IP run only on the Primary, without any `resource cleanup`.
 fn wait_for_services(lab: &mut Lab, service: &LoggedService) {
-    until("all runs on the node that serves", WAIT_TIMEOUT, || {
+    until("all services run on the Primary", WAIT_TIMEOUT, || {
         lab.restart_stopped();
         let has_address = |side: usize| {
             let listed = inside(&lab.nodes[side].namespace, "ip").args(["-brief", "address"]).output();
-            String::from_utf8_lossy(&listed.expect("there is iproute2").stdout).contains(ADDRESS)
+            String::from_utf8_lossy(&listed.expect("iproute2 is installed").stdout).contains(ADDRESS)
         };
         let found = [0, 1].map(|side| [lab.is_primary(side), service.is_running(side), has_address(side)]);
         match found.contains(&[true; 3]) && found.contains(&[false; 3]) {

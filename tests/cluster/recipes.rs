@@ -54,7 +54,7 @@ fn the_web_cluster_of_guides_survives_its_machine() {
     let mut cluster = build("Web server");
     let url = format!("http://{}100/", ADDRESSES[1]);
     let get = |cluster: &DocCluster| {
-        until("the page is there", LONG, || {
+        until("the web page is served", LONG, || {
             cluster.client("curl", &["--silent", "--show-error", "--fail", "--max-time", "3", &url])
         })
     };

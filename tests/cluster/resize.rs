@@ -12,7 +12,7 @@ use std::fs::File;
 fn wait_sync_after_resize_waits_for_the_added_part() {
     let lab = Lab::new();
     for disk in lab.nodes.iter().flat_map(|node| &node.disks) {
-        File::options().write(true).open(disk).and_then(|file| file.set_len(96 << 20)).expect("it is ours");
+        File::options().write(true).open(disk).and_then(|file| file.set_len(96 << 20)).expect("the file is writable");
     }
     // The resync begins only after the cluster has committed an entry. With the other members' acknowledgements
     // dropped, the Primary stays Connected and UpToDate/UpToDate.
@@ -47,10 +47,16 @@ fn both_volumes_of_a_resource_grow_whichever_node_is_asked() {
         let generation = || lab.run(0, "get-gi data/0").split(':').next().map(str::to_owned);
         let before = generation();
         for disk in lab.nodes.iter().flat_map(|node| &node.disks) {
-            File::options().write(true).open(disk).and_then(|file| file.set_len(mebibytes << 20)).expect("it is ours");
+            File::options()
+                .write(true)
+                .open(disk)
+                .and_then(|file| file.set_len(mebibytes << 20))
+                .expect("the file is writable");
         }
         lab.run(side, "resize data");
-        until("the record has gone on", WAIT_TIMEOUT, || (generation() != before).then_some(()).ok_or("it has not"));
+        until("the recorded generation has changed", WAIT_TIMEOUT, || {
+            (generation() != before).then_some(()).ok_or("it is unchanged")
+        });
         lab.wait_in_sync();
         for volume in 0..2 {
             let [here, there] = [0, 1].map(|side: usize| lab.nodes[side].status().volumes[volume].size_sectors * 512);

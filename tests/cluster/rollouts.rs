@@ -50,7 +50,7 @@ fn trial_adjust_rolls_back_when_the_initiating_node_is_lost() {
     let mut requester = spawn_with_input(&lab.nodes[1], &["adjust", "--all-nodes", "--trial", "4", "data"], "");
     until("the change has broken the link", WAIT_TIMEOUT, || {
         let connection = lab.nodes[0].status().peers[0].connection;
-        if connection < ConnectionState::Connected { Ok(()) } else { Err("it stands") }
+        if connection < ConnectionState::Connected { Ok(()) } else { Err("the link is still up") }
     });
     lab.kill(1);
     assert!(!requester.wait().expect("it is our child").success());

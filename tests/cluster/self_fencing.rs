@@ -21,8 +21,8 @@ pub(crate) struct FakeWatchdog {
 
 impl FakeWatchdog {
     pub(crate) fn create(path: &Path) -> Self {
-        nix::unistd::mkfifo(path, nix::sys::stat::Mode::S_IRWXU).expect("the folder is ours");
-        let pipe = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).expect("it is there");
+        nix::unistd::mkfifo(path, nix::sys::stat::Mode::S_IRWXU).expect("the directory is writable");
+        let pipe = OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(path).expect("the file exists");
         Self { pipe, last_fed: None, is_disarmed: false }
     }
 
@@ -51,18 +51,18 @@ fn lab_with_watchdogs() -> (Lab, [FakeWatchdog; 2], LoggedService) {
     lab.nodes[0].ok(&["stonith", "create", "dog", "watchdog", &timeout, "pcmk_host_list=alpha,bravo"]);
     lab.nodes[0].ok(&["property", "set", "stonith-enabled=true"]);
     for watchdog in &mut watchdogs {
-        until("the watchdog is fed", WAIT_TIMEOUT, || watchdog.time_since_fed().ok_or("it has never had anything"));
+        until("the watchdog is fed", WAIT_TIMEOUT, || watchdog.time_since_fed().ok_or("it has never been fed"));
     }
     (lab, watchdogs, service)
 }
 
 /// Waits for alpha's watchdog to expire and kills alpha. Asserts that the service starts on bravo only afterwards.
 fn expire_watchdog(lab: &mut Lab, watchdog: &mut FakeWatchdog, service: &LoggedService) {
-    until("the watchdog gets nothing", WAIT_TIMEOUT, || match watchdog.time_since_fed() {
+    until("the watchdog is no longer fed", WAIT_TIMEOUT, || match watchdog.time_since_fed() {
         Some(time_since_fed) if time_since_fed >= TIMEOUT => Ok(()),
         time_since_fed => Err(format!("it was fed {time_since_fed:?} ago")),
     });
-    assert!(!service.is_running(1), "the other one waits until that is certain");
+    assert!(!service.is_running(1), "the other node must wait for the watchdog timeout");
     lab.kill(0);
     service.record_node_loss(0);
     lab.wait_served_by(1);
@@ -83,7 +83,7 @@ fn a_node_that_is_cut_off_feeds_its_watchdog_only_if_nothing_runs_there() {
     let (lab, mut watchdogs, service) = lab_with_watchdogs();
     service.fail_stops(0);
     (0..2).for_each(|side| lab.network.unplug(side));
-    until("alpha's watchdog gets nothing, and bravo's does", WAIT_TIMEOUT, || {
+    until("only bravo's watchdog is fed", WAIT_TIMEOUT, || {
         match watchdogs.each_mut().map(FakeWatchdog::time_since_fed) {
             [Some(alpha), Some(bravo)] if alpha >= 2 * TIMEOUT && bravo < TIMEOUT => Ok(()),
             time_since_fed => Err(format!("they were fed {time_since_fed:?} ago")),
@@ -96,10 +96,10 @@ fn services_of_a_hung_node_start_elsewhere_after_its_watchdog_expires() {
     let (mut lab, mut watchdogs, service) = lab_with_watchdogs();
     let (writer, observers) = (lab.writer(60), lab.observers());
     let started = Instant::now();
-    until("it is fed all the time", WAIT_TIMEOUT, || {
+    until("the watchdogs are fed continuously", WAIT_TIMEOUT, || {
         let time_since_fed =
             watchdogs.iter_mut().filter_map(FakeWatchdog::time_since_fed).max().expect("both have been fed");
-        assert!(time_since_fed < TIMEOUT, "a node that is well would have been ended after {time_since_fed:?}");
+        assert!(time_since_fed < TIMEOUT, "a healthy node would have been reset after {time_since_fed:?}");
         if started.elapsed() > 2 * TIMEOUT { Ok(()) } else { Err("not long enough yet") }
     });
     lab.set_frozen(0, true);
@@ -107,7 +107,7 @@ fn services_of_a_hung_node_start_elsewhere_after_its_watchdog_expires() {
     lab.recover(&writer);
     lab.stop_daemon(1);
     watchdogs[1].time_since_fed();
-    assert!(watchdogs[1].is_disarmed, "a daemon that ends in order leaves no watchdog behind");
+    assert!(watchdogs[1].is_disarmed, "a graceful shutdown must disarm the watchdog");
     lab.recover(&writer);
     lab.finish(writer, observers);
 }
@@ -117,7 +117,7 @@ fn node_without_quorum_self_fences_under_the_suicide_policy() {
     let lab = Lab::unstarted().with_fake_self_fence().started();
     lab.run(0, "property set stonith-enabled=true no-quorum-policy=suicide");
     lab.network.unplug(0);
-    until("it has ended itself", WAIT_TIMEOUT, || fs::read(lab.scratch().join("ended")));
+    until("the node has fenced itself", WAIT_TIMEOUT, || fs::read(lab.scratch().join("ended")));
 }
 
 #[test]
@@ -131,7 +131,7 @@ fn node_self_fences_on_a_poison_pill() {
         let result = lab.nodes[1].shimai(&["stonith", "fence", "alpha"]);
         if result.exit == Some(0) { Ok(()) } else { Err(result.err) }
     });
-    let ended = fs::read_to_string(lab.scratch().join("ended")).expect("it has ended itself");
+    let ended = fs::read_to_string(lab.scratch().join("ended")).expect("the node has fenced itself");
     assert_eq!(ended, "reboot\n");
     lab.kill(0);
     lab.wait_served_by(1);

@@ -30,9 +30,9 @@ impl LoggedService {
     /// Adds the service to the cluster, colocated with and ordered after the promoted volume.
     pub(crate) fn create(lab: &Lab) -> Self {
         let dir = lab.scratch().join("service");
-        fs::create_dir(&dir).expect("the folder is ours");
+        fs::create_dir(&dir).expect("the directory is writable");
         let script = dir.join("service");
-        fs::write(&script, LOGGED_SERVICE).expect("the folder is ours");
+        fs::write(&script, LOGGED_SERVICE).expect("the directory is writable");
         let line = |what: &str| format!("{what}=sh {} {what}", script.display());
         let args = [line("start"), line("stop"), line("monitor")];
         let args: Vec<&str> = args.iter().map(String::as_str).collect();
@@ -59,14 +59,15 @@ impl LoggedService {
 
     /// Makes every later stop of the service fail on `side`.
     pub(crate) fn fail_stops(&self, side: usize) {
-        fs::write(self.dir.join(format!("stuck-{}", self.names[side])), "").expect("the folder is ours");
+        fs::write(self.dir.join(format!("stuck-{}", self.names[side])), "").expect("the directory is writable");
     }
 
     /// Records that the service died with node `side`, without a stop action.
     pub(crate) fn record_node_loss(&self, side: usize) {
         let name = &self.names[side];
-        fs::remove_file(self.dir.join(format!("runs-{name}"))).expect("it ran there");
-        let mut service = fs::File::options().append(true).open(self.dir.join("diary")).expect("it has entries");
+        fs::remove_file(self.dir.join(format!("runs-{name}"))).expect("the service ran on this node");
+        let mut service =
+            fs::File::options().append(true).open(self.dir.join("diary")).expect("the service's log exists");
         writeln!(service, "stop {name}").expect("there is room");
     }
 
@@ -89,7 +90,7 @@ impl LoggedService {
             match (what.as_str(), at) {
                 ("start", None) => at = Some(*side),
                 ("stop", Some(_)) => at = None,
-                _ => panic!("it ran at two places at a time: {entries:?}"),
+                _ => panic!("the service ran on two nodes at once: {entries:?}"),
             }
         }
     }
@@ -107,12 +108,16 @@ fn a_service_follows_its_volume_and_an_isolated_node_stops_it_by_itself() {
     service.assert_single_instance();
     lab.network.unplug(1);
     lab.wait_served_by(0);
-    until("the isolated node has stopped it", WAIT_TIMEOUT, || {
+    until("the isolated node has stopped the service", WAIT_TIMEOUT, || {
         if service.is_running(1) { Err("it runs") } else { Ok(()) }
     });
     service.wait_at(0);
     lab.recover(&writer);
-    assert!(service.is_running(0) && !service.is_running(1), "it runs once: {:?}", service.entries());
+    assert!(
+        service.is_running(0) && !service.is_running(1),
+        "the service must run on exactly one node: {:?}",
+        service.entries()
+    );
     lab.finish(writer, observers);
 }
 
@@ -133,7 +138,7 @@ fn hung_service_on_an_isolated_node_is_killed_before_it_starts_elsewhere() {
     assert!(Cgroup::of("/".as_ref(), "").is_some(), "this machine has no cgroups of version 2 in /sys/fs/cgroup");
     let lab = Lab::new();
     let script = lab.scratch().join("stubborn");
-    fs::write(&script, DETACHED_SERVER).expect("the folder is ours");
+    fs::write(&script, DETACHED_SERVER).expect("the directory is writable");
     let create = |name: &str| {
         let lines = ["start", "stop", "monitor"].map(|it| format!("{it}=sh {} {it} {name}", script.display()));
         let [start, stop, monitor] = lines.each_ref().map(String::as_str);

@@ -62,7 +62,7 @@ impl StateDirectories {
         for path in &paths {
             // `create-md` has already written there.
             let before = path.with_extension("before");
-            fs::rename(path, &before).and_then(|()| fs::create_dir(path)).expect("the directory is ours");
+            fs::rename(path, &before).and_then(|()| fs::create_dir(path)).expect("the directory is writable");
             run(tool("mount").args(["-t", "tmpfs", "-o", STATE_DIRECTORY_SIZE, "tmpfs"]).arg(path));
             run(tool("cp").arg("-a").arg(before.join(".")).arg(path));
         }
@@ -72,7 +72,7 @@ impl StateDirectories {
     /// Uses up the free space. The log keeps the space that it has reserved.
     pub(crate) fn fill(&self, side: usize) {
         println!("{} is full", self.0[side].display());
-        let mut filler = fs::File::create(self.0[side].join("filler")).expect("the directory is ours");
+        let mut filler = fs::File::create(self.0[side].join("filler")).expect("the directory is writable");
         let error = std::io::copy(&mut std::io::repeat(1), &mut filler).expect_err("the file system is finite");
         assert_eq!(error.kind(), std::io::ErrorKind::StorageFull);
     }

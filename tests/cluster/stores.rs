@@ -12,7 +12,7 @@ use std::fs;
 fn member_number(lab: &Lab, side: usize) -> u64 {
     let status: serde_json::Value = serde_json::from_str(&lab.run(side, "cluster status --json")).expect("it is JSON");
     let members = status["members"].as_array().expect("there are members");
-    let own = members.iter().find(|member| member["name"] == lab.nodes[side].name).expect("it is a member");
+    let own = members.iter().find(|member| member["name"] == lab.nodes[side].name).expect("the node is a member");
     own["number"].as_u64().expect("it has a number")
 }
 
@@ -96,7 +96,9 @@ fn store_that_is_removed_under_a_running_daemon_is_rewritten_and_survives_a_rest
     let (writer, observers) = (lab.writer(392), lab.observers());
     for side in 0..3 {
         let moved = lab.nodes[side].dir.join("removed");
-        fs::rename(store_of(&lab, side), &moved).and_then(|()| fs::remove_dir_all(moved)).expect("it is ours");
+        fs::rename(store_of(&lab, side), &moved)
+            .and_then(|()| fs::remove_dir_all(moved))
+            .expect("the store can be moved and removed");
     }
     lab.run(0, "node attribute alpha after=removal");
     wait_for_votes(&mut lab, 3);
@@ -129,12 +131,12 @@ fn one_of_two_whose_store_fails_is_fenced_and_does_not_fence_its_peer() {
     let (writer, observers) = (lab.writer(394), lab.observers());
     // The log cannot be rewritten while a file has the name of its directory.
     let (store, moved) = (store_of(&lab, 0), lab.nodes[0].dir.join("moved"));
-    fs::write(&moved, "").expect("the directory is ours");
+    fs::write(&moved, "").expect("the directory is writable");
     renameat2(AT_FDCWD, &store, AT_FDCWD, &moved, RenameFlags::RENAME_EXCHANGE).expect("both exist");
     lab.wait_served_by(1);
     assert_eq!(fs::read_to_string(lab.scratch().join("switched")).expect("a node was fenced"), "alpha\n");
     lab.kill(0);
-    fs::remove_file(&store).and_then(|()| fs::rename(moved, &store)).expect("the directory is ours");
+    fs::remove_file(&store).and_then(|()| fs::rename(moved, &store)).expect("the directory is writable");
     lab.recover(&writer);
     wait_for_votes(&mut lab, 2);
     lab.finish(writer, observers);
@@ -157,7 +159,7 @@ fn large_revisions_are_dropped_from_history_and_log_and_oversized_changes_are_re
     assert!(refusal.contains("the limit is 900 KiB"), "{refusal}");
     until("the arbiter has trimmed its history and compacted its log", WAIT_TIMEOUT, || {
         let revisions = lab.run(ARBITER, "config history").lines().count();
-        let bytes = fs::metadata(store_of(&lab, ARBITER).join("log")).expect("it is a member").len();
+        let bytes = fs::metadata(store_of(&lab, ARBITER).join("log")).expect("a member has a log file").len();
         if revisions <= 9 && bytes < 12 << 20 { Ok(()) } else { Err(format!("{revisions} revisions, {bytes} bytes")) }
     });
     let saved = lab.scratch().join("saved").display().to_string();
@@ -181,7 +183,7 @@ fn volume_fails_over_beside_a_chain_of_990_resources() {
         text += &format!("constraint colocation add x{then} with x{first}\nconstraint order x{first} then x{then}\n");
     }
     let file = lab.scratch().join("chain");
-    fs::write(&file, text).expect("the directory is ours");
+    fs::write(&file, text).expect("the directory is writable");
     until("the chain is loaded", 5 * WAIT_TIMEOUT, || {
         // After an election the outcome is unknown, and the next attempt may find the resources.
         let result = lab.nodes[0].shimai(&["--timeout", "300", "config", "load", &file.display().to_string()]);

@@ -11,7 +11,7 @@ fn open(lab: &Lab, side: usize, export: &str) -> Result<Nbd, String> {
 #[test]
 fn a_client_of_one_tenure_is_not_let_into_a_later_one() {
     let lab = Lab::new();
-    let mut old = open(&lab, 0, "data@1").expect("it is the first");
+    let mut old = open(&lab, 0, "data@1").expect("this is the first tenure");
     old.write(0, &[1; 4096]).expect("it is served");
     for (side, name) in [(1, "bravo"), (0, "alpha")] {
         lab.run(0, &format!("resource move data {name} --promoted"));
@@ -21,7 +21,7 @@ fn a_client_of_one_tenure_is_not_let_into_a_later_one() {
     assert!(old.write(0, &[2; 4096]).is_err(), "its session has ended");
     let refusal = open(&lab, 0, "data@1").err().expect("bravo has served since");
     assert!(refusal.contains("no longer served in tenure 1"), "{refusal}");
-    assert_eq!(open(&lab, 0, "data/0@3").and_then(|mut nbd| nbd.read(0, 512)).expect("it is the third")[0], 1);
+    assert_eq!(open(&lab, 0, "data/0@3").and_then(|mut nbd| nbd.read(0, 512)).expect("this is the third tenure")[0], 1);
     for (side, line) in [(1, "primary data"), (0, "secondary data"), (1, "down data")] {
         lab.wait_for_output(side, line, "data is managed by the cluster");
     }
@@ -34,7 +34,7 @@ fn primary_force_is_refused_while_the_grant_holder_is_alive() {
     let result = lab.nodes[1].shimai(&["primary", "--force", "--yes", "data"]);
     assert!(result.exit != Some(0) && result.err.contains("alpha holds the grant"), "{}", result.err);
     lab.wait_for_output(1, "role data", "Secondary");
-    open(&lab, 0, "data@1").and_then(|mut nbd| nbd.write(0, &[1; 4096])).expect("alpha goes on");
+    open(&lab, 0, "data@1").and_then(|mut nbd| nbd.write(0, &[1; 4096])).expect("alpha keeps serving");
 }
 
 #[test]
@@ -87,6 +87,6 @@ fn manager_does_not_promote_with_a_peer_without_grants() {
     assert_ne!(lab.nodes[1].shimai(&["primary", "data"]).exit, Some(0));
     let writer = lab.writer(95);
     lab.kill(1);
-    lab.nodes[0].wait("nothing is written alone", WAIT_TIMEOUT, |status| status.suspended.fencing);
+    lab.nodes[0].wait("I/O is suspended for fencing", WAIT_TIMEOUT, |status| status.suspended.fencing);
     drop(writer);
 }

@@ -61,12 +61,12 @@ fn failing_quorum_exec_blocks_takeover_but_does_not_demote() {
     lab.nodes[0].ok(&["property", "set", &format!("quorum-exec=/bin/test -e {}", fit.display())]);
     (0..2).for_each(|side| lab.wait_for_output(side, "quorum status", "exited with 1"));
     writer.wait_for(500, WAIT_TIMEOUT);
-    assert_eq!(writer.sessions(), 1, "who serves goes on");
+    assert_eq!(writer.sessions(), 1, "the Primary keeps its session");
     lab.kill(0);
     lab.wait_for_output(1, "status", "OFFLINE: [ alpha ]");
     pause(2 * LEASE);
     assert!(!lab.is_primary(1));
-    fs::write(fit, "").expect("the folder is ours");
+    fs::write(fit, "").expect("the directory is writable");
     lab.wait_served_by(1);
     lab.finish(writer, observers);
 }

@@ -84,7 +84,7 @@ fn two_machines_stand_in_for_any_two_of_three() {
         placements.iter().map(String::as_str).filter(|placement| *placement != FARM[0]).take(2).collect();
     let predicted = forecast(&cluster, &placements, &lost);
     lost.iter().for_each(|name| cluster.power_off(name));
-    until("it is as foretold", LONG, || {
+    until("the placement matches the forecast", LONG, || {
         let after: Vec<Option<String>> = self::placements(&cluster)?.into_iter().map(Some).collect();
         if after == predicted { Ok(()) } else { Err(format!("{after:?} is not {predicted:?}")) }
     });

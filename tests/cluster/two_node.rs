@@ -40,7 +40,7 @@ fn each_of_two_takes_over_when_the_other_is_lost() {
         lab.kill(lost);
         lab.wait_served_by(left);
         lab.recover(&writer);
-        assert!(lab.is_primary(left), "who was lost comes back as the other one's copy");
+        assert!(lab.is_primary(left), "the lost node returns as Secondary");
         wait_until_armed(&lab);
     }
     assert_eq!(powered_off_nodes(&lab), "alpha\nbravo\n");
@@ -80,7 +80,7 @@ fn pair_with_a_broken_fence_device_suspends_io_until_confirmation() {
     let (writer, observers) = (lab.writer(73), lab.observers());
     let sessions = writer.sessions();
     let broken = lab.scratch().join("broken");
-    fs::write(&broken, "").expect("the folder is ours");
+    fs::write(&broken, "").expect("the directory is writable");
     lab.kill(1);
     until("alpha has tried to have bravo's power cut", WAIT_TIMEOUT, || {
         let history = lab.nodes[0].ok(&["stonith", "history"]);
@@ -88,15 +88,15 @@ fn pair_with_a_broken_fence_device_suspends_io_until_confirmation() {
     });
     let answered = writer.acknowledged();
     crate::pause(std::time::Duration::from_secs(4));
-    assert_eq!(writer.acknowledged(), answered, "nobody knows whether bravo is dead");
-    assert!(lab.is_primary(0), "what runs here stays: nobody can have followed");
-    until("a person answers for it", WAIT_TIMEOUT, || {
+    assert_eq!(writer.acknowledged(), answered, "no write may complete until bravo is known to be dead");
+    assert!(lab.is_primary(0), "alpha stays Primary, since no other node can have taken over");
+    until("the operator's confirmation is accepted", WAIT_TIMEOUT, || {
         let result = lab.nodes[0].shimai(&["stonith", "confirm", "bravo"]);
         if result.exit == Some(0) { Ok(()) } else { Err(result.err) }
     });
     writer.wait_for(1000, WAIT_TIMEOUT);
-    assert_eq!(writer.sessions(), sessions, "the same session goes on");
-    fs::remove_file(broken).expect("it is there");
+    assert_eq!(writer.sessions(), sessions, "the same session continues");
+    fs::remove_file(broken).expect("the file exists");
     lab.finish(writer, observers);
 }
 
@@ -110,7 +110,7 @@ fn gracefully_stopped_node_of_a_pair_is_not_fenced() {
         lab.wait_served_by(1 - ended);
         writer.wait_for(1000, WAIT_TIMEOUT);
         crate::pause(std::time::Duration::from_secs(3));
-        assert_eq!(powered_off_nodes(&lab), "", "it was not lost");
+        assert_eq!(powered_off_nodes(&lab), "", "no node may have been fenced");
         lab.recover(&writer);
         wait_until_armed(&lab);
     }

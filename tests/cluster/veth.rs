@@ -16,7 +16,7 @@ fn address((index, address): (u32, Ipv4Addr)) -> Address {
 
 fn socket((_, address): (u32, Ipv4Addr)) -> UdpSocket {
     let socket = UdpSocket::bind((address, 9)).expect("the address is here");
-    socket.set_read_timeout(Some(Duration::from_millis(200))).expect("that is no time at all");
+    socket.set_read_timeout(Some(Duration::from_millis(200))).expect("the timeout is not zero");
     socket
 }
 
@@ -32,20 +32,22 @@ fn passes(from: &UdpSocket, to: &UdpSocket, tries: u32) -> bool {
 #[test]
 fn a_cable_carries_in_both_directions_until_one_is_misdirected() {
     let scenario = || {
-        let (far, mut there) = (Namespace::begin().expect("we are root"), Netlink::open().expect("the kernel talks"));
-        let (near, mut here) = (Namespace::begin().expect("we are root"), Netlink::open().expect("the kernel talks"));
+        let (far, mut there) =
+            (Namespace::begin().expect("we are root"), Netlink::open().expect("a netlink socket can be opened"));
+        let (near, mut here) =
+            (Namespace::begin().expect("we are root"), Netlink::open().expect("a netlink socket can be opened"));
         let ends = [NewInterface { index: NEAR.0, name: "near0" }, NewInterface { index: FAR.0, name: "far0" }];
-        here.add_cable(ends[0], ends[1], &far).expect("there are cables");
+        here.add_cable(ends[0], ends[1], &far).expect("a veth pair can be created");
         for (link, end) in [(&mut here, NEAR), (&mut there, FAR)] {
-            link.put(&address(end), true).expect("it is free");
-            link.turn(end.0, true).expect("it is there");
+            link.put(&address(end), true).expect("the address is unused");
+            link.turn(end.0, true).expect("the link exists");
         }
         let one = socket(NEAR);
-        far.enter().expect("it is there");
+        far.enter().expect("the namespace exists");
         let other = socket(FAR);
-        near.enter().expect("it is there");
+        near.enter().expect("the namespace exists");
         assert!(passes(&one, &other, 100) && passes(&other, &one, 100));
-        here.misdirect(NEAR.0, FAR.1).expect("it can be");
+        here.misdirect(NEAR.0, FAR.1).expect("the traffic can be misdirected");
         // Drain the datagrams that were already in flight.
         while other.recv(&mut [0]).is_ok() {}
         assert!(!passes(&one, &other, 3) && passes(&other, &one, 100), "one direction is lost, and no other");
@@ -54,5 +56,5 @@ fn a_cable_carries_in_both_directions_until_one_is_misdirected() {
         }
         assert!(passes(&one, &other, 100));
     };
-    std::thread::spawn(scenario).join().expect("it ends well");
+    std::thread::spawn(scenario).join().expect("the scenario does not panic");
 }

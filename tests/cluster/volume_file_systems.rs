@@ -64,7 +64,7 @@ impl Machines {
     pub(crate) fn mounted(&self) -> usize {
         self.wait(2, "shimai volume show data --json | grep '\"state\": *\"ready\"'");
         let is_mounted = |side: &usize| self.try_sh(*side, "findmnt /srv/data && touch /srv/data/probe").is_ok();
-        until("the volume is mounted", LONG, || (0..3).find(is_mounted).ok_or("it is not"))
+        until("the volume is mounted", LONG, || (0..3).find(is_mounted).ok_or("not yet"))
     }
 
     /// Returns the size of the file system on `/srv/data`, in MiB.

@@ -50,7 +50,7 @@ impl VolumeLab {
         let nodes = [0, 1, 2].map(|side| {
             let (name, namespace) = (NAMES[side], network.namespaces[side].clone());
             let node = Node::new(name, namespace, dir.path().join(name), (Vec::new(), Vec::new()));
-            fs::write(node.config(), "").expect("the directory is ours");
+            fs::write(node.config(), "").expect("the directory is writable");
             node
         });
         let mut lab = Self { nodes, network, is_running: [false; 3], dir };
@@ -187,7 +187,8 @@ impl VolumeLab {
     /// Returns the pools, volumes and pending removals as a node sees them.
     pub(crate) fn view(&self, side: usize) -> Result<Value, String> {
         let mut request = Request::new(Verb::Cluster, None);
-        let command = serde_json::to_string(&StorageCommand::Show { with_usage: false }).expect("it has no maps");
+        let command = serde_json::to_string(&StorageCommand::Show { with_usage: false })
+            .expect("the value contains no maps, so it serializes");
         request.options.words = vec![STORAGE_COMMAND.into(), command];
         let send = || {
             let mut stream = UnixStream::connect(self.nodes[side].run_dir().join("control.sock"))?;

@@ -82,7 +82,7 @@ impl Writer {
     /// Stops the writer and returns its ledger of what the disks must contain.
     pub(crate) fn stop(mut self) -> Ledger {
         self.should_stop.store(true, Ordering::Relaxed);
-        self.thread.take().expect("it is stopped once").join().expect("the writer does not panic")
+        self.thread.take().expect("the writer is stopped only once").join().expect("the writer does not panic")
     }
 }
 

@@ -88,7 +88,7 @@ impl Drop for Disk {
 
 impl Shared {
     fn state(&self) -> MutexGuard<'_, State> {
-        self.0.0.lock().expect("nobody panics with it")
+        self.0.0.lock().expect("no thread panics while holding the lock")
     }
 
     /// Waits while the disk is stalled, then locks its state. Fails with EIO if the disk is dead.

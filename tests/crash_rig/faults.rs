@@ -80,12 +80,13 @@ pub(crate) fn shift_clock(node: &Node, rng: &mut Rng) {
 }
 
 fn set_clock(node: &Node, hours: i64) {
-    shimai::io::files::replace(&clock_file(node), format!("{hours:+}h\n").as_bytes()).expect("the folder is ours");
+    shimai::io::files::replace(&clock_file(node), format!("{hours:+}h\n").as_bytes())
+        .expect("the directory is writable");
 }
 
 /// Limits the daemon's address space to `bytes`, a number or `unlimited`.
 pub(crate) fn limit_memory(node: &Node, bytes: &str) {
     let process = node.process().to_string();
     let is_set = output(tool("prlimit").args(["--pid", &process, &format!("--as={bytes}:")])).status.success();
-    assert!(is_set || bytes == "unlimited", "only a daemon that has died of it keeps its limit");
+    assert!(is_set || bytes == "unlimited", "the limit can be changed unless the daemon has died");
 }

@@ -17,12 +17,13 @@ mod volatile_media;
 const SECTOR: usize = 512;
 
 /// Sleeps, to pace clients and time faults. Tests do not use it to wait for a condition.
-#[expect(clippy::disallowed_methods, reason = "a client that rests is what is wanted here")]
+#[expect(clippy::disallowed_methods, reason = "the client is meant to pause here")]
 pub(crate) fn pause(time: std::time::Duration) {
     std::thread::sleep(time);
 }
 
 /// Returns the number in the environment variable `name`, or `default`.
 pub(crate) fn env_number(name: &str, default: u64) -> u64 {
-    std::env::var(name).map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is no number")))
+    std::env::var(name)
+        .map_or(default, |text| text.parse().unwrap_or_else(|_| panic!("{name}={text:?} is not a number")))
 }

@@ -46,10 +46,10 @@ fn ids(dump: &str) -> BTreeMap<(String, String), String> {
 fn files_accepted_by_drbdadm_produce_the_same_dump() {
     let mut differences = Vec::new();
     let files = files("accepted");
-    assert!(files.len() >= 30, "{} files", files.len());
+    assert!(files.len() >= 30, "only {} files were found", files.len());
     for (path, version) in files {
         let output = drbdadm(&path, version);
-        let name = path.strip_prefix(data()).expect("below the data").display();
+        let name = path.strip_prefix(data()).expect("the path is in the data directory").display();
         if !output.status.success() {
             differences.push(format!("{name}: drbdadm: {}", String::from_utf8_lossy(&output.stderr)));
             continue;
@@ -82,12 +82,12 @@ fn files_accepted_by_drbdadm_produce_the_same_dump() {
 fn files_rejected_by_drbdadm_are_rejected_with_a_message() {
     let mut report = String::new();
     let files = files("refused");
-    assert!(files.len() >= 15, "{} files", files.len());
+    assert!(files.len() >= 15, "only {} files were found", files.len());
     for (path, version) in files {
         let output = drbdadm(&path, version);
-        let name = path.strip_prefix(data().join("refused")).expect("below the data").display();
-        assert_ne!(output.status.code(), Some(0), "drbdadm reads {name}");
-        let errors = load(&path).err().unwrap_or_else(|| panic!("we read {name}"));
+        let name = path.strip_prefix(data().join("refused")).expect("the path is in the data directory").display();
+        assert_ne!(output.status.code(), Some(0), "drbdadm unexpectedly accepts {name}");
+        let errors = load(&path).err().unwrap_or_else(|| panic!("shimai unexpectedly accepts {name}"));
         report.push_str(&format!("== {name}\n{errors}\n"));
     }
     let golden = data().join("refused.txt");

@@ -26,9 +26,10 @@ struct Device {
 impl Device {
     /// Creates the device as shimai would: activity log and superblock written, bitmap zeroed.
     fn create(superblock: &Superblock, layout: Layout, bytes: u64) -> Self {
-        let device = Self { directory: tempfile::tempdir().expect("a directory"), layout, bytes };
+        let device =
+            Self { directory: tempfile::tempdir().expect("a temporary directory can be created"), layout, bytes };
         let file = fs::File::create(device.path()).expect("a file");
-        file.set_len(bytes).expect("a sparse file");
+        file.set_len(bytes).expect("the file can be resized");
         for number in 0..layout.striping.ring_blocks() {
             device.write(layout.activity_log_block_offset(number), &initialised_block());
         }
@@ -42,15 +43,15 @@ impl Device {
 
     fn write(&self, offset: u64, bytes: &[u8]) {
         let mut file = fs::OpenOptions::new().write(true).open(self.path()).expect("the file");
-        file.seek(SeekFrom::Start(offset)).expect("a place in the file");
+        file.seek(SeekFrom::Start(offset)).expect("the seek succeeds");
         file.write_all(bytes).expect("room");
     }
 
     fn read(&self, offset: u64, length: usize) -> Vec<u8> {
         let mut file = fs::File::open(self.path()).expect("the file");
-        file.seek(SeekFrom::Start(offset)).expect("a place in the file");
+        file.seek(SeekFrom::Start(offset)).expect("the seek succeeds");
         let mut bytes = vec![0; length];
-        file.read_exact(&mut bytes).expect("as long as asked for");
+        file.read_exact(&mut bytes).expect("the slice has the requested length");
         bytes
     }
 
@@ -74,7 +75,7 @@ impl Device {
 }
 
 fn layout(format: Format, placement: Placement, bytes: u64, max_peers: u32, striping: Striping) -> Layout {
-    Layout::compute(format, placement, bytes, max_peers, striping).expect("a possible layout")
+    Layout::compute(format, placement, bytes, max_peers, striping).expect("the layout is valid")
 }
 
 /// Returns deterministic bitmap words for each slot, with runs of varying length.
@@ -173,7 +174,7 @@ fn drbdmeta_restores_our_dump_to_identical_bytes() {
         let device = Device::create(&Superblock::fresh(&layout), layout, 256 << 20);
         let text = device.directory.path().join("text");
         fs::write(&text, print(&superblock, &layout, &words)).expect("room");
-        device.drbdmeta(&[], &["restore-md", text.to_str().expect("a plain name")]);
+        device.drbdmeta(&[], &["restore-md", text.to_str().expect("the path is UTF-8")]);
         assert!(device.read(layout.superblock, BLOCK) == superblock.encode(), "{format} {peers}");
         // The dump format cannot represent the half words at the end of the area.
         let area = layout.bitmap_words_bytes_for(superblock.effective_size_sectors) as usize;

@@ -14,9 +14,9 @@ struct Links(tempfile::TempDir);
 
 impl Links {
     fn new() -> Self {
-        let dir = tempfile::tempdir().expect("a directory");
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
         for name in ["drbdadm", "drbdsetup"] {
-            symlink(env!("CARGO_BIN_EXE_shimai"), dir.path().join(name)).expect("the folder is ours");
+            symlink(env!("CARGO_BIN_EXE_shimai"), dir.path().join(name)).expect("the directory is writable");
         }
         Self(dir)
     }
@@ -50,7 +50,7 @@ fn decode_output(output: Output) -> (Option<i32>, String, String) {
 fn files() -> Vec<PathBuf> {
     let dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/golden/data/config/accepted/9");
     let entries = std::fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
-    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable folder").path()).collect();
+    let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("the directory is readable").path()).collect();
     paths.retain(|path| path.extension().is_some_and(|extension| extension == "res"));
     paths.sort();
     paths
@@ -84,7 +84,7 @@ fn sh_queries_match_drbdadm() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));
-    assert!(compared > 200, "{compared} answers");
+    assert!(compared > 200, "only {compared} outputs were compared");
 }
 
 /// Copies the configuration files and adds `disable-ip-verification`. Otherwise drbdadm checks the local addresses
@@ -92,10 +92,10 @@ fn sh_queries_match_drbdadm() {
 fn copies(dir: &Path) -> Vec<PathBuf> {
     const UNVERIFIED: &str = "global { disable-ip-verification; ";
     let includes = dir.join("drbd.d");
-    std::fs::create_dir(&includes).expect("the folder is ours");
+    std::fs::create_dir(&includes).expect("the directory is writable");
     let source = files()[0].with_file_name("drbd.d");
-    for entry in std::fs::read_dir(&source).expect("a readable folder") {
-        let path = entry.expect("a readable folder").path();
+    for entry in std::fs::read_dir(&source).expect("the directory is readable") {
+        let path = entry.expect("the directory is readable").path();
         std::fs::copy(&path, includes.join(path.file_name().expect("a file"))).expect("room");
     }
     let copy = |path: PathBuf| {
@@ -148,7 +148,7 @@ fn the_xml_of_a_configuration_is_that_of_drbdadm() {
         }
     }
     assert!(differences.is_empty(), "{}", differences.join("\n\n"));
-    assert!(compared > 100, "{compared} answers");
+    assert!(compared > 100, "only {compared} outputs were compared");
 }
 
 /// A configuration with named and unnamed devices, every kind of metadata placement, and a resource for other nodes.

@@ -27,7 +27,7 @@ fn wiped_metadata_is_gone_and_restored_metadata_is_as_before() {
         cluster.wait_in_sync();
         cluster.b.ok(&["down", RESOURCE]);
         let (text, location) = (cluster.scratch().join("bravo.md"), &cluster.b.metadata[0]);
-        fs::write(&text, cluster.b.ok(&["dump-md", RESOURCE])).expect("the folder is ours");
+        fs::write(&text, cluster.b.ok(&["dump-md", RESOURCE])).expect("the directory is writable");
         let before = without_comments(&location.drbdmeta(&["dump-md"]));
         let data = read_at(&cluster.b.disks[0], 0, 4 << 20);
 
@@ -41,7 +41,7 @@ fn wiped_metadata_is_gone_and_restored_metadata_is_as_before() {
 
         cluster.b.ok(&["restore-md", "--force", RESOURCE, &text.to_string_lossy()]);
         assert_eq!(without_comments(&location.drbdmeta(&["dump-md"])), before);
-        assert_eq!(read_at(&cluster.b.disks[0], 0, 4 << 20), data, "the data are nobody's business here");
+        assert_eq!(read_at(&cluster.b.disks[0], 0, 4 << 20), data, "the data area must be untouched");
         cluster.b.up();
         cluster.assert_in_sync_and_identical();
         assert_eq!(transferred_kib(&cluster.b), 0, "nothing had to be resynced");
@@ -64,7 +64,7 @@ fn invalidate_remote_causes_a_full_resync() {
     }
     let before = transferred_kib(&cluster.b);
     cluster.a.ok(&["invalidate-remote", RESOURCE]);
-    cluster.b.wait("all of it has arrived", LONG, |status| {
+    cluster.b.wait("all data has been received", LONG, |status| {
         peer(status).volumes[0].received_kib - before >= status.volumes[0].size_sectors / 2
     });
     cluster.assert_in_sync_and_identical();
@@ -77,7 +77,7 @@ fn invalidate_causes_a_full_resync() {
     cluster.wait_in_sync();
     write_at(&cluster.b.disks[0], 512, &[0xee; 512]);
     cluster.b.ok(&["invalidate", RESOURCE]);
-    cluster.b.wait("all of it has arrived", LONG, |status| {
+    cluster.b.wait("all data has been received", LONG, |status| {
         peer(status).volumes[0].received_kib >= status.volumes[0].size_sectors / 2
     });
     cluster.assert_in_sync_and_identical();
@@ -90,9 +90,9 @@ fn a_dumped_configuration_brings_the_pair_up() {
     for node in cluster.nodes() {
         let text = node.ok(&["dump", RESOURCE]);
         assert!(text.contains(&format!(":{PORT}")) && text.contains("resync-rate"), "{text}");
-        fs::write(node.config(), &text).expect("the folder is ours");
+        fs::write(node.config(), &text).expect("the directory is writable");
         let again = node.ok(&["dump", RESOURCE]);
-        assert_eq!(without_comments(&again), without_comments(&text), "it is dumped as it stands");
+        assert_eq!(without_comments(&again), without_comments(&text), "the dump matches the metadata on disk");
     }
     cluster.create_md();
     cluster.start();
@@ -108,7 +108,7 @@ fn a_dumped_configuration_brings_the_pair_up() {
 fn lint_reports_the_location_of_an_option_without_effect() {
     let cluster = Cluster::new(Options { net: vec!["tcp-cork no", "use-rle yes"], ..Options::default() });
     let text = fs::read_to_string(cluster.a.config()).expect("the harness wrote it");
-    let line = text.lines().position(|line| line.contains("tcp-cork")).expect("it stands there") + 1;
+    let line = text.lines().position(|line| line.contains("tcp-cork")).expect("the option is listed") + 1;
     let file = cluster.a.config();
     let expected = format!("{}:{line}:9: tcp-cork in section net has no effect yet", file.display());
     let remarks = cluster.a.ok(&["lint", RESOURCE]);
@@ -121,13 +121,13 @@ fn show_gi_explains_the_generations_that_get_gi_prints() {
     let cluster = Cluster::with_primary(Options::default());
     let show = |node: &crate::harness::Node| node.ok(&["show-gi", RESOURCE]);
     let generations = cluster.a.ok(&["get-gi", RESOURCE]);
-    let current = generations.split(':').next().expect("it begins with the current one");
+    let current = generations.split(':').next().expect("the current generation comes first");
     assert_eq!(current.len(), 16, "{generations}");
     assert!(show(&cluster.a).contains(current), "{current} is not in\n{}", show(&cluster.a));
     // The commands also work on a resource that is down.
     cluster.b.ok(&["down", RESOURCE]);
     let of_bravo = cluster.b.ok(&["get-gi", RESOURCE]);
-    let current = of_bravo.split(':').next().expect("it begins with the current one");
+    let current = of_bravo.split(':').next().expect("the current generation comes first");
     assert!(show(&cluster.b).contains(current), "{current} is not in\n{}", show(&cluster.b));
     let (explained, size) = (show(&cluster.b), cluster.a.status().volumes[0].size_sectors);
     let facts = ["current generation", "flags: Secondary, StandAlone, UpToDate", "meta-data: clean"];
@@ -173,7 +173,7 @@ fn bench_loads_the_volume_and_counts_what_it_did() {
     let count =
         |kind: &str| report["kinds"][kind]["requests"].as_u64().unwrap_or_else(|| panic!("no {kind} in {text}"));
     let (reads, writes, flushes) = (count("read"), count("write"), count("flush"));
-    assert!(reads > writes && writes > 0, "70 of 100 read: {text}");
+    assert!(reads > writes && writes > 0, "the load is 70 % reads: {text}");
     // Each connection may be off by one flush in flight.
     assert!(flushes + 2 >= writes / 50 && flushes <= writes / 50 + 2, "{text}");
     let written = cluster.a.status().volumes[0].written_kib - before;

@@ -34,10 +34,10 @@ struct Agent {
 impl Agent {
     fn new(cluster: &Cluster) -> Self {
         let programs = cluster.scratch().join("bin");
-        fs::create_dir(&programs).expect("the folder is ours");
-        std::os::unix::fs::symlink(SHIMAI, programs.join("shimai")).expect("the folder is ours");
+        fs::create_dir(&programs).expect("the directory is writable");
+        std::os::unix::fs::symlink(SHIMAI, programs.join("shimai")).expect("the directory is writable");
         let stub = programs.join("crm_attribute");
-        fs::write(&stub, CRM_ATTRIBUTE).expect("the folder is ours");
+        fs::write(&stub, CRM_ATTRIBUTE).expect("the directory is writable");
         fs::set_permissions(&stub, std::os::unix::fs::PermissionsExt::from_mode(0o755)).expect("the file is ours");
         Self { programs }
     }
@@ -94,7 +94,7 @@ impl Agent {
     /// Runs `monitor` and asserts its exit code and promotion score. `None` means that the score is deleted.
     fn assert_score(&self, node: &Node, parameters: &[(&str, &str)], exit: i32, score: Option<u32>) {
         self.assert_result(node, "monitor", parameters, (exit, ""));
-        let reported = fs::read_to_string(score_file(node)).expect("the agent has told a score");
+        let reported = fs::read_to_string(score_file(node)).expect("the agent has set a score");
         let expected = score.map_or("--delete".into(), |score| format!("--update {score}"));
         assert_eq!(reported.trim(), format!("--promotion {expected}"), "{} {parameters:?}", node.name);
     }
@@ -136,7 +136,7 @@ fn agent_exit_codes_distinguish_call_parameter_and_node_errors() {
         agent.assert_result(a, "stop", parameters, (SUCCESS, ""));
     }
     agent.assert_result(a, "start", &[], (GENERIC, "start this service"));
-    fs::remove_file(agent.programs.join("shimai")).expect("the folder is ours");
+    fs::remove_file(agent.programs.join("shimai")).expect("the directory is writable");
     agent.assert_result(a, "monitor", &[], (INSTALLED, "install it"));
 }
 
@@ -248,10 +248,10 @@ fn the_agent_scores_data_and_tells_failures_apart() {
     // A daemon that is only unreachable still has its resources up.
     let socket = b.run_dir().join("control.sock");
     let elsewhere = socket.with_extension("away");
-    fs::rename(&socket, &elsewhere).expect("it is there");
+    fs::rename(&socket, &elsewhere).expect("the socket exists");
     for action in ["monitor", "stop"] {
         agent.assert_result(b, action, &[], (GENERIC, "shimaid is running"));
     }
-    fs::rename(&elsewhere, &socket).expect("it was there");
+    fs::rename(&elsewhere, &socket).expect("the socket can be moved back");
     agent.assert_exit(b, "monitor", SUCCESS);
 }

@@ -16,7 +16,7 @@ use crate::harness::{Cluster, Options};
 const MIB: u64 = 1 << 20;
 
 fn set_length(path: &Path, bytes: u64) {
-    File::options().write(true).open(path).and_then(|file| file.set_len(bytes)).expect("the disk is ours");
+    File::options().write(true).open(path).and_then(|file| file.set_len(bytes)).expect("the disk file is accessible");
 }
 
 /// A pair with disks of 17 MiB, and a client of alpha that has filled 16 MiB with ones.
@@ -95,12 +95,12 @@ fn unplugged_device_with_external_metadata_returns_with_its_data() {
     update_size();
     // The watch checks the size before the path, so this warning shows that it has seen size 0.
     let (metadata, elsewhere) = (&cluster.b.metadata[0].file, cluster.scratch().join("elsewhere"));
-    fs::rename(metadata, &elsewhere).expect("the directory is ours");
-    until("the watch has run", SHORT, || match cluster.b.ok(&["why", RESOURCE]) {
+    fs::rename(metadata, &elsewhere).expect("the directory is writable");
+    until("the periodic disk check has run", SHORT, || match cluster.b.ok(&["why", RESOURCE]) {
         why if why.contains("was removed or renamed") || why.contains("was truncated") => Ok(()),
         why => Err(why),
     });
-    fs::rename(&elsewhere, metadata).expect("the directory is ours");
+    fs::rename(&elsewhere, metadata).expect("the directory is writable");
     cluster.b.ok(&["down", RESOURCE]);
     fs::copy(&saved, &file).expect("there is room");
     update_size();
@@ -127,11 +127,11 @@ fn a_removed_or_replaced_file_is_a_warning_until_it_is_back() {
             text => Err(text),
         });
     };
-    fs::rename(disk, &elsewhere).expect("the directory is ours");
+    fs::rename(disk, &elsewhere).expect("the directory is writable");
     wait_for("why", "was removed or renamed while in use");
     fs::copy(&elsewhere, disk).expect("there is room");
     wait_for("status", "was replaced by another file while in use");
-    fs::rename(&elsewhere, disk).expect("the directory is ours");
+    fs::rename(&elsewhere, disk).expect("the directory is writable");
     wait_for("why", "all is well");
 }
 
@@ -141,7 +141,7 @@ fn a_file_under_a_loop_device_or_open_for_writing_is_refused() {
     cluster.create_md();
     cluster.a.start();
     let link = cluster.scratch().join("link.img");
-    fs::hard_link(&cluster.a.disks[0], &link).expect("the directory is ours");
+    fs::hard_link(&cluster.a.disks[0], &link).expect("the directory is writable");
     let device = LoopDevice::attach(&link, 512);
     for (command, exit) in [(&["create-md", "--force", RESOURCE][..], 20), (&["up", RESOURCE], 10)] {
         let refusal = cluster.a.refused(command, exit);
@@ -149,7 +149,7 @@ fn a_file_under_a_loop_device_or_open_for_writing_is_refused() {
     }
     cluster.a.ok(&["dump-md", RESOURCE]);
     drop(device);
-    let writer = File::options().write(true).open(&cluster.a.disks[0]).expect("the disk is ours");
+    let writer = File::options().write(true).open(&cluster.a.disks[0]).expect("the disk file is accessible");
     let refusal = cluster.a.refused(&["wipe-md", "--force", RESOURCE], 20);
     assert!(refusal.contains(&format!("in use by process {}", std::process::id())), "{refusal}");
     drop(writer);

@@ -102,7 +102,7 @@ fn shared_metadata_device_is_held_exclusively_and_refused_when_in_use() {
     // Open exclusively, as mount, mkfs, LVM and md do.
     let taken = || fs::File::options().read(true).custom_flags(O_EXCL).open(device.path());
 
-    let other = taken().expect("nobody has the device");
+    let other = taken().expect("no other process holds the device");
     let message = cluster.a.refused(&["create-md", "--force", RESOURCE], 20);
     assert!(message.contains("in use"), "{message}");
     drop(other);
@@ -111,14 +111,14 @@ fn shared_metadata_device_is_held_exclusively_and_refused_when_in_use() {
     cluster.start();
     cluster.up();
     cluster.wait_both("connected", is_connected);
-    assert!(taken().is_err(), "both volumes have it");
+    assert!(taken().is_err(), "both volumes hold the device");
     cluster.a.ok(&["detach", &format!("{RESOURCE}/0")]);
-    assert!(taken().is_err(), "the second volume still has it");
+    assert!(taken().is_err(), "the second volume still holds the device");
     // Offline commands work on a free slot while the daemon holds another.
     cluster.a.ok(&["create-md", "--force", &format!("{RESOURCE}/0")]);
     cluster.a.ok(&["attach", &format!("{RESOURCE}/0")]);
     cluster.a.ok(&["down", RESOURCE]);
-    taken().expect("nobody has it any more");
+    taken().expect("the device has been released");
     drop(cluster);
 }
 
@@ -126,6 +126,6 @@ fn shared_metadata_device_is_held_exclusively_and_refused_when_in_use() {
 fn a_volume_rotates_if_its_disk_does() {
     let (cluster, devices) = on_loop_devices(512);
     let flag = format!("{}/queue/rotational", devices[0].path().replace("/dev", "/sys/block"));
-    let rotates = fs::read_to_string(flag).expect("each device has one").trim() == "1";
+    let rotates = fs::read_to_string(flag).expect("every device has this attribute").trim() == "1";
     assert_eq!(nbdinfo(&cluster.a.nbd_uri(0))["is_rotational"], rotates);
 }

@@ -57,7 +57,7 @@ fn contents(node: &Node) -> Vec<u8> {
 
 fn fail_over(from: &mut Node, to: &Node) {
     from.kill9();
-    to.wait("the peer is missed", LONG, |status| !is_connected(status));
+    to.wait("the peer is disconnected", LONG, |status| !is_connected(status));
     to.ok(&["primary", RESOURCE]);
 }
 
@@ -91,7 +91,7 @@ fn a_chain_taken_over_two_failovers_restores_to_the_same_bytes() {
     for (number, expected) in (1..).zip(expected) {
         assert!(read_by_qemu(&cluster, number, 0) == expected, "QEMU reads {number}");
         qemu_io(&cluster.a.nbd_uri(0), &["write -P 9 0 4M", "write -P 9 48M 8M"]);
-        cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);
+        cluster.a.wait("the volume is closed", LONG, |status| !status.volumes[0].open);
         cluster.a.ok(&["restore", "--yes", RESOURCE, &backup_dir(&cluster, number)]);
         assert!(cluster.nodes().iter().all(|node| contents(node) == expected), "{number} is restored");
     }
@@ -174,7 +174,7 @@ fn chain_survives_restart_and_resize_but_not_a_crash_of_both_nodes() {
 
     cluster.nodes().iter().for_each(|node| write_at(&node.disks[0], (20 << 20) - 4096, &[7; 4096]));
     cluster.a.ok(&["resize", RESOURCE]);
-    cluster.wait_both("it has grown", |status| status.volumes[0].size_sectors == 20 << 11);
+    cluster.wait_both("the volume has grown", |status| status.volumes[0].size_sectors == 20 << 11);
     cluster.wait_in_sync();
     assert_eq!(backup(&cluster, &cluster.a, "incremental"), 4096);
     assert!(read_by_qemu(&cluster, 3, 0) == contents(&cluster.a));
@@ -238,7 +238,7 @@ fn restore_is_refused_without_yes_while_in_use_or_from_a_damaged_chain() {
     refused(&cluster.b, "restore it on the Primary");
     refused(&cluster.a, "is in use");
     drop(client);
-    cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);
+    cluster.a.wait("the volume is closed", LONG, |status| !status.volumes[0].open);
     assert!(cluster.a.refused(&["restore", RESOURCE, &last], 1).contains("--yes"));
     assert!(cluster.b.ok(&["restore", "--dry-run", RESOURCE, &last]).contains("is intact"));
     write_at(&file(&cluster, 1, 0), 2 << 16, &[0]);
@@ -256,7 +256,7 @@ fn blocks_that_verify_finds_corrupt_are_in_the_next_incremental_backup() {
     backup(&cluster, &cluster.b, "full");
     wait_until_shared(&cluster.b);
     cluster.a.ok(&["verify", RESOURCE]);
-    until("it is found", LONG, || if out_of_sync_kib(&cluster.a) > 0 { Ok(()) } else { Err("not yet") });
+    until("the difference is found", LONG, || if out_of_sync_kib(&cluster.a) > 0 { Ok(()) } else { Err("not yet") });
     backup(&cluster, &cluster.a, "incremental");
     assert!(read_by_qemu(&cluster, 2, 0) == contents(&cluster.a));
 }
@@ -301,7 +301,7 @@ fn keep_deletes_only_whole_old_chains_and_restore_takes_the_same_directory() {
     assert_eq!(read_by_qemu(&cluster, 4, 0)[0], 4);
 
     qemu_io(&node.nbd_uri(0), &["write -P 9 0 4k"]);
-    node.wait("it is closed", LONG, |status| !status.volumes[0].open);
+    node.wait("the volume is closed", LONG, |status| !status.volumes[0].open);
     node.ok(&["restore", "--yes", RESOURCE, directory]);
     assert_eq!(contents(node)[0], 5);
 

@@ -17,11 +17,11 @@ fn refusal(options: Options, from: &str, to: &str) -> String {
     cluster.b.edit_config(from, to);
     cluster.start();
     cluster.up();
-    crate::harness::wait::until("somebody gives up the connection", LONG, || {
+    crate::harness::wait::until("a node gives up the connection", LONG, || {
         let statuses = cluster.nodes().map(Node::status);
         assert!(!statuses.iter().any(is_connected), "they must not connect");
         let logs = cluster.nodes().map(|node| std::fs::read_to_string(node.log()).unwrap_or_default()).concat();
-        assert!(!logs.contains("sesame") && !format!("{statuses:?}").contains("sesame"), "the secret is told");
+        assert!(!logs.contains("sesame") && !format!("{statuses:?}").contains("sesame"), "the secret was leaked");
         let reasons: Vec<String> = statuses.iter().filter_map(|status| peer(status).reason.clone()).collect();
         // A failed authentication does not make either node StandAlone.
         let has_failed = reasons.iter().any(|reason| reason.contains("Authentication of peer failed"));
@@ -83,9 +83,9 @@ fn unrelated_data_is_refused() {
     let generations = "1234567890ABCDEE:0000000000000000:1111111111111110:2222222222222220:1:1:0:0:0:0:0";
     cluster.b.metadata[0].set_generations(generations);
     cluster.b.up();
-    let found = crate::harness::wait::until("somebody gives up", LONG, || {
+    let found = crate::harness::wait::until("a node goes StandAlone", LONG, || {
         let found = cluster.nodes().into_iter().find(|node| is_stand_alone(&node.status()));
-        found.ok_or("nobody is StandAlone")
+        found.ok_or("no node is StandAlone")
     });
     let reason = peer(&found.status()).reason.clone().unwrap_or_default();
     assert!(reason.to_lowercase().contains("unrelated"), "{reason}");
@@ -112,7 +112,7 @@ fn a_typo_is_found_with_line_and_column_and_the_nearest_option() {
     assert!(result.exit != Some(0), "{result:?}");
     let location = location(&cluster.a, "protocl");
     assert!(result.err.contains(&location), "{location} is not in {}", result.err);
-    assert!(result.err.contains("protocol"), "the nearest option is named: {}", result.err);
+    assert!(result.err.contains("protocol"), "the error must suggest the closest option: {}", result.err);
 }
 
 #[test]
@@ -214,8 +214,8 @@ fn a_second_daemon_in_the_same_run_directory_ends() {
     let mut second = spawn(&mut cluster.a.daemon_command(), &log);
     let code = ended("the second daemon", &mut second, SHORT);
     assert_ne!(code, Some(0));
-    let needle = fs::read_to_string(log).expect("it complained");
-    assert!(needle.contains(&cluster.a.process().to_string()), "the first is named: {needle}");
+    let needle = fs::read_to_string(log).expect("the daemon logged an error");
+    assert!(needle.contains(&cluster.a.process().to_string()), "the error must name the first daemon: {needle}");
     cluster.a.assert_alive();
 }
 
@@ -230,5 +230,5 @@ fn a_second_daemon_does_not_get_the_disk() {
     let message = second_cluster.a.refused(&["up", RESOURCE], 10);
     assert!(message.contains("(114)") || message.contains("in use"), "{message}");
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
-    nbd.write(0, &[1; 4096]).expect("the owner goes on");
+    nbd.write(0, &[1; 4096]).expect("the first daemon keeps serving");
 }

@@ -47,8 +47,8 @@ impl SingleNode {
     fn start() -> Self {
         let dir = tempfile::tempdir().expect("there is room");
         let agent = dir.path().join("ocf/resource.d/test/stateful");
-        fs::create_dir_all(agent.parent().expect("it has one")).expect("the folder is ours");
-        fs::write(&agent, STATEFUL).expect("the folder is ours");
+        fs::create_dir_all(agent.parent().expect("the path has a parent")).expect("the directory is writable");
+        fs::write(&agent, STATEFUL).expect("the directory is writable");
         fs::set_permissions(&agent, fs::Permissions::from_mode(0o755)).expect("the file is ours");
         let mut command = Command::new(SHIMAID);
         command.args(["--node", "alice", "--run-dir"]).arg(dir.path().join("run"));
@@ -56,7 +56,7 @@ impl SingleNode {
         command.args(["--parent", &std::process::id().to_string()]).env("OCF_ROOT", dir.path().join("ocf"));
         let daemon = spawn(&mut command, &dir.path().join("log"));
         let single = Self { dir, daemon };
-        until("the daemon begins a cluster", SHORT, || {
+        until("the daemon creates a cluster", SHORT, || {
             single.try_shimai(&["cluster", "init", "lab", "--address", &format!("127.0.0.1:{}", free_port())])
         });
         single
@@ -94,7 +94,7 @@ impl SingleNode {
 
 fn free_port() -> u16 {
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port is free");
-    listener.local_addr().expect("it has one").port()
+    listener.local_addr().expect("the listener is bound").port()
 }
 
 fn tool(dir: &Path, args: &[&str]) -> String {

@@ -44,7 +44,11 @@ fn extents_kib(blocks: &[u64]) -> u64 {
 /// `blocks`, the writes since its attach.
 fn marked_kib(cluster: &Cluster, dead: &Node, blocks: &[u64]) -> u64 {
     let (marked, bound) = (cluster.marked_kib(dead), extents_kib(blocks));
-    assert!(marked <= bound, "{}'s disk names {marked} KiB, the writer touched extents of {bound}", dead.name);
+    assert!(
+        marked <= bound,
+        "{}'s metadata marks {marked} KiB, but the writer touched extents of only {bound}",
+        dead.name
+    );
     marked
 }
 
@@ -52,7 +56,7 @@ fn marked_kib(cluster: &Cluster, dead: &Node, blocks: &[u64]) -> u64 {
 fn assert_resync_bounded(node: &Node, marked: u64, writes_since: u64) {
     let (moved, bound) = (transferred_kib(node), marked + writes_since * BLOCK / 1024);
     println!("{}: {moved} KiB of {bound}", node.name);
-    assert!(moved <= bound, "{moved} KiB came; {marked} were named, {writes_since} blocks written meanwhile");
+    assert!(moved <= bound, "{moved} KiB were resynced; {marked} were marked, {writes_since} blocks written meanwhile");
 }
 
 fn load(node: &Node, blocks: &[u64], rng: &mut Rng, ledger: Ledger) -> Load {
@@ -75,7 +79,7 @@ fn primary_returns(protocol: char, formats: [Format; 2]) {
         load.wait_for(200 + rng.below(2000));
         cluster.a.kill9();
         ledger = load.wait_for_failure();
-        cluster.b.wait("the Primary is missed", LONG, |status| !is_connected(status));
+        cluster.b.wait("the loss of the Primary is noticed", LONG, |status| !is_connected(status));
         let marked = marked_kib(&cluster, &cluster.a, &blocks) + out_of_sync_kib(&cluster.b);
         cluster.a.start();
         cluster.a.up();
@@ -99,7 +103,7 @@ fn failover(protocol: char, formats: [Format; 2]) {
         load_before.wait_for(200 + rng.below(2000));
         cluster.a.kill9();
         let ledger = load_before.wait_for_failure();
-        cluster.b.wait("the Primary is missed", LONG, |status| !is_connected(status));
+        cluster.b.wait("the loss of the Primary is noticed", LONG, |status| !is_connected(status));
         cluster.b.ok(&["primary", RESOURCE]);
         if protocol == 'C' {
             // Check before any new write that no acknowledged write is lost.
@@ -147,7 +151,7 @@ fn secondary_returns(protocol: char, formats: [Format; 2]) {
         let load = load(&cluster.a, &blocks, &mut rng, ledger);
         load.wait_for(200 + rng.below(1000));
         cluster.b.kill9();
-        cluster.a.wait("the Secondary is missed", LONG, |status| !is_connected(status));
+        cluster.a.wait("the loss of the Secondary is noticed", LONG, |status| !is_connected(status));
         load.wait_for(200 + rng.below(1000));
         let acknowledged = load.acknowledged();
         let marked = marked_kib(&cluster, &cluster.b, &[&earlier[..], &blocks].concat()) + out_of_sync_kib(&cluster.a);

@@ -25,7 +25,7 @@ fn a_database_survives_the_death_of_the_primary() {
     let mut client = postgres.client("pgbench", &["-c", "4", "-T", "600", "-n", "--progress=1"]);
     let mut pgbench = spawn(&mut client, &log);
     let before: u64 = postgres.query("SELECT count(*) FROM pgbench_history").parse().expect("a number");
-    let acknowledged = until("pgbench is at work", LONG, || {
+    let acknowledged = until("pgbench commits transactions", LONG, || {
         let now: u64 = postgres.query("SELECT count(*) FROM pgbench_history").parse().expect("a number");
         if now > before + 40 { Ok(now) } else { Err(format!("{now} after {before}")) }
     });
@@ -34,7 +34,7 @@ fn a_database_survives_the_death_of_the_primary() {
     postgres.kill();
     drop(disk);
 
-    cluster.b.wait("the Primary is missed", LONG, |status| !is_connected(status));
+    cluster.b.wait("the loss of the Primary is noticed", LONG, |status| !is_connected(status));
     cluster.b.ok(&["primary", RESOURCE]);
     let disk = Disk::attach(&cluster.b);
     disk.check();
@@ -61,7 +61,7 @@ fn files_written_before_a_switchover_are_there_after_it() {
     let cluster = Cluster::with_primary(Options { disk_mib: 128, ..Options::default() });
     let disk = Disk::attach(&cluster.a);
     disk.format();
-    fs::write(disk.mount().join("letter"), "to the sister").expect("the file system takes it");
+    fs::write(disk.mount().join("letter"), "to the sister").expect("the file system is writable");
     disk.unmount();
     drop(disk);
     cluster.a.wait("the client has left", LONG, |status| !status.volumes[0].open);

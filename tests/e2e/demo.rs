@@ -22,7 +22,7 @@ fn demo(dir: &Path, args: &[&str]) -> Command {
 /// Creates a directory for the demo's files, separate from the test's own.
 fn demo_dir(test: &TempDir) -> std::path::PathBuf {
     let dir = test.path().join("files");
-    fs::create_dir(&dir).expect("the folder is ours");
+    fs::create_dir(&dir).expect("the directory is writable");
     dir
 }
 
@@ -37,8 +37,9 @@ fn processes_in(dir: &Path) -> Vec<String> {
 }
 
 fn assert_nothing_left(dir: &Path) {
-    assert_eq!(processes_in(dir), Vec::<String>::new(), "daemons run on");
-    let files: Vec<_> = fs::read_dir(dir).expect("the folder is ours").flatten().map(|entry| entry.path()).collect();
+    assert_eq!(processes_in(dir), Vec::<String>::new(), "daemons are still running");
+    let files: Vec<_> =
+        fs::read_dir(dir).expect("the directory is writable").flatten().map(|entry| entry.path()).collect();
     assert!(files.is_empty(), "files are left: {files:?}");
 }
 
@@ -51,7 +52,7 @@ fn summary(text: &str, name: &str) -> u64 {
 
 #[test]
 fn the_demonstration_ends_with_nothing_lost_and_nothing_left() {
-    let test = TempDir::new().expect("there is room for a folder");
+    let test = TempDir::new().expect("a temporary directory can be created");
     let dir = demo_dir(&test);
     let mut command = demo(&dir, &["--seconds", "1"]);
     let output = output(&mut command);
@@ -61,7 +62,7 @@ fn the_demonstration_ends_with_nothing_lost_and_nothing_left() {
     assert!(summary(&text, "writes acknowledged") > 100, "{text}");
     assert!(summary(&text, "gap without a Primary") > 0, "{text}");
     for fact in ["killed (SIGKILL)", "Primary, serves nbd://127.0.0.1:", "in sync again", "blocks (", "alice Primary"] {
-        assert!(text.contains(fact), "{fact:?} is not told in\n{text}");
+        assert!(text.contains(fact), "{fact:?} is missing in\n{text}");
     }
     let place = |args: &str| text.find(args).unwrap_or_else(|| panic!("{args} is not in {text}"));
     assert!(place("killed (SIGKILL)") < place("first write acknowledged"), "{text}");
@@ -80,13 +81,13 @@ fn start_demo(dir: &Path, args: &[&str], log: &Path, marker: &str) -> Child {
         }
         if read_log().contains(marker) { Ok(()) } else { Err(read_log()) }
     });
-    assert!(!processes_in(dir).is_empty(), "there is something to be cleaned up");
+    assert!(!processes_in(dir).is_empty(), "the demo's daemons must be running");
     demo
 }
 
 /// Interrupts the demo once it prints `marker`, and asserts the exit code and that nothing is left behind.
 fn check_interrupt(args: &[&str], marker: &str, exit: i32, interrupt: fn(&Child)) {
-    let test = TempDir::new().expect("there is room for a folder");
+    let test = TempDir::new().expect("a temporary directory can be created");
     let (dir, log) = (demo_dir(&test), test.path().join("log"));
     let mut demo = start_demo(&dir, args, &log, marker);
     interrupt(&demo);
@@ -124,7 +125,7 @@ fn a_demonstration_that_would_be_kept_leaves_nothing_behind_if_it_does_not_come_
 
 #[test]
 fn the_daemons_of_a_killed_demonstration_end_too() {
-    let test = TempDir::new().expect("there is room for a folder");
+    let test = TempDir::new().expect("a temporary directory can be created");
     let (dir, log) = (demo_dir(&test), test.path().join("log"));
     let mut demo = start_demo(&dir, &[], &log, "4 KiB writes");
     kill_child(&mut demo);
@@ -136,7 +137,7 @@ fn the_daemons_of_a_killed_demonstration_end_too() {
 
 #[test]
 fn a_demonstration_without_room_does_not_begin() {
-    let test = TempDir::new().expect("there is room for a folder");
+    let test = TempDir::new().expect("a temporary directory can be created");
     let small = demo_dir(&test);
     run(tool("mount").args(["-t", "tmpfs", "-o", "size=16M", "none"]).arg(&small));
     let output = output(&mut demo(&small, &[]));

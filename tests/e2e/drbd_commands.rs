@@ -17,7 +17,7 @@ use std::process::{Child, ChildStdin, Command, Stdio};
 fn tool(node: &Node, name: &str) -> Command {
     let link = node.dir.join(name);
     if !link.exists() {
-        symlink(SHIMAI, &link).expect("the folder is ours");
+        symlink(SHIMAI, &link).expect("the directory is writable");
     }
     let mut command = inside(&node.namespace, &link.to_string_lossy());
     command.env("SHIMAI_CONFIG", node.config()).env("SHIMAI_NODE", node.name).env("SHIMAI_RUN_DIR", node.run_dir());
@@ -65,7 +65,7 @@ impl Watcher {
     }
 
     fn spawn(command: &mut Command, lines: PathBuf) -> Self {
-        let out = File::create(&lines).expect("the folder is ours");
+        let out = File::create(&lines).expect("the directory is writable");
         let mut child = command.stdin(Stdio::piped()).stdout(out).spawn().expect("it can be run");
         Self { input: child.stdin.take(), child, lines }
     }
@@ -104,7 +104,7 @@ fn without_temp_dir(text: &str, dir: &Path) -> String {
 #[test]
 fn the_dump_of_events_is_that_of_drbdsetup() {
     let cluster = pair();
-    cluster.a.wait("nobody has it open", LONG, |status| !status.volumes[0].open);
+    cluster.a.wait("the volume is closed", LONG, |status| !status.volumes[0].open);
     let expected = "\
 exists resource name:data role:Primary suspended:no force-io-failures:no may_promote:no promotion_score:10102
 exists connection name:data peer-node-id:1 conn-name:bravo connection:Connected role:Secondary
@@ -159,7 +159,7 @@ fn events2_reports_state_changes() {
     cluster.a.ok(&["down", RESOURCE]);
     watcher.wait_for("destroy resource name:data");
     cluster.a.up();
-    until("it is there again", SHORT, || {
+    until("the resource is reported again", SHORT, || {
         let text = watcher.text();
         let is_there = text.lines().any(|line| line.starts_with("create resource name:data role:Secondary "));
         if is_there { Ok(()) } else { Err(text) }
@@ -194,7 +194,11 @@ fn events2_poll_reports_changed_counters_on_request() {
     let request =
         |watcher: &mut Watcher| watcher.input.as_mut().expect("it is piped").write_all(b"n\n").expect("it reads");
     request(&mut watcher);
-    until("all of it is told", SHORT, || if changes(&watcher, "path") == 1 { Ok(()) } else { Err(watcher.text()) });
+    until(
+        "all events are reported",
+        SHORT,
+        || if changes(&watcher, "path") == 1 { Ok(()) } else { Err(watcher.text()) },
+    );
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     nbd.write(0, &[7; 4096]).expect("the write is done");
     drop(nbd);
@@ -204,7 +208,7 @@ fn events2_poll_reports_changed_counters_on_request() {
         let last = text.lines().rfind(|line| line.starts_with("change device ")).map(str::to_owned);
         if last.is_some_and(|line| line.contains(" written:4 ")) { Ok(()) } else { Err(text) }
     });
-    assert_eq!(changes(&watcher, "path"), 1, "it has no counters: {}", watcher.text());
+    assert_eq!(changes(&watcher, "path"), 1, "a path has no counters: {}", watcher.text());
 }
 
 /// Runs DRBD's own monitor, which uses the first `drbdsetup` in `PATH`.
@@ -225,7 +229,7 @@ fn drbdmon_shows_the_pair() {
         });
     };
     shows(&screen, &[RESOURCE, "Primary", "bravo", "Resources:"]);
-    assert!(!screen.text().contains("degraded"), "all is well: {}", screen.text());
+    assert!(!screen.text().contains("degraded"), "the resource must not be degraded: {}", screen.text());
     cluster.b.ok(&["disconnect", RESOURCE]);
     shows(&screen, &["Connecting", "degraded"]);
     screen.input.as_mut().expect("it is piped").write_all(b"q").expect("it reads");
@@ -260,11 +264,7 @@ fn drbdadm_and_drbdsetup_aliases_match_output_and_exit_codes() {
     assert!(refused(a, "drbdsetup status nosuch", 10).contains("No such resource"));
     refused(a, "drbdadm role nosuch", 1);
     refused(a, "drbdadm secondary nosuch data", 1);
-    assert_eq!(
-        ok(a, "drbdadm role data"),
-        "Secondary/Secondary\n",
-        "one target that is wrong does not keep the others"
-    );
+    assert_eq!(ok(a, "drbdadm role data"), "Secondary/Secondary\n", "one invalid target must not affect the others");
     refused(a, "drbdadm nosuch", 1);
     refused(a, "drbdadm -d up data", 1);
     let message = refused(a, "drbdsetup cstate data 5", 10);
@@ -344,7 +344,7 @@ fn wait_connect_uses_degr_wfc_timeout_after_a_degraded_crash() {
     cluster.a.edit_config("resource data {", "resource data {\n    startup { wfc-timeout 60; degr-wfc-timeout 3; }");
     cluster.b.ok(&["down", RESOURCE]);
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
-    nbd.write(0, &[7; 4096]).expect("it goes on alone, and its disk says so");
+    nbd.write(0, &[7; 4096]).expect("the node continues alone and records that on its disk");
     cluster.a.kill9();
     cluster.a.start();
     cluster.a.up();

@@ -150,7 +150,7 @@ fn create_md_protects_an_existing_file_system_like_drbdmeta() {
         for tool_is_ours in [true, false] {
             crate::harness::disks::make_sparse(disk, 128 << 20);
             run(tool("mkfs.ext4").args(["-q", "-F", "-b", "1024"]).arg(disk).arg(kib.to_string()));
-            let before = fs::read(disk).expect("there is memory");
+            let before = fs::read(disk).expect("the disk can be read");
             let found = if tool_is_ours {
                 let result = cluster.a.shimai(&["create-md", "--force", RESOURCE]);
                 let advises = result.err.contains("131032 KiB or less") && result.err.contains("meta-disk");
@@ -162,7 +162,7 @@ fn create_md_protects_an_existing_file_system_like_drbdmeta() {
                 output(&mut command).status.code()
             };
             assert_eq!(found, Some(exit), "{kib} KiB, ours: {tool_is_ours}");
-            let after = fs::read(disk).expect("there is memory");
+            let after = fs::read(disk).expect("the disk can be read");
             assert!(exit == 0 || before == after, "a refusal changes nothing");
             assert_eq!(before[..kib * 1024], after[..kib * 1024], "the file system is as it was");
         }

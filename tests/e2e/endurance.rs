@@ -160,7 +160,7 @@ impl Scenario {
         self.node_mut(was_alpha).kill9();
         let ledger = load.wait_for_failure();
         work.clean_up_after_crash();
-        self.secondary().wait("the Primary is missed", LONG, |status| !is_connected(status));
+        self.secondary().wait("the loss of the Primary is noticed", LONG, |status| !is_connected(status));
         let takes_over = self.dice.below(2) == 0;
         if takes_over {
             self.is_alpha_primary = !was_alpha;
@@ -181,7 +181,7 @@ impl Scenario {
         dead.up();
         self.cluster.assert_in_sync_and_identical();
         let moved = transferred_kib(dead);
-        assert!(moved <= marked, "{moved} KiB were resynced, the disks name {marked}");
+        assert!(moved <= marked, "{moved} KiB were resynced, but the metadata marks {marked}");
         if !takes_over {
             self.primary().ok(&["primary", RESOURCE]);
             self.commits = commits;
@@ -201,7 +201,7 @@ impl Scenario {
             self.node_mut(was_alpha).kill9();
             fio.join().expect("fio finds what it wrote");
         });
-        self.primary().wait("the Secondary is missed", LONG, |status| !is_connected(status));
+        self.primary().wait("the loss of the Secondary is noticed", LONG, |status| !is_connected(status));
         self.commits = work.wait_for(20);
         work.stop();
         let marked = self.cluster.marked_kib(self.secondary()) + out_of_sync_kib(self.primary());
@@ -209,7 +209,7 @@ impl Scenario {
         self.secondary().up();
         self.cluster.assert_in_sync_and_identical();
         let moved = transferred_kib(self.secondary());
-        assert!(moved <= marked, "{moved} KiB were resynced, the disks name {marked}");
+        assert!(moved <= marked, "{moved} KiB were resynced, but the metadata marks {marked}");
     }
 
     fn outage(&mut self) {
@@ -222,7 +222,7 @@ impl Scenario {
             self.cluster.cut(self.primary());
             work.wait_for(20 + self.dice.below(50));
             self.cluster.network.heal();
-            self.primary().wait("the peer is there again", LONG, is_connected);
+            self.primary().wait("the peer has reconnected", LONG, is_connected);
             fio.join().expect("fio finds what it wrote");
         });
         self.commits = work.wait_for(20);
@@ -255,7 +255,7 @@ fn written_kib(status: &shimai::control::status::ResourceStatus) -> u64 {
 
 /// Waits until `goal` KiB have been written to the raw volume.
 fn wait_written(node: &Node, goal: u64) {
-    node.wait("fio is at work", LONG, |status| written_kib(status) >= goal);
+    node.wait("fio is writing", LONG, |status| written_kib(status) >= goal);
 }
 
 fn run_scenario(protocol: char, formats: [Format; 2]) {

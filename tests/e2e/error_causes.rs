@@ -42,14 +42,14 @@ fn why_names_what_a_resync_that_does_not_begin_waits_for() {
     cluster.b.edit_config("$HOLD", &hold.display().to_string());
     let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
-    fs::write(&hold, "").expect("the directory is ours");
+    fs::write(&hold, "").expect("the directory is writable");
     cluster.b.ok(&["disconnect", RESOURCE]);
     let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary");
     client.write(0, &[1; 4096]).expect("the disk is good");
     cluster.nodes().into_iter().for_each(|node| drop(node.shimai(&["connect", RESOURCE])));
     wait_for_why(&cluster.b, "the before-resync handler on this node is still running");
     wait_for_why(&cluster.a, "bravo does not reply; check its disk");
-    fs::remove_file(&hold).expect("the directory is ours");
+    fs::remove_file(&hold).expect("the directory is writable");
     cluster.wait_in_sync();
     wait_for_why(&cluster.a, "all is well");
 }
@@ -140,7 +140,7 @@ fn image_that_ended_for_lack_of_room_is_refused_with_that_reason() {
     // A backup fails as soon as a write meets it.
     let dir = cluster.scratch().to_str().unwrap();
     (0..48).for_each(|mib| nbd.write(mib << 20, &vec![3; 1 << 20]).unwrap());
-    let failed = until("a write meets a backup", LONG, || {
+    let failed = until("a write overlaps a backup", LONG, || {
         std::thread::scope(|scope| {
             let backup = scope.spawn(|| cluster.b.shimai(&["backup", "--full", RESOURCE, dir]));
             while !backup.is_finished() {

@@ -55,7 +55,7 @@ fn a_primary_whose_disk_fails_goes_on_with_the_peers() {
     let cluster = pair_with(options("on-io-error detach"), ALPHA, &disk.volume(), &disk.contents());
     let load = load(&cluster);
     disk.fail();
-    cluster.a.wait("the disk is let go", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);
+    cluster.a.wait("the disk is detached", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);
     load.wait_for(300);
     let ledger = load.stop();
     check_disk(&cluster, BRAVO, &ledger);
@@ -72,8 +72,10 @@ fn secondary_disk_failure_does_not_block_writes() {
     let cluster = pair_with(options("on-io-error detach"), BRAVO, &disk.volume(), &disk.contents());
     let load = load(&cluster);
     disk.fail();
-    cluster.b.wait("the disk is let go", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);
-    cluster.a.wait("the Primary knows", SHORT, |status| peer(status).volumes[0].peer_disk == DiskState::Diskless);
+    cluster.b.wait("the disk is detached", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);
+    cluster.a.wait("the Primary sees the peer's disk state", SHORT, |status| {
+        peer(status).volumes[0].peer_disk == DiskState::Diskless
+    });
     load.wait_for(300);
     let ledger = load.stop();
     check_disk(&cluster, ALPHA, &ledger);
@@ -91,7 +93,7 @@ fn a_failing_disk_that_is_kept_is_inconsistent_and_is_mended_by_a_resync() {
     let cluster = pair_with(options, ALPHA, &disk.volume(), &disk.contents());
     let load = load(&cluster);
     disk.fail();
-    cluster.a.wait("the disk is known bad", SHORT, |status| status.volumes[0].disk == DiskState::Inconsistent);
+    cluster.a.wait("the disk is marked as bad", SHORT, |status| status.volumes[0].disk == DiskState::Inconsistent);
     load.wait_for(300);
     let ledger = load.stop();
     check_disk(&cluster, BRAVO, &ledger);
@@ -109,7 +111,7 @@ pub(super) struct FullDisk(tempfile::TempDir);
 
 impl FullDisk {
     pub(super) fn new() -> Self {
-        let dir = tempfile::TempDir::new().expect("there is room for a folder");
+        let dir = tempfile::TempDir::new().expect("a temporary directory can be created");
         run(tool("mount").args(["-t", "tmpfs", "-o", "size=16M", "tmpfs"]).arg(dir.path()));
         let disk = Self(dir);
         make_sparse(&disk.file(), DISK_MIB << 20);
@@ -135,7 +137,7 @@ impl Drop for FullDisk {
 /// Writes 32 MiB, each filled with its own number.
 fn fill(nbd: &mut Nbd) {
     for mib in 0..32_u64 {
-        nbd.write(mib << 20, &vec![mib as u8 + 1; 1 << 20]).expect("one of the disks takes it");
+        nbd.write(mib << 20, &vec![mib as u8 + 1; 1 << 20]).expect("one of the disks accepts the write");
     }
     nbd.flush().expect("the flush is done");
 }
@@ -155,7 +157,7 @@ fn check_full_disk(side: usize) {
     let (full_node, healthy_node) = (cluster.nodes()[side], cluster.nodes()[1 - side]);
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     fill(&mut nbd);
-    full_node.wait("the disk is let go", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);
+    full_node.wait("the disk is detached", SHORT, |status| status.volumes[0].disk == DiskState::Diskless);
     check_filled(&mut nbd, &healthy_node.disks[0]);
     disk.grow();
     full_node.ok(&["attach", RESOURCE]);

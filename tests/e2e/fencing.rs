@@ -22,11 +22,11 @@ exit "$(cat "$here/$1.exit" 2>/dev/null || echo 0)"
 
 /// Returns the directory of the node's configuration.
 fn config_dir(node: &Node) -> PathBuf {
-    node.config().parent().expect("a file is in a folder").to_owned()
+    node.config().parent().expect("the file has a parent directory").to_owned()
 }
 
 fn set_exit(node: &Node, handler: &str, code: u8) {
-    fs::write(config_dir(node).join(format!("{handler}.exit")), code.to_string()).expect("the folder is ours");
+    fs::write(config_dir(node).join(format!("{handler}.exit")), code.to_string()).expect("the directory is writable");
 }
 
 /// Waits until `handler` has run, and returns its environment.
@@ -46,7 +46,7 @@ fn cluster(mut options: Options) -> Cluster {
     ];
     let cluster = Cluster::new(options);
     for node in cluster.nodes() {
-        fs::write(config_dir(node).join("handler.sh"), SCRIPT).expect("the folder is ours");
+        fs::write(config_dir(node).join("handler.sh"), SCRIPT).expect("the directory is writable");
     }
     let cluster = cluster.into_ready();
     cluster.a.ok(&["primary", RESOURCE]);
@@ -58,7 +58,7 @@ fn writes_freeze_until_the_lost_peer_is_fenced() {
     let cluster = cluster(Options { disk: vec!["fencing resource-and-stonith"], ..Options::default() });
     let a = &cluster.a;
     set_exit(a, "fence-peer", 7);
-    fs::write(config_dir(a).join("hold"), "").expect("the folder is ours");
+    fs::write(config_dir(a).join("hold"), "").expect("the directory is writable");
     cluster.cut(a);
     let environment = handler_environment(a, "fence-peer");
     for expected in [
@@ -90,9 +90,9 @@ fn writes_freeze_until_the_lost_peer_is_fenced() {
     nbd.begin_write(4096, &[0xaa; 4096], false).expect("it can be sent");
     // The daemon holds the write, and still replies to admin requests.
     a.wait("the write waits", LONG, |status| status.volumes[0].upper_pending == 1);
-    assert_eq!(read_at(&a.disks[0], 4096, 4096), [0; 4096], "it has not begun");
+    assert_eq!(read_at(&a.disks[0], 4096, 4096), [0; 4096], "the write must not have started");
 
-    fs::remove_file(config_dir(a).join("hold")).expect("it is there");
+    fs::remove_file(config_dir(a).join("hold")).expect("the file exists");
     nbd.reply().expect("there is an answer").1.expect("the write is done");
     let status = a.status();
     assert!(!status.suspended.any());
@@ -104,7 +104,7 @@ fn writes_freeze_until_the_lost_peer_is_fenced() {
     assert!(handler_environment(a, "unfence-peer").iter().any(|line| line == "DRBD_PEER=bravo"));
     assert!(handler_environment(&cluster.b, "after-resync-target").iter().any(|line| line == "DRBD_RESOURCE=data"));
     let log = fs::read_to_string(a.log()).expect("there is a log");
-    assert!(log.contains("handler fence-peer: this is fence-peer"), "what it says is in the log");
+    assert!(log.contains("handler fence-peer: this is fence-peer"), "the handler's output must be in the log");
 }
 
 #[test]
@@ -121,7 +121,10 @@ fn a_node_alone_is_promoted_when_its_peer_is_fenced() {
     let message = b.refused(&["primary", RESOURCE], 11);
     assert!(message.contains("(-7)") && message.contains("returned 1"), "{message}");
     let environment = handler_environment(b, "fence-peer");
-    assert!(environment.iter().any(|line| line == "UP_TO_DATE_NODES=0x00000002"), "only itself: {environment:#?}");
+    assert!(
+        environment.iter().any(|line| line == "UP_TO_DATE_NODES=0x00000002"),
+        "only the node itself is up to date: {environment:#?}"
+    );
     set_exit(b, "fence-peer", 4);
     b.ok(&["primary", RESOURCE]);
     let status = b.status();
@@ -136,7 +139,7 @@ fn a_target_whose_handler_refuses_keeps_its_data() {
     cluster.cut(a);
     b.wait("the loss of the peer is noticed", LONG, |status| !is_connected(status));
     let mut nbd = Nbd::open(&a.nbd_socket(), RESOURCE).expect("a Primary serves");
-    nbd.write(8192, &[0xaa; 4096]).expect("nobody is asked");
+    nbd.write(8192, &[0xaa; 4096]).expect("the write completes without a handler");
     drop(nbd);
     cluster.network.heal();
     let status = b.wait("the handler refuses", LONG, is_stand_alone);

@@ -82,7 +82,7 @@ fn demo_stays_on_io_uring_with_the_features_of_linux_5_15() {
 #[test]
 fn demo_passes_as_an_ordinary_user() {
     let directory = directory();
-    fs::set_permissions(&directory, fs::Permissions::from_mode(0o1777)).expect("the directory is ours");
+    fs::set_permissions(&directory, fs::Permissions::from_mode(0o1777)).expect("the directory is writable");
     // The build directory may be closed to other users. `install` writes the copy, so no child of ours holds it open.
     let program = directory.path().join("shimai");
     run(tool("install").arg(SHIMAI).arg(&program));

@@ -19,13 +19,13 @@ fn fifteen_tebibytes(format: Format) {
     let status = wait_disk(&cluster.a, DiskState::Inconsistent);
     // Measure CPU time, so that a slow disk does not count.
     let took = cluster.a.cpu_seconds();
-    assert!(took < 10, "{took} s of a processor");
+    assert!(took < 10, "took {took} s of CPU time");
     cluster.a.ok(&["primary", "--force", RESOURCE]);
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     assert_eq!(nbd.bytes, status.volumes[0].size_sectors * 512);
     let end = nbd.bytes - 4096;
     nbd.write(end, &[0x77; 4096]).expect("the last block can be written");
-    assert_eq!(nbd.read(end, 4096).expect("and read"), [0x77; 4096][..]);
+    assert_eq!(nbd.read(end, 4096).expect("the last block can be read"), [0x77; 4096][..]);
     let peak = cluster.a.peak_resident_bytes();
     println!("{} MiB at most, of which {} are the bitmap", peak >> 20, BITMAP_BYTES >> 20);
     assert!(peak < BITMAP_BYTES + (64 << 20), "{} MiB were resident", peak >> 20);

@@ -55,7 +55,7 @@ fn a_primary_terminated_under_load_loses_nothing() {
     load.wait_for(500);
     assert_eq!(cluster.a.stop(), Some(0));
     let ledger = load.wait_for_failure();
-    cluster.b.wait("the Primary is missed", LONG, |status| !is_connected(status));
+    cluster.b.wait("the loss of the Primary is noticed", LONG, |status| !is_connected(status));
     cluster.b.ok(&["primary", RESOURCE]);
     ledger.check("bravo's disk", |block| read_at(&cluster.b.disks[0], block * BLOCK, BLOCK as usize));
 }
@@ -133,7 +133,7 @@ fn a_node_that_starts_alone_is_consistent_and_waits() {
     let status = cluster.a.wait("attached", LONG, |status| status.volumes[0].disk >= DiskState::Outdated);
     assert!(
         status.volumes[0].disk >= DiskState::Consistent,
-        "it was UpToDate when it left: {}",
+        "the disk was UpToDate when the node stopped: {}",
         status.volumes[0].disk
     );
     cluster.b.start();
@@ -327,7 +327,7 @@ fn a_daemon_whose_log_cannot_be_written_serves_on() {
     cluster.a.ok(&["new-current-uuid", "--clear-bitmap", RESOURCE]);
     cluster.a.ok(&["primary", RESOURCE]);
     cluster.b.kill9();
-    cluster.a.wait("bravo is missed", LONG, |status| !is_connected(status));
+    cluster.a.wait("the loss of bravo is noticed", LONG, |status| !is_connected(status));
     let mut nbd = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("a Primary serves");
     nbd.write(0, &[7; 4096]).expect("the write is done");
     cluster.a.assert_alive();
@@ -339,7 +339,7 @@ fn a_daemon_whose_log_is_not_read_serves_on() {
     use std::os::fd::AsRawFd;
     let mut cluster = Cluster::new(Options::default());
     cluster.create_md();
-    let (unread, log) = std::io::pipe().expect("descriptors are left");
+    let (unread, log) = std::io::pipe().expect("a pipe can be created");
     // A one-page pipe fills after a few lines.
     let size = nix::fcntl::fcntl(&log, nix::fcntl::FcntlArg::F_SETPIPE_SZ(4096)).expect("Linux pipes can be resized");
     assert_eq!(size, 4096);
@@ -456,7 +456,7 @@ fn sighup_does_not_stop_the_daemon() {
     cluster.a.start();
     cluster.a.up();
     cluster.a.signal(Signal::SIGHUP);
-    until("the signal is told of", SHORT, || {
+    until("the signal is logged", SHORT, || {
         let log = std::fs::read_to_string(cluster.a.log()).expect("the daemon writes it");
         if log.contains("SIGHUP: still serving") { Ok(()) } else { Err(log) }
     });

@@ -81,7 +81,7 @@ cat "$1" >&3 || true
 /// Fails if the daemon did not accept the connection.
 fn send_to_port(cluster: &Cluster, bytes: &[u8], mode: &str) -> Result<(), String> {
     let file = cluster.scratch().join("garbage");
-    std::fs::write(&file, bytes).expect("the folder is ours");
+    std::fs::write(&file, bytes).expect("the directory is writable");
     let port = format!("/dev/tcp/{}/{PORT}", address(0));
     let mut bash = inside(&cluster.b.namespace, "/bin/bash");
     let sent = output(bash.args(["-c", SEND_SCRIPT, "throw"]).arg(&file).args([&port, mode]));
@@ -128,7 +128,7 @@ fn daemon_survives_garbage_after_a_valid_handshake_start() {
     let mut rng = Rng::new(6);
     for _ in 0..10 {
         let bytes = [features(), garbage(&mut rng, &packets)].concat();
-        until("the daemon takes a peer", LONG, || send_to_port(&cluster, &bytes, "as-peer"));
+        until("the daemon accepts a peer connection", LONG, || send_to_port(&cluster, &bytes, "as-peer"));
     }
     load.wait_for(200);
     load.stop();
@@ -161,10 +161,10 @@ fn clients_that_do_not_read_replies_share_one_memory_budget() {
     let mut stalled_client: Vec<Nbd> = (0..24).map(|_| open()).collect();
     for client in &mut stalled_client {
         for _ in 0..16 {
-            client.begin_read(0, 8 << 20).expect("the daemon lives");
+            client.begin_read(0, 8 << 20).expect("the daemon is running");
         }
     }
-    cluster.a.wait("the budget is taken", LONG, |status| status.volumes[0].read_kib >= 500 << 10);
+    cluster.a.wait("the memory budget is used up", LONG, |status| status.volumes[0].read_kib >= 500 << 10);
     let mut other = open();
     for round in 0..200 {
         other.write(round * 4096, &[round as u8; 4096]).expect("others are served");
@@ -176,7 +176,7 @@ fn clients_that_do_not_read_replies_share_one_memory_budget() {
         for client in &mut stalled_client {
             scope.spawn(|| {
                 for _ in 0..16 {
-                    let (_, result) = client.reply().expect("everyone is served in the end");
+                    let (_, result) = client.reply().expect("every request completes eventually");
                     assert_eq!(result.expect("the disk is good").len(), 8 << 20);
                 }
             });
@@ -251,9 +251,9 @@ fn a_write_that_is_late_on_a_clients_earlier_connection_overwrites_nothing() {
     let [mut other, mut earlier, mut later, mut spare] = ["other", "db", "db", "db"].map(open);
     let uri = format!("nbd+unix:///{RESOURCE}/client=db?socket={}", cluster.a.nbd_socket().display());
     run(tool("nbdinfo").args(["--size", &uri]));
-    earlier.write(0, &[1; 512]).expect("connections that are not used, or only take leave, end none");
+    earlier.write(0, &[1; 512]).expect("unused or disconnect-only connections must not end a session");
     later.write(0, &[2; 512]).unwrap();
-    earlier.write(0, &[1; 512]).expect_err("it has a successor");
+    earlier.write(0, &[1; 512]).expect_err("a newer session has replaced this one");
     for client in [&mut other, &mut spare] {
         assert_eq!(client.read(0, 512).unwrap()[..], [2; 512]);
     }

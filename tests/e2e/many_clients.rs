@@ -45,12 +45,12 @@ fn idle_client_is_disconnected_and_a_busy_one_is_not() {
     let cluster = primary_with(&["--nbd-idle-timeout=3", "--busy-poll=50"]);
     let (mut busy, mut idle) = (open(&cluster), open(&cluster));
     let end = std::thread::spawn(move || idle.reply().is_err());
-    until("the idle one is closed on", SHORT, || {
+    until("the idle connection is closed", SHORT, || {
         busy.write(0, &[1; 512]).expect("it is served");
-        if end.is_finished() { Ok(()) } else { Err("it is there") }
+        if end.is_finished() { Ok(()) } else { Err("the connection is still open") }
     });
     assert!(end.join().unwrap() && cluster.a.log_tail().contains("idle for too long"));
-    busy.flush().expect("it has come first, and stays");
+    busy.flush().expect("the older, busy connection stays open");
 }
 
 #[test]
@@ -60,11 +60,11 @@ fn client_holding_memory_that_another_needs_is_disconnected() {
     for client in &mut stalled_client {
         client.begin_read(0, 40 << 20).unwrap();
     }
-    cluster.a.wait("it is read", LONG, |status| status.volumes[0].read_kib >= 160 << 10);
+    cluster.a.wait("the data is read", LONG, |status| status.volumes[0].read_kib >= 160 << 10);
     let mut other = open(&cluster);
     other.read(0, 1 << 20).expect("a small request does not wait");
     assert!(!cluster.a.log_tail().contains("memory that other clients need"));
-    other.read(0, 32 << 20).expect("a large one has its turn");
+    other.read(0, 32 << 20).expect("a large request completes eventually");
     assert!(stalled_client.iter_mut().any(|client| client.reply().is_err()));
 }
 
@@ -77,12 +77,12 @@ fn a_socket_of_systemd_is_served_and_outlasts_a_down() {
     activator.args(["--fdname", RESOURCE, "--listen"]).arg(&socket).arg(daemon.get_program()).args(daemon.get_args());
     let mut child = spawn(activator.arg("--up"), &cluster.a.log());
     until("it listens", SHORT, || UnixStream::connect(&socket));
-    until("that has started the daemon", SHORT, || cluster.a.try_status());
+    until("the connection has started the daemon", SHORT, || cluster.a.try_status());
     for line in ["write -P 7 0 4k", "read -P 7 0 4k"] {
         cluster.a.ok(&["adjust", RESOURCE]);
         cluster.a.ok(&["primary", "--force", RESOURCE]);
         qemu_io(&format!("nbd+unix:///?socket={}", socket.display()), &[line]);
-        cluster.a.wait("it is closed", LONG, |status| !status.volumes[0].open);
+        cluster.a.wait("the volume is closed", LONG, |status| !status.volumes[0].open);
         cluster.a.ok(&["down", RESOURCE]);
     }
     kill(&mut child);

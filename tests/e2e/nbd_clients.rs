@@ -91,7 +91,10 @@ fn requests_of_64_mib_are_served() {
     // Not aligned to an activity log extent.
     let offset = (5 << 20) + 512;
     nbd.write(offset, &payload).expect("the write is done");
-    assert!(nbd.read(offset, LARGEST as u32).expect("the read is done") == payload, "the same is read");
+    assert!(
+        nbd.read(offset, LARGEST as u32).expect("the read is done") == payload,
+        "the data read must equal the data written"
+    );
     let refusal = nbd.read(offset, LARGEST as u32 + 512).expect_err("it is too large");
     assert!(refusal.contains("error 22") || refusal.contains("error 75"), "{refusal}");
     nbd.flush().expect("the client is served as before");
@@ -116,7 +119,7 @@ fn qemu_img_converts_into_a_volume_and_compares() {
     let cluster = Cluster::with_primary(Options::default());
     let (sample, uri) = (sample_file(&cluster, 32), cluster.a.nbd_uri(0));
     // qemu-img cannot create a volume, only fill it, so the image must have the same size.
-    let file = fs::File::options().write(true).open(&sample).expect("it is ours");
+    let file = fs::File::options().write(true).open(&sample).expect("the file is writable");
     file.set_len(cluster.a.status().volumes[0].size_sectors * 512).expect("it can grow");
     run(tool("qemu-img").args(["convert", "-n", "-f", "raw", "-O", "raw"]).arg(&sample).arg(&uri));
     run(tool("qemu-img").args(["compare", "-f", "raw", "-F", "raw"]).arg(&sample).arg(&uri));
@@ -176,7 +179,7 @@ fn fio_verifies_through_a_partition() {
         let fio =
             scope.spawn(|| fio_verify(&cluster.a.nbd_uri(0), cluster.scratch(), 2, 32 << 20, is_full().then_some(30)));
         let written = |status: &shimai::control::status::ResourceStatus| status.volumes[0].written_kib;
-        cluster.a.wait("fio is at work", LONG, |status| written(status) > 1 << 10);
+        cluster.a.wait("fio is writing", LONG, |status| written(status) > 1 << 10);
         cluster.cut(&cluster.a);
         assert!(written(&cluster.a.status()) < 64 << 10, "fio is not done");
         cluster.network.heal();
@@ -201,7 +204,7 @@ fn a_secondary_refuses_clients_and_names_the_primary() {
     let output = try_qemu_io(&cluster.b.nbd_uri(0), "read 0 512");
     assert!(!output.status.success());
     let stderr = String::from_utf8_lossy(&output.stderr);
-    assert!(stderr.contains("alpha"), "QEMU shows the server's sentence: {stderr}");
+    assert!(stderr.contains("alpha"), "QEMU must show the server's error message: {stderr}");
 }
 
 #[test]
@@ -223,8 +226,8 @@ fn the_longest_requests_go_through_and_reach_the_peer() {
     let block: Vec<u8> = (0..1 << 20).map(|_| rng.below(256) as u8).collect();
     for (round, offset) in [512, (64 << 20) - 512, 32 << 20].into_iter().enumerate() {
         let payload: Vec<u8> = (0..32).flat_map(|_| block.iter().map(|byte| byte.wrapping_add(round as u8))).collect();
-        client.write(offset, &payload).expect("32 MiB are what every client may send");
-        assert!(client.read(offset, 32 << 20).expect("and ask for") == payload, "32 MiB at {offset}");
+        client.write(offset, &payload).expect("every client may write 32 MiB");
+        assert!(client.read(offset, 32 << 20).expect("every client may read 32 MiB") == payload, "32 MiB at {offset}");
     }
     client.flush().expect("the disks are good");
     drop(client);
@@ -241,7 +244,11 @@ fn a_bench_counts_the_time_that_its_last_answers_take() {
     let (seconds, write) = (report["seconds"].as_f64().expect("a number"), &report["kinds"]["write"]);
     assert!(seconds > 1.0, "64 MiB are in flight when the second is over: {report}");
     let written = cluster.a.status().volumes[0].written_kib;
-    assert_eq!(write["requests"].as_u64(), Some(written / 1024), "each answer is counted, the last ones too: {report}");
+    assert_eq!(
+        write["requests"].as_u64(),
+        Some(written / 1024),
+        "every reply must be counted, including the last ones: {report}"
+    );
 }
 
 #[test]
@@ -257,7 +264,7 @@ fn cache_reads_ahead_where_there_is_a_page_cache() {
     qemu_io(&cluster.a.nbd_uri(0), &["write -P 7 0 8M", "flush"]);
     run(tool("dd").arg(format!("if={}", cluster.a.disks[0].display())).args(["iflag=nocache", "count=0"]));
     run(tool("/usr/bin/python3").args(["-m", "nbd", "-u", &cluster.a.nbd_uri(0), "-c", "h.cache(8 << 20, 0)"]));
-    until("it is in memory", LONG, || {
+    until("the file is in the page cache", LONG, || {
         let bytes = run(tool("fincore").args(["--bytes", "--noheadings", "--output=RES"]).arg(&cluster.a.disks[0]));
         if bytes.trim().parse::<u64>().expect("a number") >= 4 << 20 { Ok(()) } else { Err(bytes) }
     });

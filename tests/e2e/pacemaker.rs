@@ -32,7 +32,7 @@ fn assert_score(node: &Node, manager: &Manager, score: &str) {
 
 /// Waits until the daemons and Pacemaker agree on the promoted node, and returns the pair with that node first.
 fn promoted_first(mut pair: [(&mut Node, Manager); 2]) -> [(&mut Node, Manager); 2] {
-    let is_swapped = until("one of both is promoted", LONG, || {
+    let is_swapped = until("one of the nodes is promoted", LONG, || {
         let roles = [0, 1].map(|side: usize| pair[side].0.try_status().ok().filter(is_connected).map(|it| it.role));
         match roles {
             [Some(Role::Primary), Some(Role::Secondary)] => Ok(false),
@@ -97,7 +97,7 @@ fn pacemaker_promotes_after_a_crash_and_nothing_acknowledged_is_lost() {
     second.ok(&["outdate", RESOURCE]);
     assert_score(second, second_manager, "");
     second.ok(&["connect", RESOURCE]);
-    second.wait("the peer is there again", LONG, is_connected);
+    second.wait("the peer has reconnected", LONG, is_connected);
     second.ok(&["wait-sync", RESOURCE]);
     assert_score(second, second_manager, "10000");
 

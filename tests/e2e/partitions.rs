@@ -34,7 +34,7 @@ fn outage(protocol: char, formats: [Format; 2], begin: fn(&Network)) {
             let acknowledged = load.acknowledged();
             least = out_of_sync_kib(&cluster.a);
             cluster.network.heal();
-            cluster.a.wait("the peer is there again", LONG, is_connected);
+            cluster.a.wait("the peer has reconnected", LONG, is_connected);
             load.wait_for(200);
             ledger = load.stop();
             let writes = ledger.writes() - writes_before - acknowledged;
@@ -110,7 +110,7 @@ fn an_outage_in_the_middle_of_a_resync_is_taken_up_again() {
     let left = |status: &shimai::control::status::ResourceStatus| peer(status).volumes[0].out_of_sync_kib;
     cluster.a.wait("the resync has begun", LONG, |status| is_connected(status) && left(status) < 90 << 10);
     cluster.cut(&cluster.a);
-    assert!(left(&cluster.a.status()) > 1 << 10, "it was caught in the middle");
+    assert!(left(&cluster.a.status()) > 1 << 10, "the resync must have been interrupted midway");
     cluster.network.heal();
     cluster.assert_in_sync_and_identical();
 }

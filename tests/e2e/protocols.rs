@@ -41,12 +41,12 @@ fn crash_with_writes_in_flight(protocol: char, is_acknowledged: [bool; 2]) {
             assert_eq!(nbd.reply().expect("there is an answer").0, cookie, "protocol {protocol}, block {block}");
         }
         if block == 1 {
-            cluster.b.wait("the first has arrived", SHORT, |status| status.peers[0].volumes[0].unacked > 0);
+            cluster.b.wait("the first write has arrived", SHORT, |status| status.peers[0].volumes[0].unacked > 0);
             cluster.network.cut();
         }
     }
     let waiting = is_acknowledged.into_iter().filter(|done| !done).count() as u64;
-    cluster.a.wait("the others wait", SHORT, |status| status.volumes[0].upper_pending == waiting);
+    cluster.a.wait("the other writes wait", SHORT, |status| status.volumes[0].upper_pending == waiting);
     cluster.a.kill9();
     if waiting > 0 {
         nbd.reply().expect_err("the writes that were not acknowledged have no answer");
@@ -61,7 +61,7 @@ fn crash_with_writes_in_flight(protocol: char, is_acknowledged: [bool; 2]) {
     cluster.b.ok(&["primary", RESOURCE]);
     let mut nbd = Nbd::open(&cluster.b.nbd_socket(), RESOURCE).expect("the survivor serves");
     for block in 0..3 {
-        assert_eq!(nbd.read(block * BLOCK, BLOCK as u32).expect("it is read"), filled(b'0'), "block {block}");
+        assert_eq!(nbd.read(block * BLOCK, BLOCK as u32).expect("the read succeeds"), filled(b'0'), "block {block}");
     }
 }
 

@@ -48,7 +48,7 @@ fn a_disk_that_is_too_small_is_refused_and_the_other_node_serves_on() {
     load.wait_for(300);
     load.stop();
     let status = cluster.a.status();
-    assert!(is_connected(&status), "the connection is whole");
+    assert!(is_connected(&status), "the connection must be up");
     assert_eq!(status.volumes[0].size_sectors, sectors);
 }
 
@@ -60,7 +60,7 @@ fn a_node_with_a_volume_that_its_peer_lacks_can_be_promoted() {
     let text = std::fs::read_to_string(cluster.a.config()).expect("the harness wrote it");
     let mut lines: Vec<&str> = text.lines().collect();
     while let Some(at) = lines.iter().position(|line| line.trim() == "volume 1 {") {
-        let end = at + lines[at..].iter().position(|line| line.trim() == "}").expect("it ends");
+        let end = at + lines[at..].iter().position(|line| line.trim() == "}").expect("the section has a closing brace");
         lines.drain(at..=end);
     }
     std::fs::write(cluster.a.config(), lines.join("\n")).expect("the file is ours");

@@ -17,7 +17,7 @@ fn options(format: Format) -> Options {
 
 /// Resizes a node's backing file.
 fn set_disk(node: &Node, mebibytes: u64) {
-    let file = fs::File::options().write(true).open(&node.disks[0]).expect("the disk is ours");
+    let file = fs::File::options().write(true).open(&node.disks[0]).expect("the disk file is accessible");
     file.set_len(mebibytes * MIB).expect("a sparse file can have any size");
 }
 
@@ -39,7 +39,7 @@ fn assert_readable(cluster: &mut Cluster, sectors: u64) {
     assert_eq!([cluster.a.stop(), cluster.b.stop()], [Some(0); 2]);
     for node in cluster.nodes() {
         let dump = node.metadata[0].drbdmeta(&["dump-md"]);
-        let size = dump.lines().find_map(|line| line.strip_prefix("la-size-sect ")).expect("it is told");
+        let size = dump.lines().find_map(|line| line.strip_prefix("la-size-sect ")).expect("the dump has this field");
         assert_eq!(size.trim_end_matches(';'), sectors.to_string(), "{}", node.name);
         assert_eq!(node.metadata[0].bitmap_kib(), 0, "{}", node.name);
     }
@@ -62,7 +62,7 @@ fn check_grow(format: Format) {
     assert!(after > 150 * 2048, "{after} sectors");
     let mut client = Nbd::open(&cluster.a.nbd_socket(), RESOURCE).expect("alpha is Primary");
     client.write(after * 512 - 65_536, &[5; 65_536]).expect("the last bytes are there");
-    old_client.write(4096, &[6; 4096]).expect("who was there goes on");
+    old_client.write(4096, &[6; 4096]).expect("an existing client keeps working");
     drop((client, old_client));
     let ledger = writer.stop();
     cluster.assert_in_sync_and_identical();
@@ -143,7 +143,7 @@ fn disks_that_grow_while_the_daemons_are_down_are_found_again() {
     cluster.wait_in_sync();
     assert_eq!([cluster.a.stop(), cluster.b.stop()], [Some(0); 2]);
     cluster.nodes().iter().for_each(|node| set_disk(node, 100));
-    let state = cluster.b.run_dir().parent().expect("a folder").join("state");
+    let state = cluster.b.run_dir().parent().expect("the run directory has a parent").join("state");
     let args = ["check-resize", "--state-dir", &state.display().to_string(), RESOURCE].map(str::to_owned);
     let args = args.each_ref().map(String::as_str);
     let output = cluster.b.ok(&args);

@@ -12,14 +12,14 @@ fn cluster(first_after: &str) -> Cluster {
     let options = Options { volumes: 2, formats: Format::BOTH_V08, disk: vec!["resync-rate 4M"], ..Options::default() };
     let cluster = Cluster::new(options);
     for node in cluster.nodes() {
-        let text = fs::read_to_string(node.config()).expect("it is there");
+        let text = fs::read_to_string(node.config()).expect("the file exists");
         let after = |device: u16, after: &str| {
             (format!("device /dev/drbd{device};"), format!("device /dev/drbd{device}; {after}"))
         };
         let (from, to) = after(1, &format!("disk {{ resync-after {RESOURCE}/0; }}"));
         let text = text.replace(&from, &to);
         let (from, to) = after(0, first_after);
-        fs::write(node.config(), text.replace(&from, &to)).expect("the folder is ours");
+        fs::write(node.config(), text.replace(&from, &to)).expect("the directory is writable");
     }
     cluster
 }
@@ -36,9 +36,11 @@ fn the_second_volume_waits_for_the_first_on_both_nodes() {
     // `resync-after` waits only for a running resync, and disk timing decides which starts first.
     cluster.b.ok(&["pause-sync", &format!("{RESOURCE}/1")]);
     cluster.b.ok(&["connect", RESOURCE]);
-    cluster.b.wait("the first has begun", LONG, |it| peer(it).volumes[0].replication == ConnectionState::SyncTarget);
+    cluster
+        .b
+        .wait("the first resync has begun", LONG, |it| peer(it).volumes[0].replication == ConnectionState::SyncTarget);
     cluster.b.ok(&["resume-sync", &format!("{RESOURCE}/1")]);
-    cluster.a.wait("the second is held", LONG, |status| {
+    cluster.a.wait("the second resync is paused", LONG, |status| {
         let [first, second] = [0, 1].map(|volume| &peer(status).volumes[volume]);
         first.replication == ConnectionState::SyncSource
             && second.replication == ConnectionState::PausedSyncS

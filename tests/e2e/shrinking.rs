@@ -21,7 +21,7 @@ fn ext4_head(cluster: &Cluster, mebibytes: u64) -> Vec<u8> {
     let image = cluster.scratch().join("ext4.img");
     make_sparse(&image, mebibytes * MIB);
     run(tool("mkfs.ext4").arg("-q").arg(&image));
-    fs::read(image).expect("it was made")[..HEAD_BYTES].to_vec()
+    fs::read(image).expect("the image was created")[..HEAD_BYTES].to_vec()
 }
 
 fn head_with(pieces: &[(usize, &[u8])]) -> Vec<u8> {
@@ -122,7 +122,7 @@ fn a_smaller_peer_blocks_the_first_promotion_until_its_disk_has_grown() {
     }
     cluster.b.ok(&["down", RESOURCE]);
     let disk = File::options().write(true).open(&cluster.b.disks[0]);
-    disk.and_then(|disk| disk.set_len(64 * MIB)).expect("the disk is ours");
+    disk.and_then(|disk| disk.set_len(64 * MIB)).expect("the disk file is accessible");
     cluster.b.up();
     cluster
         .a

@@ -39,9 +39,9 @@ pub(crate) fn write_disconnected(cluster: &Cluster, demote: bool) {
 
 /// Waits until a node detects the split brain and goes StandAlone. The other may keep trying to connect.
 fn wait_for_detection(cluster: &Cluster) {
-    let found = crate::harness::wait::until("somebody is StandAlone", LONG, || {
+    let found = crate::harness::wait::until("a node is StandAlone", LONG, || {
         let found = cluster.nodes().into_iter().find(|node| is_stand_alone(&node.status()));
-        found.ok_or("both look for the other")
+        found.ok_or("both nodes are still connecting")
     });
     let reason = peer(&found.status()).reason.clone().unwrap_or_default();
     assert!(reason.to_lowercase().contains("split"), "{}: {reason:?}", found.name);
@@ -55,8 +55,8 @@ fn a_split_brain_ends_the_connection_and_the_operator_chooses() {
     wait_for_detection(&cluster);
     for (node, own, others) in [(&cluster.a, 1, 2), (&cluster.b, 2, 1)] {
         let mut nbd = Nbd::open(&node.nbd_socket(), RESOURCE).expect("it still serves");
-        assert_ne!(nbd.read(own * 4096, 4096).expect("a read")[0], 0, "{} kept its own write", node.name);
-        assert_eq!(nbd.read(others * 4096, 4096).expect("a read")[0], 0, "{} did not merge", node.name);
+        assert_ne!(nbd.read(own * 4096, 4096).expect("the read succeeds")[0], 0, "{} kept its own write", node.name);
+        assert_eq!(nbd.read(others * 4096, 4096).expect("the read succeeds")[0], 0, "{} did not merge", node.name);
     }
     cluster.b.wait("the client has left", LONG, |status| !status.volumes[0].open);
     // Disconnect first in case the node is still trying to connect, as DRBD's manual says.

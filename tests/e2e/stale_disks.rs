@@ -35,7 +35,9 @@ fn a_disk_that_ran_full_is_outdated_until_the_newer_one_is_attached() {
     disk.grow();
     cluster.b.ok(&["attach", RESOURCE]);
     wait_disk(&cluster.b, DiskState::Outdated);
-    cluster.a.wait("the Primary sees it", LONG, |status| peer(status).volumes[0].peer_disk == DiskState::Outdated);
+    cluster.a.wait("the Primary sees the peer's disk state", LONG, |status| {
+        peer(status).volumes[0].peer_disk == DiskState::Outdated
+    });
     cluster.a.ok(&["attach", RESOURCE]);
     cluster.assert_in_sync_and_identical();
     assert_filled(&cluster, 24);

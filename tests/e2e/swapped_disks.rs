@@ -34,7 +34,7 @@ fn two_volumes(meta_disk: MetaDisk) -> Cluster {
 fn swap(one: &Path, other: &Path) {
     let spare = one.with_extension("spare");
     for (from, to) in [(one, &*spare), (other, one), (&*spare, other)] {
-        fs::rename(from, to).expect("the directory is ours");
+        fs::rename(from, to).expect("the directory is writable");
     }
 }
 
@@ -58,13 +58,13 @@ fn swapped_disks_are_refused_untouched_and_work_when_swapped_back() {
     // An offline command rewrites the superblock, and keeps the label.
     cluster.b.ok(&["apply-al", RESOURCE]);
     swap(&cluster.b.disks[0], &cluster.b.disks[1]);
-    let before = fs::read(&cluster.b.disks[0]).expect("the disk is ours");
+    let before = fs::read(&cluster.b.disks[0]).expect("the disk file is accessible");
     cluster.b.start();
     let refusal = cluster.b.refused(&["up", RESOURCE], 10);
     assert!(refusal.contains("belongs to data/1, not to data/0"), "{refusal}");
     assert!(refusal.contains("next: shimai attach --force data/0"), "{refusal}");
     assert_ne!(cluster.b.shimai(&["primary", RESOURCE]).exit, Some(0));
-    assert!(fs::read(&cluster.b.disks[0]).expect("the disk is ours") == before, "nothing was written to it");
+    assert!(fs::read(&cluster.b.disks[0]).expect("the disk file is accessible") == before, "nothing was written to it");
     swap(&cluster.b.disks[0], &cluster.b.disks[1]);
     cluster.b.up();
     cluster.assert_in_sync_and_identical();

@@ -140,7 +140,7 @@ fn tls_client_with_unread_replies_does_not_block_shutdown() {
     command.args(script.get_args()).arg(server.uri("db", ""));
     let mut client = command.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
     client.stdout.as_mut().unwrap().read_exact(&mut [0]).expect("it has asked");
-    server.cluster.a.wait("it is read", SHORT, |status| status.volumes[0].read_kib >= 32 << 10);
+    server.cluster.a.wait("the data is read", SHORT, |status| status.volumes[0].read_kib >= 32 << 10);
     // Time out before the kernel would drop the connection, after a minute.
     server.cluster.a.ok(&["--timeout=50", "shutdown"]);
     assert_eq!(server.cluster.a.wait_for_exit(), Some(0));

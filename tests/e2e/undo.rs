@@ -50,7 +50,7 @@ fn image(node: &Node) -> Vec<u8> {
     let mut nbd = Nbd::open(&node.nbd_socket(), IMAGE).expect("it is exported");
     let bytes = device_bytes(node);
     let pieces = (0..bytes).step_by(MIB as usize);
-    pieces.flat_map(|at| nbd.read(at, MIB.min(bytes - at) as u32).expect("a read").to_vec()).collect()
+    pieces.flat_map(|at| nbd.read(at, MIB.min(bytes - at) as u32).expect("the read succeeds").to_vec()).collect()
 }
 
 fn assert_same(found: &[u8], expected: &[u8]) {
@@ -85,7 +85,7 @@ fn split_brain_show_lists_both_sides_and_undo_exports_the_loser() {
         }
     }
     // That node asks for confirmation before it discards the peer's changes.
-    let finder = cluster.nodes().into_iter().find(|node| is_stand_alone(&node.status())).expect("one is alone");
+    let finder = cluster.nodes().into_iter().find(|node| is_stand_alone(&node.status())).expect("a node is StandAlone");
     let theirs = if finder.name == "alpha" { "5 MiB written on bravo" } else { "3 MiB written on alpha" };
     let refused = finder.refused(&["invalidate-remote", RESOURCE], 1);
     assert!(refused.contains(theirs) && refused.contains("--yes"), "{refused}");
@@ -99,22 +99,22 @@ fn split_brain_show_lists_both_sides_and_undo_exports_the_loser() {
     cluster.assert_in_sync_and_identical();
     assert_eq!(disk(&cluster.b)[6 * MIB as usize], 0xcc);
 
-    assert!(Nbd::open(&cluster.b.nbd_socket(), IMAGE).is_err(), "nothing is shown unasked");
+    assert!(Nbd::open(&cluster.b.nbd_socket(), IMAGE).is_err(), "the image is not exported by default");
     let output = cluster.b.ok(&["split-brain", "undo", RESOURCE]);
     assert!(output.contains(IMAGE), "{output}");
     assert_same(&image(&cluster.b), &before);
     let mut nbd = Nbd::open(&cluster.b.nbd_socket(), IMAGE).expect("it is exported");
-    assert!(nbd.write(0, &[0; 4096]).is_err(), "and read-only");
+    assert!(nbd.write(0, &[0; 4096]).is_err(), "the image must be read-only");
     let text = cluster.b.ok(&["split-brain", "show", RESOURCE]);
     assert!(text.contains("with the 5 MiB that it lost to alpha") && text.contains("exported: nbd"), "{text}");
     cluster.b.ok(&["split-brain", "undo", "--stop", RESOURCE]);
     assert!(Nbd::open(&cluster.b.nbd_socket(), IMAGE).is_err());
     let dir = cluster.b.dir.join("state/snapshots");
-    assert_eq!(fs::read_dir(&dir).expect("it is there").count(), 1);
+    assert_eq!(fs::read_dir(&dir).expect("the directory exists").count(), 1);
     cluster.b.ok(&["split-brain", "forget", RESOURCE]);
     crate::harness::wait::until("the file is gone", LONG, || {
-        let left = fs::read_dir(&dir).expect("it is there").count();
-        if left == 0 { Ok(()) } else { Err("it is there") }
+        let left = fs::read_dir(&dir).expect("the directory exists").count();
+        if left == 0 { Ok(()) } else { Err("the file still exists") }
     });
     cluster.b.refused(&["split-brain", "undo", RESOURCE], 10);
     cluster.assert_in_sync_and_identical();
@@ -128,7 +128,7 @@ fn split_brain_resolve_on_the_survivor_resolves_both_nodes() {
     let before = disk(&cluster.b);
     // While bravo is in use it keeps its data, and the command reports why.
     let held = Nbd::open(&cluster.b.nbd_socket(), RESOURCE).expect("a Primary serves");
-    cluster.b.wait("it is in use", LONG, |status| status.volumes[0].open);
+    cluster.b.wait("the volume is open", LONG, |status| status.volumes[0].open);
     let refused = cluster.a.refused(&["split-brain", "resolve", "--keep", "alpha", RESOURCE], 11);
     assert!(refused.contains("bravo is Primary and in use"), "{refused}");
     assert_same(&disk(&cluster.b), &before);
@@ -151,7 +151,9 @@ fn split_brain_resolve_does_not_discard_an_absent_peers_data() {
     cluster.b.start();
     cluster.b.up();
     let alone = || cluster.nodes().into_iter().any(|node| is_stand_alone(&node.status()));
-    crate::harness::wait::until("it is found again", LONG, || if alone() { Ok(()) } else { Err("not yet") });
+    crate::harness::wait::until("the split brain is detected again", LONG, || {
+        if alone() { Ok(()) } else { Err("not yet") }
+    });
     assert_eq!(disk(&cluster.b)[6 * MIB as usize], 0xbb);
     cluster.b.ok(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
     cluster.wait_both("in sync", is_in_sync);
@@ -164,7 +166,7 @@ fn a_loser_that_is_killed_in_the_midst_of_the_resync_has_its_image_still() {
     let mut cluster = diverged(Options { disk: disk_options, ..Options::default() });
     let before = disk(&cluster.b);
     resolve(&cluster);
-    cluster.b.wait("the resync has come some way", LONG, |status| {
+    cluster.b.wait("the resync has made progress", LONG, |status| {
         let left = peer(status).volumes[0].sync.as_ref().map_or(u64::MAX, |sync| sync.left_kib);
         left > 0 && left < 6 << 10
     });
@@ -189,7 +191,7 @@ fn a_loser_that_is_killed_in_the_midst_of_the_resync_has_its_image_still() {
 fn data_is_not_discarded_if_the_undo_snapshot_fails() {
     let cluster = diverged(Options::default());
     // Block the snapshot directory with a file.
-    fs::write(cluster.b.dir.join("state/snapshots"), "").expect("the folder is ours");
+    fs::write(cluster.b.dir.join("state/snapshots"), "").expect("the directory is writable");
     let before = disk(&cluster.b);
     let refused = cluster.b.shimai(&["split-brain", "resolve", "--keep", "alpha", RESOURCE]);
     assert!(refused.exit != Some(0) && refused.err.contains("cannot save the writes"), "{refused:?}");

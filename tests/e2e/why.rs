@@ -102,7 +102,9 @@ fn disconnect(node: &Node) {
 }
 
 fn wait_for_bravo_lost(cluster: &Cluster) {
-    cluster.a.wait("bravo is missed", LONG, |status| peer(status).connection == ConnectionState::WfConnection);
+    cluster
+        .a
+        .wait("the loss of bravo is noticed", LONG, |status| peer(status).connection == ConnectionState::WfConnection);
 }
 
 fn paused_resync(cluster: &mut Cluster) {
@@ -125,7 +127,7 @@ fn split_brain(cluster: &mut Cluster) {
     wait_no_client(&cluster.b);
     cluster.b.ok(&["secondary", RESOURCE]);
     cluster.b.ok(&["connect", RESOURCE]);
-    cluster.b.wait("the verdict", LONG, |status| peer(status).connection != ConnectionState::WfReportParams);
+    cluster.b.wait("the handshake ends", LONG, |status| peer(status).connection != ConnectionState::WfReportParams);
 }
 
 /// Makes bravo Inconsistent and trying to connect, while alpha is StandAlone.
@@ -302,11 +304,11 @@ fn a_refusal_names_what_helps_and_where() {
     // Bravo pauses the resync, so alpha cannot resume it.
     cluster.b.ok(&["pause-sync", RESOURCE]);
     let is_held = |status: &ResourceStatus| peer(status).volumes[0].resync_suspended.peer;
-    cluster.a.wait("alpha knows", SHORT, is_held);
+    cluster.a.wait("alpha sees the change", SHORT, is_held);
     let held = cluster.a.refused(&["resume-sync", RESOURCE], 10);
     assert!(held.contains("(157)") && held.contains("next: shimai resume-sync data/0    (on bravo)"), "{held}");
     cluster.b.ok(&["resume-sync", RESOURCE]);
-    cluster.a.wait("alpha knows", SHORT, |status| !is_held(status));
+    cluster.a.wait("alpha sees the change", SHORT, |status| !is_held(status));
     let running = cluster.a.refused(&["resume-sync", RESOURCE], 10);
     assert!(running.contains("(135)"), "{running}");
     disconnect(&cluster.b);
@@ -338,7 +340,7 @@ fn suspended_io_resumes_when_the_peer_with_the_data_returns() {
     assert!(held.command == "up data" && held.note.starts_with("on bravo"), "{held:?}");
     cluster.b.start();
     cluster.b.up();
-    cluster.a.wait("requests go on", LONG, |status| !status.suspended.no_data);
+    cluster.a.wait("requests resume", LONG, |status| !status.suspended.no_data);
 }
 
 #[test]
@@ -374,7 +376,7 @@ fn why_explains_a_failed_attach() {
         |node: &Node| why(node).into_iter().find(|one| one.fact.contains("no disk here")).expect("it is explained");
     let without_metadata = lost(&cluster.a);
     assert!(without_metadata.fact.contains("metadata"), "{without_metadata:?}");
-    std::fs::remove_file(&cluster.a.disks[0]).expect("it is ours");
+    std::fs::remove_file(&cluster.a.disks[0]).expect("the file can be removed");
     cluster.a.refused(&["attach", RESOURCE], 10);
     let missing = lost(&cluster.a);
     assert!(missing.fact.contains("No such file"), "{missing:?}");

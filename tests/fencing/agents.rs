@@ -27,9 +27,12 @@ fn metadata_of_all_installed_fence_agents_is_parsed() {
                 ..FenceDevice::read("d", name, &BTreeMap::new()).unwrap()
             };
             assert!(device.offers(FenceVerb::Off) || device.offers(FenceVerb::Reboot), "{name}");
-            assert!(!(metadata.lets_in() && device.ends_the_run()), "{name} lets nodes in, so it only cuts them off");
+            assert!(
+                !(metadata.lets_in() && device.ends_the_run()),
+                "{name} supports unfencing, so it must not count as a power device"
+            );
             power += usize::from(device.ends_the_run());
         }
-        assert!(power > 40, "{power} agents cut the power");
+        assert!(power > 40, "only {power} agents are power devices");
     });
 }

@@ -101,6 +101,6 @@ fn a_device_that_hangs_is_killed_with_all_it_has_started() {
         let report = tokio::time::timeout(LONG_TIMEOUT, survivor.report()).await.unwrap();
         assert!(report.to_string().contains("level 1, slow off: timed out"), "{report}");
         let child: u32 = std::fs::read_to_string(&child).unwrap().trim().parse().unwrap();
-        wait_until("what the agent has started is gone", || !is_alive(child));
+        wait_until("the agent's child process is gone", || !is_alive(child));
     });
 }

@@ -93,10 +93,10 @@ fn a_node_that_hangs_is_reset_by_its_watchdog_before_its_silence_is_believed() {
         let soft_dog = SoftDog::unfed(process, Duration::from_secs(2));
         survivor.fence(FenceAction::Reboot);
         survivor.confirmation().await;
-        assert!(soft_dog.has_fired(), "the silence was believed too early");
+        assert!(soft_dog.has_fired(), "fencing was confirmed before the watchdog fired");
     });
     victim.wait().unwrap();
-    wait_until("it is gone", || !is_alive(process));
+    wait_until("the process has exited", || !is_alive(process));
 }
 
 /// Waits until the victim's heartbeat is visible on the shared disk.
@@ -107,5 +107,5 @@ async fn wait_for_heartbeat(survivor: &Survivor) {
             return;
         }
     }
-    panic!("the victim does not listen");
+    panic!("the victim does not watch its slot");
 }

@@ -112,8 +112,8 @@ impl Survivor {
     pub(crate) async fn report(&mut self) -> FenceReport {
         tokio::time::timeout(LONG_TIMEOUT, self.reports.recv())
             .await
-            .expect("it is reported in time")
-            .expect("the service lives")
+            .expect("the report arrives in time")
+            .expect("the service is running")
     }
 
     /// The next report, which must be that n2 is fenced.

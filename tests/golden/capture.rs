@@ -77,7 +77,11 @@ fn add_frame(flows: &mut Vec<(u32, Flow)>, number: usize, frame: &[u8]) {
     if data.is_empty() {
         return;
     }
-    let (first, flow) = flows.iter_mut().rev().find(|(_, flow)| (flow.from, flow.to) == (from, to)).expect("a SYN");
+    let (first, flow) = flows
+        .iter_mut()
+        .rev()
+        .find(|(_, flow)| (flow.from, flow.to) == (from, to))
+        .expect("the flow started with a SYN");
     let at = sequence.wrapping_sub(*first) as usize;
     if at + data.len() <= flow.bytes.len() {
         return;
@@ -108,7 +112,7 @@ pub(crate) fn negotiated_protocol(flows: &[Flow]) -> (u32, Features) {
             }
         }
     }
-    assert!(found.len() >= 2 && found.len().is_multiple_of(2), "both ends say what they speak");
+    assert!(found.len() >= 2 && found.len().is_multiple_of(2), "both ends must send their protocol features");
     let agreed: Vec<_> = found.iter().map(|peer| ConnectionFeatures::OURS.agree(peer).unwrap()).collect();
     let version = agreed.iter().map(|agreed| agreed.0).min().unwrap();
     let features = agreed.iter().fold(Features::OURS, |common, agreed| common.common(agreed.1));

@@ -10,7 +10,7 @@ struct Workspace(tempfile::TempDir);
 
 impl Workspace {
     fn new(config: &str) -> Self {
-        let workspace = Self(tempfile::tempdir().expect("a directory"));
+        let workspace = Self(tempfile::tempdir().expect("a temporary directory can be created"));
         fs::write(workspace.path("c.res"), config).expect("room");
         workspace
     }
@@ -20,7 +20,7 @@ impl Workspace {
     }
 
     fn disk(&self, name: &str, mib: u64) {
-        fs::File::create(self.path(name)).and_then(|file| file.set_len(mib << 20)).expect("a sparse file");
+        fs::File::create(self.path(name)).and_then(|file| file.set_len(mib << 20)).expect("the file can be resized");
     }
 
     fn run_with(&self, arguments: &[&str], input: &str) -> Output {
@@ -36,7 +36,7 @@ impl Workspace {
             .expect("the program is built");
         // The program may exit without reading its input.
         let _ = child.stdin.take().expect("it is piped").write_all(input.as_bytes());
-        child.wait_with_output().expect("it ends")
+        child.wait_with_output().expect("the child can be waited for")
     }
 
     fn run(&self, arguments: &[&str]) -> Output {
@@ -194,9 +194,9 @@ fn a_dump_is_restored_from_standard_input_and_identifiers_are_set() {
 #[test]
 fn dump_prints_template_files_with_absolute_paths() {
     let workspace = Workspace::new(&resource("r", 0, "internal").replace("device", "template-file sub/common; device"));
-    fs::create_dir(workspace.path("sub")).expect("the folder is ours");
+    fs::create_dir(workspace.path("sub")).expect("the directory is writable");
     fs::write(workspace.path("sub/common"), "common { net { ping-int 3; } }").expect("room");
-    let whole = fs::canonicalize(workspace.path("sub/common")).expect("it is there");
+    let whole = fs::canonicalize(workspace.path("sub/common")).expect("the file exists");
     assert!(workspace.ok(&["dump"]).contains(&format!("template-file {};", whole.display())));
 }
 
@@ -206,7 +206,7 @@ fn metadata_of_a_newer_version_is_not_to_be_replaced() {
     use std::os::unix::fs::FileExt;
     let workspace = Workspace::new(&resource("r", 0, "internal"));
     workspace.disk("r.img", 16);
-    let disk = fs::File::options().write(true).open(workspace.path("r.img")).expect("the disk");
+    let disk = fs::File::options().write(true).open(workspace.path("r.img")).expect("the disk can be opened");
     disk.write_all_at(&0x8374_026E_u32.to_be_bytes(), (16 << 20) - 4096 + 0x3C).expect("room");
     let message = workspace.refused(&["dump-md", "r"], 1);
     let expected = "r/0: r.img: metadata of a newer version (magic 0x8374026e); only v08 and v09 are supported\n";

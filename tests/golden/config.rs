@@ -44,7 +44,7 @@ impl Files for Redirect {
 
 #[test]
 fn the_example_of_two_nodes_resolves_as_written() {
-    let config = load(&data().join("accepted/8/data.res")).expect("the example is right");
+    let config = load(&data().join("accepted/8/data.res")).expect("the example is valid");
     let resource = config.resolve("data", "ha-node1").expect("ha-node1 is named");
     assert_eq!(resource.peers.len(), 1);
     assert_eq!(resource.peers[0].name, "ha-node2");

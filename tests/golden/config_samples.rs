@@ -27,7 +27,7 @@ impl Files for Disk {
 
     /// Supports only a single `*` in the last path component, which is enough for these tests.
     fn glob(&self, pattern: &str) -> Vec<String> {
-        let (dir, name) = pattern.rsplit_once('/').expect("the tests give whole paths");
+        let (dir, name) = pattern.rsplit_once('/').expect("the tests use full paths");
         let Some((before, after)) = name.split_once('*') else {
             return Path::new(pattern).exists().then(|| pattern.to_owned()).into_iter().collect();
         };
@@ -54,7 +54,7 @@ pub(crate) fn files(kind: &str) -> Vec<(PathBuf, &'static str)> {
     for (generation, version) in [("8", "8.4.11"), ("9", "9.2.0")] {
         let dir = data().join(kind).join(generation);
         let entries = std::fs::read_dir(&dir).unwrap_or_else(|error| panic!("{}: {error}", dir.display()));
-        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("a readable folder").path()).collect();
+        let mut paths: Vec<PathBuf> = entries.map(|entry| entry.expect("the directory is readable").path()).collect();
         paths.retain(|path| path.extension().is_some_and(|extension| extension == "res"));
         paths.sort();
         found.extend(paths.into_iter().map(|path| (path, version)));
@@ -64,7 +64,7 @@ pub(crate) fn files(kind: &str) -> Vec<(PathBuf, &'static str)> {
 
 pub(crate) fn load(path: &Path) -> Result<Config, String> {
     Config::load(&path.to_string_lossy(), &Disk).map_err(|errors| {
-        let dir = format!("{}/", path.parent().expect("a file has a folder").display());
+        let dir = format!("{}/", path.parent().expect("the file has a parent directory").display());
         errors.iter().map(|error| error.to_string().replace(&dir, "")).collect::<Vec<_>>().join("\n")
     })
 }

@@ -52,7 +52,7 @@ fn text(name: &str) -> Option<String> {
 }
 
 fn images() -> Vec<Image> {
-    let rows: Vec<Row> = serde_json::from_str(&text("images.json").expect("the list")).expect("JSON");
+    let rows: Vec<Row> = serde_json::from_str(&text("images.json").expect("the image list exists")).expect("JSON");
     rows.into_iter().map(Image::load).collect()
 }
 
@@ -62,15 +62,15 @@ fn image(name: &str) -> Image {
 
 impl Image {
     fn load(row: Row) -> Self {
-        let packed = fs::File::open(data(&format!("{}.blob.gz", row.name))).expect("the image");
+        let packed = fs::File::open(data(&format!("{}.blob.gz", row.name))).expect("the image file exists");
         let mut bytes = Vec::new();
-        flate2::read::GzDecoder::new(packed).read_to_end(&mut bytes).expect("a whole image");
+        flate2::read::GzDecoder::new(packed).read_to_end(&mut bytes).expect("the image decompresses");
         assert_eq!(bytes.len(), row.blob_bytes);
-        let placement: Placement = row.index.parse().expect("a place");
+        let placement: Placement = row.index.parse().expect("the index is a valid placement");
         let at = superblock_offset(placement, row.device_bytes).expect("large enough");
         assert_eq!(at, row.superblock_device_offset, "{}", row.name);
         let unverified = UnverifiedSuperblock::decode(&bytes[(at - row.blob_device_offset) as usize..]);
-        let unverified = unverified.expect("the magic");
+        let unverified = unverified.expect("the image has the magic number");
         assert_eq!(unverified.format().to_string(), row.format);
         let verified = unverified.judge(placement, row.device_bytes);
         let (superblock, layout) = verified.unwrap_or_else(|error| panic!("{}: {error}", row.name));
@@ -182,7 +182,7 @@ fn fresh_superblocks_are_those_of_create_md() {
         let layout = &image.layout;
         let computed =
             Layout::compute(layout.format, layout.placement, image.row.device_bytes, layout.max_peers, layout.striping);
-        let computed = computed.expect("the tool could");
+        let computed = computed.expect("drbdmeta accepted this layout");
         assert_eq!(Superblock::fresh(&computed), image.superblock, "{}", image.row.name);
         assert!(image.ring().iter().all(|block| *block == initialised_block()));
     }
@@ -231,7 +231,7 @@ fn texts_written_by_hand_give_the_images_restored_from_them() {
         ("in09members.txt", "16-v09-members-3peers"),
         ("in09node.txt", "19-v09-two-nodes-plausible"),
     ] {
-        let (image, parsed) = (image(made), dump::parse(&text(name).expect("the text")));
+        let (image, parsed) = (image(made), dump::parse(&text(name).expect("the dump file exists")));
         let parsed = parsed.unwrap_or_else(|error| panic!("{name}: {error}"));
         assert_eq!(parsed.superblock_for(&image.layout), image.superblock, "{name}");
         let bytes = image.bitmap_bytes();
@@ -270,18 +270,20 @@ fn the_hot_extents_of_the_images_are_known() {
         ("18-v09-striped-al-2peers-before", &[7, 8, 9], 40),
     ] {
         let expected: BTreeSet<ExtentIndex> = extents.iter().copied().map(ExtentIndex).collect();
-        let Replay::Hot { extents, next_number, .. } = replay(image(name).ring()) else { panic!("{name}: not hot") };
+        let Replay::Hot { extents, next_number, .. } = replay(image(name).ring()) else {
+            panic!("{name}: the activity log has no active extents")
+        };
         assert_eq!((extents, next_number), (expected, next), "{name}");
     }
 }
 
 /// Writes the image to a sparse file of its device's size.
 fn unpacked(image: &Image) -> (tempfile::TempDir, MetadataLocation) {
-    let directory = tempfile::tempdir().expect("a directory");
+    let directory = tempfile::tempdir().expect("a temporary directory can be created");
     let path = directory.path().join("device");
     let mut file = fs::File::create(&path).expect("a file");
-    file.set_len(image.row.device_bytes).expect("a sparse file");
-    file.seek(SeekFrom::Start(image.row.blob_device_offset)).expect("a place in the file");
+    file.set_len(image.row.device_bytes).expect("the file can be resized");
+    file.seek(SeekFrom::Start(image.row.blob_device_offset)).expect("the seek succeeds");
     file.write_all(&image.bytes).expect("room");
     (directory, MetadataLocation { path, placement: image.layout.placement })
 }
@@ -289,7 +291,7 @@ fn unpacked(image: &Image) -> (tempfile::TempDir, MetadataLocation) {
 /// Reads the image's range back from the file.
 fn packed(place: &MetadataLocation, image: &Image) -> Vec<u8> {
     let mut file = fs::File::open(&place.path).expect("the file");
-    file.seek(SeekFrom::Start(image.row.blob_device_offset)).expect("a place in the file");
+    file.seek(SeekFrom::Start(image.row.blob_device_offset)).expect("the seek succeeds");
     let mut bytes = vec![0; image.bytes.len()];
     file.read_exact(&mut bytes).expect("as long as the image");
     bytes
@@ -300,16 +302,16 @@ fn v08_becomes_v09_as_the_tool_converts_it() {
     let (before, after) = (image("02-v08-fields"), image("21-v09-converted-from-v08"));
     let (_directory, place) = unpacked(&before);
     let new = NewMetadata { force: true, ..NewMetadata::plain(Format::V09, 1) };
-    let error = offline::create_md(&place, &NewMetadata { force: false, ..new }).expect_err("something is there");
+    let error = offline::create_md(&place, &NewMetadata { force: false, ..new }).expect_err("metadata already exists");
     assert_eq!(error.exit_code(), 1, "{error}");
     let bytes = packed(&place, &before);
     assert!(bytes == before.bytes, "nothing was changed");
-    offline::create_md(&place, &new).expect("a conversion");
+    offline::create_md(&place, &new).expect("the conversion succeeds");
     assert!(packed(&place, &after) == after.bytes);
     // Converting back restores everything except the bitmap UUID and the peer's maximum request size, which the v09
     // conversion dropped.
     let back = NewMetadata { force: true, ..NewMetadata::plain(Format::V08, 1) };
-    offline::create_md(&place, &back).expect("a conversion");
+    offline::create_md(&place, &back).expect("the conversion succeeds");
     let mut expected = before.superblock.clone();
     expected.generations.bitmap[0] = GenerationId(0);
     expected.la_peer_max_bio_size = 0;
@@ -368,7 +370,7 @@ fn a_coarse_bitmap_is_restored_as_one() {
     let (_directory, place) = unpacked(&image);
     let text = offline::dump_md(&place, false).expect("a clean disk");
     assert!(text.contains("bm-byte-per-bit 65536;"), "{text}");
-    offline::restore_md(&place, &text, true).expect("it was there");
+    offline::restore_md(&place, &text, true).expect("the dump can be restored");
     assert!(packed(&place, &image) == image.bytes);
 }
 
@@ -378,12 +380,12 @@ fn dump_that_would_produce_invalid_metadata_is_not_restored() {
     let before = fs::read(&place.path).expect("the file");
     let text = offline::dump_md(&place, false).expect("a clean disk");
     let twice = text.replace("peer[2] {\n    bitmap-index -1;", "peer[2] {\n    bitmap-index 0;");
-    let error = offline::restore_md(&place, &twice, true).expect_err("one slot, two owners");
+    let error = offline::restore_md(&place, &twice, true).expect_err("two nodes cannot share a bitmap slot");
     assert_eq!(error.exit_code(), 10);
     assert!(error.to_string().contains("both claim bitmap slot 0"), "{error}");
     assert!(fs::read(&place.path).expect("the file") == before, "nothing was changed");
     let large = text.replace("la-size-sect 130976;", "la-size-sect 130993;");
-    let message = offline::restore_md(&place, &large, true).expect("the size is cut");
+    let message = offline::restore_md(&place, &large, true).expect("the size is truncated to fit");
     assert!(message.remarks.contains("cut from 130993 to 130992 sectors"), "{}", message.remarks);
 }
 

@@ -9,7 +9,7 @@ pub(crate) const BLOCK: usize = 4096;
 
 pub(crate) fn print(superblock: &Superblock, layout: &Layout, words: &[Vec<u64>]) -> String {
     let mut text = String::new();
-    dump::write(superblock, layout, &views(words), &mut text).expect("strings take everything");
+    dump::write(superblock, layout, &views(words), &mut text).expect("writing to a String cannot fail");
     text
 }
 

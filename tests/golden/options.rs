@@ -20,7 +20,7 @@ fn tables() -> String {
     let mut text = String::new();
     for section in Section::ALL {
         let line = "| Option | Values | Default | DRBD | Has effect | Description |\n|---|---|---|---|---|---|\n";
-        write!(text, "\n### {}\n\n{line}", section.keyword()).expect("a String takes all");
+        write!(text, "\n### {}\n\n{line}", section.keyword()).expect("writing to a String cannot fail");
         options::section(*section).for_each(|spec| row(&mut text, spec));
     }
     text.push('\n');
@@ -29,7 +29,9 @@ fn tables() -> String {
 
 fn row(text: &mut String, spec: &OptionSpec) {
     let mut names = format!("`{}`", spec.name);
-    spec.aliases.iter().for_each(|alias| write!(names, ", formerly `{alias}`").expect("a String takes all"));
+    spec.aliases
+        .iter()
+        .for_each(|alias| write!(names, ", formerly `{alias}`").expect("writing to a String cannot fail"));
     let generation = match spec.generation {
         Generation::Eight => "8.4",
         Generation::Nine => "9",
@@ -40,12 +42,12 @@ fn row(text: &mut String, spec: &OptionSpec) {
     let effect = if spec.effect { "yes" } else { "no" };
     let cells = [names, spec.allowed(), default, generation.into(), effect.into(), spec.help.into()];
     let cells = cells.map(|cell| cell.replace('|', "\\|"));
-    writeln!(text, "| {} |", cells.join(" | ")).expect("a String takes all");
+    writeln!(text, "| {} |", cells.join(" | ")).expect("writing to a String cannot fail");
 }
 
 #[test]
 fn the_page_about_the_configuration_has_every_option_as_it_is() {
-    let text = fs::read_to_string(page()).expect("the page is there");
+    let text = fs::read_to_string(page()).expect("the page exists");
     let (before, rest) = text.split_once(BEGIN).expect("the page says where the table begins");
     let (found, after) = rest.split_once(END).expect("the page says where the table ends");
     let expected = tables();

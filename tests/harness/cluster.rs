@@ -33,14 +33,14 @@ impl Cluster {
             .prefix("shimai-e2e-")
             .permissions(world_accessible())
             .tempdir()
-            .expect("there is room for a folder");
+            .expect("a temporary directory can be created");
         let files = [0, 1].map(|side: usize| files(&dir.path().join(NODES[side]), &options));
         let text = options.text(&files);
         let [a, b] = [0, 1].map(|side: usize| {
             let dir = dir.path().join(NODES[side]);
             let node =
                 Node::new(NODES[side], network.namespaces[side].clone(), dir, disk_paths(&files[side], &options, side));
-            fs::write(node.config(), &text).expect("the folder is ours");
+            fs::write(node.config(), &text).expect("the directory is writable");
             node
         });
         Self { a, b, network, options, dir }
@@ -117,7 +117,7 @@ impl Cluster {
 
     /// Waits until both nodes are connected and UpToDate, with no I/O in flight.
     pub(crate) fn wait_in_sync(&self) {
-        self.wait_both("in sync and quiet", |status| is_in_sync(status) && is_idle(status));
+        self.wait_both("in sync and idle", |status| is_in_sync(status) && is_idle(status));
     }
 
     /// Compares the data areas of all volumes.
@@ -166,7 +166,7 @@ impl Cluster {
 }
 
 fn files(dir: &Path, options: &Options) -> Vec<Files> {
-    fs::create_dir_all(dir).expect("the folder is ours");
+    fs::create_dir_all(dir).expect("the directory is writable");
     let files = (0..options.volumes).map(|volume| {
         let disk = dir.join(format!("disk{volume}.img"));
         make_sparse(&disk, options.disk_mib << 20);

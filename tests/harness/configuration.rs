@@ -161,7 +161,8 @@ impl Options {
         if self.style == Style::Nine {
             text.push_str("    connection {\n");
             for (side, node) in NODES.iter().enumerate() {
-                writeln!(text, "        host {node} address {}:{PORT};", address(side)).expect("a String takes all");
+                writeln!(text, "        host {node} address {}:{PORT};", address(side))
+                    .expect("writing to a String cannot fail");
             }
             text.push_str("    }\n");
         }
@@ -206,6 +207,6 @@ fn is_overridden(statement: &str, by: &[&str]) -> bool {
 fn section(text: &mut String, name: &str, statements: &[&str]) {
     if !statements.is_empty() {
         let lines: String = statements.iter().map(|statement| format!("        {statement};\n")).collect();
-        writeln!(text, "    {name} {{\n{lines}    }}").expect("a String takes all");
+        writeln!(text, "    {name} {{\n{lines}    }}").expect("writing to a String cannot fail");
     }
 }

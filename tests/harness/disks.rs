@@ -13,7 +13,7 @@ const CHUNK_BYTES: usize = 1 << 20;
 
 /// Makes a sparse file.
 pub(crate) fn make_sparse(path: &Path, bytes: u64) {
-    let file = File::create(path).expect("the folder is ours");
+    let file = File::create(path).expect("the directory is writable");
     file.set_len(bytes).expect("a sparse file can have any size");
 }
 
@@ -61,7 +61,7 @@ pub(crate) struct Ramfs(PathBuf);
 
 impl Ramfs {
     pub(crate) fn mount(path: &Path) -> Self {
-        fs::create_dir_all(path).expect("the folder is ours");
+        fs::create_dir_all(path).expect("the directory is writable");
         run(tool("mount").args(["-t", "ramfs", "shimai-e2e"]).arg(path));
         Self(path.to_owned())
     }

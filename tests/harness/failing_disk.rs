@@ -24,11 +24,11 @@ pub(crate) struct FailingDisk {
 impl FailingDisk {
     /// Creates a healthy disk of `bytes` bytes.
     pub(crate) fn new(bytes: u64) -> Self {
-        let dir = TempDir::new().expect("there is room for a folder");
+        let dir = TempDir::new().expect("a temporary directory can be created");
         let [file, socket, volume, log] =
             ["disk.img", "nbdkit.sock", "volume", "log"].map(|name| dir.path().join(name));
         super::disks::make_sparse(&file, bytes);
-        fs::write(&volume, "").expect("the folder is ours");
+        fs::write(&volume, "").expect("the directory is writable");
         let mut nbdkit = tool("nbdkit");
         nbdkit.args(["--foreground", "--filter=error", "--unix"]).arg(&socket).arg("file").arg(&file);
         nbdkit.args(["error=EIO", "error-rate=100%"]).arg(format!("error-file={}", trigger_file(dir.path()).display()));
@@ -50,7 +50,7 @@ impl FailingDisk {
 
     /// Makes every read and write fail until `repair`.
     pub(crate) fn fail(&self) {
-        fs::write(trigger_file(self.dir.path()), "").expect("the folder is ours");
+        fs::write(trigger_file(self.dir.path()), "").expect("the directory is writable");
     }
 
     /// Makes every operation hang until `resume`, including open.
@@ -74,7 +74,7 @@ impl FailingDisk {
     pub(crate) fn lose_power(&mut self) {
         kill(&mut self.fuse);
         run(tool("fusermount3").args(["-u", "-z"]).arg(self.volume()));
-        let bytes = fs::metadata(self.contents()).expect("the folder is ours").len();
+        let bytes = fs::metadata(self.contents()).expect("the directory is writable").len();
         self.fuse = start_nbdfuse(self.dir.path(), bytes);
     }
 
@@ -85,7 +85,7 @@ impl FailingDisk {
 
     /// Ends the errors started by `fail`.
     pub(crate) fn repair(&self) {
-        fs::remove_file(trigger_file(self.dir.path())).expect("it failed");
+        fs::remove_file(trigger_file(self.dir.path())).expect("the trigger file exists");
     }
 }
 

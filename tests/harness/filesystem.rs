@@ -31,8 +31,8 @@ impl Disk {
     /// Attaches the node's volume 0 as a loop device.
     pub(crate) fn attach(node: &Node) -> Self {
         let (file, mount) = (node.dir.join("volume"), node.dir.join("mount"));
-        fs::write(&file, "").expect("the folder is ours");
-        fs::create_dir_all(&mount).expect("the folder is ours");
+        fs::write(&file, "").expect("the directory is writable");
+        fs::create_dir_all(&mount).expect("the directory is writable");
         let mut command = tool("nbdfuse");
         let fuse = spawn(command.arg(&file).arg(node.nbd_uri(0)), &node.dir.join("nbdfuse.log"));
         let mut disk = Self { fuse, file, device: String::new(), mount };
@@ -116,7 +116,7 @@ impl Postgres {
     pub(crate) fn start(mount: &Path, log: &Path) -> Self {
         let user = postgres();
         let socket = log.with_extension("socket");
-        fs::create_dir_all(&socket).expect("the folder is ours");
+        fs::create_dir_all(&socket).expect("the directory is writable");
         chown(&socket, Some(user.uid.as_raw()), Some(user.gid.as_raw())).expect("we are root");
         let mut command = as_postgres("postgres");
         command.arg("-D").arg(data(mount)).arg("-k").arg(&socket);
@@ -149,7 +149,7 @@ impl Postgres {
     /// # Panics
     /// If the sums differ, which means that a transaction was applied partially.
     pub(crate) fn assert_balanced(&self) {
-        assert_eq!(self.query(BALANCED), "1", "the books balance");
+        assert_eq!(self.query(BALANCED), "1", "the pgbench balances must add up");
     }
 
     /// Kills the server, as a crash would.

@@ -168,14 +168,14 @@ impl Load {
     pub(crate) fn stop(self) -> Ledger {
         self.should_stop.store(true, Ordering::Relaxed);
         let ledger = self.thread.join().expect("the writer does not panic");
-        assert_eq!(ledger.error, None, "the writer was not disturbed");
+        assert_eq!(ledger.error, None, "the writer must have seen no error");
         ledger
     }
 
     /// Waits for the writer to fail after its export died, and returns the ledger.
     pub(crate) fn wait_for_failure(self) -> Ledger {
         let ledger = self.thread.join().expect("the writer does not panic");
-        assert!(ledger.error.is_some(), "the export died under the writer");
+        assert!(ledger.error.is_some(), "the writer must have seen the export fail");
         ledger
     }
 }

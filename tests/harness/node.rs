@@ -58,7 +58,7 @@ impl Node {
         (disks, metadata): (Vec<PathBuf>, Vec<MetadataLocation>),
     ) -> Self {
         for below in ["run", "state"] {
-            fs::create_dir_all(dir.join(below)).expect("the folder is ours");
+            fs::create_dir_all(dir.join(below)).expect("the directory is writable");
         }
         let (daemon_arguments, environment) = (Vec::new(), Vec::new());
         Self { name, namespace, dir, disks, metadata, daemon_arguments, environment, daemon: None }
@@ -259,7 +259,7 @@ impl Node {
                 return Ok(responses);
             }
         }
-        Err("the answer has no end".into())
+        Err("the reply is incomplete".into())
     }
 
     /// The socket of the NBD export of the resource.
@@ -286,7 +286,7 @@ impl Node {
     fn memory(&self, which: &str) -> u64 {
         let path = Path::new("/proc").join(self.process().to_string()).join("status");
         let text = fs::read_to_string(path).expect("the daemon runs");
-        let line = text.lines().find_map(|line| line.strip_prefix(which)).expect("every process has one");
+        let line = text.lines().find_map(|line| line.strip_prefix(which)).expect("every process has this field");
         let kib: u64 = line.trim().trim_end_matches(" kB").parse().expect("the kernel prints a number");
         kib * 1024
     }

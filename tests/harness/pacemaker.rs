@@ -85,9 +85,9 @@ impl Manager {
         }
         let dir = node.dir.clone();
         for below in ["etc/corosync", "ocf/shimai", "bin"] {
-            fs::create_dir_all(dir.join(below)).expect("the folder is ours");
+            fs::create_dir_all(dir.join(below)).expect("the directory is writable");
         }
-        let write = |name: &str, text: &str| fs::write(dir.join(name), text).expect("the folder is ours");
+        let write = |name: &str, text: &str| fs::write(dir.join(name), text).expect("the directory is writable");
         write("etc/hosts", &format!("127.0.0.1 localhost\n{} {}\n{} {}\n", address(0), NODES[0], address(1), NODES[1]));
         write("etc/corosync/corosync.conf", &corosync_configuration(token));
         write("cib.xml", CIB);
@@ -97,9 +97,9 @@ impl Manager {
         for former in ["bin/shimai", "process"] {
             let _ = fs::remove_file(dir.join(former));
         }
-        symlink(SHIMAI, dir.join("bin/shimai")).expect("the folder is ours");
+        symlink(SHIMAI, dir.join("bin/shimai")).expect("the directory is writable");
 
-        let log = File::create(dir.join("manager.log")).expect("the folder is ours");
+        let log = File::create(dir.join("manager.log")).expect("the directory is writable");
         let errors = log.try_clone().expect("a descriptor can be copied");
         let mut command = inside(&node.namespace, "unshare");
         command.args(["--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "sh"]);

@@ -142,7 +142,7 @@ pub(crate) fn describe_output(command: &Command, output: &Output) -> String {
 
 /// Starts a command in the background, appending its standard output and error to `log`.
 pub(crate) fn spawn(command: &mut Command, log: &Path) -> Child {
-    let file = File::options().create(true).append(true).open(log).expect("the log's folder is there");
+    let file = File::options().create(true).append(true).open(log).expect("the log's directory exists");
     let errors = file.try_clone().expect("a descriptor can be copied");
     command
         .stdin(Stdio::null())

@@ -31,7 +31,7 @@ pub(crate) fn until<T, S: Display>(what: &str, limit: Duration, mut check: impl 
 }
 
 /// Sleeps between two polls for `check`, the duration of the last one, clamped to 10 to 200 ms.
-#[expect(clippy::disallowed_methods, reason = "the one pause: between two looks at a condition that has a deadline")]
+#[expect(clippy::disallowed_methods, reason = "the only sleep: between two polls of a condition that has a deadline")]
 pub(super) fn pause(check: Duration) {
     std::thread::sleep(check.clamp(PAUSE, 20 * PAUSE));
 }

@@ -77,7 +77,7 @@ struct Results {
 
 pub(crate) fn run() {
     let rounds = std::env::var("SHIMAI_KERNEL_BENCH_ROUNDS").ok().map_or(ROUNDS, |config_text| {
-        config_text.parse().unwrap_or_else(|_| panic!("SHIMAI_KERNEL_BENCH_ROUNDS={config_text:?} is no number"))
+        config_text.parse().unwrap_or_else(|_| panic!("SHIMAI_KERNEL_BENCH_ROUNDS={config_text:?} is not a number"))
     });
     let lab = Lab::new(&Arc::new(Image::build()), true);
     let machines = [lab.second_vm(), lab.kernel()];

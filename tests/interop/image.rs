@@ -93,15 +93,15 @@ impl Image {
     /// Like `build`, with additional kernel modules that can be loaded.
     pub(crate) fn with_modules(additional: &[&str]) -> Self {
         let (kernel, version, root) = installed_kernel();
-        let own = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("there is room for a folder");
+        let own = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("a temporary directory can be created");
         let dir = own.path();
         let tree = dir.join("image");
         for below in DIRECTORIES {
-            fs::create_dir_all(tree.join(below)).expect("the folder is ours");
+            fs::create_dir_all(tree.join(below)).expect("the directory is writable");
         }
         let put = |from: &Path, to: &str| {
             let to = tree.join(to.trim_start_matches('/'));
-            fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the folder is ours");
+            fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the directory is writable");
             fs::copy(from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
         };
         copy_modules(&root, &version, additional, &tree, &put);
@@ -116,14 +116,14 @@ impl Image {
         libraries.iter().for_each(|library| put(Path::new(library), library));
         for (path, text) in SCRIPTS {
             let path = tree.join(path);
-            fs::write(&path, text).expect("the folder is ours");
+            fs::write(&path, text).expect("the directory is writable");
             fs::set_permissions(&path, fs::Permissions::from_mode(0o755)).expect("the file is ours");
         }
         let lines: String = MODULES.iter().map(|(name, options)| format!("{name} {options}\n")).collect();
-        fs::write(tree.join("etc/modules"), lines).expect("the folder is ours");
+        fs::write(tree.join("etc/modules"), lines).expect("the directory is writable");
         let initrd = dir.join("initrd");
         pack(&tree, &initrd);
-        fs::remove_dir_all(&tree).expect("the folder is ours");
+        fs::remove_dir_all(&tree).expect("the directory is writable");
         let shimai_archive = pack_shimai(dir);
         Self { kernel, initrd, shimai_archive, _dir: own }
     }
@@ -136,13 +136,13 @@ fn pack_shimai(dir: &Path) -> PathBuf {
     let libraries = libraries_of(Path::new(SHIMAI)).into_iter().map(|path| (PathBuf::from(&path), path));
     for (from, to) in libraries.chain([(PathBuf::from(SHIMAI), "/usr/sbin/shimai".into())]) {
         let to = tree.join(to.trim_start_matches('/'));
-        fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the folder is ours");
+        fs::create_dir_all(to.parent().expect("it is below the tree")).expect("the directory is writable");
         fs::copy(&from, &to).unwrap_or_else(|error| panic!("{}: {error}", from.display()));
     }
     // With debug information it would fill the VM's file system, which is half of its memory.
     run(tool("strip").arg("--strip-debug").arg(tree.join("usr/sbin/shimai")));
     pack(&tree, &archive);
-    fs::remove_dir_all(&tree).expect("the folder is ours");
+    fs::remove_dir_all(&tree).expect("the directory is writable");
     archive
 }
 
@@ -198,7 +198,7 @@ fn libraries_of(program: &Path) -> Vec<String> {
 /// Packs `tree` as a cpio archive in initramfs format.
 fn pack(tree: &Path, initrd: &Path) {
     let names = run(tool("find").current_dir(tree).arg("."));
-    let out = fs::File::create(initrd).expect("the folder is ours");
+    let out = fs::File::create(initrd).expect("the directory is writable");
     let mut command: Command = tool("cpio");
     command.current_dir(tree).args(["--create", "--format=newc", "--quiet"]);
     let mut child = command.stdin(Stdio::piped()).stdout(out).spawn().expect("cpio can be run");

@@ -171,7 +171,7 @@ impl Machine {
 
     /// Resizes a disk while the VM runs.
     pub(crate) fn set_disk_size(&self, number: usize, bytes: u64) {
-        if fs::metadata(self.disk(number)).expect("it is there").len() == bytes {
+        if fs::metadata(self.disk(number)).expect("the file exists").len() == bytes {
             return;
         }
         let stream = UnixStream::connect(self.dir.join(MONITOR)).expect("the emulator runs");
@@ -284,7 +284,7 @@ fn disks(dir: &Path) -> [PathBuf; 2] {
 }
 
 fn spawn_logged(command: &mut std::process::Command, log: &Path) -> Child {
-    let file = fs::File::create(log).expect("the folder is ours");
+    let file = fs::File::create(log).expect("the directory is writable");
     let errors = file.try_clone().expect("a descriptor can be copied");
     command.stdout(file).stderr(errors).spawn().unwrap_or_else(|error| panic!("{command:?} cannot be started: {error}"))
 }

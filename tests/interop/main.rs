@@ -6,7 +6,7 @@
 
 mod bench;
 #[path = "../crash_rig/mod.rs"]
-#[allow(dead_code, reason = "the clusters' torture uses the rest")]
+#[allow(dead_code, reason = "the cluster torture test uses the rest")]
 mod crash_rig;
 #[path = "../harness/mod.rs"]
 #[allow(dead_code, unused_imports, reason = "the other tests with real daemons use the rest")]
@@ -90,24 +90,29 @@ fn run_rows<'a>(rows: &[&'a Row]) -> Vec<(&'a Row, bool, f32)> {
                         // Discard the lab, so that the next row does not inherit its state.
                         lab = None;
                     }
-                    if !queue.lock().expect("nobody panics with it").iter().any(|(_, row)| row.needs_second_vm) {
+                    if !queue
+                        .lock()
+                        .expect("no thread panics while holding the lock")
+                        .iter()
+                        .any(|(_, row)| row.needs_second_vm)
+                    {
                         lab.iter_mut().for_each(Lab::power_off_second_vm);
                     }
                     println!("test {} ... {}", row.name(), if passed.is_ok() { "ok" } else { "FAILED" });
                     let result = (place, (row, passed.is_ok(), since.elapsed().as_secs_f32()));
-                    results.lock().expect("nobody panics with it").push(result);
+                    results.lock().expect("no thread panics while holding the lock").push(result);
                 }
             });
         }
     });
-    let mut results = results.into_inner().expect("nobody panicked with it");
+    let mut results = results.into_inner().expect("no thread panicked while holding the lock");
     results.sort_by_key(|(place, _)| *place);
     results.into_iter().map(|(_, result)| result).collect()
 }
 
 /// Takes the next row for a lab. A lab with two VMs first takes the rows that need both.
 fn next<'a>(queue: &Mutex<VecDeque<(usize, &'a Row)>>, has_second_vm: bool) -> Option<(usize, &'a Row)> {
-    let mut queue = queue.lock().expect("nobody panics with it");
+    let mut queue = queue.lock().expect("no thread panics while holding the lock");
     let index = queue.iter().position(|(_, row)| row.needs_second_vm && has_second_vm);
     let index = index.or_else(|| queue.iter().position(|(_, row)| !row.needs_second_vm))?;
     queue.remove(index)

@@ -93,9 +93,9 @@ impl<'a> Member<'a> {
             }
             Kind::Shimai(node) => {
                 for number in 0..count {
-                    fs::write(node.dir.join(format!("disk{number}.img")), disk).expect("the folder is ours");
+                    fs::write(node.dir.join(format!("disk{number}.img")), disk).expect("the directory is writable");
                 }
-                fs::write(node.config(), text).expect("the folder is ours");
+                fs::write(node.config(), text).expect("the directory is writable");
                 // Start it from this thread: the daemon would exit with a short-lived one.
                 node.start();
             }
@@ -144,7 +144,7 @@ impl<'a> Member<'a> {
                 for (number, blocks) in writes.iter().filter(|(_, blocks)| *blocks > 0) {
                     let args = format!("bs={BLOCK} count={blocks} seek={} oflag=direct", offset / BLOCK);
                     writeln!(script, "dd if=/run/blocks of=/dev/drbd{number} {args} 2> /dev/null || exit 1")
-                        .expect("a String takes all");
+                        .expect("writing to a String cannot fail");
                 }
                 machine.sh(&script);
             }
@@ -209,10 +209,10 @@ pub(crate) fn bring_up_all(members: &mut [Member; 2], dir: &Path, sections: impl
     let dump = location.drbdmeta(&["dump-md"]).replace("la-size-sect 0;", &format!("la-size-sect {};", blocks * 8));
     let bitmap = format!("bm {{\n    {} times 0x0000000000000000;\n", blocks.div_ceil(64));
     let text = dir.join("template.txt");
-    fs::write(&text, dump.replace("bm {\n", &bitmap)).expect("the folder is ours");
+    fs::write(&text, dump.replace("bm {\n", &bitmap)).expect("the directory is writable");
     location.drbdmeta(&["restore-md", &text.to_string_lossy()]);
     location.set_generations(GENERATIONS);
-    let disk = fs::read(&location.file).expect("the folder is ours");
+    let disk = fs::read(&location.file).expect("the directory is writable");
 
     let [first, second] = members;
     let texts = [configuration([first, second], &sections(0)), configuration([first, second], &sections(1))];
@@ -258,7 +258,7 @@ fn configuration(members: [&Member; 2], sections: &[String]) -> String {
          c-plan-ahead 0;\n        resync-rate 400M;\n    }\n}\n",
     );
     for (number, section) in sections.iter().enumerate() {
-        writeln!(text, "resource r{number} {{\n{section}").expect("a String takes all");
+        writeln!(text, "resource r{number} {{\n{section}").expect("writing to a String cannot fail");
         for member in members {
             writeln!(
                 text,
@@ -269,7 +269,7 @@ fn configuration(members: [&Member; 2], sections: &[String]) -> String {
                 member.address,
                 usize::from(PORT) + number,
             )
-            .expect("a String takes all");
+            .expect("writing to a String cannot fail");
         }
         text.push_str("}\n");
     }

@@ -98,7 +98,7 @@ impl Lab {
     /// Boots bravo's VM, and alpha's too if `with_second_vm`.
     pub(crate) fn new(image: &Arc<Image>, with_second_vm: bool) -> Self {
         crate::harness::tools::assert_root();
-        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("there is room for a folder");
+        let dir = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("a temporary directory can be created");
         sweep(PREFIX);
         let namespace = format!("{PREFIX}{}-{}", std::process::id(), NEXT.fetch_add(1, Ordering::Relaxed));
         ip(&["netns", "add", &namespace]);
@@ -109,7 +109,7 @@ impl Lab {
         }
         ip(&["-n", &namespace, "link", "set", INTERFACE, "up"]);
         let file = dir.path().join("bravo").join(VOLATILE_DISK);
-        fs::create_dir(dir.path().join("bravo")).expect("the folder is ours");
+        fs::create_dir(dir.path().join("bravo")).expect("the directory is writable");
         make_sparse(&file, DISK_MIB << 20);
         let volatile = Some(Disk::over(&file, 1));
         let mut lab = Self { machine: None, second_vm: None, volatile, image: image.clone(), namespace, dir };
@@ -127,14 +127,14 @@ impl Lab {
         let attachment =
             Place { namespace: self.namespace.clone(), interface: interface.into(), address: format!("{address}/24") };
         let dir = self.dir.path().join(name);
-        fs::create_dir_all(&dir).expect("the folder is ours");
+        fs::create_dir_all(&dir).expect("the directory is writable");
         ["vda.img", "vdb.img"].iter().for_each(|name| make_sparse(&dir.join(name), DISK_MIB << 20));
         Machine::power_on(name, &self.image, &dir, attachment)
     }
 
     /// Returns the second VM, alpha.
     pub(crate) fn second_vm(&self) -> &Machine {
-        self.second_vm.as_ref().expect("the row has asked for it")
+        self.second_vm.as_ref().expect("the scenario requested a second machine")
     }
 
     /// Powers the second VM off to save CPU time, once no row needs it.
@@ -143,7 +143,7 @@ impl Lab {
     }
 
     pub(crate) fn volatile_disk(&self) -> &Disk {
-        self.volatile.as_ref().expect("it is there until the lab goes")
+        self.volatile.as_ref().expect("the disk exists until the pair is dropped")
     }
 
     /// Returns the network namespace in which the shimai daemons run.
@@ -237,14 +237,14 @@ impl<'a> Pair<'a> {
         let attachment =
             MetadataPlace { format: options.formats[0], meta_disk: MetaDisk::Internal, file: disk.clone() };
         let ours = Node::new("alpha", lab.namespace.clone(), dir.path().to_owned(), (vec![disk], vec![attachment]));
-        fs::write(ours.config(), &text).expect("the folder is ours");
+        fs::write(ours.config(), &text).expect("the directory is writable");
         let kernel = lab.kernel();
         kernel.take_resource_down();
         (0..2).for_each(|number| kernel.set_disk_size(number, DISK_MIB << 20));
         kernel.sh("rm -f /var/lib/drbd/*; rm -f /run/helper.*; dmesg -c > /dev/null");
         // `down` returns before the kernel has closed the disk. Without `-f`, blkdiscard opens it exclusively, like
         // drbdmeta.
-        until("the kernel has let go of its disks", LONG, || {
+        until("the kernel has released its disks", LONG, || {
             let emptied = kernel.try_sh("/usr/sbin/blkdiscard /dev/vda && /usr/sbin/blkdiscard /dev/vdb");
             if emptied.exit == 0 { Ok(()) } else { Err(emptied.out) }
         });
@@ -341,7 +341,7 @@ impl<'a> Pair<'a> {
 
     /// Waits until both nodes are connected, UpToDate and idle.
     pub(crate) fn wait_in_sync(&self) {
-        self.shimai.wait("in sync and quiet", LONG, |status| is_in_sync(status) && is_idle(status));
+        self.shimai.wait("in sync and idle", LONG, |status| is_in_sync(status) && is_idle(status));
         self.wait("in sync on both", |_, theirs| {
             theirs.connection == "Connected" && theirs.disks == "UpToDate/UpToDate" && theirs.out_of_sync == 0
         });
@@ -349,7 +349,7 @@ impl<'a> Pair<'a> {
 
     /// Resizes both backing disks while they are in use.
     pub(crate) fn set_disk_sizes(&self, mebibytes: u64) {
-        let file = fs::File::options().write(true).open(&self.shimai.disks[0]).expect("our disk");
+        let file = fs::File::options().write(true).open(&self.shimai.disks[0]).expect("shimai's disk can be opened");
         file.set_len(mebibytes << 20).expect("a sparse file can have any size");
         self.kernel().set_disk_size(0, mebibytes << 20);
     }
@@ -392,7 +392,7 @@ impl<'a> Pair<'a> {
         let error_line = PROTOCOL_ERRORS.iter().find(|error_line| log.contains(**error_line));
         assert!(error_line.is_none(), "{error_line:?}\n{log}");
         let bytes = self.shimai.status().volumes[0].size_sectors * 512;
-        assert!(bytes > 30 << 20, "{bytes} bytes are no volume of {DISK_MIB} MiB");
+        assert!(bytes > 30 << 20, "{bytes} bytes are too few for a volume of {DISK_MIB} MiB");
         let difference = first_difference(&self.shimai.disks[0], &self.kernel_file, bytes);
         assert!(difference.is_none(), "{}\n{}", difference.unwrap_or_default(), self.kernel().log_tail());
     }

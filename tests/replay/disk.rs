@@ -108,7 +108,7 @@ impl Disk {
     }
 
     fn check(&self, offset: u64, bytes: u64) {
-        assert!(offset.checked_add(bytes).is_some_and(|end| end <= self.bytes), "the resource stays on its disk");
+        assert!(offset.checked_add(bytes).is_some_and(|end| end <= self.bytes), "I/O must stay within the disk");
     }
 
     /// Returns the first offset below `end` at which the two disks differ.

@@ -219,7 +219,7 @@ impl Host {
         let mut follow_ups = 0;
         while let Some(event) = self.events.pop_front() {
             follow_ups += 1;
-            assert!(follow_ups < FOLLOW_UP_EVENTS_MAX, "the resource does not come to rest");
+            assert!(follow_ups < FOLLOW_UP_EVENTS_MAX, "the resource never becomes idle");
             if self.is_stale(&event) {
                 continue;
             }

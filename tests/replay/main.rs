@@ -21,7 +21,7 @@ mod oracle;
 mod recording;
 mod recovery;
 #[path = "../sim/rng.rs"]
-#[allow(dead_code, reason = "the simulator draws in more ways")]
+#[allow(dead_code, reason = "the simulator uses the other methods")]
 mod rng;
 mod scripted_peer;
 
@@ -167,7 +167,7 @@ fn replay(seed: u64) {
 
 fn run(seed: u64) -> Result<(), u64> {
     catch_unwind(AssertUnwindSafe(|| replay(seed))).map_err(|_| {
-        eprintln!("SHIMAI_REPLAY_SEED={seed} plays it again");
+        eprintln!("to replay: SHIMAI_REPLAY_SEED={seed}");
         seed
     })
 }
@@ -184,7 +184,7 @@ fn resource_recovers_from_mutated_captures() {
         let threads = [1, 2].map(|first| scope.spawn(move || half(first)));
         threads.map(|thread| thread.join().expect("failures are caught")).concat()
     });
-    println!("{runs} changed conversations");
+    println!("{runs} mutated captures");
     assert!(failed.is_empty(), "seeds {failed:?}");
 }
 
@@ -200,7 +200,12 @@ fn unmodified_captures_reach_connected_and_resync_states() {
             let facts = fixture.host.resource.volume_facts(0);
             states.insert(format!("{} {}", facts.connection, facts.disk));
         }
-        assert!(fixture.received_packets > 5, "{}: {} packets were heard", recording.name, fixture.received_packets);
+        assert!(
+            fixture.received_packets > 5,
+            "{}: only {} packets were received",
+            recording.name,
+            fixture.received_packets
+        );
     }
     for state in ["Connected UpToDate", "SyncSource UpToDate", "SyncTarget Inconsistent", "WFSyncUUID Inconsistent"] {
         assert!(states.contains(state), "{state} is not among {states:?}");

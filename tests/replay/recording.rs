@@ -136,7 +136,7 @@ impl Recording {
             let bytes = Bytes::copy_from_slice(&flow.bytes[start..end]);
             let frame = flow.arrivals.iter().find(|(_, bytes)| *bytes >= end).expect("it has arrived").0;
             start = end;
-            let command = packet.command(self.version).expect("captures hold what we know").number();
+            let command = packet.command(self.version).expect("captures contain only known packets").number();
             if !is_ours {
                 self.record_initial_state(volume, &packet);
             } else if !matches!(packet, Packet::AuthChallenge(_) | Packet::AuthResponse(_)) {

@@ -144,7 +144,7 @@ impl Pair {
     fn promote(&mut self, fixture: &mut Fixture, force: bool) {
         let command = fixture.host.command(Command::Primary { force });
         self.until(fixture, "an answer", |_, fixture| fixture.host.command_results.contains_key(&command));
-        assert_eq!(fixture.host.command_results[&command], Ok(()), "nothing speaks against a promotion");
+        assert_eq!(fixture.host.command_results[&command], Ok(()), "the promotion must succeed");
     }
 
     fn is_in_sync(&self, fixture: &Fixture) -> bool {
@@ -175,7 +175,10 @@ impl Pair {
                     format!("{} {} {}", facts.role, facts.connection, facts.disk)
                 });
                 let ours = &log[log.len().saturating_sub(12)..];
-                panic!("never: {what}; {facts:?}; {ours:#?}; waiting {:?}; {:?}", fixture.host.waiting, self.peer.log);
+                panic!(
+                    "timed out waiting for: {what}; {facts:?}; {ours:#?}; waiting {:?}; {:?}",
+                    fixture.host.waiting, self.peer.log
+                );
             }
             let deadlines = [&fixture.host, &self.peer].map(|host| host.resource.next_deadline());
             let next =

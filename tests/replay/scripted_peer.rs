@@ -200,7 +200,7 @@ impl Fixture {
         for (socket, _) in std::mem::take(&mut self.host.closed) {
             let was_ours = self.ends.iter().flatten().any(|end| end.socket == socket);
             let is_sent = !log.is_empty() || !self.was_connected;
-            assert!(!was_ours || is_sent, "a connection is given up without a word; before: {:?}", self.log.last());
+            assert!(!was_ours || is_sent, "a connection was dropped without a message; before: {:?}", self.log.last());
         }
         self.was_connected = self.host.resource.volume_facts(0).connection >= ConnectionState::WfReportParams;
         let mut packets = Vec::new();
@@ -208,7 +208,7 @@ impl Fixture {
             let Some(end) = self.ends.iter_mut().flatten().find(|end| end.socket == socket) else { continue };
             end.received_reader.push(bytes);
             while let Some((volume, packet)) =
-                end.received_reader.next().expect("the machine says what can be understood")
+                end.received_reader.next().expect("the state machine sends valid packets")
             {
                 if let (Packet::ConnectionFeatures(_), agreed) = (&packet, self.agreed) {
                     end.is_past_features = true;

@@ -153,7 +153,7 @@ fn schedule(text: &str) -> Result<PlanFacts, String> {
 }
 
 /// Returns the real Unix time. `crm_simulate` stamps results with it, so the other inputs must use it too.
-#[expect(clippy::disallowed_methods, reason = "the oracle stamps with the date, and nothing waits for it")]
+#[expect(clippy::disallowed_methods, reason = "the oracle needs the wall-clock time, and nothing waits on it")]
 pub(crate) fn now() -> u64 {
     SystemTime::now().duration_since(SystemTime::UNIX_EPOCH).expect("it is later than 1970").as_secs()
 }

@@ -52,7 +52,7 @@ alert recipient add mail value=ops@example.org
 #[test]
 fn an_exported_cib_is_valid() {
     crate::oracle::ensure_installed();
-    let change = commands::load(&Configuration::default(), CLUSTER).expect("it makes sense");
+    let change = commands::load(&Configuration::default(), CLUSTER).expect("the configuration is valid");
     let path = crate::case_directory(0).join("exported.xml");
     // crm_verify would warn about nodes that are not online.
     let node = |(place, name): (usize, &str)| {

@@ -223,7 +223,7 @@ fn child<'a>(parent: &'a mut Element, tag: &str) -> &'a mut Element {
     if parent.child(tag).is_none() {
         parent.children.push(element(&format!("<{tag} id='added-{tag}'/>")));
     }
-    parent.children.iter_mut().find(|child| child.name == tag).expect("it is there")
+    parent.children.iter_mut().find(|child| child.name == tag).expect("the element has this child")
 }
 
 fn for_each_element(parent: &mut Element, tag: &str, change: &mut impl FnMut(&mut Element)) {

@@ -220,7 +220,7 @@ impl RandomCluster {
             kinds.push(Kind::Promotable);
         }
         let kind = *self.random.pick(&kinds);
-        let letter = char::from(b'a' + u8::try_from(self.services.len()).expect("there are few"));
+        let letter = char::from(b'a' + u8::try_from(self.services.len()).expect("the number of services fits in u8"));
         let is_unique = self.has(Feature::Unique) && matches!(kind, Kind::Clone | Kind::Promotable);
         let members = match kind {
             _ if is_unique => vec![format!("{letter}{UNIQUE}")],
@@ -405,7 +405,8 @@ impl RandomCluster {
             }
             _ => {
                 let node = &self.random.pick(&self.nodes).name;
-                let role = role(&self.services[one], "role", &mut Random::new(u64::try_from(one).expect("it fits")));
+                let role =
+                    role(&self.services[one], "role", &mut Random::new(u64::try_from(one).expect("usize fits in u64")));
                 format!("<rsc_location id=\"{id}\" rsc=\"{first}\" node=\"{node}\" score=\"{score}\"{role}/>")
             }
         };

@@ -35,7 +35,7 @@ const SHOWN_MAX: usize = 20;
 
 fn number(name: &str, default: u64) -> u64 {
     match std::env::var(name) {
-        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} is a number, not {text:?}")),
+        Ok(text) => text.parse().unwrap_or_else(|_| panic!("{name} must be a number, not {text:?}")),
         Err(_) => default,
     }
 }
@@ -77,7 +77,7 @@ fn plans_are_those_of_pacemaker() {
         let rounds = seeds.len();
         seeds.sort_unstable();
         seeds.dedup();
-        println!("{rounds} differ as is known, {name:?}: seeds {seeds:?}");
+        println!("{rounds} differ for a known reason, {name:?}: seeds {seeds:?}");
     }
     println!("{ended_early} clusters ended early, since Pacemaker crashed or called its own plan invalid");
     for (seed, difference) in differences.iter().take(SHOWN_MAX) {
@@ -103,7 +103,7 @@ fn clusters_that_once_differed_are_planned_as_pacemaker_does() {
     let output = self::case_directory(0).join("cluster.xml");
     let mut differing = 0;
     for path in &clusters {
-        let text = std::fs::read_to_string(path).expect("it can be read");
+        let text = std::fs::read_to_string(path).expect("the file can be read");
         let found = match compare::compare(&text, path, &output) {
             Ok(Some((_, Comparison::Equal))) => continue,
             Ok(Some((_, Comparison::Known(name)))) => name.into(),
@@ -120,6 +120,6 @@ fn clusters_that_once_differed_are_planned_as_pacemaker_does() {
 /// Creates and returns the directory for the files of case `seed`.
 fn case_directory(seed: u64) -> PathBuf {
     let case_directory = PathBuf::from(env!("CARGO_TARGET_TMPDIR")).join(format!("scheduler-{seed}"));
-    std::fs::create_dir_all(&case_directory).expect("cargo's folder for temporary files can be written");
+    std::fs::create_dir_all(&case_directory).expect("cargo's temporary directory is writable");
     case_directory
 }

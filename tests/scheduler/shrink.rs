@@ -16,7 +16,7 @@ pub(crate) fn shrink(text: &str, small: &Path) -> Result<(), String> {
     let head = lines.iter_mut().find(|line| line.starts_with("<cib ") && !line.contains("execution-date"));
     head.into_iter().for_each(|line| *line = line.replacen("<cib ", &now, 1));
     let Some(signature) = first_difference(&lines, small) else {
-        return Err("the difference has gone by itself".into());
+        return Err("the difference no longer reproduces".into());
     };
     loop {
         let before = lines.len();

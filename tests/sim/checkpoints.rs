@@ -75,14 +75,19 @@ impl Simulation {
         for volume in 0..self.volumes() {
             for id in self.checkpoints_of(node, volume) {
                 let (host, (creator, images)) = (&self.nodes[node], &self.checkpoints.images[&id]);
-                let changes = &host.process.as_ref().expect("it has checkpoints").resource.checkpoints(volume)[&id];
+                let changes =
+                    &host.process.as_ref().expect("a node with checkpoints is running").resource.checkpoints(volume)
+                        [&id];
                 let differing =
                     host.disks[volume].view.differing_blocks(&images[volume], self.layouts[volume].usable_sectors);
                 let missed =
                     differing.into_iter().find(|block| !changes.covers(block * BLOCK * 512..block * BLOCK * 512 + 1));
                 self.count(if *creator == node { "checks: own checkpoint" } else { "checks: the peer's checkpoint" });
                 if let Some(block) = missed {
-                    self.fail("B1", format!("block {block} of {} has changed since {id}, unmarked", name(node)));
+                    self.fail(
+                        "B1",
+                        format!("block {block} of {} has changed since {id} but is not marked", name(node)),
+                    );
                 }
             }
         }

@@ -273,11 +273,11 @@ impl Simulation {
     pub(crate) fn on_reply(&mut self, node: usize, id: RequestId, result: Result<Vec<Bytes>, RequestError>) {
         self.note(|| format!("{}: reply {} {:?}", name(node), id.0, result.as_ref().map(|parts| parts.len())));
         let Some(outstanding) = self.client.outstanding.remove(&id.0) else {
-            self.fail("R1", format!("{} answers request {} that nobody waits for", name(node), id.0));
+            self.fail("R1", format!("{} replies to request {}, which is not outstanding", name(node), id.0));
             return;
         };
         if outstanding.node != node || outstanding.incarnation != self.nodes[node].incarnation {
-            self.fail("R1", format!("{} answers request {} of another process", name(node), id.0));
+            self.fail("R1", format!("{} replies to request {} of another process", name(node), id.0));
             return;
         }
         self.client.replies += 1;

@@ -43,7 +43,7 @@ impl Simulation {
         if self.oracle.corrupted[volume].len() >= CORRUPTED_MAX {
             return;
         }
-        self.note(|| format!("{}: sector {sector} of disk {volume} rots", name(node)));
+        self.note(|| format!("{}: sector {sector} of disk {volume} is corrupted", name(node)));
         let disk = &mut self.nodes[node].disks[volume];
         let mut bytes = disk.view.read(sector, 1).to_vec();
         bytes[self.rng.fault.below(SECTOR) as usize] ^= 1 << self.rng.fault.below(8);
@@ -62,7 +62,7 @@ impl Simulation {
         }
         let wrong = self.rng.fault.below(self.layouts[volume].usable_sectors - sectors);
         self.note(|| format!("{}: the write to sector {start} of disk {volume} lands at {wrong}", name(node)));
-        self.count("writes that landed elsewhere");
+        self.count("misdirected writes");
         let disk = &mut self.nodes[node].disks[volume];
         disk.prepare(wrong * SECTOR, payload);
         *payload = disk.view.read(start, sectors);
@@ -102,7 +102,7 @@ impl Simulation {
         } else {
             (0..2).for_each(|node| self.operator.disconnected(node, self.now));
             self.command(primary, Command::Disconnect { force: false });
-            self.wait("the parting", |sim| sim.operator.has_no_pending_command());
+            self.wait("the disconnect", |sim| sim.operator.has_no_pending_command());
             (0..2).for_each(|node| self.connect(node));
         }
         self.wait("the repair", Self::is_recovered);
@@ -156,7 +156,7 @@ impl Simulation {
         let (start, stop) = (Some(block * BLOCK), Some((block + 1) * BLOCK));
         self.command((block % 2) as usize, Command::Verify { volume, start, stop });
         self.wait("the verify", Self::is_recovered);
-        self.count(if differs { "differences found by a verify" } else { "spoiled blocks that are equal" });
+        self.count(if differs { "differences found by a verify" } else { "corrupted blocks that are equal" });
         let after = [0, 1].map(|node| is_marked(self, node));
         if after != before.map(|was_marked| was_marked || differs) {
             self.fail("V1", format!("block {block} of volume {volume}: differs {differs}, marked {after:?}"));
@@ -173,7 +173,7 @@ impl Simulation {
         let deadline = self.now + TIMEOUT;
         while !condition(self) {
             if !self.step(deadline) {
-                self.fail("V1", format!("{what} does not come: {}", crate::runner::describe(self)));
+                self.fail("V1", format!("timed out waiting for {what}: {}", crate::runner::describe(self)));
                 return false;
             }
         }
@@ -209,7 +209,7 @@ impl Simulation {
 
     /// Simulates `down`, `create-md --force` and `up`: the data stays on the disk, but the metadata is new.
     pub(crate) fn create_metadata(&mut self, node: usize) {
-        self.count("metadata made anew");
+        self.count("metadata recreated");
         let mut disks = Node::disks(&self.profile, node, false);
         for (volume, disk) in disks.iter_mut().enumerate().take(self.volumes()) {
             let old = &self.nodes[node].disks[volume].view;
@@ -222,7 +222,7 @@ impl Simulation {
 
     pub(crate) fn install_disks(&mut self, node: usize, mut disks: Vec<Disk>) {
         self.lose_power(node, None);
-        self.note(|| format!("{}: has other disks", name(node)));
+        self.note(|| format!("{}: disks are replaced", name(node)));
         let host = &mut self.nodes[node];
         disks.iter_mut().zip(&host.disks).for_each(|(new, old)| new.continue_from(old));
         host.disks = disks;

@@ -220,7 +220,7 @@ impl Disk {
     ) -> Result<u64, String> {
         if let Some((span, changes)) = span_of(&operation) {
             if span.1 * SECTOR > self.bytes {
-                return Err(format!("{operation:?} reaches behind the end of the device"));
+                return Err(format!("{operation:?} extends past the end of the device"));
             }
             for other in self.in_flight.values() {
                 let Some((other_span, other_changes)) = span_of(&other.operation) else { continue };
@@ -514,9 +514,9 @@ mod tests {
     fn overlapping_writes_are_refused() {
         let mut rng = Rng::new(1);
         let mut disk = Disk::new(1 << 20);
-        disk.begin(1, Ticket(1), write(1, false, false, 0), false, 0, &mut rng).expect("the first");
+        disk.begin(1, Ticket(1), write(1, false, false, 0), false, 0, &mut rng).expect("the first write is accepted");
         assert!(disk.begin(1, Ticket(2), write(1, false, false, 2048), false, 0, &mut rng).is_err());
         let read = DiskOperation::Read { area: Area::Data, offset: 0, bytes: 512 };
-        assert!(disk.begin(1, Ticket(3), read, false, 0, &mut rng).is_ok(), "a reader races at its own risk");
+        assert!(disk.begin(1, Ticket(3), read, false, 0, &mut rng).is_ok(), "a read may overlap a write");
     }
 }

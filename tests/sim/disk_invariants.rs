@@ -83,7 +83,7 @@ impl Simulation {
         else {
             return;
         };
-        self.count("checks: a way out");
+        self.count("checks: advice exists");
         if self.advice(node).is_empty() {
             self.fail("W1", format!("{} is {}, and `why` names no command", name(node), facts.summary()));
         }
@@ -91,11 +91,11 @@ impl Simulation {
 
     /// W1: checks that `why` on some node suggests the command that the operator needs, which contains one of `keywords`.
     pub(crate) fn check_advice(&mut self, keywords: &[&str]) {
-        self.count("checks: the way out that is taken");
+        self.count("checks: advice matches the remedy");
         let advice = [0, 1].map(|node| self.advice(node)).concat();
         if !advice.iter().any(|command| keywords.iter().any(|keyword| command.contains(keyword))) {
             let states = [0, 1].map(|node| self.facts(node, 0).map(|facts| facts.summary()));
-            self.fail("W1", format!("the way out of {states:?} is `{}`, and `why` says {advice:?}", keywords[0]));
+            self.fail("W1", format!("the remedy for {states:?} is `{}`, but `why` says {advice:?}", keywords[0]));
         }
     }
 

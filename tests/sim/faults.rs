@@ -41,7 +41,7 @@ impl Simulation {
         self.triggered_faults += 1;
         let fault = self.profile.faults.keys().nth(self.rng.fault.below(kinds) as usize).copied();
         let delay = self.rng.fault.spread(MICROSECOND, 20 * MILLISECOND);
-        self.schedule_with_burst(delay, ScheduledEvent::TriggeredFault(fault.expect("it is one of them")));
+        self.schedule_with_burst(delay, ScheduledEvent::TriggeredFault(fault.expect("a fault was chosen")));
     }
 
     pub(crate) fn on_fault(&mut self, fault: Fault) {
@@ -56,7 +56,7 @@ impl Simulation {
 
     pub(crate) fn on_triggered_fault(&mut self, fault: Fault) {
         if !self.is_recovering {
-            self.count("ambushes");
+            self.count("triggered faults");
             self.inject(fault);
         }
     }

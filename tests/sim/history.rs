@@ -67,7 +67,7 @@ impl History {
                 let value = read.write.unwrap_or(0);
                 if read.last_reset < Some(oracle.record(value).map_or(0, |write| write.submitted)) {
                     let place = zones.binary_search_by_key(&value, |zone| zone.value);
-                    let place = place.map_err(|_| format!("sector {sector}: nobody wrote w{value}"))?;
+                    let place = place.map_err(|_| format!("sector {sector}: w{value} was never written"))?;
                     zones[place].add_read(read.began, read.ended);
                     checked += 1;
                 }
@@ -95,7 +95,7 @@ impl Simulation {
     pub(crate) fn check_history(&mut self, volume: usize) {
         self.count_many("sectors read", self.histories[volume].reads.len() as u64);
         match self.histories[volume].judge(&self.oracle, volume) {
-            Ok(checked) => self.count_many("sectors read and put in one order", checked),
+            Ok(checked) => self.count_many("sectors read and linearized", checked),
             Err(text) => self.fail("history", text),
         }
     }

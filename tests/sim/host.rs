@@ -133,7 +133,7 @@ impl Simulation {
         if ended.incarnation == self.nodes[node].incarnation && self.is_up(node) {
             if self.verbose {
                 let is_ok = ended.result.is_ok();
-                self.note(|| format!("{}: disk {device} #{} ended, well: {is_ok}", name(node), ended.ticket.0));
+                self.note(|| format!("{}: disk {device} #{} completed, ok: {is_ok}", name(node), ended.ticket.0));
             }
             self.deliver(node, Event::Disk { ticket: ended.ticket, result: ended.result });
             self.exercise_checkpoints();

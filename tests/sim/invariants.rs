@@ -242,7 +242,7 @@ impl Simulation {
             !self.oracle.was_at_least((volume, node), sector, decode_sector(sector, stable.sector(sector)), id)
         });
         if let Some(sector) = missing {
-            self.fail("D2", format!("{why} answered, but w{id} is not stable on {} at sector {sector}", name(node)));
+            self.fail("D2", format!("{why} completed, but w{id} is not stable on {} at sector {sector}", name(node)));
         }
     }
 
@@ -258,7 +258,8 @@ impl Simulation {
             *current = superblock.generations.current.masked();
         }
         if ids[0] == ids[1] && ids[0] != 4 {
-            let text = format!("{} answers w{id} alone; both disks still say generation {:016X}", name(node), ids[0]);
+            let text =
+                format!("{} acknowledges w{id} alone; both disks still have generation {:016X}", name(node), ids[0]);
             self.fail("G1", text);
         }
     }
@@ -311,8 +312,8 @@ impl Simulation {
             if let Some(&(sector, id)) = missing {
                 let held = decode_sector(sector, stable.sector(sector));
                 let legal = self.oracle.legal(volume, on, sector);
-                let text = format!("flush answered, but w{id} is not stable on {} at sector {sector}", name(on));
-                self.fail("D2", format!("{text}, where {held:?} is; legal is {legal:?}"));
+                let text = format!("flush completed, but w{id} is not stable on {} at sector {sector}", name(on));
+                self.fail("D2", format!("{text}, which holds {held:?}; allowed: {legal:?}"));
                 return;
             }
         }
@@ -330,7 +331,7 @@ impl Simulation {
         let is_nowhere =
             |&&(sector, id): &&(u64, u64)| !copies.iter().any(|&(on, counts)| counts && is_stable(on, sector, id));
         if let Some(&(sector, id)) = due.iter().find(is_nowhere) {
-            self.fail("D2", format!("flush answered, but w{id} is stable on no copy that counts, at sector {sector}"));
+            self.fail("D2", format!("flush completed, but w{id} is not stable on any in-sync copy at sector {sector}"));
         }
     }
 
@@ -410,7 +411,7 @@ impl Simulation {
         if disk_fault && good_peer && still_good && !self.excuse_error_reply(outstanding) {
             self.fail(
                 "D9",
-                format!("{} answers {error:?} although its peer is good ({})", name(node), facts.summary()),
+                format!("{} replies {error:?} although its peer is healthy ({})", name(node), facts.summary()),
             );
         }
     }
@@ -419,7 +420,7 @@ impl Simulation {
     pub(crate) fn before_data_operation(&mut self, node: usize, volume: usize, operation: &DiskOperation) {
         let Some(((start, end), true)) = span_of(operation) else { return };
         if end > self.capacity_sectors(node, volume) {
-            self.fail("D7", format!("{} writes data behind the device: {operation:?}", name(node)));
+            self.fail("D7", format!("{} writes data past the end of the device: {operation:?}", name(node)));
         }
         let Some(facts) = self.facts(node, volume) else { return };
         // A node that is Behind still receives the writes sent before its source went Ahead.
@@ -449,7 +450,7 @@ impl Simulation {
         let is_in_order =
             lacks_nothing && (facts.connection == ConnectionState::WfSyncUuid || is_from_before() || was_held());
         if takes_blocks && !is_in_order && self.is_stably_consistent(node, volume) {
-            self.fail("D8", format!("{} takes foreign data before Inconsistent is stable", name(node)));
+            self.fail("D8", format!("{} accepts the peer's data before Inconsistent is on disk", name(node)));
         }
         if let DiskOperation::Write { offset, payload, .. } = operation
             && facts.role == Role::Secondary
@@ -458,7 +459,7 @@ impl Simulation {
             && self.oracle.is_newer_than_disconnect(volume, node, id)
             && self.is_of_older_generation(node, volume)
         {
-            let text = format!("{} calls itself consistent under its old generation and takes w{id}", name(node));
+            let text = format!("{} is marked consistent under its old generation and accepts w{id}", name(node));
             self.fail("D8", text);
         }
     }
@@ -694,7 +695,7 @@ impl Simulation {
         let copies = &mut self.oracle.copies[volume];
         if copies.iter().all(|copy| copy.alone) && may_lose {
             (copies[node].is_discarded, self.operator.has_discarded_data) = (true, true);
-            self.count("split brains that were settled beforehand");
+            self.count("split brains resolved in advance");
         }
     }
 
@@ -716,7 +717,7 @@ impl Simulation {
         if self.excuse_large_resync(volume) || self.excuse_forced_inconsistent() {
             return;
         }
-        self.count("checks: no excess");
+        self.count("checks: no excess resync");
         let Some(process) = &self.nodes[node].process else { return };
         let group_blocks = if self.invariants.crashes > 0 { EXTENT_BLOCKS } else { 1 };
         let written = self.oracle.written(volume, group_blocks);
@@ -725,7 +726,7 @@ impl Simulation {
             (0..64).filter(move |bit| word >> bit & 1 == 1).map(move |bit| index as u64 * 64 + bit)
         });
         if let Some(block) = dirty.find(|block| !written.contains(&(block / group_blocks))) {
-            self.fail("G6", format!("{} asks for block {block}, which nobody has written", name(node)));
+            self.fail("G6", format!("{} requests block {block}, which was never written", name(node)));
         }
     }
 

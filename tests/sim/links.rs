@@ -104,7 +104,7 @@ impl Simulation {
 
     pub(crate) fn on_late_bytes(&mut self, node: usize) {
         if let Some((socket, bytes)) = self.nodes[node].process.as_mut().and_then(|process| process.late.pop()) {
-            self.count("bytes of closed sockets");
+            self.count("data received for closed sockets");
             self.deliver(node, Event::Received { socket, bytes });
         }
     }

@@ -160,12 +160,12 @@ fn with_checkpoints(seed: u64) -> Profile {
     (FIRST_WITH_EXTENSIONS + (seed << 16)..)
         .map(Profile::from_seed)
         .find(|it| it.makes_checkpoints)
-        .expect("there are such")
+        .expect("a profile makes checkpoints")
 }
 
 /// Returns the first profile derived from `seed` that satisfies `predicate`.
 fn first_matching(seed: u64, predicate: fn(&Profile) -> bool) -> Profile {
-    (seed << 16..).map(Profile::draw).find(predicate).expect("there are worlds of every kind")
+    (seed << 16..).map(Profile::draw).find(predicate).expect("every kind of profile can be drawn")
 }
 
 /// A profile in which acknowledged writes queue at the peer's slow disk while the peer is promoted.
@@ -219,7 +219,7 @@ fn torn_logs(seed: u64) -> Profile {
 
 /// Runs mutant `number` in a child process. Returns the first failing seed and the violated invariant.
 fn search(number: u32) -> Option<(u64, String)> {
-    let mut command = Command::new(std::env::current_exe().expect("the test program"));
+    let mut command = Command::new(std::env::current_exe().expect("the path of the test program is known"));
     command.args(["mutants::search_for_one_mutant", "--exact", "--nocapture"]).env("MUTANT", number.to_string());
     let text = String::from_utf8(command.output().expect("the test program runs").stdout).expect("it prints text");
     let (seed, invariant) = text.lines().find_map(|line| line.strip_prefix("FOUND "))?.split_once(' ')?;

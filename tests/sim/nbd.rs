@@ -110,10 +110,10 @@ impl Connection {
             }
         }
         let Ok([Output::Command(command)]) = <[Output; 1]>::try_from(self.send(out.freeze(), rng)) else {
-            panic!("request {cookie} is not taken");
+            panic!("request {cookie} is not accepted");
         };
         self.slots.insert(command.cookie, (command.slot, matches!(kind, RequestKind::Read(_))));
-        request_kind(command.kind).expect("it is one for the replica")
+        request_kind(command.kind).expect("the command is one that the replica handles")
     }
 
     /// Sends the replica's result through the server and the client, and returns what the application receives.
@@ -123,7 +123,7 @@ impl Connection {
         result: Result<Vec<Bytes>, RequestError>,
         rng: &mut Rng,
     ) -> Result<Vec<Bytes>, RequestError> {
-        let (slot, is_read) = self.slots.remove(&cookie).expect("it was asked here");
+        let (slot, is_read) = self.slots.remove(&cookie).expect("the request was sent by this client");
         let error = result.as_ref().err().copied();
         let reply = match result {
             Ok(parts) if is_read => Reply::Data(parts),

@@ -134,7 +134,7 @@ impl Operator {
             return Ok(());
         }
         let (node, command) =
-            self.waiting.remove(&id).ok_or_else(|| format!("command {} is answered and nobody waits", id.0))?;
+            self.waiting.remove(&id).ok_or_else(|| format!("command {} completed but was not outstanding", id.0))?;
         self.attaches[node] += u32::from(matches!(command, Command::Attach { .. }));
         self.going_down[node] &= is_ok || !matches!(command, Command::Down);
         self.to_resume[node] |= !is_ok && matches!(command, Command::ResumeIo);
@@ -345,7 +345,7 @@ impl Simulation {
             && one > old
             && self.nodes.iter().all(|it| it.is_idle(&self.profile, volume) && has_no_snapshot(it))
         {
-            self.count("additions taken into use");
+            self.count("added areas taken into use");
             let [here, there] = [0, 1].map(|node| &self.nodes[node].disks[volume].view);
             if let Some(block) =
                 here.differing_blocks(there, one).into_iter().find(|block| *block >= old.div_ceil(BLOCK))
@@ -382,7 +382,7 @@ impl Simulation {
             return self.resume_io_without_data(node);
         }
         if self.is_up(node) {
-            self.count("processes that ended in order");
+            self.count("graceful shutdowns");
             self.kill(node, None);
         }
     }
@@ -702,7 +702,7 @@ impl Simulation {
                 self.operator.attaches[node] = 0;
             }
             if self.operator.attaches[node] > 5 && facts.is_connected() {
-                self.count("disks attached apart");
+                self.count("disks attached while disconnected");
                 self.operator.attaches[node] = 0;
                 self.operator.disconnected(node, self.now + SECOND);
                 self.command(node, Command::Disconnect { force: true });

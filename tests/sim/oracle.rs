@@ -565,9 +565,13 @@ mod tests {
         let newer = holding(second);
         assert_eq!(oracle.acknowledge(second, [Some(&newer), Some(&view)], None, false), Ok([true, false]));
         assert_eq!(oracle.legal(0, 0, 8), [second]);
-        assert_eq!(oracle.legal(0, 1, 8), [first, second], "the copy that missed it may be as it was, or have it late");
+        assert_eq!(
+            oracle.legal(0, 1, 8),
+            [first, second],
+            "the copy that missed the write may have the old or the new data"
+        );
         assert_eq!(oracle.exclusive(0, 0, [&newer, &view]).len(), 2);
-        assert_eq!(oracle.exclusive(0, 0, [&newer, &newer]).len(), 0, "it has arrived after all");
+        assert_eq!(oracle.exclusive(0, 0, [&newer, &newer]).len(), 0, "the write has arrived after all");
     }
 
     #[test]
@@ -595,12 +599,16 @@ mod tests {
         let (here, there) = (holding(id), Contents::default());
         assert_eq!(oracle.acknowledge(id, [Some(&here), Some(&there)], Some(0), false), Ok([true, false]));
         assert!(oracle.is_in_transit(0, (8, 16)));
-        assert_eq!(oracle.exclusive(0, 0, [&here, &there]), [], "it may be lost with this side");
+        assert_eq!(oracle.exclusive(0, 0, [&here, &there]), [], "the write may be lost with this node");
         assert_eq!(oracle.legal(0, 1, 8), [0, id]);
-        assert_eq!(oracle.legal_for(0, 0, 1, 8), [id], "who sent it does not read what was before");
+        assert_eq!(oracle.legal_for(0, 0, 1, 8), [id], "the writer must not read the older data");
         oracle.end_transit(0, 0);
         oracle.make_unreplicated_exclusive(0, 0);
-        assert_eq!(oracle.exclusive(0, 0, [&here, &there]).len(), 2, "but not if this side has gone on alone");
+        assert_eq!(
+            oracle.exclusive(0, 0, [&here, &there]).len(),
+            2,
+            "the write must be kept if this node continued alone"
+        );
     }
 
     #[test]

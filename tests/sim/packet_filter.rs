@@ -128,7 +128,7 @@ impl Simulation {
         let Some((number, side)) = self.network.link_of(node, is_meta) else { return };
         let mut head = BytesMut::new();
         let payload = packet.encode(version, Features::NONE, VolumeNumber(0), &mut head);
-        self.note(|| format!("{}: {packet:?} is slipped in", crate::profile::name(node)));
+        self.note(|| format!("{}: {packet:?} is injected", crate::profile::name(node)));
         if let Some(link) = self.network.links.get_mut(&number) {
             let end = &mut link.ends[side];
             end.injected_bytes += (head.len() + payload.as_ref().map_or(0, Bytes::len)) as u64;

@@ -628,7 +628,7 @@ impl Profile {
             Some(external) => {
                 let (place, striping) = (Placement::FlexibleExternal, Striping::default());
                 let layout = Layout::compute(self.format, place, external.device_bytes, 1, striping)
-                    .expect("a metadata device with room");
+                    .expect("the metadata device is large enough");
                 Layout { usable_sectors: layout.usable_sectors.min(data_bytes / 512), ..layout }
             }
         }
@@ -712,7 +712,7 @@ pub(crate) fn name(node: usize) -> &'static str {
 }
 
 fn layout(format: Format, bytes: u64) -> Layout {
-    Layout::compute(format, Placement::Internal, bytes, 1, Striping::default()).expect("a device with room")
+    Layout::compute(format, Placement::Internal, bytes, 1, Striping::default()).expect("the device is large enough")
 }
 
 fn draw_faults(horizon: u64, is_large: bool, rng: &mut Rng) -> BTreeMap<Fault, u64> {

@@ -352,7 +352,8 @@ impl State {
             self.continue_alone(resync.source);
             resync.known_to_target = self.nodes[resync.source].ids;
         }
-        let [source, target] = self.nodes.get_disjoint_mut([resync.source, 1 - resync.source]).expect("they are two");
+        let [source, target] =
+            self.nodes.get_disjoint_mut([resync.source, 1 - resync.source]).expect("the two indices differ");
         self.link =
             resync.advance(source, target).map_or(Link::Equal, |stage| Link::Syncing(Resync { stage, ..resync }));
         if self.link == Link::Equal && [source, target].iter().any(|node| node.dirty != 0 || !node.ids[1].is_none()) {
@@ -471,22 +472,22 @@ impl Model for Protocol {
             always("D8 only a good disk serves", |_, it| {
                 it.nodes.iter().all(|node| !node.is_primary || node.is_consistent && !node.is_outdated)
             }),
-            always("G1 lonely writes have a generation of their own", |_, it| it.violated != Some("G1")),
-            always("G2 a split brain is told when both have written", |_, it| it.violated != Some("G2")),
+            always("G1 writes made while disconnected have a new generation", |_, it| it.violated != Some("G1")),
+            always("G2 a split brain is detected when both have written", |_, it| it.violated != Some("G2")),
             // A returning node's generation may have dropped out of the short history.
             always("G2 no false split brain", |_, it| {
                 it.refusal != Some(Refusal::SplitBrain)
                     || it.has_swapped
                     || it.nodes[0].was_alone && it.nodes[1].was_alone
             }),
-            always("G3 both decide alike", |_, it| it.violated != Some("G3")),
-            always("G4 nothing acknowledged is dropped unasked", |_, it| it.violated != Some("G4")),
-            always("G5 in sync is of one generation", |_, State { link, nodes: [one, other, _], .. }| {
+            always("G3 both nodes reach the same decision", |_, it| it.violated != Some("G3")),
+            always("G4 no acknowledged write is discarded without a request", |_, it| it.violated != Some("G4")),
+            always("G5 nodes in sync have the same generation", |_, State { link, nodes: [one, other, _], .. }| {
                 *link != Link::Equal || !one.is_consistent || one.ids[0].same_as(other.ids[0])
             }),
             always("G5 a resync leaves neither bits nor its id", |_, it| it.violated != Some("G5")),
-            always("G6 a resync that was cut off goes on from its bitmap", |_, it| it.violated != Some("G6")),
-            always("L1 there is a way out", |_, it| it.has_swapped || it.healed().link == Link::Equal),
+            always("G6 an interrupted resync resumes from its bitmap", |_, it| it.violated != Some("G6")),
+            always("L1 recovery is always possible", |_, it| it.has_swapped || it.healed().link == Link::Equal),
             Property::sometimes("a split brain is found", |_, it: &State| it.refusal == Some(Refusal::SplitBrain)),
             Property::sometimes("all writes are on both", |_, it: &State| {
                 it.faults > 1 && it.nodes[0].data & it.nodes[1].data == ALL

@@ -88,8 +88,8 @@ pub(crate) fn catch_panic(work: impl FnOnce()) -> Option<Failure> {
 impl Outcome {
     pub(crate) fn of(sim: Simulation, panic: Option<Failure>) -> Self {
         let Simulation { failure, hash, events, now, mut counts, timeline, kinds, invariants: watch, .. } = sim;
-        counts.insert("worlds in which data was forced that was not whole".into(), watch.has_no_good_copy.into());
-        counts.extend(KINDS.iter().zip(kinds).map(|(kind, count)| (format!("happenings: {kind}"), count)));
+        counts.insert("runs in which incomplete data was force-promoted".into(), watch.has_no_good_copy.into());
+        counts.extend(KINDS.iter().zip(kinds).map(|(kind, count)| (format!("events: {kind}"), count)));
         Self { failure: failure.or(panic), hash, events, virtual_time: now, counts, timeline: timeline.into() }
     }
 }
@@ -127,7 +127,7 @@ pub(crate) fn run_recovery_phase(sim: &mut Simulation) {
     }
     if sim.failure.is_none() && !sim.is_recovered() {
         let text = describe(sim);
-        sim.fail("L1", format!("not whole {} s after the last fault: {text}", RECOVERY_TIMEOUT / SECOND));
+        sim.fail("L1", format!("not recovered {} s after the last fault: {text}", RECOVERY_TIMEOUT / SECOND));
     }
     let calm = sim.now + 6 * SECOND;
     while sim.step(calm) && is_within_event_limit(sim) {}
@@ -289,7 +289,7 @@ pub(crate) fn explain(profile: Profile, whole_timeline: bool) {
     let lines = if whole_timeline { usize::MAX } else { TAIL };
     print_end(&outcome.timeline, lines);
     match outcome.failure {
-        None => println!("seed {seed}: well, {} events", outcome.events),
+        None => println!("seed {seed}: ok, {} events", outcome.events),
         Some(failure) => {
             println!("seed {seed}: {}: {}", failure.invariant, failure.what);
             println!("again: SHIMAI_SIM_SEED={seed} cargo test --release --test sim one_seed -- --nocapture");
@@ -337,18 +337,15 @@ fn invariants_hold_for_all_seeds() {
     totals.report(cpu_seconds() - before);
     let (open, new): (Vec<_>, Vec<_>) =
         totals.failures.iter().partition(|(seed, failure)| is_known_failure(*seed, failure.invariant));
-    println!("{} seeds break a law that is known to be open (tests/sim/known_failures.rs)", open.len());
+    println!("{} seeds violate an invariant in a known way (tests/sim/known_failures.rs)", open.len());
     let range = base..base + totals.seeds;
     let holds = |seed: &u64| !open.iter().any(|(failed, _)| failed == seed);
     let settled: Vec<u64> =
         KNOWN_FAILURES.iter().map(|(seed, _)| *seed).filter(|seed| range.contains(seed) && holds(seed)).collect();
-    assert!(
-        !new.is_empty() || settled.is_empty(),
-        "these seeds hold every law now; take them off the list: {settled:?}"
-    );
+    assert!(!new.is_empty() || settled.is_empty(), "these seeds pass now; remove them from the list: {settled:?}");
     if let Some((seed, failure)) = new.first() {
         explain(Profile::from_seed(*seed), false);
-        panic!("seed {seed} breaks {}: {}", failure.invariant, failure.what);
+        panic!("seed {seed} violates {}: {}", failure.invariant, failure.what);
     }
 }
 
@@ -358,10 +355,10 @@ fn run_seed_range(first: u64, required_counter: &str, percent: u64) {
     let totals = run_many(first, seeds, Profile::from_seed, 1);
     if let Some((seed, failure)) = totals.failures.first() {
         explain(Profile::from_seed(*seed), false);
-        panic!("seed {seed} breaks {}: {}", failure.invariant, failure.what);
+        panic!("seed {seed} violates {}: {}", failure.invariant, failure.what);
     }
     let count = totals.count(required_counter);
-    assert!(count * 100 > seeds * percent, "only {count} {required_counter} in {seeds} worlds");
+    assert!(count * 100 > seeds * percent, "only {count} {required_counter} in {seeds} runs");
 }
 
 #[test]
@@ -371,7 +368,7 @@ fn invariants_hold_with_two_primaries() {
 
 #[test]
 fn invariants_hold_with_split_brain_policies() {
-    run_seed_range(FIRST_WITH_SPLIT_BRAINS, "split brains that were settled beforehand", 25);
+    run_seed_range(FIRST_WITH_SPLIT_BRAINS, "split brains resolved in advance", 25);
 }
 
 #[test]
@@ -381,7 +378,7 @@ fn runs_in_which_the_operator_follows_why_hold_every_invariant() {
 
 #[test]
 fn invariants_hold_with_resizes_reconnects_and_invalidations() {
-    run_seed_range(FIRST_ANY_STATE, "additions taken into use", 10);
+    run_seed_range(FIRST_ANY_STATE, "added areas taken into use", 10);
 }
 
 #[test]
@@ -394,7 +391,7 @@ fn invariants_hold_with_checkpoints_and_delayed_barriers() {
 fn invariants_with_many_exemptions_are_still_checked_often() {
     let totals = run_many(1, 60, Profile::from_seed, 1);
     for (checked, of, percent) in
-        [("checks: no excess", "resyncs", 4), ("sectors read and put in one order", "sectors read", 25)]
+        [("checks: no excess resync", "resyncs", 4), ("sectors read and linearized", "sectors read", 25)]
     {
         let (count, all) = (totals.count(checked), totals.count(of));
         assert!(count * 100 > all * percent, "only {count} {checked} of {all} {of}");

@@ -58,5 +58,9 @@ fn invariants_hold_for_random_fault_scripts() {
     };
     let totals = crate::runner::run_each(1, crate::runner::env_number("SHIMAI_SIM_SCRIPTS").unwrap_or(100), script, 20);
     assert!(totals.failures.is_empty(), "{:#?}", totals.failures);
-    assert!(totals.count("ambushes") > totals.seeds * 10, "only {} faults have come", totals.count("ambushes"));
+    assert!(
+        totals.count("triggered faults") > totals.seeds * 10,
+        "only {} faults were triggered",
+        totals.count("triggered faults")
+    );
 }

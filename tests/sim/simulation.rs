@@ -593,7 +593,7 @@ impl Simulation {
             }
             Action::Reply { id, result } => self.on_reply(node, id, result),
             Action::Answer { id, result } => {
-                self.note(|| format!("{}: answers {result:?}", name(node)));
+                self.note(|| format!("{}: replies {result:?}", name(node)));
                 if let Err(text) = self.operator.record_result(id, result.is_ok()) {
                     self.fail("R1", text);
                 }

@@ -6,7 +6,7 @@ use crate::repository::{root, sources};
 
 #[test]
 fn the_readme_names_every_page() {
-    let readme = fs::read_to_string(root().join("README.md")).expect("there is one");
+    let readme = fs::read_to_string(root().join("README.md")).expect("the page exists");
     let pages: Vec<String> = sources("docs", "md").into_iter().map(|(path, _)| path).collect();
     assert_eq!(unlinked(&pages, &readme), Vec::<&String>::new());
     assert_eq!(unlinked(&["docs/new.md".into()], &readme), ["docs/new.md"]);
@@ -31,7 +31,7 @@ fn links_lead_to_files_and_headings() {
     let top_level = top_level.filter(|path| path.extension().is_some_and(|it| it == "md"));
     let mut broken = Vec::new();
     for page in pages.map(|it| root().join(it)).chain(top_level) {
-        let text = fs::read_to_string(&page).expect("there is one");
+        let text = fs::read_to_string(&page).expect("the page exists");
         for link in text.split("](").skip(1).filter_map(|rest| rest.split(')').next()).filter(|it| !it.contains("://"))
         {
             let (file, heading) = link.split_once('#').unwrap_or((link, ""));
@@ -79,7 +79,7 @@ const COMMAND_BLOCKS: &[(&str, usize)] = &[
 #[test]
 fn no_block_of_commands_is_added_unnoticed() {
     let mut pages = sources("docs", "md");
-    pages.push(("README.md".into(), fs::read_to_string(root().join("README.md")).expect("there is one")));
+    pages.push(("README.md".into(), fs::read_to_string(root().join("README.md")).expect("the page exists")));
     pages.sort();
     let counts = pages.iter().filter_map(|(path, text)| {
         // `xtask/src/doc_commands.rs` checks the blocks that call cargo.
@@ -94,7 +94,7 @@ fn no_block_of_commands_is_added_unnoticed() {
 #[test]
 fn the_japanese_tutorial_has_the_commands_that_are_tested() {
     let [english, japanese] = ["docs/tutorial.md", "docs/tutorial.ja.md"].map(|page| {
-        let text = fs::read_to_string(root().join(page)).expect("there is one");
+        let text = fs::read_to_string(root().join(page)).expect("the page exists");
         text.split("```").skip(1).step_by(2).collect::<String>()
     });
     assert_eq!(english, japanese);

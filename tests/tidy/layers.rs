@@ -63,7 +63,7 @@ fn imports_point_down_only() {
 fn the_table_of_layers_names_every_folder_once_and_has_no_cycle() {
     for (row, (module_name, below)) in LAYERS.iter().enumerate() {
         let earlier = &LAYERS[..row];
-        assert!(earlier.iter().all(|(other, _)| other != module_name), "{module_name} stands in two rows");
+        assert!(earlier.iter().all(|(other, _)| other != module_name), "{module_name} is listed twice");
         for target in *below {
             let above = target.split("::").next();
             assert!(

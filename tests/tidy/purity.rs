@@ -100,14 +100,14 @@ fn everything_allowed_in_pure_code_is_used() {
     let is_pure = |path: &str| top_module_of(path).is_some_and(|module_name| PURE.contains(&module_name));
     let pure: Vec<String> = files.iter().filter(|(path, _)| is_pure(path)).map(|(_, text)| code_of(text)).collect();
     for name in PURE_CRATES {
-        assert!(pure.iter().any(|code| has_word(code, &format!("{name}::"))), "no pure folder uses {name}");
+        assert!(pure.iter().any(|code| has_word(code, &format!("{name}::"))), "no pure module uses {name}");
     }
     for module in PURE_STD {
         assert!(pure.iter().any(|code| imports(code, "std::").iter().any(|import| import.is_in(module))), "{module}");
     }
     assert!(
         fs::read_to_string(root().join(PURE_EXCEPTION)).is_ok_and(|text| text.contains("std::env")),
-        "it is needed"
+        "the exception is no longer needed"
     );
 }
 

@@ -30,7 +30,7 @@ pub(crate) fn lines(violations: Vec<Violation>) -> Vec<usize> {
 }
 
 pub(crate) fn assert_clean(files: Vec<(String, String)>, rule: fn(&str, &str) -> Vec<Violation>) {
-    assert!(!files.is_empty(), "there is nothing to look at");
+    assert!(!files.is_empty(), "no files were found to check");
     let violations: Vec<String> =
         files.iter().flat_map(|(path, text)| rule(path, text)).map(|violation| violation.to_string()).collect();
     assert!(violations.is_empty(), "\n{}\n", violations.join("\n"));
@@ -47,7 +47,7 @@ pub(crate) fn sources(dir: &str, extension: &str) -> Vec<(String, String)> {
     let mut dirs = vec![root().join(dir)];
     while let Some(dir) = dirs.pop() {
         for entry in fs::read_dir(&dir).expect("the repository can be read") {
-            let path = entry.expect("the folder can be read").path();
+            let path = entry.expect("the directory can be read").path();
             let name = relative(&path);
             let is_link = path.is_symlink();
             if SKIPPED.contains(&name.as_str()) || name.ends_with("/target") || is_link {

@@ -34,7 +34,7 @@ pub(crate) fn fuzz() -> Result<()> {
         targets = names;
     }
     let seconds = std::env::var("SHIMAI_FUZZ_SECONDS").map_or(Ok(1800), |text| text.parse());
-    let seconds = seconds.ok().filter(|seconds| *seconds > 0).context("SHIMAI_FUZZ_SECONDS is 1 or more")?;
+    let seconds = seconds.ok().filter(|seconds| *seconds > 0).context("SHIMAI_FUZZ_SECONDS must be 1 or more")?;
     packages::install_compiler()?;
     ensure_cargo_command("fuzz")?;
     seeds::write()?;
@@ -70,8 +70,7 @@ fn fuzz_target(target: &str, seconds: u64) -> Result<()> {
     let arguments =
         [corpus.clone(), format!("-max_total_time={seconds}"), format!("-dict=fuzz/dictionaries/{target}.dict")];
     let stderr = libfuzzer(target, &arguments)?;
-    let (executions, edges) =
-        parse_statistics(&stderr).with_context(|| format!("{target} has not told its figures"))?;
+    let (executions, edges) = parse_statistics(&stderr).with_context(|| format!("{target} printed no statistics"))?;
     println!("| `{target}` | {seconds} | {executions} | {} | {edges} |", executions / seconds);
     save_corpus(target, &corpus, &saved)
 }

@@ -64,7 +64,7 @@ pub(crate) fn update() -> Result<()> {
 pub(crate) fn check() -> Result<()> {
     let catalogue = read()?;
     let is_current = merged(&catalogue)? == fs::read_to_string(CATALOGUE)?;
-    ensure!(is_current, "{CATALOGUE} is not what the source says; next: cargo xtask messages");
+    ensure!(is_current, "{CATALOGUE} is out of date; next: cargo xtask messages");
     let open = catalogue.messages().filter(|it| !it.is_translated() && !it.flags().contains(VERBATIM));
     let open: Vec<&str> = open.map(|it| it.msgid()).collect();
     ensure!(open.is_empty(), "translate these in {CATALOGUE}, or flag them `#, {VERBATIM}`:\n{}", open.join("\n"));

@@ -247,7 +247,7 @@ fn unpack_kernel() -> Result<()> {
     let _ = fs::remove_dir_all(&partial);
     fs::create_dir_all(&partial)?;
     run(Command::new("apt-get").args(["download", "-q", name]).current_dir(&partial))?;
-    let found = fs::read_dir(&partial)?.next().context("apt-get has left no package")??.path();
+    let found = fs::read_dir(&partial)?.next().context("apt-get downloaded no package")??.path();
     run(Command::new("dpkg-deb").arg("--extract").arg(&found).arg(&partial))?;
     fs::remove_file(found)?;
     fs::rename(&partial, dir)?;
@@ -291,7 +291,7 @@ fn disable_default_postgres_cluster() -> Result<()> {
     if path.exists() || !may_install() {
         return Ok(());
     }
-    let dir = path.parent().context("the file is in a folder")?;
+    let dir = path.parent().context("the file has no parent directory")?;
     fs::create_dir_all(dir).and_then(|()| fs::write(path, "create_main_cluster = false\n"))?;
     println!("wrote {CLUSTER_POLICY}: no cluster `main`");
     Ok(())

@@ -14,7 +14,7 @@ use test_counts::TestCounts;
 /// Changes the current directory to the workspace root.
 pub(crate) fn enter_workspace() -> Result<()> {
     let own = std::env::var_os("CARGO_MANIFEST_DIR").context("run this as `cargo xtask`")?;
-    let root = Path::new(&own).parent().context("xtask is a folder of the workspace")?;
+    let root = Path::new(&own).parent().context("the xtask directory has no parent")?;
     std::env::set_current_dir(root).with_context(|| format!("cannot enter {}", root.display()))
 }
 

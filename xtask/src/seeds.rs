@@ -189,7 +189,7 @@ fn images(dir: &Path) -> Result<Vec<Image>> {
 
 impl Image {
     fn load(dir: &Path, row: &Value) -> Result<Self> {
-        let name = row["name"].as_str().context("an image has a name")?.to_owned();
+        let name = row["name"].as_str().context("an image has no name")?.to_owned();
         let number = |field: &str| row[field].as_u64().with_context(|| format!("{name} has no {field}"));
         let mut bytes = Vec::new();
         GzDecoder::new(fs::File::open(dir.join(format!("{name}.blob.gz")))?).read_to_end(&mut bytes)?;
@@ -202,13 +202,13 @@ impl Image {
         let placement = match row["index"].as_str() {
             Some("internal") => 0,
             Some("flex-external") => 1,
-            index => 2 + 3 * index.and_then(|index| index.parse::<u8>().ok()).context("an index is a number")?,
+            index => 2 + 3 * index.and_then(|index| index.parse::<u8>().ok()).context("an index is not a number")?,
         };
         let slots = row["bitmap_set_ranges_per_slot"].as_array().map_or(1, Vec::len);
         Ok(Self {
             placement,
             device_bytes: number("device_bytes")?,
-            slots: u8::try_from(slots.max(1)).context("few slots")?,
+            slots: u8::try_from(slots.max(1)).context("too many slots")?,
             superblock: piece(number("superblock_device_offset")?, PAGE_BYTES),
             ring: piece(number("al_device_offset")?, RING_BYTES),
             bitmap: piece(number("bitmap_device_offset")?, PAGE_BYTES),

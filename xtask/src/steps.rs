@@ -107,7 +107,7 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "storms",
-        heading: "a million high-fault runs that the commit hash chooses",
+        heading: "a million high-fault runs, with seeds derived from the commit hash",
         work: Work::Function(|| run(&mut seeds(FIRST_HIGH_FAULT_SEED + commit_number()?, SEEDS))),
     },
     Step {
@@ -130,7 +130,7 @@ pub(crate) const FULL: &[Step] = &[
     }),
     Step {
         name: "replay",
-        heading: "captures of kernel DRBD, changed at random many times (SHIMAI_REPLAY_RUNS)",
+        heading: "captures of kernel DRBD, mutated many times (SHIMAI_REPLAY_RUNS)",
         work: Work::Target { target: "replay", environment: &[("SHIMAI_REPLAY_RUNS", "100000")] },
     },
     Step {
@@ -184,7 +184,7 @@ pub(crate) const FULL: &[Step] = &[
     ECOSYSTEM_PACKAGES,
     Step {
         name: "ecosystem",
-        heading: "50 failovers under Pacemaker, beside its Stateful; 20 behind HAProxy and keepalived",
+        heading: "50 failovers under Pacemaker, compared with its Stateful agent; 20 behind HAProxy and keepalived",
         work: Work::Cargo {
             arguments: &[
                 "test",
@@ -212,14 +212,14 @@ pub(crate) const FULL: &[Step] = &[
         run(&mut cargo_release(&["--test", "cluster", "ecosystem::workloads::", "--", "--test-threads=1"]))
     }),
     function("compat", "the release's benches and fuzz targets, and a rolling upgrade from it", crate::compat::run),
-    function("upgrade", "from the package of an earlier revision, under a client (SHIMAI_EARLIER)", || {
+    function("upgrade", "an upgrade from an earlier revision's package, under client load (SHIMAI_EARLIER)", || {
         run(Command::new("tests/tools/build-earlier").arg("target/earlier"))?;
         run(cargo_release(&["--test", "cluster", "an_upgrade_is"])
             .env("SHIMAI_EARLIER_PACKAGE", "target/earlier/shimai.deb"))
     }),
     function(
         "container",
-        "the image by its recipe, and a failover between containers that have nothing but its program",
+        "builds the container image, and fails over between containers that hold only its program",
         || {
             run(Command::new("tests/tools/build-image").arg("target/image"))?;
             run(cargo_release(&["--test", "cluster", "container::"])
@@ -271,7 +271,7 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "idle",
-        heading: "what a cluster costs while nothing happens (SHIMAI_IDLE_SECONDS)",
+        heading: "CPU and memory use of an idle cluster (SHIMAI_IDLE_SECONDS)",
         work: Work::Cargo {
             arguments: &["test", "--locked", "--release", "--test", "cluster", "idle::", "--", "--nocapture"],
             environment: &[("SHIMAI_IDLE_SECONDS", "60")],
@@ -293,7 +293,7 @@ pub(crate) const FULL: &[Step] = &[
     },
     Step {
         name: "interop",
-        heading: "pairs with the kernel's DRBD, an hour of everything at random (SHIMAI_INTEROP_SECONDS)",
+        heading: "pairs with the kernel's DRBD, an hour of random operations (SHIMAI_INTEROP_SECONDS)",
         work: Work::Target { target: "interop", environment: &[("SHIMAI_INTEROP_SECONDS", "3600")] },
     },
     KERNEL_BENCH,
@@ -311,14 +311,14 @@ pub(crate) const FULL: &[Step] = &[
     Step { name: "deny", heading: "licences and sources of dependencies", work: Work::Function(deny) },
     Step {
         name: "advisories",
-        heading: "known faults of dependencies (from the network)",
+        heading: "security advisories for dependencies (from the network)",
         work: Work::Function(advisories),
     },
 ];
 
 const KERNEL_BENCH: Step = cargo(
     "kernel-bench",
-    "a shimai pair beside a kernel DRBD pair, as ratios (SHIMAI_KERNEL_BENCH_ROUNDS)",
+    "a shimai pair compared with a kernel DRBD pair, as ratios (SHIMAI_KERNEL_BENCH_ROUNDS)",
     &["test", "--locked", "--release", "--test", "interop", "--", "--kernel-bench"],
 );
 
@@ -326,13 +326,13 @@ const KERNEL_BENCH: Step = cargo(
 pub(crate) const BENCH: &[Step] = &[
     function("packages", "programs that the benchmarks use", packages::install_for_benchmarks),
     cargo("build", "the programs that the next nine steps measure", &["build", "--release", "--locked", "--bins"]),
-    function("peers", "a request, here and in other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
-    function("threads", "the back end without io_uring, beside the same servers", comparisons::threads),
-    function("replication", "what a peer adds, and what options do", comparisons::replication),
-    function("resync", "beside a copy of the same bytes", comparisons::resync),
+    function("peers", "request cost, compared with other NBD servers (SHIMAI_BENCH_ROUNDS)", comparisons::peers),
+    function("threads", "the back end without io_uring, compared with the same servers", comparisons::threads),
+    function("replication", "the cost of replication and of its options", comparisons::replication),
+    function("resync", "resync speed, compared with a plain copy", comparisons::resync),
     function("scale", "many clients, many volumes, large volumes", scaling::scale),
-    function("activity-log", "what al-extents buys, and what it costs", scaling::activity_log),
-    function("watching", "what health checks and scrapes cost", monitoring::monitoring),
+    function("activity-log", "the effect of al-extents on writes and on resync size", scaling::activity_log),
+    function("watching", "the cost of health checks and scrapes", monitoring::monitoring),
     function("configuration", "990 services and 2,000 constraints beside a volume", configuration::configuration),
     function("volumes", "volume create, the pause of a snapshot, and the failover of 100 volumes", volumes::volumes),
     KERNEL_BENCH,

@@ -53,7 +53,7 @@ impl Verifier {
 
 pub(super) fn wait_for_increase(what: &str, mut count: impl FnMut() -> usize) {
     let goal = count() + 3;
-    poll_slowly(what, || if count() >= goal { Ok(()) } else { Err("it does not".into()) });
+    poll_slowly(what, || if count() >= goal { Ok(()) } else { Err("no progress".into()) });
 }
 
 /// The client connects to the node's own address, like a load balancer, so it would receive any error reply.

@@ -242,7 +242,7 @@ fn three_members_are_drilled_and_fence_for_pacemaker_as_the_pages_say() {
         .sh(0, read("guide/pacemaker.md").split('`').find(|it| it.starts_with("pcs stonith create shimai")).unwrap());
     testbed.wait(0, "crm_mon -1 | grep 'fence_shimai.*Started'");
     testbed.sh(0, "pcs stonith fence bravo --off");
-    poll_slowly("it is off", || if testbed.has_power(1) { Err("it runs".into()) } else { Ok(()) });
+    poll_slowly("the machine is off", || if testbed.has_power(1) { Err("it runs".into()) } else { Ok(()) });
     testbed.wait(0, "shimai timeline -1 | grep 'Fencing of bravo succeeded, as bmc2 says' && shimai check primary");
 
     testbed

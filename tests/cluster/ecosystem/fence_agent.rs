@@ -37,7 +37,7 @@ fn lab_with_watchdog(is_whole_node: bool) -> (Lab, FakeWatchdog) {
         &format!("stonith create dog watchdog timeout={seconds} pcmk_host_list=alpha whole-node={is_whole_node}"),
     );
     for _ in 0..4 {
-        until("a meal", WAIT_TIMEOUT, || {
+        until("the watchdog is fed", WAIT_TIMEOUT, || {
             watchdog.time_since_fed().filter(|it| *it < Duration::from_millis(5)).ok_or("none")
         });
         crate::pause(Duration::from_millis(20));
@@ -53,7 +53,7 @@ fn fence_agent_succeeds_on_watchdog_expiry_but_not_on_lease_expiry() {
     lab.network.unplug(0);
     lab.wait_served_by(1);
     assert!(call(&lab, "reboot").unwrap_err().contains("no fencing device is configured"));
-    assert!(call(&lab, "monitor").is_err(), "there is nothing to fence with");
+    assert!(call(&lab, "monitor").is_err(), "no fence device is available");
     drop(lab);
 
     let (lab, mut watchdog) = lab_with_watchdog(true);
@@ -64,14 +64,14 @@ fn fence_agent_succeeds_on_watchdog_expiry_but_not_on_lease_expiry() {
         &format!("stonith create rest fence_dummy status_file={} pcmk_host_list=bravo,charlie", power.display()),
     );
     lab.run(1, "property set stonith-enabled=true");
-    until("Pacemaker could start it", WAIT_TIMEOUT, || call(&lab, "monitor"));
+    until("the agent's monitor succeeds", WAIT_TIMEOUT, || call(&lab, "monitor"));
     // Disable the cluster's own fencing, so that the agent triggers it.
     lab.run(1, "property set stonith-enabled=false");
     lab.network.unplug(0);
     std::thread::scope(|scope| {
         let agent = scope.spawn(|| until("alpha is fenced", WAIT_TIMEOUT, || call(&lab, "off")));
         let time_since_fed = until("the agent ends", 2 * WAIT_TIMEOUT, || {
-            watchdog.time_since_fed().filter(|_| agent.is_finished()).ok_or("it waits")
+            watchdog.time_since_fed().filter(|_| agent.is_finished()).ok_or("the agent is still running")
         });
         assert!(time_since_fed > TIMEOUT, "alpha has fed its watchdog {time_since_fed:?} ago");
     });

@@ -94,7 +94,9 @@ fn checks_are_public_views_need_a_password_actions_a_confirming_operator() {
     );
     fs::write(cluster.a.dir.join("users"), "").unwrap();
     cluster.a.signal(Signal::SIGHUP);
-    poll_slowly("vera is forgotten", || request("/ VERA").ends_with("401").then_some(()).ok_or("she is not".into()));
+    poll_slowly("vera's access is revoked", || {
+        request("/ VERA").ends_with("401").then_some(()).ok_or("vera still has access".into())
+    });
 }
 
 /// A script that opens 500 connections with incomplete requests, and exits when the last one is closed.

@@ -56,7 +56,7 @@ fn doc_file(page: &str, comment: &str) -> String {
     let (_, rest) = page
         .split_once(&format!("\n# {comment}"))
         .and_then(|(_, rest)| rest.split_once('\n'))
-        .expect("the page has it");
+        .expect("the page contains the block");
     rest.split("```").next().unwrap_or_default().replace(ADDRESSES[0], ADDRESSES[1]).replace("eth0", "wire0")
 }
 

@@ -67,7 +67,7 @@ fn wait_until_idle(testbed: &Testbed) {
 
 /// Waits until one node is promoted and runs `service` and the other could take over. Returns the promoted node.
 fn wait_for_promoted(testbed: &Testbed, service: &str) -> usize {
-    poll_slowly("the cluster is whole", || {
+    poll_slowly("the cluster is healthy", || {
         let side = testbed.wait_for_primary();
         let (one, other) = (NAMES[side], NAMES[1 - side]);
         let status = testbed.try_sh(side, &format!("! {CONSTRAINT} && crm_mon -1 -A"))?;
@@ -84,7 +84,7 @@ fn power_off_and_time(testbed: &mut Testbed, side: usize, is_promoted: impl Fn(&
     wait_until_idle(testbed);
     let started = Instant::now();
     testbed.power_off(side);
-    until("the other one is promoted", LONG, || is_promoted(testbed, 1 - side).then_some(()).ok_or("it is not"));
+    until("the other one is promoted", LONG, || is_promoted(testbed, 1 - side).then_some(()).ok_or("not yet"));
     started.elapsed().as_secs_f32()
 }
 
@@ -160,12 +160,16 @@ fn the_guides_web_cluster_loses_nothing() {
         &format!("crm_resource -r switch -p pcmk_delay_base -v {}:30s && crm_resource --wait", NAMES[1 - primary]),
     );
     testbed.network.partition(0, 1);
-    poll_slowly("it is shot", || if testbed.has_power(primary) { Err("it runs".into()) } else { Ok(()) });
+    poll_slowly("the node is fenced", || if testbed.has_power(primary) { Err("it runs".into()) } else { Ok(()) });
     makes_progress();
     drop(client);
     let (records, acknowledged) = (testbed.sh(1 - primary, "cat /var/www/book"), fs::read_to_string(&log).unwrap());
     let records: BTreeSet<&str> = records.lines().collect();
-    assert_eq!(acknowledged.lines().find(|number| !records.contains(number)), None, "it was acknowledged");
+    assert_eq!(
+        acknowledged.lines().find(|number| !records.contains(number)),
+        None,
+        "an acknowledged record is missing"
+    );
     println!("{} writes were acknowledged", acknowledged.lines().count());
     if let count @ 1.. = failover_count(0, 10) {
         testbed.network.heal();

@@ -26,7 +26,7 @@ pub(super) static PACKAGE: LazyLock<PathBuf> = LazyLock::new(|| package(env!("CA
 pub(super) fn package(version: &str) -> PathBuf {
     let file = Path::new(env!("CARGO_TARGET_TMPDIR")).join(format!("shimai_{version}.deb"));
     let mut command = Command::new(repo_path("packaging/build-deb"));
-    command.arg(Path::new(SHIMAI).parent().expect("it is in a folder")).arg(&file).arg(version);
+    command.arg(Path::new(SHIMAI).parent().expect("the program has a parent directory")).arg(&file).arg(version);
     run(command.env("DPKG_DEB_COMPRESSOR_TYPE", "none"));
     file
 }
@@ -129,7 +129,7 @@ impl Testbed {
     }
 
     fn pid(&self, side: usize) -> &str {
-        &self.machines[side].as_ref().expect("it has power").1
+        &self.machines[side].as_ref().expect("the machine is powered on").1
     }
 
     /// Returns the host path of a file inside a machine.
@@ -218,7 +218,7 @@ impl Testbed {
 
     /// Waits until one node is a healthy Primary and the other is in sync. Returns the Primary.
     pub(super) fn wait_for_primary(&self) -> usize {
-        poll_slowly("one is Primary, and the other its replica", || {
+        poll_slowly("one node is Primary and the other its replica", || {
             let side = usize::from(self.try_sh(0, "shimai check primary").is_err());
             self.try_sh(side, "shimai check health").and(self.try_sh(1 - side, "shimai check replica")).map(|_| side)
         })

@@ -67,10 +67,10 @@ fn postgresql_on_the_kernels_device_stays_through_a_failover_and_is_back_after_a
     let next = 1 - testbed.wait_until_serving();
     testbed.sh(0, &format!("shimai resource move data-clone {} --promoted", NAMES[next]));
     testbed.wait(next, "shimai check health");
-    wait_for_increase("it does after a move", rows);
+    wait_for_increase("PostgreSQL commits after a move", rows);
     client.sh("systemctl kill --signal KILL shimai-map@nbd0");
     testbed.power_off(testbed.wait_until_serving());
-    wait_for_increase("it does after a failover, with another `map`", rows);
+    wait_for_increase("PostgreSQL commits after a failover, with another `map`", rows);
     client.sh("! dmesg | grep -i 'I/O error'");
 
     // The client boots before any node serves the volume.

@@ -16,7 +16,7 @@ use std::process::Stdio;
 
 /// Writes `text` as both nodes' configuration and applies it on bravo, which sends the resync rate to its peer.
 fn configure(lab: &Lab, text: &str) {
-    lab.nodes[..2].iter().for_each(|node| std::fs::write(node.config(), text).expect("the folder is ours"));
+    lab.nodes[..2].iter().for_each(|node| std::fs::write(node.config(), text).expect("the directory is writable"));
     lab.run(1, "adjust data");
 }
 
@@ -71,7 +71,7 @@ fn the_page_and_the_terminal_follow_a_failover() {
             std::fs::read_to_string(&screen)
                 .is_ok_and(|it| it.contains(texts))
                 .then_some(())
-                .ok_or("top lacks it".into())
+                .ok_or("top does not show the text".into())
         });
     }
 }

@@ -57,7 +57,7 @@ impl PowerLossRig {
                 cluster.nodes().iter().for_each(|node| node.signal(signal));
             }
             self.sectors_undone += disks.iter().map(Disk::lose_power).sum::<u64>();
-            let outcome = work.join().expect("no promise is broken");
+            let outcome = work.join().expect("no durability guarantee is violated");
             assert!(is_stalled || outcome.is_ok(), "{outcome:?}");
             is_stalled
         });
@@ -94,5 +94,5 @@ fn what_was_flushed_survives_a_loss_of_power_at_any_flush() {
         rig.losses,
         rig.sectors_undone
     );
-    assert!(rig.sectors_undone > 0, "no cache has lost anything");
+    assert!(rig.sectors_undone > 0, "no volatile cache lost a sector, so nothing was tested");
 }

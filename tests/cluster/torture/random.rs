@@ -51,7 +51,7 @@ struct CrashRig {
 }
 
 fn lock_client(client: &Mutex<Client>) -> MutexGuard<'_, Client> {
-    client.lock().expect("the client has found no promise broken")
+    client.lock().expect("the client has not panicked on a violated guarantee")
 }
 
 /// The client thread: connects to the serving node, verifies all data, then issues random requests. It exits when the
@@ -119,7 +119,7 @@ impl CrashRig {
 
     /// Runs fio over the first MiB on the serving node, and retries if the volume moves.
     fn fio_pass(&self, pattern: u64, task: &[&str]) {
-        until("fio comes to its end", WAIT_TIMEOUT, || {
+        until("fio finishes", WAIT_TIMEOUT, || {
             let mut fio = tool("fio");
             fio.current_dir(self.lab.scratch())
                 .args(["--name=pass", "--ioengine=nbd", "--size=1m", "--bs=32k"])
@@ -199,7 +199,7 @@ fn no_guaranteed_data_is_lost_under_random_disk_and_machine_faults() {
             let thread = std::thread::Builder::new().name(format!("torture-{seed}"));
             thread
                 .spawn_scoped(scope, move || torture(seed, Duration::from_secs(length), fault_count))
-                .expect("there are threads");
+                .expect("a thread can be spawned");
         }
     });
 }

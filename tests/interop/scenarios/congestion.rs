@@ -68,7 +68,7 @@ pub(crate) fn repeated_pull_ahead(lab: &mut Lab, actor: Side) {
             Side::Kernel => theirs.connection == "Ahead" || (round > 0 && theirs.connection != "Connected"),
         });
         pair.heal();
-        pair.wait("past it", |ours, theirs| match actor {
+        pair.wait("the congestion is over", |ours, theirs| match actor {
             Side::Shimai => !ours.starts_with("Ahead"),
             Side::Kernel => theirs.connection != "Ahead",
         });
@@ -83,7 +83,7 @@ pub(crate) fn disconnect(lab: &mut Lab, actor: Side) {
     let pair = serving(lab, actor, "on-congestion disconnect");
     pair.cut();
     (0..4).for_each(|number| pair.write(actor, number * 7 * MIB, &bytes(number, 64 << 10)));
-    pair.wait("given up", |ours, theirs| match actor {
+    pair.wait("the connection is dropped", |ours, theirs| match actor {
         Side::Shimai => ours.starts_with("StandAlone"),
         Side::Kernel => theirs.connection == "StandAlone",
     });

@@ -66,7 +66,7 @@ pub(crate) fn same_events(lab: &mut Lab, actor: Side) {
     pair.demote(actor);
     pair.promote(actor.other());
     // After the role swap, each node must report what the other did before.
-    until("both have told of it", SHORT, || {
+    until("both nodes have reported the event", SHORT, || {
         let now = (dump(actor), dump(actor.other()));
         if now == (secondary.clone(), primary.clone()) { Ok(()) } else { Err(format!("{now:#?}")) }
     });

@@ -22,7 +22,7 @@ pub(crate) fn initial_sync(lab: &mut Lab, actor: Side) {
     pair.assert_identical();
     assert!(
         read_at(&pair.file(actor.other()), 20 << 20, 3 << 20) == bytes(7, 3 << 20),
-        "the data of the one that was forced"
+        "the force-promoted node's data must win"
     );
 }
 

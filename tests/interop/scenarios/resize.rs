@@ -113,7 +113,7 @@ pub(crate) fn grown_while_down(lab: &mut Lab, actor: Side) {
     pair.run_admin(actor, "down data");
     if actor == Side::Shimai {
         // The kernel writes its superblock on disconnect, and complains if that is no longer at the end of the disk.
-        until("the kernel has seen us go", SHORT, || {
+        until("the kernel has noticed the disconnect", SHORT, || {
             let state = pair.kernel().sh("drbdadm cstate data");
             if ["WFConnection", "StandAlone"].contains(&state.trim()) { Ok(()) } else { Err(state) }
         });

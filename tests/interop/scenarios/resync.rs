@@ -86,8 +86,8 @@ fn corrupt(pair: &Pair, side: Side) {
 /// Asserts that shimai's disk has the written data and none of the corruption.
 fn assert_data(pair: &Pair, seed: u64) {
     let file = pair.file(Side::Shimai);
-    assert!(read_at(&file, 5 * MIB, MIB as usize) == bytes(seed, MIB as usize), "what was written is there");
-    assert!(read_at(&file, 30 * MIB, 64 << 10).iter().all(|byte| *byte == 0), "and nothing where nothing was written");
+    assert!(read_at(&file, 5 * MIB, MIB as usize) == bytes(seed, MIB as usize), "written data must be readable");
+    assert!(read_at(&file, 30 * MIB, 64 << 10).iter().all(|byte| *byte == 0), "unwritten areas must read as zeroes");
 }
 
 /// `invalidate-remote` makes the actor the source of a full resync.
@@ -140,7 +140,7 @@ pub(crate) fn power_loss(lab: &mut Lab, actor: Side) {
         pair.promote(Side::Shimai);
     }
     for (offset, bytes) in &written {
-        assert!(&pair.read(Side::Shimai, *offset, bytes.len()) == bytes, "what was acknowledged is there");
+        assert!(&pair.read(Side::Shimai, *offset, bytes.len()) == bytes, "acknowledged writes must be readable");
     }
     pair.write(Side::Shimai, 40 * MIB, &bytes(9, MIB as usize));
     pair.kernel().sh("drbdadm up data");

@@ -278,7 +278,7 @@ impl Soak<'_> {
 pub(crate) fn soak(lab: &mut Lab, actor: Side) {
     let rng = Rng::new(seed(700) + u64::from(actor == Side::Shimai));
     let limit = std::env::var("SHIMAI_INTEROP_SECONDS").ok().map(|text| {
-        let seconds: u64 = text.parse().unwrap_or_else(|_| panic!("SHIMAI_INTEROP_SECONDS={text:?} is no number"));
+        let seconds: u64 = text.parse().unwrap_or_else(|_| panic!("SHIMAI_INTEROP_SECONDS={text:?} is not a number"));
         // Each actor gets half of the time.
         Duration::from_secs(seconds) / 2
     });

@@ -22,7 +22,9 @@ pub(crate) fn discard_my_data(lab: &mut Lab, actor: Side) {
     pair.write(other, PEER_OFFSET, &bytes(200, 2 * BLOCK as usize));
     pair.demote(other);
     pair.heal();
-    pair.wait("both alone", |ours, theirs| ours.starts_with("StandAlone") && theirs.connection == "StandAlone");
+    pair.wait("both are StandAlone", |ours, theirs| {
+        ours.starts_with("StandAlone") && theirs.connection == "StandAlone"
+    });
     let reason = pair.shimai.status().peers[0].reason.clone().unwrap_or_default();
     assert!(reason.contains("Split-Brain"), "{reason}");
     // Each node still has its own data.
@@ -51,12 +53,15 @@ fn assert_kept(pair: &Pair) {
     pair.assert_identical();
     pair.shimai.ok(&["split-brain", "undo", "data"]);
     let mut image = Nbd::open(&pair.shimai.nbd_socket(), "data/before-split-brain").expect("it is exported");
-    let mut read = |at: u64, length: u64| image.read(at, length as u32).expect("a read");
-    assert!(read(PEER_OFFSET, 2 * BLOCK) == bytes(200, 2 * BLOCK as usize), "what we wrote alone");
+    let mut read = |at: u64, length: u64| image.read(at, length as u32).expect("the read succeeds");
+    assert!(
+        read(PEER_OFFSET, 2 * BLOCK) == bytes(200, 2 * BLOCK as usize),
+        "the image must have shimai's writes from the split"
+    );
     assert!(
         read(PEER_OFFSET + 2 * BLOCK, 62 * BLOCK).iter().all(|byte| *byte == 0),
-        "nothing that the kernel has written since"
+        "the image must lack the kernel's later writes"
     );
-    assert!(read(0, BLOCK).iter().all(|byte| *byte == 0), "nothing that it wrote alone");
-    assert!(read(16 << 20, BLOCK) == bytes(1, BLOCK as usize), "what both had");
+    assert!(read(0, BLOCK).iter().all(|byte| *byte == 0), "the image must lack the kernel's writes from the split");
+    assert!(read(16 << 20, BLOCK) == bytes(1, BLOCK as usize), "the image must have the data from before the split");
 }

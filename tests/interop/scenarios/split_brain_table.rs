@@ -164,10 +164,14 @@ pub(crate) fn interrupted_handshake(lab: &mut Lab, actor: Side) {
     let decides = |state: &State| state.connection.starts_with("WF") && state.connection != "WFConnection";
     let mut cuts = 0;
     for _ in 0..ATTEMPTS {
-        let some = until("somebody decides, or all is decided", LONG, || match members[ours].states() {
-            states if states.iter().any(decides) => Ok(true),
-            states if states.iter().all(|state| state.is_in_sync() || state.connection == "StandAlone") => Ok(false),
-            states => Err(format!("{states:?}")),
+        let some = until("a node resolves the split brain, or it is already resolved", LONG, || {
+            match members[ours].states() {
+                states if states.iter().any(decides) => Ok(true),
+                states if states.iter().all(|state| state.is_in_sync() || state.connection == "StandAlone") => {
+                    Ok(false)
+                }
+                states => Err(format!("{states:?}")),
+            }
         });
         if !some {
             break;
@@ -175,7 +179,7 @@ pub(crate) fn interrupted_handshake(lab: &mut Lab, actor: Side) {
         lab.reset_connections();
         cuts += 1;
     }
-    assert!(cuts > 0, "nobody was seen deciding");
+    assert!(cuts > 0, "no resolution was observed in progress");
     wait_until_decided(&mut members, &cells);
     check_survivors(&members, &cells, |cell, found| {
         let loser = usize::from(cell.survivor.starts_with("ours"));

@@ -76,7 +76,7 @@ impl Session {
     /// Stops the client once its requests have completed, without flushing.
     fn stop(self) -> (Client, Result<(), String>) {
         self.should_stop.store(true, Ordering::Relaxed);
-        let ended = self.thread.join().expect("the client has found no promise broken");
+        let ended = self.thread.join().expect("the client has not panicked on a violated guarantee");
         if let Some(mut relay) = self.relay {
             // The relay has already exited if its server has.
             let _ = relay.kill();
@@ -147,7 +147,7 @@ impl<'a> CrashRig<'a> {
         if self.primary == Side::Shimai {
             return (UnixStream::connect(self.pair.shimai.nbd_socket()).expect("the daemon listens"), None);
         }
-        let (near, far) = UnixStream::pair().expect("there are sockets");
+        let (near, far) = UnixStream::pair().expect("a socket pair can be created");
         let mut relay = inside(self.pair.lab.namespace(), "env");
         relay.arg(find("busybox")).args(["nc", KERNEL_BRAVO, NBD_PORT]);
         relay.stdin(OwnedFd::from(far.try_clone().expect("a descriptor can be copied"))).stdout(OwnedFd::from(far));
@@ -186,9 +186,12 @@ impl<'a> CrashRig<'a> {
         fio.into_iter().for_each(|fio| fio.join().expect("fio has read what it wrote"));
         if let Err(error) = self.stop_load() {
             // The kernel fails a flush if its own disk is dead, although the peer's is good.
-            assert!(is_hit && side == Side::Kernel && matches!(fault, Fault::Disk(_)), "the client was told: {error}");
+            assert!(
+                is_hit && side == Side::Kernel && matches!(fault, Fault::Disk(_)),
+                "the client got an error: {error}"
+            );
             self.start_load();
-            self.stop_load().expect("all is well again");
+            self.stop_load().expect("the load runs without errors again");
         }
         self.pair.assert_identical();
         self.client.check_disk(&self.pair.file(Side::Shimai));

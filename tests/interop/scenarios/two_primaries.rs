@@ -40,7 +40,7 @@ fn write_randomly(export: &mut Nbd, seed: u64, sizes: &[u64], alignment: u64, un
             export.begin_write(offset, &bytes(rng.below(u64::MAX), size as usize), false).expect("it is sent");
         } else {
             let (_, result) = export.reply().expect("every write is answered");
-            result.expect("and well");
+            result.expect("every write succeeds");
             completed += 1;
         }
     }
@@ -68,7 +68,7 @@ fn run_overlapping_writes(lab: &mut Lab, actor: Side, job: &str, sizes: &[u64], 
         assert!(Instant::now() < deadline, "fio has not finished");
     }
     drop(export);
-    assert!(completed > 50, "{completed} writes of ours");
+    assert!(completed > 50, "only {completed} of shimai's writes completed");
     let printed = pair.kernel().sh("cat /run/fio.log");
     assert_eq!(pair.kernel().sh("cat /run/fio.exit").trim(), "0", "{printed}");
     println!("{actor} was dialled: {completed} writes of ours; {}", summary(&printed));

@@ -93,7 +93,7 @@ fn check_discard_or_zero(
     }
     pair.assert_identical();
     let kept = pair.read(actor, 2 * MIB, MIB as usize);
-    assert!(kept == bytes(2, MIB as usize), "what was not named is as it was");
+    assert!(kept == bytes(2, MIB as usize), "data outside the range must be unchanged");
     if kernel_option == "-z" {
         for (offset, length) in ranges {
             assert!(
@@ -128,9 +128,9 @@ pub(crate) fn without_a_disk(lab: &mut Lab, actor: Side) {
     let pair = Pair::serving(lab, &options(), actor);
     pair.write(actor, 0, &bytes(1, MIB as usize));
     pair.run_admin(actor, "detach data");
-    assert!(pair.read(actor, 0, MIB as usize) == bytes(1, MIB as usize), "it is read at the peer");
+    assert!(pair.read(actor, 0, MIB as usize) == bytes(1, MIB as usize), "reads must be served by the peer");
     pair.write(actor, 512, &bytes(2, 64 << 10));
-    assert!(pair.read(actor, 512, 64 << 10) == bytes(2, 64 << 10), "and written there");
+    assert!(pair.read(actor, 512, 64 << 10) == bytes(2, 64 << 10), "writes must reach the peer");
     pair.run_admin(actor, "attach data");
     pair.assert_identical();
 }
@@ -171,7 +171,7 @@ pub(crate) fn flush_and_fua(lab: &mut Lab, actor: Side) {
             Side::Shimai if must_be_durable => {
                 let mut export = pair.export();
                 let sent = export.begin_write(9 * MIB, &bytes(60, 64 << 10), true);
-                sent.and_then(|_| export.reply()).expect("it is there").1.expect("it is offered");
+                sent.and_then(|_| export.reply()).expect("the request gets a reply").1.expect("it is offered");
             }
             Side::Kernel if must_be_durable => {
                 let args = "--rw=write --bs=64k --size=64k --direct=1 --sync=1 --ioengine=psync";

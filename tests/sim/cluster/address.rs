@@ -93,7 +93,7 @@ impl Process {
                     if sim.hosts[1 - host].address_until > sim.now && (0..2).all(|it| sim.is_reliable(it)) {
                         sim.fail("C4", format_args!("{} takes the address that the other one still has", NAMES[host]));
                     }
-                    let valid = Duration::from_secs(seconds.expect("it is lent").into());
+                    let valid = Duration::from_secs(seconds.expect("the address has a lifetime").into());
                     sim.hosts[host].address_until = sim.when(host, self.clock + valid);
                     self.notify_holder(sim, holder::Event::Put(Ok(())));
                 }

@@ -16,7 +16,10 @@ impl ClusterSimulation {
         for command in (0..DATA).flat_map(|host| self.pair.advice(host)).collect::<Vec<_>>() {
             let promotes = command.replace("primary --force", "").contains("shimai primary ");
             if promotes || MANUAL_COMMANDS.iter().any(|verb| command.contains(verb)) {
-                self.fail("W1", format_args!("`why` says `{command}`, which is not for a volume of the cluster"));
+                self.fail(
+                    "W1",
+                    format_args!("`why` suggests `{command}`, which does not apply to a cluster-managed volume"),
+                );
             }
         }
         let committed = self.invariants.committed();
@@ -33,7 +36,7 @@ impl ClusterSimulation {
         if has_quorum && fates.iter().any(|fate| fate.after.role == Role::Promoted && !fate.after.nodes.is_empty()) {
             return;
         }
-        self.pair.count("checks: the manager's way out");
+        self.pair.count("checks: the manager's advice");
         let text = why(&configuration, &status, self.date(), "data").unwrap_or_default();
         let next = text.lines().find_map(|line| line.trim().strip_prefix("next: ")).unwrap_or_default();
         // No constraint in these runs blocks the volume, so advice to inspect constraints is not a remedy.
@@ -50,7 +53,7 @@ impl ClusterSimulation {
         if !remedies.iter().any(|remedy| next.contains(remedy)) || (0..DATA).any(is_ineffective) {
             self.fail(
                 "W1",
-                format_args!("nobody is to serve, the way out is one of {remedies:?}, and `why` says\n{text}"),
+                format_args!("no node may serve, the remedy is one of {remedies:?}, and `why` says\n{text}"),
             );
         }
     }

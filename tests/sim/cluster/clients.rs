@@ -77,7 +77,7 @@ pub(crate) fn on_reply(sim: &mut ClusterSimulation, host: HostId, request: Reque
     let tenure = sim.check_reply(host);
     let Some((client, pending)) = requester.zip(pending) else { return };
     if let Some(requested) = pending.tenure.filter(|requested| *requested != tenure) {
-        sim.fail("C10", format_args!("{} answers a request of tenure {requested} in tenure {tenure}", NAMES[host]));
+        sim.fail("C10", format_args!("{} replies to a request of tenure {requested} in tenure {tenure}", NAMES[host]));
     }
     let value = match decode_sector(pending.sector, parts.first().map(|bytes| &bytes[..])) {
         SectorValue::Write(id) => id,

@@ -235,7 +235,7 @@ pub(crate) fn maybe_trigger_fault(sim: &mut ClusterSimulation) {
         sim.profile.triggered_faults -= 1;
         let (fault, _) = *sim.rng.pick(&sim.profile.faults);
         let at = sim.now + sim.rng.spread(MICROSECOND, 20 * MILLISECOND);
-        sim.pair.count("ambushes laid");
+        sim.pair.count("triggered faults armed");
         sim.schedule(at, ScheduledEvent::TriggeredFault(fault));
     }
 }
@@ -262,7 +262,7 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
         }
         Fault::CutData => cut_data(sim, with_data, end),
         Fault::Exclude | Fault::Isolate => {
-            sim.note(|| format!("{} is alone", NAMES[any]));
+            sim.note(|| format!("{} is isolated", NAMES[any]));
             for other in (0..sim.hosts.len()).filter(|other| *other != any) {
                 cut_control(sim, any, other, end);
                 cut_control(sim, other, any, end);
@@ -282,7 +282,7 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
         }
         Fault::Pair(fault) => sim.pair.on_triggered_fault(fault),
         Fault::Lag => {
-            sim.note(|| format!("{} does not follow the log until {end}", NAMES[any]));
+            sim.note(|| format!("{} does not apply the log until {end}", NAMES[any]));
             if let Some(process) = &mut sim.hosts[any].process {
                 process.stalled_until = end;
             }
@@ -302,7 +302,7 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
             if !sim.has_rolled_back && sim.hosts.len() > 2 && sim.hosts[any].process.is_some() {
                 sim.has_rolled_back = true;
                 sim.kill(any, false);
-                sim.note(|| format!("{}'s store is taken from a copy", NAMES[any]));
+                sim.note(|| format!("{}'s store is restored from a copy", NAMES[any]));
                 sim.hosts[any].store = sim.hosts[any].store_backup.clone();
                 // The store's header marks it as a copy, unless all other members can detect that themselves.
                 let latest = sim.invariants.state().members[NAMES[any]].incarnation;
@@ -323,13 +323,13 @@ pub(crate) fn inject(sim: &mut ClusterSimulation, fault: Fault) {
 }
 
 fn cut_control(sim: &mut ClusterSimulation, from: HostId, to: HostId, end: u64) {
-    sim.note(|| format!("no way from {} to {} for the log", NAMES[from], NAMES[to]));
+    sim.note(|| format!("the Raft link from {} to {} is cut", NAMES[from], NAMES[to]));
     sim.control_cut[from][to] = true;
     sim.schedule(end, ScheduledEvent::Repair(Repair::Control { from, to }));
 }
 
 fn cut_data(sim: &mut ClusterSimulation, from: HostId, end: u64) {
-    sim.note(|| format!("no way from {} for data", NAMES[from]));
+    sim.note(|| format!("the replication link from {} is cut", NAMES[from]));
     sim.pair.network.blocked[from] = true;
     sim.schedule(end, ScheduledEvent::Repair(Repair::Data { from }));
 }

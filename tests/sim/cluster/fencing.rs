@@ -36,7 +36,7 @@ impl Power {
         let actions = ["on", "off", "status"]
             .map(|name| SupportedAction { name: name.into(), ..SupportedAction::default() })
             .into();
-        let device = FenceDevice::read("switch", "fence_ipmilan", &hosts).expect("these are its words");
+        let device = FenceDevice::read("switch", "fence_ipmilan", &hosts).expect("the device's parameters are valid");
         let devices =
             vec![FenceDevice { metadata: Some(FenceMetadata { actions, ..FenceMetadata::default() }), ..device }];
         let mut machine = Fencer::default();
@@ -111,7 +111,7 @@ impl Process {
         let incarnations =
             sim.hosts[host_of(&node)].process.as_ref().is_some_and(|it| Some(it.incarnation) == incarnation);
         if incarnations && !sim.profile.switch_always_confirms {
-            sim.fail("C5", format_args!("{node} is taken for dead, and lives"));
+            sim.fail("C5", format_args!("{node} is confirmed as fenced but still runs"));
         }
         self.propose_until_applied(
             sim,
@@ -129,7 +129,7 @@ impl Process {
 
 /// Executes a fence agent call from incarnation `start` of the daemon on `host`.
 pub(crate) fn run_fence_agent(sim: &mut ClusterSimulation, host: HostId, start: u64, call: &FenceCall) {
-    let victim = host_of(call.target.as_deref().expect("the switch has its list"));
+    let victim = host_of(call.target.as_deref().expect("every call to the switch has a target"));
     let is_broken = sim.injects_faults && sim.rng.below(3) == 0;
     let code = match call.verb {
         FenceVerb::Off if is_broken => sim.rng.below(2) as i32,

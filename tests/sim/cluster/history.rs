@@ -61,9 +61,12 @@ impl History {
             let Some(ended) = read.ended else { continue };
             let value = if is_old(read.value) { 0 } else { read.value };
             if value == 0 && *kept.get_or_insert(read.value) != read.value {
-                return Err(format!("block {block}: {kept:?} and then {} of what was there before", read.value));
+                return Err(format!(
+                    "block {block}: inconsistent reads of the initial data: {kept:?}, then {}",
+                    read.value
+                ));
             }
-            let zone = zones.get_mut(&value).ok_or_else(|| format!("block {block}: nobody wrote {value}"))?;
+            let zone = zones.get_mut(&value).ok_or_else(|| format!("block {block}: {value} was never written"))?;
             zone.add_read(read.began, ended);
             if value != 0 && ended < self.operations[&value].began {
                 return Err(format!("block {block}: {value} was read before it was written"));

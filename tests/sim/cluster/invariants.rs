@@ -60,7 +60,7 @@ impl Invariants {
     }
 
     pub(crate) fn state(&self) -> &ClusterState {
-        &self.states.last().expect("the log has a beginning").0
+        &self.states.last().expect("the log has an initial state").0
     }
 
     pub(crate) fn after(&self, index: usize) -> (Arc<ClusterState>, bool) {
@@ -94,7 +94,7 @@ impl ClusterSimulation {
     pub(crate) fn on_rewritten(&mut self, store: &Store) {
         let log = &self.invariants.log;
         if store.log.len() < log.len() || !log.iter().zip(&store.log).all(|(one, other)| Rc::ptr_eq(one, other)) {
-            self.fail("C11", "the voters were rewritten without what their charter had committed");
+            self.fail("C11", "the voters were rewritten without the entries committed in their epoch");
         }
     }
 
@@ -104,7 +104,7 @@ impl ClusterSimulation {
         if (1..=known).contains(&committed)
             && !Rc::ptr_eq(&raft.store.log[committed - 1], &self.invariants.log[committed - 1])
         {
-            self.fail("C11", format_args!("two histories at entry {committed}"));
+            self.fail("C11", format_args!("the logs diverge at entry {committed}"));
         }
         for slot in raft.store.log.iter().take(committed).skip(known) {
             let before = self.invariants.record().cloned().unwrap_or_default();
@@ -114,12 +114,12 @@ impl ClusterSimulation {
             self.note(|| format!("LOG {}", describe_entry(entry)));
             match entry {
                 Entry::Arm { .. } if raft::voters(&self.invariants.log).len() != 2 => {
-                    self.fail("C11", "a node without a vote may go on alone")
+                    self.fail("C11", "a node without a vote may continue alone")
                 }
                 Entry::Grant { entry: grants::GrantEntry::Grant { judged: checked, .. }, .. }
                     if before.holder.is_some() && *checked != Some(slot.by) =>
                 {
-                    self.fail("C1", "a takeover rests on the clock of a leader that knows nothing of later renewals");
+                    self.fail("C1", "a takeover relies on the clock of a leader that has not seen later renewals");
                 }
                 Entry::Grant { .. } => {
                     self.check_record(&before);
@@ -151,12 +151,15 @@ impl ClusterSimulation {
             let permit = self.hosts[other].replica.permit.as_ref().filter(|permit| permit.epoch == before.epoch);
             let left = permit.map_or(Duration::ZERO, |it| it.ends.since(self.clock(other)));
             if before.holder.is_some() && !left.is_zero() && self.is_reliable(other) {
-                self.fail("C1", format_args!("{} is followed while its lease lives for {left:?} more", NAMES[other]));
+                self.fail(
+                    "C1",
+                    format_args!("{} is replaced while its lease is valid for another {left:?}", NAMES[other]),
+                );
             }
         }
         let counts = |record: &Record| after.holder.as_ref().is_some_and(|it| record.counted.contains_key(&it.node));
         if after.epoch == before.epoch && counts(&after) && !counts(before) {
-            self.pair.count("own disks counted again");
+            self.pair.count("own disks returned to the in-sync set");
         }
         self.check_in_sync_set();
     }
@@ -171,7 +174,7 @@ impl ClusterSimulation {
                 self.hosts[host].replica.epochs[1] = now;
             } else if states.iter().all(|it| it.is_connected()) && now == then && now.0.is_some_and(|held| held < floor)
             {
-                self.fail("C1", format_args!("{} is let in with a grant before {floor}", NAMES[host]));
+                self.fail("C1", format_args!("{} is admitted with a grant older than {floor}", NAMES[host]));
             }
         }
     }
@@ -190,7 +193,10 @@ impl ClusterSimulation {
                 && !self.pair.invariants.receives_added_space[volume][host]
         };
         if (0..self.pair.volumes()).any(is_target) {
-            self.fail("C9", format_args!("{} counts, and is synced from a copy that does not", NAMES[host]));
+            self.fail(
+                "C9",
+                format_args!("{} is in the in-sync set but is resynced from a copy that is not", NAMES[host]),
+            );
         }
     }
 
@@ -204,7 +210,7 @@ impl ClusterSimulation {
         };
         let mut copies = (0..DATA).filter(counts).flat_map(|host| (0..self.pair.volumes()).map(move |it| (host, it)));
         if let Some((host, (sector, id))) = copies.find_map(lacks) {
-            self.fail("C7", format_args!("{} counts, and lacks w{id} in sector {sector}", NAMES[host]));
+            self.fail("C7", format_args!("{} is in the in-sync set but lacks w{id} in sector {sector}", NAMES[host]));
         }
     }
 
@@ -215,14 +221,14 @@ impl ClusterSimulation {
         let (name, by) = (NAMES[host], (host, self.hosts[host].starts));
         let permit = self.hosts[host].replica.permit.as_ref().filter(|permit| self.clock(host) < permit.ends);
         let Some((epoch, tenure)) = permit.map(|permit| (permit.epoch, permit.tenure)) else {
-            self.fail("C1", format_args!("{name} answers without a lease"));
+            self.fail("C1", format_args!("{name} replies without a lease"));
             return 0;
         };
         if *self.invariants.served.entry(epoch).or_insert(by) != by {
-            self.fail("C8", format_args!("{name} serves under grant {epoch} of another"));
+            self.fail("C8", format_args!("{name} serves under another node's grant {epoch}"));
         }
         if self.invariants.record().is_some_and(|record| record.epoch > epoch) && self.is_reliable(host) {
-            self.fail("C1", format_args!("{name} answers under grant {epoch}, which has a successor"));
+            self.fail("C1", format_args!("{name} replies under superseded grant {epoch}"));
         }
         self.check_in_sync_set();
         tenure
@@ -231,8 +237,10 @@ impl ClusterSimulation {
     /// C12: returns the reason why the cluster has not recovered yet. Recovered means that one node serves and has the
     /// virtual IP, both are in the in-sync set, and all clients get replies.
     pub(crate) fn recovery_blocker(&self) -> Option<&'static str> {
-        let Some(record) = self.invariants.record() else { return Some("nobody was ever granted") };
-        let Some(holder) = record.holder.as_ref().map(|it| host_of(&it.node)) else { return Some("nobody holds") };
+        let Some(record) = self.invariants.record() else { return Some("no grant was ever issued") };
+        let Some(holder) = record.holder.as_ref().map(|it| host_of(&it.node)) else {
+            return Some("no node holds the grant");
+        };
         let serves = |host| self.pair.facts(host, 0).is_some_and(|facts| facts.role == Role::Primary);
         let has_address = |host: HostId| self.hosts[host].address_until > self.now;
         let is_in_sync = |volume| self.pair.facts(holder, volume).is_some_and(|facts| facts.is_in_sync());

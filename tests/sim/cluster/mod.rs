@@ -15,7 +15,7 @@
 //!
 //! `SHIMAI_GRANTS_SEEDS=n` runs `n` seeds. `SHIMAI_GRANTS_SEED=n` runs one seed and prints its timeline.
 
-#![expect(clippy::large_enum_variant, reason = "worlds are small, and their letters are moved")]
+#![expect(clippy::large_enum_variant, reason = "simulation runs are small, and their messages are moved")]
 
 mod address;
 mod advice;

@@ -102,7 +102,7 @@ pub(crate) fn discard_data(sim: &mut ClusterSimulation, host: HostId) {
     if !sim.invariants.is_in_sync_set(host)
         && (0..sim.pair.volumes()).all(|volume| sim.pair.facts(host, volume).is_some_and(is_old))
     {
-        sim.pair.count("data given up");
+        sim.pair.count("promotions that accepted data loss");
         (sim.pair.operator.has_discarded_data, sim.pair.invariants.forced) = (true, true);
         sim.forcing_until[host] = sim.now + FORCE_TIMEOUT.as_secs() * SECOND;
         force(sim, host);

@@ -424,7 +424,7 @@ impl Process {
             Action::Run { number, call, .. } => self.run_address(sim, number, &call),
             Action::Order { ticket: operation_id, order, .. } => self.order(sim, VolumeRequest { operation_id, order }),
             Action::Log(level, message) => sim.note(|| format!("{}: manager [{level:?}] {message}", NAMES[self.host])),
-            Action::FenceSelf(_) | Action::Consult { .. } => unreachable!("no world has that policy"),
+            Action::FenceSelf(_) | Action::Consult { .. } => unreachable!("no simulation run uses that policy"),
             Action::Kill(_) | Action::Result(_) => {}
         }
     }

@@ -61,7 +61,7 @@ impl Process {
     pub(crate) fn order(&self, sim: &mut ClusterSimulation, request: VolumeRequest) {
         if matches!(&request.order, Order::Permit(permit) if permit.ends > self.renewed_at + LeaseTiming::ORDINARY.lease())
         {
-            sim.fail("C1", format_args!("{} has a lease that is longer than a lease", NAMES[self.host]));
+            sim.fail("C1", format_args!("{} holds a lease longer than the lease duration", NAMES[self.host]));
         }
         sim.send_to_controller(self.host, Input::VolumeRequest(request));
     }
@@ -156,7 +156,7 @@ impl ClusterSimulation {
                     self.report_event(host, ReplicaEvent::Lost { resource: resource(), node });
                 }
                 Action::TellReturn { .. } => {
-                    self.pair.count("peers back in time");
+                    self.pair.count("peers that reverted to older data");
                     self.report_event(
                         host,
                         ReplicaEvent::Back { resource: resource(), node: NAMES[1 - host].to_owned() },

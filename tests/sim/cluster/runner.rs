@@ -81,7 +81,7 @@ fn shrink(mut profile: Profile) -> Profile {
 /// Runs as many seeds as the environment requests. The counter `required_counter` must reach one per ten runs.
 fn run_seeds(test: &str, generate: fn(u64) -> Profile, required_counter: &str) {
     if let Some(seed) = env_number("SHIMAI_GRANTS_SEED") {
-        return assert!(!show(&generate(seed)), "seed {seed} breaks a law");
+        return assert!(!show(&generate(seed)), "seed {seed} violates an invariant");
     }
     let (base, seeds) =
         (env_number("SHIMAI_SIM_BASE").unwrap_or(1), env_number("SHIMAI_GRANTS_SEEDS").unwrap_or(SEEDS));
@@ -91,12 +91,12 @@ fn run_seeds(test: &str, generate: fn(u64) -> Profile, required_counter: &str) {
     if let Some((seed, _)) = totals.failures.first() {
         show(&shrink(generate(*seed)));
         panic!(
-            "that is shrunk; to see it whole: SHIMAI_GRANTS_SEED={seed} cargo test --release --test sim {test} -- --nocapture"
+            "this is the shrunk run; for the full run: SHIMAI_GRANTS_SEED={seed} cargo test --release --test sim {test} -- --nocapture"
         );
     }
     // With few seeds, all runs may be uneventful.
     let is_busy = totals.count("requests answered") > seeds * 50 && totals.count(required_counter) * 10 >= seeds;
-    assert!(seeds < 50 || is_busy, "nothing happens in {seeds} worlds");
+    assert!(seeds < 50 || is_busy, "too little activity in {seeds} runs");
 }
 
 #[test]
@@ -112,12 +112,12 @@ fn invariants_hold_with_disks_that_come_and_go() {
 
 #[test]
 fn invariants_hold_when_peers_are_back_in_time() {
-    run_seeds("back_in_time", Profile::flapping, "peers back in time");
+    run_seeds("back_in_time", Profile::flapping, "peers that reverted to older data");
 }
 
 #[test]
-fn invariants_hold_with_faults_in_ambush_after_state_changes() {
-    run_seeds("in_ambush", Profile::high_fault, "ambushes laid");
+fn invariants_hold_with_faults_triggered_by_state_changes() {
+    run_seeds("triggered_by", Profile::high_fault, "triggered faults armed");
 }
 
 #[test]
@@ -132,7 +132,7 @@ fn invariants_hold_with_a_quorum_disk() {
 
 #[test]
 fn invariants_hold_when_an_operator_gives_data_up() {
-    run_seeds("gives_data_up", Profile::forced, "data given up");
+    run_seeds("gives_data_up", Profile::forced, "promotions that accepted data loss");
 }
 
 #[test]

@@ -34,7 +34,7 @@ pub(crate) const NAMES: [&str; 3] = ["alice", "bob", "carol"];
 pub(crate) const DATA: usize = 2;
 
 pub(crate) fn host_of(node: &str) -> HostId {
-    NAMES.iter().position(|name| *name == node).expect("it is a member")
+    NAMES.iter().position(|name| *name == node).expect("the node is a member")
 }
 
 #[derive(Debug)]
@@ -294,7 +294,7 @@ impl ClusterSimulation {
     /// Marks a host's store as untrusted, so that it will be replaced.
     pub(crate) fn mark_untrusted(&mut self, host: HostId) {
         if self.untrusted.is_none() {
-            self.note(|| format!("{}'s store has forgotten something", NAMES[host]));
+            self.note(|| format!("{}'s store has lost entries", NAMES[host]));
             self.untrusted = Some(host);
         }
     }
@@ -338,7 +338,7 @@ impl ClusterSimulation {
         if self.hosts[host].process.is_none() || self.is_paused(host) {
             return;
         }
-        self.note(|| format!("{} stands still{}", NAMES[host], if is_clock_frozen { " with its clock" } else { "" }));
+        self.note(|| format!("{} is paused{}", NAMES[host], if is_clock_frozen { " with its clock" } else { "" }));
         self.hosts[host].backlog = Some(Vec::new());
         self.set_clock_frozen(host, is_clock_frozen);
         if host < DATA {
@@ -348,7 +348,7 @@ impl ClusterSimulation {
 
     pub(crate) fn resume(&mut self, host: HostId) {
         let Some(backlog) = self.hosts[host].backlog.take() else { return };
-        self.note(|| format!("{} goes on with {} events", NAMES[host], backlog.len()));
+        self.note(|| format!("{} resumes with {} events", NAMES[host], backlog.len()));
         self.set_clock_frozen(host, false);
         if host < DATA {
             self.pair.resume(host);

@@ -127,7 +127,7 @@ impl Process {
         sim.on_rewritten(&store);
         sim.pair.count("voters rewritten");
         if sim.hosts[1 - self.host].process.as_ref().is_some_and(|peer| peer.may_rewrite(sim)) {
-            sim.fail("C11", format_args!("{} goes on alone, and the other one could, too", NAMES[self.host]));
+            sim.fail("C11", format_args!("{} continues alone, and the other node could, too", NAMES[self.host]));
         }
         store.rewrite(self.host, epoch);
         self.raft = Raft::start(self.host, sim.hosts.len(), store, self.clock.as_nanos(), &mut sim.rng);

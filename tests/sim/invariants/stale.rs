@@ -177,7 +177,7 @@ impl Simulation {
         }
         if let Some((sector, id)) = self.missing_write(volume, node) {
             let text = format!("{} is {} but lacks w{id} in sector {sector}", name(node), facts.summary());
-            self.fail("G7", format!("{text} of volume {volume}, and could know it"));
+            self.fail("G7", format!("{text} of volume {volume}, and could have detected that"));
         }
     }
 

@@ -26,7 +26,7 @@ fn run_with_late_packet(seed: u64, state: ConnectionState, packet: Command) {
         }
     };
     hold_delivery(&mut scenario, true);
-    scenario.until("on its way", |sim| sim.filter.sent(0, packet) > 0);
+    scenario.until("the packet is sent", |sim| sim.filter.sent(0, packet) > 0);
     let sessions = scenario.sim.invariants.sessions;
     scenario.force_detach(1);
     scenario.sim.attach(1, 0);

@@ -51,7 +51,7 @@ fn until_synced(scenario: &mut Scenario) {
 fn a_source_pulls_ahead_and_the_target_catches_up() {
     for seed in 400..406 {
         let mut scenario = congested(seed);
-        scenario.expect(scenario.facts(1).disk == DiskState::Outdated, "what is behind is old");
+        scenario.expect(scenario.facts(1).disk == DiskState::Outdated, "the node that is Behind is Outdated");
         scenario.run_for(5 * SECOND);
         scenario.expect(scenario.facts(0).connection == ConnectionState::Ahead, "nothing is confirmed yet");
         scenario.sim.release_held();

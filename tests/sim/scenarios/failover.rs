@@ -83,7 +83,7 @@ fn split_brain_ends_standalone() {
         });
         scenario.run_for(10 * SECOND);
         let connected = (0..2).any(|node| scenario.sim.facts(node, 0).is_some_and(|facts| facts.is_connected()));
-        assert!(!connected, "a split brain must not be connected over");
+        assert!(!connected, "nodes in split brain must not connect");
     }
 }
 

@@ -19,7 +19,10 @@ fn drbd_9_3_3_diskless_uuid() {
         scenario.until_requests_done();
         (0..2).for_each(|node| scenario.lose_power(node));
         let current = |node| scenario.sim.stable_superblock(node, 0).map(|it| it.generations.current.masked());
-        scenario.expect(scenario.acked(id) && current(0) != current(1), "the disks are told apart before the answer");
+        scenario.expect(
+            scenario.acked(id) && current(0) != current(1),
+            "the disks have different generations before the reply",
+        );
         (0..2).for_each(|node| scenario.start(node));
         scenario.assert_connection(0, ConnectionState::SyncTarget);
         scenario.end();
@@ -47,7 +50,7 @@ fn day0_uuid_reprovision() {
         (0..2).for_each(|node| scenario.start(node));
         scenario.assert_connection(1, ConnectionState::SyncTarget);
         let blocks = scenario.sim.layouts[0].usable_sectors.div_ceil(8);
-        scenario.expect(scenario.facts(1).dirty == Some(blocks), "it gets every block");
+        scenario.expect(scenario.facts(1).dirty == Some(blocks), "every block is marked for resync");
         scenario.end();
     }
 }
@@ -83,8 +86,10 @@ fn drbd_143_missed_finish() {
         scenario.start(1);
         scenario.assert_connection(1, ConnectionState::SyncTarget);
         scenario.until_disk(1, DiskState::UpToDate);
-        scenario
-            .expect(scenario.facts(0).connection == ConnectionState::SyncSource, "the source has not heard of the end");
+        scenario.expect(
+            scenario.facts(0).connection == ConnectionState::SyncSource,
+            "the source has not learned that the resync ended",
+        );
         scenario.sim.network.blocked = [true; 2];
         scenario.sim.cut(Fault::Cut);
         scenario.until_disconnected(0);

@@ -74,7 +74,7 @@ fn disks_attached_during_the_handshake_are_compared() {
             (0..2)
                 .all(|node| sim.facts(node, 0).is_some_and(|facts| facts.connection == ConnectionState::WfReportParams))
         };
-        scenario.until("both know each other", is_in_handshake);
+        scenario.until("both are in the handshake", is_in_handshake);
         // Each node has reported that it is Diskless, and neither report has arrived.
         scenario.run_for(60 * MICROSECOND);
         let stall = scenario.sim.now + SECOND;
@@ -128,13 +128,16 @@ fn discard_least_changes_uses_the_counts_that_were_exchanged() {
         scenario.until("told", |sim| sim.filter.sent(0, packet::Command::Uuids) > sent);
         let (link, _) = scenario.sim.network.link_of(0, false).expect("it is connected");
         let hold_delivery = |scenario: &mut Scenario, is_held| {
-            let link = scenario.sim.network.links.get_mut(&link).expect("it lives");
+            let link = scenario.sim.network.links.get_mut(&link).expect("the link exists");
             link.ends.iter_mut().for_each(|end| end.is_delivery_held = is_held);
         };
         hold_delivery(&mut scenario, true);
         (10..15).for_each(|sector| _ = scenario.write(0, sector * 64, 8));
         scenario.until_requests_done();
-        scenario.expect(scenario.facts(0).connection == ConnectionState::WfReportParams, "they have not compared");
+        scenario.expect(
+            scenario.facts(0).connection == ConnectionState::WfReportParams,
+            "the generations are not compared yet",
+        );
         hold_delivery(&mut scenario, false);
         scenario.run_for(2 * SECOND);
         let begun = scenario.sim.timeline.iter().any(|line| line.contains("-> WFBitMap"));
@@ -191,16 +194,19 @@ fn diskless_primary_does_not_use_its_peers_stale_disk() {
         scenario.assert_connection(1, ConnectionState::WfSyncUuid);
         scenario.command(0, Command::Detach { volume: 0, force: true });
         scenario.run_for(100 * MILLISECOND);
-        scenario.expect(scenario.facts(1).disk == DiskState::Outdated, "it has been compared");
+        scenario.expect(scenario.facts(1).disk == DiskState::Outdated, "the disk has been compared");
         scenario.force_detach(1);
         let id = scenario.write(0, 64, 8);
         scenario.sim.attach(1, 0);
         let is_back = |sim: &Simulation| sim.facts(1, 0).is_some_and(|facts| facts.disk == DiskState::Outdated);
-        scenario.until("back, or taken for good", |sim| {
+        scenario.until("the disk is back or considered UpToDate", |sim| {
             is_back(sim) || sim.facts(0, 0).is_some_and(|facts| facts.peer_disk == DiskState::UpToDate)
         });
         scenario.run_for(MILLISECOND);
-        scenario.expect(scenario.facts(0).peer_disk < DiskState::UpToDate && !scenario.acked(id), "it serves nobody");
+        scenario.expect(
+            scenario.facts(0).peer_disk < DiskState::UpToDate && !scenario.acked(id),
+            "no write is acknowledged",
+        );
         scenario.until_device_free(0);
         scenario.run_for(100 * MILLISECOND);
         scenario.sim.attach(0, 0);
@@ -238,9 +244,9 @@ fn stale_disk_is_refused_if_the_peers_disk_detaches_before_comparison() {
         scenario.run_for(100 * MILLISECOND);
         let disk = scenario.facts(0).disk;
         if writes {
-            scenario.expect(disk < DiskState::Inconsistent, "it is given back");
+            scenario.expect(disk < DiskState::Inconsistent, "the disk is detached again");
         } else {
-            scenario.expect(disk == DiskState::UpToDate, "nothing has passed it by");
+            scenario.expect(disk == DiskState::UpToDate, "the disk has missed no write");
         }
         hold_delivery(&mut scenario, false);
         scenario.run_for(100 * MILLISECOND);

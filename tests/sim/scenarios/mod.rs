@@ -83,7 +83,7 @@ impl Scenario {
                 self.print_timeline();
                 let failure = self.sim.failure.clone();
                 let facts = [0, 1].map(|node| self.sim.facts(node, 0));
-                panic!("never: {what}; {failure:?}; {facts:?}");
+                panic!("timed out waiting for: {what}; {failure:?}; {facts:?}");
             }
         }
     }
@@ -193,7 +193,7 @@ impl Scenario {
         if !condition {
             self.print_timeline();
             let facts = [0, 1].map(|node| self.sim.facts(node, 0).map(|facts| facts.summary()));
-            panic!("not so: {what}; {facts:?}");
+            panic!("expectation failed: {what}; {facts:?}");
         }
     }
 

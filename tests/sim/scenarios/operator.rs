@@ -25,9 +25,10 @@ fn clear_bitmap_keeps_the_bits_of_writes_in_flight() {
         scenario.command(0, Command::NewCurrentUuid { volume: 0, clear_bitmap: true });
         scenario.until_commands_done();
         scenario.expect(!scenario.sim.client.outstanding.is_empty(), "the write is under way");
-        scenario.expect(scenario.facts(0).dirty == Some(1) && scenario.is_dirty(0, 2), "only its block counts");
+        scenario
+            .expect(scenario.facts(0).dirty == Some(1) && scenario.is_dirty(0, 2), "only the write's block is marked");
         scenario.until_requests_done();
-        scenario.expect(scenario.facts(0).dirty == Some(1) && scenario.is_dirty(0, 2), "it still does");
+        scenario.expect(scenario.facts(0).dirty == Some(1) && scenario.is_dirty(0, 2), "the block is still marked");
         // The other node does not know this generation as a bitmap base, so a full resync is due.
         scenario.sim.invariants.full_sync_was_due[0] = true;
         scenario.command(0, Command::Connect { discard_my_data: false, without_undo: false });
@@ -52,12 +53,15 @@ fn a_peer_that_outdates_itself_as_it_leaves_is_gone_at_once() {
         scenario.sim.inject_packet(1, &Packet::ConnectionStateChangeRequest(leaving));
         scenario.run_for(5 * MILLISECOND);
         let facts = scenario.facts(0);
-        scenario.expect(!facts.is_connected() && facts.peer_disk == DiskState::Outdated, "it is gone, and old");
+        scenario.expect(
+            !facts.is_connected() && facts.peer_disk == DiskState::Outdated,
+            "the peer is disconnected and Outdated",
+        );
         scenario.expect(facts.current != before, "a new generation has begun");
         // An invariant checks that the generation is durable before the acknowledgement.
         let id = scenario.write(0, 0, 8);
         scenario.until_requests_done();
-        scenario.expect(scenario.acked(id), "the Primary goes on");
+        scenario.expect(scenario.acked(id), "the Primary keeps serving");
         scenario.end();
     }
 }
@@ -86,8 +90,8 @@ fn completed_invalidate_survives_a_power_loss() {
         scenario.sim.attach(1, 0);
         scenario.until_commands_done();
         let facts = scenario.facts(1);
-        scenario.expect(facts.disk == DiskState::Inconsistent, "it stays invalid");
-        scenario.expect(facts.dirty == Some(facts.device_sectors.div_ceil(8)), "all of it");
+        scenario.expect(facts.disk == DiskState::Inconsistent, "the disk stays Inconsistent");
+        scenario.expect(facts.dirty == Some(facts.device_sectors.div_ceil(8)), "every block is marked");
         scenario.start(0);
         scenario.sim.connect(1);
         scenario.end();

@@ -26,11 +26,13 @@ fn write_larger_than_a_new_peers_limit_is_not_sent() {
         scenario.resume_disk(0);
         scenario.start(1);
         scenario.run_for(2500 * MILLISECOND);
-        scenario
-            .expect(scenario.facts(0).is_in_sync() && !scenario.sim.client.outstanding.is_empty(), "it still waits");
+        scenario.expect(
+            scenario.facts(0).is_in_sync() && !scenario.sim.client.outstanding.is_empty(),
+            "the request is still outstanding",
+        );
         let sent = scenario.sim.filter.sent(0, packet::Command::Data);
         scenario.until_requests_done();
-        scenario.expect(scenario.sim.filter.sent(0, packet::Command::Data) == sent, "it is not sent");
+        scenario.expect(scenario.sim.filter.sent(0, packet::Command::Data) == sent, "the write is not sent");
         scenario.end();
     }
 }
@@ -72,7 +74,7 @@ fn attach_during_handshake(profile: Profile, node: usize, operation: u64) -> Sce
     scenario.sim.attach(1 - node, 0);
     scenario.until("answered", is_completed);
     scenario.sim.attach(node, 0);
-    scenario.until("it is at that operation", |sim| begun(sim) >= operation);
+    scenario.until("the disk has reached that operation", |sim| begun(sim) >= operation);
     scenario.stall_disk(node, SECOND);
     scenario.until("the next one is under way, or none", |sim| begun(sim) > operation || is_completed(sim));
     scenario.resume_disk(node);
@@ -97,7 +99,7 @@ fn assert_same_size(scenario: &Scenario) {
         let disk = scenario.sim.nodes[node].metadata(&scenario.sim.profile, 0);
         let superblock = crate::crash_image::superblock(&disk.stable, &scenario.sim.layouts[0], disk.bytes);
         let stored = superblock.map(|it| it.effective_size_sectors);
-        scenario.expect(stored == Ok(sectors), &format!("its disk says so: {stored:?}"));
+        scenario.expect(stored == Ok(sectors), &format!("the metadata has the same size: {stored:?}"));
     }
 }
 
@@ -156,7 +158,7 @@ fn a_disk_with_data_does_not_shrink_because_a_small_one_connects() {
         scenario.run_for(2 * SECOND);
         scenario.expect(
             scenario.facts(0).disk == DiskState::Diskless || !scenario.facts(0).is_connected(),
-            "one of both is refused",
+            "one of the two is refused",
         );
         for node in 0..2 {
             scenario.sim.operator.disconnected(node, u64::MAX);
@@ -165,7 +167,7 @@ fn a_disk_with_data_does_not_shrink_because_a_small_one_connects() {
         scenario.assert_connection(0, ConnectionState::StandAlone);
         scenario.sim.attach(0, 0);
         scenario.until_disk(0, DiskState::UpToDate);
-        scenario.expect(scenario.facts(0).device_sectors == 32768, "it is as large as it was");
+        scenario.expect(scenario.facts(0).device_sectors == 32768, "the size is unchanged");
         scenario.promote(0, false);
     }
 }

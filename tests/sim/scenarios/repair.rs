@@ -74,7 +74,7 @@ fn repair_from_either_node_loses_no_concurrent_write() {
             writes += 1;
             scenario.run_for(writes % 3 * MILLISECOND / 4);
         }
-        scenario.expect(writes > 3, "the repair has met writes");
+        scenario.expect(writes > 3, "writes overlapped the repair");
         scenario.expect(scenario.facts(0).role == Role::Primary, "the Primary stays in service");
         scenario.end_repaired();
     }

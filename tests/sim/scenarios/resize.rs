@@ -34,7 +34,7 @@ impl Scenario {
 
     /// Waits for the new size, extends the invariants to the whole volume, and writes to the added space.
     fn use_whole_volume(&mut self, sectors: u64) {
-        self.until("both have it", |sim| both_have(sim, sectors));
+        self.until("both have the new size", |sim| both_have(sim, sectors));
         self.until_in_sync();
         self.sim.layouts[0].usable_sectors = sectors;
         for sector in [sectors - 8, sectors / 2, layout(&self.sim.profile, BEFORE * MIB).usable_sectors - 4] {
@@ -159,12 +159,12 @@ fn a_volume_shrinks_on_both_nodes() {
         let sectors = 32_000 / 8 * 8;
         scenario.sim.layouts[0].usable_sectors = sectors;
         scenario.resize((seed / 2 % 2) as usize, Some(sectors));
-        scenario.until("both have it", |sim| both_have(sim, sectors));
+        scenario.until("both have the new size", |sim| both_have(sim, sectors));
         scenario.until_commands_done();
         let id = scenario.write(0, sectors - 8, 8);
         scenario.until_requests_done();
         scenario.expect(scenario.acked(id), "the last block is there");
-        scenario.expect(scenario.facts(0).connection == ConnectionState::Connected, "they stay together");
+        scenario.expect(scenario.facts(0).connection == ConnectionState::Connected, "the nodes stay connected");
         scenario.end();
     }
 }

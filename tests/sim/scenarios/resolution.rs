@@ -56,7 +56,7 @@ fn one_resolve_command_on_either_node_ends_a_split_brain() {
         // Resolve immediately here. The next loop waits until both nodes have detected the split brain and
         // disconnected.
         scenario.until_commands_done();
-        scenario.expect((0..2).all(|node| !is_standalone(&scenario.sim, node)), "it is under way");
+        scenario.expect((0..2).all(|node| !is_standalone(&scenario.sim, node)), "the resolution is in progress");
         scenario.sim.open(A, 0);
         (0..20).for_each(|place| _ = scenario.write(A, place * 128 + 16, 8));
         scenario.until_in_sync();
@@ -150,11 +150,11 @@ fn resolve_does_not_discard_the_data_of_a_primary_in_use() {
         scenario.run_for(SECOND);
         scenario.expect(
             scenario.facts(B).role == Role::Primary && scenario.facts(B).disk == DiskState::UpToDate,
-            "it goes on",
+            "the disk stays UpToDate",
         );
         let sectors = scenario.sim.layouts[0].usable_sectors;
         scenario.expect(scenario.sim.nodes[B].disks[0].view.read(0, sectors) == before.read(0, sectors), "untouched");
-        scenario.expect(is_standalone(&scenario.sim, A), "and the operator has been told");
+        scenario.expect(is_standalone(&scenario.sim, A), "the operator is notified");
         // Once the volume is closed, the same command succeeds.
         scenario.sim.close_volume(0);
         resolve_on(&mut scenario, A);
@@ -173,14 +173,14 @@ fn abandoned_resolve_is_not_applied_to_a_peer_that_connects_later() {
     scenario.sim.kill(B, Some(u64::MAX / 8));
     let id = scenario.sim.command(A, Command::Resolve { keeps_ours: true, without_undo: false }).expect("it is up");
     scenario.run_for(SECOND);
-    scenario.sim.operator.record_result(id, false).expect("it waits");
+    scenario.sim.operator.record_result(id, false).expect("the command is outstanding");
     scenario.sim.deliver(A, Event::CommandGivenUp(id));
     let before = scenario.sim.nodes[B].disks[0].view.clone();
     restart_node(&mut scenario, B);
     scenario.run_for(20 * SECOND);
     let sectors = scenario.sim.layouts[0].usable_sectors;
     scenario.expect(scenario.sim.nodes[B].disks[0].view.read(0, sectors) == before.read(0, sectors), "untouched");
-    scenario.expect((0..2).any(|node| is_standalone(&scenario.sim, node)), "split as before");
+    scenario.expect((0..2).any(|node| is_standalone(&scenario.sim, node)), "the split brain remains");
     resolve_on(&mut scenario, B);
     scenario.until_in_sync();
     scenario.end();

@@ -55,7 +55,7 @@ fn target_writes_nothing_before_the_resync_id_is_durable() {
         scenario.assert_connection(0, ConnectionState::SyncSource);
         scenario.write(0, 4000, 8);
         scenario.run_for(100 * MILLISECOND);
-        scenario.expect(generation(&scenario) == before, "the resync has no name on the disk");
+        scenario.expect(generation(&scenario) == before, "the resync id is not on the disk");
         scenario.sim.cut(Fault::Cut);
         scenario.run_for(SECOND);
         scenario.end();
@@ -91,7 +91,7 @@ fn equal_blocks_count_only_once_they_are_durable() {
         profile.peer.csums = DigestAlgorithm::from_name("crc32c");
         let mut scenario = Scenario::with_outdated_peer(profile, &sectors);
         scenario.start(1);
-        scenario.until("all are asked for", |sim| sim.filter.sent(1, Command::ChecksumResyncRequest) > 0);
+        scenario.until("all blocks are requested", |sim| sim.filter.sent(1, Command::ChecksumResyncRequest) > 0);
         scenario.stall_disk(1, SECOND);
         let changing = |sim: &Simulation| sectors.iter().all(|&at| sim.nodes[1].disks[0].is_changing((at, at + 8)));
         scenario.until("all are being written", changing);

@@ -80,11 +80,11 @@ fn source_that_loses_its_disk_serves_from_a_finished_target() {
         scenario.run_for(100 * MILLISECOND);
         scenario.command(0, event::Command::Detach { volume: 0, force: true });
         scenario.until_disk(0, DiskState::Diskless);
-        scenario.expect(scenario.facts(0).peer_disk == DiskState::UpToDate, "the target's word holds");
+        scenario.expect(scenario.facts(0).peer_disk == DiskState::UpToDate, "the target's reported state stands");
         scenario.sim.read(0, 0, (0, 264));
         let id = scenario.write(0, 64, 16);
         scenario.until_requests_done();
-        scenario.expect(scenario.acked(id), "it serves");
+        scenario.expect(scenario.acked(id), "the write is acknowledged");
         let errors = scenario.sim.counts.keys().any(|what| what.starts_with("error"));
         scenario.expect(!errors, "nothing has failed");
         scenario.sim.release_held();
@@ -106,11 +106,12 @@ fn in_sync_ack_clears_the_bit_only_after_the_local_write() {
         scenario.stall_disk(0, SECOND);
         scenario.write(0, SECTORS[1], 8);
         scenario.run_for(500 * MILLISECOND);
-        scenario.expect(scenario.sim.filter.sent(1, Command::WriteAck) == 1, "the target has it");
-        scenario.expect(scenario.is_dirty(0, SECTORS[1] / 8), "it may still be lost here");
+        scenario.expect(scenario.sim.filter.sent(1, Command::WriteAck) == 1, "the target has acknowledged the write");
+        scenario
+            .expect(scenario.is_dirty(0, SECTORS[1] / 8), "the block stays marked, since it may still be lost here");
         scenario.until_requests_done();
-        scenario.expect(!scenario.is_dirty(0, SECTORS[1] / 8), "both have it");
-        scenario.expect(scenario.is_dirty(0, SECTORS[0] / 8), "and no other");
+        scenario.expect(!scenario.is_dirty(0, SECTORS[1] / 8), "both nodes have the block");
+        scenario.expect(scenario.is_dirty(0, SECTORS[0] / 8), "no other block is marked");
         scenario.command(0, event::Command::ResumeSync { volume: 0 });
         scenario.end();
     }

@@ -97,7 +97,7 @@ fn undo_image_is_unchanged_while_the_winner_keeps_writing() {
         scenario.until_in_sync();
         (0..30).for_each(|sector| _ = scenario.write(0, sector * 512 + 16, 8));
         scenario.until_requests_done();
-        scenario.expect(scenario.sim.counts.contains_key("snapshots"), "something was kept");
+        scenario.expect(scenario.sim.counts.contains_key("snapshots"), "a snapshot was kept");
         assert_undo_image(&mut scenario, &before);
         scenario.end();
     }
@@ -146,8 +146,8 @@ fn data_is_not_discarded_without_space_for_the_undo_snapshot() {
         scenario.run_for(SECOND);
         let sectors = scenario.sim.layouts[0].usable_sectors;
         scenario.expect(scenario.sim.nodes[B].disks[0].view.read(0, sectors) == before.read(0, sectors), "untouched");
-        scenario.expect(scenario.facts(B).disk >= DiskState::Outdated, "and whole");
-        scenario.expect(scenario.sim.nodes[B].stores.stores.is_empty(), "nothing half is left");
+        scenario.expect(scenario.facts(B).disk >= DiskState::Outdated, "the disk is consistent");
+        scenario.expect(scenario.sim.nodes[B].stores.stores.is_empty(), "no partial snapshot is left");
         scenario.sim.nodes[B].stores.capacity_blocks = None;
         discard_loser(&mut scenario);
         scenario.until_in_sync();
@@ -225,12 +225,15 @@ fn undo_snapshot_is_removed_when_it_expires() {
         let process = scenario.sim.nodes[B].process.as_ref().expect("it is up");
         process.resource.snapshot(0).map(|snapshot| snapshot.number)
     };
-    scenario.expect(number(&scenario) == Some(1), "the first");
+    scenario.expect(number(&scenario) == Some(1), "the snapshot has number 1");
     scenario.sim.deliver(B, Event::SnapshotExpired { volume: 0, number: 7 });
-    scenario.expect(number(&scenario) == Some(1), "another one's age is nothing to it");
+    scenario.expect(number(&scenario) == Some(1), "another snapshot's expiry does not affect this one");
     scenario.sim.deliver(B, Event::SnapshotExpired { volume: 0, number: 1 });
     scenario.run_for(SECOND);
-    scenario.expect(number(&scenario).is_none() && scenario.sim.nodes[B].stores.stores.is_empty(), "it is gone");
+    scenario.expect(
+        number(&scenario).is_none() && scenario.sim.nodes[B].stores.stores.is_empty(),
+        "the snapshot is removed",
+    );
     scenario.end();
 }
 
@@ -248,7 +251,7 @@ fn abandoned_undo_snapshot_is_never_recovered_incomplete() {
             let process = sim.nodes[B].process.as_ref().expect("it is up");
             process.resource.snapshot(0).is_some()
         };
-        scenario.until("given up", |sim| !is_kept(sim));
+        scenario.until("the snapshot is given up", |sim| !is_kept(sim));
         scenario.run_for(seed % 8 * 300 * MICROSECOND);
         scenario.lose_power(B);
         scenario.sim.nodes[B].stores.capacity_blocks = None;
@@ -267,5 +270,5 @@ fn abandoned_undo_snapshot_is_never_recovered_incomplete() {
         }
         scenario.end();
     }
-    assert!(found.iter().all(|count| *count > 0), "both came to be: {found:?}");
+    assert!(found.iter().all(|count| *count > 0), "both outcomes must occur: {found:?}");
 }

@@ -203,7 +203,10 @@ fn a_diskless_primary_refuses_a_peer_that_was_promoted_meanwhile() {
     scenario.write_and_flush(1, 64);
     scenario.demote_and_wait(1);
     scenario.restore_link();
-    scenario.expect(scenario.facts(0).connection == ConnectionState::StandAlone, "its applications know other data");
+    scenario.expect(
+        scenario.facts(0).connection == ConnectionState::StandAlone,
+        "the node is StandAlone, since its applications saw other data",
+    );
 }
 
 #[test]

@@ -74,7 +74,7 @@ fn concurrent_writes_of_two_primaries_leave_identical_disks() {
         for _ in 0..3 {
             run_random_load(&mut scenario, &mut rng);
             let disconnected = |sim: &Simulation| sim.invariants.sessions != sessions;
-            scenario.until("all answered, or they have parted", |sim| {
+            scenario.until("all writes completed, or the nodes disconnected", |sim| {
                 sim.client.outstanding.is_empty() || disconnected(sim)
             });
         }
@@ -85,7 +85,7 @@ fn concurrent_writes_of_two_primaries_leave_identical_disks() {
         scenario.end();
     }
     println!("{superseded} writes superseded, {retried} sent back");
-    assert!(superseded > 100 && retried > 100, "they met: {superseded}, {retried}");
+    assert!(superseded > 100 && retried > 100, "too few conflicts: {superseded}, {retried}");
 }
 
 /// One Primary is the resync target while both keep writing.
@@ -158,7 +158,7 @@ fn primary_whose_disk_fails_continues_on_the_other_primarys_disk() {
         scenario.bring_up(1);
         scenario.end();
     }
-    assert!(rejoined > 4, "the connection had to end in some: {rejoined}");
+    assert!(rejoined > 4, "too few runs reconnected: {rejoined}");
 }
 
 /// Neither node learns which write won. Each keeps its own acknowledged write, although the other's had already
@@ -177,8 +177,10 @@ fn write_acknowledged_after_disconnect_is_not_overwritten_by_the_peer() {
         scenario.run_for(SECOND);
         for (node, write) in writes.into_iter().enumerate() {
             let seen = decode_sector(0, scenario.sim.nodes[node].disks[0].view.sector(0));
-            scenario
-                .expect(seen == SectorValue::Write(write), &format!("seed {seed}: node {node} has its own: {seen:?}"));
+            scenario.expect(
+                seen == SectorValue::Write(write),
+                &format!("seed {seed}: node {node} has its own write: {seen:?}"),
+            );
         }
     }
 }

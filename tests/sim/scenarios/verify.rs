@@ -93,9 +93,9 @@ fn verify_does_not_mark_writes_in_flight() {
         }
         scenario.until_verified();
         scenario.until_requests_done();
-        scenario.expect(writes > 50, "it has met writes");
+        scenario.expect(writes > 50, "writes overlapped the verify");
         for node in 0..2 {
-            scenario.expect(scenario.marked(node).is_empty(), "a difference that is none");
+            scenario.expect(scenario.marked(node).is_empty(), "no false difference is marked");
         }
         scenario.end();
     }

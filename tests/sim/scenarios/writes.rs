@@ -70,7 +70,8 @@ fn a_peer_that_does_not_answer_a_read_is_knocked_out() {
         let stalled_until = scenario.sim.now + 60 * SECOND;
         scenario.sim.nodes[1].stalled_until = stalled_until;
         scenario.sim.read(0, 0, (0, 8));
-        scenario.until("knocked out", |sim| sim.facts(0, 0).is_some_and(|facts| !facts.is_connected()));
+        scenario
+            .until("the peer is dropped by ko-count", |sim| sim.facts(0, 0).is_some_and(|facts| !facts.is_connected()));
         assert!(scenario.sim.now < stalled_until, "seed {seed}: only the end of the read ended the wait");
         scenario.until_requests_done();
         scenario.run_for(60 * SECOND);

@@ -1,6 +1,6 @@
 //! A cluster of three daemons on the loopback interface, and a client that keeps writing to one of its volumes.
 
-#![allow(clippy::disallowed_methods, reason = "the cluster is polled, and the client has a pace")]
+#![allow(clippy::disallowed_methods, reason = "the cluster is polled, and the client is rate-limited")]
 
 use std::fs;
 use std::io::{Read, Write};

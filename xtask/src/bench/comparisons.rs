@@ -120,7 +120,7 @@ pub(crate) fn replication() -> Result<()> {
         ("barrier-delay 0: ", with("net { barrier-delay 0; }", direct), shallow, (RATE, ReportOnly)),
     ] {
         let without = if setup.store == Store::Direct { &on_disk } else { &in_memory };
-        compare(setup.store, load, (name, &start_warm_server(setup)?), ("C as it comes", without), &[goal])?;
+        compare(setup.store, load, (name, &start_warm_server(setup)?), ("C with defaults", without), &[goal])?;
     }
     Ok(())
 }

@@ -52,7 +52,7 @@ impl Load {
         let sample = self.run(server, perf.arg(&counted).arg("--").arg(program("shimai").get_program()))?;
         let text = std::fs::read_to_string(counted)?;
         let calls = text.lines().find_map(|line| line.split_once(',')?.0.parse::<f64>().ok());
-        Ok(calls.with_context(|| format!("perf has counted nothing: {text}"))? / sample.requests)
+        Ok(calls.with_context(|| format!("perf reported no count: {text}"))? / sample.requests)
     }
 
     fn run(self, server: &Server, shimai: &mut Command) -> Result<Sample> {

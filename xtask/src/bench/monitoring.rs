@@ -3,7 +3,7 @@
 //! A shared machine's speed varies by far more than 2 % within seconds. So the sides alternate in hundreds of short
 //! turns on one connection, and comparing a side with itself shows the remaining noise.
 
-#![allow(clippy::disallowed_methods, reason = "those who watch have a pace")]
+#![allow(clippy::disallowed_methods, reason = "the monitoring clients are rate-limited")]
 
 use std::io::{Read, Write};
 use std::net::{TcpListener, TcpStream};
@@ -43,7 +43,7 @@ impl CpuSets {
         let (first, mut checks) =
             ((0..CpuSet::count()).find(|it| data.is_set(*it) == Ok(true)).unwrap_or(0), CpuSet::new());
         data.unset(first).and(checks.set(first))?;
-        ensure!(data != CpuSet::new(), "this takes two processors");
+        ensure!(data != CpuSet::new(), "this benchmark needs two CPUs");
         Ok(Self { data, checks })
     }
 

@@ -214,7 +214,7 @@ impl Server {
         let deadline = Instant::now() + START_TIMEOUT;
         while !socket.exists() {
             if Instant::now() > deadline {
-                bail!("{command:?} made no socket");
+                bail!("{command:?} did not create its socket");
             }
             std::thread::sleep(Duration::from_millis(20));
         }

@@ -100,7 +100,7 @@ impl<'a> Pair<'a> {
                 return Ok(());
             }
             assert!(last <= before + 1, "alpha wrote records {before} to {last} alone before bravo was fenced");
-            Err("it has power")
+            Err("it is still powered on")
         });
         self.nodes[0].wait(&format!("dmesg | grep '{replay_message}'"));
         survivor.wait_for_progress();
