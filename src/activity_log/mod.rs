@@ -123,7 +123,7 @@ impl ActivityLog {
     /// ring follows from the number alone.
     #[must_use]
     pub fn new(slots: u16, next_number: u32) -> Self {
-        assert!((SLOTS_MIN..=SLOTS_MAX).contains(&slots), "slots were clamped by whoever read the configuration");
+        assert!((SLOTS_MIN..=SLOTS_MAX).contains(&slots), "the configuration parser clamps the number of slots");
         Self {
             mode: Mode::Recording,
             slots: vec![None; slots.into()],
@@ -144,7 +144,7 @@ impl ActivityLog {
     /// Requests admission for a write to the extents `first..=last` (at most [`UPDATES_MAX`]). Pins them if all are
     /// hot, otherwise queues `token`.
     pub fn begin(&mut self, token: u64, first: ExtentIndex, last: ExtentIndex) -> Begin {
-        assert!(first <= last && (last.0 - first.0) < UPDATES_MAX as u32, "one record can name a request's extents");
+        assert!(first <= last && (last.0 - first.0) < UPDATES_MAX as u32, "a request's extents must fit in one record");
         if self.may_bypass() && self.is_admissible(first, last) {
             self.counters.hits += 1;
             self.count_bypass();
@@ -291,12 +291,12 @@ impl ActivityLog {
         assert_eq!(found, self.slot_of.len(), "the index points at each extent's slot");
         assert!(
             self.unslotted_pins.keys().all(|extent| !self.slot_of.contains(*extent)),
-            "pinned: in a slot, or a stray"
+            "an extent with unslotted pins must not have a slot"
         );
-        assert!(self.unslotted_pins.values().all(|&pins| pins > 0), "a stray is pinned");
+        assert!(self.unslotted_pins.values().all(|&pins| pins > 0), "an unslotted extent must be pinned");
         let changing = self.plan.as_ref().map_or(0, |plan| plan.updates.len());
         assert_eq!(self.slot_of.len() + self.free.len() + changing, self.slots.len(), "each slot is in one place");
-        assert_eq!(self.idle.len(), self.idle.iter().count(), "the idle list is whole");
+        assert_eq!(self.idle.len(), self.idle.iter().count(), "the idle list's length must match its links");
         self.check_plan();
     }
 
@@ -304,9 +304,12 @@ impl ActivityLog {
         let Some(plan) = &self.plan else { return };
         assert!((1..=UPDATES_MAX).contains(&plan.updates.len()), "a record names 1 to 64 changes");
         for &(slot, extent) in &plan.updates {
-            assert!(!self.slot_of.contains(extent), "an extent on its way is not hot yet");
-            assert_eq!(self.pins[usize::from(slot)], 0, "nobody is in what goes");
-            assert!(!self.idle.contains(slot) && !self.free.contains(&slot), "a slot being changed is not to be had");
+            assert!(!self.slot_of.contains(extent), "an extent being activated must not be active yet");
+            assert_eq!(self.pins[usize::from(slot)], 0, "a slot being evicted must not be pinned");
+            assert!(
+                !self.idle.contains(slot) && !self.free.contains(&slot),
+                "a slot being changed must be neither idle nor free"
+            );
         }
     }
 }

@@ -141,7 +141,8 @@ impl ActivityLog {
         kept: &BTreeSet<ExtentIndex>,
     ) -> (Vec<(u16, ExtentIndex)>, Vec<ExtentIndex>) {
         let from_free = wanted.len().min(self.free.len());
-        let mut chosen: Vec<u16> = (0..from_free).map(|_| self.free.pop().expect("counted before")).collect();
+        let mut chosen: Vec<u16> =
+            (0..from_free).map(|_| self.free.pop().expect("the free slots were counted above")).collect();
         let may_evict = |slot: &u16| self.slots[usize::from(*slot)].is_some_and(|extent| !kept.contains(&extent));
         let reused: Vec<u16> = self.idle.iter().filter(may_evict).take(wanted.len() - from_free).collect();
         let mut evicted = Vec::with_capacity(reused.len());

@@ -43,7 +43,7 @@ impl Bitmap {
     /// A bitmap of `blocks` blocks and `slots` slots, all clear and all clean. At least one slot is needed.
     #[must_use]
     pub fn new(blocks: u64, slots: usize) -> Self {
-        assert!((1..=32).contains(&slots), "metadata knows 1 to 32 slots");
+        assert!((1..=32).contains(&slots), "the metadata format supports 1 to 32 slots");
         let words = words_for(blocks);
         Self {
             blocks,

@@ -58,9 +58,9 @@ impl BitCounts {
     }
 
     pub(super) fn check(&self, bits: &[u64]) {
-        assert_eq!(self.total, count_ones(bits), "the total equals the bits");
+        assert_eq!(self.total, count_ones(bits), "the total must equal the number of set bits");
         for (chunk, words) in bits.chunks(CHUNK_WORDS).enumerate() {
-            assert_eq!(self.chunk(chunk), count_ones(words), "chunk {chunk} equals its bits");
+            assert_eq!(self.chunk(chunk), count_ones(words), "the count of chunk {chunk} must equal its set bits");
         }
         assert_eq!(self.chunks.len(), bits.len().div_ceil(CHUNK_WORDS), "a tally for each chunk");
     }

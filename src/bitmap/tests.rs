@@ -229,7 +229,7 @@ fn a_volume_of_15_tib_is_searched_at_once() {
         assert_eq!(bitmap.next_set(0, BlockIndex(1)), Some(last));
     }
     assert_eq!(bitmap.count_range(0, BlockIndex(5), BlockIndex(blocks)), 1);
-    assert_eq!(bitmap.words[0].capacity() as u64 * 64, blocks, "no memory but the bits");
+    assert_eq!(bitmap.words[0].capacity() as u64 * 64, blocks, "no spare capacity is allocated");
 }
 
 /// Evicting an extent writes the pages from `pages_of`, so they must hold the extent's bits of every slot.

@@ -228,13 +228,13 @@ mod tests {
             progress: ProgressLine::new(Vec::new(), false, 80),
         };
         let exit = printer.print(responses.into_iter().map(Ok)).ok();
-        let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("we write text");
+        let text = |bytes: Vec<u8>| String::from_utf8(bytes).expect("the output is UTF-8");
         (exit, text(printer.out), text(printer.err))
     }
 
     #[test]
     fn relative_config_path_is_resolved_against_the_working_directory() {
-        let here = std::env::current_dir().expect("tests run somewhere");
+        let here = std::env::current_dir().expect("the current directory exists");
         assert_eq!(
             path_for_daemon(Path::new("pair.res")).ok(),
             Some(here.join("pair.res").to_string_lossy().into_owned())
@@ -301,7 +301,7 @@ mod tests {
         let refused = || Response::refused(StateRefusal::NoUpToDateDisk, Some("connect data".into()));
         assert_eq!(exit(Verb::Primary, refused()), Some(17));
         assert_eq!(exit(Verb::WaitConnect, Response::done()), Some(0));
-        assert_eq!(exit(Verb::Status, Response::done()), None, "whoever watches events would never end");
+        assert_eq!(exit(Verb::Status, Response::done()), None, "an event watcher never exits");
     }
 
     #[test]

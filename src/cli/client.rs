@@ -264,9 +264,9 @@ mod tests {
     /// Starts a mock daemon that reads one request and sends `lines`. The connection stays open until the thread's
     /// result is dropped.
     fn mock_daemon(lines: Vec<Vec<u8>>) -> (tempfile::TempDir, PathBuf, JoinHandle<(Request, UnixStream)>) {
-        let dir = tempfile::tempdir().expect("there is room for a socket");
+        let dir = tempfile::tempdir().expect("a temporary directory can be created");
         let path = dir.path().join("control.sock");
-        let listener = UnixListener::bind(&path).expect("the folder is ours");
+        let listener = UnixListener::bind(&path).expect("the directory is writable");
         let handle = std::thread::spawn(move || {
             let (mut stream, _) = listener.accept().expect("the test connects");
             let mut line = Vec::new();
@@ -289,11 +289,11 @@ mod tests {
         let (_dir, path, handle) = mock_daemon(lines);
         let request = Request::new(Verb::Up, Some("data"));
         let mut replies = send_request(&path, request, Some(Duration::from_secs(10))).expect("the daemon listens");
-        assert_eq!(replies.next_response().expect("a line"), Some(progress("attaching")));
-        assert_eq!(replies.next_response().expect("a line"), Some(Response::done()));
+        assert_eq!(replies.next_response().expect("a response arrives"), Some(progress("attaching")));
+        assert_eq!(replies.next_response().expect("a response arrives"), Some(Response::done()));
         assert_eq!(replies.next_response().expect("the end"), None);
-        let (seen, _stream) = handle.join().expect("the daemon lives");
-        assert_eq!(seen.options.timeout_ms, Some(10_000), "the daemon gives up first, as late as was asked for");
+        let (seen, _stream) = handle.join().expect("the fake daemon does not panic");
+        assert_eq!(seen.options.timeout_ms, Some(10_000), "the daemon receives the requested timeout");
     }
 
     #[test]
@@ -301,8 +301,8 @@ mod tests {
         let (_dir, path, handle) = mock_daemon(vec![encode(&progress("waiting for bravo"))]);
         let request = Request::new(Verb::Connect, Some("data"));
         let mut replies = send_request(&path, request, Some(Duration::from_millis(50))).expect("the daemon listens");
-        replies.next_response().expect("a line");
-        let error = replies.next_response().expect_err("nothing more comes");
+        replies.next_response().expect("a response arrives");
+        let error = replies.next_response().expect_err("no further response arrives");
         assert_eq!(error.to_string(), "no reply within 0 s while waiting for: waiting for bravo");
         drop(handle.join());
     }
@@ -321,17 +321,17 @@ mod tests {
     #[test]
     fn client_waits_for_a_daemon_that_holds_its_lock_without_a_socket() {
         let (dir, path, handle) = mock_daemon(vec![encode(&Response::done())]);
-        let lock = std::fs::File::create(dir.path().join("shimaid.lock")).expect("the folder is ours");
-        lock.lock().expect("nobody else has it");
+        let lock = std::fs::File::create(dir.path().join("shimaid.lock")).expect("the directory is writable");
+        lock.lock().expect("no other process holds the lock");
         writeln!(&lock, "{}", std::process::id()).expect("there is room");
         let elsewhere = path.with_extension("away");
-        std::fs::rename(&path, &elsewhere).expect("it is there");
+        std::fs::rename(&path, &elsewhere).expect("the socket exists");
         let asking = std::thread::spawn({
             let path = path.clone();
             move || send_request(&path, Request::new(Verb::Up, None), None).map(|_| ())
         });
         clock::pause(Duration::from_millis(100));
-        std::fs::rename(&elsewhere, &path).expect("it was there");
+        std::fs::rename(&elsewhere, &path).expect("the socket can be moved back");
         asking.join().expect("it does not panic").expect("the daemon listens");
         drop(handle.join());
     }
@@ -345,7 +345,7 @@ mod tests {
             format!("3: FLOCK  ADVISORY  WRITE {process} {major:02x}:{minor:02x}:{inode} 0 EOF")
         };
         assert!(is_lock_of(&line(7, major, inode), &file, "9"));
-        assert!(is_lock_of(&line(9, major + 1, inode), &file, "9"), "the device goes by another number there");
+        assert!(is_lock_of(&line(9, major + 1, inode), &file, "9"), "the device number may differ in /proc/locks");
         assert!(!is_lock_of(&line(7, major + 1, inode), &file, "9"));
         assert!(!is_lock_of(&line(9, major, inode + 1), &file, "9"));
     }

@@ -321,7 +321,7 @@ mod tests {
     fn standard_input_is_read_once() {
         let input = StandardInput::default();
         assert_eq!(input.text(|| Ok(b"global {}".to_vec())).unwrap(), b"global {}");
-        assert_eq!(input.text(|| unreachable!("it is at its end")).unwrap(), b"global {}");
+        assert_eq!(input.text(|| unreachable!("the input is already at its end")).unwrap(), b"global {}");
     }
 
     #[test]

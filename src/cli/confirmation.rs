@@ -274,12 +274,14 @@ mod tests {
             connection: "StandAlone".into(),
             volumes: vec![volume(0, Some(theirs(5 << 20))), volume(1, Some(theirs(0))), volume(2, None)],
         };
-        let found = |target: &str| losses(std::slice::from_ref(&report), &target.parse().expect("a target"));
+        let found = |target: &str| losses(std::slice::from_ref(&report), &target.parse().expect("the target is valid"));
         assert_eq!(found("data"), ["data/0: this will discard 5 MiB written on bravo without alpha"]);
         let since = Divergence { since: Some(951_782_407), ..theirs(1) };
         let dated = SplitBrainVolume { ours: Some(since), ..volume(0, Some(theirs(4096))) };
-        let reply =
-            losses(&[SplitBrainReport { volumes: vec![dated], ..report.clone() }], &"data".parse().expect("a target"));
+        let reply = losses(
+            &[SplitBrainReport { volumes: vec![dated], ..report.clone() }],
+            &"data".parse().expect("the target is valid"),
+        );
         assert!(
             reply[0].contains("alpha has run alone since 2000-02-29") && reply[0].contains("show on bravo"),
             "{reply:?}"
@@ -287,7 +289,7 @@ mod tests {
         let reply = Divergence { since: Some(951_782_407), ..theirs(4096) };
         let reply = SplitBrainReport { volumes: vec![volume(0, Some(reply))], ..report.clone() };
         assert_eq!(
-            losses(&[reply], &"data".parse().expect("a target")),
+            losses(&[reply], &"data".parse().expect("the target is valid")),
             ["data/0: this will discard 4 KiB written on bravo without alpha since 2000-02-29 00:00:07 UTC"]
         );
         assert_eq!((found("data/1").len(), found("data/2").len()), (0, 0));
@@ -367,7 +369,7 @@ mod tests {
         let nothing = vec![vec![failed()], vec![failed()]];
         let unknown = format!("logs: gave up\n{UNKNOWN_LOSS} there");
         assert_eq!(force_losses_from("all", nothing.clone()), Ok(vec![unknown]));
-        assert_eq!(force_losses_from("logs", nothing), Err(20), "the command would end like this, too");
+        assert_eq!(force_losses_from("logs", nothing), Err(20), "the command itself would exit with the same code");
         let without_report = vec![vec![reports(&[]), Response::done()], vec![statuses(), Response::done()]];
         assert_eq!(force_losses_from("data", without_report), Ok(vec![format!("data: {UNKNOWN_LOSS}")]));
     }

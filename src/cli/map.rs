@@ -139,7 +139,7 @@ fn keep_connected(address: &ExportAddress, device: &NbdDevice, mut opened: Optio
     }
 }
 
-#[expect(clippy::disallowed_methods, reason = "nothing tells when the server is back, or an offer is wanted")]
+#[expect(clippy::disallowed_methods, reason = "no event signals that the server is back or that an offer is wanted")]
 fn report_and_pause(device: &NbdDevice, last_message: &mut String, message: String) {
     if message != *last_message {
         remark!("/dev/nbd{}: {message}", device.index);

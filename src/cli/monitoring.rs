@@ -68,7 +68,8 @@ pub enum MonitoringCommand {
 
 fn check_parser() -> impl TypedValueParser<Value = Check> {
     let names = NAMES.iter().map(|(_, name, meaning)| PossibleValue::new(name).help(meaning));
-    PossibleValuesParser::new(names).map(|name| Check::named(&name).expect("it is one of the names"))
+    PossibleValuesParser::new(names)
+        .map(|name| Check::named(&name).expect("the argument parser accepts only known names"))
 }
 
 pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::Result<u8> {
@@ -88,7 +89,9 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
         }
         MonitoringCommand::RunAsRoot => super::run_as_root::run_as_root(common),
         MonitoringCommand::Snmp => serve_snmpd(common),
-        MonitoringCommand::Differences(_) | MonitoringCommand::Storage(_) => unreachable!("the daemon carries it out"),
+        MonitoringCommand::Differences(_) | MonitoringCommand::Storage(_) => {
+            unreachable!("the daemon handles this command")
+        }
     }
 }
 

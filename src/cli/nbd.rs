@@ -100,7 +100,7 @@ impl Connection {
         Self::open_with_timeout(address, OPEN_TIMEOUT)
     }
 
-    /// Opens an export, with the timeout `patience`.
+    /// Opens an export, with the given `timeout`.
     pub(super) fn open_with_timeout(address: &ExportAddress, timeout: Duration) -> anyhow::Result<Self> {
         Self::negotiate(address, Replies::Structured(None), timeout)
     }
@@ -158,8 +158,7 @@ impl Connection {
         (&mut self.client, &mut self.out)
     }
 
-    /// Sends queued requests and returns the events received. Returns none if the socket stays idle for the timeout
-    /// `patience`.
+    /// Sends queued requests and returns the events received. Returns none if the socket stays idle for `timeout`.
     pub(super) fn exchange(&mut self, timeout: Duration) -> anyhow::Result<Vec<ClientEvent>> {
         let mut has_waited = false;
         loop {

@@ -107,7 +107,7 @@ mod tests {
 
     fn request(line: &str) -> Result<Request, String> {
         let arguments = Arguments::try_parse_from(line.split(' ')).map_err(|error| error.to_string())?;
-        Ok(arguments.command.request().expect("the daemon does it"))
+        Ok(arguments.command.request().expect("the command is sent to the daemon"))
     }
 
     #[test]

@@ -132,10 +132,10 @@ mod tests {
     fn output_of(is_terminal: bool, width: usize, all: &[Progress<'_>]) -> String {
         let mut line = ProgressLine::new(Vec::new(), is_terminal, width);
         for progress in all {
-            line.show(progress).expect("a vector takes everything");
+            line.show(progress).expect("writing to a Vec cannot fail");
         }
-        line.clear().expect("a vector takes everything");
-        String::from_utf8(line.out).expect("we write text")
+        line.clear().expect("writing to a Vec cannot fail");
+        String::from_utf8(line.out).expect("the output is UTF-8")
     }
 
     #[test]

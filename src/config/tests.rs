@@ -26,7 +26,7 @@ fn messages(errors: &[ConfigError]) -> String {
 
 fn assert_refused(text: &str, expected: &str) {
     match load(text) {
-        Ok(_) => panic!("accepted: {text}"),
+        Ok(_) => panic!("wrongly accepted: {text}"),
         Err(errors) => assert_eq!(messages(&errors), expected, "{text}"),
     }
 }
@@ -74,7 +74,7 @@ fn a_two_node_resource_resolves_to_defaults_and_what_is_written() {
     let config = load_valid(&format!("resource r {{ protocol B; net {{ timeout 70; }} disk {{ size 1M; }} {TWO} }}"));
     let resource = config.resolve("r", "alice").expect("alice is named");
     assert_eq!(resource.me.name, "alice");
-    let [peer] = resource.peers.as_slice() else { panic!("one peer") };
+    let [peer] = resource.peers.as_slice() else { panic!("expected one peer") };
     assert_eq!(peer.name, "bob");
     assert_eq!(peer.net.protocol, ReplicationProtocol::B);
     assert_eq!(peer.net.timeout, Duration::from_secs(7));
@@ -83,7 +83,7 @@ fn a_two_node_resource_resolves_to_defaults_and_what_is_written() {
     assert_eq!(peer.address.to_string(), "ipv4 10.0.0.2:7789");
     assert_eq!(peer.volumes[0].options.resync_rate, 250 * 1024);
     assert_eq!(peer.volumes[0].options.c_max_rate, 100 << 20);
-    let [volume] = resource.volumes.as_slice() else { panic!("one volume") };
+    let [volume] = resource.volumes.as_slice() else { panic!("expected one volume") };
     assert_eq!(volume.device_name.as_deref(), Some("drbd0"));
     assert_eq!((volume.minor, volume.options.size_sectors, volume.options.al_extents), (0, 2048, 1237));
     assert_eq!(volume.meta, MetaDisk::Internal);
@@ -132,7 +132,7 @@ fn hosts_match_without_case_and_by_short_name() {
 fn node_name_that_matches_two_hosts_is_an_error() {
     let two = TWO.replace("on alice", "on n.one.example").replace("on bob", "on n.two.example");
     let config = load_valid(&format!("resource r {{ {two} }}"));
-    let error = config.resolve("r", "n").expect_err("either could be meant").to_string();
+    let error = config.resolve("r", "n").expect_err("the host is ambiguous").to_string();
     assert!(error.contains("n.one.example, n.two.example"), "{error}");
     assert_eq!(config.resolve("r", "n.two.example").map(|it| it.me.name).as_deref(), Ok("n.two.example"));
 }
@@ -143,7 +143,7 @@ fn strictest_fencing_policy_of_net_and_disk_applies() {
     let text = format!(
         "common {{ net {{ fencing dont-care; }} }} resource r {{ disk {{ fencing resource-and-stonith; }} {TWO} }}"
     );
-    let resource = load_valid(&text).resolve("r", "alice").expect("it is alice's");
+    let resource = load_valid(&text).resolve("r", "alice").expect("the resource names alice");
     assert_eq!(resource.peers[0].net.fencing, Fencing::ResourceAndStonith);
 }
 
@@ -286,7 +286,7 @@ fn three_hosts_without_a_connection_fail_to_resolve() {
         host("bob", 2),
         host("carol", 3)
     );
-    let error = load_valid(&text).resolve("r", "alice").expect_err("nobody said who replicates with whom");
+    let error = load_valid(&text).resolve("r", "alice").expect_err("no connection is defined");
     let expected = "resource \"r\" has 3 hosts (alice, bob, carol) and no connection between them; write connection \
                     sections or a connection-mesh";
     assert_eq!((error.to_string().as_str(), error.is_fault()), (expected, true));
@@ -314,10 +314,11 @@ fn percent_sign_is_valid_only_in_ipv6_addresses() {
 
 #[test]
 fn missing_configuration_error_has_no_position() {
-    let errors = Config::load("absent.conf", &MemoryFiles::single("main.conf", "")).expect_err("it is not there");
+    let errors =
+        Config::load("absent.conf", &MemoryFiles::single("main.conf", "")).expect_err("the file does not exist");
     assert_eq!(messages(&errors), "cannot read the configuration absent.conf: No such file");
     assert!(errors[0].is_unreadable_configuration());
-    let errors = load("include \"absent.conf\";").expect_err("it is not there");
+    let errors = load("include \"absent.conf\";").expect_err("the file does not exist");
     assert!(!errors[0].is_unreadable_configuration(), "{errors:?}");
 }
 
@@ -416,7 +417,7 @@ fn a_floating_host_is_found_by_our_address() {
     };
     assert_eq!(mine(&["127.0.0.1", "10.0.0.1"]).as_deref(), Ok("ipv4 10.0.0.1:7789"));
     assert_eq!(mine(&["fe80::2"]).as_deref(), Ok("ipv6 [fe80::2%eth0]:7789"));
-    let error = mine(&["127.0.0.1"]).expect_err("nobody is here");
+    let error = mine(&["127.0.0.1"]).expect_err("no host has this address");
     assert!(error.to_string().contains("is not for node \"uname\""), "{error}");
     // An explicit node name takes precedence over the machine's addresses.
     let addresses = vec!["10.0.0.1".parse().expect("an address")];
@@ -568,7 +569,7 @@ fn inherited_options_are_linted_per_scope_and_reported_once() {
     assert_eq!(lints(""), [format!("main.conf:1:28: {message}")]);
     assert_eq!(lints("ping-int 5;"), [""; 0], "each connection overrides it");
     let lints = lints("ping-timeout 30;");
-    assert_eq!(lints.len(), 3, "one for all, one for each: {lints:#?}");
+    assert_eq!(lints.len(), 3, "one lint for the resource and one for each connection: {lints:#?}");
 }
 
 #[test]

@@ -365,7 +365,7 @@ pub enum MetaDisk {
 
 /// The `net` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "a field is the option of the same name; options::TABLE holds the sentence")]
+#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct NetOptions {
     pub tls: bool,
     pub protocol: ReplicationProtocol,
@@ -408,7 +408,7 @@ pub struct NetOptions {
 
 /// The `disk` section, without what is kept per peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "a field is the option of the same name; options::TABLE holds the sentence")]
+#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct DiskOptions {
     /// The volume's size, or 0 to use the whole backing device.
     pub size_sectors: u64,
@@ -437,7 +437,7 @@ impl DiskOptions {
 
 /// How one volume is resynchronised with one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "a field is the option of the same name; options::TABLE holds the sentence")]
+#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct PeerDeviceOptions {
     /// The fixed or initial resync rate, in bytes per second.
     pub resync_rate: u64,
@@ -454,7 +454,7 @@ pub struct PeerDeviceOptions {
 
 /// The `options` section.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "a field is the option of the same name; options::TABLE holds the sentence")]
+#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct ResourceOptions {
     pub cpu_mask: Option<String>,
     pub on_no_data_accessible: OnNoData,
@@ -477,7 +477,7 @@ pub struct ResourceOptions {
 
 /// The `startup` section. A timeout of `None` means no limit.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "a field is the option of the same name; options::TABLE holds the sentence")]
+#[allow(missing_docs, reason = "each field is the option of the same name; options::TABLE documents it")]
 pub struct Startup {
     pub wfc_timeout: Option<Duration>,
     pub degr_wfc_timeout: Option<Duration>,

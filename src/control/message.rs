@@ -429,7 +429,7 @@ mod tests {
     #[test]
     fn verb_names_are_unique() {
         for (index, verb) in Verb::ALL.iter().enumerate() {
-            assert!(Verb::ALL[..index].iter().all(|other| other.name() != verb.name()), "{verb} is there twice");
+            assert!(Verb::ALL[..index].iter().all(|other| other.name() != verb.name()), "{verb} is listed twice");
         }
     }
 

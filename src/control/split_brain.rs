@@ -120,7 +120,7 @@ impl SplitBrainVolume {
     fn write(&self, out: &mut String, report: &SplitBrainReport, peer: &str, date: fn(u64) -> String) {
         let SplitBrainReport { name, node_name, connection, .. } = report;
         let what = if self.is_split { "split brain" } else { "no split brain is known" };
-        let mut line = |text: String| writeln!(out, "{text}").expect("a String takes all");
+        let mut line = |text: String| writeln!(out, "{text}").expect("writing to a String cannot fail");
         line(format!("{name}/{}: {what}; {connection}", self.number));
         if let Some(ours) = &self.ours {
             // While connected, the marked blocks belong to a running resync or were found by a verify.

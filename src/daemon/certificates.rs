@@ -108,7 +108,9 @@ fn read_for_link(dir: &Path) -> Result<LinkTls, CertificateError> {
     let verifier = WebPkiServerVerifier::builder_with_provider(roots, provider.clone()).with_crls(lists).build();
     let builder =
         ClientConfig::builder_with_provider(provider.clone()).with_protocol_versions(&[&rustls::version::TLS13]);
-    let builder = builder.expect("the provider has it").with_webpki_verifier(verifier.map_err(file_error(dir))?);
+    let builder = builder
+        .expect("the provider supports the protocol version")
+        .with_webpki_verifier(verifier.map_err(file_error(dir))?);
     let mut client = builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity(dir, provider)?)));
     client.resumption = Resumption::disabled();
     Ok(LinkTls { client: client.into(), server })
@@ -130,7 +132,7 @@ fn read(dir: &Path, mode: TlsMode) -> Result<Arc<ServerConfig>, CertificateError
         TlsMode::Require | TlsMode::On => WebPkiClientVerifier::no_client_auth(),
     };
     let builder = ServerConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-    let builder = builder.expect("the provider has them").with_client_cert_verifier(verifier);
+    let builder = builder.expect("the provider supports the protocol versions").with_client_cert_verifier(verifier);
     let mut config = builder.with_cert_resolver(Arc::new(identities));
     // Disable resumption: a resumed session presents no certificate, and the original one may have expired.
     config.session_storage = Arc::new(NoServerSessionStorage {});

@@ -41,7 +41,7 @@ pub(super) async fn perform(node: &Node, request: &Request, out: &ReplySink) -> 
         (verb, _) => return Err(unknown(format!("{verb} needs the name of a checkpoint"))),
     }
     let text = match request.options.json {
-        true => serde_json::to_string(&listed).expect("it has no maps"),
+        true => serde_json::to_string(&listed).expect("the list contains no maps, so it serializes"),
         false if listed.is_empty() => format!("{name} has no checkpoint here"),
         false => listed.iter().map(lines).collect::<Vec<_>>().join("\n"),
     };

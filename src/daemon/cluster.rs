@@ -95,7 +95,7 @@ pub(super) async fn reply_to_tool(node: &Arc<Node>, request: &Request, out: &Rep
             return Err(RequestError::Unknown { message: format!("invalid tool request: {error}") });
         }
     };
-    out.send(Response::Text(serde_json::to_string(&reply).expect("replies have text for keys"))).await;
+    out.send(Response::Text(serde_json::to_string(&reply).expect("replies have only string keys"))).await;
     Ok(())
 }
 

@@ -157,7 +157,7 @@ impl Cache {
         let before = check_times.clone();
         change(check_times);
         if *check_times != before {
-            let text = serde_json::to_vec(check_times).expect("names and numbers can be written");
+            let text = serde_json::to_vec(check_times).expect("strings and numbers always serialize");
             let written = tokio::task::spawn_blocking(move || {
                 files::replace(&path, &text).unwrap_or_else(|error| tracing::warn!("{}: {error}", path.display()));
             });

@@ -220,7 +220,9 @@ mod tests {
         let not_up = || RequestError::NotUp { name: "logs".into() };
         let several = RequestError::Several(vec![("logs".into(), not_up()), ("data".into(), refused())]);
         assert_eq!(several.exit_code(), 17);
-        let Response::Failed { sentence: message, exit: 17, .. } = several.response() else { panic!("several failed") };
+        let Response::Failed { sentence: message, exit: 17, .. } = several.response() else {
+            panic!("expected a failure response")
+        };
         assert_eq!(
             message,
             "2 resources failed\nlogs: Failure: (158) logs is not up on this node\nnext: shimai up logs\n\
@@ -228,6 +230,6 @@ mod tests {
         );
         let alone = RequestError::Several(vec![("data".into(), refused())]).response();
         let Response::Refused { code: -2, exit: 17, sentence: message, .. } = alone else { panic!("{alone:?}") };
-        assert_eq!(message, "data: Need access to UpToDate data", "of all resources this one");
+        assert_eq!(message, "data: Need access to UpToDate data", "the error names the resource that failed");
     }
 }

@@ -136,14 +136,14 @@ mod tests {
                 handler: "split-brain",
                 status: None,
             };
-            sender.send(call).expect("somebody listens");
+            sender.send(call).expect("the receiver is alive");
         };
         let line = |resource: &str| format!("call helper name:{resource} helper:split-brain");
         let (mut all, mut one) = (sender.subscribe(), sender.subscribe());
         ["new", "old"].into_iter().for_each(call);
         assert_eq!(handler_lines(&mut all, None, &before), [vec![line("old")], vec![line("new")]]);
         assert_eq!(handler_lines(&mut one, Some("new"), &before), [vec![], vec![line("new")]]);
-        assert!(handler_lines(&mut all, None, &before).concat().is_empty(), "each is told once");
+        assert!(handler_lines(&mut all, None, &before).concat().is_empty(), "each event is reported once");
         ["old"; 6].into_iter().for_each(call);
         let last_sent = [vec!["- skipped 2".to_owned()], vec![line("old"); 4]].concat();
         assert_eq!(handler_lines(&mut all, None, &before), [last_sent, vec![]]);

@@ -48,7 +48,7 @@ impl MemberFile {
     }
 
     pub(super) fn write(&self, node: &Node) -> Result<(), RequestError> {
-        let text = serde_json::to_vec(self).expect("addresses are text");
+        let text = serde_json::to_vec(self).expect("addresses serialize as strings");
         let path = directory(node).join(Self::FILE);
         let is_made = DirBuilder::new().recursive(true).mode(0o700).create(directory(node));
         is_made

@@ -149,7 +149,8 @@ impl Rollout {
     /// the errors of all nodes that failed.
     async fn run_phase_on_all(&self, phase: RolloutPhase) -> Result<BTreeMap<String, Vec<u8>>, String> {
         self.out.set_waiting_for(format!("{} to finish the phase {phase:?}", self.nodes.join(" and ")));
-        let body = serde_json::to_vec(&PhaseRequest { phase, ..self.phase_request.clone() }).expect("it has no maps");
+        let body = serde_json::to_vec(&PhaseRequest { phase, ..self.phase_request.clone() })
+            .expect("the value contains no maps, so it serializes");
         let limit =
             if phase == RolloutPhase::Apply { self.phase_request.trial_timeout + PHASE_TIMEOUT } else { PHASE_TIMEOUT };
         let send_phase = |node: &String| {

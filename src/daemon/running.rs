@@ -412,7 +412,7 @@ impl RunningResource {
     /// Makes the thread panic, as a violated invariant would.
     #[cfg(test)]
     pub(super) fn panic(&self) {
-        self.handle.status(Box::new(|_| panic!("as a test wants it"))).expect("the thread runs");
+        self.handle.status(Box::new(|_| panic!("panic requested by a test"))).expect("the thread runs");
         while !self.is_finished() {
             std::thread::yield_now();
         }

@@ -480,7 +480,7 @@ fn extended_peer_settings(resource: &Resource, peer: &Peer) -> Result<PeerSettin
 }
 
 fn after_split_brain(keyword: &str) -> AfterSplitBrain {
-    AfterSplitBrain::from_keyword(keyword).expect("the configuration has no word that the wire lacks")
+    AfterSplitBrain::from_keyword(keyword).expect("every configuration keyword has a wire value")
 }
 
 fn role_conflict(keyword: RrConflict) -> RoleConflict {
@@ -699,7 +699,7 @@ mod tests {
             "resync-rate 33M; c-max-rate 700M; c-min-rate 4M; c-plan-ahead 15; c-fill-target 24k; c-delay-target 5;";
         let resource = resource("timeout 50; ping-timeout 7; connect-int 3; ping-int 4; sndbuf-size 1M;", disk, "");
         let settings = settings(&resource, [7; 32]).unwrap();
-        let [first, second] = &settings.volumes[..] else { panic!("two volumes") };
+        let [first, second] = &settings.volumes[..] else { panic!("expected two volumes") };
         let expected = ResyncSettings {
             rate_kib: 33 << 10,
             plan_ahead: 15,
@@ -810,7 +810,7 @@ mod tests {
         let message = settings(&unsafe_alone, [0; 32]).unwrap_err().to_string();
         assert!(message.contains("quorum") && message.contains("fence-peer"), "{message}");
         unsafe_alone.peers.clear();
-        assert!(settings(&unsafe_alone, [0; 32]).is_ok(), "nobody else has a vote");
+        assert!(settings(&unsafe_alone, [0; 32]).is_ok(), "no other node has a vote");
     }
 
     #[test]

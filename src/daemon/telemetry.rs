@@ -40,7 +40,7 @@ impl OtlpEndpoint {
             "expected http://HOST:PORT[/PATH], such as http://localhost:4318; for TLS or passwords, use a \
              collector on this machine",
         )?;
-        let address = url.authority().expect("it has a port").to_string();
+        let address = url.authority().expect("the URL has a host and port").to_string();
         Ok(Self { address, path: format!("{}/v1/metrics", url.path().trim_end_matches('/')) })
     }
 

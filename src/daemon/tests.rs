@@ -249,12 +249,12 @@ async fn shutdown_continues_after_its_request_times_out() {
     let mut request = Request::new(Verb::Shutdown, None);
     request.options.timeout_ms = Some(1);
     let abandoned = fixture.request(request).await;
-    assert_eq!(abandoned.exit(), 20, "nobody has begun to end yet: {abandoned:?}");
+    assert_eq!(abandoned.exit(), 20, "shutdown has not begun yet: {abandoned:?}");
     assert_eq!(*fixture.node.shutdown_phase.borrow(), ShutdownPhase::Started);
     assert_eq!(
         fixture.ok(Verb::Status, "data").await.status().len(),
         1,
-        "what has not ended is still there to be seen"
+        "a resource that has not stopped is still listed"
     );
     let refused = fixture.run(Verb::Up, "logs").await;
     assert!(refused.message().contains("is shutting down"), "{refused:?}");
@@ -289,7 +289,7 @@ async fn up_after_a_timed_out_down_stays_up() {
         fixture.run_with_timeout(0, Verb::Down, "data").await;
         fixture.ok(Verb::Up, "data").await;
         assert_eq!(fixture.ok(Verb::Status, "data").await.status().len(), 1);
-        assert!(fixture.directory.path().join("data.nbd").exists(), "its socket is its own");
+        assert!(fixture.directory.path().join("data.nbd").exists(), "the resource keeps its socket");
         // Once the lock is free, the abandoned `down` has finished and cannot remove the new resource.
         drop(fixture.node.resource_locks.acquire("data", Verb::Up, &ReplySink::discarding()).await);
         assert!(fixture.node.find("data").is_some_and(|running| !running.is_finished()));
@@ -360,7 +360,7 @@ async fn shutdown_does_not_wait_for_a_hung_disk() {
     operate::stop_all(&fixture.node).await;
     assert_eq!(fixture.node.names(), Vec::<String>::new());
     drop(fixture.node.resource_locks.acquire("data", Verb::Up, &ReplySink::discarding()).await);
-    assert_eq!(fixture.run(Verb::Status, "data").await.code(), Some(158), "it has ended as it was asked to");
+    assert_eq!(fixture.run(Verb::Status, "data").await.code(), Some(158), "the resource has stopped as requested");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -466,7 +466,7 @@ async fn a_resource_that_is_just_going_down_does_not_fail_the_status_of_all() {
     let fixture = Fixture::new();
     fixture.ok(Verb::Up, "data").await;
     fixture.node.find("data").unwrap().stop_gracefully().await.unwrap();
-    assert_eq!(fixture.node.names(), ["data"], "it is not forgotten yet");
+    assert_eq!(fixture.node.names(), ["data"], "the resource is still registered");
     assert!(fixture.ok(Verb::Status, "all").await.status().is_empty());
 }
 
@@ -510,7 +510,7 @@ async fn an_address_in_use_has_drbds_number_and_why_remembers_it() {
     assert_eq!(fixture.run(Verb::Up, "logs").await.code(), Some(119));
     fixture.ok(Verb::Down, "logs").await;
     let why = fixture.ok(Verb::Why, "logs").await.text();
-    assert!(!why.contains("to bring it up failed"), "that is over: {why}");
+    assert!(!why.contains("to bring it up failed"), "the old failure must not be reported: {why}");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -555,7 +555,7 @@ async fn events_report_resources_coming_up_and_going_down() {
     let fixture = Fixture::new();
     let mut now = Request::new(Verb::Events, Some("data"));
     now.options.now = true;
-    assert_eq!(fixture.request(now.clone()).await.text(), "exists -", "it is configured and may come");
+    assert_eq!(fixture.request(now.clone()).await.text(), "exists -", "the resource is configured and may still start");
     now.volume = Some(0);
     assert_eq!(fixture.request(now.clone()).await.exit(), 1);
     (now.volume, now.resource) = (None, Some("nosuch".into()));

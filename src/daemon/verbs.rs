@@ -68,7 +68,7 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         }
         Verb::Report => {
             let report = collector::report_for_admin(node).await;
-            out.send(Response::Text(serde_json::to_string(&report).expect("a report has text for keys"))).await;
+            out.send(Response::Text(serde_json::to_string(&report).expect("a report has only string keys"))).await;
         }
         Verb::DrillPassed => collector::record_drill(node).await,
         Verb::Version if request.options.json => out.send(io_backend::describe(node).await).await,

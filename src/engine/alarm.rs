@@ -85,7 +85,11 @@ mod tests {
         }
         assert_eq!(ring.len(), 1);
         assert_eq!(alarm.wait_timeout(now, None, &mut ring), None);
-        assert_eq!(alarm.wait_timeout(now + SECOND, Some(now), &mut ring), Some(Duration::ZERO), "it has passed");
+        assert_eq!(
+            alarm.wait_timeout(now + SECOND, Some(now), &mut ring),
+            Some(Duration::ZERO),
+            "the deadline has passed"
+        );
         assert_eq!(ring.len(), 1);
     }
 
@@ -109,7 +113,7 @@ mod tests {
                     alarm.on_fired(number);
                 }
             }
-            assert!(clock::now() < deadline + SECOND * 10, "not the timer of an hour");
+            assert!(clock::now() < deadline + SECOND * 10, "the one-hour timer must not be the one that fires");
         }
         assert_eq!((ring.len(), alarm.next_number), (1, 3), "a deadline that has a timer gets no second one");
     }

@@ -555,7 +555,7 @@ mod tests {
     #[test]
     fn deliver_blocks_until_the_mailbox_has_room_or_is_closed() {
         let resource_mailbox = ResourceMailbox {
-            mailbox: Mailbox::new(1).expect("a mailbox"),
+            mailbox: Mailbox::new(1).expect("a mailbox can be created"),
             is_closed: Arc::new(AtomicBool::new(false)),
         };
         let deliver = |resource_mailbox: &ResourceMailbox| {
@@ -572,10 +572,10 @@ mod tests {
             clock::pause(MAILBOX_RETRY_INTERVAL);
         }
         assert!(matches!(found[..], [Control::ResyncOrder, Control::HandlerExited { .. }]));
-        helper.join().expect("it has left its word");
+        helper.join().expect("the helper has posted its result");
         resource_mailbox.try_send(Control::ResyncOrder).expect("there is room");
         let helper = deliver(&resource_mailbox);
         resource_mailbox.close();
-        helper.join().expect("nobody reads any more");
+        helper.join().expect("the helper ends when the receiver is gone");
     }
 }

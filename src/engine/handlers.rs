@@ -228,6 +228,6 @@ mod tests {
         status.peers[0].volumes[1].peer_disk = DiskState::Unknown;
         assert_eq!(up_to_date_nodes(&status), 0x8000_0000);
         status.volumes[0].disk = DiskState::Consistent;
-        assert_eq!(up_to_date_nodes(&status), 0x8000_0000, "this node is the one that asks");
+        assert_eq!(up_to_date_nodes(&status), 0x8000_0000, "only the calling node is up to date");
     }
 }

@@ -182,7 +182,7 @@ impl Inbox {
                     self.parse_piece(piece, out);
                 }
             }
-            _ => unreachable!("nothing else receives"),
+            _ => unreachable!("no other operation receives"),
         }
     }
 

@@ -362,7 +362,7 @@ pub fn dump_md(location: &MetadataLocation, force: bool) -> Result<String, Offli
         let words = device.read_bitmap(&superblock, &layout).await?;
         let slots: Vec<&[u64]> = words.iter().map(Vec::as_slice).collect();
         let mut text = String::new();
-        dump::write(&superblock, &layout, &slots, &mut text).expect("a string takes everything");
+        dump::write(&superblock, &layout, &slots, &mut text).expect("writing to a String cannot fail");
         Ok(text)
     })
 }

@@ -260,7 +260,7 @@ impl ResourceLoop {
         Ok(())
     }
 
-    /// Waits up to `patience` for completions, and turns them into events. Busy-polls instead of sleeping if the last
+    /// Waits up to `timeout` for completions, and turns them into events. Busy-polls instead of sleeping if the last
     /// wait was short.
     fn wait(&mut self, timeout: Option<Duration>, completions: &mut Vec<Completion>) -> Result<(), EngineError> {
         let awake_until = self.now + self.spec.busy_poll;
@@ -295,7 +295,7 @@ impl ResourceLoop {
                     self.links.on_failed(ended, *now, ring, events);
                 }
             }
-            _ => unreachable!("nothing else receives"),
+            _ => unreachable!("no other operation receives"),
         }
     }
 

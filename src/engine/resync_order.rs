@@ -119,7 +119,7 @@ mod tests {
     use crate::io::wake::Mailbox;
 
     fn new_mailbox() -> ResourceMailbox {
-        let mailbox = Mailbox::new(16).expect("a mailbox");
+        let mailbox = Mailbox::new(16).expect("a mailbox can be created");
         ResourceMailbox { mailbox, is_closed: Arc::new(AtomicBool::new(false)) }
     }
 
@@ -150,7 +150,7 @@ mod tests {
         assert_eq!(
             (count_notifications(&third), order.blocked_volumes("third")),
             (1, vec![(0, true)]),
-            "through the second"
+            "blocked indirectly, through the second resource"
         );
         order.set_blocking("first", VolumeNumber(0), false);
         assert_eq!((count_notifications(&second), order.blocked_volumes("second")), (1, vec![(0, false), (1, false)]));
@@ -162,7 +162,7 @@ mod tests {
         assert_eq!(
             (count_notifications(&third), order.blocked_volumes("third")),
             (1, vec![(0, false)]),
-            "what is not there holds up nobody"
+            "a removed resource blocks nothing"
         );
     }
 

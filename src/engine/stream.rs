@@ -113,7 +113,7 @@ impl Stream {
 
     /// Returns the queue for outgoing data. With TLS, this is the queue before encryption.
     pub(super) fn outbox(&mut self) -> &mut Outbox {
-        assert!(!self.is_handshake_offloaded, "nobody has anything to say before the handshake is through");
+        assert!(!self.is_handshake_offloaded, "nothing is sent before the handshake completes");
         self.tls_session.as_mut().map_or(&mut self.outbox, |tls_session| &mut tls_session.outbox)
     }
 
@@ -245,7 +245,11 @@ impl Stream {
         let received = std::mem::take(out);
         if tls_session.is_handshaking() {
             let queue = handshakes.queue().map_err(ReceiveEnd::Tls)?;
-            let job = (Tag::decode(completion.tag), self.tls_session.take().expect("it is there"), received.concat());
+            let job = (
+                Tag::decode(completion.tag),
+                self.tls_session.take().expect("the stream has a TLS session"),
+                received.concat(),
+            );
             queue.send(job).expect("the thread lives as long as its queue");
             self.is_handshake_offloaded = true;
             return result;

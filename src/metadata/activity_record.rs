@@ -427,7 +427,7 @@ mod tests {
         #[test]
         fn any_bytes_can_be_decoded(mut bytes in proptest::collection::vec(any::<u8>(), METADATA_BLOCK_BYTES)) {
             bytes[..4].copy_from_slice(&MAGIC.to_be_bytes());
-            let block: &[u8; METADATA_BLOCK_BYTES] = bytes.as_slice().try_into().expect("as long as asked for");
+            let block: &[u8; METADATA_BLOCK_BYTES] = bytes.as_slice().try_into().expect("the slice has the requested length");
             let crc = checksum(block);
             bytes[CRC_AT..CRC_AT + 4].copy_from_slice(&crc.to_be_bytes());
             prop_assert!(ActivityRecord::decode(&bytes).is_ok());

@@ -260,7 +260,7 @@ mod tests {
     fn a_lost_log_of_a_primary_sets_every_bit_when_asked() {
         let mut disk = disk(Format::V09, 3, DeviceFlags::PRIMARY_IND);
         disk.words[1][0] = 1;
-        let applied = disk.apply(&[GARBAGE; 8], Unusable::SetAll).expect("never refuses");
+        let applied = disk.apply(&[GARBAGE; 8], Unusable::SetAll).expect("SetAll never fails");
         let bits = disk.layout.usable_sectors / 8;
         assert_eq!((applied.verdict, applied.bits_set), (Verdict::AllSet, 3 * bits - 1));
         assert_eq!(disk.words[2].iter().map(|word| u64::from(word.count_ones())).sum::<u64>(), bits);

@@ -453,7 +453,7 @@ mod tests {
     fn refusal(change: impl FnOnce(&mut Superblock)) -> String {
         let mut superblock = fresh(Format::V09, 3);
         change(&mut superblock);
-        validate(&superblock).expect_err("not acceptable").to_string()
+        validate(&superblock).expect_err("the superblock is invalid").to_string()
     }
 
     #[test]
@@ -615,7 +615,7 @@ mod tests {
             bytes[MAGIC_AT..MAGIC_AT + 4].copy_from_slice(&magic.to_be_bytes());
             for placement in [Placement::Internal, Placement::FlexibleExternal, Placement::Indexed(3)] {
                 for device_bytes in [device_bytes, DEVICE] {
-                    let unverified = UnverifiedSuperblock::decode(&bytes).expect("it has a magic");
+                    let unverified = UnverifiedSuperblock::decode(&bytes).expect("the block has the magic number");
                     let _ = unverified.judge(placement, device_bytes);
                 }
             }

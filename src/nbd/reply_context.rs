@@ -77,7 +77,7 @@ impl ReplyContext {
         let bytes = u32::try_from(bytes).expect("payloads are limited");
         let header = ChunkHeader { flags, kind, cookie: self.cookie, bytes };
         match self.headers {
-            Headers::Simple => unreachable!("nothing is sent in chunks to who has not asked for them"),
+            Headers::Simple => unreachable!("chunks are sent only to clients that negotiated them"),
             Headers::Structured => header.encode(out),
             Headers::Extended => header.encode_extended(self.offset, out),
         }

@@ -56,7 +56,7 @@ impl Rope {
         }
         let mut array = [0; N];
         let filled = self.drain_into(&mut array);
-        assert_eq!(filled, N, "a rope holds as many bytes as it counts");
+        assert_eq!(filled, N, "the rope's length must match its chunks");
         Some(array)
     }
 
@@ -75,7 +75,7 @@ impl Rope {
         }
         let mut assembled = BytesMut::zeroed(count);
         let filled = self.drain_into(&mut assembled);
-        assert_eq!(filled, count, "a rope holds as many bytes as it counts");
+        assert_eq!(filled, count, "the rope's length must match its chunks");
         Some(assembled.freeze())
     }
 

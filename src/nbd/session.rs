@@ -247,7 +247,7 @@ impl Session {
     pub fn reply(&mut self, slot: u32, reply: Reply, header_out: &mut BytesMut) -> Vec<Bytes> {
         match &mut self.phase {
             Phase::Transmitting(transmission) => transmission.reply(slot, reply, header_out),
-            Phase::Negotiating(_) | Phase::Closed => panic!("a command was replied to before there was one"),
+            Phase::Negotiating(_) | Phase::Closed => panic!("a reply was given outside the transmission phase"),
         }
     }
 
@@ -360,7 +360,7 @@ impl Session {
         if let Phase::Transmitting(transmission) = &self.phase {
             transmission.check(&self.limits);
         }
-        assert!(!self.is_closed() || self.input.len() == 0, "nothing is kept that will not be read");
+        assert!(!self.is_closed() || self.input.len() == 0, "a closed session must not keep input");
     }
 
     /// Closes the session for input. An open export is kept, so that replies to commands in flight can still be

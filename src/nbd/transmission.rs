@@ -310,7 +310,7 @@ impl Transmission {
 
     fn on_payload(&mut self, payload: Bytes, out: &mut Vec<Output>) -> Step {
         let Expect::Payload(request) = std::mem::replace(&mut self.expect, Expect::Header) else {
-            unreachable!("a payload arrives where one is expected");
+            unreachable!("called only while a payload is expected");
         };
         match complete(&request, payload, &self.export, &self.terms) {
             Ok(kind) => self.begin(&request, kind, out),
@@ -321,7 +321,7 @@ impl Transmission {
 
     fn on_discarded(&mut self, out: &mut Vec<Output>) -> Step {
         let Expect::Discard { request, refused, .. } = std::mem::replace(&mut self.expect, Expect::Header) else {
-            unreachable!("bytes are discarded where some are to be");
+            unreachable!("called only while bytes are being discarded");
         };
         self.send_error(&request, &refused, out);
         Step::Progress
@@ -332,7 +332,7 @@ impl Transmission {
         self.payload_bytes_in_flight += payload_bytes;
         let reply_context = ReplyContext::of(request, self.terms.headers);
         let slot = self.in_flight.insert(InFlight { reply_context, command: request.command, payload_bytes });
-        let slot = u32::try_from(slot).expect("slots are as few as commands in flight");
+        let slot = u32::try_from(slot).expect("the limit on commands in flight bounds the slot number");
         out.push(Output::Command(Command { cookie: request.cookie, slot, kind }));
     }
 

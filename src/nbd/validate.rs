@@ -329,7 +329,11 @@ mod tests {
     #[test]
     fn df_flag_is_valid_only_on_reads_with_structured_replies() {
         assert_eq!(validation_error(&disk(), true, 0, 4, 0, 512), None);
-        assert_eq!(validation_error(&disk(), true, 1, 4, 0, 512), Some(NbdErrno::EINVAL), "only of reads");
+        assert_eq!(
+            validation_error(&disk(), true, 1, 4, 0, 512),
+            Some(NbdErrno::EINVAL),
+            "the flag is valid only for reads"
+        );
     }
 
     #[test]

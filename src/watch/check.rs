@@ -12,7 +12,7 @@ pub use self::{CheckScope as Scope, failure_reason as objection};
 
 /// A health check. `docs/guide/monitoring.md` describes each one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[allow(missing_docs, reason = "NAMES says what each means")]
+#[allow(missing_docs, reason = "NAMES documents each variant")]
 pub enum Check {
     Health,
     Primary,

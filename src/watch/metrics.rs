@@ -146,7 +146,7 @@ fn families<T>(
         supplement,
     );
     let families = FAMILIES.iter().filter_map(|&(name, help)| Some((name, help, found.remove(name)?))).collect();
-    assert!(found.is_empty(), "every metric has its row");
+    assert!(found.is_empty(), "every metric must be documented");
     families
 }
 

@@ -314,7 +314,11 @@ mod tests {
         let error = receiver.receive(&Packet::Bitmap(Bytes::from_static(&[0; 8])), &mut bitmap).unwrap_err();
         assert_eq!(error.to_string(), "receive_bitmap_plain:want (128) != size (8)");
         assert_eq!(receiver.receive(&Packet::Ping, &mut bitmap), Err(BitmapError::Unexpected));
-        assert_eq!(receiver.receive(&Packet::Bitmap(Bytes::new()), &mut bitmap).ok(), None, "too early an end");
+        assert_eq!(
+            receiver.receive(&Packet::Bitmap(Bytes::new()), &mut bitmap).ok(),
+            None,
+            "the bitmap ends too early"
+        );
     }
 
     #[test]

@@ -294,7 +294,7 @@ impl Packet {
     /// length that the receiver would refuse. The caller decides what to send by what was agreed, so these are our
     /// mistakes.
     pub fn encode(&self, version: u32, features: Features, volume: VolumeNumber, out: &mut BytesMut) -> Option<Bytes> {
-        let command = self.command(version).expect("what was ignored on receipt is never sent");
+        let command = self.command(version).expect("ignored packets are never sent");
         debug_assert!(self.supported(version, features), "{command} is not part of version {version}");
         let version = if command.precedes_agreement() { PROTOCOL_BEFORE_AGREEMENT } else { version };
         debug_assert!(version >= 100 || volume.0 == 0, "headers before version 100 know volume 0 only");

@@ -51,7 +51,7 @@ impl Sizes {
     }
 
     pub(super) fn encode(&self, with_limits: bool, out: &mut impl BufMut) {
-        debug_assert!(!with_limits || self.limits.is_some(), "the feature WSAME promises queue limits");
+        debug_assert!(!with_limits || self.limits.is_some(), "the feature WSAME requires queue limits");
         out.put_u64(self.d_size);
         out.put_u64(self.u_size);
         out.put_u64(self.c_size);

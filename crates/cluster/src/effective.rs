@@ -350,13 +350,13 @@ pub(super) mod tests {
     fn promoted_volume_monitor_defaults_to_on_fail_demote() {
         let promoted = |text: &str| {
             let configuration = configuration(&state(text));
-            let found = draft::find(&configuration.services, "data").expect("it is there").clone();
+            let found = draft::find(&configuration.services, "data").expect("the service exists").clone();
             let ServiceKind::Primitive(primitive) = found.kind else { panic!("{found:?}") };
             primitive
                 .operations
                 .iter()
                 .find(|configured| configured.role == Some(Role::Promoted))
-                .expect("it is watched")
+                .expect("the promoted role has a monitor")
                 .on_fail
         };
         assert_eq!(promoted("resource create data volume promotable\n"), Some(OnFail::Demote));

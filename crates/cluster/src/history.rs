@@ -388,7 +388,7 @@ mod tests {
         if let Report::Operation { incarnation, .. } = &mut later {
             incarnation.counter += 1;
         }
-        assert!(!is_duplicate_or_stale(&status, &later), "a new daemon counts from the beginning");
+        assert!(!is_duplicate_or_stale(&status, &later), "a restarted daemon restarts its sequence numbers");
     }
 
     /// The node was absent and is probed again. A monitor result from its absence would wrongly count as a failure.

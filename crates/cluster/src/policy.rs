@@ -251,7 +251,7 @@ mod tests {
                 Err(error) => return assert!(error.to_string().contains(expected), "{error}"),
             };
             written = preferences.follow(&written, &status).map_or(written, |change| change.configuration);
-            assert!(preferences.follow(&written, &status).is_none(), "the same answer is no change");
+            assert!(preferences.follow(&written, &status).is_none(), "an identical result is not a change");
         }
         let plan = domain::plan(&written, &status, Timestamp(0));
         let mut starts: Vec<String> = plan.actions.iter().map(ToString::to_string).collect();
@@ -259,7 +259,7 @@ mod tests {
         starts.sort();
         assert_eq!(starts.join(", "), expected);
         let withdrawn = Preferences::default().follow(&written, &status).map_or(written, |change| change.configuration);
-        assert_eq!(withdrawn, effective::written(&state), "nothing stays");
+        assert_eq!(withdrawn, effective::written(&state), "no preference remains");
     }
 
     #[test]

@@ -30,7 +30,7 @@ impl Score {
     #[must_use]
     pub fn new(value: i64) -> Self {
         let end = i64::from(INFINITY);
-        Self(i32::try_from(value.clamp(-end, end)).expect("the ends fit"))
+        Self(i32::try_from(value.clamp(-end, end)).expect("the clamped value fits"))
     }
 
     /// Reads a score as Pacemaker does: up to the first character that is not a digit, and zero if there is no number.
@@ -58,7 +58,7 @@ impl Score {
     pub fn attenuated(self, weight: f32) -> Self {
         #[expect(clippy::cast_precision_loss, reason = "at most a million")]
         let exact = f64::from(weight * self.0 as f32);
-        #[expect(clippy::cast_possible_truncation, reason = "at most a million, and cut on purpose")]
+        #[expect(clippy::cast_possible_truncation, reason = "at most a million, and truncated on purpose")]
         let rounded = (exact + 0.5_f64.copysign(exact)) as i64;
         match rounded {
             0 if self.0 != 0 && weight > 0.0 => Self(1),

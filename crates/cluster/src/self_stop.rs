@@ -166,7 +166,7 @@ mod tests {
         let nodes = ["a", "b"].map(|name| Node { name: name.into(), id: name.into(), ..Node::default() });
         let bare = Configuration { nodes: nodes.into(), ..Configuration::default() };
         let text = format!("property set stonith-enabled=false\n{text}");
-        let configuration = commands::load(&bare, &text).expect("it can be read").configuration;
+        let configuration = commands::load(&bare, &text).expect("the configuration parses").configuration;
         let ran = draft::all(&configuration.services).iter().map(|service| (service.id.clone(), started())).collect();
         let lost = NodeStatus { history: ran, is_expected: true, ..NodeStatus::default() };
         let (is_member, has_manager, join) = (true, true, JoinState::Member);
@@ -202,7 +202,7 @@ mod tests {
     #[test]
     fn new_grace_period_does_not_stop_an_already_recovered_service() {
         let (configuration, mut status) = lost("resource create web systemd:nginx\n");
-        status.nodes.get_mut("b").expect("it is there").history = BTreeMap::from([("web".to_owned(), started())]);
+        status.nodes.get_mut("b").expect("the node exists").history = BTreeMap::from([("web".to_owned(), started())]);
         let last_contacts = BTreeMap::from([("a".to_owned(), LOST)]);
         mark_possibly_running(&configuration, &mut status, &last_contacts, (LOST, Timestamp(0)), LeaseTiming::ORDINARY);
         assert!(status.nodes["a"].doubtful.contains("web"));
@@ -237,7 +237,8 @@ mod tests {
         let volume = "resource create data volume promotable\n\
                       resource create web systemd:nginx --group site --with data\n";
         let both = format!("{volume}resource create address vip address=192.0.2.1\n");
-        let configuration = commands::load(&Configuration::default(), &both).expect("it can be read").configuration;
+        let configuration =
+            commands::load(&Configuration::default(), &both).expect("the configuration parses").configuration;
         assert_eq!(Vec::from_iter(lease_bound_services(&configuration)), ["web"]);
         assert_eq!(planned("resource create web systemd:nginx meta requires=quorum\n", 2.0).0, ["start web on b"]);
         assert_eq!(planned("resource create web systemd:nginx clone\n", 2.0).0, ["start web on b"]);

@@ -517,11 +517,17 @@ mod tests {
         let start = |counter, random| Entry::Start { node: "a".into(), incarnation: Incarnation { counter, random } };
         apply_entry(&mut state, start(2, 7)).unwrap();
         apply_entry(&mut state, start(2, 7)).unwrap();
-        assert!(matches!(apply_entry(&mut state, start(2, 8)), Err(Refusal::OldStart { .. })), "a copy of the machine");
+        assert!(
+            matches!(apply_entry(&mut state, start(2, 8)), Err(Refusal::OldStart { .. })),
+            "a clone of the machine is refused"
+        );
         assert!(matches!(apply_entry(&mut state, start(1, 7)), Err(Refusal::OldStart { .. })));
         apply_entry(&mut state, start(3, 1)).unwrap();
         apply_entry(&mut state, Entry::Admit { node: "a".into(), member: member(1) }).unwrap();
-        assert!(matches!(apply_entry(&mut state, start(2, 7)), Err(Refusal::OldStart { .. })), "it has only moved");
+        assert!(
+            matches!(apply_entry(&mut state, start(2, 7)), Err(Refusal::OldStart { .. })),
+            "the same incarnation at another address is refused"
+        );
         apply_entry(&mut state, Entry::Admit { node: "a".into(), member: member(2) }).unwrap();
         apply_entry(&mut state, start(1, 1)).unwrap();
     }

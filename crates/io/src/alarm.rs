@@ -81,7 +81,7 @@ impl Alarm {
 /// # Errors
 /// The runtime cannot watch it.
 pub fn register_async<S: AsRawFd>(owner: S) -> io::Result<AsyncFd<S>> {
-    #[allow(deprecated, reason = "newer versions want a promise that the descriptor stays the same; ours are owned")]
+    #[allow(deprecated, reason = "newer versions require a guarantee that the descriptor stays valid; ours are owned")]
     AsyncFd::new(owner)
 }
 

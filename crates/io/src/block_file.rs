@@ -192,7 +192,7 @@ impl BlockFile {
         let (file, is_direct) = open_for_mode(path, mode)?;
         let descriptor = Descriptor::from(file);
         let geometry = geometry::measure(&descriptor, is_direct, mode.read_only).map_err(fail("measure"))?;
-        let fd = descriptor.try_into_owned().expect("nobody else has seen it");
+        let fd = descriptor.try_into_owned().expect("the descriptor has not been shared");
         let descriptor = Descriptor::store(fd, geometry.alignment, geometry.space_unit);
         Ok(Self { path: path.to_owned(), descriptor, geometry, mode, is_direct, _exclusive: exclusive })
     }
@@ -608,7 +608,7 @@ mod tests {
                 buffer.fill(0);
                 file.read_at(&mut buffer, 8192).unwrap();
                 assert!(buffer.iter().all(|byte| *byte == 7));
-                assert!(file.read_at(&mut buffer, SIZE).is_err(), "nothing is behind the end");
+                assert!(file.read_at(&mut buffer, SIZE).is_err(), "a read past the end fails");
                 assert!(file.offset_alignment() <= 4096 && file.memory_alignment() <= 4096);
             }
         }
@@ -631,7 +631,7 @@ mod tests {
             assert_eq!(unsafe { libc::mincore(mapped.as_ptr().cast_mut().cast(), 1 << 20, pages.as_mut_ptr()) }, 0);
             pages.iter().filter(|page| **page & 1 == 1).count()
         };
-        assert_eq!(resident(), 256, "who made it left it there");
+        assert_eq!(resident(), 256, "the creator left the pages in the cache");
         file.leave_page_cache().unwrap();
         assert_eq!(resident(), 0);
     }

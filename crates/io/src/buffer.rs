@@ -433,7 +433,7 @@ mod tests {
         drop(buffers);
         assert_eq!(pool.cached_bytes(), 8192 + (4 << 20));
         drop(pool.take(33 << 20));
-        assert_eq!(pool.cached_bytes(), 8192 + (4 << 20), "nobody asks for that again");
+        assert_eq!(pool.cached_bytes(), 8192 + (4 << 20), "unused buffers are freed");
     }
 
     #[test]
@@ -444,7 +444,7 @@ mod tests {
         let after_the_burst = pool.cached_bytes();
         assert_eq!(after_the_burst, 4 * (32 << 20) + 10 * 4096);
         pool.trim();
-        assert_eq!(pool.cached_bytes(), after_the_burst, "it was needed just now");
+        assert_eq!(pool.cached_bytes(), after_the_burst, "recently used buffers are kept");
         // Three of the small ones at once are in use from time to time.
         drop((0..3).map(|_| pool.take(4096)).collect::<Vec<_>>());
         pool.trim();
@@ -491,7 +491,7 @@ mod tests {
         chunk.append(b"payload");
         assert_eq!(header, Bytes::from_static(b"header"));
         assert_eq!(chunk.bytes(6..13).unwrap(), Bytes::from_static(b"payload"));
-        assert_eq!(chunk.bytes(4..8).unwrap(), Bytes::from_static(b"erpa"), "a slice may span two receptions");
+        assert_eq!(chunk.bytes(4..8).unwrap(), Bytes::from_static(b"erpa"), "a slice may span two receives");
         assert_eq!(chunk.received(), b"headerpayload");
         assert_eq!(chunk.remaining(), 4096 - 13);
     }

@@ -242,7 +242,7 @@ impl AsyncStore {
 
 /// Converts an offset or length within an in-memory buffer to `usize`.
 fn position(bytes: u64) -> usize {
-    usize::try_from(bytes).expect("what is in memory has a length in memory")
+    usize::try_from(bytes).expect("the length of an in-memory buffer fits in usize")
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ impl Cgroup {
 
     /// Kills all processes in the cgroups of an owner that has exited, and removes the cgroups. Waits at most a second
     /// for each.
-    #[expect(clippy::disallowed_methods, reason = "others' children cannot be waited for")]
+    #[expect(clippy::disallowed_methods, reason = "processes that are not our children cannot be waited for")]
     pub fn clear_all_of(owner: &Path) {
         let entries = own_directory().and_then(|dir| fs::read_dir(dir).ok()).into_iter().flatten().flatten();
         let prefix = prefix(owner);

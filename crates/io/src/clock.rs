@@ -26,10 +26,7 @@ pub fn time_of_day() -> std::time::Duration {
 }
 
 /// Sleeps on this thread. Only for helper threads that must poll; other code waits for an event.
-#[expect(
-    clippy::disallowed_methods,
-    reason = "the one place that sleeps; the kernel has no event for what is waited for"
-)]
+#[expect(clippy::disallowed_methods, reason = "the only sleep; the kernel has no event for the awaited condition")]
 pub fn pause(duration: std::time::Duration) {
     std::thread::sleep(duration);
 }

@@ -57,7 +57,7 @@ pub fn reset(address: IpAddr) -> io::Result<usize> {
     socket.connect(&SocketAddr::new(0, 0))?;
     let mut count = 0;
     for family in [libc::AF_INET, libc::AF_INET6] {
-        let family = u8::try_from(family).expect("families are small numbers");
+        let family = u8::try_from(family).expect("address families fit in u8");
         let blank = SocketId { family, identity: [0; IDENTITY] };
         for found in send_request(&socket, BY_FAMILY, DUMP, &blank)? {
             if found.local_address() != address {
@@ -93,7 +93,7 @@ fn encode_request(kind: u16, flags: u16, socket_id: &SocketId) -> Vec<u8> {
     bytes.extend([socket_id.family, libc::IPPROTO_TCP as u8, 0, 0]);
     bytes.extend(LIVE_STATES.to_ne_bytes());
     bytes.extend(socket_id.identity);
-    let length = u32::try_from(bytes.len()).expect("it is a short message");
+    let length = u32::try_from(bytes.len()).expect("the message is short");
     bytes[..4].copy_from_slice(&length.to_ne_bytes());
     bytes
 }
@@ -154,7 +154,7 @@ mod tests {
             let (mut next, mut theirs) = pair(LOCAL_ADDRESS);
             assert_eq!(reset("127.83.0.8".parse().unwrap()).unwrap(), 0);
             io::Write::write_all(&mut theirs, &[1]).unwrap();
-            io::Read::read_exact(&mut next, &mut [0]).expect("who listens still does, and others are left alone");
+            io::Read::read_exact(&mut next, &mut [0]).expect("the listener and other connections are unaffected");
         }
     }
 

@@ -15,7 +15,7 @@ use super::descriptor::checked;
 
 /// Holds the `O_EXCL` claim until the last clone is dropped.
 #[derive(Clone, Debug)]
-pub(super) struct Exclusive(#[expect(dead_code, reason = "to hold it is all")] Arc<std::fs::File>);
+pub(super) struct Exclusive(#[expect(dead_code, reason = "only held, to keep the lock")] Arc<std::fs::File>);
 
 /// The claims of this process, by the number of the device.
 static CLAIMS: Mutex<BTreeMap<u64, Weak<std::fs::File>>> = Mutex::new(BTreeMap::new());

@@ -100,7 +100,7 @@ fn direct_alignment(descriptor: &Descriptor) -> Option<Alignment> {
 /// The O_DIRECT alignment when `statx` does not report it: a device's logical block; for a file, a sector if a test
 /// read works, else a page.
 fn fallback_alignment(descriptor: &Descriptor, logical_block: u32) -> Alignment {
-    let page = u32::try_from(ALIGNMENT).expect("a page is small");
+    let page = u32::try_from(ALIGNMENT).expect("the page size fits in u32");
     let unit = match descriptor.kind() {
         DescriptorKind::BlockDevice => logical_block,
         _ if can_read_direct(descriptor, SECTOR as usize) => SECTOR,
@@ -176,7 +176,7 @@ mod tests {
                      2: -> FLOCK  ADVISORY  WRITE 13 fe:00:78 0 EOF\n\
                      3: FLOCK  ADVISORY  WRITE -1 fe:00:79 0 EOF\nnonsense\n";
         assert_eq!(parse_lock_holder(table, "fe:00:77"), Some(4242));
-        assert_eq!(parse_lock_holder(table, "fe:00:78"), None, "it only waits");
-        assert_eq!(parse_lock_holder(table, "fe:00:79"), None, "a process of another namespace has no number here");
+        assert_eq!(parse_lock_holder(table, "fe:00:78"), None, "a process that waits for the lock is not its holder");
+        assert_eq!(parse_lock_holder(table, "fe:00:79"), None, "a process in another namespace has no PID here");
     }
 }

@@ -142,7 +142,7 @@ mod tests {
         let path = directory.path().join("disk");
         fs::write(&path, [0; 512]).unwrap();
         let reader = File::open(&path).unwrap();
-        assert!(!has_locked_range(&File::open(&path).unwrap()), "to read a file is not to use it");
+        assert!(!has_locked_range(&File::open(&path).unwrap()), "a reader does not lock the file");
         let (l_type, l_whence) = (libc::F_RDLCK as libc::c_short, libc::SEEK_SET as libc::c_short);
         let lock = libc::flock { l_type, l_whence, l_start: 201, l_len: 1, l_pid: 0 };
         nix::fcntl::fcntl(&reader, nix::fcntl::FcntlArg::F_OFD_SETLK(&lock)).unwrap();

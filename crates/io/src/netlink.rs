@@ -317,7 +317,7 @@ mod tests {
         // Without privileges the error is EPERM. Nothing is changed in either case.
         let error = netlink.put(&Address { index: 1 << 30, ..known }, true).unwrap_err();
         assert!([Some(libc::ENODEV), Some(libc::EPERM)].contains(&error.raw_os_error()), "{error}");
-        assert!(!netlink.addresses().unwrap().is_empty(), "the next question is answered");
+        assert!(!netlink.addresses().unwrap().is_empty(), "the next request gets a reply");
     }
 
     #[test]

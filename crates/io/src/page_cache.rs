@@ -136,7 +136,7 @@ impl Context {
                 unsafe { libc::syscall(libc::SYS_io_getevents, self.0, wanted, wanted, rest.as_mut_ptr(), no_limit) };
             match usize::try_from(count) {
                 Ok(count) => rest = &mut rest[count..],
-                Err(_) => assert_eq!(Errno::last(), Errno::EINTR, "context and room are ours"),
+                Err(_) => assert_eq!(Errno::last(), Errno::EINTR, "the context and the event buffer are valid"),
             }
         }
         for IoEvent { data, result, .. } in &events {

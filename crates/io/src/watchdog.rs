@@ -265,7 +265,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("watchdog");
         nix::unistd::mkfifo(&path, nix::sys::stat::Mode::S_IRWXU).unwrap();
-        assert!(Watchdog::open(&path, TIMEOUT).is_err(), "nobody listens");
+        assert!(Watchdog::open(&path, TIMEOUT).is_err(), "no process listens on the socket");
         let mut reader = std::fs::OpenOptions::new().read(true).custom_flags(libc::O_NONBLOCK).open(&path).unwrap();
         let mut watchdog = Watchdog::open(&path, TIMEOUT).unwrap();
         watchdog.feed().unwrap();

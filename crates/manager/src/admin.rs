@@ -309,7 +309,7 @@ impl Manager {
             // The client formats the events, in its own language.
             AdminOperation::Timeline(timeline_options) => {
                 let events: Vec<&TimelineEvent> = state.timeline.after(timeline_options.after).collect();
-                text_outcome(serde_json::to_string(&events).expect("happenings have text for keys"))
+                text_outcome(serde_json::to_string(&events).expect("timeline events have only string keys"))
             }
             AdminOperation::Save { file, .. } | AdminOperation::Load { file, text: None, .. } => {
                 Err(AdminError::Unfit(format!("the daemon cannot read {file} itself; use the `shimai` command")))

@@ -46,7 +46,7 @@ impl Alerts {
 async fn serve(mut waiting: mpsc::Receiver<AlertCall>) {
     let slots = Arc::new(Semaphore::new(RUNNING_MAX));
     while let Some(call) = waiting.recv().await {
-        let slot = Arc::clone(&slots).acquire_owned().await.expect("nobody closes it");
+        let slot = Arc::clone(&slots).acquire_owned().await.expect("the semaphore is never closed");
         tokio::spawn(async move {
             run(call).await;
             drop(slot);
@@ -119,7 +119,7 @@ mod tests {
                 tokio::time::sleep(Duration::from_millis(10)).await;
             }
         };
-        tokio::time::timeout(TEST_TIMEOUT, wait_for_log).await.expect("it is told");
+        tokio::time::timeout(TEST_TIMEOUT, wait_for_log).await.expect("the alert is delivered");
         assert_eq!(std::fs::read_to_string(log_file).unwrap(), "said\n");
     }
 }

@@ -202,7 +202,7 @@ mod tests {
         let result = shell("sleep 30 & echo $!", "", LONG_TIMEOUT);
         assert_eq!(result.ending, ProgramExit::Exited(0));
         let server: i32 = String::from_utf8(result.output).unwrap().trim().parse().unwrap();
-        nix::sys::signal::kill(Pid::from_raw(server), Signal::SIGKILL).expect("it is still there");
+        nix::sys::signal::kill(Pid::from_raw(server), Signal::SIGKILL).expect("the server still runs");
         assert!(result.took < Duration::from_secs(20));
     }
 

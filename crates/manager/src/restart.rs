@@ -134,7 +134,7 @@ mod tests {
         let runs = fate(&["a"], &[], None);
         assert_eq!(case(&runs, None, TargetState::Stopped), "web to stop: it is Started on a");
         assert_eq!(case(&runs, Some("a"), TargetState::Stopped), "web to stop: it is Started on a");
-        assert_eq!(case(&runs, Some("b"), TargetState::Stopped), "nothing", "another instance is not meant");
+        assert_eq!(case(&runs, Some("b"), TargetState::Stopped), "nothing", "another instance is not affected");
         assert_eq!(case(&fate(&[], &["a"], None), None, TargetState::Stopped), "nothing");
         assert_eq!(case(&fate(&[], &["a"], None), None, TargetState::Started), "web to be Started on a: it is Stopped");
         assert_eq!(case(&fate(&["a"], &["a"], None), None, TargetState::Started), "nothing");

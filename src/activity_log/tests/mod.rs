@@ -26,7 +26,7 @@ fn planned_records_match_the_format_sample() {
     let mut log = ActivityLog::new(67, 0);
     assert_eq!(log.begin(1, ExtentIndex(3), ExtentIndex(3)), Begin::Queued);
     assert_eq!(log.begin(2, ExtentIndex(5), ExtentIndex(5)), Begin::Queued);
-    let plan = log.next_record().expect("two wait");
+    let plan = log.next_record().expect("two requests are queued");
     assert_eq!((plan.number, plan.context_start, plan.slots), (0, 0, 67));
     assert_eq!(plan.updates, [(0, ExtentIndex(3)), (1, ExtentIndex(5))]);
     assert_eq!(plan.context, vec![None; 67], "the content before the updates");
@@ -35,7 +35,7 @@ fn planned_records_match_the_format_sample() {
     log.record_written(&mut admitted);
     assert_eq!(admitted, [1, 2]);
     assert_eq!(log.begin(3, ExtentIndex(3), ExtentIndex(3)), Begin::Hot);
-    assert!(log.next_record().is_none(), "nobody waits");
+    assert!(log.next_record().is_none(), "no request is queued");
     run(&mut log, 4, one(7));
     assert_eq!(log.counters(), Counters { records: 2, updates: 3, hits: 1, misses: 3 });
 }
@@ -55,7 +55,7 @@ fn least_recently_used_extent_is_evicted() {
     let plan = log.next_record().expect("three slots are idle");
     assert_eq!((plan.evicted, plan.updates), (vec![ExtentIndex(3)], vec![(3, ExtentIndex(100))]));
     assert_eq!(plan.context[3], Some(ExtentIndex(3)));
-    assert_eq!(log.begin(2, ExtentIndex(3), ExtentIndex(3)), Begin::Queued, "an extent on its way out is cold");
+    assert_eq!(log.begin(2, ExtentIndex(3), ExtentIndex(3)), Begin::Queued, "an extent being evicted is not active");
     log.check();
 }
 
@@ -95,11 +95,11 @@ fn hot_requests_pass_a_starving_one_only_so_often() {
 fn a_failed_record_makes_nothing_hot_and_is_repeated_in_the_same_place() {
     let mut log = ActivityLog::new(67, 7);
     log.begin(1, ExtentIndex(4), ExtentIndex(4));
-    let failed = log.next_record().expect("one waits");
+    let failed = log.next_record().expect("a request is queued");
     log.record_failed();
     log.check();
     assert_eq!(log.hot_extents().count(), 0);
-    let again = log.next_record().expect("it still waits");
+    let again = log.next_record().expect("the request is still queued");
     assert_eq!(again, failed);
 }
 
@@ -118,7 +118,7 @@ fn writes_begun_without_records_are_recorded_when_records_are_on_again() {
     log.set_mode(Mode::Recording);
     assert!(!log.is_complete());
     assert_eq!(log.begin(3, ExtentIndex(40), ExtentIndex(40)), Begin::Queued);
-    let plan = log.next_record().expect("the running ones must be named");
+    let plan = log.next_record().expect("the extents of running requests must be logged");
     assert_eq!(plan.updates.len(), 3);
     log.record_written(&mut admitted);
     assert_eq!(admitted, [1, 3]);

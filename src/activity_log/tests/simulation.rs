@@ -123,11 +123,18 @@ impl Simulation {
         assert!(self.writing.is_none(), "one record at a time");
         assert!((1..=UPDATES_MAX).contains(&plan.updates.len()));
         for &evicted in &plan.evicted {
-            assert!(!self.running.iter().any(|&range| overlap(range, (evicted, evicted))), "nobody is in what goes");
+            assert!(
+                !self.running.iter().any(|&range| overlap(range, (evicted, evicted))),
+                "a slot being evicted must not be pinned"
+            );
         }
         let slots: BTreeSet<u16> = plan.updates.iter().map(|&(slot, _)| slot).collect();
         let extents: BTreeSet<ExtentIndex> = plan.updates.iter().map(|&(_, extent)| extent).collect();
-        assert_eq!((slots.len(), extents.len()), (plan.updates.len(), plan.updates.len()), "each named once");
+        assert_eq!(
+            (slots.len(), extents.len()),
+            (plan.updates.len(), plan.updates.len()),
+            "each slot and extent occurs once"
+        );
         self.writing = Some(plan);
     }
 
@@ -146,10 +153,10 @@ impl Simulation {
     }
 
     fn admit(&mut self, admitted: Vec<u64>) {
-        assert!(admitted.is_sorted(), "admitted in the order in which they came");
+        assert!(admitted.is_sorted(), "requests must be admitted in arrival order");
         for token in admitted {
-            let index = self.waiting.iter().position(|&(waiting, _)| waiting == token).expect("it waited");
-            let (_, range) = self.waiting.remove(index).expect("just found");
+            let index = self.waiting.iter().position(|&(waiting, _)| waiting == token).expect("the request was queued");
+            let (_, range) = self.waiting.remove(index).expect("the index was just found");
             self.running.push(range);
         }
     }
@@ -159,7 +166,7 @@ impl Simulation {
             && let Some((token, _)) = self.waiting.pop_back()
         {
             assert!(self.log.cancel(token));
-            assert!(!self.log.cancel(token), "only once");
+            assert!(!self.log.cancel(token), "a request can be cancelled only once");
         }
     }
 
@@ -222,7 +229,7 @@ fn a_context_of_several_windows_covers_a_ring_that_wrapped() {
         }
     }
     for index in 117..140 {
-        let range = simulation.running.pop().expect("many run");
+        let range = simulation.running.pop().expect("requests are running");
         simulation.log.complete(range.0, range.1);
         begin(&mut simulation, index);
         while !simulation.waiting.is_empty() {

@@ -128,7 +128,11 @@ pub(super) use create::backup;
 pub(super) use restore::restore;
 
 fn send_request(common: &Common, request: Request) -> Result<Vec<Response>> {
-    client::collect_responses(&common.socket(), request, common.deadline(false).expect("none of them waits"))
+    client::collect_responses(
+        &common.socket(),
+        request,
+        common.deadline(false).expect("these commands always have a deadline"),
+    )
 }
 
 fn status(common: &Common, resource: &str) -> Result<ResourceStatus> {

@@ -41,7 +41,7 @@ impl Pipeline {
 
     /// Waits for the reply to the oldest request. Fails if any request in flight has failed.
     pub(super) fn next_reply(&mut self) -> Result<Bytes> {
-        let oldest = self.pending.next().expect("something was asked");
+        let oldest = self.pending.next().expect("a request is pending");
         loop {
             if let Some(reply) = self.replies.remove(&oldest) {
                 return Ok(reply);

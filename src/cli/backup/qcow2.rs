@@ -154,7 +154,9 @@ impl<F: Write + Seek> Writer<F> {
     fn append_refcounts(&mut self) -> io::Result<(u64, u64)> {
         const COUNTS: u64 = CLUSTER_BYTES / 2;
         let all = |blocks: u64| self.clusters + blocks + blocks.div_ceil(TABLE_CLUSTERS);
-        let blocks = (1..).find(|blocks| blocks * COUNTS >= all(*blocks)).expect("a block counts more than itself");
+        let blocks = (1..)
+            .find(|blocks| blocks * COUNTS >= all(*blocks))
+            .expect("a refcount block covers more clusters than it occupies");
         let all = all(blocks);
         let block = |number: u64| self.append(&1u16.to_be_bytes().repeat(COUNTS.min(all - number * COUNTS) as usize));
         let mut table = (0..blocks).map(block).collect::<io::Result<Vec<_>>>()?;

@@ -366,7 +366,7 @@ mod tests {
         let mut bytes = block_contents(7, 3, 99);
         assert_eq!((bytes.len(), sequence_number(7, 3, &bytes)), (BLOCK_BYTES, Some(99)));
         assert_eq!(sequence_number(7, 4, &bytes), None, "misplaced");
-        assert_eq!(sequence_number(8, 3, &bytes), None, "of an earlier drill");
+        assert_eq!(sequence_number(8, 3, &bytes), None, "a block from an earlier drill is rejected");
         bytes[4000] ^= 1;
         assert_eq!(sequence_number(7, 3, &bytes), None, "torn");
         assert_eq!(sequence_number(7, 3, &[]), None);

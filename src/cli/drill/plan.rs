@@ -54,7 +54,7 @@ const FAULTS: &[(Fault, &str, &str)] = &[
 
 impl Fault {
     fn table_entry(self) -> &'static (Self, &'static str, &'static str) {
-        FAULTS.iter().find(|(fault, ..)| *fault == self).expect("every fault has a row")
+        FAULTS.iter().find(|(fault, ..)| *fault == self).expect("every fault has a table entry")
     }
 
     /// Returns the fault's name in the injector program's interface.
@@ -238,7 +238,7 @@ mod tests {
         let scenarios = plan(&sample_topology(), &|_| Some("no hands".into()));
         let tried: Vec<Fault> =
             scenarios.iter().filter(|scenario| scenario.skip_reason.is_none()).map(|scenario| scenario.fault).collect();
-        assert_eq!(tried, [Fault::Move, Fault::Standby, Fault::Fence], "commands need no hands");
+        assert_eq!(tried, [Fault::Move, Fault::Standby, Fault::Fence], "these faults need no fault injector");
         let pair = plan(&Topology { has_third_vote: false, ..sample_topology() }, &|_| None);
         let killed = pair.iter().find(|scenario| scenario.title() == "serving node: its daemon is killed").unwrap();
         assert!(killed.skip_reason.as_ref().is_some_and(|why| why.contains("third vote")));

@@ -137,7 +137,7 @@ impl DrillReport {
     }
 
     fn json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("names and numbers can be written") + "\n"
+        serde_json::to_string_pretty(self).expect("strings and numbers always serialize") + "\n"
     }
 
     /// Renders the report as JUnit XML, for CI servers.

@@ -112,7 +112,8 @@ fn is_machine_readable(line: &str) -> bool {
 impl MessageCatalogue {
     /// Parses the contents of a PO file.
     pub(super) fn parse(file: &str) -> Self {
-        let file = polib::po_file::parse_from_reader(file.as_bytes()).expect("it is built in, and tests read it");
+        let file =
+            polib::po_file::parse_from_reader(file.as_bytes()).expect("the catalogue is built in, and tests parse it");
         let messages = file.messages().filter(|it| it.is_translated() && !it.is_fuzzy()).map(|it| {
             let [mut english, translation] = [it.msgid(), it.msgstr().unwrap_or_default()].map(Format::parse);
             for (placeholder, _) in &mut english.placeholders {

@@ -273,7 +273,8 @@ impl<'a> Scope<'a> {
             let Some(first) = written.next() else { continue };
             if let Some(mut message) = (rule.check)(self) {
                 for other in written.filter(|other| other.place != first.place) {
-                    write!(message, "; {} is written at {}", other.spec.name, other.place).expect("a String takes all");
+                    write!(message, "; {} is written at {}", other.spec.name, other.place)
+                        .expect("writing to a String cannot fail");
                 }
                 lints.report_once(&first.place, message);
             }

@@ -474,7 +474,7 @@ mod tests {
     #[test]
     fn resync_progress_is_an_event_and_its_end_shows_as_state_changes() {
         let (mut more, object) = (syncing(), "change peer-device name:data peer-node-id:1 conn-name:bravo volume:0");
-        more.peers[0].volumes[0].sync.as_mut().expect("it syncs").done_percent = 18.71;
+        more.peers[0].volumes[0].sync.as_mut().expect("a resync is running").done_percent = 18.71;
         assert_eq!(changes(&[syncing()], &[more.clone()], PLAIN), [format!("{object} done:18.71")]);
         more.peers[0].volumes[0].sync = None;
         assert_eq!(changes(&[syncing()], &[more], PLAIN), Vec::<String>::new());

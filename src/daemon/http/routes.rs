@@ -193,7 +193,7 @@ fn parameters<const N: usize>(head: &Parts, names: [&str; N]) -> Result<[Option<
 }
 
 fn json(value: &impl serde::Serialize) -> Response {
-    full_response(Code::OK, "application/json", serde_json::to_string(value).expect("it has text for keys"))
+    full_response(Code::OK, "application/json", serde_json::to_string(value).expect("the value has only string keys"))
 }
 
 fn full_response(code: Code, kind: &'static str, bytes: impl Into<Bytes>) -> Response {
@@ -202,5 +202,5 @@ fn full_response(code: Code, kind: &'static str, bytes: impl Into<Bytes>) -> Res
 
 fn respond(code: Code, kind: &'static str, content: ResponseBody) -> Response {
     let response = hyper::Response::builder().status(code).header(header::CONTENT_TYPE, kind);
-    response.body(content).expect("the types are ours")
+    response.body(content).expect("the headers are valid constants")
 }

@@ -151,8 +151,8 @@ impl Image {
     }
 
     pub(in crate::engine) fn on_saved(&mut self, length: Length) -> (Ticket, DiskOperation) {
-        let (_, ticket, operation) = self.held[length as usize].pop_front().expect("what was saved was asked for");
-        self.saved.mark(operation.changed_data().expect("nothing else is held"));
+        let (_, ticket, operation) = self.held[length as usize].pop_front().expect("every saved range was requested");
+        self.saved.mark(operation.changed_data().expect("only operations that change data are held"));
         (ticket, operation)
     }
 

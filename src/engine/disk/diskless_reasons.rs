@@ -156,7 +156,11 @@ mod tests {
         reasons.record_error(0, true, "Remote I/O error");
         reasons.record_error(0, true, "No space left on device");
         reasons.record_error(0, false, "Input/output error");
-        assert_eq!(reasons.of(0), Some("No space left on device"), "the last error that it had while it was there");
+        assert_eq!(
+            reasons.of(0),
+            Some("No space left on device"),
+            "the last error before the disk was detached is kept"
+        );
         command(&mut reasons, 3, DiskCommand::Attach, Ok(()));
         command(&mut reasons, 4, DiskCommand::Detach, refused());
         assert_eq!(reasons.of(0), None);
@@ -172,7 +176,7 @@ mod tests {
         reasons.begin(CommandId(1), 0, DiskCommand::Open);
         reasons.cancel(CommandId(1));
         reasons.complete(CommandId(1), &refused());
-        assert_eq!(reasons.of(0), Some("No space left on device"), "it has not touched the disk");
+        assert_eq!(reasons.of(0), Some("No space left on device"), "the later error did not involve the disk");
         for (id, result, expected) in [(2, refused(), Some("Need access to UpToDate data")), (3, Ok(()), None)] {
             reasons.begin(CommandId(id), 0, DiskCommand::Open);
             reasons.on_opened(CommandId(id));

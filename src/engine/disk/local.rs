@@ -424,7 +424,8 @@ impl LocalDisks {
                 DiskOperation::Write { payload, .. } => Direction::Write(payload.clone()),
                 _ => Direction::Read(self.pool.take(length as usize)),
             };
-            let file = self.data(waiting.volume).expect("it is inline").descriptor().clone();
+            let file =
+                self.data(waiting.volume).expect("inline I/O implies an attached data device").descriptor().clone();
             transfers.push(Transfer { file, offset, direction, is_done: false });
             bytes += length;
         }
@@ -435,7 +436,7 @@ impl LocalDisks {
         }
         self.expire_size_checks();
         for transfer in transfers.drain(..) {
-            let waiting = self.waiting.pop_front().expect("each is of one that waits");
+            let waiting = self.waiting.pop_front().expect("each entry belongs to a waiting operation");
             let QueuedOperation { volume, ticket, .. } = waiting;
             if matches!(transfer.direction, Direction::Read(_)) {
                 self.check_size_after_read(volume);
@@ -583,7 +584,7 @@ impl LocalDisks {
     /// The next step of the job's current patch; `read` is what the step before has read.
     fn advance_patch(&mut self, key: usize, read: &[u8], ring: &mut Ring, events: &mut VecDeque<Event>) {
         let DiskJob { volume, ref mut steps, .. } = self.jobs[key];
-        let patch = steps.patches.last_mut().expect("the caller has seen one");
+        let patch = steps.patches.last_mut().expect("the caller checked that a patch exists");
         match patch.stage {
             Stage::Unlocked => {
                 if self.block_locks.lock(volume, patch.block(), key) {
@@ -603,7 +604,8 @@ impl LocalDisks {
 
     /// The job holds the lock of its current patch's block.
     fn read_block_to_patch(&mut self, key: usize, ring: &mut Ring, events: &mut VecDeque<Event>) {
-        let read = self.jobs[key].steps.patches.last_mut().expect("it has the lock for one").begin_read(&self.pool);
+        let read =
+            self.jobs[key].steps.patches.last_mut().expect("the lock is held only for a patch").begin_read(&self.pool);
         self.push(key, read, ring, events);
     }
 

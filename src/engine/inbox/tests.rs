@@ -229,7 +229,7 @@ proptest! {
             let end = start + frame(&(*bytes, *seed)).len();
             let head = if is_link { 40 } else { 28 };
             if *bytes > 0 {
-                prop_assert!(ends.iter().all(|cut| *cut <= start + head || *cut >= end), "a payload was cut");
+                prop_assert!(ends.iter().all(|cut| *cut <= start + head || *cut >= end), "a payload was split");
             }
             start = end;
         }

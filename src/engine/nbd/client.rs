@@ -258,7 +258,7 @@ impl NbdClient {
 
     /// Starts TLS. Output queued so far is sent unencrypted, and all later output is encrypted.
     pub(in crate::engine) fn start_tls(&mut self) {
-        let config = self.tls.as_ref().expect("only what was offered is begun").config.borrow().clone();
+        let config = self.tls.as_ref().expect("STARTTLS is accepted only if TLS is configured").config.borrow().clone();
         match ServerConnection::new(config) {
             Ok(connection) => self.stream.start_tls(connection.into()),
             Err(error) => self.close_for(&format!("TLS: {error}")),

@@ -110,7 +110,7 @@ impl NbdClients {
         let mut served = Vec::new();
         for turn in 0..starved + self.to_service.len() {
             let id = if turn < starved {
-                self.starved.pop_front().expect("they were counted")
+                self.starved.pop_front().expect("the queue length was checked")
             } else {
                 self.to_service[turn - starved]
             };
@@ -156,7 +156,7 @@ impl NbdClients {
         let mut over = Vec::new();
         let mut deadline = (!self.starved.is_empty()).then_some(now);
         self.to_service.retain(|id| {
-            let entry = self.entries.get_mut(id).expect("it is forgotten here only");
+            let entry = self.entries.get_mut(id).expect("entries are removed only here");
             entry.client.pump(now, ring);
             self.has_freed |= entry.update_memory_use(&mut self.memory_use);
             if entry.client.is_finished() {

@@ -326,7 +326,13 @@ impl NbdServer {
                             successors.extend(client.name().map(|name| (client.id, client.open, name.to_owned())));
                         }
                         let (id, slot) = (request_id(client.id, &command), command.slot);
-                        match translate(id, client.open.expect("it has commands"), command.kind, exports, ring) {
+                        match translate(
+                            id,
+                            client.open.expect("a client that sends commands has an open export"),
+                            command.kind,
+                            exports,
+                            ring,
+                        ) {
                             Dispatch::Request(request, unaligned) => {
                                 if let Some((request, unaligned)) = zeroing.submit(request, unaligned) {
                                     serializers.entry(request.volume).or_default().submit(request, unaligned, events);
@@ -362,7 +368,7 @@ impl NbdServer {
     /// Sends the reply to a command that did not go to the replica.
     pub(in crate::engine) fn send_reply(&mut self, id: RequestId, reply: Reply) {
         let (client, slot, _) = split_request_id(id);
-        self.clients.mark_for_service(client).expect("a client lives until it is answered").reply(slot, reply);
+        self.clients.mark_for_service(client).expect("a client is kept until its requests complete").reply(slot, reply);
     }
 
     /// Handles the replica's result for a request. Replies to the client, or appends the follow-up request to `events`.
@@ -501,7 +507,8 @@ fn prepare_tcp(socket: &OwnedFd) -> Option<String> {
 /// replica the new count.
 fn update_open_count(all: &mut BTreeMap<OpenExport, u32>, client: &NbdClient, change: i32) -> Option<Event> {
     let open = client.open?;
-    let open_counts = all.remove(&open).unwrap_or(0).checked_add_signed(change).expect("who goes has come");
+    let open_counts =
+        all.remove(&open).unwrap_or(0).checked_add_signed(change).expect("a client is counted before it is removed");
     all.extend((open_counts > 0).then_some((open, open_counts)));
     if let OpenExport::Volume(volume) = open { Some(Event::Openers { volume, openers: open_counts }) } else { None }
 }
@@ -552,7 +559,7 @@ fn translate(
             return Dispatch::Reply(Reply::Done);
         }
         (OpenExport::Volume(volume), mut command) => {
-            (volume, align(&mut command), request_kind(command).expect("the others are done with"))
+            (volume, align(&mut command), request_kind(command).expect("other commands were handled above"))
         }
     };
     let device_bytes = exports.resource.device_sectors(volume) * SECTOR_BYTES;
@@ -617,7 +624,7 @@ mod tests {
             (may_come, server.clients.iter().filter(|client| client.is_negotiating()).map(|client| client.id).min())
         };
         assert_eq!(left(SCARCE_PERCENT - 1), (true, Some(1)));
-        assert_eq!(left(SCARCE_PERCENT), (true, Some(26)), "with the next one there are as many as may be");
+        assert_eq!(left(SCARCE_PERCENT), (true, Some(26)), "one more client reaches the limit");
         assert_eq!(left(RESERVED_PERCENT), (false, Some(26)));
     }
 

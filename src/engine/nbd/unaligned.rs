@@ -144,7 +144,7 @@ impl WriteSerializer {
             (Some(Step::Read), Ok(pieces)) => {
                 let (request, partial_sectors) = &mut self.waiting[0];
                 let (PartialSector { offset, bytes, fua }, mut sector) =
-                    (partial_sectors.pop().expect("it was read"), pieces.concat());
+                    (partial_sectors.pop().expect("the partial sector was read"), pieces.concat());
                 sector[(offset % SECTOR_BYTES) as usize..][..bytes.len()].copy_from_slice(&bytes);
                 let kind = RequestKind::Write { start: Sector(offset / SECTOR_BYTES), payload: sector.into(), fua };
                 events.push_back(Event::Request(Request { kind, ..*request }));

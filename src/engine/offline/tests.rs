@@ -81,7 +81,7 @@ fn not_even_force_cuts_off_the_end_of_a_file_system() {
     assert_eq!(
         create_md(&location, &new(Format::V09, 1)).unwrap_err().exit_code(),
         40,
-        "it fits, but nobody was asked"
+        "the metadata fits, but overwriting was not confirmed"
     );
     create_md(&location, &forced).unwrap();
     let more = NewMetadata { max_peers: 31, ..forced };
@@ -155,7 +155,7 @@ fn unclean_metadata_is_dumped_only_by_force_and_cleaned_by_applying_the_log() {
     .unwrap();
     assert_eq!(dump_md(&location, false).unwrap_err().exit_code(), 1);
     let text = dump_md(&location, true).unwrap();
-    assert_eq!(restore_md(&location, &text, true).unwrap_err().exit_code(), 10, "nobody restores that");
+    assert_eq!(restore_md(&location, &text, true).unwrap_err().exit_code(), 10, "such a dump cannot be restored");
     assert_eq!(apply_al_md(&location).unwrap(), CommandOutput::default());
     dump_md(&location, false).unwrap();
     assert_eq!(outdate(&location).unwrap_err().exit_code(), 5);
@@ -239,7 +239,7 @@ fn existing_format_is_kept_by_default_even_if_corrupt() {
     assert!(dump_md(&location, false).unwrap().contains("version \"v08\""));
     let daemon = crate::io::block_file::BlockFile::open(&location.path, Default::default()).unwrap();
     daemon.lock().unwrap();
-    assert_eq!(create_md(&location, &keep).unwrap_err().exit_code(), 20, "the lock is not overlooked");
+    assert_eq!(create_md(&location, &keep).unwrap_err().exit_code(), 20, "the lock is respected");
     drop(daemon);
     wipe_md(&location).unwrap();
     create_md(&location, &keep).unwrap();

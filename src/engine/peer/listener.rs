@@ -140,7 +140,10 @@ impl PeerListener {
 }
 
 /// Listens on the local address for this peer. Retries for up to `timeout` while the port is in use.
-#[expect(clippy::disallowed_methods, reason = "a port cannot be waited for: it is tried again, before the loop begins")]
+#[expect(
+    clippy::disallowed_methods,
+    reason = "no event signals a free port, so binding is retried before the loop starts"
+)]
 fn listen(peer: &PeerAddresses, timeout: Duration) -> Result<OwnedFd, SocketError> {
     let deadline = clock::now() + timeout;
     loop {

@@ -81,7 +81,7 @@ impl ResourceLoop {
         // Writes that the replica starts right after its reply are both in the images and marked as changed, which is
         // harmless.
         self.handle(Event::Command { id: command, command: Command::Checkpoint(id) });
-        callback(created.try_recv().expect("it is answered at once").and_then(|()| {
+        callback(created.try_recv().expect("the reply is sent synchronously").and_then(|()| {
             let volumes = (0..self.spec.settings.volumes.len()).map(|volume| self.begin_image(volume, id, since));
             let volumes = volumes.collect::<Result<_, _>>()?;
             let earlier = |volume| self.resource.checkpoints(volume).keys().copied().filter(|it| *it != id).collect();
@@ -100,7 +100,7 @@ impl ResourceLoop {
         let mut changes = self.resource.checkpoints(volume).clone();
         changes.remove(&id);
         let source = ImageSource {
-            disk: self.disks.data(volume).expect("it is UpToDate").clone(),
+            disk: self.disks.data(volume).expect("an UpToDate volume has a data device").clone(),
             bytes: self.resource.device_sectors(volume) * SECTOR_BYTES,
             needed: since.and_then(|since| changes.get(&since).cloned()).unwrap_or_else(|| Changes::new(0)),
             changes,

@@ -105,7 +105,7 @@ impl TestNode {
     fn request(&self, begin: impl FnOnce(ReplyCallback)) -> Result<(), Refusal> {
         let (sender, receiver) = mpsc::channel();
         begin(Box::new(move |result| drop(sender.send(result))));
-        receiver.recv_timeout(EVENT_TIMEOUT).unwrap_or_else(|_| panic!("no answer; {:#?}", self.status()))
+        receiver.recv_timeout(EVENT_TIMEOUT).unwrap_or_else(|_| panic!("no reply; {:#?}", self.status()))
     }
 
     pub(super) fn status(&self) -> ResourceStatus {
@@ -122,7 +122,7 @@ impl TestNode {
             if condition(&status) {
                 return;
             }
-            assert!(Instant::now() < deadline, "never {what}: {status:#?}");
+            assert!(Instant::now() < deadline, "timed out waiting for: {what}: {status:#?}");
             std::thread::yield_now();
         }
     }

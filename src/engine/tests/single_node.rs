@@ -175,7 +175,7 @@ fn clients_that_close_during_a_stop_do_not_hold_it_up() {
     writing.disconnect_mid_write();
     let (sender, stopped) = mpsc::channel();
     node.handle.stop_gracefully(Box::new(move |result| drop(sender.send(result)))).unwrap();
-    assert!(node.status().volumes[0].open, "the stop has begun, and waits for them");
+    assert!(node.status().volumes[0].open, "the stop has begun and waits for the clients");
     drop((asking, negotiating));
     half.shut_down_sending();
     assert_eq!(half.read_replies(15), 15);
@@ -232,7 +232,7 @@ fn silent_connections_do_not_lock_out_a_new_client() {
     silent.iter().for_each(|stream| greeted(stream).unwrap());
     let mut client = node.open("data").unwrap();
     let mut oldest = &silent[0];
-    assert_eq!(oldest.read(&mut [0]).unwrap(), 0, "it had to go");
+    assert_eq!(oldest.read(&mut [0]).unwrap(), 0, "the oldest connection is closed");
     let mut second = &silent[1];
     second.set_nonblocking(true).unwrap();
     assert_eq!(second.read(&mut [0]).unwrap_err().kind(), ErrorKind::WouldBlock);
@@ -244,9 +244,9 @@ fn client_is_rejected_at_the_limit_and_accepted_once_a_slot_frees() {
     let node = primary();
     let mut clients: Vec<TestClient> = (0..NBD_CLIENTS_MAX).map(|_| node.open("data").unwrap()).collect();
     assert!(node.open("data").is_err());
-    assert_eq!(clients[0].read(0, 512).unwrap(), vec![0; 512], "the others stay");
+    assert_eq!(clients[0].read(0, 512).unwrap(), vec![0; 512], "the other connections stay open");
     drop(clients.pop());
-    node.wait("a place", |_| node.open("data").is_ok());
+    node.wait("a connection slot is free", |_| node.open("data").is_ok());
 }
 
 #[test]
@@ -262,9 +262,9 @@ fn one_host_cannot_take_all_connection_slots() {
     let other = tcp::connecting(server, Some([127, 0, 0, 2].into()), &StreamOptions::default()).unwrap();
     tcp::set_nonblocking(&other, false).unwrap();
     nix::sys::socket::connect(other.as_raw_fd(), &SockaddrStorage::from(server)).unwrap();
-    TcpStream::from(other).read_exact(&mut [0; 18]).expect("another host is greeted");
+    TcpStream::from(other).read_exact(&mut [0; 18]).expect("another host receives the greeting");
     drop(clients.pop());
-    node.wait("a place", |_| open().is_ok());
+    node.wait("a connection slot is free", |_| open().is_ok());
 }
 
 #[test]
@@ -309,7 +309,7 @@ fn a_client_that_vanishes_leaves_nothing_behind() {
     }
     node.wait("closed", |status| !status.volumes[0].open);
     let mut client = node.open("data").unwrap();
-    assert_eq!(client.read(0, 8192).unwrap(), vec![0; 8192], "half a write is none");
+    assert_eq!(client.read(0, 8192).unwrap(), vec![0; 8192], "a partly received write is not applied");
     drop(client);
     node.wait("closed", |status| !status.volumes[0].open);
     node.stop().unwrap();
@@ -344,7 +344,7 @@ fn standalone_node_refuses_peer_connections() {
         result.is_err_and(|error| error.kind() == ErrorKind::ConnectionRefused)
     };
     for _ in 0..2 {
-        assert!(is_refused(), "nobody is looked for");
+        assert!(is_refused(), "the node does not try to connect");
         node.command(Command::Connect { discard_my_data: false, without_undo: false }).unwrap();
         node.wait("listening", |_| !is_refused());
         // The replica replies before the loop's next pass closes the listener, so wait for that.

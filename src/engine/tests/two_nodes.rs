@@ -197,20 +197,20 @@ fn after_lost_split_brain(retention: Duration) -> (tempfile::TempDir, [TestNode;
 }
 
 fn loser_snapshots(state: &tempfile::TempDir) -> Vec<PathBuf> {
-    let entries = std::fs::read_dir(state.path().join("bob/snapshots")).expect("something was kept");
+    let entries = std::fs::read_dir(state.path().join("bob/snapshots")).expect("a snapshot was kept");
     entries.map(|entry| entry.unwrap().path()).collect()
 }
 
 #[test]
 fn undo_snapshot_made_while_running_expires_after_its_retention() {
     let (state, nodes) = after_lost_split_brain(Duration::from_secs(2));
-    nodes[1].wait("removed at its age", |_| loser_snapshots(&state).is_empty());
+    nodes[1].wait("the snapshot has expired", |_| loser_snapshots(&state).is_empty());
 }
 
 #[test]
 fn unreadable_snapshot_does_not_block_attach_and_is_never_exported() {
     let (state, mut nodes) = after_lost_split_brain(Duration::from_secs(10_000));
-    let [path] = loser_snapshots(&state).try_into().expect("one is kept");
+    let [path] = loser_snapshots(&state).try_into().expect("one snapshot is kept");
     let whole = std::fs::read(&path).unwrap();
     nodes[1].stop_now();
     std::fs::write(&path, &whole[..whole.len() - 1]).unwrap();
@@ -223,7 +223,7 @@ fn unreadable_snapshot_does_not_block_attach_and_is_never_exported() {
         }
         nodes[0].open("data").unwrap().write(5 << 20, &[7; 4096], true).unwrap();
         assert!(nodes[1].export_undo().is_err());
-        let [aside] = loser_snapshots(&state).try_into().expect("it is kept");
+        let [aside] = loser_snapshots(&state).try_into().expect("the snapshot is kept");
         assert_eq!(aside, path.with_extension("unusable"));
         nodes[1].stop_now();
         // Make the file readable again for the second round.
@@ -314,12 +314,14 @@ fn paused_resync_counts_time_but_no_progress() {
     let _ = nodes[0].command(CONNECT);
     nodes[1].command(CONNECT).unwrap();
     for node in &nodes {
-        node.wait("held for a while", |status| status.peers[0].volumes[0].sync.is_some_and(|sync| sync.paused_ms > 20));
+        node.wait("the resync has been paused for a while", |status| {
+            status.peers[0].volumes[0].sync.is_some_and(|sync| sync.paused_ms > 20)
+        });
         let sync = node.status().peers[0].volumes[0].sync.unwrap();
         assert_eq!((sync.total_kib, sync.left_kib, sync.rate_kib_per_s), (1024, 1024, 0));
         assert!(sync.elapsed_ms >= sync.paused_ms && !sync.stalled, "{sync:?}");
         let is_target = node.status().volumes[0].disk == DiskState::Inconsistent;
-        assert_eq!(sync.want_kib_per_s.is_some(), is_target, "only who asks wants: {sync:?}");
+        assert_eq!(sync.want_kib_per_s.is_some(), is_target, "only the target has a wanted rate: {sync:?}");
     }
     nodes[0].command(Command::ResumeSync { volume: 0 }).unwrap();
     for node in &nodes {

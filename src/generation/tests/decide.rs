@@ -98,7 +98,11 @@ fn discard_my_data_on_one_node_resolves_a_split_brain() {
     assert_eq!(decision.outcome, Outcome::Source { full: false });
     let both = Tuple { discard_my_data: true, ..own };
     let decision = decide_for(both, (UP_TO_DATE, UP_TO_DATE), given_up, CONTEXT, Policies::default());
-    assert_eq!(decision.outcome, Outcome::Refuse(RefuseReason::SplitBrain), "both gave up: nothing is left to keep");
+    assert_eq!(
+        decision.outcome,
+        Outcome::Refuse(RefuseReason::SplitBrain),
+        "both nodes discard their data, so no copy is left"
+    );
 }
 
 #[test]
@@ -247,5 +251,5 @@ fn check_mirror(own: (&Tuple, DiskState), peer: (&Tuple, DiskState), context: Co
     let peer_context = context.mirrored();
     let there = decide(compare(peer.0, own.0, &peer_context), peer, own, &peer_context, &policies);
     assert!(here.agrees_with(&there), "{own:?} {peer:?} {context:?}: {:?} {:?}", here.outcome, there.outcome);
-    assert!(there.agrees_with(&here), "agreement goes both ways");
+    assert!(there.agrees_with(&here), "agreement must be symmetric");
 }

@@ -18,7 +18,7 @@ fn none_primary(word: &str) -> AfterSplitBrain0 {
         "discard-least-changes" => AfterSplitBrain0::DiscardLeastChanges,
         "discard-local" => AfterSplitBrain0::DiscardLocal,
         "discard-remote" => AfterSplitBrain0::DiscardRemote,
-        other => panic!("{other} is no after-sb-0pri"),
+        other => panic!("{other} is not an after-sb-0pri policy"),
     }
 }
 
@@ -29,7 +29,7 @@ fn one_primary(word: &str) -> AfterSplitBrain1 {
         "discard-secondary" => AfterSplitBrain1::DiscardSecondary,
         "call-pri-lost-after-sb" => AfterSplitBrain1::CallPriLost,
         "violently-as0p" => AfterSplitBrain1::Violently,
-        other => panic!("{other} is no after-sb-1pri"),
+        other => panic!("{other} is not an after-sb-1pri policy"),
     }
 }
 
@@ -46,7 +46,7 @@ fn role_conflict(word: &str) -> RoleConflict {
         "disconnect" => RoleConflict::Disconnect,
         "call-pri-lost" => RoleConflict::CallPriLost,
         "violently" => RoleConflict::Violently,
-        other => panic!("{other} is no rr-conflict"),
+        other => panic!("{other} is not an rr-conflict policy"),
     }
 }
 

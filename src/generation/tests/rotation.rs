@@ -9,7 +9,7 @@ const OFFSET: u64 = GenerationId::SYNC_OFFSET;
 const V08: HistoryRules = HistoryRules::V08;
 
 fn v09(own: u8) -> HistoryRules {
-    HistoryRules::V09 { own: NodeId::new(own).expect("a small number"), in_step: 0 }
+    HistoryRules::V09 { own: NodeId::new(own).expect("the node id is in range"), in_step: 0 }
 }
 
 /// One node: its set, its rules, and the entry it keeps for the other.
@@ -66,7 +66,11 @@ fn a_resync_ends_with_equal_sets_on_both_sides() {
         start_resync(&mut source, &mut target);
         source.expect(0x2001, 0x1000 + OFFSET, [0x1000, 0]);
         target.expect(0x1000 + OFFSET, 0, [0, 0]);
-        assert_eq!(strategy(&source, &target), (Strategy::SourceBitmap, Rule::BitmapSelf), "interrupted, it resumes");
+        assert_eq!(
+            strategy(&source, &target),
+            (Strategy::SourceBitmap, Rule::BitmapSelf),
+            "an interrupted resync resumes"
+        );
         resync_finished_target(&mut target.set, target.peer, &sent, false, target.rules);
         resync_finished_source(&mut source.set, source.peer, source.rules);
         source.expect(0x2001, 0, [0x1000 + OFFSET, 0x1000]);
@@ -222,7 +226,7 @@ fn seeding_by_truck_resyncs_what_changed_since_the_copy() {
 #[test]
 fn unused_entries_of_v09_all_name_day_0() {
     let in_step = 1 << 2;
-    let rules = HistoryRules::V09 { own: NodeId::new(1).expect("a small number"), in_step };
+    let rules = HistoryRules::V09 { own: NodeId::new(1).expect("the node id is in range"), in_step };
     let mut set = GenerationSet { current: GenerationId::JUST_CREATED, ..GenerationSet::default() };
     new_current(&mut set, 0, 0x2000, true, rules);
     let day_0 = set.bitmap[0];
@@ -265,7 +269,7 @@ fn no_random_value_makes_a_reserved_id() {
 
 #[test]
 fn resync_start_is_detected_when_a_torn_write_updated_only_the_history() {
-    let rules = HistoryRules::V09 { own: NodeId::new(0).expect("a small number"), in_step: 0 };
+    let rules = HistoryRules::V09 { own: NodeId::new(0).expect("the node id is in range"), in_step: 0 };
     let mut started = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
     new_current(&mut started, 1, 0x2000, true, rules);
     resync_started_source(&mut started, 1, GenerationId(0x1000), rules);
@@ -280,7 +284,7 @@ fn resync_start_is_detected_when_a_torn_write_updated_only_the_history() {
 
 #[test]
 fn retried_resync_start_is_detected_when_a_torn_write_lost_the_history() {
-    let rules = HistoryRules::V09 { own: NodeId::new(0).expect("a small number"), in_step: 0 };
+    let rules = HistoryRules::V09 { own: NodeId::new(0).expect("the node id is in range"), in_step: 0 };
     let equal = GenerationSet { current: GenerationId(0x1000), ..GenerationSet::default() };
     let mut started = equal.clone();
     for _ in 0..3 {

@@ -416,13 +416,14 @@ mod tests {
         device-uuid 0x0000000000000000; la-peer-max-bio-size 0; al-stripes 1; al-stripe-size-4k 8; bm {";
 
     fn problem(text: &str) -> (usize, String) {
-        let error = parse(text).expect_err("not a dump");
+        let error = parse(text).expect_err("the text is not a valid dump");
         (error.line, error.problem.to_string())
     }
 
     #[test]
     fn white_space_and_comments_are_free() {
-        let dump = parse(&format!("{HEAD}0x0000000000000005; 3 times 0x0000000000000000;}}")).expect("a dump");
+        let dump =
+            parse(&format!("{HEAD}0x0000000000000005; 3 times 0x0000000000000000;}}")).expect("the dump is valid");
         assert_eq!(dump.superblock.generations.history[1], GenerationId(0xAB));
         assert_eq!((dump.superblock.flags, dump.superblock.effective_size_sectors), (DeviceFlags(0x91), 1000));
         assert_eq!((dump.slots[0].word_count(), dump.slots[0].expand(6)), (4, vec![5, 0, 0, 0, 0, 0]));
@@ -450,7 +451,7 @@ mod tests {
     fn a_huge_run_takes_no_room() {
         let dump =
             parse(&format!("{HEAD} 9223372036854775807 times 0x0000000000000001; 9 times 0x0000000000000001;}}"));
-        assert_eq!(dump.expect("a dump").slots[0].expand(2), [1, 1]);
+        assert_eq!(dump.expect("the dump is valid").slots[0].expand(2), [1, 1]);
     }
 
     fn any_words() -> impl Strategy<Value = Vec<u64>> {
@@ -470,8 +471,8 @@ mod tests {
             superblock.effective_size_sectors = sectors;
             let views: Vec<&[u64]> = words.iter().map(Vec::as_slice).collect();
             let mut text = String::new();
-            write(&superblock, &layout, &views, &mut text).expect("strings take everything");
-            let dump = parse(&text).expect("our own text");
+            write(&superblock, &layout, &views, &mut text).expect("writing to a String cannot fail");
+            let dump = parse(&text).expect("our own dump parses");
             prop_assert_eq!(dump.superblock_for(&layout), superblock);
             for (slot, read) in words.iter().zip(dump.bitmap_for(&layout)) {
                 // A last half word has no place in the text.

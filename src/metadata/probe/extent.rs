@@ -219,6 +219,6 @@ mod tests {
         assert_eq!(extent(&[(0x438, &[0x53, 0xEF])]), Extent::Unknown, "no blocks");
         assert_eq!(extent(&[(0x438, &[0x53, 0xEF]), (0x404, &[1]), (0x418, &[60])]), Extent::Unknown, "a huge block");
         let xfs = [&b"XFSB\xFF\xFF\xFF\xFF"[..], &[0xFF; 8]].concat();
-        assert_eq!(extent(&[(0, &xfs)]), Extent::Unknown, "more than can be counted");
+        assert_eq!(extent(&[(0, &xfs)]), Extent::Unknown, "the size overflows");
     }
 }

@@ -15,7 +15,7 @@ fn receive(client: &mut Client, transcript: &str) -> Result<Vec<ClientEvent>, Cl
 
 fn opened_client() -> Client {
     let (mut client, _) = Client::connect_bytes("data");
-    let events = receive(&mut client, OPENING).expect("the server is sane");
+    let events = receive(&mut client, OPENING).expect("the server's greeting is valid");
     assert_eq!(events, [ClientEvent::Ready { bytes: MIB as u64, flags: 0x0d6d }]);
     client
 }

@@ -115,6 +115,6 @@ fn command(out: &[Output]) -> Command {
 fn closed(out: &[Output]) -> &CloseReason {
     match out.last() {
         Some(Output::Close(reason)) => reason,
-        other => panic!("an end was expected: {other:?}"),
+        other => panic!("a close was expected: {other:?}"),
     }
 }

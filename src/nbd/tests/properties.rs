@@ -108,7 +108,7 @@ fn exchange(
             let (chunk, later) = reply.split_at(size().min(reply.len()));
             reply = later;
             client.push(Bytes::copy_from_slice(chunk));
-            client.handle(events).expect("our server is sane");
+            client.handle(events).expect("the server's replies are valid");
         }
     }
 }
@@ -125,7 +125,7 @@ proptest! {
         model.session.greeting(&mut greeting);
         let (mut events, mut next) = (Vec::new(), 0);
         client.push(sent(&greeting));
-        client.handle(&mut events).expect("our server is sane");
+        client.handle(&mut events).expect("the server's replies are valid");
         exchange(&mut client, &mut model, &hello, &sizes, &mut next, &mut events);
         prop_assert_eq!(events.pop(), Some(ClientEvent::Ready { bytes: MIB as u64, flags: 0x0ded }));
         let mut oracle = vec![0; MIB];

@@ -106,7 +106,7 @@ fn a_payload_inside_one_chunk_is_not_copied() {
     let chunk = bytes.freeze();
     let CommandKind::Write { offset: 512, payload, fua: true } = command(&feed(&mut session, chunk.clone())).kind
     else {
-        panic!("a write was sent");
+        panic!("expected a write command");
     };
     assert_eq!((payload.as_ptr(), payload.len()), (chunk[28..].as_ptr(), 512));
 }
@@ -127,7 +127,7 @@ fn the_receiver_can_lay_out_a_payload() {
     assert_eq!(session.wants().payload_bytes_here, 0);
     let chunk = Bytes::from(buffer);
     let CommandKind::Write { payload, .. } = command(&feed(&mut session, chunk.clone())).kind else {
-        panic!("a write was sent");
+        panic!("expected a write command");
     };
     assert_eq!((payload.as_ptr(), &payload[98..102]), (chunk.as_ptr(), &[5, 5, 6, 6][..]));
 }
@@ -162,7 +162,7 @@ fn commands_in_flight_are_limited_in_number_and_bytes() {
         assert_eq!((out.len(), session.wants_pause(), session.in_flight()), (2, true, 2));
         session.reply(0, Reply::Error(NbdErrno::EIO, String::new()), &mut BytesMut::new());
         assert!(!session.wants_pause());
-        assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 2, "what waited goes on");
+        assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 2, "the waiting command proceeds");
     }
 }
 
@@ -181,7 +181,7 @@ fn a_session_takes_no_more_than_it_is_allowed() {
     session.reply(0, Reply::Error(NbdErrno::EIO, String::new()), &mut BytesMut::new());
     assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 1);
     session.allow(0, 1024);
-    assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 2, "and two where there is room");
+    assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 2, "two commands proceed when there is room");
     assert_eq!((session.wants_pause(), session.payload_bytes_held()), (true, 1024));
     session.allow(u64::MAX, 0);
     assert_eq!(command(&feed(&mut session, Bytes::new())).cookie, 3);
@@ -203,7 +203,7 @@ fn replies_are_still_due_after_a_disconnect() {
     let flush = command(&feed(&mut session, request(CommandNumber::FLUSH, CommandFlags::NONE, 1, 0, 0)));
     let out = feed(&mut session, request(CommandNumber::DISC, CommandFlags::NONE, 2, 0, 0));
     let [Output::Command(disconnect), Output::Close(CloseReason::Disconnected)] = &out[..] else {
-        panic!("a disconnect is told, then the end: {out:?}");
+        panic!("expected a disconnect, then a close: {out:?}");
     };
     let mut replies = BytesMut::new();
     session.reply(flush.slot, Reply::Done, &mut replies);

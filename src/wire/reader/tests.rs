@@ -52,7 +52,7 @@ fn refused(stream: Stream, bytes: Bytes) -> WireError {
     let mut reader = agreed(stream);
     reader.push(bytes);
     let error = reader.next().unwrap_err();
-    assert_eq!(reader.next(), Err(error.clone()), "a broken stream stays broken");
+    assert_eq!(reader.next(), Err(error.clone()), "the reader must keep returning its error");
     error
 }
 

@@ -194,7 +194,7 @@ fn discovery(
         message.put_slice(&[TARGET_MAC_OPTION, 1]);
         message.put_slice(&hardware.0);
     }
-    let length = u16::try_from(message.len()).expect("32 bytes at most");
+    let length = u16::try_from(message.len()).expect("the message has at most 32 bytes");
     let sum = checksum(source, destination, &message);
     message[2..4].copy_from_slice(&sum.to_be_bytes());
     let mut frame = Vec::with_capacity(DISCOVERY_LENGTH + 8);
@@ -218,12 +218,12 @@ fn ethernet(frame: &mut Vec<u8>, to: MacAddress, from: MacAddress, kind: u16) {
 /// The `ICMPv6` checksum of an even-length message, including the pseudo-header (RFC 4443, 2.3).
 fn checksum(source: Ipv6Addr, destination: Ipv6Addr, message: &[u8]) -> u16 {
     let words = |bytes: &[u8]| bytes.chunks(2).map(|pair| u32::from(pair[0]) << 8 | u32::from(pair[1])).sum::<u32>();
-    let length = u32::try_from(message.len()).expect("32 bytes at most");
+    let length = u32::try_from(message.len()).expect("the message has at most 32 bytes");
     let mut sum = words(&source.octets()) + words(&destination.octets()) + length + u32::from(ICMPV6) + words(message);
     while sum > 0xffff {
         sum = (sum & 0xffff) + (sum >> 16);
     }
-    !u16::try_from(sum).expect("it was folded")
+    !u16::try_from(sum).expect("the sum was folded to 16 bits")
 }
 
 #[cfg(test)]

@@ -155,7 +155,7 @@ fn address_in_use_fails_the_start_and_names_the_other_mac() {
         let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, false);
         scenario.send(50, Event::Claimed(AddressClaim { by: OTHER, is_holder }));
         assert_eq!(scenario.take_actions(), format!("ask, cannot add the address 192.0.2.10: {message}"));
-        assert_eq!(scenario.run(100_000), [], "that was all");
+        assert_eq!(scenario.run(100_000), [], "no further actions are expected");
     }
 }
 
@@ -186,10 +186,13 @@ fn address_is_announced_again_after_link_up_or_a_healed_partition() {
         let mut scenario = Scenario::start(0, Lease::Permanent, LinkState::Up, true);
         scenario.send(60_000, Event::Timer).send(60_001, Event::Link(link));
         scenario.take_actions();
-        assert!(!scenario.send(65_000, Event::Timer).take_actions().contains("announce"), "nobody would hear it");
+        assert!(
+            !scenario.send(65_000, Event::Timer).take_actions().contains("announce"),
+            "no host could receive the announcement"
+        );
         scenario.send(70_000, Event::Link(LinkState::Up));
         assert_eq!(scenario.take_actions(), "keep for good, announce", "{link:?}");
-        assert_eq!(scenario.run(71_500).len(), 3, "with growing pauses again");
+        assert_eq!(scenario.run(71_500).len(), 3, "the retry intervals grow again");
         scenario.send(72_000, Event::Healed);
         assert_eq!(scenario.take_actions(), "announce");
     }
@@ -257,8 +260,12 @@ impl Simulation {
         let mut actions = Vec::new();
         self.holder.handle(self.now, event, &mut actions);
         self.perform(actions);
-        assert!(self.holder.next_deadline().is_none_or(|due| due > self.now), "it would spin: {:?}", self.holder);
-        assert!(self.lease > self.now || self.expires_at.is_none(), "kept past the lease");
+        assert!(
+            self.holder.next_deadline().is_none_or(|due| due > self.now),
+            "the timer would busy-loop: {:?}",
+            self.holder
+        );
+        assert!(self.lease > self.now || self.expires_at.is_none(), "the address was kept after the lease expired");
     }
 
     fn perform(&mut self, actions: Vec<Action>) {
@@ -270,12 +277,12 @@ impl Simulation {
                     let end = self.now + Duration::from_secs(seconds.expect("the lease has an end").into());
                     assert!(
                         seconds == Some(LIFETIME_SECONDS) && end <= self.lease,
-                        "a dead host would keep it too long"
+                        "a dead host would keep the address too long"
                     );
                     if is_new || self.must_probe {
                         let has_probed =
                             self.probes.len() >= 3 && self.now.since(self.probes[2]) >= Duration::from_millis(100);
-                        assert!(has_probed, "taken unasked");
+                        assert!(has_probed, "the address was added without a probe");
                     }
                     self.probes.clear();
                     self.must_probe = false;

@@ -80,7 +80,7 @@ impl Native {
     /// The built-in agent's name in the configuration.
     #[must_use]
     pub fn name(self) -> &'static str {
-        NATIVE.iter().find(|(kind, _)| *kind == self).map(|(_, name)| *name).expect("every kind has a row")
+        NATIVE.iter().find(|(kind, _)| *kind == self).map(|(_, name)| *name).expect("every kind has a table entry")
     }
 
     /// All built-in agents.

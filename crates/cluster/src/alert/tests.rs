@@ -163,5 +163,5 @@ fn rejoined_node_sends_no_alerts_for_events_during_its_absence() {
     assert_eq!(summaries(&away, 1, 3), Vec::<String>::new());
     let back = [&away[..], &[joined("a", 2), lost("b")]].concat();
     assert_eq!(summaries(&back, 2, 3), ["NodeJoined a", "NodeLost b"]);
-    assert_eq!(summaries(&back, 3, 3), Vec::<String>::new(), "a later start has not joined yet");
+    assert_eq!(summaries(&back, 3, 3), Vec::<String>::new(), "a later incarnation has not joined yet");
 }

@@ -73,8 +73,8 @@ fn template_supplies_settings_that_the_primitive_lacks() {
                 </resources><op_defaults><meta_attributes id='d'><nvpair name='timeout' value='60s'/></meta_attributes></op_defaults>\
                 </configuration><status/></cib>";
     let cib = Cib::parse(text).unwrap();
-    let [service] = &cib.configuration.services[..] else { panic!("there is one service") };
-    let ServiceKind::Primitive(primitive) = &service.kind else { panic!("it is a primitive") };
+    let [service] = &cib.configuration.services[..] else { panic!("expected one service") };
+    let ServiceKind::Primitive(primitive) = &service.kind else { panic!("expected a primitive") };
     assert_eq!((primitive.agent.as_str(), service.meta.priority), ("ocf:heartbeat:VirtualDomain", Some(Score::new(7))));
     assert_eq!(service.meta.migrates, Some(true));
     let operations =

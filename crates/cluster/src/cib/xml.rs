@@ -45,7 +45,7 @@ impl Element {
                 }
                 Event::Empty(tag) => last(&mut open).children.push(Self::from_start_tag(&tag, line)?),
                 Event::End(_) => {
-                    let done = open.pop().expect("the reader refuses an end without a beginning");
+                    let done = open.pop().expect("the reader rejects an end tag without a start tag");
                     last(&mut open).children.push(done);
                 }
                 Event::Eof => break,
@@ -179,7 +179,7 @@ impl Element {
 }
 
 fn last(open: &mut [Element]) -> &mut Element {
-    open.last_mut().expect("the place of the root is never closed")
+    open.last_mut().expect("the root entry is never popped")
 }
 
 fn name_of(name: quick_xml::name::QName<'_>) -> String {

@@ -279,7 +279,7 @@ pub(super) fn references(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
 /// group.
 fn movable_service(draft: &Draft, argument: Argument<'_>) -> Result<(String, bool), CommandError> {
     draft.service(argument)?;
-    let root = draft::root(&draft.configuration.services, argument.text).expect("what exists has a root");
+    let root = draft::root(&draft.configuration.services, argument.text).expect("every existing service has a root");
     if let ServiceKind::Primitive(primitive) = &root.kind
         && primitive.is_device()
     {

@@ -154,7 +154,7 @@ pub(super) fn resource(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Re
 /// Implements `--with ID`: the new resource, or its group, runs only on the companion's node and starts after it. For a
 /// promotable companion, the promoted instance counts. This adds two ordinary constraints.
 fn colocate_with(draft: &mut Draft, name: &str, companion: Argument<'_>) -> Result<(), CommandError> {
-    let dependent = root(&draft.configuration.services, name).expect("it was just made").id.clone();
+    let dependent = root(&draft.configuration.services, name).expect("the service was just created").id.clone();
     let primary = constrained_service(draft, companion, false)?;
     if root(&draft.configuration.services, &primary).is_some_and(|root| root.id == dependent) {
         return Err(companion.inapplicable(Inapplicable::IsItself));

@@ -15,8 +15,10 @@ pub fn difference(before: &Configuration, after: &Configuration) -> Vec<String> 
     let (mut old, mut new) = (shown.as_slice(), others.as_slice());
     for longest_common_subsequence in longest_common_subsequence(&shown, &others) {
         for (sign, side) in [('-', &mut old), ('+', &mut new)] {
-            let end =
-                side.iter().position(|line| line == longest_common_subsequence).expect("it is in both, in this order");
+            let end = side
+                .iter()
+                .position(|line| line == longest_common_subsequence)
+                .expect("the common subsequence occurs in both lists");
             lines.extend(side[..end].iter().map(|line| format!("{sign} {line}")));
             *side = &side[end + 1..];
         }

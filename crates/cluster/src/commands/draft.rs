@@ -153,7 +153,7 @@ impl Draft {
     /// The service that an argument names, for modification.
     pub(super) fn service_mut(&mut self, argument: Argument<'_>) -> Result<&mut Service, CommandError> {
         self.service(argument)?;
-        Ok(find_mut(&mut self.configuration.services, argument.text).expect("it was just found"))
+        Ok(find_mut(&mut self.configuration.services, argument.text).expect("the service was just found"))
     }
 
     fn unknown_service_error(&self, argument: Argument<'_>) -> CommandError {
@@ -172,7 +172,7 @@ impl Draft {
     /// The meta attributes of a service and of its ancestors, innermost first.
     pub(super) fn metas_with_ancestors(&mut self, id: &str) -> Vec<&mut Meta> {
         let mut around: Vec<String> = vec![id.to_owned()];
-        while let Some(outer) = parent(&self.configuration.services, around.last().expect("it has one")) {
+        while let Some(outer) = parent(&self.configuration.services, around.last().expect("the service has a parent")) {
             around.push(outer.id.clone());
         }
         fn collect<'a>(services: &'a mut [Service], around: &[String], into: &mut Vec<&'a mut Meta>) {
@@ -348,5 +348,5 @@ pub(crate) fn unused_name(configuration: &Configuration, preferred: &str) -> Str
     let names: BTreeSet<&str> = names(configuration).into_iter().filter(|name| name.starts_with(preferred)).collect();
     let numbered = (1..).map(|number| format!("{preferred}-{number}"));
     let mut all = std::iter::once(preferred.to_owned()).chain(numbered);
-    all.find(|name| !names.contains(name.as_str())).expect("there are more numbers than names")
+    all.find(|name| !names.contains(name.as_str())).expect("an unbounded range contains an unused name")
 }

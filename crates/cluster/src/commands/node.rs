@@ -34,7 +34,7 @@ pub(super) fn add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<
     let id = id.unwrap_or_else(|| {
         let is_free = |id: &String| nodes.iter().all(|node| node.id != *id);
         let mut free = numbers.filter(is_free);
-        free.next().expect("there are more numbers than nodes")
+        free.next().expect("an unbounded range contains an unused number")
     });
     let attributes = BTreeMap::new();
     draft.configuration.nodes.push(Node { name: name.text.to_owned(), id, attributes, capacity: BTreeMap::new() });
@@ -70,7 +70,7 @@ fn selected_nodes(draft: &Draft, cursor: &mut ArgumentCursor<'_>) -> Result<Vec<
 /// Sets an attribute of a node. An empty value removes it.
 fn set(draft: &mut Draft, node: &str, name: &str, value: &str) {
     let known = draft.configuration.nodes.iter_mut().find(|it| it.name == node);
-    let attributes = &mut known.expect("it was looked for").attributes;
+    let attributes = &mut known.expect("the node was looked up above").attributes;
     match value {
         "" => attributes.remove(name),
         value => attributes.insert(name.to_owned(), value.to_owned()),
@@ -150,7 +150,7 @@ pub(super) fn utilization(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) ->
     if pairs.is_empty() {
         return Err(cursor.missing("NAME=NUMBER"));
     }
-    let known = draft.configuration.nodes.iter_mut().find(|it| it.name == node).expect("it was looked for");
+    let known = draft.configuration.nodes.iter_mut().find(|it| it.name == node).expect("the node was looked up above");
     pairs.into_iter().try_for_each(|pair| set_utilization(&mut known.capacity, pair))?;
     Ok(HandlerOutcome::Changed(format!("the utilization of {node} was updated")))
 }

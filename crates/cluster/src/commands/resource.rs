@@ -225,7 +225,7 @@ fn into_clone(
     }
     let (name, meta) = clone_options(draft, cursor, id.text, is_promotable)?;
     let services = &mut draft.configuration.services;
-    let index = services.iter().position(|service| service.id == id.text).expect("it stands in nothing");
+    let index = services.iter().position(|service| service.id == id.text).expect("the service is at the top level");
     let inner = Box::new(services.remove(index));
     services.insert(index, Service { id: name.clone(), meta, kind: ServiceKind::Clone(inner) });
     draft.transfer_references(id.text, &name);

@@ -309,12 +309,16 @@ fn part(rule: &Rule) -> Vec<String> {
 
 /// The name of a comparison operator in a rule.
 pub(crate) fn relation_name(relation: Relation) -> &'static str {
-    RELATIONS.iter().find(|(_, known)| *known == relation).map(|(name, _)| *name).expect("the table has them all")
+    RELATIONS
+        .iter()
+        .find(|(_, known)| *known == relation)
+        .map(|(name, _)| *name)
+        .expect("the table lists every relation")
 }
 
 /// The name of a date field in a rule.
 pub(crate) fn field_name(field: DateField) -> &'static str {
-    FIELDS.iter().find(|(_, known)| *known == field).map(|(name, _)| *name).expect("the table has them all")
+    FIELDS.iter().find(|(_, known)| *known == field).map(|(name, _)| *name).expect("the table lists every relation")
 }
 
 /// Formats a range as `9`, `9-16` or `9-`.

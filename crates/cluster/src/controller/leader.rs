@@ -629,7 +629,7 @@ mod tests {
             Entry::Start { node: "bravo".into(), incarnation },
             Entry::Report(Report::Joined { node: "bravo".into(), daemon: Some(incarnation), at: None }),
         ] {
-            state.apply(LeaderId::default(), &entry).expect("it is followed");
+            state.apply(LeaderId::default(), &entry).expect("the entry is valid");
         }
         let (state, mut controller) =
             (Arc::new(state), Controller::new("alpha".into(), incarnation, LeaseTiming::ORDINARY, true));
@@ -653,11 +653,11 @@ mod tests {
     fn leader_does_not_count_its_own_outage_towards_a_heartbeat_timeout() {
         let times = || (0..50).map(|sample| sample * 100);
         assert_eq!(lost_at(times().map(|at| (at, at > 200))), Some(1000));
-        assert_eq!(lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))), Some(3000), "it was cut off");
+        assert_eq!(lost_at(times().map(|at| (at, !(600..=2000).contains(&at)))), Some(3000), "the leader was cut off");
         assert_eq!(
             lost_at(times().filter(|at| !(300..2000).contains(at)).map(|at| (at, true))),
             Some(3000),
-            "it stood still"
+            "the leader was paused"
         );
     }
 }

@@ -468,7 +468,8 @@ impl Controller {
         {
             self.settle_comparison(&resource, is_certain);
             let known = self.handshake_data(&resource);
-            let resource_state = self.resource_states.get_mut(&resource).expect("it has just been seen");
+            let resource_state =
+                self.resource_states.get_mut(&resource).expect("the resource's state was looked up above");
             let is_due = is_certain && resource_state.uncompared_since.is_none();
             let is_in_sync = resource_state
                 .is_in_sync

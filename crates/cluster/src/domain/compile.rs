@@ -105,7 +105,8 @@ fn set_on_fail(primitive: &mut Primitive, name: &str, on_fail: OnFail) {
 
 /// Adds the location scores and stickiness that bind a service to a failover domain.
 fn bind_to_domain(configuration: &mut Configuration, id: &str, domain: &Domain) {
-    let service = configuration.services.iter_mut().find(|service| service.id == id).expect("it was just there");
+    let service =
+        configuration.services.iter_mut().find(|service| service.id == id).expect("the service was found above");
     // The service does not move between equal nodes, but does move into the domain.
     service.meta.stickiness = Some(if domain.fails_back { Score::LEAST } else { Score::new(NOFAILBACK_STICKINESS) });
     for node in configuration.nodes.clone() {

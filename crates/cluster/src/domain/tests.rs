@@ -100,7 +100,7 @@ impl Simulation {
             };
             self.execute(&action.service, operation, interval, &action.node);
         }
-        panic!("there is no end: {:?}", self.log);
+        panic!("the simulation does not converge: {:?}", self.log);
     }
 
     fn execute(&mut self, service: &str, operation: &str, interval: Duration, node: &str) {
@@ -161,7 +161,7 @@ impl Simulation {
     fn node_of(&self, service: &str) -> String {
         let plan = self.plan();
         let placement =
-            plan.fates.iter().find(|placement| placement.service == service).expect("every service has a fate");
+            plan.fates.iter().find(|placement| placement.service == service).expect("every service has a placement");
         if placement.before.nodes.is_empty() { "-".into() } else { placement.before.nodes.concat() }
     }
 
@@ -325,7 +325,7 @@ fn failed_relocation_tries_every_node_then_returns_to_the_original() {
     assert_eq!(
         (simulation.state("s"), simulation.configuration.locations.len()),
         (ServiceState::Started, 0),
-        "and leaves nothing behind"
+        "no location constraint is left behind"
     );
     simulation.broken = vec![("s", "start", "*")];
     simulation.state.apply(LeaderId::default(), &Entry::Report(Report::Cleanup { service: None, node: None })).unwrap();
@@ -400,7 +400,7 @@ fn a_frozen_service_is_left_alone_whatever_happens() {
     assert_eq!(
         (simulation.log.len(), simulation.state("s")),
         (0, ServiceState::Frozen),
-        "not even when its node is lost"
+        "the service stays frozen when its node is lost"
     );
     let refusal = simulation.operate(ServiceOperation::Unfreeze, "s", None).unwrap_err();
     assert_eq!(refusal, OperationRefusal::OwnerIsAway { service: "s".into(), node: "a".into() });
@@ -414,7 +414,8 @@ fn node_change_ends_a_stop_and_new_quorum_reapplies_autostart() {
     let mut simulation = Simulation::new("ab", SERVICE);
     simulation.operate(ServiceOperation::Stop, "s", None).unwrap();
     assert_eq!(simulation.state("s"), ServiceState::Stopped);
-    simulation.configuration = on_node_change(&simulation.configuration).expect("it waits for that").configuration;
+    simulation.configuration =
+        on_node_change(&simulation.configuration).expect("the service waits for a configuration change").configuration;
     simulation.settle();
     assert_eq!((simulation.state("s"), on_node_change(&simulation.configuration)), (ServiceState::Started, None));
 
@@ -422,7 +423,8 @@ fn node_change_ends_a_stop_and_new_quorum_reapplies_autostart() {
     assert_eq!(simulation.state("s"), ServiceState::Disabled);
     simulation.operate(ServiceOperation::Enable, "s", None).unwrap();
     assert_eq!(simulation.state("s"), ServiceState::Started);
-    simulation.configuration = on_new_quorum(&simulation.configuration).expect("it was enabled by hand").configuration;
+    simulation.configuration =
+        on_new_quorum(&simulation.configuration).expect("the service was enabled manually").configuration;
     simulation.settle();
     assert_eq!(simulation.state("s"), ServiceState::Disabled);
 }
@@ -451,7 +453,7 @@ fn exclusive_service_runs_alone_on_its_node() {
     let node = simulation.node_of("s");
     assert!(node != "-" && simulation.node_of("t") != node && simulation.node_of("u") != node);
     simulation.run_command("resource create v Dummy op monitor interval=10s\n");
-    assert_eq!(simulation.node_of("s"), node, "it is the new one that goes elsewhere");
+    assert_eq!(simulation.node_of("s"), node, "the new service is placed elsewhere");
 }
 
 #[test]

@@ -71,8 +71,9 @@ pub(super) fn expand_tree(configuration: &mut Configuration, id: &str, policy: &
     let mut walk = Walk { members, policy, found: Vec::new() };
     walk.visit(None, None);
     let visited = walk.found;
-    let take =
-        |entry: &VisitedMember| members.iter().find(|member| member.id == entry.id).cloned().expect("it was walked to");
+    let take = |entry: &VisitedMember| {
+        members.iter().find(|member| member.id == entry.id).cloned().expect("the tree walk found this member")
+    };
     let main_group: Vec<Service> = visited.iter().filter(|entry| entry.branch.is_none()).map(take).collect();
     let mut branches: Vec<(String, FailurePolicy, Vec<Service>)> = Vec::new();
     for entry in &visited {

@@ -270,8 +270,11 @@ impl Executor {
             service.check(name);
             let own = service.numbers();
             assert!(own.is_sorted(), "{name}: calls {own:?} are out of order");
-            assert!(own.iter().all(|number| *number <= self.last_call), "{name}: a call has a number of the future");
-            assert!(own.into_iter().all(|number| numbers.insert(number)), "{name}: two calls have one number");
+            assert!(
+                own.iter().all(|number| *number <= self.last_call),
+                "{name}: a call has a number that was not issued yet"
+            );
+            assert!(own.into_iter().all(|number| numbers.insert(number)), "{name}: two calls have the same number");
         }
     }
 }

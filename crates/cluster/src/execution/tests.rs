@@ -133,7 +133,7 @@ impl Simulation {
                 NodeAction::Run { number, call } => {
                     let is_free =
                         self.calls.iter().all(|(at, _, other, _)| *at != node || other.service != call.service);
-                    assert!(is_free, "two operations of {} on {node}", call.service);
+                    assert!(is_free, "two concurrent operations of {} on {node}", call.service);
                     let ends = self.now + Duration::from_millis(self.below(3000));
                     self.calls.push((node, number, call, ends));
                 }
@@ -161,7 +161,7 @@ impl Simulation {
         self.transition = Some(transition);
         for action in actions {
             let (Action::Demand { node, demand: request } | Action::Turn { node, demand: request }) = action else {
-                panic!("no fencing")
+                panic!("expected an operation request, not fencing")
             };
             let node = NODES.into_iter().find(|known| *known == node).unwrap();
             if !self.one_in(8) {
@@ -266,7 +266,7 @@ fn cluster_converges_to_the_configured_state_after_faults_end() {
         for _ in 0..60 {
             simulation.step();
         }
-        assert_eq!(simulation.transition_count, transition_count, "seed {seed}: there is no rest");
+        assert_eq!(simulation.transition_count, transition_count, "seed {seed}: transitions do not stop");
         let up = |service: &str, role| {
             simulation.actual_roles.iter().filter(|((name, _), known)| name == service && **known == role).count()
         };

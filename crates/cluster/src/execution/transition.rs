@@ -427,14 +427,21 @@ impl Transition {
                 "{} has begun too early",
                 step.description
             );
-            assert!(step.request != StepRequest::ByFencing || !step.is_running(), "nobody does {}", step.description);
+            assert!(
+                step.request != StepRequest::ByFencing || !step.is_running(),
+                "step {} waits for fencing and must not be running",
+                step.description
+            );
             if step.is_running() && step.counts_against_limits() {
                 *nodes.entry(&step.description.action.node).or_default() += 1;
             }
         }
         let (most, all) = (nodes.values().copied().max().unwrap_or_default(), nodes.values().sum::<usize>());
-        assert!(self.limits.node.is_none_or(|limit| most <= limit.max(1)), "{most} actions on one node");
-        assert!(self.limits.cluster.is_none_or(|limit| all <= limit.max(1)), "{all} actions");
+        assert!(
+            self.limits.node.is_none_or(|limit| most <= limit.max(1)),
+            "{most} actions on one node exceed the limit"
+        );
+        assert!(self.limits.cluster.is_none_or(|limit| all <= limit.max(1)), "{all} actions exceed the cluster limit");
     }
 
     /// The transition's progress, for the status display.

@@ -213,7 +213,7 @@ impl CallQueue {
             let count = self.running.values().filter(|other| other.call.device == pending.call.device).count();
             assert!(
                 pending.calls_max.is_none_or(|limit| count <= limit),
-                "{} is asked {count} things",
+                "{} has {count} concurrent calls, above its limit",
                 pending.call.device
             );
         }

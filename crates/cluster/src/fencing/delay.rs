@@ -99,7 +99,7 @@ mod tests {
                 let b = PartitionSide { is_holder: other_is_holder, priority: other_priority, name: "b" };
                 assert_ne!(a.goes_before(b), b.goes_before(a), "{a:?} {b:?}");
                 if is_holder && !other_is_holder {
-                    assert!(a.goes_before(b), "who holds the data shoots first");
+                    assert!(a.goes_before(b), "the node that holds the data fences first");
                 }
             }
         }
@@ -139,7 +139,7 @@ mod tests {
         let all: Vec<Duration> = (0..200).map(|seed| delays.before("a", seed)).collect();
         assert!(all.iter().all(|delay| (seconds(2)..=seconds(5)).contains(delay)));
         assert!(all.iter().any(|delay| *delay < seconds(3)) && all.iter().any(|delay| *delay > seconds(4)));
-        assert_eq!(delays.before("b", 1), seconds(5), "no more than the most");
+        assert_eq!(delays.before("b", 1), seconds(5), "the delay is capped at the maximum");
         let fixed = Delays { base: seconds(3), ..Delays::default() };
         assert_eq!(fixed.before("a", 7), seconds(3));
     }

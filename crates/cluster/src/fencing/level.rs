@@ -165,7 +165,7 @@ impl Fencer {
     pub(super) fn queue_step_call(&mut self, now: Instant, node: &str, actions: &mut Vec<Action>) {
         let Some(operation) = self.operations.get_mut(node) else { return };
         let OperationStage::Level(progress) = &mut operation.stage else { return };
-        let step = progress.steps.front().expect("who waits has something to do");
+        let step = progress.steps.front().expect("a waiting operation has a step left");
         // The configuration may have changed during the delay.
         let Some(device) = self.settings.devices.iter().find(|device| device.name == step.device) else {
             let outcome = AttemptOutcome::Unusable("the device was deleted");
@@ -203,7 +203,7 @@ impl Fencer {
         let OperationStage::Level(progress) = &mut operation.stage else {
             return self.on_powered_on(now, node, call, result, took);
         };
-        let step = progress.steps.front().expect("who waits for an answer has asked something").clone();
+        let step = progress.steps.front().expect("an operation that waits for a result has a current step").clone();
         let is_timed_out = result == FenceResult::TimedOut;
         let outcome = step_outcome(step.task, result);
         progress.time_left = progress.time_left.saturating_sub(took);

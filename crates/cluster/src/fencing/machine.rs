@@ -211,10 +211,10 @@ impl Fencer {
         for (node, operation) in &self.operations {
             assert!(
                 operation.tickets().all(|ticket| self.calls.is_pending(ticket)),
-                "{node} waits for an answer that will not come"
+                "the fencing of {node} waits for a call that is not pending"
             );
             let has_future = operation.deadline().is_some() || operation.tickets().next().is_some();
-            assert!(has_future, "{node} is forgotten: {operation:?}");
+            assert!(has_future, "the fencing of {node} has no pending call or timer: {operation:?}");
         }
     }
 

@@ -75,6 +75,6 @@ mod tests {
         assert_eq!(parameters.to_string(), expected);
         assert!(!format!("{parameters:?}").contains("hunter2"));
         assert_eq!(mask_secret("password", "@/etc/shimai/bmc"), "@/etc/shimai/bmc");
-        assert_eq!(mask_secret("password", "@home"), MASK, "no file: the secret begins like that");
+        assert_eq!(mask_secret("password", "@home"), MASK, "a secret that starts with @ is not a file name");
     }
 }

@@ -129,7 +129,7 @@ impl Parser {
                 continue;
             }
             let piece = self.piece()?;
-            alternatives.last_mut().expect("there is always one").push(piece);
+            alternatives.last_mut().expect("the list of alternatives is never empty").push(piece);
         }
         Ok(Hir::alternation(alternatives.into_iter().map(Hir::concat).collect()))
     }

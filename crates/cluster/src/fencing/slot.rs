@@ -266,7 +266,7 @@ fn incarnation(body: &mut &[u8]) -> Incarnation {
 
 fn put_text(body: &mut Vec<u8>, text: &str) {
     let end = (0..=text.len().min(NAME_MAX)).rfind(|end| text.is_char_boundary(*end)).unwrap_or(0);
-    body.put_u8(u8::try_from(end).expect("it is cut to that"));
+    body.put_u8(u8::try_from(end).expect("the length was truncated to fit"));
     body.put_slice(&text.as_bytes()[..end]);
 }
 

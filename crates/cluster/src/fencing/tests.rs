@@ -118,7 +118,7 @@ impl Simulation {
         if let FenceReport::Confirmed(Confirmation { proof: ConfirmationSource::Devices(names), .. }) = &report {
             assert!(
                 names.iter().all(|name| self.switched_off.contains(name)),
-                "{names:?}, and off are {:?}",
+                "expected {names:?} to be off, but off are {:?}",
                 self.switched_off
             );
         }
@@ -196,7 +196,7 @@ fn check(devices: &[(&str, Behaviour)], levels: &str, calls: &str, last: &str) -
     assert_eq!(simulation.calls.join(", "), calls, "{devices:?} {levels}");
     let reports: Vec<String> = simulation.reports.iter().map(FenceReport::to_string).collect();
     assert!(reports.last().is_some_and(|report| report.contains(last)), "{reports:?}");
-    assert_eq!(simulation.switched_off, Vec::<String>::new(), "all is on again");
+    assert_eq!(simulation.switched_off, Vec::<String>::new(), "all devices are on again");
     simulation
 }
 
@@ -298,7 +298,7 @@ fn confirmation_is_removed_when_a_later_incarnation_is_seen() {
     simulation.settle();
     let contact = |counter| Event::Heard { node: "n2".into(), incarnation: incarnation(counter) };
     simulation.send(contact(1));
-    assert!(simulation.fencer.confirmation("n2").is_some(), "a late word of the one that was ended");
+    assert!(simulation.fencer.confirmation("n2").is_some(), "a late message from the fenced incarnation is ignored");
     simulation.send(contact(2));
     assert_eq!(simulation.fencer.confirmation("n2"), None);
 }
@@ -333,11 +333,11 @@ fn an_operator_types_the_name_of_a_node_that_is_off() {
     assert_eq!(
         (confirmation.incarnation, confirmation.ends_the_run),
         (Some(incarnation(1)), true),
-        "what was asked for"
+        "the requested incarnation is confirmed as powered off"
     );
     assert_eq!(confirmation.proof, ConfirmationSource::Operator("eve".into()));
     simulation.settle();
-    assert_eq!(simulation.confirmations().len(), 1, "what the device answers later is not heard");
+    assert_eq!(simulation.confirmations().len(), 1, "a late result from the device is ignored");
 }
 
 #[test]
@@ -374,7 +374,11 @@ fn devices_are_queried_for_their_target_nodes() {
     simulation.send(result(1, "1,n1\n"));
     simulation.send(Event::Requested(request(FenceAction::Off)));
     simulation.settle();
-    assert_eq!(simulation.calls.join(", "), "a list, a list, b status, a off, a status", "it is on its list by now");
+    assert_eq!(
+        simulation.calls.join(", "),
+        "a list, a list, b status, a off, a status",
+        "the device now lists the node"
+    );
     let listed = simulation.fencer.device_lines();
     assert!(listed[0].starts_with("a (fence_ipmilan): n2;"), "{listed:?}");
 }

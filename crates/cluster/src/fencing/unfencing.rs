@@ -73,7 +73,11 @@ mod tests {
             plan.actions.iter().map(ToString::to_string).find(|action| action.starts_with("start web")).unwrap()
         };
         let joined = |node: &str| Report::Joined { node: node.into(), daemon: None, at: None };
-        assert_eq!(start_after(joined("b")), "start web on a", "who was there before the device goes on");
+        assert_eq!(
+            start_after(joined("b")),
+            "start web on a",
+            "a node that joined before the device was added keeps running"
+        );
         assert_eq!(start_after(joined("a")), "start web on b", "the device does not know b");
         let unfenced = Report::Attribute { node: "a".into(), name: NOT_UNFENCED.into(), value: None };
         assert_eq!(start_after(unfenced), "start web on a");

@@ -161,7 +161,10 @@ mod tests {
                 least: milliseconds(1200),
             }
         );
-        assert!(LeaseTiming::new(milliseconds(1200), milliseconds(300)).is_ok(), "what the message names is enough");
+        assert!(
+            LeaseTiming::new(milliseconds(1200), milliseconds(300)).is_ok(),
+            "the value that the error suggests is accepted"
+        );
     }
 
     #[test]

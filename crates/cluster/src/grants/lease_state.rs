@@ -354,7 +354,7 @@ impl LeaseState {
     /// Asserts all invariants.
     pub(super) fn check(&self) {
         let Some(held) = &self.held else { return };
-        assert!(held.tenure <= held.epoch && held.epoch <= self.record.epoch, "an epoch that nobody granted");
+        assert!(held.tenure <= held.epoch && held.epoch <= self.record.epoch, "the held epoch must have been granted");
         let is_required = |node: &String| held.required.contains(node) || held.sent_permit.is_none();
         assert!(
             self.record.counted.keys().all(is_required)
@@ -365,11 +365,11 @@ impl LeaseState {
         );
         assert!(
             held.pending_counts.keys().all(is_required) || Mutant::IgnoreJoiningReplica.active(),
-            "a replica that may count is waited for"
+            "writes must wait for a replica that may be in the in-sync set"
         );
         assert!(
             held.pending_counts.values().all(|(_, version)| *version == self.record.version),
-            "an open proposal can commit"
+            "an open proposal must have the record's version"
         );
     }
 }

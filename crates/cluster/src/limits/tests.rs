@@ -47,7 +47,7 @@ fn long_values_many_conditions_and_large_templates_are_refused() {
     );
 
     let mut templated = with_value(100 << 10);
-    let ServiceKind::Primitive(primitive) = &mut templated.services[0].kind else { panic!("it is a primitive") };
+    let ServiceKind::Primitive(primitive) = &mut templated.services[0].kind else { panic!("expected a primitive") };
     let (id, meta) = ("large".to_owned(), Default::default());
     templated.templates.push(crate::template::Template { id, meta, primitive: primitive.clone() });
     primitive.parameters.clear();

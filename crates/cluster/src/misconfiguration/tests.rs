@@ -180,7 +180,11 @@ impl Cluster {
                 return AgentResult::of(code::FAILED);
             }
             ("data", "demote" | "stop") => {
-                assert_eq!(self.role("files", node_index), Role::Stopped, "{operation} under a mount")
+                assert_eq!(
+                    self.role("files", node_index),
+                    Role::Stopped,
+                    "{operation} while the file system is mounted"
+                )
             }
             (_, "stop") if role != Role::Stopped => {
                 assert_eq!(mode, "good", "the stop has other parameters than the start")

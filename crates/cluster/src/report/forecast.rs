@@ -291,7 +291,7 @@ constraint order promote data-clone then start vip
         let mut state = ClusterState::default();
         let leader = LeaderId::default();
         let incarnation = Incarnation { counter: 1, random: 1 };
-        let mut apply = |entry: Entry| state.apply(leader, &entry).expect("it fits");
+        let mut apply = |entry: Entry| state.apply(leader, &entry).expect("the entry is valid");
         for (number, node) in [(1, "a"), (2, "b"), (3, "c")] {
             let kind = if node == "c" { MemberKind::Arbiter } else { MemberKind::Node };
             let member = Member {
@@ -314,7 +314,8 @@ constraint order promote data-clone then start vip
         let claim = grants::HolderClaim { epoch: 1, incarnation, version: 1 };
         let replica = grants::Grantee { node: "b".into(), incarnation };
         apply(Entry::Grant { resource: "data".into(), entry: grants::GrantEntry::Count { claim, replica } });
-        let configuration = commands::load(&effective::written(&state), SERVICES).expect("it is right").configuration;
+        let configuration =
+            commands::load(&effective::written(&state), SERVICES).expect("the configuration is valid").configuration;
         let revision =
             Revision { number: 0, at: Timestamp(0), by: String::new(), sentence: String::new(), configuration };
         state.apply(leader, &Entry::Configure { from: 0, revision }).expect("it fits");
@@ -335,7 +336,7 @@ constraint order promote data-clone then start vip
             let took = std::time::Duration::ZERO;
             let report =
                 Report::Operation { node, service, incarnation, joins: None, ticket: None, record, reason, took };
-            state.apply(leader, &Entry::Report(report)).expect("it fits");
+            state.apply(leader, &Entry::Report(report)).expect("the entry is valid");
         }
         let voting = VoterSet::of(
             &state,

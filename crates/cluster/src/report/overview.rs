@@ -191,7 +191,7 @@ impl Overview {
     /// As JSON.
     #[must_use]
     pub fn json(&self) -> String {
-        serde_json::to_string_pretty(self).expect("names and numbers can be written")
+        serde_json::to_string_pretty(self).expect("strings and numbers always serialize")
     }
 
     /// The status text for the members and their paths, rejected connections, and the leader's activity.

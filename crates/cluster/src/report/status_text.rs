@@ -276,7 +276,7 @@ mod tests {
     #[test]
     fn a_cluster_looks_as_users_of_crm_mon_expect() {
         let mut state = ClusterState::default();
-        let mut apply = |entry| state.apply(LeaderId::default(), &entry).expect("it fits");
+        let mut apply = |entry| state.apply(LeaderId::default(), &entry).expect("the entry is valid");
         for (number, node) in [(1, "alpha"), (2, "bravo")] {
             let (kind, addresses, fingerprint) = (MemberKind::Node, Vec::new(), String::new());
             let member = Member { number, kind, addresses, fingerprint, incarnation: None };
@@ -285,7 +285,8 @@ mod tests {
         apply(Entry::Report(Report::Joined { node: "alpha".into(), daemon: None, at: None }));
         let text = "property set stonith-enabled=false\nresource create web ocf:heartbeat:nginx --group site\n\
                     resource create address vip ip=192.0.2.1 --group site\n";
-        let configuration = commands::load(&effective::written(&state), text).expect("it can be read").configuration;
+        let configuration =
+            commands::load(&effective::written(&state), text).expect("the configuration parses").configuration;
         let (at, by) = (Timestamp(0), "root".to_owned());
         let revision = Revision { number: 0, at, by, sentence: "config load".into(), configuration };
         state.apply(LeaderId::default(), &Entry::Configure { from: 0, revision }).expect("it fits");

@@ -228,7 +228,8 @@ mod tests {
             "node add a\nnode add b\nproperty set stonith-enabled=false\nresource create web {agent}\n\
              constraint location web prefers a=50\n"
         );
-        let configuration = commands::load(&Configuration::default(), &text).expect("it can be read").configuration;
+        let configuration =
+            commands::load(&Configuration::default(), &text).expect("the configuration parses").configuration;
         let mut probed = node(Some("web"));
         for record in probed.history.values_mut().flatten() {
             (record.operation, record.code, record.expected) =
@@ -236,7 +237,7 @@ mod tests {
         }
         let nodes = [("a".to_owned(), probed), ("b".to_owned(), node(None))].into();
         why(&configuration, &Status { has_quorum: true, had_quorum: true, nodes }, Timestamp(0), "web")
-            .expect("it exists")
+            .expect("the service exists")
     }
 
     #[test]
@@ -257,10 +258,11 @@ mod tests {
         let text = "node add a\nnode add b\nproperty set stonith-enabled=false\nresource create db systemd:db\n\
                     resource create web systemd:nginx\nconstraint location web prefers a=50\n\
                     constraint colocation add web with db\nnode standby b\n";
-        let configuration = commands::load(&Configuration::default(), text).expect("it can be read").configuration;
+        let configuration =
+            commands::load(&Configuration::default(), text).expect("the configuration parses").configuration;
         let nodes = [("a".to_owned(), node(Some("web"))), ("b".to_owned(), node(None))].into();
         let status = Status { has_quorum: true, had_quorum: true, nodes };
-        let explanation = why(&configuration, &status, Timestamp(0), "web").expect("there is one");
+        let explanation = why(&configuration, &status, Timestamp(0), "web").expect("the service exists");
         for line in [
             "web: Started on a",
             "  a: 50: location-web-a-50 says 50; it is running there (resource-stickiness 0)",

@@ -62,7 +62,7 @@ impl Drop for Memory {
         if self.is_mapped() {
             // SAFETY: `start` came from `mmap` with this length and the owner is going away.
             let result = unsafe { libc::munmap(self.start.as_ptr().cast(), self.capacity) };
-            assert_eq!(result, 0, "a mapping of ours can be taken away");
+            assert_eq!(result, 0, "munmap of our own mapping succeeds");
         } else {
             // SAFETY: `start` came from `alloc` with this layout and the owner is going away.
             unsafe { dealloc(self.start.as_ptr(), Self::layout(self.capacity)) }

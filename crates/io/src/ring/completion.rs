@@ -56,7 +56,7 @@ impl InFlight {
                 let count = match self.zero_part() {
                     (ZeroMethod::Write, _) => count,
                     // `fallocate` returns 0 after handling the whole part.
-                    (ZeroMethod::Punch | ZeroMethod::Zero, part) => usize::try_from(part).expect("64 bits fit"),
+                    (ZeroMethod::Punch | ZeroMethod::Zero, part) => usize::try_from(part).expect("u64 fits in usize"),
                 };
                 match self.on_transferred(count, total) {
                     Step::Finished(Ok(_)) => Step::Finished(Ok(Outcome::Done)),

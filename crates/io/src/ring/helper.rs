@@ -72,7 +72,7 @@ fn serve(queue: &mpsc::Receiver<(OpKey, Job)>, results: &Mailbox<(OpKey, io::Res
             Job::FindHoles { file, range, holes_max } => holes::find(&file, range, holes_max).map(Outcome::Holes),
         };
         let posted = results.post((key, result));
-        assert!(posted.is_ok(), "the mailbox holds as many answers as the ring holds operations");
+        assert!(posted.is_ok(), "the mailbox has room for one result per operation in the ring");
     }
 }
 

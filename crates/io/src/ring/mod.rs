@@ -358,7 +358,7 @@ impl Ring {
 
     fn finish(&mut self, key: OpKey, result: Result<Outcome, RingError>) {
         let flight = self.in_flight.remove(key.index as usize);
-        assert_eq!(flight.pending, 0, "a flight ends when the kernel owes it nothing");
+        assert_eq!(flight.pending, 0, "an operation ends only when no completion is outstanding");
         let tag = flight.tag;
         self.finished.push(Completion { key, tag, result, operation: flight.finish(&mut self.free) });
     }

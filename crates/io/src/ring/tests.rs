@@ -261,7 +261,7 @@ fn a_registered_file_keeps_its_lock_until_it_is_unregistered() {
         let (mut fixture, file) = (Fixture::new(backend), store(&directory, false));
         file.lock().unwrap();
         assert!(fixture.ring.register(file.descriptor()).unwrap());
-        assert!(fixture.ring.register(file.descriptor()).unwrap(), "twice is once");
+        assert!(fixture.ring.register(file.descriptor()).unwrap(), "registering twice is harmless");
         let bytes = fixture.pattern(4096, 1);
         fixture.write(&file, 0, bytes, true).result.unwrap();
         let descriptor = file.descriptor().clone();
@@ -333,7 +333,7 @@ fn receive_now_returns_pending_data_without_blocking() {
     let chunks = vec![pool.chunk(), pool.chunk_of(4096)];
     let mut operation = Operation::RecvMsg { socket: socket.clone(), chunks, layout: layout() };
     let receive = |operation: &mut Operation| receive_now(operation).map(Result::unwrap);
-    assert_eq!(receive(&mut operation), None, "nothing has come");
+    assert_eq!(receive(&mut operation), None, "no data has arrived");
     std::io::Write::write_all(&mut &peer, b"aaaaaaaahhhhbb").unwrap();
     assert_eq!(receive(&mut operation), Some(14));
     assert_eq!(receive(&mut operation), None);
@@ -344,13 +344,13 @@ fn receive_now_returns_pending_data_without_blocking() {
     chunks[0].skip(bytes_left - 1);
     let mut operation = Operation::RecvMsg { socket, chunks, layout: layout() };
     std::io::Write::write_all(&mut &peer, b"more than there is room for").unwrap();
-    assert_eq!(receive(&mut operation), None, "what does not fit is refused as by the ring");
+    assert_eq!(receive(&mut operation), None, "data that does not fit is refused, as the ring would");
     drop(peer);
     let Operation::RecvMsg { socket, .. } = operation else { panic!() };
     let chunks = vec![pool.chunk(), pool.chunk()];
     let mut operation = Operation::RecvMsg { socket, chunks, layout: layout() };
     assert_eq!([receive(&mut operation), receive(&mut operation)], [Some(20), Some(7)]);
-    assert_eq!(receive(&mut operation), None, "the end is for the ring to tell");
+    assert_eq!(receive(&mut operation), None, "the ring reports the end of the stream");
 }
 
 /// The kernel reports a socket error only once, so `receive_now` must return it.
@@ -526,7 +526,7 @@ fn a_cancelled_receive_gives_its_chunk_back() {
             }
         }
         let completion = fixture.perform(Operation::Cancel { key });
-        assert_eq!(completion.result.unwrap_err().errno(), Some(libc::ENOENT), "it is there no more");
+        assert_eq!(completion.result.unwrap_err().errno(), Some(libc::ENOENT), "the file no longer exists");
     });
 }
 
@@ -689,7 +689,11 @@ fn the_helper_thread_answers_through_the_ring() {
             fixture.ring.offload(key, Job::Discard { file, offset: 0, len: 4096 });
             let completion = fixture.wait(1).remove(0);
             assert_eq!(completion.key, key);
-            assert_eq!(completion.result.unwrap_err().errno(), Some(libc::ENOTTY), "a file knows no such ioctl");
+            assert_eq!(
+                completion.result.unwrap_err().errno(),
+                Some(libc::ENOTTY),
+                "a regular file does not support this ioctl"
+            );
         }
     });
 }
@@ -716,7 +720,10 @@ fn write_zeroes_falls_back_when_a_method_is_unsupported() {
         assert!(matches!(flight.on_result(false, 4096), Step::Resubmit));
         assert_eq!(flight.zero_part(), (in_flight::ZeroMethod::Write, 4096));
         flight.prepare(0, &mut FreeList::default());
-        assert!(matches!(flight.on_result(false, -errno), Step::Finished(Err(_))), "writing is the last means");
+        assert!(
+            matches!(flight.on_result(false, -errno), Step::Finished(Err(_))),
+            "writing zeroes is the last fallback"
+        );
     }
 }
 

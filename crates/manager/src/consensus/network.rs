@@ -1,6 +1,6 @@
 //! Sends Raft's messages to other members.
 
-#![expect(clippy::result_large_err, reason = "openraft's errors are what they are")]
+#![expect(clippy::result_large_err, reason = "openraft defines these error types")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -229,7 +229,7 @@ impl RaftNetwork<Types> for BallotClient {
             }
             std::future::pending().await
         };
-        let pending = self.pending.as_mut().expect("it has just begun, or goes on");
+        let pending = self.pending.as_mut().expect("a call is pending at this point");
         let reply = tokio::select! {
             reply = &mut pending.reply => reply,
             higher = keepalive => Ok(Ok(higher)),

@@ -142,7 +142,11 @@ impl Node {
             while !condition(self.consensus()) {
                 let (members, leadership) =
                     (self.consensus().members(), self.consensus().leadership().borrow().clone());
-                assert!(Deadline::now() < deadline, "{}: never {what}: {leadership:?} {members:#?}", self.name);
+                assert!(
+                    Deadline::now() < deadline,
+                    "{}: timed out waiting for: {what}: {leadership:?} {members:#?}",
+                    self.name
+                );
                 sleep(Duration::from_millis(20)).await;
             }
         });
@@ -158,7 +162,7 @@ impl Node {
             let deadline = Deadline::now() + LONG_TIMEOUT;
             // The entry is idempotent, so a retry is safe.
             while let Err(error) = self.consensus().propose(entry.clone()).await.map(Result::unwrap) {
-                assert!(Deadline::now() < deadline, "{} is not heard: {error}", self.name);
+                assert!(Deadline::now() < deadline, "{} gets no reply: {error}", self.name);
                 sleep(Duration::from_millis(20)).await;
             }
         });
@@ -191,7 +195,7 @@ fn cluster(kinds: &[(&'static str, MemberKind)]) -> Vec<Node> {
 }
 
 fn cluster_of(mut nodes: Vec<Node>) -> Vec<Node> {
-    let (first, others) = nodes.split_first_mut().expect("somebody founds it");
+    let (first, others) = nodes.split_first_mut().expect("there is a founding node");
     joining::create_cluster(first.dir.path(), "test", &first.newcomer()).unwrap();
     first.start();
     first.wait("leads", |consensus| consensus.leadership().borrow().is_ours());
@@ -218,13 +222,13 @@ fn wait_for_voters(node: &Node, count: usize) {
 }
 
 fn leader_of(nodes: &[Node]) -> usize {
-    let (alive, _) = nodes.iter().enumerate().find(|(_, node)| node.running.is_some()).expect("somebody lives");
+    let (alive, _) = nodes.iter().enumerate().find(|(_, node)| node.running.is_some()).expect("a node is running");
     let leads = |consensus: &Consensus| {
         let leader = consensus.leadership().borrow().leader.clone();
         nodes.iter().position(|node| Some(node.name) == leader.as_deref() && node.running.is_some())
     };
-    nodes[alive].wait("has a leader that lives", |consensus| leads(consensus).is_some());
-    leads(nodes[alive].consensus()).expect("it was there")
+    nodes[alive].wait("has a running leader", |consensus| leads(consensus).is_some());
+    leads(nodes[alive].consensus()).expect("the wait above found a leader")
 }
 
 const TRIO: [(&str, MemberKind); 3] = [("a", MemberKind::Node), ("b", MemberKind::Node), ("c", MemberKind::Arbiter)];
@@ -252,7 +256,7 @@ fn three_members_keep_one_log_when_the_leader_is_killed() {
     assert_eq!((states[0].name.as_str(), states[0].charter.number), ("test", 1));
 
     let leader = leader_of(&nodes);
-    let leader_term = nodes[leader].consensus().leadership().borrow().reign.expect("it leads");
+    let leader_term = nodes[leader].consensus().leadership().borrow().reign.expect("the node is the leader");
     block_on(nodes[leader].consensus().confirm(LONG_TIMEOUT)).unwrap();
     let follower = (leader + 1) % 3;
     assert_eq!(block_on(nodes[follower].consensus().confirm(LONG_TIMEOUT)), Err(ConfirmError::NotLeader));
@@ -268,11 +272,11 @@ fn three_members_keep_one_log_when_the_leader_is_killed() {
     nodes[follower].commit_marker("alone");
     let next = leader_of(&nodes);
     assert_ne!(next, leader);
-    assert!(nodes[next].consensus().leadership().borrow().reign.expect("it leads").id > leader_term.id);
+    assert!(nodes[next].consensus().leadership().borrow().reign.expect("the node is the leader").id > leader_term.id);
     let before = nodes[follower].consensus().state().borrow().members[nodes[leader].name].incarnation;
     nodes[leader].start();
     nodes[leader].wait_for_marker("alone");
-    nodes[follower].wait("knows of the new start", |consensus| {
+    nodes[follower].wait("knows of the new incarnation", |consensus| {
         let start = consensus.state().borrow().members[nodes[leader].name].incarnation;
         start > before && start == Some(nodes[leader].consensus().incarnation())
     });
@@ -287,17 +291,19 @@ fn member_with_a_restored_store_is_refused_until_it_rejoins() {
     let backup = files.map(|path| (std::fs::read(&path).unwrap(), path));
     nodes[2].start();
     let start = nodes[2].consensus().incarnation();
-    nodes[0].wait("knows of the start", |consensus| consensus.state().borrow().members["c"].incarnation == Some(start));
+    nodes[0].wait("knows of the incarnation", |consensus| {
+        consensus.state().borrow().members["c"].incarnation == Some(start)
+    });
     nodes[2].stop();
     // Into the same files, so that only the others can tell.
     backup.into_iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
     nodes[2].start();
     for node in &nodes[..2] {
-        node.wait("turns the old store away", |consensus| {
+        node.wait("rejects the old store", |consensus| {
             consensus.turned_away().get("c").is_some_and(|away| away.why.contains("lacks its incarnation"))
         });
     }
-    nodes[2].wait("hears that its store is over", |consensus| *consensus.is_superseded().borrow());
+    nodes[2].wait("learns that its store is superseded", |consensus| *consensus.is_superseded().borrow());
     nodes[0].commit_marker("two are enough");
     nodes[2].stop();
     block_on(joining::rejoin(nodes[2].dir.path(), &[nodes[0].address], None)).unwrap();
@@ -313,7 +319,7 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     nodes[0].commit_marker("together");
     nodes[1].wait_for_marker("together");
     nodes[1].kill();
-    nodes[0].wait("misses the other", |consensus| !*consensus.has_quorum().borrow());
+    nodes[0].wait("loses quorum without the other node", |consensus| !*consensus.has_quorum().borrow());
     let (start, leader_term) = (nodes[0].consensus().incarnation(), nodes[0].consensus().leadership().borrow().reign);
     let (mut entries, epoch) = (nodes[0].consensus().entries(), Charter { number: 2, random: 5 });
     // Call it twice, as a caller would after an unknown outcome.
@@ -324,14 +330,14 @@ fn one_of_two_continues_alone_and_the_other_rejoins_as_a_new_member() {
     let now = consensus.leadership().borrow().reign.expect("it leads itself");
     assert!(
         leader_term.is_none_or(|before| before.number < now.number),
-        "what was known in the old history does not count"
+        "the term number must exceed that of the old history"
     );
     let received: Vec<Entry> = std::iter::from_fn(|| entries.try_recv().ok()).map(|applied| applied.entry).collect();
     let is_old = |entry: &Entry| matches!(entry, Entry::Found { .. } | Entry::Admit { .. });
-    assert!(!received.iter().any(is_old), "nothing is told twice: {received:?}");
+    assert!(!received.iter().any(is_old), "no event is delivered twice: {received:?}");
 
     nodes[1].start();
-    nodes[1].wait("hears that it is over", |consensus| *consensus.is_superseded().borrow());
+    nodes[1].wait("learns that it is superseded", |consensus| *consensus.is_superseded().borrow());
     assert!(nodes[1].consensus().leadership().borrow().reign.is_none());
     assert!(!*nodes[0].consensus().is_superseded().borrow());
     nodes[1].stop();
@@ -348,7 +354,7 @@ fn dismissed_member_is_refused() {
     let (gone, stays) = (nodes[leader].name, &nodes[(leader + 1) % 3]);
     block_on(stays.consensus().dismiss(gone)).unwrap().unwrap();
     wait_for_voters(stays, 2);
-    stays.wait("turns it away", |consensus| {
+    stays.wait("rejects the removed node", |consensus| {
         consensus.turned_away().get(gone).is_some_and(|away| away.why.contains("is not a member"))
     });
     stays.commit_marker("fewer");
@@ -403,7 +409,7 @@ fn non_member_cannot_send_member_requests_or_downgrade_tls() {
 
         let mut plain = TcpStream::connect(address).await.unwrap();
         request_frame("propose").write(&mut plain).await.unwrap();
-        assert!(Frame::read(&mut plain, 1 << 10).await.is_err(), "plain text is answered");
+        assert!(Frame::read(&mut plain, 1 << 10).await.is_err(), "a plain-text connection must get no reply");
 
         let older = ClientConfig::builder_with_provider(Arc::clone(
             identity::unverified_client_config().unwrap().crypto_provider(),
@@ -525,7 +531,7 @@ fn proposal_results_match_the_log_while_leaders_are_killed() {
             let work: Vec<_> =
                 others.iter().map(|consensus| scope.spawn(move || configure(consensus, round))).collect();
             let started_at = nodes[leader].consensus().state().borrow().revision();
-            nodes[leader].wait("is busy", |consensus| consensus.state().borrow().revision() > started_at + 5);
+            nodes[leader].wait("commits entries", |consensus| consensus.state().borrow().revision() > started_at + 5);
             nodes[leader].kill();
             for (acknowledged, open) in work.into_iter().map(|work| work.join().unwrap()) {
                 done.extend(acknowledged);
@@ -540,11 +546,11 @@ fn proposal_results_match_the_log_while_leaders_are_killed() {
         let state = node.consensus().state().borrow().clone();
         let mut written: Vec<&String> = state.revisions.iter().map(|revision| &revision.sentence).collect();
         let missing: Vec<_> = done.iter().filter(|message| !written.contains(message)).collect();
-        assert!(missing.is_empty(), "answered and not there: {missing:?}");
+        assert!(missing.is_empty(), "acknowledged but missing: {missing:?}");
         written.retain(|message| !done.contains(message));
         let surplus: Vec<_> = written.iter().filter(|message| !unknown.contains(message)).collect();
-        assert!(surplus.is_empty(), "there, and the answer was another: {surplus:?}");
-        assert!(state.revisions.len() <= done.len() + unknown.len(), "something was written twice");
+        assert!(surplus.is_empty(), "refused but committed: {surplus:?}");
+        assert!(state.revisions.len() <= done.len() + unknown.len(), "an entry was committed twice");
     }
 }
 
@@ -557,7 +563,7 @@ fn new_member_gets_a_snapshot_after_the_log_is_purged() {
     let raft = nodes[leader].consensus().inner().raft.clone();
     let last = raft.metrics().borrow().last_applied.unwrap().index;
     block_on(raft.trigger().snapshot()).unwrap();
-    nodes[leader].wait("has a picture", |consensus| {
+    nodes[leader].wait("has a Raft snapshot", |consensus| {
         consensus.inner().raft.metrics().borrow().snapshot.is_some_and(|snapshot| snapshot.index >= last)
     });
     block_on(raft.trigger().purge_log(last)).unwrap();
@@ -571,15 +577,13 @@ fn new_member_gets_a_snapshot_after_the_log_is_purged() {
     nodes[leader].commit(&Entry::Votes { node: "c".into(), votes: 2 });
     late.start();
     late.wait_for_marker("early");
-    late.wait("has both its votes by one state", |consensus| {
-        consensus.members().get("c").is_some_and(|it| it.votes == 2)
-    });
+    late.wait("has both of its votes", |consensus| consensus.members().get("c").is_some_and(|it| it.votes == 2));
     wait_for_voters(&late, 3);
     nodes[leader].kill();
     nodes[leader].start();
     nodes[leader].commit_marker("late");
     late.wait_for_marker("late");
-    assert!(!late.dir.path().join("authority.key").exists(), "an arbiter signs nothing");
+    assert!(!late.dir.path().join("authority.key").exists(), "an arbiter must not have the CA key");
 }
 
 fn timing_with(shortest: Duration, longest: Duration) -> RaftTiming {
@@ -614,7 +618,7 @@ fn a_leader_whose_disk_fails_is_replaced_and_says_why() {
     assert!(matches!(error, ProposeError::Unknown(_) | ProposeError::NotLeader), "{error}");
     nodes[leader].wait("has failed", |consensus| consensus.failure().is_some());
     nodes[(leader + 1) % 3].commit_marker("on");
-    nodes[leader].wait("leads no longer", |consensus| {
+    nodes[leader].wait("is no longer the leader", |consensus| {
         !consensus.leadership().borrow().is_ours() && !*consensus.has_quorum().borrow()
     });
 }
@@ -630,7 +634,7 @@ fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
     let leader = leader_of(&nodes);
     let (leader_term, other) = (nodes[leader].consensus().leadership().borrow().reign, &nodes[(leader + 1) % 3]);
     let cut = |proxy: usize, passes_requests| {
-        other.proxies[proxy].passes_requests.send(passes_requests).expect("somebody uses it")
+        other.proxies[proxy].passes_requests.send(passes_requests).expect("the proxy is running")
     };
     let is_up = |consensus: &Consensus, proxy: usize| {
         let paths = &consensus.members()[other.name].paths;
@@ -641,15 +645,19 @@ fn second_path_takes_over_and_an_isolated_member_starts_no_election() {
     cut(0, false);
     nodes[leader].commit_marker("by the other way");
     other.wait_for_marker("by the other way");
-    nodes[leader].wait("sees which is cut", |consensus| !is_up(consensus, 0) && is_up(consensus, 1));
+    nodes[leader].wait("sees which link is down", |consensus| !is_up(consensus, 0) && is_up(consensus, 1));
 
     // No member can connect to it now, but it can still connect to them.
     cut(1, false);
-    other.wait("misses the leader", |consensus| !*consensus.has_quorum().borrow());
+    other.wait("loses contact with the leader", |consensus| !*consensus.has_quorum().borrow());
     nodes[leader].commit_marker("without it");
     block_on(async { sleep(3 * timing.election.1).await });
     let voted = other.consensus().inner().raft.metrics().borrow().vote;
-    assert_ne!(voted.leader_id().node_id, other.consensus().inner().number, "it has stood for election: {voted}");
+    assert_ne!(
+        voted.leader_id().node_id,
+        other.consensus().inner().number,
+        "the node must not have started an election: {voted}"
+    );
     cut(0, true);
     cut(1, true);
     other.wait_for_marker("without it");
@@ -675,7 +683,7 @@ fn follower_whose_replies_are_lost_has_no_quorum() {
         led_for.is_none_or(|led_for| led_for.since(received) > other.timing.silence * 5 / 4)
     };
     // On a busy machine, a delayed message sometimes looks newer than it is, so retry.
-    assert!(!(0..10).all(|_| leads_too_long()), "it believes until the connection is given up");
+    assert!(!(0..10).all(|_| leads_too_long()), "the node stays leader until the connection times out");
 }
 
 /// Until the outcome is known, the leader must not renew the lease of a grant that it has proposed.
@@ -688,7 +696,7 @@ fn propose_here_does_not_time_out_without_a_majority() {
     let proposal =
         async { timeout(PROPOSAL_TIMEOUT + seconds(1), nodes[0].consensus().propose_here(attribute("late"))).await };
     // On a busy machine, leadership may have been lost just before.
-    assert!(matches!(block_on(proposal), Err(_) | Ok(Err(ProposeError::NotLeader))), "it is given up");
+    assert!(matches!(block_on(proposal), Err(_) | Ok(Err(ProposeError::NotLeader))), "the proposal must fail");
 }
 
 #[test]
@@ -705,7 +713,9 @@ fn inconsistent_timeouts_are_refused_with_their_values() {
 fn set_votes(nodes: &[Node], node: &str, votes: usize) {
     nodes[0].commit(&Entry::Votes { node: node.into(), votes });
     for other in nodes.iter().filter(|other| other.running.is_some()) {
-        other.wait("counts them", |consensus| consensus.members().get(node).is_some_and(|it| it.votes == votes));
+        other.wait("sees the new vote count", |consensus| {
+            consensus.members().get(node).is_some_and(|it| it.votes == votes)
+        });
         wait_for_voters(other, nodes.len());
     }
 }
@@ -720,8 +730,8 @@ fn member_with_two_of_three_votes_has_quorum_and_its_peer_does_not() {
     nodes[0].start();
     nodes[0].wait_for_marker("elected by its own votes");
     nodes[1].kill();
-    nodes[0].wait("misses the other", |consensus| !*consensus.has_quorum().borrow());
-    assert_eq!(nodes[0].consensus().other_half(), None, "it may lack what the other has decided");
+    nodes[0].wait("loses quorum without the other node", |consensus| !*consensus.has_quorum().borrow());
+    assert_eq!(nodes[0].consensus().other_half(), None, "the node may lack entries that the other one committed");
     nodes[1].start();
     set_votes(&nodes, "b", 1);
     assert_eq!(nodes[0].consensus().other_half().as_deref(), Some("b"));
@@ -734,5 +744,5 @@ fn follower_of_a_leader_without_a_majority_has_no_quorum() {
     nodes.swap(0, leader);
     nodes[1].wait("has a quorum", |consensus| *consensus.has_quorum().borrow());
     nodes[2..].iter_mut().for_each(Node::kill);
-    nodes[1].wait("knows that half is too few", |consensus| !*consensus.has_quorum().borrow());
+    nodes[1].wait("has no quorum with half of the votes", |consensus| !*consensus.has_quorum().borrow());
 }

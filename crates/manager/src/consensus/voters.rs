@@ -194,7 +194,7 @@ mod tests {
             next_step(&state, &metrics)
         };
         assert_eq!(step(2, &[1, 2], false), Some(VoterStep::Change(ChangeMembers::RemoveVoters(set(&[2])))));
-        assert_eq!(step(2, &[1], false), None, "it gets the log, and no vote");
+        assert_eq!(step(2, &[1], false), None, "the member becomes a learner");
         assert_eq!(step(2, &[1], true), Some(VoterStep::Change(ChangeMembers::AddVoterIds(set(&[2])))));
         assert_eq!(step(3, &[1, 2, 3], false), None, "the others are a majority");
     }

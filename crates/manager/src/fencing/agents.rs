@@ -257,7 +257,7 @@ mod tests {
         let (output, errors) = ("action=off\npasswd=********\n".into(), "password was ********\n".into());
         assert_eq!(result, FenceResult::Ended { code: 3, output, errors });
         let result = call(dir.path(), "grep -q passwd=hunter2", &[("passwd", &reference)]);
-        assert!(result.is_success(), "the agent itself is told: {result:?}");
+        assert!(result.is_success(), "the agent receives the parameter: {result:?}");
         let result = call(dir.path(), "true", &[("passwd", "@/nowhere/secret")]);
         assert!(matches!(result, FenceResult::Failed(message) if message.starts_with("passwd: /nowhere/secret: ")));
     }

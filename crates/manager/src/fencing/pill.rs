@@ -125,7 +125,7 @@ pub fn prepare(path: &Path, nodes: &[String], overwrites: bool) -> Result<SlotDi
     let fail = |source| PillError::Slot { path: path.to_owned(), source };
     for node in nodes.iter().filter(|node| !directory.names.contains(node)).collect::<Vec<_>>() {
         directory.names.push(node.clone());
-        let block = directory.order_block(node).expect("it has just been given one");
+        let block = directory.order_block(node).expect("the node was just assigned a slot");
         let needed = (block + SLOT_BLOCKS) * BLOCK as u64;
         if file.size() < needed {
             return Err(PillError::Small { path: path.to_owned(), found: file.size(), needed });

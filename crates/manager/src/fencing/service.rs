@@ -80,7 +80,7 @@ impl FencingService {
             let _ = reply.send(query(fencing, now));
         });
         let _ = self.commands.send(ServiceCommand::Query(query));
-        receiver.await.expect("the task ends only after us")
+        receiver.await.expect("the task outlives this handle")
     }
 
     /// Checks that every device works and knows its nodes, without fencing any. `nodes` has all nodes with their

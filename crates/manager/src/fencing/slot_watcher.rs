@@ -195,7 +195,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let disk = dir.path().join("disk");
         pill::prepare(&disk, &["n1".into(), "n2".into()], false).unwrap();
-        assert_eq!(run_action(&disk, FenceVerb::Status).power(), None, "it has never listened");
+        assert_eq!(run_action(&disk, FenceVerb::Status).power(), None, "the node has never watched its slot");
         let start = |counter| {
             let incarnation = Incarnation { counter, random: 1 };
             let (ended, ends) = channel();

@@ -31,10 +31,7 @@ impl TimeProvider for FixedTime {
 }
 
 /// The cryptography provider for TLS.
-#[expect(
-    deprecated,
-    reason = "it knows nothing against quantum computers, and nothing secret here is of use in ten years"
-)]
+#[expect(deprecated, reason = "no post-quantum key exchange; no secret here is of use in ten years")]
 fn provider() -> CryptoProvider {
     ring::default_provider()
 }
@@ -99,7 +96,7 @@ impl PinnedVerifier {
 
 /// The server name for which every member's certificate is valid.
 pub(crate) fn any_member() -> ServerName<'static> {
-    ServerName::try_from(ANY_MEMBER).expect("it is a domain name")
+    ServerName::try_from(ANY_MEMBER).expect("the constant is a valid domain name")
 }
 
 impl ServerCertVerifier for PinnedVerifier {

@@ -221,10 +221,10 @@ mod tests {
     fn token_can_be_reused_only_by_the_same_key_and_node() {
         let invitations = open(None, LONG_LIFETIME);
         assert!(matches!(invitations.redeem("t", "b", "key"), Err(AdmissionError::Uninvited)));
-        assert!(!invitations.redeem("s", "b", "key").unwrap(), "nobody is replaced by somebody new");
+        assert!(!invitations.redeem("s", "b", "key").unwrap(), "an invitation for a new node cannot replace a member");
         assert!(matches!(invitations.redeem("s", "b", "other"), Err(AdmissionError::Uninvited)));
         assert!(matches!(invitations.redeem("s", "c", "key"), Err(AdmissionError::Name { .. })));
-        assert!(invitations.redeem("s", "b", "key").unwrap(), "the answer was lost");
+        assert!(invitations.redeem("s", "b", "key").unwrap(), "a retry after a lost reply is accepted");
     }
 
     #[test]

@@ -31,7 +31,7 @@ pub(crate) const NODE_QUERY: &str = "survey";
 pub const ROLLOUT: &str = "rollout";
 
 pub(crate) fn encode(message: &impl Serialize) -> Vec<u8> {
-    serde_json::to_vec(message).expect("messages have text for keys")
+    serde_json::to_vec(message).expect("messages have only string keys")
 }
 
 pub(crate) fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, String> {

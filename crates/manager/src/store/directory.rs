@@ -62,7 +62,7 @@ impl FileStamp {
 
 /// An exclusive lock on a directory, held until it is dropped or the process exits.
 #[derive(Debug)]
-pub(crate) struct DirectoryLock(#[expect(dead_code, reason = "to hold it is all")] Flock<File>);
+pub(crate) struct DirectoryLock(#[expect(dead_code, reason = "only held, to keep the lock")] Flock<File>);
 
 /// Creates the directory with mode 0700, if it does not exist.
 ///

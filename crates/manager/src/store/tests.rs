@@ -105,7 +105,7 @@ fn a_log_that_was_cut_anywhere_has_all_that_was_durable_before() {
         // The padding at the end of a record may be missing.
         let is_next = steps.get(last + 1).is_some_and(|(end, next)| *end < cut + 16 && *next == found);
         assert!(found == steps[last].1 || is_next, "cut at {cut}: {found:?}");
-        assert_eq!(read_store(dir.path()).unwrap(), found, "what was cut off stays off");
+        assert_eq!(read_store(dir.path()).unwrap(), found, "the truncated tail stays removed");
     }
     for cut in 0..usize::try_from(begin).unwrap() {
         fs::write(&path, &whole[..cut]).unwrap();

@@ -185,7 +185,7 @@ mod tests {
         assert_eq!(validate(&|_| (), None), Ok(()));
         let older = validate(&|hello| hello.version = 1, None).unwrap_err();
         assert_eq!(older.to_string(), "b uses protocol version 1, but this member uses 3");
-        assert!(!older.makes_store_obsolete(), "another program makes it a member again");
+        assert!(!older.makes_store_obsolete(), "an upgrade lets the node rejoin");
         let released = Hello { catalog_level: None, ..hello.clone() };
         assert_eq!(
             directory.validate(&released, "f", None),

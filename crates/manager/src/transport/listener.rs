@@ -190,7 +190,7 @@ async fn serve_requests(
     let permits = Arc::new(Semaphore::new(REQUESTS_MAX));
     let reading = async {
         loop {
-            let index = Arc::clone(&permits).acquire_owned().await.expect("nobody closes it");
+            let index = Arc::clone(&permits).acquire_owned().await.expect("the semaphore is never closed");
             let request = Frame::read(&mut reader, frame::MESSAGE_BYTES_MAX).await?;
             if request.topic == "ping" {
                 let has_leader = *shared.has_leader.borrow();

@@ -273,7 +273,7 @@ impl Tool {
     /// The name of the program.
     #[must_use]
     pub fn name(self) -> &'static str {
-        TOOLS.iter().find(|(tool, _)| *tool == self).expect("every tool has a row").1
+        TOOLS.iter().find(|(tool, _)| *tool == self).expect("every tool has a table entry").1
     }
 
     /// Like [`Invocation::parse`], for the command lines that [`BasicInvocation`] can express.

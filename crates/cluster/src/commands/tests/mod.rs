@@ -366,7 +366,9 @@ fn load_fails_as_a_whole_and_names_the_line() {
 fn secrets_are_masked_on_show_and_restored_on_load() {
     let secret =
         edit(&sample(), &split_arguments("stonith update switch passwd=x passwd_script=/y")).unwrap().configuration;
-    let Ok(ParsedCommand::Show(text)) = read(&secret, &split_arguments("config show")) else { panic!("it shows") };
+    let Ok(ParsedCommand::Show(text)) = read(&secret, &split_arguments("config show")) else {
+        panic!("expected the command to print text")
+    };
     assert!(text.contains("'passwd=********'") || text.contains("passwd='********'"), "{text}");
     assert!(text.contains("passwd_script=/y"), "{text}");
     assert_eq!(replace(&secret, &text).unwrap().configuration, secret);

@@ -113,7 +113,7 @@ impl Choices {
                 let value = ["3", "true", "10s", "Stopped", "block", "quorum"]
                     .into_iter()
                     .find(|value| (row.set)(&mut meta, value).is_some());
-                assert!(value.is_some(), "{} takes none of these", row.name);
+                assert!(value.is_some(), "{} accepts none of these values", row.name);
             }
         }
         Meta { is_unique: meta.is_unique.and(Some(false)), ..meta }
@@ -199,7 +199,7 @@ impl Choices {
     fn templates(&mut self, configuration: &mut Configuration) {
         for number in 0..self.below(3) {
             let Service { id, meta, kind } = self.primitive(format!("p{number}"), AGENTS);
-            let ServiceKind::Primitive(primitive) = kind else { unreachable!("that is what was asked for") };
+            let ServiceKind::Primitive(primitive) = kind else { unreachable!("a primitive was requested") };
             let template = Template { id, meta, primitive };
             draft::for_each_primitive(&mut configuration.services, &mut |own| {
                 let inherited = template.beyond(own).operations;

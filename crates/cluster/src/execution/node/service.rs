@@ -389,7 +389,10 @@ impl ServiceOperations {
             assert!(self.runs(run), "{name}: a monitor waits for a call that does not run");
         }
         let is_busy = self.running.is_some() || self.queue.is_empty();
-        assert!(is_busy, "{name}: something waits for nothing");
-        assert!(self.unrecorded.is_empty() || self.proposed_at.is_some(), "{name}: a result is kept back");
+        assert!(is_busy, "{name}: an operation waits although no call is running");
+        assert!(
+            self.unrecorded.is_empty() || self.proposed_at.is_some(),
+            "{name}: a result was neither recorded nor proposed"
+        );
     }
 }

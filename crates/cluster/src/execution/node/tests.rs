@@ -254,7 +254,7 @@ fn older_plan_cannot_act_on_an_unmanaged_or_maintained_service() {
     let operation =
         NodeOperation::Call { call: call("db", "stop", 0), terms: ResultContext::of(0), delay: Duration::ZERO };
     scenario.handle(Event::Demand(NodeRequest { ticket: operation_id, revision: 2, wish: operation }));
-    assert_eq!(scenario.actions(), ["no monitor of db"], "this plan knows better");
+    assert_eq!(scenario.actions(), ["no monitor of db"], "the new plan overrides the monitor");
 }
 
 #[test]
@@ -335,17 +335,20 @@ fn every_request_gets_exactly_one_result_in_the_log() {
             for action in std::mem::take(&mut scenario.actions) {
                 match action {
                     Action::Run { number, call } => {
-                        assert!(!running.values().any(|other| *other == call.service), "seed {seed}: two at a time");
+                        assert!(
+                            !running.values().any(|other| *other == call.service),
+                            "seed {seed}: two calls run for one service"
+                        );
                         running.insert(number, call.service);
                     }
                     // A proposal may be applied twice.
                     Action::Report(report) => in_transit.extend(std::iter::repeat_n(report, 1 + below(2) as usize)),
-                    Action::Decline { .. } => panic!("seed {seed}: nothing forbids it"),
+                    Action::Decline { .. } => panic!("seed {seed}: an operation was declined without a reason"),
                 }
             }
         }
         completed.sort_unstable();
-        assert_eq!(completed, wanted, "seed {seed}: each once");
+        assert_eq!(completed, wanted, "seed {seed}: each operation must complete exactly once");
     }
 }
 

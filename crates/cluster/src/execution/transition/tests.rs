@@ -87,7 +87,7 @@ impl Scenario {
 
     fn end_step(&mut self, step: usize, code: u8) {
         let operation_id = OperationId { leader: LEADER, round: 7, step };
-        let report = ended(&self.transition, operation_id, Some(code)).expect("a node does it");
+        let report = ended(&self.transition, operation_id, Some(code)).expect("a node runs the step");
         self.handle(Event::Report(&report));
     }
 }
@@ -221,7 +221,7 @@ fn stop_on_a_fenced_node_is_implied_by_the_fencing() {
     assert_eq!(scenario.actions(), ["reboot b"]);
     assert_eq!(scenario.transition.next_deadline(), None);
     scenario.handle(Event::Report(&Report::Lost { node: "b".into(), at: None }));
-    assert_eq!(scenario.transition.halted(), None, "that was the purpose");
+    assert_eq!(scenario.transition.halted(), None, "the expected result does not halt the transition");
     scenario.handle(Event::Report(&Report::Fenced { node: "b".into(), daemon: None, at: Timestamp(1) }));
     assert_eq!(scenario.actions(), ["start db on a"]);
     scenario.end_step(2, 0);
@@ -257,7 +257,7 @@ fn deleted_service_is_stopped_with_its_templates_settings() {
     let plan = Plan { actions: vec![action("x", Task::Stop, "a")], ..Plan::default() };
     let transition = Transition::new(LEADER, 7, &plan, &state, Timestamp(0), ConcurrencyLimits::default());
     let StepRequest::Node(NodeOperation::Call { call, .. }) = &transition.steps[0].request else {
-        panic!("a node does it")
+        panic!("expected an agent call")
     };
     assert_eq!((call.parameters["fake"].as_str(), call.timeout.as_secs()), ("1", 90));
 }
@@ -354,7 +354,7 @@ fn random_plans_keep_their_order_and_their_limits_and_end() {
                 | Action::Turn { demand: NodeRequest { ticket: operation_id, .. }, .. }
                 | Action::Fence { ticket: operation_id, .. }) = requested
                 else {
-                    panic!("no plan asks for that here")
+                    panic!("expected an operation request")
                 };
                 let step = operation_id.step;
                 assert!(begun.insert(step), "seed {seed}: {} begins twice", plan.actions[step]);
@@ -385,11 +385,17 @@ fn random_plans_keep_their_order_and_their_limits_and_end() {
                     scenario.handle(Event::Report(&Report::Fenced { node, daemon: None, at: Timestamp(0) }));
                 }
             }
-            assert!(!was_aborted || scenario.actions.is_empty(), "seed {seed}: something begins in a halted round");
+            assert!(
+                !was_aborted || scenario.actions.is_empty(),
+                "seed {seed}: an action starts in a halted transition"
+            );
         }
-        let end = scenario.transition.end().unwrap_or_else(|| panic!("seed {seed}: nothing runs, and it goes on"));
+        let end = scenario
+            .transition
+            .end()
+            .unwrap_or_else(|| panic!("seed {seed}: no step runs, but the transition has not ended"));
         let all = (0..plan.actions.len()).all(|step| done.contains(&step) || is_implied(&plan, step, &done));
-        assert!(all || end == TransitionEnd::Again, "seed {seed}: {end:?}, and {done:?} is over");
+        assert!(all || end == TransitionEnd::Again, "seed {seed}: ended with {end:?} after only {done:?}");
     }
 }
 

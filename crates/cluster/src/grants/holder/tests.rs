@@ -81,7 +81,7 @@ impl Fixture {
             Action::Propose { entry, .. } => Some(entry.clone()),
             _ => None,
         });
-        self.apply(proposed.expect("something is proposed"));
+        self.apply(proposed.expect("an entry was proposed"));
     }
 
     fn handle(&mut self, milliseconds: u64, event: Event) -> Vec<Action> {
@@ -126,7 +126,7 @@ fn steps(actions: &[Action]) -> Vec<RoleStep> {
 
 fn begun_ticket(actions: &[Action]) -> Ticket {
     let ticket = |action: &Action| if let Action::Begin { ticket, .. } = action { Some(*ticket) } else { None };
-    actions.iter().find_map(ticket).expect("a step is begun")
+    actions.iter().find_map(ticket).expect("a step has started")
 }
 
 fn permit(actions: &[Action]) -> Option<&Permit> {
@@ -165,7 +165,11 @@ fn new_holder_closes_old_connections_and_advances_before_serving() {
     assert_eq!(steps(&actions), [], "there is no lease yet");
     let actions =
         fixture.handle(4, Event::Answer(RenewalReply { nonce: 1, grants: BTreeMap::from([("data".into(), 1)]) }));
-    assert_eq!(permit(&actions).map(|permit| permit.ends), Some(at(1500)), "counted from the sending");
+    assert_eq!(
+        permit(&actions).map(|permit| permit.ends),
+        Some(at(1500)),
+        "the lease starts when the request was sent"
+    );
     assert_eq!(steps(&actions), [RoleStep::Serve]);
 }
 
@@ -206,7 +210,7 @@ fn replica_is_required_from_its_count_proposal_until_a_later_drop() {
     let actions = fixture.handle(220, durable);
     fixture.commit_proposal(&actions);
     let actions = fixture.handle(230, peer_connected(INCARNATION, false));
-    assert_eq!(actions, [], "it lacks something yet");
+    assert_eq!(actions, [], "a precondition is still missing");
     let actions = fixture.handle(240, peer_connected(INCARNATION, true));
     let [Action::Permit { permit: wide, .. }, Action::Propose { entry: late, .. }] = actions.as_slice() else {
         panic!("{actions:?}")
@@ -259,7 +263,7 @@ fn sessions_close_one_lease_period_after_the_lease_expires() {
     assert!(matches!(actions.as_slice(), [Action::Suspend { tenure: 1, .. }, Action::Renew(_)]), "{actions:?}");
     let Some(Action::Renew(Renewal { nonce, grants, .. })) = actions.last() else { panic!() };
     let actions = fixture.handle(3010, Event::Answer(RenewalReply { nonce: *nonce, grants: grants.clone() }));
-    assert_eq!(steps(&actions), [], "what ran before has not stopped");
+    assert_eq!(steps(&actions), [], "the previous tenure has not stopped");
     assert_eq!(steps(&fixture.handle(3020, Event::Stopped { resource: "data".into() })), [RoleStep::Serve]);
 }
 
@@ -295,7 +299,7 @@ fn higher_epoch_from_the_peer_ends_the_tenure_before_the_log_does() {
     assert_eq!(fixture.handle(210, superseded(2)), [Action::End { resource: "data".into(), tenure: 1 }]);
     let claim = HolderClaim { epoch: 1, incarnation: INCARNATION, version: 3 };
     fixture.apply(GrantEntry::Release { claim, is_unfit: false });
-    assert_eq!(fixture.handle(220, Event::Tick), [], "older news changes nothing");
+    assert_eq!(fixture.handle(220, Event::Tick), [], "an outdated state changes nothing");
 }
 
 #[test]
@@ -329,7 +333,11 @@ fn a_failed_disk_drops_its_own_node() {
     let actions = fixture.handle(200, Event::Lost { resource: "data".into(), node: "a".into() });
     fixture.commit_proposal(&actions);
     let actions = fixture.handle(210, Event::Tick);
-    assert_eq!(actions.iter().find(|it| matches!(it, Action::Advance { .. })), None, "no disk here counts");
+    assert_eq!(
+        actions.iter().find(|it| matches!(it, Action::Advance { .. })),
+        None,
+        "no local disk is in the in-sync set"
+    );
     assert_eq!(permit(&actions).map(|permit| permit.counted.clone()), Some(nodes(&["b"])));
 }
 
@@ -346,7 +354,10 @@ fn resynced_local_disk_rejoins_the_in_sync_set_and_survives_peer_loss() {
     assert_eq!(permit(&actions).map(|permit| permit.counted.clone()), Some(nodes(&["a", "b"])));
     fixture.handle(230, lost("b"));
     fixture.commit_proposal(&actions);
-    assert!(!fixture.state.grants.record("data").unwrap().fits(&BTreeMap::from([(0, 8)])), "the disk as it failed");
+    assert!(
+        !fixture.state.grants.record("data").unwrap().fits(&BTreeMap::from([(0, 8)])),
+        "the record matches the disk at the time of its failure"
+    );
     let actions = fixture.handle(240, Event::Tick);
     fixture.commit_proposal(&actions);
     assert!(fixture.state.grants.record("data").unwrap().counted.keys().eq(["a"]));

@@ -89,7 +89,7 @@ fn a_successor_waits_for_the_last_lease() {
     assert_eq!(fixture.handle(11_974, Event::Tick), []);
     let actions = fixture.handle(11_975, Event::Tick);
     assert!(is_grant_to(&actions, "b", Some(LEADER)), "{actions:?}");
-    assert_eq!(fixture.handle(12_500, Event::Tick), [], "once is enough");
+    assert_eq!(fixture.handle(12_500, Event::Tick), [], "the action is not repeated");
 }
 
 #[test]
@@ -124,7 +124,7 @@ fn an_answer_needs_a_round_that_began_after_the_renewal() {
     assert!(
         matches!(actions.as_slice(), [Action::Confirm { round: 2 }, Action::Answer { answer: reply, .. }] if reply.nonce == 1)
     );
-    assert_eq!(fixture.handle(10_130, Event::Confirmed { round: 1 }), [], "that one is over");
+    assert_eq!(fixture.handle(10_130, Event::Confirmed { round: 1 }), [], "that round has ended");
     let actions = fixture.handle(10_140, Event::Confirmed { round: 2 });
     assert!(matches!(actions.as_slice(), [Action::Answer { answer: reply, .. }] if reply.nonce == 2));
 }
@@ -145,7 +145,7 @@ fn holder_that_receives_replies_again_keeps_its_lease() {
     let mut fixture = Fixture::new();
     fixture.renew(10_100, None);
     fixture.renew(11_500, Some(1));
-    assert_eq!(fixture.renew(11_700, Some(1)), [fixture.reply()], "the second answer is not older than a lease");
+    assert_eq!(fixture.renew(11_700, Some(1)), [fixture.reply()], "the second reply is not older than a lease");
 }
 
 #[test]
@@ -153,7 +153,7 @@ fn a_restarted_daemon_inherits_nothing_and_waits_like_others() {
     let mut fixture = Fixture::new();
     fixture.renew(10_100, None);
     let restarted = Incarnation { counter: 2, random: 2 };
-    fixture.state.members.get_mut("a").expect("it is there").incarnation = Some(restarted);
+    fixture.state.members.get_mut("a").expect("the member exists").incarnation = Some(restarted);
     assert_eq!(fixture.renew(10_200, Some(1)), [], "the old process may still run");
     fixture.handle(10_300, Event::Want { resource: "data".into(), node: Some("a".into()) });
     assert!(is_grant_to(&fixture.handle(11_975, Event::Tick), "a", Some(LEADER)));
@@ -176,8 +176,9 @@ fn a_new_holder_gets_the_time_to_renew() {
     fixture.apply(entry.clone());
     fixture.handle(11_900, Event::Decided { resource: "data".into() });
     fixture.handle(11_900, Event::Want { resource: "data".into(), node: Some("a".into()) });
-    assert_eq!(fixture.leader.next_deadline(&fixture.state), None, "a does not count any more");
-    fixture.state.members.get_mut("b").expect("it is there").incarnation = Some(Incarnation { counter: 2, random: 2 });
+    assert_eq!(fixture.leader.next_deadline(&fixture.state), None, "a is no longer in the in-sync set");
+    fixture.state.members.get_mut("b").expect("the member exists").incarnation =
+        Some(Incarnation { counter: 2, random: 2 });
     fixture.handle(11_900, Event::Want { resource: "data".into(), node: Some("b".into()) });
     assert_eq!(fixture.leader.next_deadline(&fixture.state), Some(at(11_875 + 1_875)));
 }
@@ -210,5 +211,5 @@ fn force_is_void_after_the_record_changes() {
     fixture.handle(10_200, Event::Force { resource: "data".into(), node: "b".into(), lost, found });
     let (grantee, generations) = (Grantee { node: "a".into(), incarnation: INCARNATION }, BTreeMap::from([(0, 20)]));
     fixture.apply(GrantEntry::Grant { grantee, after: 1, generations, judged: Some(LEADER) });
-    assert_eq!(fixture.handle(13_000, Event::Tick), [], "somebody was granted it meanwhile");
+    assert_eq!(fixture.handle(13_000, Event::Tick), [], "the resource was granted in the meantime");
 }

@@ -115,8 +115,11 @@ fn a_takeover_leaves_the_successor_alone_with_a_new_generation() {
     let record = fixture.record();
     assert_eq!((record.epoch, fixture.in_sync()), (2, nodes(&["b"])));
     assert_eq!(record.generations[&0], GenerationChain { current: fixture.next, parents: vec![former] });
-    assert!(record.fits(&BTreeMap::from([(0, former | 1)])), "the flag of a Primary says nothing about the data");
-    assert!(!record.fits(&BTreeMap::from([(0, 50)])) && !record.fits(&BTreeMap::new()), "an older disk, or none");
+    assert!(record.fits(&BTreeMap::from([(0, former | 1)])), "the Primary flag is ignored in the comparison");
+    assert!(
+        !record.fits(&BTreeMap::from([(0, 50)])) && !record.fits(&BTreeMap::new()),
+        "an older or missing disk does not match"
+    );
 }
 
 #[test]
@@ -174,13 +177,16 @@ fn holder_proposal_that_commits_late_is_refused() {
     let late_count = fixture.count("b");
     let drop = fixture.drop("b");
     fixture.apply(drop).unwrap();
-    assert!(matches!(fixture.apply(late_count), Err(GrantRefusal::Version { .. })), "a drop ends an open count");
+    assert!(
+        matches!(fixture.apply(late_count), Err(GrantRefusal::Version { .. })),
+        "a drop invalidates a pending addition to the in-sync set"
+    );
     let late_drop = fixture.drop("a");
     let count = fixture.count("b");
     fixture.apply(count).unwrap();
     let grant = fixture.grant("b", Some(LEADER));
     fixture.apply(grant).unwrap();
-    assert_eq!(fixture.apply(late_drop), Err(GrantRefusal::NotHolder), "another one holds it now");
+    assert_eq!(fixture.apply(late_drop), Err(GrantRefusal::NotHolder), "another node holds the grant now");
 }
 
 #[test]
@@ -210,7 +216,7 @@ fn parents_are_kept_until_the_new_generation_is_durable() {
     fixture.incarnations.insert("b".into(), incarnation_of(2));
     let grant = fixture.grant("b", Some(LEADER));
     fixture.apply(grant).unwrap();
-    assert_eq!(fixture.record().generations[&0].parents, [second, first], "a lone replica needs no new one");
+    assert_eq!(fixture.record().generations[&0].parents, [second, first], "a lone replica needs no new generation");
     let claim = fixture.claim();
     fixture.apply(GrantEntry::Bumped { claim }).unwrap();
     assert!(fixture.record().generations[&0].parents.is_empty());
@@ -231,7 +237,10 @@ fn a_node_with_another_disk_is_not_granted_again() {
     assert_eq!(fixture.apply(force), Err(GrantRefusal::NotNamed("b".into())));
     let force = fixture.force("a", &["b"], None);
     fixture.apply(force).unwrap();
-    assert!(fixture.record().fits(&BTreeMap::from([(0, 50)])), "what the operator was shown is what counts now");
+    assert!(
+        fixture.record().fits(&BTreeMap::from([(0, 50)])),
+        "the generation shown to the operator is now the recorded one"
+    );
 }
 
 #[test]
@@ -240,8 +249,8 @@ fn forced_grant_accepts_any_generation_until_the_new_one_is_durable() {
     let force = fixture.force("b", &["a"], Some(LEADER));
     fixture.apply(force).unwrap();
     let other = BTreeMap::from([(0, 70)]);
-    assert!(fixture.record().fits(&other), "the word was about the replica, not about a number");
-    assert!(!fixture.record().fits(&BTreeMap::new()), "it has to have all volumes");
+    assert!(fixture.record().fits(&other), "the operator's override applies to the replica, whatever its generation");
+    assert!(!fixture.record().fits(&BTreeMap::new()), "the replica must have all volumes");
     let claim = fixture.claim();
     fixture.apply(GrantEntry::Bumped { claim }).unwrap();
     assert!(!fixture.record().fits(&other));

@@ -73,7 +73,7 @@ fn unarmed_node_waits_for_its_peer() {
     assert_eq!(fixture.handle(0, Event::Lost), [], "every start disarms");
     let mut fixture = Fixture::armed();
     fixture.voters = ["a".into()].into();
-    assert_eq!(fixture.handle(0, Event::Lost), [], "a learner has no vote to go on with");
+    assert_eq!(fixture.handle(0, Event::Lost), [], "a learner has no vote, so it cannot continue alone");
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn first_ranked_node_fences_and_starts_a_new_voter_set_epoch() {
     assert_eq!(fixture.handle(200, Event::Fenced { request: 1, is_confirmed: false }), []);
     assert_eq!(fixture.failover.next_deadline(), Some(at(2200)));
     assert_eq!(fixture.handle(2200, Event::Tick), [fence_request(2)]);
-    assert_eq!(fixture.handle(2300, Event::Fenced { request: 1, is_confirmed: true }), [], "that request is over");
+    assert_eq!(fixture.handle(2300, Event::Fenced { request: 1, is_confirmed: true }), [], "that request has ended");
     let actions = fixture.handle(2400, Event::Fenced { request: 2, is_confirmed: true });
     assert!(
         matches!(actions.as_slice(), [Action::Rewrite { charter: epoch, dead, since }] if (epoch.number, dead.as_deref(), *since) == (1, Some("b"), at(100)))
@@ -93,7 +93,11 @@ fn first_ranked_node_fences_and_starts_a_new_voter_set_epoch() {
 #[test]
 fn second_ranked_node_fences_only_after_a_delay() {
     let mut fixture = Fixture::armed();
-    assert_eq!(fixture.handle(100, Event::Lost), [Action::StopConsensus, fence_request(1)], "the first by name");
+    assert_eq!(
+        fixture.handle(100, Event::Lost),
+        [Action::StopConsensus, fence_request(1)],
+        "the node whose name sorts first fences first"
+    );
     let mut fixture = Fixture::armed();
     fixture.failover = TwoNodeFailover::new("b".into(), incarnation(1), Duration::from_secs(5));
     assert_eq!(fixture.handle(100, Event::Lost), []);
@@ -110,11 +114,14 @@ fn operator_confirmation_lets_an_unarmed_node_continue() {
     let mut fixture = Fixture::new();
     let actions = fixture.handle(100, Event::Buried);
     assert!(matches!(actions.as_slice(), [Action::StopConsensus, Action::Rewrite { since, .. }] if *since == at(100)));
-    assert_eq!(fixture.handle(200, Event::Buried), [], "it is under way");
+    assert_eq!(fixture.handle(200, Event::Buried), [], "the rewrite is already in progress");
     let mut fixture = Fixture::armed();
     fixture.handle(100, Event::Lost);
     let actions = fixture.handle(900, Event::Buried);
-    assert!(matches!(actions.as_slice(), [Action::Rewrite { since, .. }] if *since == at(100)), "it was shot at then");
+    assert!(
+        matches!(actions.as_slice(), [Action::Rewrite { since, .. }] if *since == at(100)),
+        "the time is that of the fence request"
+    );
     assert_eq!(fixture.handle(950, Event::Fenced { request: 1, is_confirmed: true }), []);
 }
 
@@ -133,7 +140,7 @@ fn the_leader_arms_a_pair_of_voters() {
     fixture.is_leading = true;
     let incarnations = BTreeMap::from([("a".into(), incarnation(1)), ("b".into(), incarnation(1))]);
     assert_eq!(fixture.handle(0, Event::Tick), [Action::Arm { starts: incarnations.clone() }]);
-    assert_eq!(fixture.handle(10, Event::Tick), [], "it is on its way");
+    assert_eq!(fixture.handle(10, Event::Tick), [], "the request is already in flight");
     fixture.apply(Entry::Arm { starts: incarnations });
     assert_eq!(fixture.handle(9000, Event::Tick), []);
     let mut fixture = Fixture::new();
@@ -182,7 +189,11 @@ fn claiming() -> Fixture {
     assert_eq!(fixture.handle(0, Event::Tick), [Action::Mark(mark(7, false))]);
     assert_eq!(fixture.handle(100, Event::Lost), [Action::StopConsensus], "one write at a time");
     let free = Event::Marked { other: Some(mark(7, false)) };
-    assert_eq!(fixture.handle(110, free), [Action::Mark(mark(7, true))], "what was read before the claim wins nothing");
+    assert_eq!(
+        fixture.handle(110, free),
+        [Action::Mark(mark(7, true))],
+        "a read from before the claim does not win the vote"
+    );
     fixture
 }
 
@@ -191,7 +202,7 @@ fn claim_wins_only_against_a_non_claiming_mark_of_the_same_epoch() {
     let mut fixture = claiming();
     let actions = fixture.handle(120, Event::Marked { other: Some(mark(7, false)) });
     assert!(matches!(actions[..], [Action::Rewrite { dead: None, since, .. }] if since == at(100)), "{actions:?}");
-    assert_eq!(fixture.handle(9000, Event::Tick), [], "it is never taken back");
+    assert_eq!(fixture.handle(9000, Event::Tick), [], "the claim is never withdrawn");
     for other in [Some(mark(7, true)), Some(mark(8, false)), Some(mark(6, false)), None] {
         let actions = claiming().handle(120, Event::Marked { other });
         assert_eq!(actions, [Action::StartConsensus, Action::Mark(mark(7, false))], "{other:?}");

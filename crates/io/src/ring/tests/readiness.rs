@@ -82,7 +82,7 @@ fn new_socket_with_the_number_of_a_closed_one_is_watched() {
             peer.write_all(b"x").unwrap();
             assert_eq!(transferred(&fixture.wait(1)[0]), 1);
             let (next, next_peer) = pair();
-            let mut number = socket.try_into_owned().expect("the ring has let go of it");
+            let mut number = socket.try_into_owned().expect("the ring has released the socket");
             nix::unistd::dup2(&next, &mut number).unwrap();
             (socket, peer) = (number.into(), next_peer);
         }

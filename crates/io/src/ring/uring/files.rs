@@ -44,7 +44,7 @@ impl FileTable {
             return Ok(true);
         }
         let Some(free) = self.slots.iter().position(Option::is_none) else { return Ok(false) };
-        let slot = u32::try_from(free).expect("the table has few slots");
+        let slot = u32::try_from(free).expect("the slot number fits in u32");
         ring.submitter().register_files_update(slot, &[descriptor.as_raw_fd()])?;
         self.slots[free] = Some(descriptor.clone());
         if self.by_number.len() <= number {

@@ -85,7 +85,7 @@ impl Uring {
 }
 
 fn enter(ring: &mut IoUring, want: u32, timeout: Option<Duration>) -> io::Result<()> {
-    let count = u32::try_from(ring.submission().len()).expect("a queue is shorter than that");
+    let count = u32::try_from(ring.submission().len()).expect("the queue length fits in u32");
     let time = timeout.map(Timespec::from);
     let mut arguments = SubmitArgs::new();
     if let Some(time) = &time {

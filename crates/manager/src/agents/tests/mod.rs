@@ -154,7 +154,7 @@ fn leftover_agents_are_killed_but_their_servers_survive() {
         }
     };
     let other = AgentHost { run: "/nowhere".into(), ..fixture.host.clone() };
-    assert_eq!(other.end_leftovers(), 0, "another daemon's are not ours");
+    assert_eq!(other.end_leftovers(), 0, "another daemon's processes are left alone");
     // The server gets its own session shortly after it starts.
     let session = || fs::read_to_string(format!("/proc/{server}/stat")).unwrap().split(' ').nth(5).map(str::to_owned);
     while session().as_deref() != Some(server.as_str()) {

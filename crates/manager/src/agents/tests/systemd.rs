@@ -111,7 +111,7 @@ impl FakeSystemd {
                 let state = self.units.get(&unit).copied().unwrap_or("inactive");
                 connection.reply(&header, &Variant::from(state)).await
             }
-            other => panic!("{other}: nobody should ask for that"),
+            other => panic!("unexpected call: {other}"),
         }
     }
 }
