@@ -183,7 +183,7 @@ impl ActivityLog {
         self.mode = mode;
     }
 
-    /// The mode.
+    /// The activity log's current mode.
     #[must_use]
     pub fn mode(&self) -> Mode {
         self.mode

@@ -16,29 +16,29 @@ fn force(help: &'static str) -> Arg {
     Arg::new(FORCE).long("force").action(ArgAction::SetTrue).help(help)
 }
 
-/// `attach --force`.
+/// Defines the `--force` option of `attach`.
 pub(super) fn force_attach() -> Arg {
     force("Attach a disk that is labelled for another volume, or that replaces the one its external metadata knows")
 }
 
-/// `resize --force`.
+/// Defines the `--force` option of `resize`.
 pub(super) fn force_resize() -> Arg {
     force("Shrink even if that cuts off part of a file system, partition table or LVM volume")
 }
 
-/// `verify --wait`.
+/// Defines the `--wait` option of `verify`.
 pub(super) fn wait_for_verify() -> Arg {
     let help = "Verify from the start unless --start or --stop is given, wait for the end, and fail if a block differs";
     Arg::new(WAIT).long("wait").action(ArgAction::SetTrue).help(help)
 }
 
-/// `status --full`.
+/// Defines the `--full` option of `status`.
 pub(super) fn full_status() -> Arg {
     let help = "Also show node attributes, fail counts, members and every field of the volumes, like pcs status --full";
     Arg::new(FULL).long("full").action(ArgAction::SetTrue).help(help)
 }
 
-/// `backup --keep`.
+/// Defines the `--keep` option of `backup`.
 pub(super) fn keep_backups() -> Arg {
     let help = "Keep at least the newest N backups: start a new chain after N, and delete older chains";
     Arg::new(KEEP).long("keep").value_name("N").value_parser(clap::value_parser!(u32).range(1..)).help(help)

@@ -90,7 +90,7 @@ impl Random {
     }
 }
 
-/// Measures a volume.
+/// Runs `bench`, which measures a volume's I/O performance.
 pub(super) fn bench(common: &Common, options: &Bench) -> anyhow::Result<u8> {
     let address = address(common, &options.volume)?;
     check(options)?;

@@ -23,7 +23,7 @@ const EXIT_EXECUTION: u8 = 20;
 
 /// The location of one volume's metadata, with the settings that the commands need.
 struct VolumeMetadata {
-    /// `RESOURCE/VOLUME`.
+    /// The volume's name, as `RESOURCE/VOLUME`.
     name: String,
     location: MetadataLocation,
     minor: u32,

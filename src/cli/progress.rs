@@ -91,7 +91,7 @@ pub(super) fn truncate_to_width(line: &str, columns: usize) -> String {
     line.chars().scan(columns, take).collect()
 }
 
-/// `resync of data [========>...........] 42.5%  118 MiB/s  0:01:12 left`
+/// Formats a progress line, such as `resync of data [========>...........] 42.5%  118 MiB/s  0:01:12 left`.
 fn render_line(progress: &Progress<'_>) -> String {
     let mut line = progress.sentence.to_owned();
     if let Some(percent) = progress.percent {

@@ -25,9 +25,9 @@ impl fmt::Display for Place {
 pub struct ConfigError {
     /// The file that contains the error.
     pub file: String,
-    /// The line.
+    /// The line number of the error in the configuration file.
     pub line: u32,
-    /// The column.
+    /// The column of the error in its line.
     pub column: u32,
     /// What is wrong there.
     pub kind: Box<ConfigErrorKind>,
@@ -75,7 +75,7 @@ pub enum ConfigErrorKind {
     /// Includes are nested too deeply.
     #[error("includes are nested deeper than {limit} files")]
     IncludeDepth {
-        /// The maximum depth.
+        /// The maximum nesting depth of `include` statements.
         limit: u32,
     },
     /// A character is not part of the syntax.
@@ -90,9 +90,9 @@ pub enum ConfigErrorKind {
     /// A word or quoted string exceeds the length limit.
     #[error("the {what} is longer than {limit} characters")]
     TooLong {
-        /// `word` or `quoted string`.
+        /// The kind of token that is too long: `word` or `quoted string`.
         what: &'static str,
-        /// The maximum length.
+        /// The maximum length of such a token.
         limit: usize,
     },
     /// The parser found an unexpected token.
@@ -116,7 +116,7 @@ pub enum ConfigErrorKind {
     /// An option is in the wrong section.
     #[error("{option} does not belong in {found_in}; it belongs in section {sections}")]
     Misplaced {
-        /// The option.
+        /// The name of the misplaced option.
         option: String,
         /// The section that contains the option.
         found_in: String,
@@ -126,7 +126,7 @@ pub enum ConfigErrorKind {
     /// A non-boolean option has the prefix `no-`.
     #[error("there is no \"no-{option}\": {option} is not a boolean option; it takes {allowed}")]
     NotNegatable {
-        /// The option.
+        /// The name of the option that cannot be negated.
         option: String,
         /// The allowed values.
         allowed: String,
@@ -134,7 +134,7 @@ pub enum ConfigErrorKind {
     /// A value is not one of the option's keywords.
     #[error("{option} cannot be {value:?}; allowed values are {allowed}")]
     NotAllowed {
-        /// The option.
+        /// The name of the option with the rejected value.
         option: String,
         /// The rejected value.
         value: String,
@@ -144,7 +144,7 @@ pub enum ConfigErrorKind {
     /// A secret is invalid. The message includes no part of it, because errors are logged.
     #[error("{option} takes {allowed}, as one word or in double quotes, and then ';'")]
     BadSecret {
-        /// The option.
+        /// The name of the option with the invalid secret.
         option: String,
         /// A description of valid secrets.
         allowed: String,
@@ -152,7 +152,7 @@ pub enum ConfigErrorKind {
     /// A numeric option has a value that is not a number.
     #[error("{option} cannot be {value:?}; it takes a number from {range}")]
     NotANumber {
-        /// The option.
+        /// The name of the option that needs a number.
         option: String,
         /// The rejected value.
         value: String,
@@ -162,7 +162,7 @@ pub enum ConfigErrorKind {
     /// A number is outside the option's range.
     #[error("{option} {value} is out of range; it takes a number from {range}")]
     OutOfRange {
-        /// The option.
+        /// The name of the option whose value is out of range.
         option: String,
         /// The rejected value.
         value: String,
@@ -180,11 +180,11 @@ pub enum ConfigErrorKind {
     /// A device, disk, address or minor has two users.
     #[error("{what} of {user} is already used by {other} at {first}")]
     InUse {
-        /// The device, disk, address or minor.
+        /// The device, disk, address or minor that is used twice.
         what: String,
-        /// The second user.
+        /// The part of the configuration that uses the item second.
         user: String,
-        /// The first user.
+        /// The part of the configuration that used the item first.
         other: String,
         /// The position of the first use.
         first: Place,
@@ -192,7 +192,7 @@ pub enum ConfigErrorKind {
     /// A section lacks a required item.
     #[error("{owner} has no {what}")]
     Missing {
-        /// The section.
+        /// The section that lacks the item.
         owner: String,
         /// The missing item.
         what: String,
@@ -213,11 +213,11 @@ pub enum ConfigErrorKind {
     /// A volume is defined on one host but not on another.
     #[error("host {host} of resource {resource} has no volume {volume}, but host {other} has")]
     VolumeMissing {
-        /// The resource.
+        /// The name of the resource in which the volume is missing.
         resource: String,
         /// The host that lacks the volume.
         host: String,
-        /// The volume.
+        /// The number of the missing volume.
         volume: u16,
         /// The host that has the volume.
         other: String,
@@ -250,9 +250,9 @@ pub enum ResolveError {
     /// The resource is for other nodes.
     #[error("resource {name:?} is not for node {node:?}; it names {}", list(.hosts))]
     NotForThisNode {
-        /// The resource.
+        /// The resource's name.
         name: String,
-        /// This node.
+        /// This node's name.
         node: String,
         /// The hosts that the resource names.
         hosts: Vec<String>,
@@ -260,9 +260,9 @@ pub enum ResolveError {
     /// More than one host could be this node.
     #[error("resource {name:?} has several hosts that match node {node:?}: {}; give the full name with --node", list(.hosts))]
     SeveralForThisNode {
-        /// The resource.
+        /// The resource's name.
         name: String,
-        /// This node.
+        /// This node's name.
         node: String,
         /// The hosts that match this node.
         hosts: Vec<String>,
@@ -270,29 +270,29 @@ pub enum ResolveError {
     /// A host lacks a required node ID.
     #[error("resource {name:?} needs a node-id for host {host:?}: it is optional only with two hosts")]
     NodeIdMissing {
-        /// The resource.
+        /// The resource's name.
         name: String,
-        /// The host.
+        /// The host that has no node id.
         host: String,
     },
     /// A host without an address for a connection.
     #[error("resource {name:?} has no address for host {host:?}")]
     AddressMissing {
-        /// The resource.
+        /// The resource's name.
         name: String,
-        /// The host.
+        /// The host that has no address.
         host: String,
     },
     /// A volume without minor or disk.
     #[error("volume {volume} of resource {name:?} has no {what} on host {host:?}")]
     VolumeIncomplete {
-        /// The resource.
+        /// The resource's name.
         name: String,
-        /// The volume.
+        /// The number of the incomplete volume.
         volume: u16,
         /// The missing setting.
         what: &'static str,
-        /// The host.
+        /// The host on which the volume lacks the setting.
         host: String,
     },
     /// The resource has more than two hosts and no connections.
@@ -301,7 +301,7 @@ pub enum ResolveError {
         .hosts.len(), list(.hosts)
     )]
     Unconnected {
-        /// The resource.
+        /// The resource's name.
         name: String,
         /// The resource's hosts.
         hosts: Vec<String>,
@@ -309,15 +309,15 @@ pub enum ResolveError {
     /// Both hosts' addresses have the same hash, so node IDs cannot be derived.
     #[error("resource {name:?}: node ids cannot be derived from these addresses; write node-id in both hosts")]
     NodeIdsUndecided {
-        /// The resource.
+        /// The resource's name.
         name: String,
     },
     /// The resource is stacked. Such resources can be parsed and dumped, but not run.
     #[error("resource {name:?} is stacked on {lower:?}, and stacking is not supported")]
     Stacked {
-        /// The resource.
+        /// The resource's name.
         name: String,
-        /// The resource below.
+        /// The resource that this one is stacked on.
         lower: String,
     },
 }

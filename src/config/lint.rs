@@ -39,11 +39,11 @@ const DIFFERENT_DEFAULTS: &[(Section, &str)] = &[
 /// One lint finding, with its position.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Lint {
-    /// The file.
+    /// The configuration file that the finding is about.
     pub file: String,
-    /// The line.
+    /// The line number of the finding.
     pub line: u32,
-    /// The column.
+    /// The column of the finding in its line.
     pub column: u32,
     /// The message.
     pub sentence: String,

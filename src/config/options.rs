@@ -12,19 +12,19 @@ use super::value::{
 /// A configuration section that contains options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Section {
-    /// `global { }`
+    /// The `global { }` section of the configuration.
     Global,
-    /// `options { }`
+    /// The `options { }` section of the configuration.
     Options,
-    /// `net { }`
+    /// The `net { }` section of the configuration.
     Net,
-    /// `disk { }`
+    /// The `disk { }` section of the configuration.
     Disk,
-    /// `startup { }`
+    /// The `startup { }` section of the configuration.
     Startup,
-    /// `proxy { }`
+    /// The `proxy { }` section of the configuration.
     Proxy,
-    /// `handlers { }`
+    /// The `handlers { }` section of the configuration.
     Handlers,
 }
 
@@ -86,7 +86,7 @@ impl Settable {
         }
     }
 
-    /// The options, in the order of the table.
+    /// The options of this group, in the order of the option table.
     pub fn specs(self) -> impl Iterator<Item = &'static OptionSpec> {
         section(self.section()).filter(move |spec| match self {
             // Both nodes must agree on the size, so only `resize` changes it.
@@ -110,13 +110,13 @@ const PEER_DEVICE: [&str; 7] =
 /// The DRBD versions that have an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Generation {
-    /// DRBD 8.4 only.
+    /// The option exists only in DRBD 8.4.
     Eight,
-    /// DRBD 9 only.
+    /// The option exists only in DRBD 9.
     Nine,
     /// Both DRBD 8.4 and 9.
     Both,
-    /// shimai only.
+    /// The option exists only in shimai.
     Ours,
 }
 
@@ -184,20 +184,20 @@ impl Unit {
 /// The type of an option's value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
-    /// A number.
+    /// The option's value is a number within a range.
     Number {
         /// The number's unit.
         unit: Unit,
-        /// The minimum, in `unit`.
+        /// The lowest value that the option may have, in `unit`.
         min: u64,
-        /// The maximum, in `unit`.
+        /// The highest value that the option may have, in `unit`.
         max: u64,
     },
     /// A number or a keyword.
     NumberOr {
-        /// The minimum.
+        /// The lowest number that the option may have.
         min: u64,
-        /// The maximum.
+        /// The highest number that the option may have.
         max: u64,
         /// The allowed keywords.
         words: &'static [&'static str],
@@ -227,7 +227,7 @@ pub struct OptionSpec {
     pub default: Option<&'static str>,
     /// The DRBD versions that have the option.
     pub generation: Generation,
-    /// Older names.
+    /// Older names of the option, which are still accepted.
     pub aliases: &'static [&'static str],
     /// True if shimai acts on the option.
     pub effect: bool,

@@ -17,9 +17,9 @@ pub struct OptionOverride {
     pub of: Settable,
     /// The volume that the override is limited to, if any.
     pub volume: Option<u16>,
-    /// Its name.
+    /// The name of the overridden option.
     pub name: String,
-    /// Its value, as in a file.
+    /// The option's value, written as in a configuration file.
     pub value: String,
 }
 

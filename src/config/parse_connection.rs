@@ -194,7 +194,7 @@ impl Cursor {
         self.endpoint_tail(EndpointConfig { host: String::new(), place, address, port: None, proxy: None })
     }
 
-    /// `via proxy …` or the semicolon.
+    /// Parses what ends a connection endpoint: `via proxy …` or the semicolon.
     fn endpoint_tail(&mut self, mut end: EndpointConfig) -> Result<EndpointConfig, ConfigError> {
         if self.take_word("via") {
             if !self.take_word("proxy") {

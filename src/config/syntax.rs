@@ -9,7 +9,7 @@ use super::value::Address;
 pub struct OptionLine {
     /// The option's definition in the table.
     pub spec: &'static OptionSpec,
-    /// Its value without quotes; `yes` and `no` for booleans, empty for flags.
+    /// The option's value without quotes; `yes` and `no` for booleans, empty for flags.
     pub value: String,
     /// The option's position in the file.
     pub place: Place,
@@ -30,17 +30,17 @@ impl Options {
 /// The sections that both `common` and a resource have.
 #[derive(Clone, Debug, Default)]
 pub struct Sections {
-    /// `options { }`
+    /// The contents of the `options { }` section.
     pub options: Options,
-    /// `net { }`
+    /// The contents of the `net { }` section.
     pub net: Options,
-    /// `disk { }`
+    /// The contents of the `disk { }` section.
     pub disk: Options,
-    /// `startup { }`
+    /// The contents of the `startup { }` section.
     pub startup: Options,
-    /// `proxy { }`
+    /// The contents of the `proxy { }` section.
     pub proxy: Proxy,
-    /// `handlers { }`
+    /// The contents of the `handlers { }` section.
     pub handlers: Options,
 }
 
@@ -59,7 +59,7 @@ impl Sections {
     }
 }
 
-/// `proxy { options; plugin { … } }`
+/// A parsed `proxy { options; plugin { … } }` section.
 #[derive(Clone, Debug, Default)]
 pub struct Proxy {
     /// The proxy's options.
@@ -73,42 +73,42 @@ pub struct Proxy {
 /// A resource as it was written.
 #[derive(Clone, Debug)]
 pub struct ResourceConfig {
-    /// Its name.
+    /// The resource's name.
     pub name: String,
     /// The position of the resource's name.
     pub place: Place,
-    /// Its sections.
+    /// The resource's option sections, such as `net` and `disk`.
     pub sections: Sections,
     /// The path and contents of the `template-file`, which supplies defaults.
     pub template: Option<(String, Box<Sections>)>,
     /// Volumes that all hosts share.
     pub volumes: Vec<VolumeConfig>,
-    /// Its hosts.
+    /// The resource's host sections.
     pub hosts: Vec<HostConfig>,
-    /// Its connections.
+    /// The resource's `connection` sections.
     pub connections: Vec<ConnectionConfig>,
-    /// Its meshes.
+    /// The resource's `connection-mesh` sections.
     pub meshes: Vec<MeshConfig>,
 }
 
 /// A volume, on a host or shared.
 #[derive(Clone, Debug)]
 pub struct VolumeConfig {
-    /// Its number.
+    /// The volume number.
     pub number: u16,
     /// Written without a `volume` block.
     pub implicit: bool,
     /// The volume's position in the file.
     pub place: Place,
-    /// The device.
+    /// The volume's `device` statement.
     pub device: Option<DeviceConfig>,
     /// The backing device, or `none`.
     pub disk: Option<Located<String>>,
-    /// Where metadata lives.
+    /// Where the volume's metadata is stored.
     pub meta: Option<Located<MetaConfig>>,
     /// `disk { }` within the volume.
     pub disk_options: Options,
-    /// `tiebreaker`
+    /// The volume's `tiebreaker` setting, if it has one.
     pub tiebreaker: Option<bool>,
 }
 
@@ -122,27 +122,27 @@ impl VolumeConfig {
 /// A value with its position in a file.
 #[derive(Clone, Debug)]
 pub struct Located<T> {
-    /// The value.
+    /// The value that was parsed from the configuration.
     pub value: T,
-    /// The value's position.
+    /// The value's position in the configuration file.
     pub place: Place,
 }
 
-/// `device NAME minor N;`
+/// A parsed `device NAME minor N;` statement.
 #[derive(Clone, Debug)]
 pub struct DeviceConfig {
-    /// The name as written, with `/dev/`.
+    /// The device's name as the configuration writes it, with `/dev/`.
     pub name: Option<String>,
-    /// The minor, written or taken from the name.
+    /// The device's minor number, given explicitly or taken from its name.
     pub minor: u32,
     /// The position of the `device` statement.
     pub place: Place,
 }
 
-/// `meta-disk` or `flexible-meta-disk`.
+/// A parsed `meta-disk` or `flexible-meta-disk` statement: where a volume's metadata is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetaConfig {
-    /// `internal`
+    /// `internal`: the metadata is on the backing device.
     Internal,
     /// A separate metadata device.
     Device(String),
@@ -153,11 +153,11 @@ pub enum MetaConfig {
 /// Which machines a host section is for.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum HostKind {
-    /// `on NAME…`
+    /// An `on NAME…` section, for the hosts with these names.
     On(Vec<String>),
-    /// `floating ADDRESS`
+    /// A `floating ADDRESS` section, for the host that has this address.
     Floating,
-    /// `stacked-on-top-of RESOURCE`
+    /// A `stacked-on-top-of RESOURCE` section, with the name of the lower resource.
     Stacked(String),
 }
 
@@ -168,15 +168,15 @@ pub struct HostConfig {
     pub kind: HostKind,
     /// The section's position in the file.
     pub place: Place,
-    /// `address`
+    /// The host's replication address, from its `address` statement.
     pub address: Option<Located<Address>>,
-    /// `node-id`
+    /// The host's DRBD node id, from its `node-id` statement.
     pub node_id: Option<Located<u8>>,
-    /// Its volumes.
+    /// The volumes defined in this host section.
     pub volumes: Vec<VolumeConfig>,
     /// `options { }` for this node alone.
     pub options: Options,
-    /// `proxy on … { }`
+    /// The host's `proxy on … { }` section.
     pub proxy: Option<HostProxy>,
 }
 
@@ -208,23 +208,23 @@ impl HostConfig {
     }
 }
 
-/// `proxy on HOST… { inside A; outside A; }`
+/// A parsed `proxy on HOST… { inside A; outside A; }` section.
 #[derive(Clone, Debug)]
 pub struct HostProxy {
     /// The hosts on which the proxy runs.
     pub hosts: Vec<String>,
     /// The proxy's address toward the local host.
     pub inside: Option<Address>,
-    /// Its address toward the peer.
+    /// The proxy's address toward the peer.
     pub outside: Option<Address>,
-    /// Its own options.
+    /// The options of this host's proxy.
     pub options: Proxy,
 }
 
 /// One end of a connection or path.
 #[derive(Clone, Debug)]
 pub struct EndpointConfig {
-    /// The host.
+    /// The name of the host at this end of the connection.
     pub host: String,
     /// The endpoint's position in the file.
     pub place: Place,
@@ -253,13 +253,13 @@ impl EndpointConfig {
 pub struct ConnectionConfig {
     /// The section's position in the file.
     pub place: Place,
-    /// Its paths; each has two ends. The first may stand without a `path` block.
+    /// The connection's network paths; each has two ends. The first may stand without a `path` block.
     pub paths: Vec<PathConfig>,
-    /// `net { }`
+    /// The contents of the `net { }` section.
     pub net: Options,
-    /// `disk { }`
+    /// The contents of the `disk { }` section.
     pub disk: Options,
-    /// `volume N { disk { } }`
+    /// The `disk` options of each `volume N { disk { } }` section, with the volume number.
     pub volumes: Vec<(u16, Options)>,
 }
 
@@ -268,31 +268,31 @@ pub struct ConnectionConfig {
 pub struct PathConfig {
     /// Written without a `path` block.
     pub implicit: bool,
-    /// Its ends.
+    /// The endpoints of the network path.
     pub ends: Vec<EndpointConfig>,
 }
 
-/// `connection-mesh`
+/// A parsed `connection-mesh` section, which connects every pair of its hosts.
 #[derive(Clone, Debug)]
 pub struct MeshConfig {
     /// The section's position in the file.
     pub place: Place,
-    /// Its hosts.
+    /// The names of the hosts in the mesh.
     pub hosts: Vec<Located<String>>,
-    /// `net { }`
+    /// The contents of the `net { }` section.
     pub net: Options,
-    /// `disk { }`
+    /// The contents of the `disk { }` section.
     pub disk: Options,
-    /// `volume N { disk { } }`
+    /// The `disk` options of each `volume N { disk { } }` section, with the volume number.
     pub volumes: Vec<(u16, Options)>,
 }
 
 /// The syntax tree of a whole configuration, including all included files.
 #[derive(Clone, Debug, Default)]
 pub struct Document {
-    /// `global { }`
+    /// The contents of the `global { }` section.
     pub global: Option<Options>,
-    /// `common { }`
+    /// The contents of the `common { }` section.
     pub common: Option<Sections>,
     /// The `require-drbd-module-version-…` statements, with their positions.
     pub module_versions: Vec<Located<String>>,

@@ -127,7 +127,7 @@ choices! {
 choices! {
     /// What happens when a decision would make a Primary the sync target.
     RrConflict {
-        /// Disconnect.
+        /// Disconnect from the peer.
         Disconnect "disconnect",
         /// Call the `pri-lost` handler.
         CallPriLost "call-pri-lost",
@@ -165,11 +165,11 @@ choices! {
 choices! {
     /// Which node serves reads while both copies are up to date.
     ReadBalancing {
-        /// The local disk.
+        /// Read from the local disk.
         PreferLocal "prefer-local",
-        /// The peer.
+        /// Read from the peer.
         PreferRemote "prefer-remote",
-        /// Both nodes alternately.
+        /// Read from both nodes alternately.
         RoundRobin "round-robin",
         /// The node with fewer pending requests.
         LeastPending "least-pending",
@@ -193,9 +193,9 @@ choices! {
 choices! {
     /// What happens to a Primary that turns out to be outdated while its I/O is suspended.
     OnSuspendedPrimaryOutdated {
-        /// It disconnects.
+        /// The outdated Primary disconnects.
         Disconnect "disconnect",
-        /// It is demoted.
+        /// The outdated Primary is demoted.
         ForceSecondary "force-secondary",
     }
 }
@@ -205,9 +205,9 @@ choices! {
 pub enum Quorum {
     /// No quorum is required.
     Off,
-    /// More than half.
+    /// Quorum needs more than half of the nodes.
     Majority,
-    /// Every node.
+    /// Quorum needs every node.
     All,
     /// A fixed number of nodes.
     Count(u8),
@@ -216,15 +216,15 @@ pub enum Quorum {
 /// One resource as one node sees it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Resource {
-    /// Its name.
+    /// The resource's name.
     pub name: String,
-    /// This node.
+    /// The host that describes this node in the resource.
     pub me: Host,
     /// The nodes it replicates with, by node id.
     pub peers: Vec<Peer>,
     /// Options of the resource.
     pub options: ResourceOptions,
-    /// Its volumes on this node, by number.
+    /// The resource's volumes on this node, by number.
     pub volumes: Vec<Volume>,
     /// The shell command of each handler, by handler name.
     pub handlers: BTreeMap<String, String>,
@@ -237,7 +237,7 @@ pub struct Resource {
 /// A node of a resource.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Host {
-    /// Its name as the configuration writes it.
+    /// The host's name as the configuration writes it.
     pub name: String,
     /// The host's node ID.
     pub node_id: NodeId,
@@ -308,7 +308,7 @@ impl Family {
 /// A node this node replicates with.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    /// Its name as the configuration writes it.
+    /// The peer's name as the configuration writes it.
     pub name: String,
     /// The peer's node ID.
     pub node_id: NodeId,
@@ -329,16 +329,16 @@ pub struct Peer {
 /// Options of one volume toward one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PeerVolume {
-    /// The volume.
+    /// The volume number.
     pub number: VolumeNumber,
-    /// Its options.
+    /// The peer-device options for this volume and peer.
     pub options: PeerDeviceOptions,
 }
 
 /// A volume on this node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Volume {
-    /// Its number.
+    /// The volume number.
     pub number: VolumeNumber,
     /// The minor of its device.
     pub minor: u32,
@@ -352,7 +352,7 @@ pub struct Volume {
     pub options: DiskOptions,
 }
 
-/// Where metadata lives.
+/// Where a volume's metadata is stored.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetaDisk {
     /// At the end of the backing device.
@@ -376,9 +376,9 @@ pub struct NetOptions {
     pub ko_count: u32,
     pub socket_check_timeout: Duration,
     pub max_epoch_size: u32,
-    /// `barrier-delay`.
+    /// How long the barrier that closes a write epoch may be delayed (`barrier-delay`).
     pub barrier_delay: Duration,
-    /// `resync-compression lz4`.
+    /// Whether resync data is compressed (`resync-compression lz4`).
     pub resync_compression: bool,
     pub max_buffers: u32,
     pub unplug_watermark: u32,
@@ -419,7 +419,7 @@ pub struct DiskOptions {
     pub md_flushes: bool,
     /// The resource (or `resource/volume`, or minor) to wait for.
     pub resync_after: Option<String>,
-    /// At least 67.
+    /// The number of extents in the activity log (`al-extents`), at least 67.
     pub al_extents: u32,
     pub al_updates: bool,
     pub disk_timeout: Duration,
@@ -471,7 +471,7 @@ pub struct ResourceOptions {
     pub on_suspended_primary_outdated: OnSuspendedPrimaryOutdated,
     pub split_brain_undo: bool,
     pub split_brain_undo_retention: Duration,
-    /// `split-brain-undo-reserve`, bytes.
+    /// The space reserved for split-brain undo snapshots, in bytes (`split-brain-undo-reserve`).
     pub split_brain_undo_reserve: u64,
 }
 

@@ -15,7 +15,7 @@ const RESOURCE_NAME_BYTES_MAX: usize = 127;
 /// The reason why a line cannot be decoded as a message.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub enum DecodeError {
-    /// Longer than [`LINE_BYTES_MAX`].
+    /// The line is longer than [`LINE_BYTES_MAX`].
     #[error("a message of {bytes} bytes; at most {LINE_BYTES_MAX} are allowed")]
     TooLong {
         /// The length of the line.
@@ -24,7 +24,7 @@ pub enum DecodeError {
     /// Nested deeper than [`DEPTH_MAX`].
     #[error("a message nested deeper than {DEPTH_MAX} levels")]
     TooDeep,
-    /// Not JSON.
+    /// The line is not valid JSON.
     #[error("not a JSON object: {reason}")]
     Syntax {
         /// The JSON parser's error, with its position.

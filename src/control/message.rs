@@ -265,7 +265,7 @@ pub struct Options {
     /// `events`: end after the initial dump.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub now: bool,
-    /// `events`: with counters.
+    /// Whether the output of `events` includes counters.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub statistics: bool,
     /// `events`: each line begins with the time.

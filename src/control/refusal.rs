@@ -21,7 +21,7 @@ macro_rules! refusals {
             /// Every reason.
             pub const ALL: &'static [Self] = &[$(Self::$variant,)+];
 
-            /// DRBD's number.
+            /// DRBD's error number for this refusal.
             #[must_use]
             pub const fn number(self) -> i32 {
                 match self { $(Self::$variant => $number,)+ }

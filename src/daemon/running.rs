@@ -142,12 +142,13 @@ impl RunningResource {
         self.retry(|reply| self.handle.command(command.clone(), reply)).await
     }
 
-    /// The same for `Adjust`, with the digests that its settings cannot name.
+    /// Runs an `Adjust` command on the replica like [`Self::command`], with the digests that its settings cannot name.
     pub(super) async fn adjust(&self, command: Command, digests: Vec<Digests>) -> Result<(), RequestError> {
         self.retry(|reply| self.handle.adjust(command.clone(), digests.clone(), reply)).await
     }
 
-    /// The same for `Resize`; with `force` it may cut off the volume's contents.
+    /// Runs a `Resize` command on the replica like [`Self::command`]. With `force` it may cut off the volume's
+    /// contents.
     pub(super) async fn resize(&self, command: Command, force: bool) -> Result<(), RequestError> {
         if !force {
             return self.command(command).await;
@@ -283,7 +284,8 @@ impl RunningResource {
         notes
     }
 
-    /// The same as [`Self::status`] for monitoring. The question is on its way when this returns, so that many resources answer at once.
+    /// Requests the resource's status and vitals for monitoring. Unlike with [`Self::status`], the request is already
+    /// sent when this returns, so that many resources reply at once.
     pub(super) fn vitals(&self) -> oneshot::Receiver<(ResourceStatus, Vitals)> {
         let (sender, receiver) = oneshot::channel();
         // A thread that has ended drops the sender.

@@ -27,7 +27,7 @@ const EXPORT_TIMEOUT: Duration = Duration::from_secs(10);
 /// The metrics endpoint of an OpenTelemetry collector.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct OtlpEndpoint {
-    /// `HOST:PORT`.
+    /// The OTLP collector's address, as `HOST:PORT`.
     address: String,
     path: String,
 }

@@ -25,7 +25,7 @@ pub(super) struct Outbox {
     /// The buffer for short items, which follow everything in `queue`.
     tail: BytesMut,
     queue: VecDeque<Bytes>,
-    /// Bytes in `queue`.
+    /// The number of bytes waiting in `queue`.
     queued_bytes: usize,
     /// Bytes of the batch being sent.
     batch_bytes: usize,

@@ -68,7 +68,7 @@ pub(super) struct Negotiated {
     pub(super) unprocessed: Bytes,
 }
 
-/// The listener.
+/// A TCP listener that several resources share.
 #[derive(Debug)]
 pub(crate) struct SharedPort {
     listener: TcpListener,

@@ -134,13 +134,15 @@ fn compare_different(own: &Tuple, peer: &Tuple, context: &Context) -> Verdict {
 
 /// Where the newer side's UUIDs contain the older side's current generation.
 enum Descent {
-    /// It is the newer side's bitmap UUID.
+    /// The older side's current generation is the newer side's bitmap UUID.
     Bitmap,
-    /// It was the newer side's bitmap UUID before a resync start that the older side missed.
+    /// The older side's current generation was the newer side's bitmap UUID before a resync start that the older side
+    /// missed.
     LostStart,
-    /// It is in the newer side's history, and the bitmap UUID is that of a resync that the older side finished.
+    /// The older side's current generation is in the newer side's history, and the bitmap UUID is that of a resync that
+    /// the older side finished.
     Finished,
-    /// It is in the newer side's history.
+    /// The older side's current generation is in the newer side's history.
     History,
 }
 

@@ -21,7 +21,7 @@ pub enum Side {
 }
 
 impl Side {
-    /// The other one.
+    /// The opposite side: the peer for this node, and this node for the peer.
     #[must_use]
     pub const fn other(self) -> Self {
         match self {
@@ -38,12 +38,12 @@ pub enum Outcome {
     NoSync,
     /// Resync from here; `full`: set all bits first.
     Source {
-        /// Everything is copied.
+        /// Whether the resync copies the whole volume.
         full: bool,
     },
     /// Resync from the peer; `full`: set all bits first.
     Target {
-        /// Everything is copied.
+        /// Whether the resync copies the whole volume.
         full: bool,
     },
     /// Disconnect and stay StandAlone.
@@ -63,9 +63,9 @@ pub enum RefuseReason {
     NeedsProtocol(u32),
     /// Both sides must speak this version and have these features.
     NeedsFeature {
-        /// The protocol version.
+        /// The protocol version that the decision requires.
         version: u32,
-        /// The feature bits.
+        /// The feature bits that the decision requires.
         features: u32,
     },
     /// We would be the source, but our disk has no consistent data.
@@ -101,7 +101,7 @@ impl fmt::Display for RefuseReason {
 /// The input that determined the resync direction.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Reason {
-    /// The rule alone.
+    /// The rule that compared the generations decided alone.
     Rule,
     /// One disk is Inconsistent, the other is not.
     DiskStates,

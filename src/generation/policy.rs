@@ -19,7 +19,7 @@ pub enum AfterSplitBrain0 {
     DiscardZeroChanges,
     /// The side with fewer changed blocks becomes target.
     DiscardLeastChanges,
-    /// We become target.
+    /// Discard this node's changes: it becomes the resync target.
     DiscardLocal,
     /// The peer becomes target.
     DiscardRemote,

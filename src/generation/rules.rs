@@ -9,7 +9,7 @@ use crate::model::generation_id::{GenerationId, GenerationSet};
 /// The resync strategy that follows from the UUIDs alone.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Strategy {
-    /// Nothing to do.
+    /// No resync is needed.
     NoSync,
     /// This node is newer; resync the blocks set in the bitmaps.
     SourceBitmap,
@@ -23,15 +23,15 @@ pub enum Strategy {
     SplitBrainRecoverable,
     /// Both diverged, and only the operator (or `always-asbp`) may choose the survivor.
     SplitBrain,
-    /// Nothing in common.
+    /// The disks have no data generation in common.
     Unrelated,
     /// The rule that would apply exists only from this protocol version on.
     NeedsProtocol(u32),
     /// The rule that would apply needs these features, which exist from that protocol version on.
     NeedsFeature {
-        /// The protocol version.
+        /// The protocol version that the strategy requires.
         version: u32,
-        /// The feature bits.
+        /// The feature bits that the strategy requires.
         features: u32,
     },
 }
@@ -104,9 +104,11 @@ rules! {
     SourceMissedFinish 34;
     /// As 34, but the peer's history does not show it: the peer lost the id of the resync.
     TargetLostSyncId 36;
-    /// Mirror of 34: the peer was source and missed the end.
+    /// Equal generations, only the peer has a bitmap id, and our history shows that we finished: the peer was the
+    /// resync source and missed the end.
     PeerMissedFinish 35;
-    /// Mirror of 36.
+    /// Equal generations, only the peer has a bitmap id, and our history does not show that we finished: we lost the id
+    /// of the resync.
     SelfLostSyncId 37;
     /// Equal generations, and neither node crashed as Primary.
     EqualClean 40;
@@ -128,7 +130,8 @@ rules! {
     BitmapSelf 70;
     /// As 70, but our bitmap id is that of a resync whose beginning the peer missed.
     SelfStartedSync 71;
-    /// Mirror of 52.
+    /// Not in DRBD: our bitmap id is that of a resync that the peer finished, and the peer's current is in our history
+    /// or unchanged since. We missed the end of the resync and then changed data.
     SelfWentOn 72;
     /// The peer's current is in our history.
     HistorySelf 80;
@@ -139,7 +142,7 @@ rules! {
     BitmapBoth 90;
     /// Not in DRBD: as 90, but the peer started a resync to resolve the split brain, and we missed the start.
     PeerStartedSolving 91;
-    /// Mirror of 91.
+    /// Not in DRBD: as 90, but we started a resync to resolve the split brain, and the peer missed the start.
     SelfStartedSolving 92;
     /// The histories have an entry in common (two empty ones count).
     HistoryBoth 100;

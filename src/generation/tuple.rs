@@ -65,7 +65,7 @@ pub struct Context {
     pub version: u32,
     /// Whether the feature WSAME was agreed: its presence tells that the peer knows rule 41.
     pub wsame: bool,
-    /// Our role now.
+    /// This node's current role.
     pub role: Role,
     /// The peer's role now.
     pub peer_role: Role,
@@ -74,7 +74,7 @@ pub struct Context {
 }
 
 impl Context {
-    /// The same context from the peer's point of view.
+    /// Returns this context from the peer's point of view.
     #[must_use]
     pub fn mirrored(self) -> Self {
         Self { role: self.peer_role, peer_role: self.role, resolve: !self.resolve, ..self }

@@ -49,7 +49,7 @@ const _: () = assert!(HEADER_BYTES + UPDATES_MAX * (2 + 4) + CONTEXT_MAX * 4 == 
 /// The type of an activity log record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum RecordKind {
-    /// It changes slots.
+    /// The record changes slots of the activity log.
     Update,
     /// Nothing has been recorded here since the log was emptied.
     Initialised,
@@ -75,7 +75,7 @@ pub struct ActivityRecord {
 /// Why a block is not a valid record: it was never written, is torn, or is damaged.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Error)]
 pub enum RecordError {
-    /// Not 4096 bytes.
+    /// The record is not 4096 bytes long.
     #[error("an activity record has 4096 bytes, found {found}")]
     Length {
         /// The actual length in bytes.

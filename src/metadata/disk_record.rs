@@ -37,9 +37,9 @@ pub(crate) struct DiskVersion {
 pub(crate) enum DifferenceState {
     #[default]
     None,
-    /// It does, and this disk holds the only copy of its version of those blocks.
+    /// The bitmap marks blocks that verify found to differ, and this disk holds the only copy of its version of them.
     Found,
-    /// It does, and a snapshot has this disk's version, or none was wanted.
+    /// The bitmap marks blocks that verify found to differ, and a snapshot has this disk's version, or none was wanted.
     Kept,
 }
 

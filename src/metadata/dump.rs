@@ -25,7 +25,7 @@ use super::superblock::Superblock;
 pub struct WordRun {
     /// The number of words in the run.
     pub count: u64,
-    /// The word.
+    /// The 64-bit bitmap word that the run repeats.
     pub word: u64,
 }
 

@@ -26,7 +26,7 @@ use crate::model::units::{BLOCK_BYTES, SECTOR_BYTES};
 pub const INDEXED_AREA_BYTES: u64 = 128 << 20;
 /// drbdmeta looks at this much of a device before it writes; smaller devices are refused.
 pub const DEVICE_BYTES_MIN: u64 = 68 << 10;
-/// DRBD's largest device.
+/// The size of the largest device that DRBD supports, in bytes.
 pub const DEVICE_BYTES_MAX: u64 = 1 << 50;
 /// The most bitmap slots of v09.
 pub const PEERS_MAX: u32 = 31;
@@ -60,7 +60,7 @@ impl fmt::Display for Format {
 #[derive(Clone, Debug, PartialEq, Eq, Error)]
 #[error("'{word}' is not a {what}; known: {known}")]
 pub struct UnknownWord {
-    /// The word.
+    /// The name that was not recognized.
     pub word: String,
     /// The kind of name that was expected.
     pub what: &'static str,
@@ -132,7 +132,7 @@ impl FromStr for Placement {
 /// The striping of the activity log: consecutive records go round-robin to `stripes` runs of `stripe_blocks` blocks.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub struct Striping {
-    /// How many stripes.
+    /// The number of stripes of the activity log.
     pub stripes: u32,
     /// Blocks of 4096 bytes in each.
     pub stripe_blocks: u32,
@@ -193,7 +193,7 @@ pub enum LayoutError {
     /// v08 knows one peer, v09 at most 31.
     #[error("{format} metadata for {max_peers} peers: the allowed range is 1 to {maximum}")]
     Peers {
-        /// Which format.
+        /// The requested metadata format.
         format: Format,
         /// The requested number of peers.
         max_peers: u32,
@@ -203,9 +203,9 @@ pub enum LayoutError {
     /// The activity log is smaller than 32 KiB or larger than 32 MiB.
     #[error("an activity log of {stripes} stripes of {stripe_blocks} blocks: the total must be 8 to 8192 blocks")]
     Striping {
-        /// Stripes asked for.
+        /// The requested number of activity log stripes.
         stripes: u32,
-        /// Blocks in each.
+        /// The requested number of blocks in each stripe.
         stripe_blocks: u32,
     },
     /// Indexed metadata was requested with a non-default activity log or bitmap granularity.
@@ -214,7 +214,7 @@ pub enum LayoutError {
     /// Not a power of two from 4 KiB to 1 MiB (v08: not 4 KiB).
     #[error("{bytes_per_bit} bytes per bit: allowed are 4096 and, for v09, the powers of two up to 1048576")]
     BytesPerBit {
-        /// The requested granularity.
+        /// The requested number of bytes that one bitmap bit covers.
         bytes_per_bit: u32,
     },
 }
@@ -223,7 +223,7 @@ pub enum LayoutError {
 /// metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Layout {
-    /// Which format.
+    /// The metadata format.
     pub format: Format,
     /// Internal, flexible external, or indexed.
     pub placement: Placement,

@@ -125,13 +125,13 @@ pub enum SuperblockError {
     /// Metadata, of a DRBD newer than this program.
     #[error("metadata of a newer version (magic {magic:#010x}); only v08 and v09 are supported")]
     NewerVersion {
-        /// Its magic.
+        /// The magic number found in the superblock.
         magic: u32,
     },
     /// Metadata, of DRBD 0.7 or older.
     #[error("metadata of an older version (v07 or before, magic {magic:#010x}); only v08 and v09 are supported")]
     OlderVersion {
-        /// Its magic.
+        /// The magic number found in the superblock.
         magic: u32,
     },
     /// The bitmap is coarser than 4 KiB per bit. Offline tools can read such metadata, but only kernel DRBD can attach
@@ -148,7 +148,7 @@ pub enum SuperblockError {
         format: Format,
         /// Name of the field.
         field: &'static str,
-        /// The required value.
+        /// The value that the superblock field must have.
         expected: i64,
         /// The value on disk.
         found: i64,
@@ -160,9 +160,9 @@ pub enum SuperblockError {
         format: Format,
         /// Name of the field.
         field: &'static str,
-        /// The minimum value.
+        /// The lowest value that the superblock field may have.
         min: i64,
-        /// The maximum value.
+        /// The highest value that the superblock field may have.
         max: i64,
         /// The value on disk.
         found: i64,
@@ -172,9 +172,9 @@ pub enum SuperblockError {
     BitmapIndex {
         /// The peer's node id.
         peer: usize,
-        /// The minimum value.
+        /// The lowest valid bitmap index.
         min: i32,
-        /// The maximum value.
+        /// The highest valid bitmap index.
         max: i32,
         /// The value on disk.
         found: i32,
@@ -195,9 +195,9 @@ pub enum SuperblockError {
     /// The disk belongs to another node.
     #[error("node id: configured {configured}, found {found}")]
     NodeId {
-        /// From the configuration.
+        /// The node id in the configuration.
         configured: NodeId,
-        /// From the disk.
+        /// The node id in the superblock on the disk.
         found: NodeId,
     },
     /// All slots of the bitmap belong to peers that are not configured.
@@ -207,7 +207,7 @@ pub enum SuperblockError {
         needed: usize,
         /// The number of unowned slots.
         free: usize,
-        /// Slots in all.
+        /// The total number of bitmap slots, one for each peer.
         max_peers: u32,
     },
 }

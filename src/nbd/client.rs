@@ -39,7 +39,7 @@ pub enum ClientEvent {
     Ready {
         /// Size of the export.
         bytes: u64,
-        /// Its transmission flags.
+        /// The export's NBD transmission flags.
         flags: u16,
     },
     /// A request was answered.
@@ -80,7 +80,7 @@ pub enum ClientError {
     /// The server does not offer the requested metadata context.
     #[error("the server does not have the metadata context")]
     NoContext,
-    /// It granted the export without saying how large it is.
+    /// The server granted the export without saying how large it is.
     #[error("the server did not describe the export")]
     NoInfo,
     /// A reply or chunk longer than can be right, or shorter than its kind.
@@ -192,7 +192,7 @@ impl Client {
         (client, out.freeze())
     }
 
-    /// Takes received bytes.
+    /// Adds bytes received from the server to the client's input.
     pub fn push(&mut self, chunk: Bytes) {
         self.input.push(chunk);
     }

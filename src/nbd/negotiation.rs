@@ -34,7 +34,7 @@ pub enum NameError {
     /// Contains a zero byte.
     #[error("a name must not contain NUL")]
     Nul,
-    /// Is not text.
+    /// The name is not valid UTF-8.
     #[error("a name must be UTF-8")]
     NotUtf8,
 }

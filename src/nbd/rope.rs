@@ -110,7 +110,7 @@ impl Rope {
         filled
     }
 
-    /// Forgets everything.
+    /// Discards all buffered bytes.
     pub(super) fn clear(&mut self) {
         self.chunks.clear();
         self.bytes = 0;

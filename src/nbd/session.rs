@@ -63,7 +63,7 @@ impl Default for Limits {
 pub enum Tls {
     /// `STARTTLS` is refused.
     Off,
-    /// The client chooses.
+    /// The client chooses whether to use TLS.
     Optional,
     /// No export is listed, described or opened before `STARTTLS`.
     Required,
@@ -90,10 +90,10 @@ pub enum Output {
 /// Why a session ends.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum CloseReason {
-    /// `DISC`.
+    /// The client sent the `DISC` command.
     #[error("the client disconnected")]
     Disconnected,
-    /// `ABORT`.
+    /// The client sent the `ABORT` option.
     #[error("the client aborted the negotiation")]
     Aborted,
     /// Flags that were not offered.
@@ -105,9 +105,9 @@ pub enum CloseReason {
     /// An option is too long to skip.
     #[error("the client sent option {kind} of {bytes} bytes")]
     OptionTooLong {
-        /// The option.
+        /// The negotiation option that is too long.
         kind: OptionKind,
-        /// Its claimed length.
+        /// The option's length in bytes, as the client stated it.
         bytes: u32,
     },
     /// The client exceeded the option limit without opening an export.
@@ -122,7 +122,7 @@ pub enum CloseReason {
     /// Plain text followed `STARTTLS`. An attacker on the path could have injected it.
     #[error("the client sent plain text after STARTTLS")]
     PlainTextBehindStartTls,
-    /// `EXPORT_NAME` in plain text.
+    /// The client sent `EXPORT_NAME` in plain text, but TLS is required.
     #[error("the client requested an export without TLS, which is required")]
     TlsRequired,
     /// `EXPORT_NAME` with an invalid name.
@@ -134,7 +134,7 @@ pub enum CloseReason {
     /// `EXPORT_NAME` of an export that cannot be opened now.
     #[error("export \"{name}\" is refused: {refusal}")]
     Refused {
-        /// The export.
+        /// The name of the refused export.
         name: String,
         /// The reason for the refusal.
         refusal: String,
@@ -142,7 +142,7 @@ pub enum CloseReason {
     /// A payload is too long to discard.
     #[error("the client sent a payload of {bytes} bytes")]
     PayloadTooLong {
-        /// Its claimed length.
+        /// The payload's length in bytes, as the client stated it.
         bytes: u64,
     },
 }

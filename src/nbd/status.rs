@@ -56,7 +56,7 @@ impl Context {
     }
 }
 
-/// A validated `BLOCK_STATUS`.
+/// A validated NBD `BLOCK_STATUS` request.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Query {
     /// The bytes asked about: inside the export, not empty.
@@ -76,7 +76,7 @@ pub struct Extent {
     pub flags: u32,
 }
 
-/// One context's answer.
+/// The reply to `BLOCK_STATUS` for one metadata context.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Status {
     /// The context that the extents describe.

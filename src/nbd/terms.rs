@@ -63,7 +63,7 @@ impl Headers {
 /// The outcome of a negotiation.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Terms {
-    /// The framing.
+    /// The negotiated format of request and reply headers.
     pub headers: Headers,
     /// The distinct contexts selected for `BLOCK_STATUS`. Empty with simple replies.
     pub contexts: Vec<Context>,

@@ -43,16 +43,16 @@ pub struct Command {
 pub enum CommandKind {
     /// Read; answered by [`Reply::Data`].
     Read {
-        /// First byte.
+        /// The byte offset at which the read starts.
         offset: u64,
         /// The length in bytes.
         bytes: u32,
     },
-    /// Write.
+    /// Write data to the export.
     Write {
-        /// First byte.
+        /// The byte offset at which the write starts.
         offset: u64,
-        /// The data.
+        /// The data to write.
         payload: Bytes,
         /// Reply only when it is stable.
         fua: bool,
@@ -61,7 +61,7 @@ pub enum CommandKind {
     Flush,
     /// The client no longer needs these bytes.
     Trim {
-        /// First byte.
+        /// The byte offset of the range to trim.
         offset: u64,
         /// The length in bytes.
         bytes: u64,
@@ -70,7 +70,7 @@ pub enum CommandKind {
     },
     /// Write zeroes.
     WriteZeroes {
-        /// First byte.
+        /// The byte offset of the range to zero.
         offset: u64,
         /// The length in bytes.
         bytes: u64,
@@ -83,7 +83,7 @@ pub enum CommandKind {
     },
     /// The client will soon read these bytes.
     Cache {
-        /// First byte.
+        /// The byte offset of the range to cache.
         offset: u64,
         /// The length in bytes.
         bytes: u64,
@@ -142,7 +142,7 @@ enum Expect {
     Ended,
 }
 
-/// See [`super::session::Session::allow`].
+/// The limits, in bytes, on a session's payload in flight. See [`super::session::Session::allow`].
 #[derive(Clone, Copy, Debug)]
 pub(super) struct MemoryAllowance {
     pub(super) below: u64,

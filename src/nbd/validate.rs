@@ -19,7 +19,7 @@ pub use self::ValidRequest as Admitted;
 /// A request that passed validation.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ValidRequest {
-    /// A command, complete.
+    /// A complete command, which needs no further payload.
     Command(CommandKind),
     /// The request has a payload of acceptable length still to come. [`complete`] then builds the command.
     Payload,

@@ -17,7 +17,7 @@ pub const GREETING_MAGIC: u64 = 0x4e42_444d_4147_4943;
 pub const OPTION_MAGIC: u64 = 0x4948_4156_454f_5054;
 /// Opens every reply to an option.
 pub const OPTION_REPLY_MAGIC: u64 = 0x0003_e889_0455_65a9;
-/// Opens every request.
+/// The magic number at the start of every NBD request.
 pub const REQUEST_MAGIC: u32 = 0x2560_9513;
 /// Opens a simple reply.
 pub const SIMPLE_REPLY_MAGIC: u32 = 0x6744_6698;
@@ -129,7 +129,7 @@ impl OptionHeader {
 /// Opens a reply to an option; `bytes` of data follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OptionReplyHeader {
-    /// The option answered.
+    /// The negotiation option that this reply is for.
     pub option: OptionKind,
     /// The reply type.
     pub reply: OptionReplyKind,
@@ -164,13 +164,13 @@ impl OptionReplyHeader {
 /// A request; the payload of a `WRITE` follows.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct RequestHeader {
-    /// Modifiers.
+    /// The flags that modify the command.
     pub flags: CommandFlags,
     /// The command type.
     pub command: CommandNumber,
     /// The client's name for this request, returned in the reply.
     pub cookie: u64,
-    /// First byte concerned.
+    /// The byte offset in the export at which the command starts.
     pub offset: u64,
     /// How many bytes; with `PAYLOAD_LEN`, of the payload.
     pub bytes: u64,
@@ -229,7 +229,7 @@ impl RequestHeader {
 pub struct SimpleReply {
     /// The NBD error number, or 0 for success.
     pub errno: u32,
-    /// The request answered.
+    /// The cookie of the request that this reply is for.
     pub cookie: u64,
 }
 
@@ -258,11 +258,11 @@ impl SimpleReply {
 /// Opens a chunk of a structured reply; `bytes` of data follow.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ChunkHeader {
-    /// Modifiers.
+    /// The flags of the reply chunk.
     pub flags: ChunkFlags,
     /// What the chunk carries.
     pub kind: ChunkKind,
-    /// The request answered.
+    /// The cookie of the request that this chunk replies to.
     pub cookie: u64,
     /// Length of the data.
     pub bytes: u32,

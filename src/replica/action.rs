@@ -122,9 +122,9 @@ pub enum Action {
     MissHandler {
         /// The handler that is not configured.
         handler: Handler,
-        /// As in `RunHandler`.
+        /// The index of the volume that the handler is for, as in `RunHandler`.
         volume: Option<usize>,
-        /// As in `RunHandler`.
+        /// The index of the peer that the handler is for, as in `RunHandler`.
         peer: Option<usize>,
     },
     /// Notifies the cluster manager that a replica misses all writes from now on. Replies wait until the replica has
@@ -153,9 +153,9 @@ pub enum Action {
 /// The severity of a log line.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum LogLevel {
-    /// For developers.
+    /// Messages for developers.
     Debug,
-    /// State changes.
+    /// Messages about state changes.
     Info,
     /// Something an operator should look at.
     Warn,
@@ -181,7 +181,7 @@ pub enum DiskOperation {
     Read {
         /// The device to read.
         area: Area,
-        /// First byte.
+        /// The byte offset at which the read starts.
         offset: u64,
         /// Length in bytes.
         bytes: u64,
@@ -190,7 +190,7 @@ pub enum DiskOperation {
     Write {
         /// The device to write.
         area: Area,
-        /// First byte.
+        /// The byte offset at which the write starts.
         offset: u64,
         /// The data to write.
         payload: Bytes,
@@ -203,7 +203,7 @@ pub enum DiskOperation {
     Zero {
         /// The device to zero a range of.
         area: Area,
-        /// First byte.
+        /// The byte offset of the range to zero.
         offset: u64,
         /// Length in bytes.
         bytes: u64,

@@ -29,14 +29,14 @@ pub enum Event {
     CommandGivenUp(CommandId),
     /// A disk operation ended.
     Disk {
-        /// From the action.
+        /// The ticket of the disk action that has completed.
         ticket: Ticket,
         /// The data of a read (empty for other operations), or the error.
         result: Result<Bytes, DiskError>,
     },
     /// An operation on an undo snapshot's store completed.
     Stored {
-        /// From the action.
+        /// The ticket of the snapshot store action that has completed.
         ticket: Ticket,
         /// The data of a read (empty for other operations), or the error. On success, any requested durability holds.
         result: Result<Bytes, String>,
@@ -112,7 +112,7 @@ pub enum Event {
     Received {
         /// The socket that received the bytes.
         socket: SocketId,
-        /// The bytes.
+        /// The bytes received on the socket.
         bytes: Bytes,
     },
     /// The transport has accepted more of the bytes queued with `Action::Send`.
@@ -154,9 +154,9 @@ pub enum Event {
     },
     /// A handler has ended.
     HandlerEnded {
-        /// From the action.
+        /// The id from the action that started the handler.
         id: HandlerId,
-        /// Its exit code; `None`: it could not be started, or was killed.
+        /// The handler's exit code, or `None` if it could not be started or was killed.
         exit: Option<u8>,
     },
     /// The cluster manager's current grant and lease. Without one, no request is acknowledged.
@@ -423,7 +423,7 @@ pub enum Command {
         volumes: Vec<VolumeSettings>,
         /// The complete set of handlers, each with its command.
         handlers: BTreeMap<Handler, String>,
-        /// `on-no-data-accessible suspend-io`.
+        /// Whether I/O is suspended while no up-to-date data is reachable (`on-no-data-accessible suspend-io`).
         suspend_without_data: bool,
     },
 }

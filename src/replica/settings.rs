@@ -55,9 +55,9 @@ pub struct VolumeSettings {
     pub placement: Placement,
     /// `size`, sectors; 0 for none.
     pub size_sectors: u64,
-    /// `al-extents`.
+    /// The number of extents in the activity log (`al-extents`).
     pub al_extents: u16,
-    /// `on-io-error`.
+    /// What to do when the local disk fails (`on-io-error`).
     pub on_io_error: OnIoError,
     /// `disk-flushes`: flush the disk at the end of an epoch.
     pub disk_flushes: bool,
@@ -65,14 +65,14 @@ pub struct VolumeSettings {
     pub md_flushes: bool,
     /// `disk-timeout`: how long a disk operation may take. Zero means no limit.
     pub disk_timeout: Duration,
-    /// `read-balancing`.
+    /// Which node serves reads (`read-balancing`).
     pub read_balancing: ReadBalancing,
     /// `rs-discard-granularity`: the size in bytes of resync ranges that are discarded on the target if all zeroes. 0
     /// disables this. See also [`Self::AUTOMATIC_DISCARD`].
     pub discard_granularity: u64,
     /// `resync-after`: the volume whose resync must run first. The code that runs the resources enforces it.
     pub resync_after: Option<ResyncAfter>,
-    /// Resync controller.
+    /// The settings of the resync rate controller.
     pub resync: ResyncSettings,
     /// `split-brain-undo`: save local data in an undo snapshot before a resync discards it.
     pub split_brain_undo: bool,
@@ -112,22 +112,22 @@ impl VolumeSettings {
 pub enum ResyncAfter {
     /// By its resource and number.
     Volume(String, VolumeNumber),
-    /// By its minor.
+    /// The volume to wait for, identified by its minor number.
     Minor(u32),
 }
 
 /// The resync controller's options.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ResyncSettings {
-    /// `resync-rate`, KiB/s.
+    /// The fixed resync rate in KiB/s (`resync-rate`).
     pub rate_kib: u32,
     /// `c-plan-ahead`, tenths of a second; 0: fixed rate.
     pub plan_ahead: u32,
     /// `c-delay-target`, tenths of a second.
     pub delay_target: u32,
-    /// `c-fill-target`, sectors.
+    /// The amount of resync data to keep in flight, in sectors (`c-fill-target`).
     pub fill_target: u32,
-    /// `c-max-rate`, KiB/s.
+    /// The highest resync rate in KiB/s (`c-max-rate`).
     pub max_rate_kib: u32,
     /// `c-min-rate`, KiB/s; 0: off.
     pub min_rate_kib: u32,
@@ -152,7 +152,7 @@ pub enum ReadBalancing {
     /// detected.
     #[default]
     PreferLocal,
-    /// The peer.
+    /// Read from the peer.
     PreferRemote,
     /// The local disk and the peer alternately.
     RoundRobin,
@@ -176,7 +176,7 @@ pub enum OnIoError {
 /// What a Primary does about a peer that it cannot reach (`fencing`).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fencing {
-    /// Nothing.
+    /// The Primary continues without fencing the peer.
     #[default]
     DontCare,
     /// Runs the `fence-peer` handler and keeps serving meanwhile.
@@ -188,7 +188,7 @@ pub enum Fencing {
 /// What happens when the link cannot keep up (`on-congestion`); other than `Block` for protocol A only.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum OnCongestion {
-    /// Writers wait.
+    /// Writers wait while the connection is congested.
     #[default]
     Block,
     /// The peer falls behind, and a resync follows.
@@ -200,7 +200,7 @@ pub enum OnCongestion {
 /// When a link counts as congested, and what happens then.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Congestion {
-    /// `on-congestion`.
+    /// What to do when the connection is congested (`on-congestion`).
     pub policy: OnCongestion,
     /// `congestion-fill`: the sent but unconfirmed sectors at which the link is congested. 0 disables this test.
     pub fill_sectors: u64,
@@ -222,45 +222,46 @@ pub struct PeerSettings {
     pub node_id: NodeId,
     /// True if the local address sorts before the peer's. Breaks the tie when both dial at once.
     pub address_is_lower: bool,
-    /// `protocol`.
+    /// The replication protocol, A, B or C (`protocol`).
     pub protocol: ReplicationProtocol,
     /// Highest protocol version to offer (86..=101).
     pub version_max: u32,
-    /// `cram-hmac-alg` and `shared-secret`.
+    /// The algorithm and the secret that authenticate the peer (`cram-hmac-alg` and `shared-secret`).
     pub authentication: Option<(HmacAlgorithm, Vec<u8>)>,
-    /// `data-integrity-alg`.
+    /// The digest that protects data packets in transit (`data-integrity-alg`).
     pub integrity: Option<DigestAlgorithm>,
     /// `verify-alg`, compared at connect.
     pub verify_alg: String,
-    /// `csums-alg`.
+    /// The digest with which a resync skips equal blocks (`csums-alg`).
     pub csums: Option<DigestAlgorithm>,
     /// `csums-after-crash-only`: use `csums` only in the resync after a Primary's crash.
     pub csums_after_crash_only: bool,
-    /// `use-rle`.
+    /// Whether the bitmap is sent with run-length encoding (`use-rle`).
     pub use_rle: bool,
-    /// `timeout`.
+    /// How long to wait for an expected reply from the peer (`timeout`).
     pub timeout: Duration,
     /// `ko-count`. 0 disables the request timeout.
     pub ko_count: u32,
-    /// `ping-int`.
+    /// The idle time after which a keepalive ping is sent (`ping-int`).
     pub ping_interval: Duration,
-    /// `ping-timeout`.
+    /// How long to wait for the reply to a ping (`ping-timeout`).
     pub ping_timeout: Duration,
-    /// `connect-int`.
+    /// The time between connection attempts (`connect-int`).
     pub connect_interval: Duration,
-    /// `max-epoch-size`, writes.
+    /// The largest number of writes between two barriers (`max-epoch-size`).
     pub epoch_writes_max: u32,
     /// `barrier-delay`: how long the barrier after a write that both disks have may be delayed, to batch more writes.
     pub barrier_delay: Duration,
-    /// `resync-compression lz4`.
+    /// Whether resync data is compressed (`resync-compression lz4`).
     pub compresses_resync: bool,
     /// `max-buffers`, 4 KiB pages.
     pub buffers_max: u32,
-    /// `on-congestion`, `congestion-fill`, `congestion-extents`.
+    /// When the connection counts as congested, and what happens then (`on-congestion`, `congestion-fill`,
+    /// `congestion-extents`).
     pub congestion: Congestion,
-    /// `fencing`.
+    /// What a Primary does about this peer when it cannot reach it (`fencing`).
     pub fencing: Fencing,
-    /// `allow-two-primaries`.
+    /// Whether both nodes may be Primary at once (`allow-two-primaries`).
     pub allow_two_primaries: bool,
     /// `after-sb-0pri`, `-1pri`, `-2pri`: sent to the peer and compared with its own.
     pub after_split_brain: [AfterSplitBrain; 3],

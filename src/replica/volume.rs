@@ -118,7 +118,7 @@ impl Volume {
         self.has_disk() || self.disk.as_ref().is_some_and(Disk::is_closing)
     }
 
-    /// See [`Store::flushes_data`].
+    /// Whether the peer's writes are flushed at the end of an epoch. See [`Store::flushes_data`].
     pub(super) fn flushes_data(&self) -> bool {
         self.store.flushes_data(&self.settings)
     }

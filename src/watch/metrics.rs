@@ -99,7 +99,7 @@ pub(crate) struct Supplement {
 /// The end of the validity of a certificate file that the daemon has loaded.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct CertificateExpiry {
-    /// `nbd`, `link` or `http`.
+    /// The interface that uses the certificate: `nbd`, `link` or `http`.
     pub(crate) interface: &'static str,
     pub(crate) file: String,
     /// The time in seconds since 1970.

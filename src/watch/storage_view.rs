@@ -36,7 +36,7 @@ pub(crate) struct PoolView {
     pub(crate) error: Option<String>,
 }
 
-/// One volume.
+/// The status of one volume in the catalog.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, rename_all = "kebab-case")]
 pub(crate) struct VolumeView {

@@ -66,9 +66,9 @@ algorithms! {
     DigestAlgorithm {
         /// Fast; detects accidental corruption.
         Crc32c "crc32c" 4;
-        /// Detects accidental corruption.
+        /// MD5, which detects accidental corruption.
         Md5 "md5" 16;
-        /// Detects accidental corruption.
+        /// SHA-1, which detects accidental corruption.
         Sha1 "sha1" 20;
         /// Also resists deliberate collisions.
         Sha256 "sha256" 32;

@@ -18,7 +18,7 @@ const CODE: u8 = 2;
 
 /// A bitmap that can be searched.
 pub trait BitSource {
-    /// How many bits.
+    /// The number of bits in the bitmap.
     fn bits(&self) -> u64;
     /// The first set bit at `from` or after.
     fn next_set(&self, from: u64) -> Option<u64>;

@@ -50,7 +50,7 @@ pub enum BitmapError {
         /// The received size in bytes.
         size: usize,
     },
-    /// A bad run.
+    /// The run-length encoding of the bitmap is invalid.
     #[error(transparent)]
     Rle(#[from] RleError),
     /// Something else in the middle of a bitmap, or a bitmap after its end.

@@ -34,11 +34,11 @@ pub(super) const SKIPPED_BYTES_MAX: u32 = (1 << 20) + HEAD_BYTES_MAX;
 /// Which streams carry a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Streams {
-    /// Data only.
+    /// The packet may be sent only on the data socket.
     Data,
-    /// Meta only.
+    /// The packet may be sent only on the meta socket.
     Meta,
-    /// Either.
+    /// The packet may be sent on either socket.
     Both,
     /// No stream: DRBD 8.4 names this command but does not handle it.
     Neither,
@@ -148,7 +148,7 @@ commands! {
     0x07 UnplugRemote "UnplugRemote" Data 86 NONE Body::Exact(0);
     /// Read for a node without usable local data.
     0x08 DataRequest "DataRequest" Data 86 NONE Body::Exact(24);
-    /// Resync read.
+    /// Requests blocks for a resync.
     0x09 ResyncDataRequest "RSDataRequest" Data 86 NONE Body::Exact(24);
     /// Sync parameters up to version 88.
     0x0a SyncParam "SyncParam" Data 86 NONE Body::SyncParam;
@@ -156,7 +156,7 @@ commands! {
     0x0b Protocol "ReportProtocol" Data 86 NONE Body::Protocol;
     /// Data generation ids.
     0x0c Uuids "ReportUUIDs" Data 86 NONE Body::Exact(48);
-    /// Sizes and limits.
+    /// The sender's device sizes and request limits.
     0x0d Sizes "ReportSizes" Data 86 NONE Body::Sizes;
     /// The sender's state word.
     0x0e State "ReportState" Data 86 NONE Body::Exact(4);
@@ -180,11 +180,11 @@ commands! {
     0x17 ResyncWriteAck "RSWriteAck" Meta 86 NONE Body::Exact(24);
     /// Two Primaries: the receiver's write was superseded by a concurrent one.
     0x18 Superseded "Superseded" Meta 86 NONE Body::Exact(24);
-    /// Write failed.
+    /// Reports that a mirrored write failed.
     0x19 NegAck "NegAck" Meta 86 NONE Body::Exact(24);
-    /// Read failed.
+    /// Reports that a requested read failed.
     0x1a NegDataReply "NegDReply" Meta 86 NONE Body::Exact(24);
-    /// Resync read failed.
+    /// Reports that a read for a resync failed.
     0x1b NegResyncDataReply "NegRSDReply" Meta 86 NONE Body::Exact(24);
     /// The epoch is on stable storage.
     0x1c BarrierAck "BarrierAck" Meta 86 NONE Body::Exact(8);
@@ -216,9 +216,9 @@ commands! {
     0x2b ConnectionStateChangeReply "conn_st_chg_reply" Meta 100 NONE Body::Exact(4);
     /// Two Primaries: the receiver must resend its write.
     0x2c RetryWrite "RetryWrite" Meta 100 NONE Body::Exact(24);
-    /// `Protocol` while connected.
+    /// Changes the settings of the `Protocol` packet while connected.
     0x2d ProtocolUpdate "protocol_update" Data 100 NONE Body::Protocol;
-    /// Discard.
+    /// Discards a range of sectors.
     0x31 Trim "Trim" Data 86 TRIM Body::Exact(28);
     /// Resync read that may be answered by `ResyncDeallocated`.
     0x32 ThinResyncRequest "rs_thin_req" Data 86 THIN_RESYNC Body::Exact(24);
@@ -241,7 +241,7 @@ commands! {
     0xfff1 InitialMeta "InitialMeta" Both 86 NONE Body::Exact(0);
     /// First packet on the data stream.
     0xfff2 InitialData "InitialData" Both 86 NONE Body::Exact(0);
-    /// Versions and features.
+    /// The protocol versions and features that the sender supports.
     0xfffe ConnectionFeatures "ConnectionFeatures" Data 86 NONE Body::Exact(72);
 }
 

@@ -80,15 +80,15 @@ impl DataFlags {
     pub const FUA: Self = Self(16);
     /// Flush before (from version 95).
     pub const FLUSH: Self = Self(32);
-    /// May unmap.
+    /// The receiver may deallocate the range.
     pub const DISCARD: Self = Self(64);
     /// Answer `RecvAck` on receipt (from version 100).
     pub const SEND_RECEIVE_ACK: Self = Self(128);
     /// Answer `WriteAck` when on disk (from version 100).
     pub const SEND_WRITE_ACK: Self = Self(256);
-    /// In `WriteSame`.
+    /// Marks a `WriteSame` packet.
     pub const WSAME: Self = Self(512);
-    /// In `Zeroes`.
+    /// Marks a `Zeroes` packet.
     pub const ZEROES: Self = Self(1024);
 
     /// Whether all of `other` are set.
@@ -103,7 +103,7 @@ impl DataFlags {
         Self(self.0 | other.0)
     }
 
-    /// Without `other`.
+    /// Returns these flags with those in `other` cleared.
     #[must_use]
     pub const fn without(self, other: Self) -> Self {
         Self(self.0 & !other.0)
@@ -140,7 +140,7 @@ pub struct Data {
     pub flags: DataFlags,
     /// The sender's integrity digest over the payload; empty without one.
     pub digest: Bytes,
-    /// The blocks.
+    /// The data to write.
     pub payload: Bytes,
 }
 
@@ -209,7 +209,7 @@ pub struct Pattern {
     pub range: Trim,
     /// The sender's integrity digest over the block; empty without one.
     pub digest: Bytes,
-    /// The block, of the writer's logical block size.
+    /// The block that is written repeatedly, of the writer's logical block size.
     pub block: Bytes,
 }
 
@@ -243,7 +243,7 @@ pub struct ReadReply {
     pub block_id: BlockId,
     /// The sender's integrity digest over the payload; empty without one.
     pub digest: Bytes,
-    /// The blocks.
+    /// The data that was read.
     pub payload: Bytes,
 }
 

@@ -43,7 +43,7 @@ pub enum WireError {
     TooShort {
         /// The received command.
         command: Command,
-        /// The minimum length.
+        /// The smallest payload length in bytes that the command may have.
         expected: u32,
         /// Length in the header.
         received: u32,
@@ -53,7 +53,7 @@ pub enum WireError {
     TooLong {
         /// The received command.
         command: CommandNumber,
-        /// The maximum length.
+        /// The largest payload length in bytes that the command may have.
         max: u32,
         /// Length in the header.
         received: u32,
@@ -75,9 +75,9 @@ pub enum WireError {
     /// The nodes have no protocol version in common.
     #[error("incompatible DRBD dialects: I support {PROTOCOL_MIN}-{PROTOCOL_MAX}, peer supports {min}-{max}")]
     IncompatibleDialects {
-        /// The peer's lowest.
+        /// The lowest protocol version that the peer supports.
         min: u32,
-        /// The peer's highest.
+        /// The highest protocol version that the peer supports.
         max: u32,
     },
     /// A range that is empty, not whole sectors, too large, or beyond what 64 bits of bytes can name.
@@ -85,7 +85,7 @@ pub enum WireError {
     BadRange {
         /// The received command.
         command: Command,
-        /// First sector.
+        /// The first sector of the invalid range.
         sector: u64,
         /// Length of the range in bytes.
         bytes: u64,
@@ -103,7 +103,7 @@ pub enum WireError {
     UnknownValue {
         /// The received command.
         command: Command,
-        /// Which field.
+        /// The name of the packet field that has the unknown value.
         field: &'static str,
         /// The received value.
         value: u32,

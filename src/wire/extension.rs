@@ -12,12 +12,12 @@ use super::command::CommandNumber;
 use super::framing::{Header, header_bytes};
 use crate::model::ids::VolumeNumber;
 
-/// The command number.
+/// The command number of the packet that carries shimai's protocol extensions.
 pub(crate) const EXTENSION: u16 = 0x534d;
 /// The first protocol version whose header has room for a volume number and a long body.
 pub(crate) const EXTENSION_VERSION_MIN: u32 = 100;
 
-/// One message.
+/// One message of shimai's extensions to the DRBD protocol.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) enum Extension {
     Record(RecordMessage),

@@ -62,7 +62,7 @@ impl Fields {
         self.rest.is_empty()
     }
 
-    /// Whatever is left.
+    /// Takes all bytes of the packet that have not been read yet.
     pub(super) fn rest(&mut self) -> Bytes {
         std::mem::take(&mut self.rest)
     }

@@ -39,7 +39,7 @@ const LENGTH_80_MAX_FROM_95: u32 = 32768;
 pub struct Features(pub u32);
 
 impl Features {
-    /// None.
+    /// The empty set of protocol features.
     pub const NONE: Self = Self(0);
     /// `Trim` may be sent.
     pub const TRIM: Self = Self(1);
@@ -115,7 +115,7 @@ pub struct Header {
     pub volume: VolumeNumber,
     /// The number of the command, whether we know it or not.
     pub command: CommandNumber,
-    /// Bytes that follow.
+    /// The number of bytes that follow the header.
     pub length: u32,
 }
 

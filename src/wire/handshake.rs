@@ -12,9 +12,9 @@ use super::framing::{Features, PROTOCOL_MAX, PROTOCOL_MIN};
 /// The first handshake packet: the protocol versions and features that a node supports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ConnectionFeatures {
-    /// The oldest version.
+    /// The oldest protocol version that the sender supports.
     pub protocol_min: u32,
-    /// Optional parts.
+    /// The optional protocol features that the sender supports.
     pub features: Features,
     /// The newest version; 0 means the same as the oldest.
     pub protocol_max: u32,
@@ -148,7 +148,7 @@ policies! {
     6 DiscardRemote "discard-remote";
     /// Apply `after-sb-0pri` only if the Primary wins by it.
     7 Consensus "consensus";
-    /// The secondary loses.
+    /// After a split brain, the Secondary's changes are discarded.
     8 DiscardSecondary "discard-secondary";
     /// A losing primary is demoted by its helper.
     9 CallPriLost "call-pri-lost-after-sb";
@@ -266,7 +266,7 @@ impl Protocol {
 /// How fast to resynchronise, and which digests to use for verify and checksum resync.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct SyncParam {
-    /// Fixed rate, KiB/s.
+    /// The fixed resync rate in KiB/s.
     pub resync_rate: u32,
     /// Digest of online verify; empty for none and below version 88.
     pub verify_alg: String,

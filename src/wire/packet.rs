@@ -133,21 +133,21 @@ pub enum Packet {
     Ping,
     /// The reply to `Ping`.
     PingAck,
-    /// Write received.
+    /// Acknowledges that a write was received.
     RecvAck(BlockAck),
-    /// Write on disk.
+    /// Acknowledges that a write is on the disk.
     WriteAck(BlockAck),
     /// Write on disk, the block is in sync.
     ResyncWriteAck(BlockAck),
     /// Two Primaries: the write was superseded by a concurrent one.
     Superseded(BlockAck),
-    /// Write failed.
+    /// Reports that a mirrored write failed.
     NegAck(BlockAck),
-    /// Read failed.
+    /// Reports that a requested read failed.
     NegDataReply(BlockAck),
-    /// Resync read failed.
+    /// Reports that a read for a resync failed.
     NegResyncDataReply(BlockAck),
-    /// Digests are equal.
+    /// Reports that the blocks' digests are equal, so the resync need not copy them.
     ResyncIsInSync(BlockAck),
     /// Request dropped; the source went Ahead.
     ResyncCancel(BlockAck),
@@ -159,12 +159,12 @@ pub enum Packet {
     OnlineVerifyReply {
         /// The range that the digest covers.
         request: BlockRequest,
-        /// The digest.
+        /// The digest of the blocks being verified.
         digest: Bytes,
     },
     /// `block_id` is [`BlockId::IN_SYNC`] or [`BlockId::OUT_OF_SYNC`].
     OnlineVerifyResult(BlockAck),
-    /// To be ignored.
+    /// DRBD's delay probe, which the receiver ignores.
     DelayProbe,
     /// A command above 0x100 that we do not know, skipped. Never sent.
     Ignored(u16),

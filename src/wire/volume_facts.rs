@@ -23,9 +23,9 @@ pub struct Sizes {
     pub c_size: u64,
     /// Largest request in bytes.
     pub max_bio_size: u32,
-    /// Always 0.
+    /// DRBD's queue order type, which is always 0.
     pub queue_order: u16,
-    /// [`Sizes::FORCE`], [`Sizes::NO_RESYNC`].
+    /// The resize flags: [`Sizes::FORCE`] and [`Sizes::NO_RESYNC`].
     pub flags: u16,
     /// Present exactly when the feature WSAME was agreed.
     pub limits: Option<QueueLimits>,
@@ -260,7 +260,7 @@ impl Divergence {
 pub struct StateChange {
     /// All ones in every field that shall change.
     pub mask: StateWord,
-    /// The new values.
+    /// The requested values of the state fields that change.
     pub value: StateWord,
 }
 

@@ -18,7 +18,7 @@ use super::wire::sweep;
 /// The prefix of namespace names. The process id follows it.
 const PREFIX: &str = "shimai-address-";
 
-/// The hosts.
+/// The names of the hosts in the test network.
 const HOSTS: [&str; 3] = ["a", "b", "c"];
 
 /// A counter that makes namespace names unique within the process.

@@ -9,7 +9,7 @@ use std::sync::atomic::{AtomicU32, Ordering};
 
 /// The prefix of namespace names. The process id follows it.
 const PREFIX: &str = "shimai-cluster-";
-/// A node's interface.
+/// The name of each node's network interface.
 const INTERFACE: &str = "wire0";
 
 /// A counter that makes namespace names unique within the process.

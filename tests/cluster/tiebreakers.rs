@@ -11,7 +11,7 @@ pub(crate) fn with_disk() -> Lab {
     start_with_disk(Lab::unstarted())
 }
 
-/// The same, from nodes that do not run yet.
+/// Starts the nodes of `lab`, which do not run yet, with a quorum disk, serving the volume on alpha.
 pub(crate) fn start_with_disk(lab: Lab) -> Lab {
     let disk = lab.scratch().join("shared").display().to_string();
     let lab = lab

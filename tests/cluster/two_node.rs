@@ -10,7 +10,8 @@ pub(crate) fn pair() -> Lab {
     start_pair(Lab::unstarted())
 }
 
-/// The same, from nodes that do not run yet.
+/// Starts the nodes of `lab`, which do not run yet, as a two-node cluster that serves the volume on alpha, with
+/// two-node failover armed.
 pub(crate) fn start_pair(mut lab: Lab) -> Lab {
     let agents = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/tools").display().to_string();
     for side in 0..2 {

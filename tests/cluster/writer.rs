@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::thread::JoinHandle;
 use std::time::Duration;
 
-/// Writes in flight.
+/// The number of writes that the writer keeps in flight.
 const DEPTH: usize = 8;
 /// Blocks that are written.
 const BLOCKS: u64 = 500;

@@ -14,9 +14,9 @@ pub(crate) const PORT: u16 = 7789;
 /// Version of the metadata.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
-    /// Of DRBD 8.4.
+    /// The metadata format of DRBD 8.4.
     V08,
-    /// Of DRBD 9.
+    /// The metadata format of DRBD 9.
     V09,
 }
 

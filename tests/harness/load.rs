@@ -13,7 +13,7 @@ use std::thread::JoinHandle;
 
 /// The size of a write, which is the range of one bitmap bit.
 pub(crate) const BLOCK: u64 = 4096;
-/// Writes in flight.
+/// The number of writes that the load keeps in flight.
 const DEPTH: usize = 32;
 /// Every Nth write has the FUA flag.
 const WRITES_PER_FUA: u64 = 50;

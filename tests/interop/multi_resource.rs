@@ -48,7 +48,7 @@ pub(crate) struct State {
     pub(crate) roles: String,
     /// The local and the peer's disk state.
     pub(crate) disks: String,
-    /// KiB.
+    /// The amount of data that is out of sync, in KiB.
     pub(crate) out_of_sync: u64,
 }
 

@@ -326,7 +326,7 @@ impl<'a> Pair<'a> {
         });
     }
 
-    /// `CONNECTION ROLE DISK/PEER-DISK`
+    /// The state of the shimai node, as `CONNECTION ROLE DISK/PEER-DISK`.
     pub(crate) fn shimai_state(&self) -> String {
         match self.shimai.try_status() {
             Ok(status) => {

@@ -191,7 +191,7 @@ impl Contents {
     }
 }
 
-/// See [`Contents::range_contents`].
+/// What a range of a simulated disk contains. See [`Contents::range_contents`].
 enum RangeContents<'a> {
     Zeroes,
     Bytes(&'a [u8]),
@@ -241,7 +241,7 @@ fn differing_sectors(here: Option<&[u8]>, there: Option<&[u8]>, from: u64, to: u
     }
 }
 
-/// That many sectors of zeroes, shared where possible.
+/// Returns `sectors` sectors of zeroes, shared where possible.
 pub(crate) fn zeroes(sectors: u64) -> Bytes {
     let bytes = (sectors * SECTOR) as usize;
     if bytes <= ZEROES.len() { Bytes::from_static(&ZEROES[..bytes]) } else { Bytes::from(vec![0; bytes]) }

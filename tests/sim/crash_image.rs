@@ -173,7 +173,7 @@ impl CrashImage {
     }
 }
 
-/// See [`CrashImage::promoted`].
+/// The generations that a disk would have after a promotion without the peer. See [`CrashImage::promoted`].
 #[derive(Clone, Copy)]
 pub(crate) struct Promoted(Generations);
 

@@ -59,7 +59,7 @@ struct InFlight {
     operation: DiskOperation,
     /// The number of writes that had completed when this operation started.
     ended_before: u64,
-    /// The same for the other device of the volume.
+    /// The number of writes that had completed on the volume's other device when this operation started.
     other_ended_before: u64,
     fails: bool,
     /// True if the operation fails because another operation's flush failed.
@@ -90,7 +90,7 @@ pub(crate) struct PowerLoss {
     pub(crate) other_stable_up_to: u64,
 }
 
-/// Sectors `start..end`.
+/// A range of sectors, as `(start, end)` with `end` excluded.
 pub(crate) type Span = (u64, u64);
 
 impl InFlight {

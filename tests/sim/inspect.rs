@@ -20,7 +20,7 @@ pub(crate) struct VolumeState {
     /// The number of the peer's writes among `requests`.
     pub(crate) peer_writes: usize,
     pub(crate) pinned: usize,
-    /// Dirty blocks.
+    /// The number of blocks marked out of sync.
     pub(crate) dirty: Option<u64>,
 }
 

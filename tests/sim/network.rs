@@ -53,7 +53,7 @@ pub(crate) struct End {
 pub(crate) enum EndState {
     /// The process has not been notified of the socket yet.
     Opening,
-    /// In use.
+    /// This end of the connection is open.
     Open,
     /// The process has closed the socket, been notified of its closure, or died.
     Gone,
@@ -80,7 +80,7 @@ pub(crate) struct LinkParameters {
     pub(crate) bandwidth: u64,
     /// The maximum number of bytes in transit.
     pub(crate) window: u64,
-    /// Largest piece.
+    /// The largest piece in which the link delivers data.
     pub(crate) piece_max: u64,
     /// Pieces taken at the same instant are merged up to this size, so that one read returns several packets.
     pub(crate) segment_max: u64,
@@ -88,7 +88,7 @@ pub(crate) struct LinkParameters {
     pub(crate) sent_event_delay: u64,
 }
 
-/// All links.
+/// The simulated network, with all its links.
 pub(crate) struct Network {
     pub(crate) links: BTreeMap<u64, Link>,
     pub(crate) wire: LinkParameters,

@@ -76,7 +76,7 @@ pub(crate) struct Operator {
     loser: Option<usize>,
     /// `why` has advised discarding one side's data. Otherwise the loser is only demoted and connected.
     is_discard_advised: bool,
-    /// See `advised`.
+    /// The operator's progress in following advice. See `advised`.
     pub(crate) steps: Steps,
     /// By node, true if its last `connect` used `--discard-my-data` without a known split brain.
     pub(crate) used_discard: [bool; 2],

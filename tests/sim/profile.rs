@@ -213,7 +213,7 @@ pub(crate) struct Profile {
     pub(crate) promotes_both: bool,
     /// The operator often connects with `--discard-my-data`, whatever the node has.
     pub(crate) discards_blindly: bool,
-    /// See [`Self::act_in_any_state`].
+    /// Whether resizes, client disconnects and invalidations happen in any state. See [`Self::act_in_any_state`].
     pub(crate) acts_in_any_state: bool,
     pub(crate) makes_checkpoints: bool,
     /// While faults happen, the operator repairs only by following `why`.
@@ -706,7 +706,7 @@ impl Profile {
     }
 }
 
-/// The node's name.
+/// The name of the simulated node with this index.
 pub(crate) fn name(node: usize) -> &'static str {
     ["alice", "bob"][node]
 }

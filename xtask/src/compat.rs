@@ -52,7 +52,7 @@ tempfile = "3"
 tokio = { version = "1", features = ["io-util"] }
 "#;
 
-/// Runs both checks.
+/// Checks compatibility with the last release: its callers of the library, and its programs.
 pub(crate) fn run() -> Result<()> {
     check_callers().context("the release's benches and fuzz targets do not compile against the current library")?;
     let programs = match std::env::var_os(PROGRAMS_VARIABLE) {

@@ -104,7 +104,7 @@ const INCLUDES: &str = "include \"a.res\";\ninclude \"*.conf.d\";\n%%% a.res\ngl
     include \"b.res\";\n%%% b.res\nresource data {\n  on alpha { device /dev/drbd0; disk /a; address 10.0.0.1:7789; \
     meta-disk internal; }\n  on bravo { device /dev/drbd0; disk /b; address 10.0.0.2:7789; meta-disk internal; }\n}\n";
 
-/// Writes all seeds.
+/// Writes the seed inputs of all fuzz targets.
 pub(crate) fn write() -> Result<()> {
     let golden = Path::new(GOLDEN);
     copy("config", &golden.join("config"), "res")?;

@@ -56,7 +56,7 @@ const TWO_PRIMARIES_SEEDS: u64 = 50_000;
 /// From this seed on the simulator draws pairs with frequent split brains and policies to resolve them.
 const FIRST_SPLIT_BRAIN_SEED: u64 = 3 * FIRST_HIGH_FAULT_SEED;
 const SPLIT_BRAIN_SEEDS: u64 = 50_000;
-/// Likewise of pairs whose operator acts at any moment.
+/// From this seed on the simulator draws pairs whose operator acts at any moment.
 const FIRST_RANDOM_ADMIN_SEED: u64 = 4 * FIRST_HIGH_FAULT_SEED;
 const RANDOM_ADMIN_SEEDS: u64 = 20_000;
 /// From this seed on the simulator draws pairs that use shimai's protocol extensions.

@@ -41,7 +41,7 @@ const UNIT: &[&str] = &["test", "--locked", "--lib", "--features=system-tests"];
 
 /// These tests take minutes of emulation, which would starve the others. `full units` runs them.
 pub(crate) const SKIP_UNITS: &str = "--skip=ecosystem::units::";
-/// The same holds for these, which `full workloads` runs.
+/// Skips the workload tests, which would starve the others. `full workloads` runs them.
 pub(crate) const SKIP_WORKLOADS: &str = "--skip=ecosystem::workloads::";
 
 const FMT: Step = cargo("fmt", "rustfmt", &["fmt", "--all", "--check"]);

@@ -400,7 +400,7 @@ pub enum MultipleActive {
 /// The precondition for starting a service (`requires`).
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Requirement {
-    /// No precondition.
+    /// The service may start without any precondition.
     Nothing,
     /// The partition has quorum.
     Quorum,
@@ -412,10 +412,10 @@ pub enum Requirement {
 /// are Started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub enum Role {
-    /// Not running.
+    /// The service is not running.
     #[default]
     Stopped,
-    /// Running.
+    /// The service is running.
     Started,
     /// Running, and could be promoted.
     Unpromoted,
@@ -545,7 +545,7 @@ pub enum Discovery {
     /// Probe the service on the node.
     #[default]
     Always,
-    /// No.
+    /// Never probe the service on the node.
     Never,
     /// Probe and run the service only on nodes with this setting.
     Exclusive,
@@ -583,7 +583,7 @@ pub struct OrderSet {
     pub kind: OrderKind,
     /// Whether the opposite actions go in the opposite order.
     pub is_symmetric: bool,
-    /// The sets.
+    /// The sets of services that the constraint orders.
     pub sets: Vec<OrderedSet>,
 }
 

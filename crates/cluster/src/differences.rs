@@ -36,7 +36,7 @@ impl VerifyDifferences {
         Self { kib, at }
     }
 
-    /// How much differs.
+    /// The amount of data that online verify found to differ, in KiB.
     #[must_use]
     pub const fn kib(self) -> u64 {
         self.kib

@@ -60,7 +60,8 @@ pub fn configuration(state: &ClusterState) -> Configuration {
     configuration
 }
 
-/// The same for a configuration as people know it, which need not be in force yet.
+/// Compiles a configuration as the operator wrote it into the form that the scheduler uses. It need not be in force
+/// yet.
 #[must_use]
 pub fn compiled(written: &Configuration) -> Configuration {
     let mut configuration = crate::volume_users::with_implied(domain::compile(written));

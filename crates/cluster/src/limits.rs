@@ -30,7 +30,7 @@ const TEXT_KIB_MAX: usize = 900;
 /// The configuration as JSON.
 const STORED_KIB_MAX: usize = 4096;
 
-/// The same after templates and service policies are expanded, as the scheduler sees it.
+/// The largest configuration in KiB after templates and service policies are expanded, as the scheduler sees it.
 const EXPANDED_KIB_MAX: usize = 8192;
 
 /// A change that adds less than this may exceed a limit by [`MARGIN_PERCENT`], so that `standby`, `ban` and `move` work at the

@@ -120,29 +120,29 @@ pub enum Task {
 /// Why a service is stopped or blocked.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Reason {
-    /// Its `target-role` is Stopped.
+    /// The service's `target-role` is Stopped.
     Disabled,
     /// No node may run it.
     NoNode,
-    /// It has failed too often on the nodes where it is allowed.
+    /// The service has failed too often on the nodes where it is allowed.
     FailedTooOften,
-    /// It must be colocated with the named service, which runs on no node that it can use.
+    /// The service must be colocated with the named service, which runs on no node that it can use.
     NotWith(String),
-    /// It must not run on the same node as the named service.
+    /// The service must not run on the same node as the named service.
     NotBeside(String),
     /// The clone already has its maximum number of instances.
     EnoughInstances,
-    /// It was deleted from the configuration.
+    /// The service was deleted from the configuration.
     Leftover,
-    /// It is ordered after the named service, which cannot start.
+    /// The service is ordered after the named service, which cannot start.
     Waits(String),
     /// This partition has no quorum.
     NoQuorum,
-    /// It is blocked after a failure until an operator intervenes.
+    /// The service is blocked after a failure until an operator intervenes.
     Blocked,
-    /// It has failed with `on-fail=stop`, and stays stopped.
+    /// The service has failed with `on-fail=stop`, and stays stopped.
     FailedForGood,
-    /// It is unmanaged.
+    /// The service is unmanaged.
     Unmanaged,
     /// The named node is lost and may still be running it.
     MayRun(String),

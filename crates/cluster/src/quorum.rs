@@ -46,7 +46,7 @@ pub struct TiebreakerState {
 pub struct VoterSet {
     /// The voters, sorted by name.
     pub voters: Vec<Voter>,
-    /// The `no-quorum-policy`.
+    /// What a node without quorum does with its services (`no-quorum-policy`).
     pub policy: NoQuorum,
     /// The state of this node's tie-breakers.
     pub readiness: TiebreakerState,

@@ -64,13 +64,13 @@ pub enum Relation {
 /// The type as which a rule compares values. Numbers that do not parse are compared as text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum ValueKind {
-    /// Case-insensitive text.
+    /// Compare the values as case-insensitive text.
     Text,
-    /// Whole numbers.
+    /// Compare the values as whole numbers.
     Integer,
-    /// Floating-point numbers.
+    /// Compare the values as floating-point numbers.
     Number,
-    /// Dotted version numbers.
+    /// Compare the values as dotted version numbers.
     Version,
 }
 

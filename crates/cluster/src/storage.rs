@@ -90,7 +90,7 @@ impl StorageCondition {
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct StorageEvent {
-    /// What happened.
+    /// The kind of storage event.
     pub kind: StorageKind,
     /// When the event occurred.
     pub at: Timestamp,
@@ -141,7 +141,7 @@ impl StorageReport {
         Self::parse(status.nodes.get(node)?.attributes.get(&attribute(resource))?)
     }
 
-    /// The attribute value.
+    /// Encodes the report as the value of a node attribute.
     #[must_use]
     pub fn encode(&self) -> String {
         serde_json::to_string(self).expect("its keys are strings")

@@ -30,9 +30,9 @@ pub enum VolumeDefinition {
         /// The numbers of its volumes.
         volumes: Vec<u16>,
     },
-    /// It is defined only for these other hosts.
+    /// The resource is defined only for these other hosts.
     Elsewhere(Vec<String>),
-    /// It is not defined; these resources are.
+    /// The resource is not defined. Holds the names of those that are.
     Missing(Vec<String>),
     /// The files or the definition cannot be used, for this reason.
     Invalid(String),

@@ -22,7 +22,7 @@ const OCF_EXPORT: &str = "ocf:shimai:export";
 /// A primitive that names a replicated volume in its parameter `volume`.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct VolumeUse {
-    /// The primitive.
+    /// The primitive service that uses the volume.
     pub(crate) user: String,
     /// The replicated resource.
     pub(crate) resource: String,
@@ -33,7 +33,7 @@ pub(crate) struct VolumeUse {
 /// What one use of a volume adds to the constraints.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct ImpliedConstraints {
-    /// The use.
+    /// The use of a volume that implies these constraints.
     pub(crate) cause: VolumeUse,
     /// The outermost cluster resource that runs the volume, normally a promotable clone.
     pub(crate) provider: String,

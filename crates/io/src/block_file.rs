@@ -37,7 +37,7 @@ const IN_USE_INTERVAL: Duration = Duration::from_millis(50);
 /// What to do about a path that does not exist.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Create {
-    /// Fail.
+    /// Fail if the path does not exist.
     #[default]
     Never,
     /// Make a regular file of this many bytes, sparse; an existing one is left as it is.
@@ -55,12 +55,12 @@ pub enum Create {
 /// The part of a store that the opener locks for its exclusive use.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub enum Claim {
-    /// The whole store.
+    /// Lock the whole file or device.
     #[default]
     Whole,
     /// A byte range. Other volumes may claim the rest.
     Part {
-        /// The first byte.
+        /// The offset of the first locked byte.
         start: u64,
         /// The length in bytes.
         bytes: u64,
@@ -86,9 +86,9 @@ pub enum Punted {
     /// No such transfers are known.
     #[default]
     None,
-    /// Writes (ext4).
+    /// Only writes are handed to a kernel worker thread (ext4).
     Writes,
-    /// Reads, too (tmpfs).
+    /// Both reads and writes are handed to a kernel worker thread (tmpfs).
     All,
 }
 
@@ -118,7 +118,7 @@ pub enum BlockFileError {
     System {
         /// The path of the store.
         path: PathBuf,
-        /// What was attempted.
+        /// The action that failed, for the error message.
         action: &'static str,
         /// The OS error.
         source: io::Error,
@@ -136,12 +136,12 @@ pub enum BlockFileError {
     PartLocked {
         /// The path of the store.
         path: PathBuf,
-        /// The first byte.
+        /// The offset of the first byte of the locked range.
         start: u64,
         /// The byte after the last one.
         end: u64,
     },
-    /// It is a directory, a pipe or the like.
+    /// The path is a directory, a pipe or the like, not a regular file or block device.
     #[error("{path}: neither a regular file nor a block device", path = path.display())]
     WrongKind {
         /// The path that was opened.

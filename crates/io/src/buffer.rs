@@ -232,7 +232,8 @@ impl AlignedBuffer {
         self.len = len;
     }
 
-    /// The same bytes, immutable and shared. The memory returns to the pool when the last clone or slice is dropped.
+    /// Converts the buffer to immutable, shared bytes. The memory returns to the pool when the last clone or slice is
+    /// dropped.
     #[must_use]
     pub fn freeze(self) -> Bytes {
         Bytes::from_owner(self)

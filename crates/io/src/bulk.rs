@@ -41,7 +41,7 @@ pub enum BulkError {
     Transfer {
         /// The path of the store.
         path: String,
-        /// What was attempted.
+        /// The action that failed, for the error message.
         action: &'static str,
         /// The byte offset of the transfer.
         offset: u64,
@@ -53,7 +53,7 @@ pub enum BulkError {
     Unaligned {
         /// The path of the store.
         path: String,
-        /// First byte.
+        /// The byte offset at which the unaligned transfer starts.
         start: u64,
         /// Byte after the last one.
         end: u64,

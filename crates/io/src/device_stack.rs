@@ -10,7 +10,7 @@ use nix::sys::stat::{major, minor};
 /// The limit on layers. It exceeds any real stack, and stops cycles through backing file names.
 const LAYERS_MAX: usize = 64;
 
-/// One block device.
+/// One block device in a stack of devices.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Layer {
     /// The kernel's name for the device: `sda1`, `dm-3`, `nbd0`.

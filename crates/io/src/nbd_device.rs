@@ -52,7 +52,7 @@ pub struct NbdConnection {
 /// The desired configuration of `/dev/nbdN`.
 #[derive(Debug)]
 pub struct NbdDevice {
-    /// N.
+    /// The device's number: the N of `/dev/nbdN`.
     pub index: u32,
     /// The backend identifier. Since Linux 5.14 the driver refuses a new socket that is offered with a different one.
     pub backend: String,

@@ -31,14 +31,14 @@ const LINK_GROUP: u32 = 1;
 /// The hardware type of Ethernet and all that looks like it.
 const ETHERNET: u16 = 1;
 
-/// An interface.
+/// A network interface, as netlink reports it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Interface {
     /// The interface name.
     pub name: String,
     /// The interface index.
     pub index: u32,
-    /// Its hardware address, if it is Ethernet.
+    /// The interface's hardware address, if it is Ethernet.
     pub hardware: Option<[u8; 6]>,
     /// Whether the interface is administratively up.
     pub is_on: bool,
@@ -49,7 +49,7 @@ pub struct Interface {
 /// An address on an interface.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Address {
-    /// The address.
+    /// The IP address.
     pub address: IpAddr,
     /// The length of its prefix.
     pub prefix: u8,

@@ -91,7 +91,7 @@ impl Command {
         Self::of(Program::Shell(line.into()), deadline)
     }
 
-    /// Adds a variable.
+    /// Adds an environment variable for the child process.
     #[must_use]
     pub fn variable(mut self, name: impl Into<OsString>, value: impl Into<OsString>) -> Self {
         self.environment.push((name.into(), value.into()));
@@ -107,9 +107,9 @@ impl Command {
 /// How a program ended.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Exit {
-    /// It exited with this code.
+    /// The process exited with this code.
     Code(i32),
-    /// It was killed by this signal.
+    /// The process was killed by this signal.
     Signal(i32),
     /// Killed at the deadline.
     Deadline,
@@ -118,7 +118,7 @@ pub enum Exit {
 /// The exit status and captured output of a program.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ProcessOutput {
-    /// How it ended.
+    /// How the process ended.
     pub exit: Exit,
     /// What it wrote to its standard output.
     pub output: Vec<u8>,
@@ -140,7 +140,7 @@ pub enum ProcessError {
     /// The command has no program.
     #[error("the command is empty")]
     Empty,
-    /// It could not be started.
+    /// The program could not be started.
     #[error("{program}: cannot be started: {source}")]
     Start {
         /// The program's name.
@@ -222,7 +222,7 @@ fn is_protected_from_oom_killer() -> bool {
     std::fs::read_to_string("/proc/self/oom_score_adj").is_ok_and(|adjustment| adjustment.starts_with('-'))
 }
 
-/// The same program without our OOM score adjustment.
+/// Wraps a command line so that the program does not inherit this process's OOM score adjustment.
 fn with_default_oom_score(arguments: Vec<OsString>) -> Vec<OsString> {
     if arguments.is_empty() {
         return arguments;

@@ -24,7 +24,7 @@ const ATTRIBUTES: [(u8, &str); 5] = [(2, "dm/uuid"), (3, "md/uuid"), (4, "wwid")
 pub struct StoreIdentity {
     /// The source of the identifier, never 0. Only identifiers of one kind can be compared.
     pub kind: u8,
-    /// The identifier.
+    /// The identifier of the backing store, as text.
     pub text: String,
 }
 

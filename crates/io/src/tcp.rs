@@ -27,7 +27,7 @@ pub enum SocketError {
     Address {
         /// The socket address or path.
         address: String,
-        /// What was attempted.
+        /// The action that failed, for the error message.
         action: &'static str,
         /// The OS error.
         source: io::Error,
@@ -35,7 +35,7 @@ pub enum SocketError {
     /// A system call failed.
     #[error("cannot {action}: {source}")]
     System {
-        /// What was attempted.
+        /// The action that failed, for the error message.
         action: &'static str,
         /// The OS error.
         source: io::Error,

@@ -57,7 +57,7 @@ struct Driver {
     options: u32,
     /// The kernel's `nowayout`: once started, the timer cannot be stopped.
     is_nowayout: bool,
-    /// It is configured to do nothing at the timeout.
+    /// The watchdog driver is configured to do nothing at the timeout.
     has_no_action: bool,
 }
 
@@ -108,7 +108,7 @@ pub enum WatchdogError {
     System {
         /// The path of the device.
         path: PathBuf,
-        /// What was attempted.
+        /// The action that failed, for the error message.
         action: &'static str,
         /// The OS error.
         source: io::Error,

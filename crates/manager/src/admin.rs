@@ -356,7 +356,7 @@ impl Manager {
         }
     }
 
-    /// `node list`.
+    /// Returns the output of `node list`.
     fn node_list(&self) -> String {
         if self.isolation().is_some() {
             return self.status(&["nodes".to_owned()]);

@@ -93,7 +93,7 @@ impl Manager {
         unusable
     }
 
-    /// `resource describe`.
+    /// Returns the output of `resource describe`: the description of a resource agent.
     pub(super) async fn describe(&self, agent: &str) -> Result<String, AdminError> {
         match self.description(agent).await {
             None => Err(AdminError::Unfit("no node is reachable".into())),
@@ -102,7 +102,8 @@ impl Manager {
         }
     }
 
-    /// `resource agents`.
+    /// Returns the output of `resource agents`: the built-in and installed agents whose names contain `part`, ignoring
+    /// case.
     pub(super) async fn agents(&self, part: &str) -> String {
         let mut names: BTreeSet<String> = Native::all().map(|kind| format!("shimai:{}", kind.name())).collect();
         let mut silent = Vec::new();
@@ -116,7 +117,7 @@ impl Manager {
         names.into_iter().chain(silent).collect::<Vec<_>>().join("\n")
     }
 
-    /// `service leftovers`.
+    /// Returns the output of `service leftovers`: asks the nodes what remains of `services` on them.
     pub(super) async fn leftovers(&self, configuration: &Configuration, services: &[String]) -> String {
         let mut lines = Vec::new();
         for node in self.queried_nodes() {

@@ -16,8 +16,8 @@ use shimai_cluster::state::{Entry, Refusal, Revision};
 /// No new attempt begins after this time. It exceeds the 10 s that an attempt may wait for a leader that has died.
 const RETRY_WINDOW: Duration = Duration::from_secs(12);
 
-/// The same while a majority of the members is reachable, so that an election can succeed. With the last attempt, it stays
-/// below the 60 s after which `shimai` gives up.
+/// How long new attempts at a proposal begin while a majority of the members is reachable, so that an election can
+/// succeed. With the last attempt, it stays below the 60 s after which `shimai` gives up.
 const ELECTION_WINDOW: Duration = Duration::from_secs(35);
 
 /// The pause before another attempt.

@@ -74,7 +74,7 @@ impl GenerationId {
         self.0 & 1 == 1
     }
 
-    /// The same generation with bit 0 as given.
+    /// Returns this generation id with its Primary flag, bit 0, set to `primary`.
     #[must_use]
     pub const fn with_primary_flag(self, primary: bool) -> Self {
         Self(self.masked() | primary as u64)

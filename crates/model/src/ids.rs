@@ -26,13 +26,13 @@ impl NodeId {
         if number <= Self::MAX { Some(Self(number)) } else { None }
     }
 
-    /// The number.
+    /// The node id as a number.
     #[must_use]
     pub const fn number(self) -> u8 {
         self.0
     }
 
-    /// The number, to index a table of 32.
+    /// The node id as an index into a table of 32 nodes.
     #[must_use]
     pub const fn index(self) -> usize {
         self.0 as usize

@@ -44,7 +44,7 @@ states! {
     Role {
         /// Not known (a peer that is not connected).
         0 Unknown "Unknown",
-        /// May write.
+        /// The node may write to the volume.
         1 Primary "Primary",
         /// Takes writes from the peer only.
         2 Secondary "Secondary",
@@ -94,11 +94,11 @@ states! {
         6 ProtocolError "ProtocolError",
         /// The peer asked for a disconnect.
         7 TearDown "TearDown",
-        /// Dialling and listening.
+        /// The node waits for a connection: it dials its peer and listens.
         8 WfConnection "WFConnection",
         /// Sockets are up, handshake packets are exchanged.
         9 WfReportParams "WFReportParams",
-        /// Replicating.
+        /// The nodes are connected and replicate writes.
         10 Connected "Connected",
         /// A full sync as source was asked for.
         11 StartingSyncS "StartingSyncS",
@@ -156,7 +156,7 @@ macro_rules! word_fields {
                 #[must_use]
                 pub const fn $field(self) -> u8 { (self.0 >> $shift & ((1 << $bits) - 1)) as u8 }
 
-                /// The same word with that field set.
+                /// Returns a copy of the state word with this field set to `value`.
                 #[must_use]
                 pub const fn $with(self, value: u8) -> Self {
                     let mask = ((1u32 << $bits) - 1) << $shift;
@@ -174,7 +174,7 @@ word_fields! {
     peer with_peer 2 2;
     /// Connection state.
     conn with_conn 4 5;
-    /// The sender's disk.
+    /// The state of the sender's disk.
     disk with_disk 9 4;
     /// The receiver's disk as the sender sees it.
     pdsk with_pdsk 13 4;
@@ -188,7 +188,7 @@ word_fields! {
     user_isp with_user_isp 20 1;
     /// I/O suspended: no data.
     susp_nod with_susp_nod 21 1;
-    /// I/O suspended: fencing.
+    /// I/O is suspended while the peer is being fenced.
     susp_fen with_susp_fen 22 1;
 }
 

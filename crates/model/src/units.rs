@@ -81,7 +81,7 @@ impl ExtentIndex {
 pub struct SectorRange {
     /// The first sector.
     pub start: Sector,
-    /// How many sectors.
+    /// The length of the range in sectors.
     pub sectors: u64,
 }
 

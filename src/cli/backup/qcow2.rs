@@ -190,7 +190,7 @@ fn corruption_error<T>(what: &str) -> io::Result<T> {
 }
 
 impl<F: Read + Seek> Reader<F> {
-    /// Reads the header.
+    /// Creates a reader of a qcow2 image, and reads the image's header.
     pub fn new(mut file: F) -> io::Result<Self> {
         let header = read_at(&mut file, 0, BACKING_NAME_OFFSET)?;
         let (bytes, mut ours) = ((&header[24..]).get_u64(), &header[HEADER_BYTES as usize..]);

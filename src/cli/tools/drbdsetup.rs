@@ -10,7 +10,7 @@ const EXIT_USAGE: u8 = 20;
 /// The positional arguments that a command takes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum ArgumentForm {
-    /// `[RESOURCE|all]`
+    /// The command takes an optional resource name or `all`.
     Any,
     /// `RESOURCE`, or the `MINOR` of 8.4.
     Resource,
@@ -18,7 +18,7 @@ enum ArgumentForm {
     Peer,
     /// `RESOURCE PEER VOLUME`, or the `MINOR` of 8.4.
     PeerVolume,
-    /// `MINOR`
+    /// The command takes a minor number.
     Minor,
 }
 

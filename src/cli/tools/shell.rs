@@ -22,21 +22,21 @@ pub(super) enum Query {
     Nothing,
     /// The names of all resources of this node, one per line.
     Resources,
-    /// The resource's name.
+    /// Print the resource's name.
     Resource,
-    /// The replicated device.
+    /// Print the name of the replicated device.
     Device,
     /// The replicated device's minor number.
     Minor,
-    /// The backing device.
+    /// Print the path of the backing device.
     LowerDevice,
     /// The device that the metadata is on.
     MetaDevice,
     /// The metadata's position on its device: `internal`, `flexible` or a slot index.
     MetaIndex,
-    /// This node's address.
+    /// Print this node's address.
     Address,
-    /// Names for udev.
+    /// Print the device's names for udev.
     Udev,
     /// The parameters that the kernel module would be loaded with.
     ModuleParameters,

@@ -226,7 +226,7 @@ impl PeerDevice {
 #[derive(Serialize)]
 #[serde(rename_all = "kebab-case")]
 struct SyncDetails {
-    /// The total amount, in sectors.
+    /// The total amount of data to resync, in sectors.
     rs_total: u64,
     rs_dt_start_ms: u64,
     rs_paused_ms: u64,
@@ -234,7 +234,7 @@ struct SyncDetails {
     rs_failed: u64,
     /// The amount with equal checksums, in sectors.
     rs_same_csum: u64,
-    /// The target rate, in KiB per second.
+    /// The target rate of the resync, in KiB per second.
     want: u64,
     #[serde(rename = "db1/dt1 [MiB/s]")]
     rate: f64,

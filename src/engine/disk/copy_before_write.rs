@@ -35,7 +35,8 @@ const SHORT_BYTES_MAX: u64 = PIECE_BYTES + GRANULE_BYTES;
 /// The longest that a write waits for its old data to be saved.
 const SHORT_HOLD_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// The same for a large trim or write-zeroes. Linux's NBD client gives up after 30 s.
+/// The longest that a large trim or write-zeroes waits for its old data to be saved. Linux's NBD client gives up after
+/// 30 s.
 const LONG_HOLD_TIMEOUT: Duration = Duration::from_secs(20);
 
 /// Where an image's thread puts the old data.

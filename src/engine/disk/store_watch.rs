@@ -104,7 +104,7 @@ impl StoreWatch {
         self.damage.as_ref()
     }
 
-    /// The damage, once, for the machine.
+    /// Returns the detected damage to the backing store, only once, for the replica state machine.
     pub(in crate::engine) fn take_damage(&mut self) -> Option<Damage> {
         let damage = self.damage.clone().filter(|_| !self.is_damage_taken)?;
         self.is_damage_taken = true;

@@ -168,7 +168,7 @@ fn bitmaps<'a>(checkpoints: impl IntoIterator<Item = &'a CheckpointId>) -> impl 
     checkpoints.into_iter().zip(0..).map(|(id, index)| Context::Bitmap { name: id.0, place: index })
 }
 
-/// `RESOURCE/VOLUME/CHECKPOINT`.
+/// The export name of a checkpoint's image: `RESOURCE/VOLUME/CHECKPOINT`.
 pub(in crate::engine) fn image_name(settings: &Settings, volume: usize, id: CheckpointId) -> String {
     format!("{}/{}/{id}", settings.name, settings.volumes[volume].number)
 }

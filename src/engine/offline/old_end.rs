@@ -17,7 +17,7 @@ use crate::metadata::superblock::UnverifiedSuperblock;
 
 /// How many evenly spaced sizes are tried. Each costs one read, so a rotating disk needs some seconds for all.
 const ROUND_SIZES_MAX: u64 = 1024;
-/// Their least distance.
+/// The smallest distance in bytes between two of the device sizes that are tried.
 const STEP_BYTES_MIN: u64 = 1 << 20;
 
 /// The size that the disk had when its internal metadata was written, if that is found before the present end.

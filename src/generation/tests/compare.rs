@@ -4,7 +4,7 @@ use crate::generation::*;
 use crate::model::generation_id::{GenerationId, GenerationSet};
 use crate::model::state::Role;
 
-/// `[current, bitmap, history 1, history 2]`.
+/// Builds a generation tuple from the ids `[current, bitmap, history 1, history 2]`.
 pub(in crate::generation) fn tuple(ids: [u64; 4]) -> Tuple {
     let [current, bitmap, first, second] = ids.map(GenerationId);
     Tuple { current, bitmap, history: [first, second], ..Tuple::default() }

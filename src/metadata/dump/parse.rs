@@ -52,9 +52,9 @@ pub enum DumpProblem {
     Limit {
         /// Name of the field.
         field: &'static str,
-        /// The minimum value.
+        /// The lowest value that the number in the dump may have.
         min: i64,
-        /// The maximum value.
+        /// The highest value that the number in the dump may have.
         max: i64,
         /// The value that was found.
         found: String,

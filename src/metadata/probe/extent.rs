@@ -10,7 +10,7 @@ use super::{EXT_SUPERBLOCK, has};
 /// How much of a device its contents occupy, counted from the start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Extent {
-    /// This many bytes.
+    /// The contents occupy this many bytes.
     Bytes(u64),
     /// The whole device, because the format uses the device's size.
     Whole,

@@ -330,7 +330,7 @@ fn unannounced_volumes(peer: &PeerStatus) -> Vec<u16> {
     peer.volumes.iter().filter(|volume| !is_announced(volume)).map(|volume| volume.number).collect()
 }
 
-/// `1, 2`
+/// Formats numbers as a list, such as `1, 2`.
 fn join_numbers(numbers: &[u16]) -> String {
     numbers.iter().map(u16::to_string).collect::<Vec<_>>().join(", ")
 }

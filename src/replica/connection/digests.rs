@@ -29,11 +29,11 @@ impl NamedHash {
 /// The hash functions of the connection to one peer.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Digests {
-    /// `cram-hmac-alg` and `shared-secret`.
+    /// The hash and the secret that authenticate the peer (`cram-hmac-alg` and `shared-secret`).
     pub(crate) authentication: Option<(Hash, Vec<u8>)>,
-    /// `data-integrity-alg`.
+    /// The hash that protects data packets in transit (`data-integrity-alg`).
     pub(crate) integrity: Option<NamedHash>,
-    /// `csums-alg`.
+    /// The hash with which a resync skips equal blocks (`csums-alg`).
     pub(crate) csums: Option<NamedHash>,
 }
 

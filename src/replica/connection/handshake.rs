@@ -37,7 +37,7 @@ pub(in crate::replica) struct Context<'a> {
 #[derive(Debug)]
 #[must_use]
 pub(in crate::replica) enum Outcome {
-    /// Nothing.
+    /// The caller has nothing more to do.
     Continue,
     /// The peer has authenticated, or need not: call [`Link::send_options`], and announce the volumes.
     Authenticated,

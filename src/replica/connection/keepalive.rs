@@ -38,7 +38,7 @@ impl Keepalive {
     }
 }
 
-/// Pings.
+/// Keepalive pings to the peer.
 impl Link {
     /// Sends a ping and returns its number. Once it is acknowledged, the peer has read all earlier packets on the meta
     /// stream, and this node has read all that the peer sent there before the ack.
@@ -74,7 +74,7 @@ impl Link {
         self.open_reads.insert((since, piece));
     }
 
-    /// Stops that timer.
+    /// Stops the `ko-count` timer of a read piece that was requested from the peer at `since`.
     pub(in crate::replica) fn end_read(&mut self, since: Instant, piece: ReadPieceKey) {
         self.open_reads.remove(&(since, piece));
     }

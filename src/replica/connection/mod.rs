@@ -45,7 +45,7 @@ pub(super) enum Failure {
     Refused(String),
     /// An option that must be equal differs: go StandAlone, unless the options have just changed.
     OptionMismatch(String),
-    /// Go StandAlone.
+    /// Disconnect for this reason, and stay StandAlone.
     Fatal(String),
 }
 

@@ -59,7 +59,7 @@ impl ReceiveLoad {
 /// A write that overtook an earlier packet of the meta stream. The data stream behind it waits too.
 #[derive(Debug)]
 pub(in crate::replica) struct DeferredWrite {
-    /// When it arrived.
+    /// When the write arrived from the peer.
     pub(in crate::replica) since: Instant,
     pub(in crate::replica) number: VolumeNumber,
     pub(in crate::replica) packet: Packet,

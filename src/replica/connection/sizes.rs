@@ -42,7 +42,7 @@ pub(in crate::replica) struct LocalSizes {
 #[derive(Debug)]
 #[must_use]
 pub(in crate::replica) enum Outcome {
-    /// Nothing.
+    /// The caller has nothing more to do.
     Continue,
     /// Set the size of a device that has no local disk, and send the local sizes if `must_reply`.
     Diskless { sectors: u64, must_reply: bool },

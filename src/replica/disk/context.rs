@@ -86,7 +86,7 @@ pub(in crate::replica) struct PeerFacts {
 #[derive(Debug)]
 #[must_use]
 pub(in crate::replica) enum Outcome {
-    /// Nothing.
+    /// The caller has nothing more to do.
     Continue,
     /// The attach has read the superblock: let the other state machines examine it, then call `Backing::read_bitmap`.
     MetadataLoaded(LoadedMetadata),

@@ -356,7 +356,7 @@ impl MetadataWriter {
     }
 }
 
-/// Continuations.
+/// Work that waits until a metadata write is durable.
 impl MetadataWriter {
     /// Runs `then` once the current in-memory superblock is durable.
     pub(in crate::replica) fn after_superblock(&mut self, then: Then) {

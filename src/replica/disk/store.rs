@@ -35,14 +35,14 @@ pub(crate) struct OpenedStore {
     pub(crate) head: Option<Vec<u8>>,
     /// A completed write to the data store may exist only in memory until it is flushed.
     pub(crate) data_needs_flushes: bool,
-    /// The same for an external metadata store.
+    /// A completed write to the external metadata store may exist only in memory until it is flushed.
     pub(crate) metadata_needs_flushes: bool,
 }
 
 /// Describes a store that has lost contents while it was attached.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Damage {
-    /// The cause, with the path.
+    /// The cause of the damage, including the store's path.
     pub(crate) reason: String,
     /// The metadata is on another store, which is intact.
     pub(crate) metadata_is_intact: bool,

@@ -210,7 +210,8 @@ impl Resource {
         local.backing.on_write_back_timer(self.out.now, &mut local.disk);
     }
 
-    /// See [`Context::superblock_changed`].
+    /// Schedules a write of the volume's superblock. Returns its version, or `None` without a disk. See
+    /// [`Context::superblock_changed`].
     pub(in crate::replica) fn superblock_changed(&mut self, volume: VolumeIndex) -> Option<u64> {
         self.with_backing(volume, |_, cx| cx.superblock_changed())
     }
@@ -268,7 +269,7 @@ impl Resource {
     }
 }
 
-/// Resize.
+/// Resizing a volume.
 impl Resource {
     pub(in crate::replica) fn resize(&mut self, id: CommandId, volume: VolumeIndex, options: ResizeOptions) {
         self.with_backing(volume, |backing, cx| backing.begin_resize(cx, id, options));
@@ -278,12 +279,13 @@ impl Resource {
         self.run_backing(volume, |backing, cx| backing.on_measured(cx, data_bytes, metadata_bytes));
     }
 
-    /// See [`Backing::set_size`].
+    /// Sets the volume's size and starts making it durable. If `differs`, added space is marked out of sync. See
+    /// [`Backing::set_size`].
     pub(in crate::replica) fn set_size(&mut self, volume: VolumeIndex, sectors: u64, differs: bool) {
         self.with_backing(volume, |backing, cx| backing.set_size(cx, sectors, differs));
     }
 
-    /// See [`Backing::apply_sizes`].
+    /// Applies the sizes that a connected peer has sent in P_SIZES. See [`Backing::apply_sizes`].
     pub(super) fn on_new_sizes(&mut self, volume: VolumeIndex, peer: PeerIndex, theirs: &Sizes) {
         let (outcome, applied) = self.with_backing(volume, |backing, cx| backing.apply_sizes(cx, peer, theirs));
         self.route_disk(volume, outcome);
@@ -318,7 +320,7 @@ impl Resource {
         self.with_backing(volume, Backing::reply_with_size);
     }
 
-    /// See [`Backing::on_disconnected`].
+    /// Aborts the resizes in progress after the connection to `peer` has ended. See [`Backing::on_disconnected`].
     pub(in crate::replica) fn abort_resizes(&mut self, peer: PeerIndex) {
         self.volumes.iter_mut().for_each(|volume| volume.backing.on_disconnected(&mut self.out, self.role, peer));
     }
@@ -349,7 +351,8 @@ impl Resource {
             || self.volumes[volume].backing.will_resync_added_space(peer)
     }
 
-    /// See [`Backing::is_beyond_durable_end`].
+    /// True if `range` extends beyond the durable size while a resize is being written. See
+    /// [`Backing::is_beyond_durable_end`].
     #[inline]
     pub(in crate::replica) fn is_beyond_durable_end(&self, volume: VolumeIndex, range: SectorRange) -> bool {
         self.volumes[volume].backing.is_beyond_durable_end(range)

@@ -109,7 +109,7 @@ impl Resource {
     }
 }
 
-/// Sizes.
+/// Exchanging device sizes with the peer.
 impl Resource {
     fn local_sizes(&self, volume: VolumeIndex, peer: PeerIndex) -> LocalSizes {
         let state = &self.volumes[volume];

@@ -97,7 +97,7 @@ impl Resource {
     }
 }
 
-/// Writes.
+/// Writes received from the peer.
 impl Resource {
     pub(in crate::replica) fn on_data(&mut self, volume: VolumeIndex, peer: PeerIndex, data: Data) {
         let is_intact = self.is_digest_valid(peer, &data.digest, &data.payload);
@@ -189,7 +189,7 @@ impl Resource {
     }
 }
 
-/// The write gate.
+/// The gate that holds back the peer's writes.
 impl Resource {
     pub(in crate::replica) fn gate_holds_peer_writes(&self, volume: VolumeIndex) -> bool {
         let state = &self.volumes[volume];
@@ -220,7 +220,7 @@ impl Resource {
     }
 }
 
-/// Epochs.
+/// The peer's write epochs and barriers.
 impl Resource {
     pub(in crate::replica) fn on_barrier(&mut self, peer: PeerIndex, barrier: BarrierId) {
         let steps = self.peers[peer].receiver.on_barrier(barrier);
@@ -272,7 +272,7 @@ impl Resource {
     }
 }
 
-/// Reads.
+/// Reads requested by the peer.
 impl Resource {
     pub(super) fn queue_peer_read(&mut self, volume: VolumeIndex, peer: PeerIndex, read: QueuedRead) {
         self.peers[peer].receiver.queue_read(volume, read);

@@ -98,7 +98,7 @@ impl Resource {
     }
 }
 
-/// Both sides.
+/// Resync work that the source and the target have in common.
 impl Resource {
     pub(in crate::replica) fn begin_exchange(&mut self, volume: VolumeIndex, peer: PeerIndex, old: ConnectionState) {
         self.run_syncer(volume, peer, |syncer, context| syncer.begin_exchange(context, old));
@@ -138,7 +138,8 @@ impl Resource {
         }
     }
 
-    /// See [`resync::next_range`].
+    /// The next run of blocks that are out of sync with `peer`, at or after block `from` and at most `most` sectors
+    /// long. See [`resync::next_range`].
     pub(in crate::replica) fn next_range(
         &self,
         volume: VolumeIndex,
@@ -151,7 +152,7 @@ impl Resource {
     }
 }
 
-/// The source.
+/// The resync source's work.
 impl Resource {
     pub(in crate::replica) fn start_source_read(&mut self, key: SourceReadKey) {
         let (volume, peer) = self.resync.source_read_owner(key);
@@ -189,7 +190,7 @@ impl Resource {
     }
 }
 
-/// The target.
+/// The resync target's work.
 impl Resource {
     pub(in crate::replica) fn on_sync_uuid(&mut self, volume: VolumeIndex, peer: PeerIndex, uuid: GenerationId) {
         self.assume_request_accepted(volume, peer);
@@ -266,7 +267,7 @@ impl Resource {
         }
     }
 
-    /// See [`Syncer::fail_unflushed`].
+    /// Fails unflushed resync writes that overlap `range`, which is out of sync again. See [`Syncer::fail_unflushed`].
     pub(in crate::replica) fn fail_unflushed_resync_writes(&mut self, volume: VolumeIndex, range: SectorRange) {
         for peer in self.peers.indices() {
             if self.peers[peer].volumes[volume].resync.has_unflushed() {

@@ -109,7 +109,7 @@ impl Resource {
     }
 }
 
-/// Verify.
+/// Online verify.
 impl Resource {
     /// Handles the `verify` command: starts a verify, or changes the end of the running one.
     pub(in crate::replica) fn verify(&mut self, id: CommandId, volume: VolumeIndex, range: VerifyRange) {
@@ -220,7 +220,7 @@ impl Resource {
     }
 }
 
-/// Repair.
+/// Repairing the blocks that online verify found to differ.
 impl Resource {
     pub(super) fn on_repair_step(&mut self, volume: VolumeIndex, peer: PeerIndex, id: u64, step: RepairStep) {
         let outcome = self.with_repairer(volume, peer, |repairer, context| repairer.on_step(context, id, step));
@@ -253,7 +253,7 @@ impl Resource {
     }
 }
 
-/// Differences.
+/// Requests about the blocks that online verify found to differ.
 impl Resource {
     /// Takes a request, as [`Resource::handle`] takes an event.
     pub fn handle_difference_request(

@@ -46,7 +46,7 @@ impl Roles {
     }
 }
 
-/// Loss reports.
+/// Reporting lost replicas to the cluster manager.
 impl LeaseState {
     /// Notifies the cluster manager, once, that a peer misses writes from now on. Returns false if the peer is not in
     /// the in-sync set anyway.

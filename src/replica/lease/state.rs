@@ -12,7 +12,8 @@ pub(in crate::replica) struct LeaseState {
     /// True if the cluster manager was notified that the local disk lacks writes, and has not yet removed it from the
     /// in-sync set.
     pub(super) own_loss_reported: bool,
-    /// The same for each peer's replica.
+    /// For each peer, true if the cluster manager was notified that its replica lacks writes, and has not yet removed
+    /// it from the in-sync set.
     pub(super) peer_loss_reported: IndexVec<PeerIndex, bool>,
     /// The cluster manager's data about each peer. Empty until `Event::Acquainted`.
     pub(super) expected: Vec<Expectation>,

@@ -121,7 +121,7 @@ impl PeerWrite {
     }
 }
 
-/// Queries.
+/// Read-only queries about the peer's writes.
 impl ReceiverState {
     #[inline]
     pub(in crate::replica) fn write(&self, key: PeerWriteKey) -> &PeerWrite {

@@ -37,7 +37,7 @@ impl Content {
 /// The state of a write on the local disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Local {
-    /// Not begun.
+    /// The local write has not begun.
     Waiting,
     /// There is no disk.
     Absent,
@@ -67,11 +67,11 @@ pub(in crate::replica) enum Net {
 /// How far a piece of a write is from its reply.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Stage {
-    /// It waits for its range, the activity log, the local disk or a peer.
+    /// The write waits for its range, the activity log, the local disk or a peer.
     Active,
-    /// Its I/O is done, and it waits in `VolumeRequests::frozen` until replies may be sent.
+    /// The write's I/O is done, and it waits in `VolumeRequests::frozen` until replies may be sent.
     Frozen,
-    /// It no longer delays the reply, and is kept until its epoch is confirmed.
+    /// The write no longer delays the reply, and is kept until its epoch is confirmed.
     Completed,
 }
 

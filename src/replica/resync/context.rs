@@ -103,7 +103,7 @@ impl Context<'_> {
 #[derive(Debug)]
 #[must_use]
 pub(in crate::replica) enum Outcome {
-    /// Nothing.
+    /// The caller has nothing more to do.
     Continue,
     /// Hold back the source's writes: it may send some before Inconsistent is durable here.
     HoldPeerWrites,

@@ -53,7 +53,7 @@ impl Marks {
         now.since(self.marks[self.newest].0) >= 4 * MARK_INTERVAL
     }
 
-    /// The oldest mark.
+    /// The oldest recorded sample of the resync's progress, with its time.
     pub(in crate::replica) fn oldest(&self) -> (Instant, u64) {
         self.marks[(self.newest + 1) % MARKS]
     }

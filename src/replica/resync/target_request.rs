@@ -124,7 +124,7 @@ impl Context<'_> {
     }
 }
 
-/// Requests.
+/// The resync target's requests to the source.
 impl Syncer<'_> {
     /// Runs the target's 100 ms tick if it is due: requests as much as the rate controller allows.
     pub(in crate::replica) fn on_tick(&mut self, context: &mut Context<'_>) {
@@ -243,7 +243,7 @@ impl Syncer<'_> {
     }
 }
 
-/// Replies.
+/// The source's replies to resync requests.
 impl Syncer<'_> {
     /// Handles resync data from the source. `is_intact` is the result of the data integrity check.
     pub(in crate::replica) fn on_data(

@@ -41,7 +41,7 @@ impl Context<'_> {
 #[derive(Debug)]
 #[must_use]
 pub(in crate::replica) enum Outcome {
-    /// Nothing.
+    /// The caller has nothing more to do.
     Continue,
     /// Start the resync or repair: its snapshot is complete, or it proceeds without one.
     Proceed(PeerIndex, Purpose),

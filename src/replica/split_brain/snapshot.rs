@@ -41,9 +41,9 @@ pub enum StoreOperation {
     Begin(SnapshotFacts),
     /// Save consecutive blocks. The last may be truncated by the end of the device.
     Save {
-        /// The first block.
+        /// The first block to save in the snapshot.
         first: BlockIndex,
-        /// Their contents.
+        /// The contents of the blocks to save.
         payload: Bytes,
     },
     /// Mark the snapshot complete. Finishes when this and all saved blocks are durable.
@@ -81,7 +81,7 @@ pub struct SnapshotFacts {
 /// The superblock fields that reveal whether another system has written to a disk.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DiskMark {
-    /// Its current generation, without the Primary's flag.
+    /// The disk's current generation, without the Primary's flag.
     pub generation: u64,
     /// True if the disk was closed cleanly and is not in use.
     pub is_clean: bool,

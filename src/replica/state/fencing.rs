@@ -32,7 +32,7 @@ enum FenceResult {
     Peer(DiskState),
     /// The peer is Primary, so the local disk is outdated.
     Own,
-    /// No usable information.
+    /// Fencing gave no usable information about the peer.
     Nothing,
 }
 

@@ -84,7 +84,7 @@ fn decode(uuids: &Uuids) -> LastDisk {
     }
 }
 
-/// Keeping the records.
+/// Keeping the records of the generations that each disk was last seen with.
 impl Resource {
     /// Whether both ends of this connection send and use the records.
     pub(in crate::replica) fn exchanges_last_disk(&self, peer: PeerIndex) -> bool {
@@ -194,7 +194,7 @@ impl Resource {
     }
 }
 
-/// Using the records.
+/// Using the records of last seen generations to detect a stale disk.
 impl Resource {
     /// Whether the peer's disk was last seen with data that this node's disk lacks.
     pub(super) fn is_known_stale(&self, volume: VolumeIndex) -> bool {

@@ -17,7 +17,7 @@ use crate::replica::split_brain::snapshot_create::Purpose;
 use crate::wire::framing::Stream;
 use crate::wire::packet::Packet;
 
-/// Both sides.
+/// Resync state changes that the source and the target have in common.
 impl Resource {
     /// Sets the superblock's full-sync flag, which stands for all bits: the bitmap takes longer to write than the
     /// superblock that says Inconsistent.
@@ -67,7 +67,7 @@ impl Resource {
     }
 }
 
-/// The source.
+/// The resync source's state changes.
 impl Resource {
     fn is_about_to_be_source(&self, volume: VolumeIndex, peer: PeerIndex) -> bool {
         self.peers[peer].volumes[volume].resync.is_about_to_be_source(self.view(volume, peer))
@@ -167,7 +167,7 @@ impl Resource {
     }
 }
 
-/// The target.
+/// The resync target's state changes.
 impl Resource {
     /// Handles the source's complete bitmap: runs `before-resync-target`, takes the undo snapshot if required, then
     /// replies. Until the reply the source only marks its writes and overwrites nothing here, so these steps may take

@@ -12,7 +12,7 @@ use crate::wire::extension::RecordMessage;
 /// Why a disk is not trusted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replica) enum Staleness {
-    /// It is an older image of the disk that the other node knows.
+    /// The disk is an older image of the disk that the other node knows.
     Reverted,
     /// The other node has since replicated with another disk.
     Replaced,

@@ -93,7 +93,7 @@ impl Facts {
 #[derive(Debug)]
 #[must_use]
 pub(in crate::replica) enum Outcome {
-    /// Nothing.
+    /// The caller has nothing more to do.
     Continue,
     /// The verify has compared its whole range: run `out-of-sync` if blocks differ, and return to Connected.
     Finished { has_differences: bool },

@@ -66,7 +66,7 @@ pub struct DifferenceSample {
     pub offset: u64,
     /// Up to 16 bytes of this node's disk, from `offset` on.
     pub local: Vec<u8>,
-    /// The same bytes of the peer's disk.
+    /// Up to 16 bytes of the peer's disk, from `offset` on.
     pub peer: Vec<u8>,
 }
 

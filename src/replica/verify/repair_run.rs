@@ -44,7 +44,7 @@ pub(super) struct Run {
     stage: Stage,
     /// The source's contents, at the target.
     payload: Bytes,
-    /// Its job has ended, but the disk or the ready queue still has its key.
+    /// The run's job has ended, but the disk or the ready queue still has its key.
     is_abandoned: bool,
 }
 

@@ -22,7 +22,7 @@ const RETRY_PERIOD: Duration = Duration::from_secs(4);
 
 /// The lease on a virtual IP that was started. Once it expires after the start, it is not renewed.
 pub(crate) struct AddressLease {
-    /// `None` between two attempts.
+    /// The state machine that holds the virtual IP, or `None` between two attempts.
     holder: Option<AddressHolder>,
     until: Instant,
     /// The number and start time of the pending start call.

@@ -26,7 +26,8 @@ pub(crate) struct Knowledge {
     after_handshake: Vec<[bool; 2]>,
     /// The node has lost its state directory and has not attached its disk since.
     has_lost_state: Vec<[bool; 2]>,
-    /// The same, and it has not begun an attach either, which can read the generations and then fail.
+    /// The node has lost its state directory and has not begun an attach since, which can read the generations and then
+    /// fail.
     has_no_record: Vec<[bool; 2]>,
     /// What the state directory holds.
     stored: Vec<[KnownGenerations; 2]>,

@@ -127,7 +127,7 @@ fn bare_server() -> Result<String> {
     Ok(address)
 }
 
-/// The default export, by `EXPORT_NAME` and without zeroes (`docs/reference/nbd.md`).
+/// Connects to the server's default NBD export, by `EXPORT_NAME` and without zeroes (`docs/reference/nbd.md`).
 fn open(server: &Server) -> Result<UnixStream> {
     let mut volume = UnixStream::connect(server.path("alpha/r0.nbd"))?;
     volume.write_all(b"\0\0\0\x03IHAVEOPT\0\0\0\x01\0\0\0\0")?;

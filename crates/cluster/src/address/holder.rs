@@ -79,7 +79,7 @@ pub enum Action {
     Put {
         /// Whether the address must not exist yet.
         is_new: bool,
-        /// The address lifetime, or `None` for unlimited.
+        /// The lifetime of the IP address in seconds, or `None` for unlimited.
         seconds: Option<u32>,
     },
     /// Announce the address with gratuitous ARP or a neighbour advertisement.

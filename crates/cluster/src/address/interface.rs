@@ -35,7 +35,7 @@ pub struct Interface {
 /// A virtual IP with its chosen interface and all attributes needed to add it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct VirtualIp {
-    /// The address.
+    /// The virtual IP address.
     pub address: IpAddr,
     /// The length of its prefix.
     pub prefix: u8,
@@ -69,7 +69,7 @@ pub enum AssignError {
     /// No interface was named, and none has a network for the address.
     #[error("no interface of this node is on the network of {address}; name one with `interface`")]
     NoNetwork {
-        /// The address.
+        /// The virtual IP address for which no network was found.
         address: IpAddr,
     },
     /// The address is the network address or the broadcast address.
@@ -83,7 +83,7 @@ pub enum AssignError {
     /// The label is too long.
     #[error("`label` is too long: {label} has more than {LABEL_MAX} characters")]
     Label {
-        /// The whole label.
+        /// The rejected address label, including the interface's name.
         label: String,
     },
 }

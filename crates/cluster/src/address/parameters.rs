@@ -43,15 +43,15 @@ pub enum ParameterError {
     /// A parameter name is unknown.
     #[error("vip has no parameter `{name}`; its parameters are {}", known_names())]
     Unknown {
-        /// The unknown name.
+        /// The parameter name that is not known.
         name: String,
     },
     /// One parameter was set under two of its names.
     #[error("`{name}` and `{other}` are the same parameter; set only one of them")]
     Twice {
-        /// The first name.
+        /// One of the two names under which the parameter was set.
         name: String,
-        /// The second name.
+        /// The other name under which the same parameter was set.
         other: String,
     },
     /// A parameter has an invalid value.

@@ -22,9 +22,9 @@ const CANDIDATES_MAX: usize = 48;
 /// What the advice is to achieve for a primitive.
 #[derive(Clone, Copy, Debug)]
 pub(crate) enum AdviceGoal<'a> {
-    /// It runs and is not blocked. A volume that the cluster grants is also promoted.
+    /// The service runs and is not blocked. A volume that the cluster grants is also promoted.
     Runs,
-    /// It runs on this node.
+    /// The service runs on the named node.
     RunsOn(&'a str),
 }
 

@@ -9,7 +9,7 @@ use thiserror::Error;
 #[doc(hidden)]
 pub use self::{AgentClass as Class, AgentName as Name, AgentNameError as NameError};
 
-/// An agent's name.
+/// The name of a resource agent or fence agent.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct AgentName {
     /// The agent's class, which determines how it is called.
@@ -98,7 +98,7 @@ pub enum AgentNameError {
     /// There is no built-in agent of this name.
     #[error("there is no built-in agent {0:?}; use one of {known}, or ocf:PROVIDER:TYPE, systemd:UNIT or lsb:SCRIPT", known = native_names())]
     Native(String),
-    /// No such class.
+    /// The agent name has this unknown class.
     #[error("unknown agent class {0:?}; the classes are ocf, systemd, service, lsb, nagios, stonith and shimai")]
     Class(String),
     /// The name has too few or too many parts for its class.
@@ -106,7 +106,7 @@ pub enum AgentNameError {
     Form {
         /// The name as written.
         found: String,
-        /// The expected form.
+        /// The form that the agent name should have.
         form: &'static str,
     },
     /// The name has characters that could lead out of the agent directory.

@@ -33,7 +33,7 @@ pub struct NotifyLists {
     by_action: BTreeMap<&'static str, Vec<NotifiedInstance>>,
     /// Instances by state before the plan: `active`, `inactive`, `promoted`, `unpromoted`.
     by_state: BTreeMap<&'static str, Vec<NotifiedInstance>>,
-    /// All nodes.
+    /// The names of all cluster nodes.
     nodes: Vec<String>,
     /// The nodes that are neither offline nor pending.
     available: Vec<String>,

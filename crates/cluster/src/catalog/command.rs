@@ -32,7 +32,7 @@ pub enum StorageCommand {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum PoolCommand {
-    /// `pool create`.
+    /// The parsed command `pool create`.
     Create {
         /// The pool's name.
         name: String,
@@ -41,7 +41,7 @@ pub enum PoolCommand {
         /// The nodes that have the pool. Empty means all nodes.
         nodes: Vec<String>,
     },
-    /// `pool delete`.
+    /// The parsed command `pool delete`.
     Delete {
         /// The pool's name.
         name: String,
@@ -59,7 +59,7 @@ pub struct NewVolume {
     pub pool: Option<String>,
     /// The nodes for the copies. Empty lets the cluster choose.
     pub nodes: Vec<String>,
-    /// The mount point.
+    /// The directory at which the volume's file system is mounted.
     pub mount: Option<String>,
     /// The file system type.
     pub fs: Option<String>,
@@ -74,14 +74,14 @@ pub struct NewVolume {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum VolumeCommand {
-    /// `volume create`.
+    /// The parsed command `volume create`.
     Create {
         /// The new volume.
         volume: NewVolume,
-        /// Its size in bytes.
+        /// The new volume's size in bytes.
         size: u64,
     },
-    /// `volume clone`.
+    /// The parsed command `volume clone`.
     Clone {
         /// The volume that has the snapshot.
         source: String,
@@ -90,35 +90,35 @@ pub enum VolumeCommand {
         /// The new volume.
         volume: NewVolume,
     },
-    /// `volume set`.
+    /// The parsed command `volume set`.
     Set {
         /// The volume's name.
         name: String,
         /// The `OPTION=VALUE` pairs. An empty value resets the option.
         options: Vec<(String, String)>,
     },
-    /// `volume grow`.
+    /// The parsed command `volume grow`.
     Grow {
         /// The volume's name.
         name: String,
         /// The new size in bytes.
         size: u64,
     },
-    /// `volume delete`.
+    /// The parsed command `volume delete`.
     Delete {
         /// The volume's name.
         name: String,
         /// Whether the disks of the copies stay on their nodes.
         keeps_disks: bool,
     },
-    /// `volume adopt`.
+    /// The parsed command `volume adopt`.
     Adopt {
         /// The name of the resource in the `.res` files.
         name: String,
         /// The pool for snapshots and new disks. `None` means the default pool.
         pool: Option<String>,
     },
-    /// `volume replace-disk`.
+    /// The parsed command `volume replace-disk`.
     ReplaceDisk {
         /// The volume's name.
         name: String,
@@ -127,7 +127,7 @@ pub enum VolumeCommand {
         /// The pool of the new disk. `None` means that of the old one.
         pool: Option<String>,
     },
-    /// `snapshot rollback`.
+    /// The parsed command `snapshot rollback`.
     Rollback {
         /// The volume's name.
         name: String,
@@ -146,14 +146,14 @@ pub enum VolumeCommand {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum SnapshotCommand {
-    /// `snapshot create`.
+    /// The parsed command `snapshot create`.
     Create {
         /// The volume's name.
         volume: String,
         /// The snapshot's name.
         name: String,
     },
-    /// `snapshot delete`.
+    /// The parsed command `snapshot delete`.
     Delete {
         /// The volume's name.
         volume: String,
@@ -167,7 +167,7 @@ pub enum SnapshotCommand {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub enum ScheduleCommand {
-    /// `schedule create`.
+    /// The parsed command `schedule create`.
     Create {
         /// The volume's name.
         volume: String,
@@ -180,7 +180,7 @@ pub enum ScheduleCommand {
         /// The directory for backups.
         directory: Option<String>,
     },
-    /// `schedule delete`.
+    /// The parsed command `schedule delete`.
     Delete {
         /// The volume's name.
         volume: String,

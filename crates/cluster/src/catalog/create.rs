@@ -61,7 +61,7 @@ pub type NodeOffers = BTreeMap<String, NodeOffer>;
 pub enum Origin<'a> {
     /// The volume is empty.
     Blank {
-        /// Its size in bytes.
+        /// The size of the blank volume in bytes.
         size: u64,
     },
     /// The volume is a clone.

@@ -5,7 +5,7 @@ use shimai_model::units::BLOCK_BYTES;
 
 const SIZE_MIN: u64 = 1 << 20;
 
-/// DRBD's limit.
+/// The largest volume size in bytes, which is DRBD's limit.
 const SIZE_MAX: u64 = 1 << 50;
 
 /// The units with their binary exponents.

@@ -19,7 +19,7 @@ use crate::state::ClusterState;
 pub enum Step {
     /// Deletes a disk that has a tombstone.
     RemoveDisk {
-        /// The disk, which may be missing or partial.
+        /// The disk to remove, which may be missing or partial.
         disk: Disk,
     },
     /// Allocates a disk, fills it and writes its metadata.
@@ -28,7 +28,7 @@ pub enum Step {
         operation: u64,
         /// The new disk.
         disk: Disk,
-        /// Its contents.
+        /// Where the new disk's initial contents come from.
         source: Source,
         /// The size of the volume.
         size: u64,

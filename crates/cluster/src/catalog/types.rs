@@ -76,12 +76,12 @@ pub enum PoolKind {
         /// The absolute path of the directory.
         path: String,
     },
-    /// Logical volumes.
+    /// A pool whose disks are LVM logical volumes.
     Lvm {
         /// The volume group.
         group: String,
     },
-    /// Thin logical volumes.
+    /// A pool whose disks are thin LVM logical volumes.
     LvmThin {
         /// The volume group.
         group: String,
@@ -95,7 +95,7 @@ pub enum PoolKind {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Disk {
-    /// The id, which is unique in the cluster.
+    /// The disk's id, which is unique in the cluster.
     pub id: DiskId,
     /// The volume that the disk was created for, which is part of the name of its file or logical volume.
     pub volume: String,
@@ -221,7 +221,7 @@ pub struct Failure {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Operation {
-    /// A random id.
+    /// The operation's random id.
     pub id: u64,
     /// The kind of change.
     pub kind: OperationKind,
@@ -317,7 +317,7 @@ pub enum Source {
 #[serde(default)]
 #[non_exhaustive]
 pub struct Snapshot {
-    /// A random id.
+    /// The snapshot's random id.
     pub id: u64,
     /// When the snapshot was taken.
     pub at: Timestamp,
@@ -345,7 +345,7 @@ pub enum SnapshotState {
     Requested,
     /// The Primary is capturing the instant.
     Taking {
-        /// The Primary.
+        /// The node that is Primary while the snapshot is taken.
         node: String,
         /// The incarnation of its daemon.
         incarnation: Incarnation,

@@ -26,7 +26,7 @@ struct RuleContext<'a> {
     operation: Option<(&'a str, Duration)>,
 }
 
-/// Rewrites `<configuration>`.
+/// Evaluates the rules in a CIB's `<configuration>` element at the time `now`, and returns the rewritten element.
 pub(super) fn evaluate(mut configuration: Element, now: Option<Timestamp>) -> Result<Element, CibError> {
     let general = RuleContext { now, primitive: None, operation: None };
     let defaults = |name: &str| configuration.child(name).filter(|it| it.children.iter().any(is_selective)).cloned();

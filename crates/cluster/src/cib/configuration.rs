@@ -112,7 +112,7 @@ fn named_values(pairs: Vec<NvPair<'_>>) -> BTreeMap<String, String> {
     pairs.into_iter().rev().map(|pair| (pair.name.to_owned(), pair.value.to_owned())).collect()
 }
 
-/// Reads `<configuration>`.
+/// Converts a CIB's `<configuration>` element to a cluster configuration.
 pub(super) fn read(element: &Element) -> Result<Configuration, CibError> {
     let mut configuration = Configuration::default();
     let templates = Templates::of(element.child("resources"));

@@ -11,7 +11,7 @@ use crate::configuration::{
 use crate::rule::{Relation, Rule, ValueKind};
 use crate::score::{Score, leading_integer};
 
-/// Reads one constraint.
+/// Adds one CIB constraint element to `into`. `known` has the ids that a constraint may refer to.
 pub(super) fn read(element: &Element, known: &BTreeSet<String>, into: &mut Configuration) -> Result<(), CibError> {
     match element.name.as_str() {
         "rsc_location" => read_location(element, known, into),

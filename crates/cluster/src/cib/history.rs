@@ -5,7 +5,7 @@ use std::time::Duration;
 use super::{CibError, Element};
 use crate::status::{OperationRecord, ParameterDigests, Timestamp, code};
 
-/// Values of `op-status`.
+/// The values of the `op-status` attribute in a CIB's operation history.
 mod execution {
     pub(super) const PENDING: i64 = -1;
     pub(super) const DONE: i64 = 0;

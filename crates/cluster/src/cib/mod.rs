@@ -67,7 +67,7 @@ pub enum CibError {
     /// The text is not valid XML.
     #[error("line {line}: invalid XML: {source}")]
     Xml {
-        /// The line number.
+        /// The line number of the error in the CIB's XML.
         line: usize,
         /// The XML parser's error.
         source: Box<quick_xml::Error>,
@@ -75,7 +75,7 @@ pub enum CibError {
     /// Elements are nested too deeply, or references expand to too many elements.
     #[error("line {line}: elements are nested too deeply")]
     Depth {
-        /// The line number.
+        /// The line number of the error in the CIB's XML.
         line: usize,
     },
     /// The document does not have exactly one root element, `<cib>`.
@@ -87,7 +87,7 @@ pub enum CibError {
     /// An element that is not supported.
     #[error("line {line}: <{element}>{id} is not supported")]
     Element {
-        /// The line number.
+        /// The line number of the error in the CIB's XML.
         line: usize,
         /// The element's tag.
         element: String,
@@ -97,11 +97,11 @@ pub enum CibError {
     /// An attribute that is not supported, or not with this value.
     #[error("line {line}: {attribute}={value:?} of <{element}> is not supported")]
     Attribute {
-        /// The line number.
+        /// The line number of the error in the CIB's XML.
         line: usize,
-        /// The tag.
+        /// The tag of the XML element that has the attribute.
         element: String,
-        /// The attribute.
+        /// The name of the rejected XML attribute.
         attribute: String,
         /// The attribute's value.
         value: String,
@@ -109,11 +109,11 @@ pub enum CibError {
     /// An option that is not supported, or not with this value.
     #[error("line {line}: the option {name}={value:?} is not supported in <{set}>")]
     Option {
-        /// The line number.
+        /// The line number of the error in the CIB's XML.
         line: usize,
         /// The tag of the enclosing set.
         set: String,
-        /// The option.
+        /// The name of the rejected option.
         name: String,
         /// The option's value.
         value: String,
@@ -121,11 +121,11 @@ pub enum CibError {
     /// An attribute is missing.
     #[error("line {line}: <{element}> has no {attribute}")]
     Missing {
-        /// The line number.
+        /// The line number of the error in the CIB's XML.
         line: usize,
-        /// The tag.
+        /// The tag of the XML element that lacks the attribute.
         element: String,
-        /// The attribute.
+        /// The name of the missing XML attribute.
         attribute: String,
     },
     /// Fencing is enabled, but there is no fence device.
@@ -134,11 +134,11 @@ pub enum CibError {
     /// A reference to a name that is not defined.
     #[error("line {line}: there is no {what} {name:?}")]
     Unknown {
-        /// The line number.
+        /// The line number of the error in the CIB's XML.
         line: usize,
         /// The kind of object that was expected, such as `service`.
         what: &'static str,
-        /// The name.
+        /// The name that the CIB refers to but does not define.
         name: String,
     },
     /// A name is defined twice.
@@ -146,7 +146,7 @@ pub enum CibError {
     Twice {
         /// The line number to report.
         line: usize,
-        /// The name.
+        /// The name that the CIB defines twice.
         name: String,
     },
 }

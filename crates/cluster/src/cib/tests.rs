@@ -121,7 +121,7 @@ const WEB: &str = "<primitive id='web' class='ocf' provider='p' type='x'/>";
 struct TestCib<'a> {
     root: &'a str,
     properties: &'a [(&'a str, &'a str)],
-    /// [`WEB`] if empty.
+    /// The XML of the CIB's resources. If empty, [`WEB`] is used.
     resources: &'a str,
     sections: &'a str,
     /// The contents of the state of `a`.

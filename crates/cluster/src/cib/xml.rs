@@ -104,7 +104,7 @@ impl Element {
         Self { name: name.into(), line, attributes, children: Vec::new() }
     }
 
-    /// An `<nvpair>`.
+    /// Creates an `<nvpair>` element with this name and value. `line` is its line number for error messages.
     pub(super) fn pair(line: usize, name: &str, value: &str) -> Self {
         Self::new("nvpair", line, &[("name", name), ("value", value)])
     }

@@ -88,7 +88,7 @@ pub enum AdminOperation {
     Save {
         /// The file's path.
         file: String,
-        /// As a CIB.
+        /// Whether to save the configuration as CIB XML.
         is_xml: bool,
     },
     /// Apply a configuration file (`import`).
@@ -160,7 +160,7 @@ pub enum AdminOperation {
     Timeline(TimelineOptions),
     /// Set a member's number of votes.
     Weigh {
-        /// The member.
+        /// The name of the member whose votes are set.
         node: String,
         /// The new number of votes.
         votes: usize,

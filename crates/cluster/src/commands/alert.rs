@@ -9,7 +9,7 @@ use super::error::CommandError;
 use super::option_value::ALERT_KINDS;
 use crate::configuration::{Alert, Recipient};
 
-/// `alert create path=PATH [id=ID] [options NAME=VALUE...] [meta NAME=VALUE...]`
+/// Handles the command `alert create path=PATH [id=ID] [options NAME=VALUE...] [meta NAME=VALUE...]`.
 pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let mut alert = Alert::default();
     for pair in cursor.pairs() {
@@ -40,7 +40,7 @@ fn alert<'a>(draft: &'a mut Draft, argument: Argument<'_>) -> Result<&'a mut Ale
     draft.configuration.alerts.iter_mut().find(|alert| alert.id == argument.text).ok_or(unknown)
 }
 
-/// `alert update ID [path=PATH] [options NAME=VALUE...] [meta NAME=VALUE...]`
+/// Handles the command `alert update ID [path=PATH] [options NAME=VALUE...] [meta NAME=VALUE...]`.
 pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let argument = cursor.next("an alert")?;
     let alert = alert(draft, argument)?;
@@ -86,7 +86,7 @@ fn set(alert: &mut Alert, pair: Pair<'_>) -> Result<(), CommandError> {
     Ok(())
 }
 
-/// `alert remove ID...`
+/// Handles the command `alert remove ID...`.
 pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let ids = cursor.rest("an alert")?;
     for id in &ids {
@@ -96,7 +96,7 @@ pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     Ok(HandlerOutcome::Changed(format!("{} was removed", super::resource::join_arguments(&ids))))
 }
 
-/// `alert recipient add ALERT value=VALUE [id=ID]`
+/// Handles the command `alert recipient add ALERT value=VALUE [id=ID]`.
 pub(super) fn recipient_add(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -118,7 +118,7 @@ pub(super) fn recipient_add(
     Ok(HandlerOutcome::Changed(message))
 }
 
-/// `alert recipient remove RECIPIENT...`
+/// Handles the command `alert recipient remove RECIPIENT...`.
 pub(super) fn recipient_remove(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,

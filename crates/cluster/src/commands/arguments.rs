@@ -13,7 +13,7 @@ pub(super) struct Argument<'a> {
     pub(super) text: &'a str,
 }
 
-/// `NAME=VALUE`.
+/// A `NAME=VALUE` argument of a command.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Pair<'a> {
     pub(super) index: usize,

@@ -41,11 +41,11 @@ pub enum ConfigurationError {
     /// A service has two operations with the same name and interval.
     #[error("{service} has two operations {operation} with the interval {interval}")]
     Operations {
-        /// The service.
+        /// The service that has the conflicting operations.
         service: String,
         /// The name of the operations.
         operation: String,
-        /// Their interval.
+        /// The interval that the conflicting operations share.
         interval: String,
     },
     /// An operation has a timeout of zero. Holds the service and the operation.

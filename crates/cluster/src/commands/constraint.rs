@@ -51,7 +51,7 @@ pub(super) fn constrained_service(
     })
 }
 
-/// `constraint location RESOURCE prefers|avoids NODE[=SCORE]...`
+/// Handles the command `constraint location RESOURCE prefers|avoids NODE[=SCORE]...`.
 pub(super) fn location_preference(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -90,7 +90,7 @@ pub(super) fn location_preference(
     Ok(HandlerOutcome::Changed(format!("{service} now {} the given nodes", verb.text)))
 }
 
-/// `constraint location add ID RESOURCE NODE SCORE [role=Promoted] [temporary]`
+/// Handles the command `constraint location add ID RESOURCE NODE SCORE [role=Promoted] [temporary]`.
 pub(super) fn location_add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let is_literal = cursor.flag("--force");
     let id = draft.new_name(cursor.next("a name")?)?;
@@ -134,7 +134,7 @@ pub(super) fn role(pair: Pair<'_>) -> Result<Option<Role>, CommandError> {
     Ok(Some(pair.read(role, "Started, Unpromoted or Promoted")?).filter(|role| *role != Role::Started))
 }
 
-/// `constraint colocation add [ROLE] A with [ROLE] B [SCORE] [NAME=VALUE]...`
+/// Handles the command `constraint colocation add [ROLE] A with [ROLE] B [SCORE] [NAME=VALUE]...`.
 pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let is_literal = cursor.flag("--force");
     // Started matches every running service, so it is no restriction.
@@ -177,7 +177,7 @@ pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
     Ok(HandlerOutcome::Changed(message))
 }
 
-/// `constraint order [ACTION] A then [ACTION] B [NAME=VALUE]...`
+/// Handles the command `constraint order [ACTION] A then [ACTION] B [NAME=VALUE]...`.
 pub(super) fn order(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let is_literal = cursor.flag("--force");
     let first_action = cursor.take_one_of(&ACTIONS);
@@ -239,7 +239,7 @@ pub(super) fn order_kind(pair: Pair<'_>) -> Result<OrderKind, CommandError> {
     pair.read(kind, "Mandatory, Optional or Serialize")
 }
 
-/// `constraint remove ID...`
+/// Handles the command `constraint remove ID...`.
 pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let ids = cursor.rest("the name of a constraint")?;
     for id in &ids {
@@ -268,7 +268,7 @@ fn list_constraints(draft: &Draft, only: Option<&str>) -> HandlerOutcome {
     HandlerOutcome::Text([render::constraints(&draft.configuration, only), implied].concat().join("\n"))
 }
 
-/// `constraint ref RESOURCE`
+/// Handles the command `constraint ref RESOURCE`.
 pub(super) fn references(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = cursor.next("a resource")?;
     draft.service(id)?;
@@ -289,7 +289,7 @@ fn movable_service(draft: &Draft, argument: Argument<'_>) -> Result<(String, boo
     Ok((root.id.clone(), is_promotable))
 }
 
-/// `resource move ID [NODE] [--promoted]`
+/// Handles the command `resource move ID [NODE] [--promoted]`.
 pub(super) fn relocate(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let is_asked = cursor.flag("--promoted") | cursor.flag("--master");
     let argument = cursor.next("a resource")?;
@@ -337,7 +337,7 @@ fn move_constraints(draft: &Draft, service: &str, node: &str, is_for_promoted: b
     others.map(|other| location(format!("cli-ban-{service}-on-{}", other.name), &other.name, Score::NEVER)).collect()
 }
 
-/// `resource ban ID [NODE] [--promoted]`
+/// Handles the command `resource ban ID [NODE] [--promoted]`.
 pub(super) fn ban(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let is_for_promoted = cursor.flag("--promoted") | cursor.flag("--master");
     let argument = cursor.next("a resource")?;

@@ -92,7 +92,7 @@ pub(super) fn name_and_force<'a>(
     Ok(id)
 }
 
-/// `resource create ID AGENT ...`
+/// Handles the command `resource create ID AGENT ...`.
 pub(super) fn resource(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = name_and_force(draft, cursor, "a name for the resource")?;
     let name = draft.new_name(id)?;
@@ -171,7 +171,7 @@ fn colocate_with(draft: &mut Draft, name: &str, companion: Argument<'_>) -> Resu
     Ok(())
 }
 
-/// `stonith create ID AGENT ...`
+/// Handles the command `stonith create ID AGENT ...`.
 pub(super) fn device(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = name_and_force(draft, cursor, "a name for the device")?;
     let name = draft.new_name(id)?;
@@ -437,7 +437,7 @@ pub(super) struct GroupPosition<'a> {
 }
 
 impl<'a> GroupPosition<'a> {
-    /// `--group ID [--before ID | --after ID]`
+    /// Parses the optional arguments `--group ID [--before ID | --after ID]`.
     pub(super) fn read(cursor: &mut ArgumentCursor<'a>) -> Result<Option<Self>, CommandError> {
         let group = cursor.option("--group", "a group")?;
         let neighbour = Self::neighbour(cursor)?;

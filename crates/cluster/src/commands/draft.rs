@@ -321,7 +321,7 @@ fn remove_from_set(set: &mut ServiceSet, id: &str) -> bool {
     !set.services.is_empty()
 }
 
-/// Names of constraints.
+/// The ids of the constraints in `configuration`.
 pub(super) fn constraints(configuration: &Configuration) -> impl Iterator<Item = &String> {
     let locations = configuration.locations.iter().map(|it| &it.id);
     let rules = configuration.location_rules.iter().map(|it| &it.id);

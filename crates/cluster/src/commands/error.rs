@@ -18,7 +18,7 @@ pub enum CommandError {
     Unknown {
         /// The index of the argument.
         at: usize,
-        /// The argument.
+        /// The argument that was not recognized.
         word: String,
         /// The kind of argument that was expected.
         what: &'static str,
@@ -42,7 +42,7 @@ pub enum CommandError {
     Surplus {
         /// The index of the argument.
         at: usize,
-        /// The argument.
+        /// The argument that the command does not take.
         word: String,
         /// The command's syntax.
         usage: String,
@@ -54,7 +54,7 @@ pub enum CommandError {
         at: usize,
         /// The name of the option or argument.
         name: String,
-        /// The value.
+        /// The rejected value.
         value: String,
         /// A description of the valid values.
         allowed: String,
@@ -64,7 +64,7 @@ pub enum CommandError {
     Taken {
         /// The index of the argument.
         at: usize,
-        /// The name.
+        /// The name that is already in use.
         word: String,
         /// The kind of object that has the name.
         what: &'static str,
@@ -74,9 +74,9 @@ pub enum CommandError {
     Unfit {
         /// The index of the argument.
         at: usize,
-        /// The argument.
+        /// The argument to which the command does not apply.
         word: String,
-        /// The reason.
+        /// Why the command does not apply to the argument.
         why: Inapplicable,
     },
     /// The arguments are valid, but the resulting configuration is not.
@@ -114,7 +114,7 @@ pub enum Inapplicable {
     /// The service is not a group.
     #[error("it is not a group")]
     IsNoGroup,
-    /// It is the same thing.
+    /// The command relates an item to itself.
     #[error("it is named twice")]
     IsItself,
     /// The service is not a promotable clone.

@@ -29,7 +29,7 @@ fn target<'a>(draft: &Draft, argument: Argument<'a>) -> Result<Argument<'a>, Com
     Ok(argument)
 }
 
-/// `stonith level add INDEX TARGET DEVICE...`
+/// Handles the command `stonith level add INDEX TARGET DEVICE...`.
 pub(super) fn add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let index = cursor.next("the number of the level")?;
     let target = target(draft, cursor.next("a node")?)?;
@@ -59,7 +59,7 @@ pub(super) fn add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<
     Ok(HandlerOutcome::Changed(message))
 }
 
-/// `stonith level remove INDEX [TARGET]`
+/// Handles the command `stonith level remove INDEX [TARGET]`.
 pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let index = cursor.next("the number of the level")?;
     let number: u8 = index.value("the level", index.text.parse().ok(), "a number from 1 to 9")?;
@@ -78,7 +78,7 @@ pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     Ok(HandlerOutcome::Changed(format!("level {number} was removed")))
 }
 
-/// `stonith level clear [TARGET]`
+/// Handles the command `stonith level clear [TARGET]`.
 pub(super) fn clear(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let target = match cursor.peek() {
         Some(_) => Some(target(draft, cursor.next("a node")?)?),
@@ -88,7 +88,7 @@ pub(super) fn clear(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
     Ok(HandlerOutcome::Changed("the levels were removed; any device that can fence a node will be used".into()))
 }
 
-/// `stonith level list`
+/// Handles the command `stonith level list`.
 pub(super) fn list(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     Ok(HandlerOutcome::Text(render::levels(&draft.configuration).join("\n")))
 }

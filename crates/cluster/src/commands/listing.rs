@@ -13,12 +13,12 @@ use crate::volume_definitions;
 /// The only word of the [`AdminOperation::Status`] that asks for [`node_list`]. No resource can have this name.
 pub const NODE_LIST: &str = "node-list:";
 
-/// `node list`
+/// Handles the command `node list`.
 pub(super) fn nodes(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     Ok(HandlerOutcome::Admin(AdminOperation::Status { words: vec![NODE_LIST.to_owned()] }))
 }
 
-/// `stonith status [ID]...`
+/// Handles the command `stonith status [ID]...`.
 pub(super) fn devices(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let is_device = |it: &&Service| matches!(&it.kind, ServiceKind::Primitive(it) if it.is_device());
     let has_device = |it: &&Service| draft::all(std::slice::from_ref(*it)).iter().any(is_device);

@@ -41,7 +41,7 @@ pub(super) fn add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<
     Ok(HandlerOutcome::Changed(format!("the node {} was added", name.text)))
 }
 
-/// `node remove NAME`
+/// Handles the command `node remove NAME`.
 pub(super) fn remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let argument = cursor.next("a node")?;
     let name = draft.node(argument)?;
@@ -88,17 +88,17 @@ fn switch(
     Ok(HandlerOutcome::Changed(message.replace("{nodes}", &nodes.join(", "))))
 }
 
-/// `node standby NODE...`
+/// Handles the command `node standby NODE...`.
 pub(super) fn standby(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     switch(draft, cursor, ("standby", "on"), "{nodes} is in standby: its services move away, and it keeps its vote")
 }
 
-/// `node unstandby NODE...`
+/// Handles the command `node unstandby NODE...`.
 pub(super) fn unstandby(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     switch(draft, cursor, ("standby", ""), "{nodes} may run resources")
 }
 
-/// `node maintenance NODE...`
+/// Handles the command `node maintenance NODE...`.
 pub(super) fn maintenance(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     switch(
         draft,
@@ -108,7 +108,7 @@ pub(super) fn maintenance(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) ->
     )
 }
 
-/// `node unmaintenance NODE...`
+/// Handles the command `node unmaintenance NODE...`.
 pub(super) fn unmaintenance(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -116,7 +116,7 @@ pub(super) fn unmaintenance(
     switch(draft, cursor, ("maintenance", ""), "{nodes} is managed again")
 }
 
-/// `node attribute NODE [NAME=VALUE]...`
+/// Handles the command `node attribute NODE [NAME=VALUE]...`.
 pub(super) fn attribute(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let Some(_) = cursor.peek() else {
         let all = draft
@@ -143,7 +143,7 @@ pub(super) fn attribute(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> R
     Ok(HandlerOutcome::Changed(format!("the attributes of {node} were updated")))
 }
 
-/// `node utilization NODE NAME=NUMBER...`
+/// Handles the command `node utilization NODE NAME=NUMBER...`.
 pub(super) fn utilization(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let node = draft.node(cursor.next("a node")?)?;
     let pairs = cursor.pairs();

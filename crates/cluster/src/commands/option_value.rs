@@ -18,7 +18,7 @@ pub(crate) trait OptionValue: Sized {
     /// Parses a value, or returns `None` if the text is invalid.
     fn read(text: &str) -> Option<Self>;
 
-    /// Formats the value.
+    /// Formats the option's value as text.
     fn show(&self) -> String;
 }
 

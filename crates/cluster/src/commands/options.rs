@@ -12,7 +12,7 @@ use crate::configuration::{Configuration, Meta};
 pub struct OptionRow<T: 'static> {
     /// The option's name.
     pub name: &'static str,
-    /// Older names.
+    /// Older names of the option, which are still accepted.
     pub aliases: &'static [&'static str],
     /// The default value, as text.
     pub default: &'static str,

@@ -7,7 +7,7 @@ use super::options::{PROPERTIES, find, set_property};
 use super::{HandlerOutcome, hazard, render, table};
 use crate::cib;
 
-/// `property set NAME=VALUE...`
+/// Handles the command `property set NAME=VALUE...`.
 pub(super) fn set(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     cursor.flag("--force");
     let pairs = cursor.pairs();
@@ -27,7 +27,7 @@ pub(super) fn set(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<
     Ok(HandlerOutcome::Changed(format!("{} was set", names.join(", "))))
 }
 
-/// `property unset NAME...`
+/// Handles the command `property unset NAME...`.
 pub(super) fn unset(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let arguments = cursor.rest("a cluster property")?;
     for argument in &arguments {
@@ -38,7 +38,7 @@ pub(super) fn unset(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resul
     Ok(HandlerOutcome::Changed(format!("{} was reset to its default", super::resource::join_arguments(&arguments))))
 }
 
-/// `property show [NAME...] [--all]`
+/// Handles the command `property show [NAME...] [--all]`.
 pub(super) fn show(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let shows_all = cursor.flag("--all") | cursor.flag("--defaults");
     let names = if cursor.peek().is_some() { cursor.rest("an option")? } else { Vec::new() };
@@ -59,13 +59,13 @@ pub(super) fn show(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result
     Ok(HandlerOutcome::Text(lines.join("\n")))
 }
 
-/// `property defaults`
+/// Handles the command `property defaults`.
 pub(super) fn defaults(_: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let lines = PROPERTIES.iter().map(|row| format!("{}={}  {}", row.name, row.default, row.sentence));
     Ok(HandlerOutcome::Text(lines.collect::<Vec<_>>().join("\n")))
 }
 
-/// `config show [--xml] [--secrets]`
+/// Handles the command `config show [--xml] [--secrets]`.
 pub(super) fn configuration(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -75,13 +75,13 @@ pub(super) fn configuration(
     Ok(HandlerOutcome::Text(if is_xml { cib::write(&shown) } else { render::render(&shown).join("\n") }))
 }
 
-/// `config lint`
+/// Handles the command `config lint`.
 pub(super) fn lint(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let found = hazard::hazards(&draft.configuration);
     Ok(HandlerOutcome::Text(found.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n")))
 }
 
-/// `resource config [ID]`
+/// Handles the command `resource config [ID]`.
 pub(super) fn resources(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let shown = render::without_secrets(&draft.configuration);
     let Some(_) = cursor.peek() else {
@@ -92,7 +92,7 @@ pub(super) fn resources(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> R
     Ok(HandlerOutcome::Text(render::with_inheritance(&shown, root.map_or(&[], std::slice::from_ref)).join("\n")))
 }
 
-/// `help [WORD]...`
+/// Handles the command `help [WORD]...`.
 pub(super) fn help(_: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     if cursor.flag("--page") {
         return Ok(HandlerOutcome::Text(table::manual()));

@@ -31,7 +31,7 @@ fn primitive<'a>(draft: &'a mut Draft, id: Argument<'_>) -> Result<(&'a mut Meta
     }
 }
 
-/// `resource update ID [NAME=VALUE]... [op ...] [meta ...]`
+/// Handles the command `resource update ID [NAME=VALUE]... [op ...] [meta ...]`.
 pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = name_and_force(draft, cursor, "a resource")?;
     change(draft, cursor, id)
@@ -108,7 +108,7 @@ fn replace_operation(all: &mut Vec<Operation>, new: Operation) {
     }
 }
 
-/// `resource delete ID...`
+/// Handles the command `resource delete ID...`.
 pub(super) fn delete(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let mut names = Vec::new();
     for id in cursor.rest("a resource")? {
@@ -121,7 +121,7 @@ pub(super) fn delete(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     Ok(HandlerOutcome::Changed(format!("{} was removed", names.join(", "))))
 }
 
-/// `resource group add GROUP ID... [--before ID | --after ID]`
+/// Handles the command `resource group add GROUP ID... [--before ID | --after ID]`.
 pub(super) fn group_add(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let neighbour = GroupPosition::neighbour(cursor)?;
     let group = cursor.next("a group")?;
@@ -196,12 +196,12 @@ pub(super) fn group_remove(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -
     Ok(HandlerOutcome::Changed(format!("{} is no longer in a group", leaving.join(", "))))
 }
 
-/// `resource clone ID [CLONE-ID] [NAME=VALUE]...`
+/// Handles the command `resource clone ID [CLONE-ID] [NAME=VALUE]...`.
 pub(super) fn clone(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     into_clone(draft, cursor, false)
 }
 
-/// `resource promotable ID [CLONE-ID] [NAME=VALUE]...`
+/// Handles the command `resource promotable ID [CLONE-ID] [NAME=VALUE]...`.
 pub(super) fn promotable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     into_clone(draft, cursor, true)
 }
@@ -252,7 +252,7 @@ pub(super) fn unclone(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Res
     Ok(HandlerOutcome::Changed(format!("{name} is no longer a clone")))
 }
 
-/// `resource enable ID...`
+/// Handles the command `resource enable ID...`.
 pub(super) fn enable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let ids = cursor.rest("a resource")?;
     for id in &ids {
@@ -280,7 +280,7 @@ fn inherited_meta(draft: &Draft, id: Argument<'_>) -> Result<Meta, CommandError>
     Ok(template.map_or_else(|| configuration.defaults.clone(), |template| template.meta.or(&configuration.defaults)))
 }
 
-/// `resource disable ID...`
+/// Handles the command `resource disable ID...`.
 pub(super) fn disable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let ids = cursor.rest("a resource")?;
     for id in &ids {
@@ -289,7 +289,7 @@ pub(super) fn disable(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Res
     Ok(HandlerOutcome::Changed(format!("{} is disabled and will be stopped", join_arguments(&ids))))
 }
 
-/// `resource manage ID...`
+/// Handles the command `resource manage ID...`.
 pub(super) fn manage(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let ids = cursor.rest("a resource")?;
     for id in &ids {
@@ -305,7 +305,7 @@ pub(super) fn manage(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     Ok(HandlerOutcome::Changed(format!("{} is managed", join_arguments(&ids))))
 }
 
-/// `resource unmanage ID...`
+/// Handles the command `resource unmanage ID...`.
 pub(super) fn unmanage(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let ids = cursor.rest("a resource")?;
     for id in &ids {
@@ -318,7 +318,7 @@ pub(super) fn unmanage(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Re
     )))
 }
 
-/// `resource meta ID NAME=VALUE...`
+/// Handles the command `resource meta ID NAME=VALUE...`.
 pub(super) fn meta(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = cursor.next("a resource")?;
     let pairs = cursor.pairs();
@@ -351,7 +351,7 @@ fn add_conditional_meta(
     Ok(HandlerOutcome::Changed("the options apply while the condition holds".into()))
 }
 
-/// `resource when clear [ID]`
+/// Handles the command `resource when clear [ID]`.
 pub(super) fn clear_conditional(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -365,7 +365,7 @@ pub(super) fn clear_conditional(
     Ok(HandlerOutcome::Changed("the conditional options were removed".into()))
 }
 
-/// `resource defaults [update] [NAME=VALUE]...`
+/// Handles the command `resource defaults [update] [NAME=VALUE]...`.
 pub(super) fn defaults(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     cursor.take_if("update");
     let pairs = cursor.pairs();
@@ -381,7 +381,7 @@ pub(super) fn defaults(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Re
     Ok(HandlerOutcome::Changed("the resource defaults were updated".into()))
 }
 
-/// `resource op defaults [update] [timeout=TIME] [on-fail=...]`
+/// Handles the command `resource op defaults [update] [timeout=TIME] [on-fail=...]`.
 pub(super) fn operation_defaults(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -422,7 +422,7 @@ pub(super) fn operation_default_assignments(defaults: &OperationDefaults) -> Vec
     timeout.into_iter().chain(on_fail).collect()
 }
 
-/// `resource utilization ID NAME=NUMBER...`
+/// Handles the command `resource utilization ID NAME=NUMBER...`.
 pub(super) fn utilization(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = cursor.next("a resource")?;
     let pairs = cursor.pairs();
@@ -451,7 +451,7 @@ pub(super) fn set_utilization(amounts: &mut BTreeMap<String, i64>, pair: Pair<'_
     Ok(())
 }
 
-/// `resource op add ID ACTION [NAME=VALUE]...`
+/// Handles the command `resource op add ID ACTION [NAME=VALUE]...`.
 pub(super) fn operation_add(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -473,7 +473,7 @@ pub(super) fn operation_add(
     Ok(HandlerOutcome::Changed(format!("the operation was added to {}", id.text)))
 }
 
-/// `resource op remove ID ACTION [interval=TIME]`
+/// Handles the command `resource op remove ID ACTION [interval=TIME]`.
 pub(super) fn operation_remove(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,

@@ -15,7 +15,7 @@ struct ParsedSet<'a> {
     others: Vec<Pair<'a>>,
 }
 
-/// `ID... [NAME=VALUE]... {set ID... [NAME=VALUE]...} [setoptions NAME=VALUE...]`
+/// Parses resource sets: `ID... [NAME=VALUE]... {set ID... [NAME=VALUE]...} [setoptions NAME=VALUE...]`.
 fn sets<'a>(
     draft: &Draft,
     cursor: &mut ArgumentCursor<'a>,
@@ -57,7 +57,7 @@ fn id_of(draft: &Draft, pair: Pair<'_>) -> Result<String, CommandError> {
     draft.new_name(Argument { index: pair.index, text: pair.value })
 }
 
-/// `constraint colocation set ...`
+/// Handles the command `constraint colocation set ...`.
 pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let (parsed, options) = sets(draft, cursor)?;
     let (mut id, mut score) = (None, Score::ALWAYS);
@@ -85,7 +85,7 @@ pub(super) fn colocation(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> 
     Ok(HandlerOutcome::Changed(message))
 }
 
-/// `constraint order set ...`
+/// Handles the command `constraint order set ...`.
 pub(super) fn order(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let (parsed, options) = sets(draft, cursor)?;
     let (mut id, mut kind, mut is_symmetric) = (None, OrderKind::Mandatory, true);

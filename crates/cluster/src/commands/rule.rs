@@ -25,7 +25,7 @@ use crate::status::Timestamp;
 /// The maximum nesting depth of conditions, so that no input can overflow the stack.
 const DEPTH_MAX: usize = 32;
 
-/// `constraint location ID rule [NAME=VALUE]... CONDITION`
+/// Handles the command `constraint location ID rule [NAME=VALUE]... CONDITION`.
 pub(super) fn location_rule(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -242,7 +242,7 @@ impl<'a> RuleParser<'a, '_> {
     }
 }
 
-/// `9`, `9-16` or `9-`.
+/// Parses a range of numbers, written as `9`, `9-16` or `9-`.
 fn range(text: &str) -> Option<Range> {
     let (first, last) = text.split_once('-').unwrap_or((text, text));
     let last = if last.is_empty() { None } else { Some(last.parse().ok()?) };

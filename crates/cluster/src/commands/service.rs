@@ -32,7 +32,7 @@ pub(super) fn recovery_name(recovery: RecoveryPolicy) -> &'static str {
     }
 }
 
-/// `domain create NAME [ordered] [restricted] [failback|nofailback] NODE[:PRIORITY]...`
+/// Handles the command `domain create NAME [ordered] [restricted] [failback|nofailback] NODE[:PRIORITY]...`.
 pub(super) fn domain_create(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -95,7 +95,7 @@ fn domain(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>, id: String) -> Res
     Ok(Domain { id, members, is_ordered, is_restricted, fails_back: fails_back.unwrap_or(false) })
 }
 
-/// `domain remove NAME`
+/// Handles the command `domain remove NAME`.
 pub(super) fn domain_remove(
     draft: &mut Draft,
     cursor: &mut ArgumentCursor<'_>,
@@ -110,7 +110,7 @@ pub(super) fn domain_remove(
     Ok(HandlerOutcome::Changed(format!("the domain {} was removed", argument.text)))
 }
 
-/// `domain list`
+/// Handles the command `domain list`.
 pub(super) fn domain_list(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     Ok(HandlerOutcome::Text(render::domains(&draft.configuration).join("\n")))
 }
@@ -136,7 +136,7 @@ fn change(draft: &mut Draft, service: &str, change: impl FnOnce(&mut Policy)) {
     }
 }
 
-/// `service recovery ID POLICY [max-restarts=N per=TIME]`
+/// Handles the command `service recovery ID POLICY [max-restarts=N per=TIME]`.
 pub(super) fn recovery(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let service = service(draft, cursor.next("a service")?)?;
     let argument = cursor.next("restart, relocate, restart-disable or disable")?;
@@ -182,7 +182,7 @@ fn with_restart_limit(recovery: RecoveryPolicy, pairs: &[Pair<'_>]) -> Result<Re
     }
 }
 
-/// `service update ID NAME=VALUE...`
+/// Handles the command `service update ID NAME=VALUE...`.
 pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let service = service(draft, cursor.next("a service")?)?;
     let pairs = cursor.pairs();
@@ -283,14 +283,14 @@ pub(super) fn operate(
     Ok(HandlerOutcome::Admin(AdminOperation::Operate { service, operation, node, is_forced }))
 }
 
-/// `service lock`
+/// Handles the command `service lock`.
 pub(super) fn lock(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     draft.configuration.options.is_locked = true;
     draft.hint("no service is recovered until `shimai service unlock`");
     Ok(HandlerOutcome::Changed("running services continue, and no others are started".into()))
 }
 
-/// `service unlock`
+/// Handles the command `service unlock`.
 pub(super) fn unlock(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     draft.configuration.options.is_locked = false;
     Ok(HandlerOutcome::Changed("services can start again".into()))

@@ -12,7 +12,7 @@ use crate::template::Template;
 /// Arguments of `resource create` that place, group or clone a resource, and so are refused for templates.
 const PLACEMENT_KEYWORDS: [&str; 5] = ["clone", "promotable", "master", "--group", "--with"];
 
-/// `resource template create ID AGENT ...`
+/// Handles the command `resource template create ID AGENT ...`.
 pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = name_and_force(draft, cursor, "a name for the template")?;
     let name = draft.new_name(id)?;
@@ -44,14 +44,14 @@ pub(super) fn create(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     Ok(HandlerOutcome::Changed(format!("the template {name} was created")))
 }
 
-/// `resource template update ID [NAME=VALUE]... [op ...] [meta ...]`
+/// Handles the command `resource template update ID [NAME=VALUE]... [op ...] [meta ...]`.
 pub(super) fn update(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let id = name_and_force(draft, cursor, "a template")?;
     draft.template(id)?;
     resource::change(draft, cursor, id)
 }
 
-/// `resource template delete ID...`
+/// Handles the command `resource template delete ID...`.
 pub(super) fn delete(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let ids = cursor.rest("a template")?;
     for id in &ids {
@@ -64,7 +64,7 @@ pub(super) fn delete(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Resu
     Ok(HandlerOutcome::Changed(format!("the template {} was removed", resource::join_arguments(&ids))))
 }
 
-/// `resource template list`
+/// Handles the command `resource template list`.
 pub(super) fn list(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let line = |template: &Template| {
         let users = draft.configuration.heirs(&template.id);
@@ -74,7 +74,7 @@ pub(super) fn list(draft: &mut Draft, _: &mut ArgumentCursor<'_>) -> Result<Hand
     Ok(HandlerOutcome::Text(draft.configuration.templates.iter().map(line).collect::<Vec<_>>().join("\n")))
 }
 
-/// `resource template config [ID]`
+/// Handles the command `resource template config [ID]`.
 pub(super) fn show(draft: &mut Draft, cursor: &mut ArgumentCursor<'_>) -> Result<HandlerOutcome, CommandError> {
     let only = match cursor.peek() {
         Some(_) => Some(draft.template(cursor.next("a template")?)?.id.clone()),

@@ -24,7 +24,7 @@ pub enum Event<'a> {
     Look(MembershipView),
     /// An entry of the cluster log was applied.
     Followed {
-        /// The applied entry.
+        /// The log entry that was applied to the cluster state.
         entry: &'a Entry,
         /// Whether the entry changed the state.
         is_news: bool,
@@ -116,7 +116,7 @@ pub enum Action {
     Demand {
         /// The node to send the request to.
         node: String,
-        /// The request.
+        /// The operation that the node is asked to run.
         demand: NodeRequest,
     },
     /// Notify the leader that this node declines one of its requests.
@@ -127,7 +127,7 @@ pub enum Action {
     Fence {
         /// The node to fence.
         node: String,
-        /// `off` or `reboot`.
+        /// The fence action: `off` or `reboot`.
         how: String,
         /// The delay before fencing.
         delay: Duration,
@@ -151,7 +151,7 @@ pub enum Action {
     },
     /// Run the program of `policy-exec`. [`Event::Policy`] follows in any case.
     Consult {
-        /// The shell command.
+        /// The shell command that runs the placement policy program.
         program: String,
         /// The program's input.
         question: PolicyInput,

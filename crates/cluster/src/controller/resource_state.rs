@@ -64,7 +64,7 @@ pub(super) struct ResourceState {
     retry_at: Option<Instant>,
     /// The `Disk` step that is waiting for the disks' generations, and since when.
     pending_disk_step: Option<(Ticket, Instant)>,
-    /// The other replica, while it is connected.
+    /// The node of the other replica, while that replica is connected.
     connected_peer: Option<Grantee>,
     /// Whether the peer was lost after the last `Facts`, so that their peer state is stale.
     is_peer_state_stale: bool,

@@ -101,7 +101,7 @@ pub struct ReplicaStatus {
     pub is_serving: bool,
     /// The node with the other copy, if there is one.
     pub peer: Option<String>,
-    /// Its volumes by number.
+    /// The status of the replica's volumes, by volume number.
     pub volumes: BTreeMap<u16, VolumeStatus>,
 }
 

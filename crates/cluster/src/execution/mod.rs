@@ -56,7 +56,7 @@ pub struct NodeRequest {
     pub ticket: OperationId,
     /// The configuration revision that the plan was computed from.
     pub revision: u64,
-    /// The requested operation.
+    /// The operation that the leader asks the node to run.
     pub wish: NodeOperation,
 }
 

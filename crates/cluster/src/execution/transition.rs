@@ -75,21 +75,21 @@ pub enum Action {
     Demand {
         /// The node to send it to.
         node: String,
-        /// The request.
+        /// The operation that the node is asked to run.
         demand: NodeRequest,
     },
     /// Change the volume's grant, then send this promote or demote request to the node.
     Turn {
         /// The node to send it to.
         node: String,
-        /// The request.
+        /// The promote or demote operation that the node is asked to run.
         demand: NodeRequest,
     },
     /// Fence a node. The result is [`Report::Fenced`] or [`Event::Declined`].
     Fence {
         /// The node to fence.
         node: String,
-        /// `reboot` or `off`.
+        /// The fence action: `reboot` or `off`.
         how: String,
         /// The delay before fencing, so that the target can win a fence race.
         delay: Duration,

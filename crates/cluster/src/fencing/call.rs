@@ -45,7 +45,7 @@ pub struct FenceCall {
 pub enum FenceResult {
     /// The agent exited by itself.
     Ended {
-        /// Its exit code.
+        /// The fence agent's exit code.
         code: i32,
         /// The agent's standard output.
         output: String,

@@ -53,7 +53,7 @@ pub enum FenceVerb {
     Reboot,
     /// Switch the node off.
     Off,
-    /// On.
+    /// Switch the node on.
     On,
     /// List the nodes that the device can fence.
     List,

@@ -35,7 +35,7 @@ pub enum HostCheck {
 }
 
 impl HostCheck {
-    /// Reads `pcmk_host_check`.
+    /// Parses a value of the `pcmk_host_check` parameter.
     pub(super) fn parse(text: &str) -> Option<Self> {
         Some(match text {
             "static-list" => Self::StaticList,

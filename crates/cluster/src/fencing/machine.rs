@@ -87,7 +87,7 @@ pub enum Event {
     Requested(FenceRequest),
     /// A fence agent call has finished.
     Ended {
-        /// The call's ticket.
+        /// The id of the fence agent call that has ended.
         ticket: u64,
         /// The call's result.
         answer: FenceResult,

@@ -139,7 +139,7 @@ pub struct FenceRecord {
     pub node: String,
     /// The target's incarnation.
     pub incarnation: Option<Incarnation>,
-    /// `reboot` or `off`.
+    /// The requested fence action: `reboot` or `off`.
     pub verb: FenceVerb,
     /// The names of the requesters.
     pub by: Vec<String>,
@@ -158,7 +158,7 @@ pub struct FenceRecord {
 pub enum FenceOutcome {
     /// The node is confirmed as fenced.
     Confirmed(ConfirmationSource),
-    /// All levels failed.
+    /// Every fencing level failed, so the node was not fenced.
     Failed,
     /// The operation became obsolete.
     Void(VoidReason),

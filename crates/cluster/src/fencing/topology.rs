@@ -31,7 +31,7 @@ pub struct FencingLevel {
 /// The nodes that a fencing level applies to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum LevelTarget {
-    /// One node.
+    /// The fencing level applies to the named node.
     Node(String),
     /// Nodes whose names match a regular expression.
     Names(Pattern),
@@ -50,13 +50,13 @@ pub enum LevelError {
     /// The index is not a number from 1 to 9.
     #[error("level {found:?}: must be 1 to {INDEX_MAX}")]
     Index {
-        /// The invalid index.
+        /// The text that is not a valid fencing level index.
         found: String,
     },
     /// The target has none of the supported forms.
     #[error("target {found:?}: must be a node, regexp%PATTERN or attrib%NAME=VALUE")]
     Target {
-        /// The invalid target.
+        /// The text that is not a valid fencing level target.
         found: String,
     },
     /// The target's regular expression is invalid.

@@ -53,10 +53,10 @@ pub struct Grantee {
 /// The in-sync set and generations from before a forced grant.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct PreForceState {
-    /// As [`Record::in_sync`].
+    /// The in-sync set before the forced grant, in the form of [`Record::in_sync`].
     #[serde(rename = "counted")]
     pub in_sync: BTreeMap<String, Incarnation>,
-    /// As [`Record::generations`].
+    /// The data generations before the forced grant, in the form of [`Record::generations`].
     pub generations: BTreeMap<u16, GenerationChain>,
 }
 
@@ -155,7 +155,7 @@ pub enum GrantEntry {
         found: BTreeMap<u16, u64>,
         /// A new generation for each volume.
         generations: BTreeMap<u16, u64>,
-        /// As in `Grant`.
+        /// The leader whose clock showed that the previous holder's lease has expired, as in `Grant`.
         judged: Option<LeaderId>,
     },
 }

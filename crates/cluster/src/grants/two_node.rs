@@ -43,9 +43,9 @@ const DISK_TIMEOUT: Duration = Duration::from_secs(5);
 /// How one node of a pair makes sure that the other does not continue.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum FailoverMethod {
-    /// It cuts the peer's power.
+    /// The surviving node cuts the peer's power.
     Fencing,
-    /// It wins the vote of the quorum disk.
+    /// The surviving node wins the vote of the quorum disk.
     Register,
 }
 
@@ -83,7 +83,7 @@ pub enum Event {
 /// An action that the two-node failover state machine asks its caller to perform.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Action {
-    /// Propose `Entry::Arm`.
+    /// Propose `Entry::Arm`, the log entry that arms two-node failover.
     Arm {
         /// The latest incarnation of each voter.
         starts: BTreeMap<String, Incarnation>,

@@ -188,7 +188,7 @@ impl Overview {
         }
     }
 
-    /// As JSON.
+    /// Formats the overview as JSON.
     #[must_use]
     pub fn json(&self) -> String {
         serde_json::to_string_pretty(self).expect("strings and numbers always serialize")

@@ -69,7 +69,7 @@ pub(super) struct Milestone {
 /// How many steps of a milestone must be possible.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Required {
-    /// All steps.
+    /// All steps of the milestone must be possible.
     All,
     /// At least this many, whatever happens to the others.
     AtLeast(usize),
@@ -105,7 +105,7 @@ pub(super) struct EdgeFlags {
 }
 
 impl EdgeFlags {
-    /// Order only.
+    /// An edge that only orders two actions, and makes neither depend on the other.
     pub(super) const ORDER_ONLY: Self = Self {
         implies_then: false,
         requires_first: false,

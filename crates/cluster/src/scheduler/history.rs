@@ -42,7 +42,7 @@ enum ResultClass {
 }
 
 impl Scheduler<'_> {
-    /// Replays all histories.
+    /// Replays the recorded operations of all nodes, to derive the state of each service.
     pub(super) fn replay_histories(&mut self) {
         let mut possibly_active = Vec::new();
         let mut nodes: Vec<NodeIndex> = self.nodes().collect();

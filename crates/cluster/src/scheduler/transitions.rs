@@ -13,9 +13,9 @@ use crate::plan::Task;
 struct ServiceTransition {
     /// The nodes on which the service is active.
     active_nodes: Vec<NodeIndex>,
-    /// The assigned node.
+    /// The node that the scheduler has assigned to the service.
     node: Option<NodeIndex>,
-    /// The next role.
+    /// The role that the service has after the plan.
     next_role: Role,
     /// The service must be stopped and started.
     restarts: bool,

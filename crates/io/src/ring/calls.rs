@@ -32,7 +32,7 @@ const ZEROES_BYTES: usize = 1 << 20;
 pub(super) enum Call {
     Disk(DiskCall),
     Socket(SocketCall),
-    /// Ends with `ETIME`.
+    /// Waits for the delay, and then completes with `ETIME`.
     Timeout(Delay),
     /// Ends with 0 if the call with this user data was found and cancelled, else with `ENOENT` or `EALREADY`.
     Cancel(u64),

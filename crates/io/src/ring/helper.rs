@@ -14,7 +14,7 @@ use crate::descriptor::{Descriptor, checked};
 use crate::holes;
 use crate::wake::{Mailbox, Waker};
 
-/// `_IO(0x12, 119)` of linux/fs.h.
+/// The ioctl that discards a range of a block device: `_IO(0x12, 119)` of linux/fs.h.
 pub(super) const BLKDISCARD: libc::Ioctl = 0x1277;
 
 /// A blocking request for the helper thread.

@@ -28,7 +28,7 @@ pub(super) const LINKED: u64 = 1 << 31;
 /// The part of an operation that the next queue entries perform.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// The operation proper.
+    /// The operation's own system call, as opposed to a follow-up sync or poll.
     Main,
     /// Only the sync of a durable write whose link was broken.
     Sync,
@@ -49,11 +49,11 @@ pub(super) enum ZeroMethod {
 pub(super) enum Step {
     /// Another entry has yet to complete.
     Wait,
-    /// Prepare it again.
+    /// The operation is not finished: prepare and submit it again.
     Resubmit,
     /// Hand it to the helper thread.
     Offload(Job),
-    /// It has ended.
+    /// The operation has ended with this result.
     Finished(Result<Outcome, RingError>),
 }
 

@@ -32,7 +32,7 @@ pub enum Pieces {
 }
 
 impl Pieces {
-    /// The runs, in order.
+    /// The pieces of the payload, in order.
     #[must_use]
     pub fn as_slice(&self) -> &[Bytes] {
         match self {
@@ -103,7 +103,7 @@ pub enum Operation {
     ReadAt {
         /// The file to read.
         file: Descriptor,
-        /// First byte.
+        /// The byte offset at which the read starts.
         offset: u64,
         /// The destination. Its length is the number of bytes to read.
         buffer: AlignedBuffer,
@@ -112,7 +112,7 @@ pub enum Operation {
     WriteAt {
         /// The file to write.
         file: Descriptor,
-        /// First byte.
+        /// The byte offset at which the write starts.
         offset: u64,
         /// The data to write.
         pieces: Pieces,
@@ -135,18 +135,18 @@ pub enum Operation {
     ReadAhead {
         /// The file to read ahead.
         file: Descriptor,
-        /// First byte.
+        /// The byte offset at which the read-ahead starts.
         offset: u64,
-        /// How many bytes.
+        /// The number of bytes to read ahead.
         len: u32,
     },
     /// Calls `fallocate` in exactly the given mode, without a fallback.
     Fallocate {
         /// A regular file, or a block device for the modes that zero.
         file: Descriptor,
-        /// First byte.
+        /// The byte offset at which the range starts.
         offset: u64,
-        /// How many bytes.
+        /// The length of the range in bytes.
         len: u64,
         /// The `fallocate` mode.
         mode: FallocateMode,
@@ -156,9 +156,9 @@ pub enum Operation {
     WriteZeroes {
         /// The file to zero.
         file: Descriptor,
-        /// First byte.
+        /// The byte offset of the range to zero.
         offset: u64,
-        /// How many bytes.
+        /// The number of bytes to zero.
         len: u64,
         /// Whether the range may be deallocated.
         may_unmap: bool,
@@ -168,9 +168,9 @@ pub enum Operation {
     Discard {
         /// The file or device.
         file: Descriptor,
-        /// First byte.
+        /// The byte offset of the range to discard.
         offset: u64,
-        /// How many bytes.
+        /// The number of bytes to discard.
         len: u64,
     },
     /// Finds the holes in a regular file, and returns [`Outcome::Holes`].
@@ -225,12 +225,12 @@ pub enum Operation {
     PollAdd {
         /// The descriptor to poll.
         descriptor: Descriptor,
-        /// `POLLIN` and so on.
+        /// The poll(2) events to wait for, such as `POLLIN`.
         events: u32,
     },
     /// Completes after a delay.
     Timeout {
-        /// The delay.
+        /// The time after which the timeout completes.
         after: Duration,
     },
     /// Requests cancellation of another operation. That one completes with [`RingError::Cancelled`], or normally if it
@@ -291,7 +291,7 @@ pub enum Outcome {
     Transferred(usize),
     /// Ranges of bytes that read as zeroes, in order.
     Holes(Vec<Range<u64>>),
-    /// A connection.
+    /// The socket of a newly accepted connection.
     Accepted(OwnedFd),
     /// The `poll(2)` events that occurred.
     Ready(u32),
@@ -342,7 +342,7 @@ pub enum RingError {
         /// The number of bytes requested.
         wanted: u64,
     },
-    /// It was cancelled. How much of it happened is unknown.
+    /// The operation was cancelled. How much of it happened is unknown.
     #[error("{operation} was cancelled")]
     Cancelled {
         /// The name of the operation.
@@ -357,7 +357,7 @@ pub enum RingError {
     /// The ring holds as many operations as it may.
     #[error("{limit} operations are in flight, which is the limit")]
     Full {
-        /// The limit.
+        /// The number of operations that the ring can hold.
         limit: usize,
     },
     /// The operation has invalid arguments.

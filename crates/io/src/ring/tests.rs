@@ -72,7 +72,7 @@ impl Fixture {
         completions
     }
 
-    /// Does one operation.
+    /// Submits one operation and waits for its completion.
     fn perform(&mut self, operation: Operation) -> Completion {
         let key = self.ring.push(operation).unwrap();
         let completion = self.wait(1).remove(0);

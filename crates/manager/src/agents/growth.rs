@@ -102,7 +102,7 @@ impl VolumeDisk {
         .await
     }
 
-    /// The same for a device of the kernel's NBD driver.
+    /// Gives a device of the kernel's NBD driver the size of the volume. `limit` is the timeout.
     pub(super) async fn grow_kernel_device(&self, device: &Path, limit: Duration) -> io::Result<()> {
         let index = device.to_string_lossy().strip_prefix("/dev/nbd").and_then(|index| index.parse().ok());
         let index = index.ok_or(io::ErrorKind::InvalidInput)?;

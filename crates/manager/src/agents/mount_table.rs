@@ -3,7 +3,7 @@
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// One mount.
+/// One entry of the kernel's mount table.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(super) struct MountEntry {
     /// Unique among the mounts of all namespaces.
@@ -29,7 +29,7 @@ pub(super) fn mounts_of(process: &Path) -> Vec<MountEntry> {
         .collect()
 }
 
-/// `ID PARENT MAJOR:MINOR ROOT DIRECTORY OPTIONS [TAG...] - KIND SOURCE OPTIONS`
+/// Parses a line of `mountinfo`: `ID PARENT MAJOR:MINOR ROOT DIRECTORY OPTIONS [TAG...] - KIND SOURCE OPTIONS`.
 fn parse_line(line: &str) -> Option<MountEntry> {
     let (mount_fields, file_system) = line.split_once(" - ")?;
     let mut mount_fields = mount_fields.split(' ');

@@ -175,8 +175,9 @@ pub(super) struct AddressLease {
     until: Instant,
     /// The end time that was last sent to the virtual IP task.
     extended: Instant,
-    /// The same, for a start that is still retrying. After the time has run out, neither is extended until this node knows
-    /// that it was not declared lost: the address may be on another node.
+    /// The end time of the virtual IP's lease, for a start that is still retrying. After the time has run out, neither
+    /// this nor `extended` is extended until this node knows that it was not declared lost: the address may be on
+    /// another node.
     for_start: watch::Sender<Instant>,
 }
 

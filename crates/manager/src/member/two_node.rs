@@ -52,7 +52,7 @@ pub(super) struct TwoNode {
     other: Option<String>,
     /// The mechanism by which this node could continue without its peer.
     tiebreaker: Option<FailoverMethod>,
-    /// That mechanism, if this incarnation may use it now.
+    /// The mechanism in `tiebreaker`, if this incarnation may use it now.
     ready_tiebreaker: Option<FailoverMethod>,
     /// The error from the last access to the quorum disk.
     disk_error: Option<String>,

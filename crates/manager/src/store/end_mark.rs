@@ -48,7 +48,7 @@ pub(super) enum MarkState {
     Valid(Position),
 }
 
-/// The open mark.
+/// The open file that marks the end of the log.
 #[derive(Debug)]
 pub(super) struct EndMark {
     path: PathBuf,

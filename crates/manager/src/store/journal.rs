@@ -149,7 +149,7 @@ pub(super) struct Journal {
     /// The offset up to which space was last reserved.
     reserved: u64,
     has_torn_tail: bool,
-    /// `None` before [`Journal::activate`].
+    /// The file that marks the end of the log, or `None` before [`Journal::activate`].
     mark: Option<EndMark>,
     stamp: Option<FileStamp>,
     is_broken: bool,

@@ -103,7 +103,7 @@ impl StoreError {
     }
 }
 
-/// An open store.
+/// The open on-disk store of a member's Raft log and state.
 #[derive(Debug)]
 pub(crate) struct Store {
     /// The log storage for Raft.

@@ -28,7 +28,7 @@ const SAVE_RETRY: Duration = Duration::from_secs(2);
 /// An applied log entry, and whether it took effect.
 #[derive(Clone, Debug)]
 pub struct AppliedEntry {
-    /// The entry.
+    /// The log entry that was applied.
     pub entry: Entry,
     /// True unless the cluster state refused the entry.
     pub is_news: bool,

@@ -61,7 +61,7 @@ pub(super) enum Caller {
     Newcomer,
 }
 
-/// An incoming request.
+/// A request received from another member.
 #[derive(Debug)]
 pub(super) struct IncomingRequest {
     pub(super) caller: Caller,
@@ -87,7 +87,7 @@ pub enum CallError {
     TimedOut {
         /// The target member.
         node: String,
-        /// The timeout.
+        /// How long the request waited for a reply.
         limit: Duration,
     },
     /// The connection closed before the reply. The request may still have been executed.

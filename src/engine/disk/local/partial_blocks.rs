@@ -40,7 +40,7 @@ pub(super) struct Patch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum Stage {
-    /// It does not hold the block's lock yet.
+    /// The operation does not hold the block's lock yet.
     Unlocked,
     Reading,
     Writing,

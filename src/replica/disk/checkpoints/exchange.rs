@@ -47,7 +47,7 @@ impl Context<'_> {
 #[derive(Debug)]
 #[must_use]
 pub(in crate::replica) enum Outcome {
-    /// Nothing.
+    /// The caller has nothing more to do.
     Continue,
     /// There are too many checkpoints: delete this one on every volume.
     Evict(CheckpointId),

@@ -83,7 +83,7 @@ fn measure(cx: &mut Context<'_>) {
     cx.out.actions.push(Action::Measure { volume: cx.disk.volume.0 });
 }
 
-/// The size limit.
+/// The configured limit on the device's size.
 impl Backing {
     /// The size limit in sectors (DRBD's `u_size`). 0 means no limit.
     pub(in crate::replica) fn size_limit(&self) -> u64 {

@@ -124,7 +124,7 @@ pub(super) fn parse_crm_attribute(arguments: &[String], instance: Option<&str>) 
     Ok(Invocation::Basic(build_request(&options, subject, name)))
 }
 
-/// `crm_attribute --utilization`.
+/// Parses the options of `crm_attribute --utilization`.
 fn parse_utilization(options: &AttributeOptions) -> Result<Invocation, String> {
     let (node, name) = (options.node(), options.value(Flag::Name).ok_or("--name is missing")?);
     if options.has(Flag::Delete) || options.has(Flag::Update) {

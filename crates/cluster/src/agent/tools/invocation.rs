@@ -20,7 +20,7 @@ pub enum Invocation {
     Query(Query, OutputStyle),
     /// A part of the CIB. The tool selects it, so that an expensive expression cannot slow the daemon.
     CibSelection(CibSelection),
-    /// The status, written to a file.
+    /// Write the cluster status to a file.
     StatusFile(StatusFile),
 }
 
@@ -32,7 +32,7 @@ pub enum Query {
     LegacyStatusXml,
     /// The actions that the scheduler plans.
     Transition,
-    /// The recorded operations.
+    /// Asks for the recorded operations of services.
     Operations {
         /// Only those of this resource.
         service: Option<String>,
@@ -43,30 +43,30 @@ pub enum Query {
     Capacity {
         /// The node; `None` is the local node.
         node: Option<String>,
-        /// The attribute.
+        /// The name of the node's utilization attribute to read.
         name: String,
     },
     /// Sets or removes a utilization attribute of a node.
     SetCapacity {
         /// The node; `None` is the local node.
         node: Option<String>,
-        /// The attribute.
+        /// The name of the node's utilization attribute to set.
         name: String,
         /// The new value; `None` removes the attribute.
         value: Option<String>,
     },
     /// A utilization attribute of a resource.
     Utilization {
-        /// The resource.
+        /// The service whose utilization attribute is meant.
         service: String,
-        /// The attribute.
+        /// The name of the utilization attribute.
         name: String,
     },
     /// A meta attribute of a resource.
     Meta {
-        /// The resource.
+        /// The service whose meta attribute is meant.
         service: String,
-        /// The attribute.
+        /// The name of the meta attribute.
         name: String,
     },
     /// Runs a configuration command.

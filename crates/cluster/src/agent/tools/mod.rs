@@ -124,7 +124,7 @@ pub enum ToolRequest {
 /// The scope of an attribute: one node, all nodes, or the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum AttributeScope {
-    /// A node.
+    /// The attribute belongs to one node.
     Node {
         /// The node's name; `None` is the local node.
         name: Option<String>,
@@ -133,7 +133,7 @@ pub enum AttributeScope {
     },
     /// Every node. Valid only for reads.
     AllNodes,
-    /// The cluster.
+    /// The attribute belongs to the whole cluster.
     Cluster,
 }
 
@@ -221,7 +221,7 @@ pub enum NodeQuery {
     OwnNumber,
     /// All members, one per line.
     All,
-    /// The online members, on one line.
+    /// Print the online members, on one line.
     Present,
     /// Whether this node has quorum.
     Quorum,

@@ -60,7 +60,7 @@ pub struct StatusFile {
     pub pid_file: Option<String>,
 }
 
-/// `crm_mon`.
+/// Parses the command-line arguments of `crm_mon`.
 pub(super) fn parse(arguments: &[String]) -> Result<Invocation, String> {
     let options = ParsedOptions::parse(arguments, MONITOR_OPTIONS)?;
     let format = options.value(Flag::Format);

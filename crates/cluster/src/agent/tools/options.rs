@@ -7,9 +7,9 @@ pub(super) type ToolOption<T> = (T, char, &'static [&'static str], TakesValue);
 /// Whether a value follows an option.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) enum TakesValue {
-    /// Never.
+    /// The option never takes a value.
     No,
-    /// Always.
+    /// The option always takes a value.
     Yes,
     /// Only if the next argument is not an option.
     Optional,

@@ -116,7 +116,7 @@ fn address(entry: &ConfigBlock<'_>, instance: &ConfigBlock<'_>) -> Result<Pairs,
     Ok(parameters)
 }
 
-/// `[src ADDRESS] [to] NETWORK [via GATEWAY] [dev INTERFACE] [table TABLE]`
+/// Translates a keepalived route: `[src ADDRESS] [to] NETWORK [via GATEWAY] [dev INTERFACE] [table TABLE]`.
 fn route(entry: &ConfigBlock<'_>) -> Result<Pairs, String> {
     let names = [
         ("src", "source"),

@@ -34,7 +34,7 @@ pub(super) enum EntryKind {
     Unclosed(String, char),
 }
 
-/// A here-document.
+/// A here-document (`<<WORD`) in an imported shell script.
 pub(super) struct HereDocument {
     pub(super) first_line: usize,
     pub(super) text: String,

@@ -188,7 +188,7 @@ pub(super) fn expand_text(line: &str, variables: &Variables) -> String {
     text + rest
 }
 
-/// Splits `NAME=VALUE`.
+/// Splits a shell assignment, `NAME=VALUE`, into name and value.
 pub(super) fn assignment(word: &str) -> Option<(&str, &str)> {
     let (name, value) = word.split_once('=')?;
     let is_name = name_length(name) == name.len() && name.starts_with(|first: char| !first.is_ascii_digit());

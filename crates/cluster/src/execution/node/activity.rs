@@ -25,11 +25,11 @@ pub(super) enum Activity {
     /// Nothing. A stop is treated as for `Confirmed`.
     #[default]
     Unknown,
-    /// It was neither started nor found running: a probe failed, or the agent rejected the start.
+    /// The service was neither started nor found running: a probe failed, or the agent rejected the start.
     Absent,
-    /// It may be running, but has never worked under the cluster: its start failed, or only a probe found it.
+    /// The service may be running, but has never worked under the cluster: its start failed, or only a probe found it.
     Unconfirmed,
-    /// Its start or a recurring monitor succeeded.
+    /// The service's start or a recurring monitor succeeded.
     Confirmed,
 }
 

@@ -21,7 +21,7 @@ use crate::{differences, effective};
 /// The usage from which a thin pool causes a warning. It takes no new disks from 95%.
 const THIN_POOL_WARNING_PERCENT: u8 = 80;
 
-/// One warning.
+/// One warning in the cluster's health report.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct HealthWarning {
@@ -31,7 +31,7 @@ pub struct HealthWarning {
     pub fact: String,
     /// Why it matters, or what causes it.
     pub rule: String,
-    /// The next command.
+    /// The command that the operator should run next.
     pub command: String,
 }
 
@@ -43,7 +43,7 @@ fn warning(subject: &str, fact: impl Into<String>, rule: &str, command: impl Int
 #[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
 pub struct Health {
-    /// `OK`, `DEGRADED` or `NO QUORUM`.
+    /// The cluster's overall health: `OK`, `DEGRADED` or `NO QUORUM`.
     pub status: &'static str,
     /// The most urgent first.
     pub warnings: Vec<HealthWarning>,

@@ -74,6 +74,8 @@ impl Threads {
         self.results.len()
     }
 
+    /// Queues a call for the back end that uses epoll and disk threads.
+    ///
     /// # Safety
     /// As for `Driver::push`.
     pub(super) unsafe fn push(&mut self, submission: &Submission<'_>) {

@@ -39,16 +39,16 @@ struct Socket {
     /// The events that epoll watches for, or `None` if the descriptor has not been added.
     interest: Option<u32>,
     input: Input,
-    /// Oldest first.
+    /// The calls that wait for this socket, oldest first.
     waiters: Vec<Waiter>,
 }
 
 /// What is known about a socket's receive queue.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Input {
-    /// It may hold data.
+    /// The socket's receive queue may hold data.
     Unknown,
-    /// It was emptied after the last event.
+    /// The socket's receive queue was emptied after the last event.
     Drained,
     /// One of `MARKS` or `FAILURES` was reported, so a short receive proves nothing.
     Marked,

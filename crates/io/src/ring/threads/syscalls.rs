@@ -98,6 +98,8 @@ pub(super) fn shutdown(fd: RawFd, how: i32) -> i32 {
     status(unsafe { libc::shutdown(fd, how) })
 }
 
+/// Closes a file descriptor with close(2).
+///
 /// # Safety
 /// The caller must own the descriptor, and must not use it again.
 pub(super) unsafe fn close(fd: RawFd) -> i32 {

@@ -47,6 +47,8 @@ impl Uring {
         self.ring.completion().len()
     }
 
+    /// Queues a call on the io_uring submission queue.
+    ///
     /// # Safety
     /// As for `Driver::push`.
     pub(super) unsafe fn push(&mut self, submission: &Submission<'_>) {

@@ -90,7 +90,7 @@ fn option(word: &str) -> Option<String> {
     (!word.starts_with("$id=")).then(|| word.trim_start_matches('$').to_owned())
 }
 
-/// `[$id=ID] [$role=ROLE] [SCORE:] CONDITION`
+/// Translates a crmsh rule, `[$id=ID] [$role=ROLE] [SCORE:] CONDITION`, to shimai's arguments.
 fn rule(written: &[&str]) -> Result<Words, String> {
     let count = written.iter().take_while(|word| word.contains('=') || word.ends_with(':')).count();
     let translate = |word: &&str| match (word.ends_with(':'), score(word)) {

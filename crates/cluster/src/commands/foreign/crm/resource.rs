@@ -206,7 +206,7 @@ fn container_meta(id: &str, sections: &[AttributeSection<'_>], messages: &mut Ve
     meta
 }
 
-/// `node [$id=ID | ID:] NAME[:TYPE] [attributes ...] [utilization ...]`
+/// Translates crmsh's `node [$id=ID | ID:] NAME[:TYPE] [attributes ...] [utilization ...]`.
 fn node(words: &[&str], messages: &mut Vec<ImportStep>) -> Result<Vec<ImportStep>, String> {
     let at =
         words.iter().position(|word| !word.ends_with(':') && !word.contains('=')).ok_or_else(|| unsupported("node"))?;
@@ -223,7 +223,7 @@ fn node(words: &[&str], messages: &mut Vec<ImportStep>) -> Result<Vec<ImportStep
     Ok(steps)
 }
 
-/// `alert ID PATH [attributes ...] [meta ...] [select KIND...] [to RECIPIENT]...`
+/// Translates crmsh's `alert ID PATH [attributes ...] [meta ...] [select KIND...] [to RECIPIENT]...`.
 fn alert(id: &str, path: &str, words: &[&str]) -> Result<Vec<ImportStep>, String> {
     let mut parts = words.split(|word| *word == "to");
     let mut halves = parts.next().unwrap_or_default().split(|word| *word == "select");
