@@ -230,7 +230,7 @@ impl Resource {
                 self.settle_blocked(volume);
                 self.settle_checkpoints(volume);
             }
-            self.settle_membership();
+            self.apply_in_sync_set();
             self.settle_deferred_states();
             for peer in self.peers.indices() {
                 self.volumes.indices().for_each(|volume| self.settle_generation_before_resync(volume, peer));

@@ -6,7 +6,7 @@
 //!
 //! Invariant: the replica learns that a client has opened a volume before the client does.
 //!
-//! `nbd_clients` manages the clients' memory.
+//! `clients` manages the clients' memory.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::net::{IpAddr, SocketAddr};

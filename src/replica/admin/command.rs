@@ -43,7 +43,7 @@ pub(in crate::replica) struct Commands {
     pub(super) resolving: Option<CommandId>,
     down: Option<CommandId>,
     /// Commands that wait for the last writes of a closed connection to finish.
-    pub(in crate::replica) takeovers: Vec<CommandId>,
+    pub(in crate::replica) awaiting_drain: Vec<CommandId>,
     /// True if this node has asked a Primary with a fencing policy to agree to the disconnect.
     disconnect_requested: bool,
     /// Peers to disconnect at the end of this event.
@@ -126,7 +126,7 @@ impl Resource {
             }
             Command::WaitConnect => return self.commands.wait_connect.push(id),
             Command::WaitSync { volume } => return self.commands.wait_sync.push((VolumeIndex(volume), id)),
-            Command::Part { keeps_secondary } => return self.disconnect_for_takeover(id, keeps_secondary),
+            Command::Part { keeps_secondary } => return self.close_previous_holder(id, keeps_secondary),
             Command::Vouch { is_own } => self.confirm_in_sync(is_own),
             Command::StepDown => {
                 self.commands.demotion_with_open_clients = Some(id);
@@ -520,7 +520,7 @@ impl Resource {
         self.settle_detaching();
         self.settle_invalidations();
         self.settle_waiting();
-        self.settle_takeover();
+        self.settle_close();
         self.settle_down();
     }
 

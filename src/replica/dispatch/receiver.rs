@@ -1,4 +1,5 @@
-//! Calls the receiving side, and routes its outcomes.
+//! Calls the receiving side, and routes its outcomes: the peer's writes and reads, its barriers, and the flush that
+//! precedes each `BarrierAck`.
 
 use bytes::Bytes;
 
@@ -130,7 +131,7 @@ impl Resource {
         let (from, header) = (&mut self.peers[peer], WriteHeader { volume, peer, range, for_diskless });
         let key =
             self.receiver.accept_write(&mut from.receiver, &mut from.volumes[volume].receiver, header, incoming, view);
-        self.with_receiver(volume, peer, |receiver, context| receiver.acknowledge_receipt(context, key));
+        self.with_receiver(volume, peer, |receiver, context| receiver.on_write_received(context, key));
         match self.conflicting_local_write(volume, peer, range) {
             Some(own) => self.begin_write_conflict(key, own),
             None => self.advance_peer_write(key, ReceiverState::lock_range),

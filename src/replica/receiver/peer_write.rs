@@ -196,8 +196,9 @@ impl ReceiverState {
     }
 
     /// Counts an accepted write, applies the receive throttle, and acknowledges the receipt for protocol B.
+    /// Protocol C acknowledges only after the disk write.
     #[inline]
-    pub(in crate::replica) fn acknowledge_receipt(&self, context: &mut Context<'_>, key: PeerWriteKey) {
+    pub(in crate::replica) fn on_write_received(&self, context: &mut Context<'_>, key: PeerWriteKey) {
         let PeerWrite { header: WriteHeader { range, .. }, flags, block_id, .. } = self.writes[key];
         context.counters.sectors_received += range.sectors;
         context.counters.application_sectors += range.sectors;

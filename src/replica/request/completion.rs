@@ -86,16 +86,19 @@ impl Resource {
         if self.blocks_peer_write(write) {
             return self.restart_at_queue_end(write);
         }
-        if self.lease.gate().is_managed() && self.is_saved(write) && !Mutant::ReplyAfterInSyncCopyRefused.active() {
+        if self.lease.gate().is_managed()
+            && self.is_on_current_replica(write)
+            && !Mutant::ReplyAfterInSyncCopyRefused.active()
+        {
             self.report_replicas_without(write);
         }
-        let lacks_replica = self.suspended_no_data && !self.is_saved(write);
+        let lacks_replica = self.suspended_no_data && !self.is_on_current_replica(write);
         if lacks_replica || !self.may_send_replies(volume) {
             let state = &mut self.requests.writes[write];
             state.freeze();
             state.lacked_replica |= lacks_replica;
             self.volumes[volume].requests.frozen.push(Frozen::Write(write));
-        } else if lacked_replica && !self.is_saved(write) && self.reaches_data(volume) {
+        } else if lacked_replica && !self.is_on_current_replica(write) && self.reaches_data(volume) {
             self.restart_write(write);
             self.retire(write);
         } else {
@@ -109,21 +112,23 @@ impl Resource {
         match self.requests.writes[write].net[peer] {
             Net::Sent | Net::Retry => false,
             Net::Accepted => {
-                self.peers[peer].settings.protocol != ReplicationProtocol::C && self.is_saved_locally(write)
+                self.peers[peer].settings.protocol != ReplicationProtocol::C && self.is_on_current_disk(write)
             }
             Net::NotSent | Net::Written | Net::Refused | Net::Lost => true,
         }
     }
 
     /// True if an up-to-date replica has the write. A resync target does not count, because it cannot serve reads.
-    /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect.
-    fn is_saved(&self, write: WriteKey) -> bool {
+    /// Neither does an unreachable peer, whose data the local disk may overwrite on reconnect. The write need not
+    /// be durable yet.
+    fn is_on_current_replica(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         let on_peer = |peer: PeerIndex| state.net[peer] == Net::Written && self.is_peer_up_to_date(state.volume, peer);
-        self.is_saved_locally(write) || (!state.lacked_replica && self.peers.indices().any(on_peer))
+        self.is_on_current_disk(write) || (!state.lacked_replica && self.peers.indices().any(on_peer))
     }
 
-    pub(in crate::replica) fn is_saved_locally(&self, write: WriteKey) -> bool {
+    /// True if the local disk is UpToDate and has completed the write, which need not be durable yet.
+    pub(in crate::replica) fn is_on_current_disk(&self, write: WriteKey) -> bool {
         let state = &self.requests.writes[write];
         state.local == Local::Done && self.volumes[state.volume].disk_state == DiskState::UpToDate
     }
@@ -132,8 +137,8 @@ impl Resource {
         let state = &mut self.requests.writes[write];
         state.stage = Stage::Completed;
         let (volume, parent) = (state.volume, state.parent);
-        let saved = self.is_saved(write);
-        if saved && self.requests.writes[write].local == Local::Failed {
+        let succeeded = self.is_on_current_replica(write);
+        if succeeded && self.requests.writes[write].local == Local::Failed {
             self.note_disk_missed_write(volume);
         }
         let state = &mut self.requests.writes[write];
@@ -149,8 +154,8 @@ impl Resource {
                 self.close_epoch_after_write(write, peer);
             }
         }
-        let failure =
-            (!saved).then(|| if self.volumes[volume].has_disk() { RequestError::Disk } else { RequestError::NoData });
+        let failure = (!succeeded)
+            .then(|| if self.volumes[volume].has_disk() { RequestError::Disk } else { RequestError::NoData });
         self.finish_piece(parent, failure);
         self.reply_to_deferred_reads(write, failure);
     }

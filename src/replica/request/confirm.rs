@@ -23,7 +23,7 @@ impl Resource {
             && !settings.barrier_delay.is_zero()
             && self.has_feature(peer, Features::WORDS)
             && state.net[peer] == Net::Written
-            && self.is_saved_locally(write)
+            && self.is_on_current_disk(write)
             && self.is_peer_current(state.volume, peer);
         let due = self.out.now + settings.barrier_delay;
         if may_wait { self.peers[peer].log.close_by(due) } else { self.close_epoch(peer) }

@@ -1,6 +1,7 @@
 //! Step 6 of a write, reply: the client gets its reply when all pieces are completed.
 //!
-//! While a new generation is not durable or the reply gate is closed, finished pieces wait in `frozen`, in order.
+//! While a new generation is not durable or the reply gate is closed, pieces whose I/O is done wait in `frozen`, in
+//! order. They are not completed yet, so they keep their range locks.
 
 use bytes::Bytes;
 
@@ -34,15 +35,15 @@ impl Resource {
         let state = &self.volumes[volume];
         state
             .requests
-            .reply_gate
+            .awaited_superblock
             .zip(state.disk.as_ref())
             .is_some_and(|(version, disk)| !disk.writer.is_durable(version))
     }
 
     /// Resumes the replies and peer writes that waited for a superblock to become durable.
     pub(in crate::replica) fn open_gates(&mut self, volume: VolumeIndex) {
-        if self.volumes[volume].requests.reply_gate.is_some() && self.may_send_replies(volume) {
-            self.volumes[volume].requests.reply_gate = None;
+        if self.volumes[volume].requests.awaited_superblock.is_some() && self.may_send_replies(volume) {
+            self.volumes[volume].requests.awaited_superblock = None;
             self.release_frozen(volume);
         }
         self.open_peer_write_gate(volume);

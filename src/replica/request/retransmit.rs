@@ -23,7 +23,7 @@ impl Resource {
         let state = &self.requests.writes[write];
         state.is_completed()
             && matches!(state.net[peer], Net::Sent | Net::Accepted | Net::Written)
-            && !self.is_saved_locally(write)
+            && !self.is_on_current_disk(write)
     }
 
     /// Keeps a write for retransmission if only the lost peer had it, and returns true if so. It keeps its epoch

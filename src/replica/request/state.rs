@@ -31,7 +31,7 @@ pub(in crate::replica) struct VolumeRequests {
     /// Requests whose reply waits for a new generation or the reply gate, oldest first.
     pub(in crate::replica) frozen: Vec<Frozen>,
     /// The superblock version that must be durable before any reply is sent.
-    pub(in crate::replica) reply_gate: Option<u64>,
+    pub(in crate::replica) awaited_superblock: Option<u64>,
     /// Pieces of application writes between submission and completion.
     pub(in crate::replica) writes_running: usize,
     pub(in crate::replica) flushes: KeyedSlab<FlushKey, Flush>,

@@ -124,7 +124,7 @@ impl Resource {
             ErrorAction::MarkInconsistent => {
                 self.set_disk_state(volume, DiskState::Inconsistent);
                 // Acknowledge writes that only the peer has once the local superblock says Inconsistent.
-                self.volumes[volume].requests.reply_gate = self.superblock_changed(volume);
+                self.volumes[volume].requests.awaited_superblock = self.superblock_changed(volume);
             }
             ErrorAction::Keep => {}
         }
@@ -218,7 +218,7 @@ impl Resource {
                 self.run_handler(Handler::LocalIoError, Some(volume), None);
             }
             self.set_disk_state(volume, DiskState::Failed);
-            self.volumes[volume].requests.reply_gate = None;
+            self.volumes[volume].requests.awaited_superblock = None;
             self.on_disk_failed(volume);
         }
         for peer in unconfirmed {
@@ -287,7 +287,7 @@ impl Resource {
 
     fn release_disk(&mut self, volume: VolumeIndex) {
         let waiters = self.with_backing(volume, Backing::release);
-        self.volumes[volume].requests.reply_gate = None;
+        self.volumes[volume].requests.awaited_superblock = None;
         self.volumes[volume].receiver.await_superblock(None);
         self.set_disk_state(volume, DiskState::Diskless);
         self.on_disk_released(volume);

@@ -217,7 +217,7 @@ impl Resource {
             state.generations.exposed = theirs.current;
             return;
         }
-        let pending = state.requests.reply_gate.is_some_and(|version| !disk.writer.is_durable(version));
+        let pending = state.requests.awaited_superblock.is_some_and(|version| !disk.writer.is_durable(version));
         let parent = generations.bitmap[index];
         let lacks_new_uuid = pending && !parent.is_none();
         state.generations.exposed = if lacks_new_uuid { parent } else { generations.current };
@@ -416,7 +416,7 @@ impl Resource {
     fn publish_generation(&mut self, volume: VolumeIndex, began: Option<u64>) {
         let Some(current) = self.superblock(volume.0).map(|superblock| superblock.generations.current) else { return };
         let version = self.superblock_changed(volume);
-        self.volumes[volume].requests.reply_gate = version;
+        self.volumes[volume].requests.awaited_superblock = version;
         self.volumes[volume].after_superblock(Then::SendGeneration);
         let number = self.volumes[volume].settings.number;
         self.log(LogLevel::Info, format!("volume {number}: new data generation {current}"));

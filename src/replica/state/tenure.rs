@@ -59,7 +59,7 @@ impl Resource {
 
     /// Makes a Secondary's disk UpToDate or Outdated according to the in-sync set, if no peer disk can be compared.
     /// Called after each event.
-    pub(in crate::replica) fn settle_membership(&mut self) {
+    pub(in crate::replica) fn apply_in_sync_set(&mut self) {
         let Some(is_in_sync) = self.lease.is_in_sync_set().filter(|_| self.role == Role::Secondary) else { return };
         for volume in self.volumes.indices() {
             let has_no_disk_to_compare = |peer: PeerIndex| {
@@ -97,7 +97,7 @@ impl Resource {
                 self.on_replica_lost(peer);
             }
         }
-        if !self.is_saved_locally(write) {
+        if !self.is_on_current_disk(write) {
             self.lease.report_own_loss(&mut self.out);
         }
     }
@@ -209,8 +209,9 @@ impl Resource {
         }
     }
 
-    /// Ends the connection to the previous grant holder. Replies when all writes received on it are on disk.
-    pub(in crate::replica) fn disconnect_for_takeover(&mut self, id: CommandId, keeps_secondary: bool) {
+    /// Performs the promotion step `Close`, which arrives as `Command::Part`: ends the connection to the previous grant
+    /// holder. Replies when all writes received on it are on disk.
+    pub(in crate::replica) fn close_previous_holder(&mut self, id: CommandId, keeps_secondary: bool) {
         let is_kept = |peer: &PeerIndex| keeps_secondary && self.peers[*peer].role == Role::Secondary;
         for peer in self.peers.indices().filter(|peer| !is_kept(peer)).collect::<Vec<_>>() {
             self.lose_connection(
@@ -219,13 +220,13 @@ impl Resource {
                 "this node takes over from the previous Primary",
             );
         }
-        self.commands.takeovers.push(id);
+        self.commands.awaiting_drain.push(id);
     }
 
     /// Replies to `Part` commands once all peer writes are on disk. Called after each event.
-    pub(in crate::replica) fn settle_takeover(&mut self) {
-        if !self.commands.takeovers.is_empty() && self.peers.indices().all(|peer| self.is_drained(peer)) {
-            for id in std::mem::take(&mut self.commands.takeovers) {
+    pub(in crate::replica) fn settle_close(&mut self) {
+        if !self.commands.awaiting_drain.is_empty() && self.peers.indices().all(|peer| self.is_drained(peer)) {
+            for id in std::mem::take(&mut self.commands.awaiting_drain) {
                 self.reply_to_command(id, Ok(()));
             }
         }

@@ -577,7 +577,7 @@ impl Controller {
         }
         for action in actions {
             match action {
-                LeaderAction::Confirm { round: transition } => self.actions.push(Action::Confirm(transition)),
+                LeaderAction::Confirm { round } => self.actions.push(Action::Confirm(round)),
                 LeaderAction::Answer { node, answer: reply } => {
                     self.actions.push(Action::Answer { node, answer: reply })
                 }
@@ -592,10 +592,11 @@ impl Controller {
         }
     }
 
-    pub(super) fn on_confirmed(&mut self, transition: u64, is_confirmed: bool) {
+    /// Handles the result of a round in which a majority was asked to confirm this member's leadership.
+    pub(super) fn on_confirmed(&mut self, round: u64, is_confirmed: bool) {
         self.drive_grants(match is_confirmed {
-            true => LeaderEvent::Confirmed { round: transition },
-            false => LeaderEvent::Unconfirmed { round: transition },
+            true => LeaderEvent::Confirmed { round },
+            false => LeaderEvent::Unconfirmed { round },
         });
     }
 }

@@ -19,6 +19,22 @@
 //! | The node's `Holder` | `RoleStep::Close`, `Disk` and `Serve` | The grant, not the call, starts these steps. |
 //! | The daemon | `Order::Serve` | `Indices::action_for` turns it into the replica's `Command::Primary`. |
 //!
+//! These released names do not say what they mean:
+//!
+//! | Name | Meaning |
+//! |---|---|
+//! | `Event::Look` | Supplies the membership view, and runs all work that is due. |
+//! | `Event::Reign` | This member became the leader, or is not the leader. |
+//! | `Action::Insist` | Propose a log entry repeatedly until it is committed. |
+//! | `Demand` (event, action) | The leader's request that a node run an operation. |
+//! | `NodeRequest::wish` | The operation in such a request. |
+//! | `transition::Action::Turn` | A promote or demote request, which changes the grant first. |
+//! | `OperationId::round` | The transition number. In `grants`, `round` numbers a leadership confirmation. |
+//! | `Order::Acquaint` | Gives the replica its data for the cluster handshake. |
+//! | `Order::Standing` | Sets whether the local replica is in the in-sync set. |
+//! | `Order::Vouch` | Checks that a node's copy is complete, before it joins the in-sync set. |
+//! | `Order::Part` | Closes the connection to the previous holder: the order for `RoleStep::Close`. |
+//!
 //! The same code runs in `manager` and in the simulator, where its orders also go to the real replica code.
 //!
 //! Handled elsewhere: the Raft log, member connections, running agents and fence devices, and two-node failover

@@ -36,7 +36,7 @@ pub(super) enum OrderPurpose {
     Call(WaitingCall),
     /// The holder's promotion or demotion step with this ticket.
     Step(Ticket),
-    /// Propose this `Count` if the replica is still complete. Otherwise the holder asks again later.
+    /// Propose this `GrantEntry::Count` if the replica is still complete. Otherwise the holder asks again later.
     Count(grants::GrantEntry),
     /// The order ends the tenure.
     Release,

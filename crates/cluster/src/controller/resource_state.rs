@@ -227,7 +227,9 @@ impl Controller {
                 self.resource_states.entry(resource.clone()).or_default().advancing = Some(generations.clone());
                 self.send_order(&resource, Order::Advance(generations));
             }
-            HolderAction::Suspend { resource, .. } | HolderAction::End { resource, .. } => self.release_grant(resource),
+            HolderAction::Suspend { resource, .. } | HolderAction::End { resource, .. } => {
+                self.abdicate_replica(resource)
+            }
             HolderAction::Kill { resource } => {
                 self.log(
                     LogLevel::Error,
@@ -360,11 +362,12 @@ impl Controller {
             .then(|| resource_state.ungranted_since.unwrap_or(self.now));
         if resource_state.ungranted_since.take_if(|since| self.now.since(*since) >= FORCE_TIMEOUT).is_some() {
             self.log(LogLevel::Warn, format!("{resource}: this node is Primary without a grant, and demotes itself"));
-            self.release_grant(resource.to_owned());
+            self.abdicate_replica(resource.to_owned());
         }
     }
 
-    fn release_grant(&mut self, resource: String) {
+    /// Demotes the replica immediately, and forgets its permit and role step. The grant record does not change.
+    fn abdicate_replica(&mut self, resource: String) {
         let resource_state = self.resource_states.entry(resource.clone()).or_default();
         (resource_state.permit, resource_state.step, resource_state.pending_disk_step) = (None, None, None);
         self.send_tracked_order(OrderPurpose::Release, resource, Order::Abdicate);

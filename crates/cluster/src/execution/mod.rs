@@ -43,7 +43,7 @@ pub use self::{
 pub struct OperationId {
     /// The leader that sent the request.
     pub leader: LeaderId,
-    /// The number of that leader's transition.
+    /// The number of that leader's transition. It is unrelated to the rounds that confirm leadership.
     pub round: u64,
     /// The index of the step in that transition.
     pub step: usize,

@@ -394,6 +394,7 @@ impl Transition {
     }
 
     fn action_for(&self, index: usize) -> Option<Action> {
+        // `round` is the released name of the transition number.
         let operation_id = OperationId { leader: self.leader, round: self.number, step: index };
         let step = &self.steps[index];
         let node = step.description.action.node.clone();

@@ -32,7 +32,7 @@ pub enum Event {
         /// The ticket of the step.
         ticket: Ticket,
     },
-    /// The result of `Step::Disk`: the generations on the local disks, sent as soon as they are attached.
+    /// The result of `RoleStep::Disk`: the generations on the local disks, sent as soon as they are attached.
     Disk {
         /// The ticket of the step.
         ticket: Ticket,
@@ -55,7 +55,7 @@ pub enum Event {
         /// The node whose replica is back.
         node: String,
     },
-    /// The state of the connected peer replica. Sent repeatedly.
+    /// Reports the state of the connected peer replica. Sent repeatedly.
     Meets {
         /// The resource's name.
         resource: String,
@@ -73,7 +73,7 @@ pub enum Event {
         /// The generations that `Advance` requested.
         generations: BTreeMap<u16, u64>,
     },
-    /// The generations that are currently durable on the local disks. Sent repeatedly.
+    /// Reports the generations that are currently durable on the local disks. Sent repeatedly.
     Carries {
         /// The resource's name.
         resource: String,
@@ -387,7 +387,7 @@ impl Holder {
                 lease.renew(*epoch, ends);
             }
         }
-        // Something may have waited for the lease: the caller settles all seats after this.
+        // Something may have waited for the lease: the caller settles the lease state of every resource after this.
     }
 
     fn holds_any_grant(&self) -> bool {

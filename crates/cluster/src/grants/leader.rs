@@ -244,11 +244,11 @@ impl Leader {
         }
         let mut grants = renewal.grants.clone();
         grants.retain(|resource, epoch| {
-            let is_open = term.proposed.contains_key(resource);
+            let has_pending_proposal = term.proposed.contains_key(resource);
             let record = state.grants.record(resource);
             let is_valid =
                 |record: &Record| record.epoch == *epoch && record.is_held_by(&renewal.node, renewal.incarnation);
-            !is_open && record.is_some_and(is_valid)
+            !has_pending_proposal && record.is_some_and(is_valid)
         });
         if latest(state, &renewal.node) != Some(renewal.incarnation) || grants.is_empty() {
             return;

@@ -75,7 +75,8 @@ struct HeldGrant {
     stage: RoleStage,
     /// When the lease expires; `None` before the first renewal.
     expires_at: Option<Instant>,
-    is_open: bool,
+    /// True from the start of `RoleStep::Serve` until the replica is quiesced or its sessions are suspended.
+    admits_clients: bool,
     /// The generations that every required replica has durably.
     durable: BTreeMap<u16, u64>,
     /// The generations that were last requested with `Advance`.
@@ -167,7 +168,7 @@ impl LeaseState {
             tenure,
             stage: RoleStage::Ready(first),
             expires_at: None,
-            is_open: false,
+            admits_clients: false,
             durable: BTreeMap::new(),
             advancing: BTreeMap::new(),
             disk_generations: Vec::new(),
@@ -200,8 +201,8 @@ impl LeaseState {
 
     /// Closes client sessions with errors and stops services. The tenure may continue.
     fn suspend(&mut self, context: &mut HolderContext<'_>) {
-        let Some(held) = self.held.as_mut().filter(|held| held.is_open) else { return };
-        held.is_open = false;
+        let Some(held) = self.held.as_mut().filter(|held| held.admits_clients) else { return };
+        held.admits_clients = false;
         self.stopping.get_or_insert((held.expires_at.unwrap_or(context.now).min(context.now), false));
         let (resource, tenure) = (context.resource.to_owned(), held.tenure);
         context.actions.push(Action::Suspend { resource, tenure });
@@ -273,7 +274,7 @@ impl LeaseState {
         if expected != ticket {
             return;
         }
-        held.is_open &= step != RoleStep::Quiesce;
+        held.admits_clients &= step != RoleStep::Quiesce;
         held.stage = match step {
             RoleStep::Close => RoleStage::Ready(RoleStep::Disk),
             RoleStep::Disk => held.stage,
@@ -386,7 +387,7 @@ impl HeldGrant {
 
     /// When sessions end, unless the lease is renewed before.
     fn suspend_at(&self, settings: &Settings) -> Option<Instant> {
-        self.expires_at.filter(|_| self.is_open && !settings.freezes).map(|ends| ends + settings.timing.lease())
+        self.expires_at.filter(|_| self.admits_clients && !settings.freezes).map(|ends| ends + settings.timing.lease())
     }
 
     fn has_lost(&self, node: &str) -> bool {
@@ -415,7 +416,7 @@ impl HeldGrant {
         {
             self.pending_counts.insert(replica.node.clone(), (replica.incarnation, claim.version));
         }
-        self.update_required(record, context);
+        self.sync_data_path(record, context);
         let Some(entry) = wanted else { return };
         let is_fresh = |(last, at): &(GrantEntry, Instant)| {
             *last == entry && context.now.since(*at) < context.settings.timing.renewal()
@@ -470,8 +471,9 @@ impl HeldGrant {
         has_parents.then_some(GrantEntry::Bumped { claim })
     }
 
-    /// Updates `required`, and sends the data path any new generations and permit.
-    fn update_required(&mut self, record: &Record, context: &mut HolderContext<'_>) {
+    /// Brings the data path in line with the record: starts writing its new generations, updates the `required`
+    /// replicas, and sends the permit if it has changed.
+    fn sync_data_path(&mut self, record: &Record, context: &mut HolderContext<'_>) {
         let resource = || context.resource.to_owned();
         let current = record.current();
         let mut target: BTreeSet<String> = record.counted.keys().chain(self.pending_counts.keys()).cloned().collect();
@@ -507,7 +509,7 @@ impl HeldGrant {
         if step == RoleStep::Serve && !(is_live && has_stopped && self.durable == record.current()) {
             return;
         }
-        self.is_open |= step == RoleStep::Serve;
+        self.admits_clients |= step == RoleStep::Serve;
         *context.last_ticket += 1;
         let ticket = Ticket(*context.last_ticket);
         self.stage = RoleStage::Running(step, ticket);
