@@ -27,7 +27,7 @@ pub struct CommandSpec {
 
 macro_rules! commands {
     ($($path:literal $grammar:literal $handler:expr, $description:literal $example:literal;)*) => {
-        &[$(CommandSpec { path: $path, grammar: $grammar, description: $description, example: $example, handler: $handler }),*]
+        &[$(CommandSpec { path: $path, grammar: $grammar, sentence: $description, example: $example, handler: $handler }),*]
     };
 }
 
