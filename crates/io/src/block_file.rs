@@ -420,7 +420,8 @@ impl BlockFile {
     /// `lseek` fails.
     pub fn next_data(&self, offset: u64) -> Result<Option<Range<u64>>, BlockFileError> {
         use nix::unistd::Whence;
-        let size = self.size();
+        // The store may have grown since it was opened.
+        let size = self.measure_size()?;
         if offset >= size {
             return Ok(None);
         }
@@ -593,6 +594,15 @@ mod tests {
         assert!(data.contains(&(SIZE / 2)) && data.end < SIZE, "{data:?}");
         assert_eq!(file.next_data(data.end).unwrap(), None);
         assert_eq!(file.next_data(SIZE).unwrap(), None);
+    }
+
+    #[test]
+    fn next_data_finds_data_in_the_range_that_was_added_after_opening() {
+        let grown = tempfile::NamedTempFile::new().unwrap();
+        grown.as_file().set_len(SIZE).unwrap();
+        let file = BlockFile::open(grown.path(), Mode::default()).unwrap();
+        std::os::unix::fs::FileExt::write_all_at(grown.as_file(), &[1; 4096], 2 * SIZE).unwrap();
+        assert!(file.next_data(SIZE).unwrap().is_some_and(|data| data.contains(&(2 * SIZE))));
     }
 
     #[test]
