@@ -105,7 +105,7 @@ impl Process {
             state: &self.state,
             voters: &self.voters,
             is_leading: self.leader_term.is_some(),
-            epoch: self.raft.store.epoch,
+            charter: self.raft.store.epoch,
             means: sim.profile.means.filter(|means| *means == FailoverMethod::Fencing || self.has_two_voters()),
             is_vetoed: false,
         }

@@ -126,7 +126,7 @@ pub struct View<'a> {
     /// Whether this node is the leader.
     pub is_leading: bool,
     /// The voter-set epoch in the cluster store. `state` gets it later.
-    pub epoch: Charter,
+    pub charter: Charter,
     /// The failover method. `None` unless each node has half of the votes and the peer cannot be using a different
     /// method.
     pub means: Option<FailoverMethod>,
@@ -245,7 +245,7 @@ impl TwoNodeFailover {
     #[must_use]
     pub fn readiness(&self, now: Instant, view: View<'_>) -> Option<FailoverMethod> {
         self.failover_method(view)
-            .filter(|method| *method == FailoverMethod::Fencing || self.vote(now, view.epoch) == Vote::Free)
+            .filter(|method| *method == FailoverMethod::Fencing || self.vote(now, view.charter) == Vote::Free)
     }
 
     /// The state of the quorum disk's vote when it was last read.
@@ -352,7 +352,7 @@ impl TwoNodeFailover {
 
     fn rewrite_voters(&mut self, view: View<'_>, dead: Option<String>, since: Instant, actions: &mut Vec<Action>) {
         self.stage = FailoverStage::Rewriting;
-        let epoch = Charter { number: view.epoch.number + 1, random: next_generation(&mut self.seed) };
+        let epoch = Charter { number: view.charter.number + 1, random: next_generation(&mut self.seed) };
         actions.push(Action::Rewrite { charter: epoch, dead, since });
     }
 
@@ -395,7 +395,7 @@ impl TwoNodeFailover {
     /// Keeps this node's mark on the quorum disk in line with the stage. A winning claim is never withdrawn; the next
     /// mark names a later voter-set epoch.
     fn update_mark(&mut self, now: Instant, view: View<'_>, actions: &mut Vec<Action>) {
-        let mark = QuorumMark { charter: view.epoch, claims: matches!(self.stage, FailoverStage::Claiming { .. }) };
+        let mark = QuorumMark { charter: view.charter, claims: matches!(self.stage, FailoverStage::Claiming { .. }) };
         if view.means == Some(FailoverMethod::Register)
             && self.stage != FailoverStage::Rewriting
             && self.quorum_disk.begin(now, mark)

@@ -252,7 +252,7 @@ impl MemberTask {
             state: &self.state,
             voters: &self.two_node.other.iter().chain([&self.node]).cloned().collect(),
             is_leading: self.has_quorum && self.controller.is_leading(),
-            epoch: self.consensus.charter(),
+            charter: self.consensus.charter(),
             means: self.two_node.tiebreaker,
             is_vetoed: self.is_vetoed() || self.has_store_failed(),
         };

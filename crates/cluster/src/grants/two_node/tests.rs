@@ -54,7 +54,7 @@ impl Fixture {
     fn handle(&mut self, milliseconds: u64, event: Event) -> Vec<Action> {
         let mut actions = Vec::new();
         let Self { ref state, ref voters, is_leading, method, is_vetoed, .. } = *self;
-        let view = View { state, voters, is_leading, epoch: state.charter, means: method, is_vetoed };
+        let view = View { state, voters, is_leading, charter: state.charter, means: method, is_vetoed };
         self.failover.handle(at(milliseconds), view, event, &mut actions);
         actions
     }
