@@ -7,7 +7,7 @@ use crate::cluster::catalog::{CatalogError, Volume, VolumeCopy};
 use crate::cluster::state::ClusterState;
 use crate::config::options::{self, OptionSpec, Section, Settable};
 use crate::config::{Config, MemoryFiles, check_override};
-use crate::daemon::settings::extended_settings;
+use crate::daemon::settings::{digests, extended_settings};
 use crate::model::names::nearest;
 use crate::model::units::SECTOR_BYTES;
 
@@ -63,7 +63,10 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
     let config = Config::load("volume.res", &MemoryFiles::single("volume.res", text))
         .map_err(|errors| invalid(errors.first().map(|error| error.kind.to_string()).unwrap_or_default()))?;
     let resource = config.resolve(name, "a").map_err(|error| invalid(error.to_string()))?;
-    extended_settings(&resource, [0; 32]).map(drop).map_err(|error| invalid(error.to_string()))
+    extended_settings(&resource, [0; 32])
+        .and_then(|_| digests(&resource))
+        .map(drop)
+        .map_err(|error| invalid(error.to_string()))
 }
 
 /// Applies `OPTION=VALUE` pairs to a volume. An empty value resets the option.
