@@ -539,7 +539,11 @@ fn authentication(resource: &Resource, net: &NetOptions) -> Result<Option<(Hash,
     }
 }
 
-fn digest(resource: &Resource, option: &'static str, name: Option<&str>) -> Result<Option<NamedHash>, SettingsError> {
+pub(super) fn digest(
+    resource: &Resource,
+    option: &'static str,
+    name: Option<&str>,
+) -> Result<Option<NamedHash>, SettingsError> {
     let Some(name) = name.filter(|name| !name.is_empty()) else { return Ok(None) };
     let known = Hash::ALL.into_iter().map(Hash::name);
     NamedHash::from_name(name).map(Some).ok_or_else(|| unknown_algorithm(resource, option, name, known))

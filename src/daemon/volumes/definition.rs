@@ -7,7 +7,7 @@ use crate::cluster::catalog::{CatalogError, Volume, VolumeCopy};
 use crate::cluster::state::ClusterState;
 use crate::config::options::{self, OptionSpec, Section, Settable};
 use crate::config::{Config, MemoryFiles, check_override};
-use crate::daemon::settings::{digests, extended_settings};
+use crate::daemon::settings::{digest, extended_settings};
 use crate::model::names::nearest;
 use crate::model::units::SECTOR_BYTES;
 
@@ -64,7 +64,7 @@ pub(in crate::daemon) fn check(name: &str, volume: &Volume) -> Result<(), Catalo
         .map_err(|errors| invalid(errors.first().map(|error| error.kind.to_string()).unwrap_or_default()))?;
     let resource = config.resolve(name, "a").map_err(|error| invalid(error.to_string()))?;
     extended_settings(&resource, [0; 32])
-        .and_then(|_| digests(&resource))
+        .and_then(|_| digest(&resource, "verify-alg", volume.options.get("net.verify-alg").map(String::as_str)))
         .map(drop)
         .map_err(|error| invalid(error.to_string()))
 }
