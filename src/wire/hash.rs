@@ -4,10 +4,10 @@
 
 use bytes::Bytes;
 use crc::{CRC_16_T10_DIF, CRC_32_JAMCRC, Crc, Table};
-use hmac::{Mac, SimpleHmac};
+use hmac::{KeyInit, Mac, SimpleHmac};
 use md5::Md5;
 use sha1::Sha1;
-use sha2::digest::core_api::BlockSizeUser;
+use sha2::digest::block_api::BlockSizeUser;
 use sha2::{Digest, Sha224, Sha256, Sha384, Sha512};
 
 use super::auth::{DigestAlgorithm, HmacAlgorithm, KEY_BYTES_MAX};
