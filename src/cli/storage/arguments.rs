@@ -41,7 +41,7 @@ pub struct NewVolumeArguments {
     /// Keep a file system on the volume mounted at this directory on the Primary
     #[arg(long, value_name = "DIR", value_hint = ValueHint::DirPath)]
     pub(super) mount: Option<String>,
-    /// The file system for --mount; ext4 by default
+    /// The file system for --mount; by default ext4, or XFS if a node cannot grow a mounted ext4
     #[arg(long, value_parser = ["ext4", "xfs"], requires = "mount")]
     pub(super) fs: Option<String>,
     /// A virtual IP that follows the Primary

@@ -1,6 +1,7 @@
 //! The `volume` commands, and `snapshot rollback`.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -82,6 +83,12 @@ impl Run<'_> {
         let request = &request;
         let checked = |edit: &Edit<'_>| {
             let mut volume = catalog::check_new_volume(edit, request, origin)?;
+            if let Some(mount) = &volume.mount {
+                let volumes = edit.catalog.volumes.iter();
+                let others =
+                    volumes.filter_map(|(name, it)| Some((name.as_str(), it.mount.as_ref()?.directory.as_str())));
+                check_not_nested(&mount.directory, others)?;
+            }
             definition::apply_options(&mut volume, &request.options)?;
             definition::check(name, &volume).map(|()| volume)
         };
@@ -305,6 +312,23 @@ impl Run<'_> {
     }
 }
 
+/// Refuses a mount point above or below that of another volume. `others` has the name and mount point of each.
+///
+/// Volumes start and move independently. Mounting the outer one would hide the inner one, and stopping it would unmount both.
+fn check_not_nested<'a>(
+    directory: &str,
+    others: impl IntoIterator<Item = (&'a str, &'a str)>,
+) -> Result<(), CatalogError> {
+    for (owner, other) in others {
+        if Path::new(directory).starts_with(other) || Path::new(other).starts_with(directory) {
+            return Err(CatalogError::usage(format!(
+                "cannot mount a volume on {directory}: {owner} is mounted on {other}, and the outer mount would hide or unmount the inner one; choose another directory"
+            )));
+        }
+    }
+    Ok(())
+}
+
 /// The nodes whose new disks get their data from the peer.
 fn resync_targets(volume: &Volume) -> Vec<String> {
     let nodes = volume.operation.iter().flat_map(|operation| &operation.nodes);
@@ -313,4 +337,21 @@ fn resync_targets(volume: &Volume) -> Vec<String> {
 
 pub(super) fn node_list<'a>(nodes: impl IntoIterator<Item = &'a String>) -> String {
     nodes.into_iter().map(String::as_str).collect::<Vec<_>>().join(", ")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn mount_point_above_or_below_another_volumes_is_refused() {
+        let others = [("web", "/var/www"), ("data", "/srv/a/data")];
+        for directory in ["/srv/a", "/srv/a/data/logs"] {
+            let error = check_not_nested(directory, others).unwrap_err().to_string();
+            assert!(error.contains("data is mounted on /srv/a/data"), "{directory}: {error}");
+        }
+        for directory in ["/srv/a/data2", "/srv/a/dat", "/srv/b"] {
+            assert!(check_not_nested(directory, others).is_ok(), "{directory}");
+        }
+    }
 }
