@@ -1,5 +1,7 @@
 //! Pools on real LVM and dm-thin, with udev, set up with the commands of `docs/guide/pools.md`.
 //!
+//! The guest has `CAP_SYS_RESOURCE` even if the host lacks it, so a mounted ext4 is also grown here.
+//!
 //! All three members run in one guest. alpha is the packaged service, and bravo shares its volume group.
 
 use super::super::repo_path;
@@ -149,4 +151,30 @@ fn lvm_and_thin_pools_serve_snapshot_grow_roll_back_and_remove_only_their_own_vo
 
     cluster.sh("shimai volume delete tdata --yes && shimai volume delete plain --yes");
     cluster.guest.wait(&format!("[ \"$({list})\" = '{foreign}' ] && shimai pool delete thin"));
+}
+
+#[test]
+fn mounted_ext4_grows_online_and_rolls_back_to_a_snapshot() {
+    let testbed = boot_testbed(1);
+    install(&testbed, 0, "udev");
+    // The guest takes over this machine's address.
+    testbed.network.unplug(0);
+    let template = Template::new(&testbed, 0, &["fuse", "loop"]);
+    let cluster = Cluster::start(template.boot("alpha", 1));
+    cluster.sh("shimai run-as-root");
+    cluster.guest.wait("shimai status | grep -F 'Online: [ alpha bravo ]'");
+    let size_mib = || cluster.sh("df -m --output=size /srv/data | tail -n 1").parse::<u64>().unwrap();
+
+    cluster.sh("shimai volume create data --size 16M --mount /srv/data && echo before >/srv/data/file");
+    assert_eq!(cluster.sh("findmnt --noheadings --output FSTYPE /srv/data"), "ext4");
+    let before = size_mib();
+    cluster.wait_until_ready("data");
+    cluster.sh("shimai volume grow data --size 24M");
+    let after = size_mib();
+    assert!(after >= before + 6, "{before} MiB before, {after} MiB after");
+
+    cluster.wait_until_ready("data");
+    cluster.sh("shimai snapshot create data first && echo after >/srv/data/file");
+    cluster.sh("shimai snapshot rollback data first --yes");
+    assert_eq!(cluster.sh("cat /srv/data/file"), "before");
 }
