@@ -72,7 +72,7 @@ impl DirectoryPool<'_> {
         }
     }
 
-    /// Creates the directory if it is missing, and marks it.
+    /// Creates the directory if it is missing, and writes the marker file that identifies it as this pool.
     pub(super) fn set_up(&self) -> Result<(), String> {
         if self.name == DEFAULT_POOL {
             return self.create_directory();

@@ -73,7 +73,7 @@ pub(in crate::replica) struct Held {
 #[derive(Debug)]
 struct Entry<T> {
     sectors: u64,
-    /// The sequence number at which the entry got its current kind: its own, or a later one after `turn`.
+    /// The sequence number from which the lock has had its current [`Kind`]: that of its request, or of a later change.
     since: u64,
     kind: Kind,
     blockers: u32,
