@@ -71,6 +71,8 @@ fn backup_schedule_runs_on_the_secondary_and_moves_when_that_fails() {
     assert!(!directory.join("data/000001").exists());
 
     lab.kill(1 - primary);
+    // `schedule create` checks the directory on every node that still counts as online.
+    lab.wait_for_members();
     lab.wait_for_output(2, "timeline -1", &finished_on(primary));
     lab.ok(2, &create.replace("1s", "1d"));
     wait_for_volume(&lab, "the last run has ended", |volume| schedule(volume, "backup")["running-on"].is_null());

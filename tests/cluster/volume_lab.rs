@@ -58,6 +58,8 @@ impl VolumeLab {
         lab.ok(0, &format!("cluster init lab --address {}", address(0)));
         (1..3).for_each(|side| lab.join(side, &lab.ok(0, "cluster token")));
         lab.wait_for_members();
+        // A member is online before it has a vote, and until then the loss of another member ends the quorum.
+        lab.wait_for_output(0, "quorum status", "3 of 3");
         lab
     }
 
