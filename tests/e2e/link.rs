@@ -5,7 +5,7 @@ use std::fs;
 use nix::sys::signal::Signal;
 
 use crate::harness::clients::{nbdcopy, qemu_io};
-use crate::harness::cluster::{is_connected, peer};
+use crate::harness::cluster::{is_connected, is_in_sync, peer};
 use crate::harness::configuration::RESOURCE;
 use crate::harness::load::{Ledger, Load, Rng};
 use crate::harness::nbd::Nbd;
@@ -43,7 +43,8 @@ fn writes_and_a_resync_go_through_tls() {
     cluster.cut(&cluster.a);
     qemu_io(&cluster.a.nbd_uri(0), &["write -P 7 16M 32M"]);
     cluster.network.heal();
-    cluster.wait_in_sync();
+    // The load keeps running, so the pair is in sync but never idle.
+    cluster.wait_both("in sync", is_in_sync);
     load.wait_for(200);
     load.stop();
     cluster.assert_in_sync_and_identical();

@@ -115,7 +115,7 @@ impl Cluster {
         }
     }
 
-    /// Waits until both nodes are connected and UpToDate, with no I/O in flight.
+    /// Waits until both nodes are connected and UpToDate, with no I/O in flight. Stop every load first.
     pub(crate) fn wait_in_sync(&self) {
         self.wait_both("in sync and idle", |status| is_in_sync(status) && is_idle(status));
     }
