@@ -28,9 +28,8 @@ struct Cluster {
 impl Cluster {
     fn start(guest: Guest) -> Self {
         // The guest's clock runs while it waits for the host's disk. So the logs are in memory, and programs are read early.
-        guest.sh(
-            "cat /usr/bin/shimai /usr/sbin/shimaid /usr/sbin/lvm >/dev/null && mkdir -p /etc/drbd.d /var/lib/shimai",
-        );
+        guest.sh("cat /usr/bin/shimai /usr/sbin/shimaid $(command -v lvm) >/dev/null");
+        guest.sh("mkdir -p /etc/drbd.d /var/lib/shimai");
         guest.sh("mount -t tmpfs state /var/lib/shimai && systemctl start shimaid && shimai cluster init lab --address 10.77.0.1");
         for (name, number, option) in [("bravo", 2, ""), ("charlie", 3, "--arbiter")] {
             let (address, options) = (format!("10.77.0.{number}"), format!("--node {name} --run-dir /run/{name}"));
