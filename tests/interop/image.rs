@@ -92,7 +92,18 @@ impl Image {
 
     /// Like `build`, with additional kernel modules that can be loaded.
     pub(crate) fn with_modules(additional: &[&str]) -> Self {
-        let (kernel, version, root) = installed_kernel();
+        Self::with_kernel("target/kernel", "drbd", additional)
+    }
+
+    /// Like `with_modules`, on a kernel that also has ublk, which Debian 12's default kernel lacks. `modprobe ublk_drv`
+    /// loads the driver.
+    #[allow(dead_code, reason = "not every suite that includes this file uses ublk")]
+    pub(crate) fn with_ublk(additional: &[&str]) -> Self {
+        Self::with_kernel("target/kernel-ublk", "ublk_drv", &[additional, &["ublk_drv"]].concat())
+    }
+
+    fn with_kernel(unpacked: &str, driver: &str, additional: &[&str]) -> Self {
+        let (kernel, version, root) = installed_kernel(unpacked, driver);
         let own = tempfile::Builder::new().prefix(PREFIX).tempdir().expect("a temporary directory can be created");
         let dir = own.path();
         let tree = dir.join("image");
@@ -146,22 +157,24 @@ fn pack_shimai(dir: &Path) -> PathBuf {
     archive
 }
 
-/// Returns the newest kernel with DRBD, its version, and the root directory that contains its modules.
-fn installed_kernel() -> (PathBuf, String, PathBuf) {
-    let unpacked = Path::new(env!("CARGO_MANIFEST_DIR")).join("target/kernel");
+/// Returns the newest kernel with this block driver, its version, and the root directory that contains its modules. It
+/// looks in the directory `unpacked` first, and then on the host.
+fn installed_kernel(unpacked: &str, driver: &str) -> (PathBuf, String, PathBuf) {
+    let unpacked = Path::new(env!("CARGO_MANIFEST_DIR")).join(unpacked);
     for root in [unpacked, PathBuf::from("/")] {
         let entries = fs::read_dir(root.join("boot")).into_iter().flatten().flatten();
         let kernels = entries.filter_map(|entry| {
             let name = entry.file_name().into_string().ok()?;
             let version = name.strip_prefix("vmlinuz-")?.to_owned();
-            let has_drbd = root.join("lib/modules").join(&version).join("kernel/drivers/block/drbd").is_dir();
-            has_drbd.then(|| (entry.path(), version))
+            let drivers = fs::read_dir(root.join("lib/modules").join(&version).join("kernel/drivers/block")).ok()?;
+            let has_driver = drivers.flatten().any(|it| it.file_name().to_string_lossy().starts_with(driver));
+            has_driver.then(|| (entry.path(), version))
         });
         if let Some((kernel, version)) = kernels.max() {
             return (kernel, version, root);
         }
     }
-    panic!("there is no kernel with DRBD; `cargo xtask test packages` fetches Debian's package linux-image-amd64")
+    panic!("there is no kernel with the driver {driver}; `cargo xtask test packages` fetches one from Debian")
 }
 
 fn copy_modules(root: &Path, version: &str, additional: &[&str], tree: &Path, put: &impl Fn(&Path, &str)) {
@@ -182,6 +195,10 @@ fn copy_modules(root: &Path, version: &str, additional: &[&str], tree: &Path, pu
         let path = Path::new(file);
         let below = path.strip_prefix(root).unwrap_or(path).to_string_lossy().into_owned();
         put(path, &below);
+        if below.ends_with(".xz") {
+            // Decompression is slow in the emulator.
+            run(tool("busybox").arg("unxz").arg(tree.join(below.trim_start_matches('/'))));
+        }
     }
     for list in ["modules.order", "modules.builtin"] {
         put(&modules.join(list), &format!("lib/modules/{version}/{list}"));

@@ -138,12 +138,14 @@ const GROUPS: &[Group] = &[
 /// The steps that boot the emulated machine.
 const VM_STEPS: [&str; 2] = ["interop", "cluster"];
 
-/// The metapackage for Debian's current kernel, which has DRBD as a module.
-const KERNEL: &str = "linux-image-amd64";
-
-/// Where the kernel of the emulated machine is unpacked. It is not installed, because that would change
-/// the host's boot configuration.
-const KERNEL_DIRECTORY: &str = "target/kernel";
+/// The kernels of the emulated machine: where each is unpacked, and its metapackages, of which the first known one is
+/// used. They are not installed, because that would change the host's boot configuration.
+const KERNELS: [(&str, &[&str]); 2] = [
+    // Debian's default kernel, which has DRBD as a module.
+    ("target/kernel", &["linux-image-amd64"]),
+    // A kernel with ublk. From Debian 13 on the default one has it.
+    ("target/kernel-ublk", &["linux-image-6.12-amd64", "linux-image-amd64"]),
+];
 
 /// The `nbdfuse` package, split from `libnbd-bin` in Debian 13.
 const NBDFUSE: Package = ("nbdfuse", &["/usr/bin/nbdfuse"]);
@@ -220,7 +222,7 @@ pub(crate) fn install_for(is_selected: impl Fn(&str) -> bool) -> Result<()> {
     if let Some(package) = names(&|it| !is_installed(it)).first() {
         bail!("{package} conflicts with the other packages that the tests need: installing those removed it");
     }
-    if VM_STEPS.into_iter().any(is_selected) { unpack_kernel() } else { Ok(()) }
+    if VM_STEPS.into_iter().any(is_selected) { KERNELS.into_iter().try_for_each(unpack_kernel) } else { Ok(()) }
 }
 
 fn needed_by(is_selected: &impl Fn(&str) -> bool) -> Vec<Package> {
@@ -232,17 +234,21 @@ fn needed_by(is_selected: &impl Fn(&str) -> bool) -> Vec<Package> {
 }
 
 /// Downloads and unpacks a kernel for the test VM, unless one is already there.
-fn unpack_kernel() -> Result<()> {
-    let dir = Path::new(KERNEL_DIRECTORY);
+fn unpack_kernel((dir, metapackages): (&str, &[&str])) -> Result<()> {
+    let dir = Path::new(dir);
     let is_installed = fs::read_dir(dir.join("boot")).is_ok_and(|mut entries| entries.next().is_some());
     if is_installed {
         return Ok(());
     }
-    let listed = Command::new("apt-cache").args(["depends", "--important", KERNEL]).output().context("apt-cache")?;
-    let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
-    let name = listed.lines().find_map(|line| line.trim().strip_prefix("Depends: "));
-    let name =
-        name.with_context(|| format!("{KERNEL} is unknown; is this Debian, and has `apt-get update` been run?"))?;
+    let name = metapackages.iter().find_map(|metapackage| {
+        let listed = Command::new("apt-cache").args(["depends", "--important", metapackage]).output().ok()?;
+        let listed = String::from_utf8_lossy(&listed.stdout).into_owned();
+        let mut needed = listed.lines().filter_map(|line| line.trim().strip_prefix("Depends: "));
+        needed.find(|name| name.starts_with("linux-image-")).map(str::to_owned)
+    });
+    let name = &name.with_context(|| {
+        format!("{} is unknown; is this Debian, and has `apt-get update` been run?", metapackages[0])
+    })?;
     let partial = dir.with_extension("partial");
     let _ = fs::remove_dir_all(&partial);
     fs::create_dir_all(&partial)?;
