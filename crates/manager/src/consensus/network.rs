@@ -123,6 +123,11 @@ impl BallotClient {
         self,
         request: AppendEntriesRequest<Types>,
     ) -> Result<AppendEntriesResponse<u64>, RaftRpcError> {
+        // Raft repeats the request at every heartbeat, so encoding it for a dead member would slow down the failover.
+        if let Some(node) = self.node().filter(|node| !self.network.transport.is_connected(node)) {
+            let error = CallError::Unreachable { node, why: "there is no connection".to_owned() };
+            return Err(RPCError::Unreachable(Unreachable::new(&error)));
+        }
         let mut payloads = request.entries.iter().map(|entry| &entry.payload);
         let body = if payloads.any(|it| matches!(it, EntryPayload::Normal(Entry::Configure { .. }))) {
             let client = self.clone();

@@ -1,8 +1,9 @@
 //! The log storage for openraft. Every write is durable before it is acknowledged.
 
+use std::collections::BTreeMap;
 use std::fmt::Debug;
 use std::io;
-use std::ops::RangeBounds;
+use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
@@ -24,22 +25,27 @@ const ELEMENTS_MEASURED_MAX: usize = 100;
 
 /// A handle to the Raft log. All clones share one log.
 #[derive(Clone, Debug)]
-pub(crate) struct LogStore(Arc<LogShared>);
+pub(crate) struct LogStore {
+    shared: Arc<LogShared>,
+    /// The sizes of the entries that this handle measured for its last batch. Raft asks for the batch of an unreachable member again at
+    /// every heartbeat.
+    batch_sizes: BTreeMap<LogId<u64>, usize>,
+}
 
 impl LogStore {
     pub(super) fn new(shared: Arc<LogShared>) -> Self {
-        Self(shared)
+        Self { shared, batch_sizes: BTreeMap::new() }
     }
 
     /// Waits for a write in progress, refuses further ones, and unlocks the directory.
     pub(crate) fn close(&self) {
-        lock_ignoring_poison(&self.0.journal).close();
-        lock_ignoring_poison(&self.0.lock).take();
+        lock_ignoring_poison(&self.shared.journal).close();
+        lock_ignoring_poison(&self.shared.lock).take();
     }
 
     /// Whether the stored vote is for the leader in `vote`, and `entry` is durable here.
     pub(crate) fn has(&self, vote: &Vote<u64>, entry: Option<LogId<u64>>) -> bool {
-        let log = lock_ignoring_poison(&self.0.log);
+        let log = lock_ignoring_poison(&self.shared.log);
         let is_durable =
             |id: LogId<u64>| Some(id) <= log.purged || log.entries.get(&id.index).is_some_and(|it| it.log_id == id);
         log.vote.is_some_and(|own| own.leader_id() == vote.leader_id()) && entry.is_none_or(is_durable)
@@ -47,13 +53,13 @@ impl LogStore {
 
     /// Whether any entry from `index` on matches `matches`.
     pub(crate) fn any_since(&self, index: u64, matches: impl Fn(&Entry) -> bool) -> bool {
-        let log = lock_ignoring_poison(&self.0.log);
+        let log = lock_ignoring_poison(&self.shared.log);
         log.entries.range(index..).any(|(_, it)| matches!(&it.payload, EntryPayload::Normal(entry) if matches(entry)))
     }
 
     /// Makes changes durable on a blocking thread, and then applies them in memory.
     async fn write(&self, changes: Vec<LogChange>) -> io::Result<()> {
-        let shared = Arc::clone(&self.0);
+        let shared = Arc::clone(&self.shared);
         let written = tokio::task::spawn_blocking(move || {
             let is_purge = matches!(changes[..], [LogChange::Purge(_)]);
             let mut journal = lock_ignoring_poison(&shared.journal);
@@ -73,12 +79,12 @@ impl LogStore {
 
     /// Whether the log should be compacted because of its size.
     pub(crate) fn is_large(&self) -> bool {
-        self.0.is_large.load(Ordering::Relaxed)
+        self.shared.is_large.load(Ordering::Relaxed)
     }
 
     /// Rewrites the log from memory if another process has removed or changed it. Blocks.
     pub(crate) fn repair(&self) -> io::Result<()> {
-        self.0.repair(&mut lock_ignoring_poison(&self.0.journal))
+        self.shared.repair(&mut lock_ignoring_poison(&self.shared.journal))
     }
 }
 
@@ -123,19 +129,22 @@ impl RaftLogReader<Types> for LogStore {
         &mut self,
         range: RB,
     ) -> Result<Vec<LogEntry>, StorageError<u64>> {
-        let log = lock_ignoring_poison(&self.0.log);
-        // Filter instead of using `BTreeMap::range`, which can panic on an empty range.
-        let bounds = (range.start_bound().cloned(), range.end_bound().cloned());
-        Ok(log.entries.iter().filter(|(index, _)| bounds.contains(*index)).map(|(_, entry)| entry.clone()).collect())
+        let log = lock_ignoring_poison(&self.shared.log);
+        // The end is checked separately, because `BTreeMap::range` can panic on an empty range.
+        let entries = log.entries.range((range.start_bound().cloned(), Bound::Unbounded));
+        Ok(entries.take_while(|(index, _)| range.contains(*index)).map(|(_, entry)| entry.clone()).collect())
     }
 
     async fn limited_get_log_entries(&mut self, start: u64, end: u64) -> Result<Vec<LogEntry>, StorageError<u64>> {
-        let log = lock_ignoring_poison(&self.0.log);
+        let log = lock_ignoring_poison(&self.shared.log);
         let (mut batch, mut bytes) = (Vec::new(), 0);
+        let known_sizes = std::mem::take(&mut self.batch_sizes);
         for (_, entry) in log.entries.range(start..end.max(start)) {
             // The first entry is always sent, so sizes matter only if there are more.
             if end - start > 1 {
-                bytes += batch_bytes(entry);
+                let size = known_sizes.get(&entry.log_id).copied().unwrap_or_else(|| batch_bytes(entry));
+                self.batch_sizes.insert(entry.log_id, size);
+                bytes += size;
             }
             if bytes > BATCH_BYTES_MAX && !batch.is_empty() {
                 break;
@@ -150,7 +159,7 @@ impl RaftLogStorage<Types> for LogStore {
     type LogReader = Self;
 
     async fn get_log_state(&mut self) -> Result<LogState<Types>, StorageError<u64>> {
-        let log = lock_ignoring_poison(&self.0.log);
+        let log = lock_ignoring_poison(&self.shared.log);
         Ok(LogState { last_purged_log_id: log.purged, last_log_id: log.last() })
     }
 
@@ -163,7 +172,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote<u64>>, StorageError<u64>> {
-        Ok(lock_ignoring_poison(&self.0.log).vote)
+        Ok(lock_ignoring_poison(&self.shared.log).vote)
     }
 
     async fn save_committed(&mut self, committed: Option<LogId<u64>>) -> Result<(), StorageError<u64>> {
@@ -171,7 +180,7 @@ impl RaftLogStorage<Types> for LogStore {
     }
 
     async fn read_committed(&mut self) -> Result<Option<LogId<u64>>, StorageError<u64>> {
-        Ok(lock_ignoring_poison(&self.0.log).committed)
+        Ok(lock_ignoring_poison(&self.shared.log).committed)
     }
 
     async fn append<I>(&mut self, entries: I, callback: LogFlushed<Types>) -> Result<(), StorageError<u64>>

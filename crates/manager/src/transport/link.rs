@@ -130,6 +130,10 @@ impl MemberLink {
         }
     }
 
+    pub(super) fn is_connected(&self) -> bool {
+        lock_ignoring_poison(&self.link_state).queue.is_some()
+    }
+
     /// Queues a request, or returns it if the link is down or its queue is full.
     pub(super) fn send(&self, request: Outgoing) -> Result<(), Outgoing> {
         let mut link_state = lock_ignoring_poison(&self.link_state);

@@ -318,6 +318,13 @@ impl Transport {
         lock_ignoring_poison(&self.peers).iter().map(|(name, peer)| (name.clone(), peer.status())).collect()
     }
 
+    /// Whether any connection to a member is up, in either lane. If none is, a request fails without being sent.
+    pub(super) fn is_connected(&self, node: &str) -> bool {
+        lock_ignoring_poison(&self.peers)
+            .get(node)
+            .is_some_and(|peer| peer.links.iter().any(|link| link.is_connected()))
+    }
+
     /// When a member last replied, on any path.
     pub(super) fn last_contact(&self, node: &str) -> Option<Instant> {
         lock_ignoring_poison(&self.peers).get(node)?.status().last_contact
