@@ -263,8 +263,13 @@ impl Controller {
             self.settle_resources();
             self.settle_self_stop();
             self.settle_leader();
-            let Some((number, reply)) = self.local_results.pop_front() else { return };
-            self.on_call_ended(number, reply);
+            if self.local_results.is_empty() {
+                return;
+            }
+            // A pass visits every resource, so all results share the next one.
+            for (number, reply) in std::mem::take(&mut self.local_results) {
+                self.on_call_ended(number, reply);
+            }
         }
     }
 

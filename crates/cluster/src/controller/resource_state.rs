@@ -479,7 +479,9 @@ impl Controller {
                 .filter(|is_in_sync| is_due && resource_state.sent_in_sync != Some(*is_in_sync));
             let is_new = resource_state.sent_handshake.as_ref() != Some(&known);
             resource_state.sent_in_sync = is_in_sync.or(resource_state.sent_in_sync);
-            resource_state.sent_handshake = Some(known.clone());
+            if is_new {
+                resource_state.sent_handshake = Some(known.clone());
+            }
             // Send this first, because it takes effect only while no peer is connected.
             if let Some(counts) = is_in_sync {
                 self.send_order(&resource, Order::Standing(counts));

@@ -55,6 +55,10 @@ pub(super) use thread::ControllerThread;
 /// waits in the same queue.
 const RESULTS_IN_FLIGHT_MAX: usize = 4;
 
+/// The maximum number of events that are taken from each queue between two calls of `settle`. That call visits every resource, so one
+/// per event would make the failover of many volumes quadratic. The limit bounds the delay of timers.
+const QUEUED_EVENTS_MAX: usize = 16;
+
 /// The result of a background task.
 #[derive(Debug)]
 enum TaskEvent {
@@ -247,23 +251,64 @@ impl MemberTask {
                 Ok(()) = quorum.changed() => member.on_quorum(clone_watched(&mut quorum)),
                 () = alarm.at(deadline) => {}
             }
-            // Lease renewals overtake all other work, so a backlog delays each of their steps by one turn at most.
-            while overtaken.len() < calls.max_capacity()
-                && let Ok(call) = calls.try_recv()
-            {
-                member.state = member.consensus.latest();
-                if call.kind == message::RENEW { member.on_call(call) } else { overtaken.push_back(call) }
+            for turn in 0..=QUEUED_EVENTS_MAX {
+                // Lease renewals overtake all other work, so a backlog delays each of their steps by one turn at most.
+                while overtaken.len() < calls.max_capacity()
+                    && let Ok(call) = calls.try_recv()
+                {
+                    member.state = member.consensus.latest();
+                    if call.kind == message::RENEW { member.on_call(call) } else { overtaken.push_back(call) }
+                }
+                while let Ok(event) = lease_inbox.try_recv() {
+                    member.state = member.consensus.latest();
+                    member.notify_controller(event);
+                }
+                if turn == QUEUED_EVENTS_MAX
+                    || !member.handle_queued(&mut entries, &mut inbox, &mut replica_events, &mut overtaken)
+                {
+                    break;
+                }
             }
-            while let Ok(event) = lease_inbox.try_recv() {
-                member.state = member.consensus.latest();
-                member.notify_controller(event);
-            }
-            member.state = member.consensus.latest();
+            // This marks the state as seen, so that it does not cause another call of `settle`.
+            member.state = clone_watched(&mut states);
             member.settle();
         }
     }
 
-    /// Runs all work that has become possible or due, after each event.
+    /// Handles the next event of each queue that grows with the number of resources. Returns false if there was none.
+    fn handle_queued(
+        &mut self,
+        entries: &mut mpsc::UnboundedReceiver<AppliedEntry>,
+        inbox: &mut mpsc::UnboundedReceiver<TaskEvent>,
+        replica_events: &mut mpsc::UnboundedReceiver<ReplicaEvent>,
+        calls: &mut VecDeque<MemberCall>,
+    ) -> bool {
+        let (applied, event) = (entries.try_recv().ok(), inbox.try_recv().ok());
+        let replica_event = replica_events.try_recv().ok();
+        // Other calls ask for the controller's state, which is complete only after `settle`.
+        let is_request = calls.front().is_some_and(|call| call.kind == message::NODE_REQUEST);
+        let request = if is_request { calls.pop_front() } else { None };
+        if applied.is_none() && event.is_none() && replica_event.is_none() && request.is_none() {
+            return false;
+        }
+        // The state is read after the events, so it includes whatever they report as committed.
+        self.state = self.consensus.latest();
+        if let Some(applied) = applied {
+            self.on_entry(&applied);
+        }
+        if let Some(event) = event {
+            self.on_event(event);
+        }
+        if let Some(replica_event) = replica_event {
+            self.notify_controller(controller::Event::Word(replica_event));
+        }
+        if let Some(request) = request {
+            self.on_call(request);
+        }
+        true
+    }
+
+    /// Runs all work that has become possible or due, after each batch of events.
     fn settle(&mut self) {
         self.apply_configuration();
         self.settle_two_node();
