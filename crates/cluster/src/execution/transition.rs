@@ -146,6 +146,16 @@ enum StepState {
     Done,
 }
 
+/// The order in which ready steps start when a limit does not allow all of them.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+enum Priority {
+    /// Cancelling a monitor precedes a promotion. In a failover it must not queue behind promotions that wait for a lease to expire.
+    Cancel,
+    /// Clients and services wait for a volume, so its role change goes before the monitors of other volumes.
+    RoleChange,
+    Other,
+}
+
 #[derive(Clone, Debug)]
 struct TransitionStep {
     description: StepDescription,
@@ -351,6 +361,7 @@ impl Transition {
         let (mut has_changed, mut load) = (self.abort.is_none(), self.load());
         while has_changed {
             has_changed = false;
+            let mut ready = Vec::new();
             for index in 0..self.steps.len() {
                 if self.steps[index].state != StepState::Waiting || !self.is_ready(index) {
                     continue;
@@ -358,15 +369,29 @@ impl Transition {
                 if self.steps[index].request == StepRequest::ByFencing {
                     self.steps[index].state = StepState::Done;
                     has_changed = true;
-                } else if self.has_room_for(index, &load) {
-                    let step = &self.steps[index];
-                    *load.entry(step.description.action.node.clone()).or_default() +=
-                        usize::from(step.counts_against_limits());
-                    self.steps[index].state = StepState::Running { since: now, sent_at: now };
-                    actions.extend(self.action_for(index));
+                } else {
+                    ready.push(index);
                 }
             }
+            for index in self.admit(ready, &mut load) {
+                self.steps[index].state = StepState::Running { since: now, sent_at: now };
+                actions.extend(self.action_for(index));
+            }
         }
+    }
+
+    /// Chooses the ready steps that fit within the limits, and adds them to `load`. Returns them in the plan's order.
+    fn admit(&self, mut ready: Vec<usize>, load: &mut BTreeMap<String, usize>) -> Vec<usize> {
+        ready.sort_by_key(|index| self.steps[*index].priority());
+        ready.retain(|index| {
+            let (step, has_room) = (&self.steps[*index], self.has_room_for(*index, load));
+            if has_room && step.counts_against_limits() {
+                *load.entry(step.description.action.node.clone()).or_default() += 1;
+            }
+            has_room
+        });
+        ready.sort_unstable();
+        ready
     }
 
     fn is_ready(&self, index: usize) -> bool {
@@ -468,6 +493,14 @@ impl Transition {
 impl TransitionStep {
     const fn is_running(&self) -> bool {
         matches!(self.state, StepState::Running { .. })
+    }
+
+    const fn priority(&self) -> Priority {
+        match self.request {
+            StepRequest::Node(NodeOperation::Cancel(_)) => Priority::Cancel,
+            StepRequest::RoleChange(_) => Priority::RoleChange,
+            _ => Priority::Other,
+        }
     }
 
     /// Whether the step counts towards the concurrency limits.

@@ -230,6 +230,29 @@ fn stop_on_a_fenced_node_is_implied_by_the_fencing() {
 }
 
 #[test]
+fn limited_failover_cancels_all_monitors_then_promotes_all_volumes_then_starts_monitors() {
+    let names = ["v0", "v1", "v2", "v3", "v4"];
+    let tasks = [Task::Cancel(Duration::from_secs(10)), Task::Promote, Task::Monitor(Duration::from_secs(9))];
+    let actions: Vec<_> = names.iter().flat_map(|name| tasks.map(|task| action(name, task, "a"))).collect();
+    let order = (0..actions.len()).filter(|step| step % 3 > 0).map(|step| (step - 1, step)).collect();
+    let plan = Plan { actions, order, ..Plan::default() };
+    let services = names.map(|name| primitive(name, "volume")).into();
+    let mut scenario = Scenario::new(&plan, services, ConcurrencyLimits { cluster: None, node: Some(2) });
+    let mut started = Vec::new();
+    for oldest in 0..plan.actions.len() {
+        for requested in &scenario.actions {
+            let (Action::Demand { demand: request, .. } | Action::Turn { demand: request, .. }) = requested else {
+                panic!("expected an operation request")
+            };
+            started.push(request.ticket.step);
+        }
+        scenario.end_step(started[oldest], expected(&scenario.transition, started[oldest]));
+    }
+    assert_eq!(started, [0, 3, 6, 9, 12, 1, 4, 7, 10, 13, 2, 5, 8, 11, 14]);
+    assert_eq!(scenario.transition.end(), Some(TransitionEnd::Done));
+}
+
+#[test]
 fn a_volume_changes_its_role_by_its_grant() {
     let actions = [action("data", Task::Promote, "a"), action("data", Task::Monitor(Duration::from_secs(9)), "a")];
     let mut scenario = Scenario::of(vec![primitive("data", "volume")], &actions, &[(0, 1)]);
