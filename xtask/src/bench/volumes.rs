@@ -156,6 +156,15 @@ fn measure_many_volumes(count: usize) -> Result<()> {
     print_row(&format!("first `volume create` of {count}"), first, " s", None);
     print_row(&format!("last `volume create` of {count}"), last, " s", None);
     print_row("the last, divided by the first", last / first, "", Some(CREATE_RATIO_MAX));
+    // A single time varies by a third or more, so this row shows whether the one above is typical.
+    let sample = count.div_ceil(10);
+    let [early, late] = [&times[..sample], &times[count - sample..]].map(|times| median(times.iter().copied()));
+    print_row(
+        &format!("the median of the last {sample}, divided by that of the first {sample}"),
+        late / early,
+        "",
+        None,
+    );
 
     // The worst case: the member that fails serves every volume.
     cluster.run_cli(CLIENT, "node standby bravo --wait=120")?;
