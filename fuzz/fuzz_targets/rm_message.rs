@@ -9,7 +9,7 @@ mod manager {
 
     /// Returns the body if `bytes` is a valid frame.
     pub(crate) fn body(mut bytes: &[u8]) -> Option<Vec<u8>> {
-        let read = std::pin::pin!(frame::Frame::read(&mut bytes, frame::MESSAGE_MAX));
+        let read = std::pin::pin!(frame::Frame::read(&mut bytes, frame::MESSAGE_BYTES_MAX));
         match read.poll(&mut std::task::Context::from_waker(std::task::Waker::noop())) {
             std::task::Poll::Ready(frame) => frame.ok().map(|frame| frame.body),
             std::task::Poll::Pending => unreachable!("the whole input is in memory"),

@@ -49,7 +49,7 @@ impl Features {
     pub const WSAME: Self = Self(4);
     /// `Zeroes` may be sent, and `Trim` means discard only.
     pub const WZEROES: Self = Self(8);
-    /// shimai only: `Protocol` may carry a split-brain resolution field ([`ResolutionField`](super::handshake::Word)), and
+    /// shimai only: `Protocol` may carry a split-brain resolution field ([`ResolutionField`](super::handshake::ResolutionField)), and
     /// `Divergence` may be sent. The bit is far from DRBD's, which are allocated from the bottom. A node that does not
     /// know it does not offer it, so it is not agreed.
     pub const WORDS: Self = Self(1 << 30);
