@@ -174,25 +174,32 @@ impl Machine {
         if fs::metadata(self.disk(number)).expect("the file exists").len() == bytes {
             return;
         }
+        self.monitor(&format!(
+            r#"{{"execute": "block_resize", "arguments": {{"device": "virtio{number}", "size": {bytes}}}}}"#
+        ));
+        let device = ["/dev/vda", "/dev/vdb"][number];
+        until("the kernel sees the new size", Duration::from_secs(30), || {
+            let found = self.sh(&format!("blockdev --getsize64 {device}"));
+            if found.trim() == bytes.to_string() { Ok(()) } else { Err(found) }
+        });
+    }
+
+    /// Sends a QMP command to the emulator, asserts success, and returns the reply.
+    pub(crate) fn monitor(&self, command: &str) -> String {
         let stream = UnixStream::connect(self.dir.join(MONITOR)).expect("the emulator runs");
         stream.set_read_timeout(Some(COMMAND_TIMEOUT)).expect("a limit can be set");
         let mut monitor = BufReader::new(stream);
-        let resize =
-            format!(r#"{{"execute": "block_resize", "arguments": {{"device": "virtio{number}", "size": {bytes}}}}}"#);
-        for command in [r#"{"execute": "qmp_capabilities"}"#, &resize] {
+        let mut result = String::new();
+        for command in [r#"{"execute": "qmp_capabilities"}"#, command] {
             monitor.get_mut().write_all(format!("{command}\n").as_bytes()).expect("it listens");
-            let mut result = String::new();
+            result.clear();
             while !result.starts_with(r#"{"return""#) {
                 result.clear();
                 let read = monitor.read_line(&mut result).expect("it answers");
                 assert!(read > 0 && !result.contains(r#""error""#), "{command}: {result}");
             }
         }
-        let device = ["/dev/vda", "/dev/vdb"][number];
-        until("the kernel sees the new size", Duration::from_secs(30), || {
-            let found = self.sh(&format!("blockdev --getsize64 {device}"));
-            if found.trim() == bytes.to_string() { Ok(()) } else { Err(found) }
-        });
+        result
     }
 
     /// Runs a shell command in the VM without checking its exit code.

@@ -40,7 +40,7 @@ fn main() -> ExitCode {
         return ExitCode::SUCCESS;
     }
     if std::env::args().any(|arg| arg == "--kernel-bench") {
-        bench::run();
+        bench::run(&args);
         return ExitCode::SUCCESS;
     }
     println!("\nrunning {} tests", rows.len());

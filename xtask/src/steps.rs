@@ -318,7 +318,7 @@ pub(crate) const FULL: &[Step] = &[
 
 const KERNEL_BENCH: Step = cargo(
     "kernel-bench",
-    "a shimai pair compared with a kernel DRBD pair, as ratios (SHIMAI_KERNEL_BENCH_ROUNDS)",
+    "writes, resync and pgbench beside kernel DRBD, in an emulated machine (SHIMAI_KERNEL_BENCH_ROUNDS)",
     &["test", "--locked", "--release", "--test", "interop", "--", "--kernel-bench"],
 );
 
