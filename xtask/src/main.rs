@@ -4,6 +4,7 @@
 //! runs continue, and name the failed steps at the end.
 
 mod bench;
+mod chart;
 mod compat;
 mod dist;
 #[cfg(test)]
@@ -33,6 +34,7 @@ usage: cargo xtask quick [STEP...]    after each edit: lints, unit and golden te
        cargo xtask mutants            inserted bugs that the simulators must find
        cargo xtask torture            real daemons on disks that lose power
        cargo xtask bench [STEP...]    the benchmarks, beside other servers
+       cargo xtask chart              draws the chart of docs/guide/performance.md from its tables
        cargo xtask dist [STEP...]     the Debian package and a static program
        cargo xtask messages           updates po/ja.po from the source
        cargo xtask steps              lists all steps";
@@ -52,6 +54,7 @@ fn dispatch(arguments: &[&str]) -> Result<()> {
     run::enter_workspace()?;
     match parse_arguments(arguments)? {
         Invocation::Run(plan) => plan.run()?,
+        Invocation::Chart => chart::update()?,
         Invocation::Messages => messages::update()?,
         Invocation::Steps => steps::print(),
     }
@@ -61,6 +64,7 @@ fn dispatch(arguments: &[&str]) -> Result<()> {
 /// A parsed command line.
 enum Invocation {
     Run(Plan<'static>),
+    Chart,
     Messages,
     Steps,
 }
@@ -77,6 +81,7 @@ fn parse_arguments(arguments: &[&str]) -> Result<Invocation> {
         ["interop"] => Plan::parse("interop", steps::INTEROP_ONLY, &[], AfterFailure::Stop),
         ["mutants"] => return parse_arguments(&["full", "mutants"]),
         ["torture"] => return parse_arguments(&["full", "packages", "torture", "kernel-torture"]),
+        ["chart"] => return Ok(Invocation::Chart),
         ["messages"] => return Ok(Invocation::Messages),
         ["steps"] => return Ok(Invocation::Steps),
         _ => bail!("no such command\n{USAGE}"),
