@@ -53,6 +53,7 @@ mod random;
 mod range_locks;
 mod receiver;
 mod request;
+mod resume;
 mod resync;
 mod split_brain;
 mod state;
@@ -73,6 +74,7 @@ pub use lease::cluster_handshake::{Expectation, Precedence};
 pub use lease::in_sync_set::LostCopy;
 pub use lease::reply_gate::Grant;
 pub use request::block_status;
+pub use resume::{ResumeRecord, ResumeRefusal};
 pub use split_brain::{divergence, snapshot};
 pub use state::known_generations::KnownGenerations;
 pub use verify::differences::{DifferenceRequest, DifferenceSample, Differences};
@@ -242,6 +244,7 @@ impl Resource {
                 self.update_throttle(peer);
             }
             self.peers.indices().for_each(|peer| self.link_if_ready(peer));
+            self.settle_resume();
             self.settle_commands();
             if self.ready.is_empty() && !self.out.needs_another_pass && self.out.actions.len() == before {
                 return;
@@ -253,6 +256,7 @@ impl Resource {
     #[must_use]
     pub fn next_deadline(&self) -> Option<Instant> {
         let own = earlier(self.disk_deadline(), self.connection.rejoin_deadline());
+        let own = earlier(own, self.commands.resume.next_deadline());
         let with_volumes = self.volumes.iter().map(Volume::next_deadline).fold(own, earlier);
         self.peers.indices().map(|peer| self.peer_deadline(peer)).fold(with_volumes, earlier)
     }

@@ -87,6 +87,16 @@ pub enum Mutant {
     DisklessPrimaryRefusesGeneration = 39,
     /// An invalidated copy is Inconsistent while it is in the in-sync set.
     InvalidateInSyncCopy = 40,
+    /// A promotion continues after a restart although the peer is unreachable.
+    ResumeWithoutPeer = 71,
+    /// A promotion continues after a restart although the peer was Primary meanwhile.
+    ResumeAfterPeerWasPrimary = 72,
+    /// A promotion continues after a restart although the peer's data has replaced the local data.
+    ResumeAsResyncTarget = 73,
+    /// A device is taken over before the node is Primary.
+    ResumeBeforePromotion = 74,
+    /// A promotion continues after a restart although the local disk lacks acknowledged writes.
+    ResumeWithoutEveryWrite = 75,
     /// Replies are sent without a change of the record.
     ReplyWithoutRecordUpdate = 101,
     /// Replies are sent before the record changes.
@@ -145,6 +155,8 @@ pub enum Mutant {
     ReplyAfterInSyncCopyRefused = 128,
     /// A peer that returns in time gets no retransmission.
     NoRetransmitAfterReconnect = 129,
+    /// A restarted daemon continues a tenure although another node has held the grant meanwhile.
+    ContinueTenureAfterOtherHolder = 161,
 }
 
 impl Mutant {

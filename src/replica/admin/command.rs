@@ -16,6 +16,7 @@ use crate::replica::index::{PeerIndex, VolumeIndex};
 use crate::replica::settings::Fencing;
 use crate::replica::state::peer_request::{DisconnectMode, RequestedChange};
 use crate::replica::state::promotion::Promotion;
+use crate::replica::state::resume::ResumeState;
 use crate::replica::state::{Origin, View};
 use crate::replica::verify::VerifyRange;
 use crate::wire::packet::UuidFlags;
@@ -27,6 +28,7 @@ pub(in crate::replica) struct Commands {
     pub(super) handlers_run: u64,
     pub(in crate::replica) promotion: Option<Promotion>,
     pub(in crate::replica) recheck_promotion: bool,
+    pub(in crate::replica) resume: ResumeState,
     /// The demotion that waits for I/O in flight to finish.
     pub(in crate::replica) demotion: Option<CommandId>,
     /// The demotion that proceeds even if clients have the volumes open: their sessions end with the tenure.
@@ -90,6 +92,7 @@ impl Resource {
     }
 
     pub(in crate::replica) fn on_command(&mut self, id: CommandId, command: Command) {
+        self.end_wait_for_command(&command);
         let result = match command {
             Command::Attach { volume, facts } => return self.begin_attach(id, VolumeIndex(volume), facts),
             Command::Detach { volume, force } => return self.detach(id, VolumeIndex(volume), force),

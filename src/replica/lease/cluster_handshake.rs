@@ -170,6 +170,11 @@ impl LeaseState {
         self.expected.get(peer.0).map(|expected| &expected.own)
     }
 
+    /// The epoch of the grant that this process holds, if any, and the epoch of the latest grant in the log.
+    pub(in crate::replica) fn grant_epochs(&self) -> Option<(Option<u64>, u64)> {
+        self.expected.first().map(|expected| (expected.own.epoch, expected.epoch))
+    }
+
     /// True if a connection to the peer may start: the tenure is not ending, and under a cluster manager the peer's
     /// `Expectation` is known.
     pub(in crate::replica) fn allows_connection(&self, peer: PeerIndex) -> bool {

@@ -19,6 +19,7 @@ mod last_disks;
 mod managed_invalidate;
 pub(super) mod peer_request;
 pub(super) mod promotion;
+pub(super) mod resume;
 pub(super) mod resync;
 mod stale_disk;
 pub(super) mod tenure;

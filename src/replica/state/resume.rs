@@ -1,0 +1,344 @@
+//! Keeps the resume record of a Primary current, and continues a promotion after a restart of the daemon.
+//!
+//! ```text
+//!  the old daemon:  Running ─▶ Paused ─▶ Demoted         (a planned replacement; a crash can end any stage)
+//!  the new daemon:  Waiting ─┬─▶ Running, with the same promotion id
+//!                            └─▶ Running, without the record: the devices must fail
+//! ```
+//!
+//! Without a cluster manager, a waiting resource promotes itself. Under the manager it waits for a grant in the same tenure.
+//!
+//! Invariant: the caller stores a changed record before it performs the actions of the same event. The stored record therefore
+//! never claims more than is true, whenever the daemon dies.
+
+use std::time::Duration;
+
+use sha2::{Digest as _, Sha256};
+
+use crate::model::ids::CommandId;
+use crate::model::mutants::Mutant;
+use crate::model::state::{DiskState, Role};
+use crate::model::time::{Instant, earlier};
+use crate::replica::Resource;
+use crate::replica::action::LogLevel;
+use crate::replica::event::Command;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::replica::resume::{ResumeRecord, ResumeRefusal, check_view, is_peer_accounted_for};
+use crate::replica::settings::Fencing;
+
+/// The least time between two attempts of a waiting resource to promote itself.
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// The resume record, and what this daemon does about it.
+#[derive(Debug, Default)]
+pub(in crate::replica) struct ResumeState {
+    stage: Stage,
+    record: Option<ResumeRecord>,
+    /// Whether the caller has yet to store `record`.
+    has_changed: bool,
+    /// The end of the wait, until the caller has taken it.
+    outcome: Option<Result<u64, ResumeRefusal>>,
+    /// The number of promotions in this process.
+    promotions: u64,
+}
+
+#[derive(Debug, Default)]
+enum Stage {
+    /// The record exists exactly while this node is Primary.
+    #[default]
+    Running,
+    /// The daemon is being replaced, so the next demotion keeps the record.
+    Paused,
+    /// That demotion has happened.
+    Demoted,
+    /// The record is from the previous daemon.
+    Waiting(Waiting),
+}
+
+#[derive(Debug)]
+struct Waiting {
+    deadline: Instant,
+    /// For each volume, whether its attach has begun.
+    is_attached: Vec<bool>,
+    /// For each volume, whether its disk had a generation of the record.
+    is_verified: Vec<bool>,
+    /// When this resource may promote itself again.
+    retry_at: Option<Instant>,
+    has_promoted_itself: bool,
+}
+
+impl ResumeState {
+    pub(in crate::replica) fn next_deadline(&self) -> Option<Instant> {
+        let Stage::Waiting(waiting) = &self.stage else { return None };
+        earlier(Some(waiting.deadline), waiting.retry_at)
+    }
+
+    fn set_record(&mut self, record: Option<ResumeRecord>) {
+        self.has_changed |= self.record != record;
+        self.record = record;
+    }
+}
+
+/// The interface for the engine.
+impl Resource {
+    /// Makes a new resource continue the promotion of the previous daemon, if it can prove by `deadline` that this is safe. Call it
+    /// before the first event.
+    pub fn resume_promotion(&mut self, record: ResumeRecord, deadline: Instant) {
+        let unset = vec![false; self.volumes.len()];
+        let waiting = Waiting {
+            deadline,
+            is_attached: unset.clone(),
+            is_verified: unset,
+            retry_at: None,
+            has_promoted_itself: false,
+        };
+        (self.commands.resume.stage, self.commands.resume.record) = (Stage::Waiting(waiting), Some(record));
+    }
+
+    /// The result of [`Self::resume_promotion`], once: the id of the promotion that continues, or why it does not.
+    pub fn take_resume_outcome(&mut self) -> Option<Result<u64, ResumeRefusal>> {
+        self.commands.resume.outcome.take()
+    }
+
+    /// Whether [`Self::resume_record`] has changed since the last call. The caller must store it before it performs any action.
+    #[inline]
+    pub fn take_resume_record_change(&mut self) -> bool {
+        std::mem::take(&mut self.commands.resume.has_changed)
+    }
+
+    /// The record for the next daemon. `None` if no promotion may continue.
+    #[must_use]
+    pub fn resume_record(&self) -> Option<&ResumeRecord> {
+        self.commands.resume.record.as_ref()
+    }
+
+    /// The id of this node's unbroken period as Primary. A local block device may be served only under the id that it was made with.
+    #[must_use]
+    pub fn promotion_id(&self) -> Option<u64> {
+        let is_serving = self.role == Role::Primary && matches!(self.commands.resume.stage, Stage::Running);
+        self.resume_record().filter(|_| is_serving).map(|record| record.promotion)
+    }
+
+    /// Checks that the next daemon could continue the promotion, if nothing changes meanwhile. A Secondary has none, and passes.
+    ///
+    /// # Errors
+    /// The reason why it could not.
+    pub fn check_resumable(&self) -> Result<(), ResumeRefusal> {
+        match self.resume_record() {
+            Some(record) if !record.is_complete => Err(ResumeRefusal::Incomplete),
+            Some(_) if !self.lease.gate().is_managed() && !self.are_peers_accounted_for() => {
+                Err(ResumeRefusal::PeerUnknown)
+            }
+            _ => Ok(()),
+        }
+    }
+
+    /// Makes the record outlast the next demotion, because the daemon is being replaced. The caller must have stopped passing on
+    /// requests and replies.
+    pub fn pause_promotion(&mut self) {
+        if matches!(self.commands.resume.stage, Stage::Running) && self.role == Role::Primary {
+            self.commands.resume.stage = Stage::Paused;
+        }
+    }
+}
+
+impl Resource {
+    /// Ends the wait if a command wants this node to be Secondary.
+    pub(in crate::replica) fn end_wait_for_command(&mut self, command: &Command) {
+        if matches!(command, Command::Secondary | Command::StepDown | Command::Abdicate | Command::Down) {
+            self.end_wait(Err(ResumeRefusal::Demoted));
+        }
+    }
+
+    /// Updates the record, and advances the wait. Called in each pass, before a pending promotion proceeds.
+    #[inline]
+    pub(in crate::replica) fn settle_resume(&mut self) {
+        if matches!(self.commands.resume.stage, Stage::Waiting(_)) {
+            self.settle_wait();
+        }
+        let resume = &mut self.commands.resume;
+        match (&resume.stage, self.role == Role::Primary) {
+            (Stage::Running | Stage::Paused, true) => self.update_record(),
+            (Stage::Running, false) if resume.record.is_some() => resume.set_record(None),
+            (Stage::Paused | Stage::Demoted, _) => self.settle_demoted(),
+            (Stage::Running | Stage::Waiting(_), _) => {}
+        }
+    }
+
+    fn update_record(&mut self) {
+        if self.commands.resume.record.is_none() {
+            self.commands.resume.promotions += 1;
+            let count = self.commands.resume.promotions.to_be_bytes();
+            let hash = Sha256::new().chain_update(self.settings.seed).chain_update(count).finalize();
+            let promotion = u64::from_be_bytes(hash[..8].try_into().expect("a hash has 32 bytes"));
+            let record = ResumeRecord { promotion, grant: None, is_complete: false, generations: Default::default() };
+            self.commands.resume.set_record(Some(record));
+        }
+        self.volumes.indices().for_each(|volume| self.follow_generation(volume));
+        let (grant, has_every_write) = (self.held_grant(), self.has_every_write());
+        let is_managed = self.lease.gate().is_managed();
+        let ResumeState { record: Some(record), has_changed, .. } = &mut self.commands.resume else { return };
+        let grant = grant.or(record.grant);
+        let wanted = (grant, has_every_write && grant.is_some() == is_managed);
+        *has_changed |= (record.grant, record.is_complete) != wanted;
+        (record.grant, record.is_complete) = wanted;
+    }
+
+    /// The epoch and the tenure of the grant that this process holds.
+    fn held_grant(&self) -> Option<(u64, u64)> {
+        self.lease.grant_epochs()?.0.zip(self.lease.gate().tenure())
+    }
+
+    /// Whether a daemon that has only the local disks would have every acknowledged write (condition 6).
+    fn has_every_write(&self) -> bool {
+        let is_on_disks = self.volumes.iter().all(|volume| {
+            volume.disk_state == DiskState::UpToDate
+                && !volume.requests.is_missing_writes
+                && !volume.generations.disk_missed_writes
+                && volume.requests.to_retransmit.is_empty()
+        });
+        (is_on_disks || Mutant::ResumeWithoutEveryWrite.active())
+            && self.peers.iter().all(|peer| peer.role != Role::Primary)
+    }
+
+    fn follow_generation(&mut self, volume: VolumeIndex) {
+        let state = &self.volumes[volume];
+        let ResumeState { record: Some(record), has_changed, .. } = &mut self.commands.resume else { return };
+        let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { return };
+        let current = disk.superblock.generations.current.masked();
+        let known = record.generations.entry(state.settings.number.0).or_default();
+        if known.last() != Some(&current) {
+            known.push(current);
+            *has_changed = true;
+        }
+        if known.len() > 1 && disk.writer.superblock_is_durable() {
+            *known = vec![current];
+            *has_changed = true;
+        }
+    }
+
+    /// Removes the record of a paused resource if the promotion could not continue after all.
+    fn settle_demoted(&mut self) {
+        self.commands.resume.stage = Stage::Demoted;
+        // The demotion's superblock has flushed the data, so closing the disks cannot lose any.
+        let is_closing = self.going_down && self.commands.demoted.is_empty();
+        let is_intact = |volume: VolumeIndex| {
+            (is_closing || self.volumes[volume].disk_state == DiskState::UpToDate) && self.check_views(volume).is_ok()
+        };
+        if self.role == Role::Primary || !self.volumes.indices().all(is_intact) {
+            self.commands.resume.set_record(None);
+            self.commands.resume.stage = Stage::Running;
+        } else {
+            self.volumes.indices().for_each(|volume| self.follow_generation(volume));
+        }
+    }
+
+    fn check_views(&self, volume: VolumeIndex) -> Result<(), ResumeRefusal> {
+        self.peers.indices().try_for_each(|peer| check_view(self.view(volume, peer)))
+    }
+
+    fn are_peers_accounted_for(&self) -> bool {
+        let has_fencing = |peer: PeerIndex| self.peers[peer].settings.fencing != Fencing::DontCare;
+        let is_accounted_for = |peer| {
+            self.volumes.indices().all(|volume| is_peer_accounted_for(self.view(volume, peer), has_fencing(peer)))
+        };
+        self.peers.indices().all(is_accounted_for)
+    }
+
+    #[cold]
+    fn settle_wait(&mut self) {
+        if let Err(refusal) = self.check_record().and_then(|()| self.check_disks()) {
+            return self.end_wait(Err(refusal));
+        }
+        let is_managed = self.lease.gate().is_managed();
+        let is_unknown = !is_managed && !self.are_peers_accounted_for();
+        let is_proven = self.are_disks_up_to_date() && !is_unknown && (!is_managed || self.held_grant().is_some());
+        // The superblock of the promotion is written with a flush, which covers the previous daemon's writes (conditions 3 and 6).
+        let is_primary = self.role == Role::Primary && self.commands.promotion.is_none();
+        let now = self.out.now;
+        let ResumeState { stage: Stage::Waiting(waiting), record: Some(record), .. } = &mut self.commands.resume else {
+            return;
+        };
+        waiting.retry_at.take_if(|at| *at <= now);
+        if is_proven && (is_primary || Mutant::ResumeBeforePromotion.active()) {
+            let promotion = record.promotion;
+            self.end_wait(Ok(promotion));
+        } else if waiting.deadline <= now {
+            self.end_wait(Err(if is_unknown { ResumeRefusal::PeerUnknown } else { ResumeRefusal::TimedOut }));
+        } else if !is_proven {
+            self.cancel_own_promotion();
+        } else if !is_managed && waiting.retry_at.is_none() && self.commands.promotion.is_none() {
+            (waiting.retry_at, waiting.has_promoted_itself) = (Some(now + RETRY_DELAY), true);
+            self.begin_promotion(CommandId::OF_THE_MACHINE, false);
+        }
+    }
+
+    /// Checks the record against the settings and the cluster's grants (conditions 2 and 6), and follows a grant in its tenure.
+    fn check_record(&mut self) -> Result<(), ResumeRefusal> {
+        let (gate, epochs, held) = (*self.lease.gate(), self.lease.grant_epochs(), self.held_grant());
+        let ResumeState { record: Some(record), has_changed, .. } = &mut self.commands.resume else { return Ok(()) };
+        if !record.is_complete {
+            return Err(ResumeRefusal::Incomplete);
+        }
+        let Some((epoch, tenure)) = record.grant else {
+            return if gate.is_managed() { Err(ResumeRefusal::TenureEnded) } else { Ok(()) };
+        };
+        let is_granted_elsewhere = epochs.is_some_and(|(own, latest)| own.is_none() && latest > epoch);
+        if !gate.is_managed() || is_granted_elsewhere || gate.tenure().is_some_and(|current| current != tenure) {
+            return Err(ResumeRefusal::TenureEnded);
+        }
+        if held.is_some_and(|held| held != (epoch, tenure)) {
+            (record.grant, *has_changed) = (held, true);
+        }
+        Ok(())
+    }
+
+    /// Checks that each disk is the one that the previous daemon wrote to, and that nothing has replaced its data.
+    fn check_disks(&mut self) -> Result<(), ResumeRefusal> {
+        for volume in self.volumes.indices() {
+            self.check_views(volume)?;
+            let state = &self.volumes[volume];
+            let ResumeState { stage: Stage::Waiting(waiting), record: Some(record), .. } = &mut self.commands.resume
+            else {
+                return Ok(());
+            };
+            let is_present = !matches!(state.disk_state, DiskState::Diskless | DiskState::Failed);
+            if std::mem::replace(&mut waiting.is_attached[volume.0], is_present) && !is_present {
+                return Err(ResumeRefusal::DiskLost);
+            }
+            let Some(disk) = state.disk.as_ref().filter(|_| state.has_disk()) else { continue };
+            let current = disk.superblock.generations.current.masked();
+            let is_known =
+                record.generations.get(&state.settings.number.0).is_some_and(|known| known.contains(&current));
+            if !std::mem::replace(&mut waiting.is_verified[volume.0], true) && !is_known {
+                return Err(ResumeRefusal::OtherGeneration);
+            }
+            self.follow_generation(volume);
+        }
+        Ok(())
+    }
+
+    /// A promotion that has lost its proof would continue without the peer, and could cause a split brain.
+    fn cancel_own_promotion(&mut self) {
+        if let Some(promotion) = self.commands.promotion.as_mut().filter(|it| it.id() == CommandId::OF_THE_MACHINE) {
+            promotion.cancel();
+        }
+    }
+
+    fn end_wait(&mut self, outcome: Result<u64, ResumeRefusal>) {
+        let resume = &mut self.commands.resume;
+        let Stage::Waiting(Waiting { has_promoted_itself, .. }) = resume.stage else { return };
+        (resume.stage, resume.outcome) = (Stage::Running, Some(outcome));
+        let Err(refusal) = outcome else {
+            return self
+                .log(LogLevel::Info, "this node continues as Primary, because no other node has written meanwhile");
+        };
+        resume.set_record(None);
+        self.log(LogLevel::Warn, format!("this node does not continue as Primary: {refusal}"));
+        self.cancel_own_promotion();
+        // After a command to demote, that command does it.
+        if has_promoted_itself && self.role == Role::Primary && refusal != ResumeRefusal::Demoted {
+            self.begin_demotion(CommandId::OF_THE_MACHINE);
+        }
+    }
+}
