@@ -188,6 +188,9 @@ impl Controller {
                 LeaderActivity { doing, idle: None }
             }
             None if !self.membership.has_quorum => idle("a majority has not confirmed this node as the leader".into()),
+            None if self.replacements.is_any_open() => {
+                idle(format!("waiting for the new daemon of {}", self.replaced_nodes().join(", ")))
+            }
             None if !busy.is_empty() => {
                 idle(format!("waiting for {} to report its running operations", busy.join(", ")))
             }
@@ -231,7 +234,10 @@ impl Controller {
             leader_state.last_join = self.now;
         }
         // Services that were stopped until the next membership change may start now.
-        let is_change = matches!(report, Report::Joined { .. } | Report::Lost { .. } | Report::Left { .. });
+        let is_change = match report {
+            Report::Joined { node, .. } => !self.replacements.is_planned(node),
+            _ => matches!(report, Report::Lost { .. } | Report::Left { .. }),
+        };
         if self.leader_state.is_some() && is_change {
             self.configure_after(report);
         }
@@ -268,6 +274,7 @@ impl Controller {
         if self.leader_state.is_none() {
             return;
         }
+        self.accept_claims();
         self.drive_grants(LeaderEvent::Tick);
         self.update_membership();
         self.query_in_flight();
@@ -276,6 +283,21 @@ impl Controller {
         self.collect_plan();
         self.end_transition();
         self.make_plan();
+    }
+
+    /// Lets a new daemon continue the tenures of the previous one, and stops their failover.
+    fn accept_claims(&mut self) {
+        let Some(leader_state) = &mut self.leader_state else { return };
+        leader_state.grants.set_claims(self.replacements.claims());
+        let is_failover = |promotion: &mut PendingPromotion| {
+            let holder = self.state.grants.record(&promotion.resource).and_then(|record| record.holder.as_ref());
+            let is_replaced =
+                |node: &str| self.replacements.nodes().any(|it| it == node) && !self.replacements.is_planned(node);
+            holder.is_some_and(|holder| is_replaced(&holder.node))
+        };
+        for promotion in leader_state.pending_promotions.extract_if(.., is_failover).collect::<Vec<_>>() {
+            self.abandon_promotion(promotion);
+        }
     }
 
     /// Proposes a join for each node that is in contact again, and a loss for each that timed out or restarted.
@@ -317,8 +339,10 @@ impl Controller {
                 incarnation.is_some() && contact.and_then(|it| it.start).is_none_or(|start| Some(start) == incarnation);
             let has_ended = status.is_some_and(|node| node.ended.is_some() && node.ended == incarnation);
             let node = name.clone();
-            reports.push(match (is_active, is_reachable) {
-                (true, _) if has_timed_out || !is_known => Report::Lost { node, at },
+            // The daemon of a planned replacement is not lost, and its successor joins.
+            let is_replaced = self.replacements.is_planned(name);
+            reports.push(match (is_active && (is_known || !is_replaced), is_reachable) {
+                (true, _) if !is_replaced && (has_timed_out || !is_known) => Report::Lost { node, at },
                 (false, true) if contact.is_some() && is_latest && !has_ended => {
                     Report::Joined { node, daemon: incarnation, at }
                 }
@@ -380,7 +404,7 @@ impl Controller {
         let is_joining =
             now.since(leader_state.last_join) < UNFENCING_TIMEOUT && unfencing::is_in_progress(&self.state.status);
         let is_busy = is_busy || is_joining || leader_state.policy.blocks_planning(now, self.state.revision());
-        if is_busy || !leader_state.is_stale || !self.membership.has_quorum {
+        if is_busy || !leader_state.is_stale || !self.membership.has_quorum || self.replacements.is_any_open() {
             return;
         }
         (leader_state.is_stale, leader_state.self_stop_deadline) = (false, None);
@@ -398,6 +422,7 @@ impl Controller {
             term: leader_state.term,
             transition_number: leader_state.transition_count + 1,
             last_contacts: last_contact,
+            nodes_to_probe: self.replacements.nodes_to_probe(now),
             now,
             date,
             timing,
@@ -439,6 +464,7 @@ impl Controller {
         };
         let Planning::Done(computed) = std::mem::take(&mut leader_state.planning) else { return };
         let is_usable = self.membership.has_quorum
+            && !self.replacements.is_any_open()
             && leader_state.membership_proposals.is_empty()
             && computed.request.has_same_nodes(&self.state);
         let is_outdated = leader_state.is_stale;
@@ -456,7 +482,7 @@ impl Controller {
 
     fn use_plan(
         &mut self,
-        ComputedPlan { request, status, plan, self_stop_deadline, move_cleanup: settled, transition }: ComputedPlan,
+        ComputedPlan { request, status, plan, is_partial, self_stop_deadline, move_cleanup: settled, transition }: ComputedPlan,
     ) {
         let Some(leader_state) = &mut self.leader_state else { return };
         (leader_state.rechecked_at, leader_state.self_stop_deadline) = (self.now, self_stop_deadline);
@@ -465,7 +491,8 @@ impl Controller {
         if leader_state.is_vetoed {
             return;
         }
-        if self.run_policy(&status, &plan) {
+        leader_state.is_stale |= is_partial;
+        if !is_partial && self.run_policy(&status, &plan) {
             return self.on_change("the placement from policy-exec");
         }
         // A change that is based on an older revision would undo the newer one.

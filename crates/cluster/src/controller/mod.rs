@@ -46,7 +46,9 @@ mod orders;
 mod planning;
 mod policy;
 mod quorum_loss;
+mod replacement;
 mod resource_state;
+mod succession;
 pub mod volumes;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
@@ -56,7 +58,9 @@ use std::time::Duration;
 pub use event::{Action, Contact, DeclinedStep, Event, ForceRequest, LeaderTerm, LogLevel, MembershipView};
 pub use planning::{ComputedPlan, PlanRequest};
 pub use quorum_loss::SelfStopOutcome;
+pub use replacement::{CRASH_RESUME_TIMEOUT, REPLACEMENT_TIMEOUT};
 pub use resource_state::FORCE_TIMEOUT;
+pub use succession::{ReplacementStep, Resumption};
 
 use super::agent::{AgentCall, AgentClass, AgentResult, Native};
 use super::execution::in_flight::InFlight;
@@ -117,6 +121,8 @@ pub struct Controller {
     leader_state: Option<LeaderState>,
     plans_in_background: bool,
     self_stop_state: quorum_loss::SelfStop,
+    replacements: replacement::Replacements,
+    succession: succession::Succession,
     /// The actions collected while an event is handled.
     actions: Vec<Action>,
 }
@@ -151,6 +157,8 @@ impl Controller {
             leader_state: None,
             plans_in_background: false,
             self_stop_state: quorum_loss::SelfStop::default(),
+            replacements: replacement::Replacements::default(),
+            succession: succession::Succession::default(),
             actions: Vec::new(),
         }
     }
@@ -173,6 +181,7 @@ impl Controller {
     ) {
         (self.now, self.date, self.state) = (now, date, Arc::clone(state));
         self.apply_configuration();
+        self.update_replacements();
         self.dispatch(event);
         actions.append(&mut self.actions);
     }
@@ -182,6 +191,7 @@ impl Controller {
     pub fn next_deadline(&self) -> Instant {
         let is_idle = self.membership.has_quorum
             && self.running_changes.is_empty()
+            && !self.is_resuming()
             && self.leader_state.as_ref().is_none_or(LeaderState::is_idle);
         let next_poll = self.now + if is_idle { self.timing.renewal() } else { POLL_INTERVAL };
         let leader_state = self.leader_state.as_ref().and_then(|leader_state| leader_state.next_deadline(&self.state));
@@ -261,6 +271,7 @@ impl Controller {
             self.settle_orders();
             self.sync_replicas();
             self.settle_resources();
+            self.settle_succession();
             self.settle_self_stop();
             self.settle_leader();
             if self.local_results.is_empty() {
@@ -354,6 +365,10 @@ impl Controller {
     }
 
     fn call_agent(&mut self, number: i64, call: AgentCall) {
+        if self.succession.is_releasing() {
+            // A monitor would find the volumes demoted and their devices paused.
+            return;
+        }
         if std::mem::take(&mut self.is_fresh_boot) {
             self.actions.push(Action::Touch);
         }
@@ -371,6 +386,9 @@ impl Controller {
 
     fn on_call_ended(&mut self, number: i64, reply: AgentResult) {
         self.running_changes.remove(&number);
+        if number < 0 {
+            return self.on_adoption_ended(number, &reply);
+        }
         if number >= quorum_loss::CALL_NUMBER_BASE {
             return self
                 .drive_self_stop(node::Event::Ended { number: number - quorum_loss::CALL_NUMBER_BASE, answer: reply });

@@ -5,7 +5,7 @@
 //!
 //! Not here: when a plan is requested, and whether its result is still usable (`leader`).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use super::LeaderTerm;
@@ -13,7 +13,7 @@ use crate::commands::ConfigurationChange;
 use crate::execution::Transition;
 use crate::execution::transition::ConcurrencyLimits;
 use crate::grants::LeaseTiming;
-use crate::plan::Plan;
+use crate::plan::{Action, Plan, Task};
 use crate::state::ClusterState;
 use crate::status::{Status, Timestamp};
 use crate::{domain, effective, schedule, self_stop};
@@ -35,6 +35,8 @@ pub struct PlanRequest {
     pub(super) transition_number: u64,
     /// When each member was last heard.
     pub(super) last_contacts: BTreeMap<String, Instant>,
+    /// The nodes whose daemon has just been replaced. Until they are probed, their services seem to be stopped.
+    pub(super) nodes_to_probe: BTreeSet<String>,
     pub(super) now: Instant,
     pub(super) date: Timestamp,
     pub(super) timing: LeaseTiming,
@@ -47,6 +49,8 @@ pub struct ComputedPlan {
     pub(super) request: PlanRequest,
     pub(super) status: Status,
     pub(super) plan: Plan,
+    /// Whether the plan was reduced to the probes of `nodes_to_probe`.
+    pub(super) is_partial: bool,
     /// When the next self-stop grace period of a lost node ends.
     pub(super) self_stop_deadline: Option<Instant>,
     /// The change that removes the constraints of finished moves.
@@ -79,8 +83,14 @@ impl PlanRequest {
             (self.now, self.date),
             self.timing,
         );
-        let plan = schedule(&configuration, &status, self.date);
-        let move_cleanup = domain::settle(&effective::written(&self.state), &status, self.date, &plan);
+        let mut plan = schedule(&configuration, &status, self.date);
+        let is_due_first = |action: &Action| action.task == Task::Probe && self.nodes_to_probe.contains(&action.node);
+        let is_partial = plan.actions.iter().any(is_due_first);
+        if is_partial {
+            plan.retain(is_due_first);
+        }
+        let move_cleanup =
+            domain::settle(&effective::written(&self.state), &status, self.date, &plan).filter(|_| !is_partial);
         let transition = (!plan.actions.is_empty()).then(|| {
             let limit = |count: usize| (count > 0).then_some(count);
             let node = limit(configuration.pace.node_actions_max).or(Some(NODE_ACTIONS_DEFAULT));
@@ -91,7 +101,7 @@ impl PlanRequest {
             }
             Transition::new(self.term.id, self.transition_number, &plan, &planned, self.date, limits)
         });
-        ComputedPlan { request: self, status, plan, self_stop_deadline, move_cleanup, transition }
+        ComputedPlan { request: self, status, plan, is_partial, self_stop_deadline, move_cleanup, transition }
     }
 
     /// Whether no node has joined, left, restarted or been fenced between this request and `state`.

@@ -522,6 +522,14 @@ impl Controller {
         }
     }
 
+    pub(super) fn is_up(&self, resource: &str) -> bool {
+        self.resource_states.get(resource).is_some_and(|resource_state| resource_state.is_up)
+    }
+
+    pub(super) fn is_serving(&self, resource: &str) -> bool {
+        self.resource_states.get(resource).is_some_and(|resource_state| resource_state.is_serving)
+    }
+
     fn holds_grant(&self, resource: &str) -> bool {
         self.state.grants.record(resource).is_some_and(|record| record.is_held_by(&self.node, self.incarnation))
     }

@@ -232,6 +232,15 @@ impl Holder {
         }
     }
 
+    /// Lets the grants that directly follow those of the previous daemon continue its tenures. `grants` has the epoch and the tenure by
+    /// resource, and replaces any earlier ones.
+    pub(crate) fn inherit(&mut self, grants: BTreeMap<String, (u64, u64)>) {
+        self.leases.values_mut().for_each(|lease| lease.inherited = None);
+        for (resource, grant) in grants {
+            self.leases.entry(resource).or_default().inherited = Some(grant);
+        }
+    }
+
     /// Sets whether virtual IPs and services stay after a lease expires, because no takeover is possible while this
     /// node is alive.
     pub fn set_freezes(&mut self, freezes: bool) {

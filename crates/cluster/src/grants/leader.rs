@@ -108,6 +108,8 @@ pub struct Leader {
     round_count: u64,
     /// The wanted holder of each resource.
     wanted_holders: BTreeMap<String, String>,
+    /// By resource, the new daemon that wants to continue a tenure, and the epoch that its grant must follow.
+    claims: BTreeMap<String, (Grantee, u64)>,
     term: Option<TermState>,
 }
 
@@ -149,7 +151,7 @@ impl Leader {
     /// Creates the state machine, not yet leading. `seed` must differ for each process.
     #[must_use]
     pub fn new(timing: LeaseTiming, seed: u64) -> Self {
-        Self { timing, seed, round_count: 0, wanted_holders: BTreeMap::new(), term: None }
+        Self { timing, seed, round_count: 0, wanted_holders: BTreeMap::new(), claims: BTreeMap::new(), term: None }
     }
 
     /// Processes an event and appends the resulting actions. `state` is this member's applied state.
@@ -182,7 +184,7 @@ impl Leader {
     #[must_use]
     pub fn next_deadline(&self, state: &ClusterState) -> Option<Instant> {
         let term = self.term.as_ref()?;
-        let resources = self.wanted_holders.keys().chain(term.forced.keys());
+        let resources = self.wanted_holders.keys().chain(self.claims.keys()).chain(term.forced.keys());
         let open = resources.filter(|resource| !term.proposed.contains_key(*resource));
         let due = |resource: &String| {
             let record = state.grants.record(resource)?;
@@ -190,6 +192,11 @@ impl Leader {
             Some(term.leases_expired_at(self.timing, resource, record))
         };
         open.filter_map(due).min()
+    }
+
+    /// Replaces the claims of new daemons. A claim is void once its daemon has restarted or another grant was made.
+    pub(crate) fn set_claims(&mut self, claims: BTreeMap<String, (Grantee, u64)>) {
+        self.claims = claims;
     }
 
     /// Whether this process is the leader, as far as it knows.
@@ -272,7 +279,8 @@ impl Leader {
             term.forced.retain(|resource, force| force.version == version(resource));
         }
         let Some(term) = &self.term else { return };
-        let resources: BTreeSet<&String> = self.wanted_holders.keys().chain(term.forced.keys()).collect();
+        let resources: BTreeSet<&String> =
+            self.wanted_holders.keys().chain(self.claims.keys()).chain(term.forced.keys()).collect();
         let blank = Record::default();
         let mut due = Vec::new();
         for resource in resources {
@@ -314,7 +322,11 @@ impl Leader {
     fn successor(&self, state: &ClusterState, resource: &str, record: &Record) -> Option<Grantee> {
         let term = self.term.as_ref()?;
         let force = term.forced.get(resource);
-        let node = force.map(|force| &force.node).or_else(|| self.wanted_holders.get(resource))?;
+        let is_valid = |(grantee, epoch): &&(Grantee, u64)| {
+            *epoch == record.epoch && latest(state, &grantee.node) == Some(grantee.incarnation)
+        };
+        let claimant = self.claims.get(resource).filter(is_valid).map(|(grantee, _)| &grantee.node);
+        let node = force.map(|force| &force.node).or(claimant).or_else(|| self.wanted_holders.get(resource))?;
         let may_hold = record.candidates(|node| latest(state, node)).contains(&node.as_str())
             || Mutant::GrantToAnyReplica.active();
         let incarnation = latest(state, node)?;

@@ -63,6 +63,8 @@ pub(super) struct LeaseState {
     /// The lowest epoch that can still be valid. A peer may report a later grant before the log does.
     epoch_min: u64,
     held: Option<HeldGrant>,
+    /// The epoch and the tenure of the previous daemon's grant, if this daemon may continue that tenure.
+    pub(super) inherited: Option<(u64, u64)>,
     /// Since when the dependent services must stop, and whether they were killed.
     stopping: Option<(Instant, bool)>,
 }
@@ -152,7 +154,11 @@ impl LeaseState {
             _ => {
                 self.end_tenure(context);
                 if is_holder {
-                    self.begin_tenure(record.epoch);
+                    let is_next = |(epoch, _): &(u64, u64)| {
+                        record.epoch == epoch + 1 || Mutant::ContinueTenureAfterOtherHolder.active()
+                    };
+                    let tenure = self.inherited.take().filter(is_next).map_or(record.epoch, |(_, tenure)| tenure);
+                    self.begin_tenure(tenure);
                 }
             }
         }
