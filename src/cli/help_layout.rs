@@ -36,6 +36,8 @@ const GROUPS: &[(&str, &[&str])] = &[
             "resume-sync",
             "sample-config",
             "shutdown",
+            "replace-daemon",
+            "wait-resume",
         ],
     ),
     (

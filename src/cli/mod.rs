@@ -61,6 +61,7 @@ mod nbd;
 mod option_changes;
 mod poll;
 pub mod progress;
+mod replacement;
 mod run_as_root;
 mod simulate;
 mod status_watch;

@@ -39,6 +39,18 @@ pub enum MonitoringCommand {
     Storage(StorageArguments),
     /// Restart the packaged daemon as root, which mounts, LVM pools and most agents need
     RunAsRoot,
+    /// Replace the running daemon by the installed one, without moving or unmounting anything
+    ReplaceDaemon {
+        /// Only check that this is possible
+        #[arg(long)]
+        dry_run: bool,
+    },
+    /// Wait until a restarted daemon has taken over the paused block devices, or has failed them
+    WaitResume {
+        /// Name of the resource
+        #[arg(default_value = "all")]
+        resource: String,
+    },
     /// Run a health check; exit with 0 if it passes, or print the reason and exit with 1
     Check {
         /// The check to run
@@ -88,6 +100,10 @@ pub(super) fn perform(common: &Common, command: &MonitoringCommand) -> anyhow::R
             Ok(io::stdout().write_all(printable(&runbook::render(&report(common)?)).as_bytes()).map(|()| 0)?)
         }
         MonitoringCommand::RunAsRoot => super::run_as_root::run_as_root(common),
+        MonitoringCommand::ReplaceDaemon { dry_run } => super::replacement::replace_daemon(common, *dry_run),
+        MonitoringCommand::WaitResume { resource } => {
+            super::replacement::wait_resume(common, Some(resource.as_str()).filter(|name| *name != "all"))
+        }
         MonitoringCommand::Snmp => serve_snmpd(common),
         MonitoringCommand::Differences(_) | MonitoringCommand::Storage(_) => {
             unreachable!("the daemon handles this command")

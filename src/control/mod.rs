@@ -16,6 +16,7 @@ mod line;
 pub mod message;
 mod names;
 pub mod refusal;
+pub(crate) mod replacement;
 pub mod split_brain;
 pub mod status;
 pub mod vitals;

@@ -121,11 +121,14 @@ pub struct Invocation {
     #[arg(long, value_name = "BACKEND", env = backend::ENV_VAR)]
     #[arg(value_parser = PossibleValuesParser::new(Preference::NAMES).try_map(|name| name.parse::<Preference>()))]
     pub io_backend: Option<Preference>,
+    /// Only check the options, and exit; `shimai replace-daemon` asks the installed program this way
+    #[arg(long, hide = true)]
+    pub check_replacement: bool,
 }
 
 impl From<Arguments> for Invocation {
     fn from(arguments: Arguments) -> Self {
-        Self { arguments, nbd_shared_listen: None, io_backend: None }
+        Self { arguments, nbd_shared_listen: None, io_backend: None, check_replacement: false }
     }
 }
 

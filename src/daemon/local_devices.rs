@@ -21,6 +21,16 @@ pub(super) async fn grow_on_resize(run_dir: PathBuf, running: Weak<RunningResour
     }
 }
 
+/// Takes over the devices that the previous daemon served under this promotion.
+pub(super) async fn take_over(
+    _node: &super::node::Node,
+    running: &RunningResource,
+    promotion_id: u64,
+) -> Result<(), String> {
+    let is_current = running.promotion_id().await == Some(promotion_id);
+    if is_current { Ok(()) } else { Err(crate::replica::ResumeRefusal::Demoted.to_string()) }
+}
+
 /// Grows the devices of one volume. Returns a warning if one keeps its old size.
 pub(super) async fn grow(run_dir: &Path, running: &RunningResource, volume: u16) -> Option<String> {
     running.status().await.ok().filter(|status| status.role == Role::Primary)?;

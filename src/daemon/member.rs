@@ -149,7 +149,15 @@ pub(super) async fn start(node: &Arc<Node>) -> Result<StartOutcome, RequestError
         false => (consensus::RaftTiming::default(), LeaseTiming::ORDINARY),
     };
     let settings = Settings { folder: dir, listen, patience: raft_timing, timing, host };
-    let manager = match Manager::start(settings, volume_requests, replica_events, rollouts).await {
+    let manager = match Manager::start_resuming(
+        settings,
+        node.resumptions.take_for_manager(),
+        volume_requests,
+        replica_events,
+        rollouts,
+    )
+    .await
+    {
         Ok(manager) => Arc::new(manager),
         Err(StartError::Store(StoreError::Missing { path })) => {
             return Ok(StartOutcome::Damaged(format!("{path} is missing")));

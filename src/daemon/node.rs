@@ -66,6 +66,8 @@ pub(super) struct Node {
     pub(super) pool_usage: super::pools::UsageCache,
     pub(super) volumes: LocalVolumes,
     pub(super) storage_reports: Arc<super::storage_reports::StorageReports>,
+    pub(super) resumptions: super::resume::Resumptions,
+    pub(super) replacement: super::replacement::Replacement,
     /// The port that serves all resources by export name.
     pub(super) shared_port: Option<SocketAddr>,
     /// Held for reading while a resource starts. Shutdown takes it for writing once, so that it sees every resource.
@@ -113,6 +115,8 @@ impl Node {
             pool_usage: super::pools::UsageCache::default(),
             volumes: LocalVolumes::default(),
             storage_reports: Arc::default(),
+            resumptions: super::resume::Resumptions::default(),
+            replacement: super::replacement::Replacement::new(),
             shared_port: None,
             starting: tokio::sync::RwLock::default(),
             shutdown_phase: watch::Sender::new(ShutdownPhase::NotRequested),
@@ -360,6 +364,7 @@ impl Node {
         let run_dir = &self.arguments.run_dir;
         let run_dir = std::path::absolute(run_dir).unwrap_or_else(|_| run_dir.clone());
         let node = self.name.clone();
+        let resume = self.resumptions.spec_for(&run_dir, &resource.name, &configuration);
         let spec = extended_specification(
             &resource,
             ResourceContext {
@@ -387,6 +392,7 @@ impl Node {
             swapped_node_ids: node_ids::swapped(config, &resource, self.state_dir()),
             shared_port: self.shared_port,
             nbd_port_offset,
+            resume: Some(resume),
         };
         let running = Arc::new(RunningResource::start(spec, extensions, resource).await?);
         running.observe(self.storage_reports.observer(&name));
@@ -402,6 +408,10 @@ impl Node {
     /// The addresses of the TCP listeners that systemd has passed.
     pub(super) fn activated_tcp_ports(&self) -> impl Iterator<Item = SocketAddr> {
         self.activated_sockets.iter().filter_map(|(_, socket)| crate::io::tcp::local_address(socket).ok())
+    }
+
+    pub(super) fn has_activated_sockets(&self) -> bool {
+        !self.activated_sockets.is_empty()
     }
 
     fn nbd_socket(&self, resource: &str) -> PathBuf {

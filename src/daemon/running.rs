@@ -293,6 +293,22 @@ impl RunningResource {
         receiver
     }
 
+    /// Sends a request that concerns the next daemon, and returns its reply.
+    pub(super) async fn request_resume<T: Send + 'static>(
+        &self,
+        request: fn(Box<dyn FnOnce(T) + Send>) -> crate::engine::ResumeRequest,
+    ) -> Result<T, RequestError> {
+        let (sender, receiver) = oneshot::channel();
+        let requested = self.handle.request_resume(request(Box::new(move |reply| drop(sender.send(reply)))));
+        requested.map_err(|error| self.unreachable(error))?;
+        receiver.await.map_err(|_| self.unreachable(EngineError::NotRunning))
+    }
+
+    /// The id of this node's unbroken period as Primary, under which local block devices may be served.
+    pub(super) async fn promotion_id(&self) -> Option<u64> {
+        self.request_resume(crate::engine::ResumeRequest::PromotionId).await.ok()?
+    }
+
     /// Returns the split-brain report, with at most `ranges_max` ranges per volume.
     pub(super) async fn split_brain(&self, ranges_max: usize) -> Result<SplitBrainReport, RequestError> {
         let (sender, receiver) = oneshot::channel();

@@ -12,8 +12,8 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use nix::fcntl::{Flock, FlockArg};
 use nix::sys::prctl::set_pdeathsig;
-use nix::sys::signal::{SigSet, Signal};
-use nix::unistd::{AccessFlags, access, getppid};
+use nix::sys::signal::{SigSet, Signal, kill};
+use nix::unistd::{AccessFlags, Pid, access, getppid};
 use sd_notify::NotifyState;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -29,6 +29,7 @@ use super::node::{Node, ShutdownPhase};
 use super::operate;
 use super::server;
 use super::telemetry;
+use crate::control::replacement::HANDOVER_FILE;
 use crate::engine::shared_port::SharedPort;
 use crate::io::{backend, descriptor_limit, listeners, unix};
 use crate::model::text::printable;
@@ -45,6 +46,9 @@ pub fn run(arguments: Arguments) -> ExitCode {
 /// As [`run`], with all options of `shimaid`.
 #[must_use]
 pub fn run_invocation(invocation: Invocation) -> ExitCode {
+    if invocation.check_replacement {
+        return ExitCode::SUCCESS;
+    }
     let filter = log_filter::from_environment();
     // A dedicated thread writes the log. A resource that blocked on a slow log would exceed its peer's timeouts.
     let journal = JournaldWriter::from_stderr();
@@ -125,11 +129,32 @@ fn exit_with_parent(parent: i32) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Like [`exit_with_parent`], for a daemon that has replaced that process's child.
+fn exit_with_process(process: i32) -> anyhow::Result<()> {
+    let watch = move || {
+        while kill(Pid::from_raw(process), None) != Err(nix::errno::Errno::ESRCH) {
+            crate::io::clock::pause(Duration::from_millis(500));
+        }
+        let _ = kill(Pid::this(), Signal::SIGTERM);
+    };
+    std::thread::Builder::new()
+        .name("parent".to_owned())
+        .spawn(watch)
+        .map(drop)
+        .context("cannot watch the parent process")
+}
+
 fn serve(invocation: Invocation) -> anyhow::Result<()> {
-    let Invocation { arguments, nbd_shared_listen, io_backend } = invocation;
+    let Invocation { arguments, nbd_shared_listen, io_backend, .. } = invocation;
     io_backend.into_iter().for_each(backend::prefer);
     let activated_sockets = listeners::passed().context("the sockets of LISTEN_FDS cannot be used")?;
-    arguments.parent.map_or(Ok(()), exit_with_parent)?;
+    match arguments.parent {
+        Some(parent) if arguments.run_dir.join(HANDOVER_FILE).exists() && getppid().as_raw() != parent => {
+            exit_with_process(parent)?
+        }
+        Some(parent) => exit_with_parent(parent)?,
+        None => {}
+    }
     // The default limit exists for programs that use `select`, and is too low for the clients of ten resources.
     if let Err(error) = descriptor_limit::raise() {
         tracing::warn!("cannot raise the limit of open files: {error}");
@@ -177,6 +202,7 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
     let mut interrupt = signal(SignalKind::interrupt())?;
     let mut sighup = signal(SignalKind::hangup())?;
     let mut shutdown_phase = node.shutdown_phase.subscribe();
+    let takeover = super::resume::prepare(&node).await;
     let http_server = HttpServer::open(&node).await?;
     nbd_ports::reserve(&node).await;
     tokio::spawn(telemetry::export(Arc::clone(&node)));
@@ -188,6 +214,9 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
         tracing::error!("this node cannot join its cluster: {error}");
     }
     let _ = sd_notify::notify(&[NotifyState::Ready]);
+    // A planned replacement keeps the resources that were up, and no others.
+    let is_up_wanted = is_up_wanted && !takeover.is_planned;
+    tokio::spawn(super::resume::run(Arc::clone(&node), takeover));
     if is_up_wanted {
         // Use a separate task, so that a hung disk cannot block a shutdown request.
         tokio::spawn(up_all(Arc::clone(&node)));
@@ -201,6 +230,13 @@ async fn main_loop(node: Arc<Node>, listener: OwnedFd, is_up_wanted: bool) -> an
         }
     }
     node.shutdown_phase.send_replace(ShutdownPhase::Started);
+    if let Some(deadline) = node.replacement.deadline().await {
+        super::replacement::hand_over(&node, deadline).await;
+        tokio::time::sleep(FINAL_REPLY_DELAY).await;
+        // Dropping the node would wait for the thread of a resource whose disk hangs.
+        std::mem::forget(node);
+        return Ok(());
+    }
     tokio::select! {
         () = member::hand_over(&node) => {}
         _ = terminate.recv() => tracing::warn!("terminated again: exiting without stopping the cluster's services"),

@@ -53,6 +53,11 @@ async fn perform(node: &Arc<Node>, request: &Request, out: &Arc<ReplySink>) -> R
         Verb::Adjust | Verb::AdjustPlan if request.options.all_nodes => rollout::adjust(node, request, out).await?,
         Verb::AdjustPlan => adjust::dry_run(node, request, out).await?,
         Verb::Adjust => adjust::adjust(node, request, out).await?,
+        Verb::Cluster
+            if request.options.words.first().is_some_and(|word| word == crate::control::replacement::COMMAND) =>
+        {
+            super::replacement::perform(node, &request.options.words[1..], out).await?;
+        }
         Verb::Cluster => cluster::perform(node, request, out).await?,
         Verb::AgentTool => cluster::reply_to_tool(node, request, out).await?,
         Verb::Primary if request.options.force && cluster::is_managed(node, request.resource.as_deref()).await => {

@@ -174,6 +174,8 @@ pub(super) enum Control {
     Vitals(VitalsCallback),
     /// Disconnect the clients, demote, disconnect, detach and exit. If the replica refuses, keep running.
     StopGracefully(ReplyCallback),
+    /// A request that concerns the next daemon.
+    Resume(super::ResumeRequest),
     /// Exit immediately, as in a crash, but wait for the I/O in flight.
     StopNow,
 }
@@ -461,6 +463,11 @@ impl ResourceHandle {
     /// Pauses or resumes writes, copies the volume, or exports snapshots.
     pub(crate) fn request_snapshot(&self, request: SnapshotRequest) -> Result<(), EngineError> {
         self.mailbox.try_send(Control::Snapshot(SnapshotMessage::Request(request)))
+    }
+
+    /// Sends a request that concerns the next daemon.
+    pub(crate) fn request_resume(&self, request: super::ResumeRequest) -> Result<(), EngineError> {
+        self.mailbox.try_send(Control::Resume(request))
     }
 
     /// Closes the client connections, demotes, disconnects and detaches. Then the thread exits and `callback` is called.

@@ -17,6 +17,7 @@
 mod checkpoints;
 mod differences;
 mod observer;
+mod resume;
 mod shared_port;
 mod sizes;
 mod stores;
@@ -29,6 +30,7 @@ use std::time::Duration;
 use bytes::Bytes;
 
 pub(super) use self::checkpoints::Images;
+pub(crate) use self::resume::{Predecessor, ResumeFile, ResumeRequest, ResumeSpec};
 pub(crate) use self::stores::StoreNote;
 pub(super) use self::volume_snapshots::SnapshotMessage;
 pub(crate) use self::volume_snapshots::SnapshotRequest;
@@ -142,6 +144,9 @@ pub(super) struct ResourceLoop {
     difference_watcher: Option<differences::DifferenceReporter>,
     size_watcher: Option<sizes::SizeReporter>,
     observer: Option<observer::Observer>,
+    resume: Option<ResumeSpec>,
+    /// Whether the daemon is being replaced.
+    is_paused: bool,
     // Dropped last, because dropping it waits for the I/O in flight.
     ring: Ring,
 }
@@ -163,6 +168,7 @@ impl ResourceLoop {
         resource.set_digests(extensions.digests);
         resource.set_nbd_port_offset(extensions.nbd_port_offset);
         extensions.swapped_node_ids.into_iter().for_each(|volume| resource.permit_node_id_swap(volume));
+        extensions.resume.iter().for_each(|resume| resume.apply(&mut resource));
         let volumes = spec.settings.volumes.len();
         let (snapshots, found) = SnapshotStore::open(spec.undo.clone(), &spec.settings, &mailbox);
         let ring = Ring::new(RING_ENTRIES)?;
@@ -200,6 +206,8 @@ impl ResourceLoop {
             difference_watcher: None,
             size_watcher: None,
             observer: None,
+            resume: extensions.resume,
+            is_paused: false,
             ring,
             mailbox,
             spec,
@@ -239,6 +247,7 @@ impl ResourceLoop {
             self.report_sizes();
             self.notify_observer();
             self.report_facts();
+            self.report_resume_outcome();
             self.generations.update(&self.resource);
             if self.trim_at <= self.now {
                 self.pool.trim();
@@ -417,6 +426,7 @@ impl ResourceLoop {
         }
         let mut actions = std::mem::take(&mut self.actions);
         self.resource.handle(self.now, event, &mut actions);
+        self.store_resume_record();
         if let Some(socket) = ended {
             self.links.suppress_events(socket);
         }
@@ -633,6 +643,7 @@ impl ResourceLoop {
                 callback(self.status(), Vitals { reads, writes, ..self.resource.vitals(self.now) });
             }
             Control::StopGracefully(callback) => self.begin_stop(callback),
+            Control::Resume(request) => self.on_resume_request(request),
             Control::StopNow => self.stopping = StopPhase::Now,
         }
     }

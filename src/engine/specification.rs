@@ -85,6 +85,8 @@ pub(crate) struct Extensions {
     pub(crate) shared_port: Option<SocketAddr>,
     /// How far above the node's first NBD port this resource is served, if it has a port of its own.
     pub(crate) nbd_port_offset: Option<u32>,
+    /// Where the resource stores its record for the next daemon.
+    pub(crate) resume: Option<super::ResumeSpec>,
 }
 
 /// The limits on connections and memory for a resource's NBD clients.

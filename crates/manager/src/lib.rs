@@ -23,6 +23,7 @@ mod member;
 mod node_queries;
 pub mod program;
 mod proposals;
+mod replacement;
 mod restart;
 #[cfg(test)]
 #[path = "../../../tests/compat/samples.rs"]
@@ -51,8 +52,8 @@ use fencing::agents::FenceAgents;
 use fencing::service::FencingService;
 pub use member::message::ROLLOUT;
 use member::{ControllerThread, MemberContext, MemberRequest, MemberTask};
-use shimai_cluster::controller::FORCE_TIMEOUT;
 use shimai_cluster::controller::volumes::{Order, ReplicaEvent};
+use shimai_cluster::controller::{FORCE_TIMEOUT, Resumption};
 use shimai_cluster::grants::{Grantee, LeaseTiming};
 use shimai_cluster::quorum::TiebreakerState;
 use shimai_cluster::report::isolation::LocalResults;
@@ -130,11 +131,13 @@ impl Manager {
         replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
         rollouts: mpsc::UnboundedSender<consensus::MemberCall>,
     ) -> Result<Self, StartError> {
-        Self::start_boxed(settings, volume_requests, replica_events, rollouts).await
+        Self::start_resuming(settings, None, volume_requests, replica_events, rollouts).await
     }
 
-    fn start_boxed(
+    /// Like [`Self::start`]. With `resumption`, the manager continues the work of the previous daemon.
+    pub fn start_resuming(
         settings: Settings,
+        resumption: Option<Resumption>,
         volume_requests: mpsc::UnboundedSender<VolumeRequest>,
         replica_events: mpsc::UnboundedReceiver<ReplicaEvent>,
         rollouts: mpsc::UnboundedSender<consensus::MemberCall>,
@@ -162,6 +165,7 @@ impl Manager {
                 requests: request_receiver,
                 readiness: readiness_sender,
                 results,
+                resumption,
             };
             let shared = consensus.clone();
             let run = move |alarm| MemberTask::run(shared, calls, entries, replica_events, context, alarm);

@@ -461,6 +461,14 @@ impl NbdServer {
         }
     }
 
+    /// Like `close_all`, but at once and without any further reply.
+    pub(in crate::engine) fn abort_all(&mut self, reason: &str, now: Instant, ring: &mut Ring) {
+        self.is_accepting = false;
+        for client in self.clients.mark_all_for_service(|_| true) {
+            client.abort(reason, now, ring);
+        }
+    }
+
     /// Resumes accepting clients.
     pub(in crate::engine) fn reopen(&mut self) {
         self.is_accepting = true;

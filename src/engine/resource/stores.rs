@@ -77,6 +77,7 @@ impl ResourceLoop {
     pub(super) fn handle_store(&mut self, volume: usize, event: StoreEvent) {
         let mut actions = Vec::new();
         self.resource.handle_store(self.now, volume, event, &mut actions);
+        self.store_resume_record();
         actions.into_iter().for_each(|action| self.perform(action));
     }
 

@@ -49,6 +49,7 @@ enum AddressRequest {
     Monitor { service: String, parameters: VipParameters, reply: oneshot::Sender<OcfResult> },
     Extend { service: String, until: Instant },
     NodeReturned,
+    Leave { until: Instant, reply: oneshot::Sender<OcfResult> },
 }
 
 impl Addresses {
@@ -97,6 +98,11 @@ impl Addresses {
     /// Announces all addresses again, after a network partition has healed.
     pub async fn announce(&self) {
         let _ = self.requests.send(AddressRequest::NodeReturned).await;
+    }
+
+    /// Stops managing all addresses, and has the kernel keep them until `until`, for the next daemon to adopt.
+    pub(crate) async fn leave_until(&self, until: Instant) {
+        self.send_request(|reply| AddressRequest::Leave { until, reply }).await;
     }
 
     async fn send_request(&self, request: impl FnOnce(oneshot::Sender<OcfResult>) -> AddressRequest) -> OcfResult {

@@ -106,6 +106,20 @@ impl AddressTask {
             }
             AddressRequest::Extend { service, until } => self.dispatch_to_all(Some(&service), &Event::Extended(until)),
             AddressRequest::NodeReturned => self.dispatch_to_all(None, &Event::Healed),
+            AddressRequest::Leave { until, reply } => {
+                self.leave(until);
+                let _ = reply.send(OcfResult::good());
+            }
+        }
+    }
+
+    fn leave(&mut self, until: Instant) {
+        self.on_timer();
+        for place in std::mem::take(&mut self.held).values().filter_map(HeldAddress::configured_place) {
+            let seconds = u32::try_from(until.since(clock::now()).as_secs()).unwrap_or(0).max(1);
+            if let Err(error) = self.table.put(place, false, Some(seconds)) {
+                tracing::warn!("{}: {error}", place.address);
+            }
         }
     }
 

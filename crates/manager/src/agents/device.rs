@@ -137,7 +137,7 @@ impl Device {
         fs::read_link(self.state_file("name")).ok()
     }
 
-    fn kernel_device(&self) -> Option<PathBuf> {
+    pub(super) fn kernel_device(&self) -> Option<PathBuf> {
         let device_record = fs::read_to_string(self.state_file("nbd")).ok()?;
         let name = device_record.split_whitespace().find_map(|field| field.strip_prefix("/dev/"))?;
         let (pid, ours) =

@@ -21,6 +21,7 @@ mod export_size;
 mod growth;
 mod http;
 mod leftovers;
+mod local_devices;
 mod loop_device;
 mod mount;
 mod mount_probe;
@@ -40,6 +41,7 @@ use std::time::Duration;
 use thiserror::Error;
 
 pub use growth::{GROW_DEVICES, grow_devices, run_grow_devices};
+pub use local_devices::{LocalDevice, fail_devices, local_devices};
 pub use processes::{IN_CGROUP, run_in_cgroup};
 use shimai_cluster::agent::metadata::AgentMetadataError;
 use shimai_cluster::agent::name::AgentNameError;

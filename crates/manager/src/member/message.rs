@@ -21,6 +21,9 @@ pub(super) const FORCE: &str = "force";
 /// Asks the leader for its work in progress. The reply is an `overview::Work`.
 pub(crate) const WORK: &str = "work";
 
+/// Asks a member for which nodes' new daemons it waits. The reply is a list of names. Release 0.1.0 refuses the call.
+pub(crate) const REPLACEMENTS: &str = "replacements";
+
 /// Asks a node for its fencing history. The reply is a list of lines.
 pub(crate) const FENCING_HISTORY: &str = "fenced";
 

@@ -17,6 +17,7 @@ mod alerting;
 mod definitions;
 mod fence;
 pub(crate) mod message;
+mod replacement;
 mod self_fence;
 mod thread;
 mod two_node;
@@ -36,6 +37,7 @@ use super::agents::AgentHost;
 use super::consensus::{AppliedEntry, Consensus, Leadership, MemberCall};
 use super::fencing::service::FencingService;
 use super::fencing::slot_watcher::SlotWatcher;
+pub(super) use replacement::ReplacementRequest;
 use shimai_cluster::controller::volumes::ReplicaEvent;
 use shimai_cluster::controller::{
     self, ComputedPlan, Contact, Controller, LeaderTerm, MembershipView, POLL_INTERVAL, SelfStopOutcome,
@@ -96,6 +98,8 @@ pub(super) enum MemberRequest {
     ConfirmPeerOff { reply: oneshot::Sender<Result<(), String>> },
     /// The daemon is exiting, and nothing that would need fencing runs here.
     StopSelfFencing { reply: oneshot::Sender<()> },
+    /// The daemon is being replaced.
+    Replacement(ReplacementRequest),
 }
 
 /// The settings and channels of the member task, other than the log.
@@ -114,6 +118,8 @@ pub(super) struct MemberContext {
     pub(super) readiness: watch::Sender<TiebreakerState>,
     /// Where they read what runs on this node while it has no quorum.
     pub(super) results: watch::Sender<shimai_cluster::report::isolation::LocalResults>,
+    /// What this daemon continues of the previous one.
+    pub(super) resumption: Option<controller::Resumption>,
 }
 
 /// The state of the member task.
@@ -175,6 +181,7 @@ impl MemberTask {
             mut requests,
             readiness,
             results,
+            resumption,
         } = context;
         let (events, mut inbox) = mpsc::unbounded_channel();
         let (lease_events, mut lease_inbox) = mpsc::unbounded_channel();
@@ -183,9 +190,10 @@ impl MemberTask {
         let is_untouched = !host.run.join(agent_runner::CALLED_MARKER).exists();
         let alerting = alerting::Alerting::start(&states.borrow(), results);
         let own = Grantee { node: node.clone(), incarnation };
+        let controller = Controller::new(node.clone(), incarnation, timing, is_untouched).with_background_planning();
         let mut member = Self {
             state: clone_watched(&mut states),
-            controller: Controller::new(node.clone(), incarnation, timing, is_untouched).with_background_planning(),
+            controller: resumption.into_iter().fold(controller, Controller::with_resumption),
             consensus,
             node,
             events,
@@ -385,6 +393,7 @@ impl MemberTask {
             message::FENCING_HISTORY => self.send_fencing_history(call),
             message::NODE_QUERY => super::node_queries::handle_query(call, &self.host, self.fencing.agents()),
             message::ROLLOUT => drop(self.rollouts.send(call)),
+            message::REPLACEMENTS => call.answer(message::encode(&self.controller.replaced_nodes())),
             message::WORK => call.answer(message::encode(&self.controller.work())),
             kind => {
                 let why = format!("this version does not support the request {kind:?}");
@@ -418,6 +427,7 @@ impl MemberTask {
         match request {
             MemberRequest::Force { resource, reply } => self.force(&resource, reply),
             MemberRequest::ConfirmPeerOff { reply } => self.confirm_peer_off(reply),
+            MemberRequest::Replacement(request) => self.on_replacement_request(request),
             MemberRequest::StopSelfFencing { reply } => {
                 self.stop_self_fencing();
                 let _ = reply.send(());

@@ -44,6 +44,10 @@ pub(super) struct SelfFence {
 }
 
 impl SelfFence {
+    pub(super) fn watchdog_timeout(&self) -> Option<Duration> {
+        self.feeder.as_ref().map(WatchdogFeeder::timeout)
+    }
+
     /// Makes the next pass check the configuration immediately.
     pub(super) fn recheck_now(&mut self) {
         self.checked_at = None;

@@ -203,11 +203,20 @@ impl MemberTask {
             self.notify_two_node(TwoNodeEvent::Heard { incarnation });
         }
         let is_silent = self.two_node.last_contact.is_some_and(|at| now.since(at) >= self.timing.lease());
-        if self.two_node.tiebreaker.is_some() && is_silent && !self.two_node.is_loss_reported {
+        if self.two_node.tiebreaker.is_some()
+            && is_silent
+            && !self.two_node.is_loss_reported
+            && !self.is_peer_replaced()
+        {
             self.two_node.is_loss_reported = true;
             self.veto.invalidate(now);
             self.notify_two_node(TwoNodeEvent::Lost);
         }
+    }
+
+    /// Whether the other voter has announced that its daemon is being replaced.
+    fn is_peer_replaced(&self) -> bool {
+        self.two_node.other.as_ref().is_some_and(|other| self.controller.is_replacement_planned(other))
     }
 
     /// Extends or ends the freeze. Once there is a third vote, a successor is possible while this node lives, so it
@@ -218,6 +227,13 @@ impl MemberTask {
         let longer = now + self.timing.lease();
         self.two_node.frozen_until = match self.two_node.frozen_until {
             _ if self.two_node.tiebreaker == Some(FailoverMethod::Fencing) => Some(longer),
+            // Without a quorum disk, the peer's next daemon cannot continue while this node is alive.
+            _ if self.is_peer_replaced()
+                && self.quorum_disk().is_none()
+                && self.two_node.shutdown_reported_at.is_none() =>
+            {
+                Some(longer)
+            }
             Some(until) if self.two_node.shutdown_reported_at.is_none() && is_alone() && !self.has_store_failed() => {
                 Some(if self.has_quorum { until } else { longer })
             }

@@ -1,0 +1,47 @@
+//! The member task's part in replacing its daemon.
+
+use std::time::Duration;
+
+use tokio::sync::oneshot;
+
+use super::MemberTask;
+use shimai_cluster::controller::ReplacementStep;
+use shimai_model::time::Instant;
+
+/// A request from `manager::replacement` to the member task.
+#[derive(Debug)]
+pub(crate) enum ReplacementRequest {
+    Begin(ReplacementStep),
+    IsDone {
+        reply: oneshot::Sender<bool>,
+    },
+    /// Asks for the timeout of the watchdog, if one is armed.
+    WatchdogTimeout {
+        reply: oneshot::Sender<Option<Duration>>,
+    },
+    /// Stops renewing the virtual IPs, and has the kernel keep them until then.
+    LeaveAddresses {
+        until: Instant,
+        reply: oneshot::Sender<()>,
+    },
+}
+
+impl MemberTask {
+    pub(super) fn on_replacement_request(&mut self, request: ReplacementRequest) {
+        match request {
+            ReplacementRequest::Begin(step) => self.controller.begin_replacement_step(step),
+            ReplacementRequest::IsDone { reply } => _ = reply.send(self.controller.is_replacement_step_done()),
+            ReplacementRequest::WatchdogTimeout { reply } => _ = reply.send(self.self_fence.watchdog_timeout()),
+            ReplacementRequest::LeaveAddresses { until, reply } => {
+                self.address_leases.clear();
+                let addresses = self.addresses.clone();
+                tokio::spawn(async move {
+                    if let Some(addresses) = addresses {
+                        addresses.leave_until(until).await;
+                    }
+                    let _ = reply.send(());
+                });
+            }
+        }
+    }
+}

@@ -1,0 +1,93 @@
+//! `replace-daemon` and `wait-resume`. Both outlast the daemon that they start with.
+
+use std::time::{Duration, Instant};
+
+use super::administer::print_failure;
+use super::arguments::Common;
+use super::client::{ClientError, run_manager_command};
+use crate::cluster::controller::REPLACEMENT_TIMEOUT;
+use crate::control::Response;
+use crate::control::replacement::{CHECK, COMMAND, HANDOVER_FILE, PROBE, START, WAIT};
+use crate::io::clock;
+use crate::manager::agents::local_devices;
+
+/// How long `wait-resume` waits for a daemon that has crashed to be started again.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(5);
+
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+
+fn request(
+    common: &Common,
+    words: &[&str],
+    timeout: Option<Duration>,
+) -> Result<Result<String, Response>, ClientError> {
+    run_manager_command(&common.socket(), [COMMAND].iter().chain(words).copied(), timeout)
+}
+
+fn exit_code(failure: Response) -> u8 {
+    print_failure(&mut std::io::stderr(), "shimai", failure)
+}
+
+pub(super) fn replace_daemon(common: &Common, is_dry_run: bool) -> anyhow::Result<u8> {
+    if request(common, &[PROBE], common.deadline(false))?.is_err() {
+        anyhow::bail!("the running daemon is too old to be replaced this way; move its services away and restart it");
+    }
+    if let Err(failure) = request(common, &[if is_dry_run { CHECK } else { START }], common.deadline(true))? {
+        return Ok(exit_code(failure));
+    }
+    if is_dry_run {
+        tell!("the daemon can be replaced");
+        return Ok(0);
+    }
+    match wait(common, &[WAIT], |_| is_handover_pending(common)) {
+        Ok(Ok(_)) => tell!("the new daemon has taken over"),
+        Ok(Err(failure)) => return Ok(exit_code(failure)),
+        Err(error) => {
+            anyhow::bail!("the old daemon has exited, but the new one has not taken over; see its log: {error}")
+        }
+    }
+    Ok(0)
+}
+
+pub(super) fn wait_resume(common: &Common, resource: Option<&str>) -> anyhow::Result<u8> {
+    let words: Vec<&str> = [WAIT].into_iter().chain(resource).collect();
+    let has_waiting_device = || {
+        let mut devices = local_devices(&common.run_dir).into_iter();
+        devices.any(|device| device.promotion_id.is_some() && resource.is_none_or(|name| name == device.resource))
+    };
+    if !is_handover_pending(common) && !has_waiting_device() {
+        return Ok(0);
+    }
+    match wait(common, &words, |waited| is_handover_pending(common) || waited < RESTART_TIMEOUT)? {
+        Ok(true) => tell!("the new daemon has taken over"),
+        Ok(false) => {}
+        Err(failure) => return Ok(exit_code(failure)),
+    }
+    Ok(0)
+}
+
+/// Whether a daemon has handed over recently, and its successor has not finished.
+fn is_handover_pending(common: &Common) -> bool {
+    let written = common.run_dir.join(HANDOVER_FILE).metadata().and_then(|file| file.modified());
+    written.is_ok_and(|written| written.elapsed().unwrap_or_default() < REPLACEMENT_TIMEOUT)
+}
+
+/// Repeats a wait request while no daemon replies and `may_return` holds for the time spent. Returns whether there was any wait.
+fn wait(
+    common: &Common,
+    words: &[&str],
+    may_return: impl Fn(Duration) -> bool,
+) -> Result<Result<bool, Response>, ClientError> {
+    let (began, limit) = (Instant::now(), common.deadline(true));
+    let (mut has_waited, mut was_expected) = (false, true);
+    loop {
+        let left = limit.map(|limit| limit.saturating_sub(began.elapsed()).max(POLL_INTERVAL));
+        match request(common, words, left) {
+            Ok(reply) => return Ok(reply.map(|text| has_waited || !text.is_empty())),
+            Err(error) if !was_expected || limit.is_some_and(|limit| began.elapsed() >= limit) => return Err(error),
+            // Ask once more afterwards, because the new daemon may have finished in between.
+            Err(_) => (has_waited, was_expected) = (true, may_return(began.elapsed())),
+        }
+        clock::pause(POLL_INTERVAL);
+    }
+}

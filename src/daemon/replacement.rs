@@ -1,0 +1,250 @@
+//! Replaces this daemon by the installed program, without moving or unmounting anything.
+//!
+//! ```text
+//! check ─▶ announce to the cluster ─▶ start the successor, which waits ─▶ reply ─▶ pause ─▶ demote ─▶ down ─▶ exit
+//! ```
+//!
+//! Up to the reply, a failure leaves everything as it was. After it, a step that fails or takes too long is skipped, and the next
+//! daemon finds what a crash would leave.
+//!
+//! The successor is a new process and not an `exec`, because the kernel hands a ublk device on only after its server has exited. It is
+//! a child of this process, so it inherits the arguments, the environment, the limits and the cgroup.
+
+use std::collections::BTreeMap;
+use std::ffi::OsString;
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Stdio};
+use std::sync::Arc;
+use std::time::Duration;
+
+use sd_notify::NotifyState;
+use tokio::task::JoinSet;
+
+use super::error::RequestError;
+use super::node::{Node, ShutdownPhase};
+use super::resume::{self, HandedResource, Handover};
+use super::running::RunningResource;
+use super::server::ReplySink;
+use super::{member, operate};
+use crate::cluster::controller::REPLACEMENT_TIMEOUT;
+use crate::control::Response;
+use crate::control::replacement::{CHECK, PROBE, START, WAIT};
+use crate::engine::ResumeRequest;
+use crate::io::clock;
+use crate::manager::agents::local_devices;
+use crate::model::state::{ConnectionState, Role};
+use crate::model::time::Instant;
+use crate::replica::event::Command as ReplicaCommand;
+
+/// The time for each of the steps that wait for a program, a resource or its disks.
+const STEP_TIMEOUT: Duration = Duration::from_secs(5);
+
+/// Waits for the end of standard input, which is this process's exit, and then runs the arguments under the same process id.
+const SUCCESSOR: &str = r#"read -r _; [ -z "$WATCHDOG_PID" ] || WATCHDOG_PID=$$; exec "$0" "$@" </dev/null"#;
+
+/// The state of this daemon's replacement.
+#[derive(Debug)]
+pub(super) struct Replacement {
+    /// The path under which this program was started. An upgrade puts another file there.
+    program: Option<PathBuf>,
+    /// Locked during a request. It has the deadline once the replacement is certain.
+    deadline: tokio::sync::Mutex<Option<Instant>>,
+}
+
+impl Replacement {
+    pub(super) fn new() -> Self {
+        // Unlike `current_exe`, the first argument keeps a symbolic link that an upgrade may redirect.
+        let named = std::env::args_os().next().map(PathBuf::from).filter(|path| path.components().count() > 1);
+        let program = named.map_or_else(std::env::current_exe, std::path::absolute).ok();
+        Self { program, deadline: tokio::sync::Mutex::default() }
+    }
+
+    /// The deadline, if this daemon is exiting in order to be replaced.
+    pub(super) async fn deadline(&self) -> Option<Instant> {
+        *self.deadline.lock().await
+    }
+}
+
+/// Handles the requests of `control::replacement`. `words` follow the first.
+pub(super) async fn perform(node: &Arc<Node>, words: &[String], out: &ReplySink) -> Result<(), RequestError> {
+    match words.first().map(String::as_str) {
+        Some(PROBE) => Ok(()),
+        Some(CHECK) => check(node).await.map(|_| ()),
+        Some(START) => operate::run_uncancellable(start(Arc::clone(node))).await,
+        Some(WAIT) => {
+            out.set_waiting_for("the new daemon to take over");
+            if node.replacement.deadline().await.is_some() {
+                // The client asks again when this daemon has exited.
+                std::future::pending::<()>().await;
+            }
+            if resume::wait(node, words.get(1).map(String::as_str)).await? {
+                out.send(Response::Text("the new daemon has taken over".to_owned())).await;
+            }
+            Ok(())
+        }
+        _ => Err(refusal("the request is from a later version", None)),
+    }
+}
+
+fn refusal(why: impl std::fmt::Display, next: Option<String>) -> RequestError {
+    RequestError::Cluster { message: format!("cannot replace the daemon: {why}"), is_usage: false, next }
+}
+
+/// Checks everything that would keep the next daemon from continuing. Returns the program to start.
+async fn check(node: &Arc<Node>) -> Result<&Path, RequestError> {
+    if *node.shutdown_phase.borrow() != ShutdownPhase::NotRequested || node.resumptions.is_running() {
+        return Err(refusal(
+            "it is shutting down, or is still taking over from the previous one",
+            Some("wait-resume".into()),
+        ));
+    }
+    if std::process::id() == 1 {
+        return Err(refusal("it is the first process of a container, which would end with it", None));
+    }
+    if node.has_activated_sockets() {
+        return Err(refusal("its NBD sockets come from socket activation, and cannot be passed on", None));
+    }
+    let program =
+        node.replacement.program.as_deref().ok_or_else(|| refusal("the path of its program is unknown", None))?;
+    check_program(program).await.map_err(|why| {
+        refusal(
+            format!("{} does not run with the same options, or is too old to take over: {why}", program.display()),
+            None,
+        )
+    })?;
+    if let Some(device) = local_devices(node.run_dir()).iter().find(|device| device.promotion_id.is_none()) {
+        let (name, volume) = (&device.resource, device.volume);
+        return Err(refusal(
+            format!("the block device of {name}/{volume} would fail, because it cannot outlive the daemon"),
+            None,
+        ));
+    }
+    for running in running_resources(node) {
+        let name = running.name();
+        let checked = tokio::time::timeout(STEP_TIMEOUT, check_resource(node, &running)).await;
+        let result = checked.unwrap_or_else(|_| Err("it does not respond".to_owned()));
+        result.map_err(|why| refusal(format!("{name} could not continue: {why}"), Some(format!("why {name}"))))?;
+    }
+    match node.try_manager() {
+        Some(manager) => {
+            manager.check_replacement().await.map_err(|why| refusal(why, Some("cluster status".into())))?
+        }
+        None if member::is_member(node) => {
+            return Err(refusal("its cluster manager is not running", Some("status".into())));
+        }
+        None => {}
+    }
+    Ok(program)
+}
+
+fn running_resources(node: &Node) -> Vec<Arc<RunningResource>> {
+    node.names().iter().filter_map(|name| node.find(name)).collect()
+}
+
+fn own_arguments() -> impl Iterator<Item = OsString> {
+    std::env::args_os().skip(1)
+}
+
+/// Has the program parse this daemon's arguments. Release 0.1.0 refuses the additional one.
+async fn check_program(program: &Path) -> Result<(), String> {
+    let mut command = tokio::process::Command::new(program);
+    command.args(own_arguments()).arg("--check-replacement").stdin(Stdio::null()).kill_on_drop(true);
+    let output =
+        tokio::time::timeout(STEP_TIMEOUT, command.output()).await.map_err(|_| "it does not respond".to_owned())?;
+    let output = output.map_err(|error| error.to_string())?;
+    let first_line = String::from_utf8_lossy(&output.stderr).lines().next().map(str::to_owned);
+    if output.status.success() { Ok(()) } else { Err(first_line.unwrap_or_else(|| output.status.to_string())) }
+}
+
+/// The next daemon brings a resource up as its configuration file says, so nothing may differ from that on purpose.
+async fn check_resource(node: &Node, running: &RunningResource) -> Result<(), String> {
+    let (name, status) = (running.name(), running.status().await.map_err(|error| error.to_string())?);
+    let is_standalone = status.peers.iter().any(|peer| peer.connection == ConnectionState::StandAlone);
+    if is_standalone || !operate::to_attach(running, &status).is_empty() {
+        return Err("it is StandAlone or has a detached disk, and the new daemon would connect or attach it".to_owned());
+    }
+    if !running.overrides().is_empty() {
+        return Err(
+            "it has options that are not in its configuration file; put them there and run `shimai adjust`".to_owned()
+        );
+    }
+    if node.has_grants(name) == Some(false) && status.role == Role::Primary {
+        return Err("its peer runs kernel DRBD, so the cluster does not promote it again".to_owned());
+    }
+    let configuration = node.resumptions.configuration_of(name);
+    let config = node.config(configuration.as_deref().and_then(Path::to_str));
+    config.and_then(|config| node.resolve(&config, name)).map_err(|error| error.to_string())?;
+    running.request_resume(ResumeRequest::Check).await.map_err(|error| error.to_string())?
+}
+
+async fn start(node: Arc<Node>) -> Result<(), RequestError> {
+    let mut certain = node.replacement.deadline.lock().await;
+    let program = check(&node).await?;
+    // The other members begin to wait after this moment, so they wait longer than the virtual IPs stay.
+    let deadline = clock::now() + REPLACEMENT_TIMEOUT;
+    let manager = node.try_manager();
+    if let Some(manager) = &manager {
+        manager.announce_replacement().await.map_err(|why| refusal(why, Some("cluster status".into())))?;
+    }
+    let successor = prepare_successor(&node, program, deadline).await.inspect_err(|_| {
+        manager.iter().for_each(|manager| manager.cancel_replacement());
+    })?;
+    tracing::info!("replacing this daemon by {}, as process {}", program.display(), successor.id());
+    // systemd then takes this process's exit for that of a worker, so the unit stays active and its dependents keep running.
+    let _ = sd_notify::notify(&[NotifyState::MainPid(successor.id())]);
+    // The successor's standard input must stay open until this process has exited.
+    std::mem::forget(successor);
+    *certain = Some(deadline);
+    node.shutdown_phase.send_replace(ShutdownPhase::Started);
+    Ok(())
+}
+
+async fn prepare_successor(node: &Node, program: &Path, deadline: Instant) -> Result<Child, RequestError> {
+    let mut resources = BTreeMap::new();
+    for running in running_resources(node) {
+        let name = running.name();
+        let status = tokio::time::timeout(STEP_TIMEOUT, running.status()).await;
+        let is_primary = status.map_err(|_| refusal("a resource does not respond", None))??.role == Role::Primary;
+        let configuration = node.resumptions.configuration_of(name).filter(|_| node.has_grants(name).is_none());
+        resources.insert(name.to_owned(), HandedResource { configuration, is_primary });
+    }
+    let system = |source| RequestError::System { action: "start the next daemon".into(), source };
+    let mut command = Command::new("/bin/sh");
+    command.args(["-c", SUCCESSOR]).arg(program).args(own_arguments()).stdin(Stdio::piped());
+    let mut successor = command.spawn().map_err(system)?;
+    if let Err(error) = Handover::new(deadline, resources).write(node.run_dir()) {
+        let _ = successor.kill().and_then(|()| successor.wait());
+        return Err(system(error));
+    }
+    Ok(successor)
+}
+
+/// Ends this daemon's work so that the next one can continue it. A clean demotion saves the resync that follows a crash.
+pub(super) async fn hand_over(node: &Node, deadline: Instant) {
+    for_each_resource(node, |running| async move { drop(running.request_resume(ResumeRequest::Pause).await) }).await;
+    let manager = node.try_manager();
+    if let Some(manager) = &manager {
+        manager.release_for_replacement(deadline).await;
+    }
+    for_each_resource(node, |running| async move {
+        if running.command(ReplicaCommand::StepDown).await.is_ok() {
+            let _ = running.stop_gracefully().await;
+        }
+    })
+    .await;
+    if let Some(manager) = &manager {
+        node.recovery.next_supervisor_id();
+        manager.stop().await;
+    }
+}
+
+/// Runs `work` on all resources at once, for at most [`STEP_TIMEOUT`].
+async fn for_each_resource<F>(node: &Node, work: impl Fn(Arc<RunningResource>) -> F)
+where
+    F: Future<Output = ()> + Send + 'static,
+{
+    let tasks: JoinSet<()> = running_resources(node).into_iter().map(work).collect();
+    if tokio::time::timeout(STEP_TIMEOUT, tasks.join_all()).await.is_err() {
+        tracing::warn!("a resource did not stop in time, so the next daemon recovers it as after a crash");
+    }
+}

@@ -1,0 +1,176 @@
+//! Stores the resume record for the next daemon, reports whether a promotion continues, and pauses for a replacement.
+//!
+//! The record is in the run directory and is never flushed, because it is void after a reboot. `replica::resume` has the rules.
+
+use std::path::{Path, PathBuf};
+use std::{fs, io};
+
+use serde::{Deserialize, Serialize};
+use tokio::sync::mpsc::UnboundedSender;
+
+use super::ResourceLoop;
+use crate::model::time::Instant;
+use crate::replica::{Resource, ResumeRecord, ResumeRefusal};
+
+/// The contents of a resource's file in `RUN-DIR/resume`.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct ResumeFile {
+    /// The configuration file that the resource was started from.
+    pub(crate) configuration: PathBuf,
+    pub(crate) record: ResumeRecord,
+}
+
+impl ResumeFile {
+    /// The file of a resource.
+    pub(crate) fn path(run_dir: &Path, resource: &str) -> PathBuf {
+        run_dir.join("resume").join(resource)
+    }
+
+    /// Reads a file. One that is missing or damaged means that no promotion continues.
+    pub(crate) fn read(path: &Path) -> Option<Self> {
+        serde_json::from_slice(&fs::read(path).ok()?).ok()
+    }
+
+    fn write(&self, path: &Path) -> io::Result<()> {
+        let mut partial = path.as_os_str().to_owned();
+        partial.push("~");
+        path.parent().map_or(Ok(()), fs::create_dir_all)?;
+        fs::write(&partial, serde_json::to_vec(self)?)?;
+        fs::rename(partial, path)
+    }
+}
+
+/// Where a resource stores its record, and the promotion that it is to continue.
+#[derive(Clone, Debug)]
+pub(crate) struct ResumeSpec {
+    pub(crate) path: PathBuf,
+    pub(crate) configuration: PathBuf,
+    pub(crate) predecessor: Option<Predecessor>,
+}
+
+/// The promotion of the previous daemon.
+#[derive(Clone, Debug)]
+pub(crate) struct Predecessor {
+    pub(crate) record: ResumeRecord,
+    pub(crate) deadline: Instant,
+    /// Receives the promotion's id if it continues.
+    pub(crate) outcome: UnboundedSender<Result<u64, ResumeRefusal>>,
+}
+
+impl ResumeSpec {
+    /// Gives a new resource the previous daemon's record, or removes one that is not used.
+    pub(super) fn apply(&self, resource: &mut Resource) {
+        match &self.predecessor {
+            Some(Predecessor { record, deadline, .. }) => resource.resume_promotion(record.clone(), *deadline),
+            None => self.store(None),
+        }
+    }
+
+    fn store(&self, record: Option<&ResumeRecord>) {
+        let file =
+            record.map(|record| ResumeFile { configuration: self.configuration.clone(), record: record.clone() });
+        match file.map(|file| file.write(&self.path)) {
+            Some(Ok(())) => return,
+            Some(Err(error)) => {
+                tracing::warn!(
+                    "cannot write {}, so block devices fail if the daemon restarts: {error}",
+                    self.path.display()
+                );
+            }
+            None => {}
+        }
+        if let Some(error) = fs::remove_file(&self.path).err().filter(|_| self.path.exists()) {
+            tracing::error!("cannot remove the outdated {}: {error}", self.path.display());
+        }
+    }
+}
+
+/// A request to a resource's thread that concerns the next daemon.
+pub(crate) enum ResumeRequest {
+    /// Asks for [`Resource::promotion_id`].
+    PromotionId(Box<dyn FnOnce(Option<u64>) + Send>),
+    /// Asks whether the next daemon could continue what this resource does, or why not.
+    Check(Box<dyn FnOnce(Result<(), String>) + Send>),
+    /// Ends all client connections without replies, and keeps the record through the next demotion.
+    Pause(Box<dyn FnOnce(()) + Send>),
+}
+
+impl ResourceLoop {
+    /// Stores the record if the last event has changed it. Call it before performing that event's actions.
+    #[inline]
+    pub(super) fn store_resume_record(&mut self) {
+        if self.resource.take_resume_record_change()
+            && let Some(spec) = &self.resume
+        {
+            spec.store(self.resource.resume_record());
+        }
+    }
+
+    /// Called after each pass of the loop.
+    pub(super) fn report_resume_outcome(&mut self) {
+        if let Some(outcome) = self.resource.take_resume_outcome()
+            && let Some(predecessor) = self.resume.as_mut().and_then(|spec| spec.predecessor.take())
+        {
+            // The daemon may have stopped waiting.
+            let _ = predecessor.outcome.send(outcome);
+        }
+    }
+
+    /// Whether the daemon is being replaced. Local block devices then get no replies, and stay in the kernel for the next daemon.
+    pub(super) fn is_paused(&self) -> bool {
+        self.is_paused
+    }
+
+    pub(super) fn on_resume_request(&mut self, request: ResumeRequest) {
+        self.handle_events();
+        match request {
+            ResumeRequest::PromotionId(callback) => {
+                callback(self.resource.promotion_id().filter(|_| !self.is_paused()))
+            }
+            ResumeRequest::Check(callback) => callback(self.check_replaceable()),
+            ResumeRequest::Pause(callback) => {
+                self.pause();
+                callback(());
+            }
+        }
+    }
+
+    fn check_replaceable(&self) -> Result<(), String> {
+        if self.images.is_some() {
+            return Err("a backup is reading its checkpoint".to_owned());
+        }
+        if self.resource.status(self.now).suspended.any() {
+            return Err("its I/O is suspended".to_owned());
+        }
+        self.resource.check_resumable().map_err(|refusal| refusal.to_string())
+    }
+
+    /// An error reply would reach the applications, but a client whose connection ends sends its requests again.
+    fn pause(&mut self) {
+        self.is_paused = true;
+        self.nbd.abort_all("the daemon is being replaced", self.now, &mut self.ring);
+        self.resource.pause_promotion();
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// The daemon that reads the file may be a later release than the one that wrote it.
+    #[test]
+    fn released_resume_file_is_read_and_written_unchanged() {
+        let text = include_str!("../../../tests/compat/run_directory/resume.json");
+        let file: ResumeFile = serde_json::from_str(text).unwrap();
+        assert_eq!((file.record.promotion, file.record.grant), (u64::MAX - 1, Some((7, 5))));
+        assert_eq!(file.record.generations[&0], [4096, 8192]);
+        let dir = tempfile::tempdir().unwrap();
+        let path = ResumeFile::path(dir.path(), "data");
+        file.write(&path).unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), text.trim_end());
+        for length in 0..text.trim_end().len() {
+            fs::write(&path, &text[..length]).unwrap();
+            assert_eq!(ResumeFile::read(&path), None);
+        }
+    }
+}
