@@ -229,6 +229,11 @@ impl ActivityLog {
         self.slot_of.len() - self.idle.len() + self.unslotted_pins.len()
     }
 
+    /// Whether at least half of the slots cannot be evicted now.
+    pub(crate) fn is_half_pinned(&self) -> bool {
+        2 * self.pinned_count() >= self.slots.len()
+    }
+
     /// The statistics so far.
     #[must_use]
     pub fn counters(&self) -> Counters {

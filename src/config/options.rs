@@ -353,7 +353,7 @@ table! {
         "max-epoch-size" number(Unit::One, 1, 20_000), Some("2048"), Both, true, []
             "Maximum number of writes between two barriers.";
         "barrier-delay" number(Unit::Millisecond, 0, 100), Some("10"), Ours, true, []
-            "In protocol C with a shimai peer, how long its disk may stay unflushed if no client requests a flush; 0 behaves like DRBD.";
+            "In protocol C with a shimai peer, how soon after the last write its disk is flushed if no client requests a flush; 0 behaves like DRBD.";
         "resync-compression" Kind::Choice(&["none", "lz4"]), Some("none"), Ours, true, []
             "Compress resync data if both nodes enable it; applies from the next connection.";
         "connect-int" number(Unit::Second, 1, 120), Some("10"), Both, true, [] "Interval between connection attempts.";

@@ -30,8 +30,8 @@
 //! The state is held by [`Resource`], `Volume`, `Peer` and `PeerVolume`. `index` defines the keys into them.
 //!
 //! Invariants (asserted by [`Resource::check`]): no overlapping writes are in flight; a write runs only in a hot
-//! extent; only the oldest epoch of the peer's writes runs; no reply is sent while the generation that it needs is not
-//! durable.
+//! extent; the peer's ordered writes run only in its oldest epoch; no reply is sent while the generation that it needs
+//! is not durable.
 //!
 //! Other modules handle encodings (`wire`, `metadata`), the data structures (`bitmap`, `activity_log`), generation
 //! comparison (`generation`), and sockets and files (`engine`).

@@ -90,6 +90,9 @@ impl DataFlags {
     pub const WSAME: Self = Self(512);
     /// Marks a `Zeroes` packet.
     pub const ZEROES: Self = Self(1024);
+    /// shimai only, with [`Features::UNORDERED_WRITES`](super::framing::Features::UNORDERED_WRITES): the write need not
+    /// wait for the flush of earlier epochs, if all their writes have this flag too.
+    pub const UNORDERED: Self = Self(1 << 30);
 
     /// Whether all of `other` are set.
     #[must_use]

@@ -62,6 +62,8 @@ impl Features {
     pub const LAST_DISK: Self = Self(1 << 27);
     /// shimai only, from version 100 on: disk records are exchanged, and differences can be repaired online.
     pub const REPAIR: Self = Self(1 << 26);
+    /// shimai only: a write may carry [`DataFlags::UNORDERED`](super::packet::DataFlags::UNORDERED).
+    pub const UNORDERED_WRITES: Self = Self(1 << 25);
     /// The features that shimai offers by default.
     pub const OURS: Self = Self(0xf | Self::WORDS.0);
 

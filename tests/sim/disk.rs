@@ -201,6 +201,11 @@ impl Disk {
         self.in_flight.is_empty()
     }
 
+    /// True if a flush is in flight.
+    pub(crate) fn is_flushing(&self) -> bool {
+        self.in_flight.values().any(|pending| matches!(pending.operation, DiskOperation::Flush { .. }))
+    }
+
     /// True if an operation in flight changes data in `start..end`.
     pub(crate) fn is_changing(&self, (start, end): Span) -> bool {
         self.in_flight.values().any(|pending| {

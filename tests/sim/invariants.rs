@@ -14,10 +14,11 @@
 //! - C1: two Primaries are never connected, unless that is allowed.
 //! - R1, R2: the state machine uses its interfaces correctly.
 //!
-//! `disk_invariants` checks the whole state of two disks, `stale` checks stale copies, and `excuses` lists all
-//! exemptions.
+//! `disk_invariants` checks the whole state of two disks, `stale` checks stale copies, `order` the order of writes,
+//! and `excuses` lists all exemptions.
 
 mod excuses;
+mod order;
 pub(crate) mod stale;
 
 use std::collections::BTreeMap;
@@ -81,6 +82,7 @@ pub(crate) struct InvariantState {
     pub(crate) disturbed: bool,
     /// True once double faults have left no good copy, so that reads are no longer checked.
     pub(crate) has_no_good_copy: bool,
+    write_order: order::WriteOrder,
 }
 
 impl InvariantState {
@@ -106,6 +108,7 @@ impl InvariantState {
             in_sync_until: vec![[0; 2]; volumes],
             disturbed: false,
             has_no_good_copy: false,
+            write_order: order::WriteOrder::default(),
         }
     }
 
@@ -198,6 +201,7 @@ impl Simulation {
         for sector in span.0..span.1 {
             self.invariants.unflushed[volume][node].insert(sector, id);
         }
+        self.note_ordered_write(id);
         let other = 1 - node;
         let promised = !self.excuse_asynchronous();
         if promised && facts.is_connected() && facts.peer_disk == DiskState::UpToDate && !everywhere[other] {
@@ -422,6 +426,7 @@ impl Simulation {
         if end > self.capacity_sectors(node, volume) {
             self.fail("D7", format!("{} writes data past the end of the device: {operation:?}", name(node)));
         }
+        self.check_write_order(node, volume, operation);
         let Some(facts) = self.facts(node, volume) else { return };
         // A node that is Behind still receives the writes sent before its source went Ahead.
         let takes_blocks = facts.is_target() && facts.connection != ConnectionState::Behind;
@@ -539,6 +544,9 @@ impl Simulation {
         let receives = &mut self.invariants.receives_added_space[volume][node];
         *receives = is_target && (*receives || has_grown);
         self.check_stale(node, volume, old, new);
+        if !new.is_in_sync() || !old.is_some_and(|old| old.is_in_sync() && old.role == new.role) {
+            self.restart_write_order();
+        }
         self.reset_history_if_split(volume);
         if self.profile.is_asynchronous() && new.is_unreplicated() && !old.is_some_and(|old| old.is_unreplicated()) {
             self.reset_history(volume);

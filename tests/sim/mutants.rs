@@ -6,6 +6,7 @@
 //! once.
 
 use std::process::Command;
+use std::time::Duration;
 
 use shimai::model::mutants::Mutant;
 use shimai::replica::settings::OnIoError;
@@ -55,6 +56,9 @@ const REPLICA_MUTANTS: &[MutantCase<Profile>] = &[
     (Mutant::CheckpointsSurviveFailedFlush, 5000, checkpoints_on_bad_disks),
     (Mutant::IgnoreDetachedDisk, 100, both_disks_full),
     (Mutant::DisklessPrimaryRefusesGeneration, 2000, disk_and_link_lost),
+    (Mutant::FlushConfirmsLaterEpochs, 500, unordered_writes),
+    (Mutant::UnorderedWritesInEveryProtocol, 200, asynchronous_with_barrier_delay),
+    (Mutant::FlushSkipsClosedEpochs, 200, unordered_writes),
 ];
 
 /// The mutants of the cluster manager, and of the replica under it.
@@ -91,6 +95,7 @@ const CLUSTER_MUTANTS: &[MutantCase<Cluster>] = &[
     (Mutant::TrustFenceWithoutStatus, 200, fenced),
     (Mutant::ReplyAfterInSyncCopyRefused, 2000, |seed| with_faults(seed, "Pair(Detach):400,Pair(DiskDeath):2000")),
     (Mutant::NoRetransmitAfterReconnect, 500, Cluster::flapping),
+    (Mutant::RetransmitOverwrittenData, 1000, |seed| Cluster::flapping(2 * seed + 1)),
 ];
 
 fn with_faults(seed: u64, faults: &str) -> Cluster {
@@ -145,6 +150,21 @@ fn disk_and_link_lost(seed: u64) -> Profile {
     let mut profile = both_disks_full(seed);
     profile.faults = [(Fault::Detach, SECOND), (Fault::Cut, 2 * SECOND)].into();
     (profile.trigger_per_mille, profile.triggered_faults_max) = (300, 32);
+    profile
+}
+
+/// A profile with protocol C, unordered writes and frequent flushes.
+fn unordered_writes(seed: u64) -> Profile {
+    let mut profile = first_matching(seed, |it| !it.is_asynchronous() && it.load.sweep == 0 && it.features == u32::MAX);
+    (profile.peer.barrier_delay, profile.load.flush) = (Duration::from_millis(10), 300);
+    profile
+}
+
+/// A profile in which only the protocol rules out unordered writes.
+fn asynchronous_with_barrier_delay(seed: u64) -> Profile {
+    let mut profile = first_matching(seed, |it| it.is_asynchronous() && it.load.sweep == 0 && it.features == u32::MAX);
+    profile.peer.barrier_delay = Duration::from_millis(10);
+    (profile.horizon, profile.load.gap) = (2 * SECOND, 2 * MILLISECOND);
     profile
 }
 

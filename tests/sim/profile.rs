@@ -11,6 +11,7 @@ use shimai::replica::settings::{
     Congestion, Fencing, OnCongestion, OnIoError, PeerSettings, ReadBalancing, ResyncSettings, Settings, VolumeSettings,
 };
 use shimai::wire::auth::{DigestAlgorithm, HmacAlgorithm};
+use shimai::wire::framing::Features;
 use shimai::wire::packet::{AfterSplitBrain, ReplicationProtocol};
 
 use crate::network::LinkParameters;
@@ -240,7 +241,37 @@ impl Profile {
         }
         let rng = &mut Rng::new(mix(seed ^ 0x57a1_e000));
         (profile.follows_advice, profile.both_disks_fail) = (rng.chance(300), rng.chance(400));
+        profile.draw_barriers();
         profile
+    }
+
+    /// Gives half of the runs a `barrier-delay`, and with it unordered writes in protocol C. In a fifth of the runs with
+    /// a delay the nodes do not offer those, like release 0.1.0. Some runs flush often, so that epochs share a flush,
+    /// and some reach the memory limit of an epoch.
+    fn draw_barriers(&mut self) {
+        let rng = &mut Rng::new(mix(self.seed ^ 0xba22_1e25));
+        if rng.coin() {
+            self.peer.barrier_delay = Duration::from_millis(rng.spread(1, 100));
+        }
+        if self.peer.barrier_delay.is_zero() {
+            return;
+        }
+        if rng.chance(200) {
+            self.features &= !Features::UNORDERED_WRITES.0;
+        }
+        if rng.chance(200) && self.load.sweep == 0 && self.load.sectors_max > 16 {
+            self.peer.buffers_max = 32;
+        }
+        if rng.chance(400) {
+            let load = &mut self.load;
+            (load.flush, load.burst_max, load.in_flight_max) = (300, load.burst_max.max(8), load.in_flight_max.max(8));
+        }
+    }
+
+    /// True if the Primary sends unordered writes.
+    pub(crate) fn has_unordered_writes(&self) -> bool {
+        let is_offered = Features(self.features).contains(Features::UNORDERED_WRITES);
+        is_offered && !self.is_asynchronous() && !self.peer.barrier_delay.is_zero()
     }
 
     /// Enables shimai's extensions on a profile of any kind: delayed barriers, and possibly resync compression and

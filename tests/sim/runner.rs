@@ -386,6 +386,15 @@ fn invariants_hold_with_checkpoints_and_delayed_barriers() {
     run_seed_range(FIRST_WITH_EXTENSIONS, "checks: the peer's checkpoint", 100);
 }
 
+#[test]
+fn standard_seeds_run_with_and_without_unordered_writes() {
+    let unordered = (1..=1000).map(Profile::from_seed).filter(Profile::has_unordered_writes).count();
+    assert!((150..500).contains(&unordered), "{unordered} of 1000 seeds have unordered writes");
+    let with = |seed: u64| (seed << 16..).map(Profile::from_seed).find(Profile::has_unordered_writes).expect("a seed");
+    assert!(run_many(1, 30, with, 1).count("peer writes during a flush") > 0);
+    assert!(run_many(1, 30, Profile::from_seed, 1).count("checks: write order") > 0);
+}
+
 /// An invariant whose exemptions always apply could never fail.
 #[test]
 fn invariants_with_many_exemptions_are_still_checked_often() {

@@ -87,6 +87,12 @@ pub enum Mutant {
     DisklessPrimaryRefusesGeneration = 39,
     /// An invalidated copy is Inconsistent while it is in the in-sync set.
     InvalidateInSyncCopy = 40,
+    /// A flush confirms the epochs that were completed while it ran.
+    FlushConfirmsLaterEpochs = 60,
+    /// Writes are sent as unordered in protocols A and B too.
+    UnorderedWritesInEveryProtocol = 61,
+    /// A client's flush does not wait for an epoch that is closed already.
+    FlushSkipsClosedEpochs = 62,
     /// A promotion continues after a restart although the peer is unreachable.
     ResumeWithoutPeer = 71,
     /// A promotion continues after a restart although the peer was Primary meanwhile.
@@ -155,6 +161,8 @@ pub enum Mutant {
     ReplyAfterInSyncCopyRefused = 128,
     /// A peer that returns in time gets no retransmission.
     NoRetransmitAfterReconnect = 129,
+    /// An overwritten write is retransmitted with its own, older data.
+    RetransmitOverwrittenData = 160,
     /// A restarted daemon continues a tenure although another node has held the grant meanwhile.
     ContinueTenureAfterOtherHolder = 161,
 }

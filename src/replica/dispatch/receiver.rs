@@ -19,7 +19,7 @@ use crate::replica::receiver::peer_write::WriteHeader;
 use crate::replica::receiver::read_queue::{QueuedRead, ThrottleContext};
 use crate::replica::receiver::state::{PeerVolumeReceiver, ReceiverState};
 use crate::replica::request::activity::token_of_peer_write;
-use crate::wire::framing::Stream;
+use crate::wire::framing::{Features, Stream};
 use crate::wire::packet::{BarrierId, Data, Packet, Pattern, Trim};
 
 /// The contexts and outcomes.
@@ -119,7 +119,7 @@ impl Resource {
         let (view, capacity) = (self.view(volume, peer), self.volumes[volume].device_sectors);
         let incoming =
             match incoming.and_then(|it| it.validate(capacity, view, &self.peers[peer].settings, self.version(peer))) {
-                Ok(incoming) => incoming,
+                Ok(incoming) => incoming.ordered_unless(self.has_feature(peer, Features::UNORDERED_WRITES)),
                 Err(reason) => return self.lose_connection(peer, ConnectionState::ProtocolError, &reason),
             };
         let range = incoming.range();

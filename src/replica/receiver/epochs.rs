@@ -8,11 +8,16 @@
 //! writes of the front epoch run ─ barrier seen and all done ─▶ flush ─▶ BarrierAck ─▶ the next epoch's writes run
 //! ```
 //!
-//! Invariants: only the front epoch has running writes; at most one flush runs at a time; acknowledgements are sent in
-//! order.
+//! The exception is an *unordered* epoch, one whose writes all carry `DataFlags::UNORDERED`
+//! (`request::unordered_writes`). Its writes run at once if all earlier epochs are unordered too. Several epochs can
+//! then be complete at the same time, and they share one flush.
+//!
+//! Invariants: a write starts only in the front epoch, or behind unordered epochs alone; at most one flush runs at a
+//! time; a flush confirms only epochs that were complete when it began; acknowledgements are sent in order.
 
 use std::collections::VecDeque;
 
+use crate::model::mutants::Mutant;
 use crate::replica::index::PeerWriteKey;
 use crate::wire::packet::BarrierId;
 
@@ -23,9 +28,17 @@ struct Epoch {
     /// Writes that have ended.
     done: u32,
     barrier: Option<BarrierId>,
-    flushing: bool,
+    /// True if any of its writes lacks `DataFlags::UNORDERED`.
+    is_ordered: bool,
     /// Writes that wait for earlier epochs.
     waiting: Vec<PeerWriteKey>,
+}
+
+impl Epoch {
+    /// True if the epoch is closed and all its writes have ended.
+    fn is_complete(&self) -> bool {
+        self.barrier.is_some() && self.done == self.writes
+    }
 }
 
 /// An action that `ReceiveEpochs` asks its caller to perform.
@@ -45,13 +58,17 @@ pub(in crate::replica) struct ReceiveEpochs {
     epochs: VecDeque<Epoch>,
     /// Number of the front epoch; epochs are numbered from 0 in order of arrival.
     front: u64,
+    /// The number of ordered epochs in `epochs`.
+    ordered: usize,
+    /// The number of epochs, from the front, that the running flush confirms. 0 if no flush runs.
+    flushing: usize,
     /// Epochs that end are not acknowledged. The caller closes the connection afterwards.
     withholds_acks: bool,
 }
 
 impl ReceiveEpochs {
     pub(super) fn new() -> Self {
-        Self { epochs: VecDeque::from([Epoch::default()]), front: 0, withholds_acks: false }
+        Self { epochs: VecDeque::from([Epoch::default()]), front: 0, ordered: 0, flushing: 0, withholds_acks: false }
     }
 
     /// Stops or resumes acknowledging epochs.
@@ -60,11 +77,15 @@ impl ReceiveEpochs {
     }
 
     /// A write has arrived. Returns the epoch it belongs to and whether it may begin now.
-    pub(super) fn add(&mut self, write: PeerWriteKey) -> (u64, bool) {
-        let may_start = self.epochs.len() == 1;
+    pub(super) fn add(&mut self, write: PeerWriteKey, is_ordered: bool) -> (u64, bool) {
+        let is_front = self.epochs.len() == 1;
         let number = self.front + self.epochs.len() as u64 - 1;
         let epoch = self.epochs.back_mut().expect("one epoch is always open");
         epoch.writes += 1;
+        if is_ordered && !std::mem::replace(&mut epoch.is_ordered, true) {
+            self.ordered += 1;
+        }
+        let may_start = is_front || self.ordered == 0;
         if !may_start {
             epoch.waiting.push(write);
         }
@@ -99,16 +120,22 @@ impl ReceiveEpochs {
         self.advance(steps);
     }
 
-    /// Acknowledges the front epoch after the requested flush, and starts the next epoch's writes.
+    /// Acknowledges the epochs that the requested flush covers, and starts the writes that waited for them.
     pub(super) fn flushed(&mut self, steps: &mut Vec<Step>) {
-        let epoch = self.epochs.pop_front().expect("the flushed epoch is there");
-        assert!(epoch.flushing && epoch.done == epoch.writes, "only a complete epoch is flushed");
-        self.front += 1;
-        let barrier = epoch.barrier.expect("only a closed epoch is flushed");
-        if !self.withholds_acks {
-            steps.push(Step::Acknowledge(barrier, epoch.writes));
+        let mut count = std::mem::take(&mut self.flushing);
+        assert!(count > 0, "a flush was requested");
+        if Mutant::FlushConfirmsLaterEpochs.active() {
+            count = self.complete_epochs();
         }
-        self.begin_front(steps);
+        for _ in 0..count {
+            let epoch = self.pop_front();
+            let barrier = epoch.barrier.expect("only a closed epoch is flushed");
+            assert!(epoch.is_complete(), "only a complete epoch is flushed");
+            if epoch.writes > 0 && !self.withholds_acks {
+                steps.push(Step::Acknowledge(barrier, epoch.writes));
+            }
+        }
+        self.start_waiting(steps);
         self.advance(steps);
     }
 
@@ -135,25 +162,41 @@ impl ReceiveEpochs {
         self.epochs.iter().all(|epoch| epoch.writes == 0)
     }
 
-    fn begin_front(&mut self, steps: &mut Vec<Step>) {
-        if let Some(front) = self.epochs.front_mut() {
-            steps.extend(front.waiting.drain(..).map(Step::Start));
+    fn pop_front(&mut self) -> Epoch {
+        let epoch = self.epochs.pop_front().expect("a closed epoch is followed by the open one");
+        self.front += 1;
+        self.ordered -= usize::from(epoch.is_ordered);
+        epoch
+    }
+
+    /// The number of complete epochs in a row, from the front.
+    fn complete_epochs(&self) -> usize {
+        self.epochs.iter().take_while(|epoch| epoch.is_complete()).count()
+    }
+
+    /// Starts the writes that no longer wait for an earlier epoch.
+    fn start_waiting(&mut self, steps: &mut Vec<Step>) {
+        let unordered = self.epochs.iter().take_while(|epoch| !epoch.is_ordered).count();
+        for epoch in self.epochs.iter_mut().take(unordered.max(1)) {
+            steps.extend(epoch.waiting.drain(..).map(Step::Start));
         }
     }
 
+    /// Unless a flush is running: drops empty epochs at the front, and requests one flush for the complete ones.
     fn advance(&mut self, steps: &mut Vec<Step>) {
-        while let Some(front) = self.epochs.front_mut() {
-            if front.flushing || front.barrier.is_none() || front.done < front.writes {
-                return;
-            }
-            if front.writes > 0 {
-                front.flushing = true;
-                steps.push(Step::Flush);
-                return;
-            }
-            self.epochs.pop_front();
-            self.front += 1;
-            self.begin_front(steps);
+        if self.flushing > 0 {
+            return;
+        }
+        let front = self.front;
+        while self.epochs[0].is_complete() && self.epochs[0].writes == 0 {
+            self.pop_front();
+        }
+        if self.front != front {
+            self.start_waiting(steps);
+        }
+        self.flushing = self.complete_epochs();
+        if self.flushing > 0 {
+            steps.push(Step::Flush);
         }
     }
 }
@@ -164,15 +207,16 @@ mod tests {
 
     const FIRST: BarrierId = BarrierId([1, 0, 0, 0]);
     const SECOND: BarrierId = BarrierId([2, 0, 0, 0]);
+    const THIRD: BarrierId = BarrierId([3, 0, 0, 0]);
 
     #[test]
     fn a_later_epoch_waits_for_the_flush_of_the_earlier() {
         let mut epochs = ReceiveEpochs::new();
         let mut steps = Vec::new();
-        let (first, may_start) = epochs.add(PeerWriteKey(10));
+        let (first, may_start) = epochs.add(PeerWriteKey(10), true);
         assert!(may_start);
         epochs.barrier(FIRST, &mut steps);
-        let (second, may_start) = epochs.add(PeerWriteKey(11));
+        let (second, may_start) = epochs.add(PeerWriteKey(11), true);
         assert!(!may_start);
         epochs.ended(first, &mut steps);
         assert_eq!(steps, [Step::Flush]);
@@ -191,10 +235,10 @@ mod tests {
     fn withdrawn_write_is_not_counted_in_its_epoch() {
         let mut epochs = ReceiveEpochs::new();
         let mut steps = Vec::new();
-        let (first, _) = epochs.add(PeerWriteKey(10));
-        let (_, _) = epochs.add(PeerWriteKey(11));
+        let (first, _) = epochs.add(PeerWriteKey(10), true);
+        let (_, _) = epochs.add(PeerWriteKey(11), true);
         epochs.barrier(FIRST, &mut steps);
-        let (second, _) = epochs.add(PeerWriteKey(12));
+        let (second, _) = epochs.add(PeerWriteKey(12), true);
         epochs.cancel_start(second, PeerWriteKey(12));
         epochs.barrier(SECOND, &mut steps);
         epochs.ended(first, &mut steps);
@@ -205,6 +249,43 @@ mod tests {
         steps.clear();
         epochs.withdraw(second, &mut steps);
         assert!(steps.is_empty() && epochs.is_idle(), "an emptied epoch is not acknowledged");
+    }
+
+    #[test]
+    fn unordered_epochs_run_during_a_flush_and_share_the_next_one() {
+        let mut epochs = ReceiveEpochs::new();
+        let mut steps = Vec::new();
+        for (key, barrier) in [FIRST, SECOND, THIRD].into_iter().enumerate() {
+            let (number, may_start) = epochs.add(PeerWriteKey(key), false);
+            assert!(may_start);
+            epochs.barrier(barrier, &mut steps);
+            epochs.ended(number, &mut steps);
+        }
+        assert_eq!(std::mem::take(&mut steps), [Step::Flush]);
+        epochs.flushed(&mut steps);
+        assert_eq!(std::mem::take(&mut steps), [Step::Acknowledge(FIRST, 1), Step::Flush]);
+        epochs.flushed(&mut steps);
+        assert_eq!(steps, [Step::Acknowledge(SECOND, 1), Step::Acknowledge(THIRD, 1)]);
+    }
+
+    #[test]
+    fn write_waits_if_it_or_any_earlier_epoch_is_ordered() {
+        let mut epochs = ReceiveEpochs::new();
+        let mut steps = Vec::new();
+        for (key, barrier) in [FIRST, SECOND, THIRD].into_iter().enumerate() {
+            assert_eq!(epochs.add(PeerWriteKey(key), barrier == SECOND).1, barrier == FIRST);
+            epochs.barrier(barrier, &mut steps);
+        }
+        assert!(!epochs.add(PeerWriteKey(3), false).1);
+        let mut finish = |number| {
+            let mut steps = Vec::new();
+            epochs.ended(number, &mut steps);
+            epochs.flushed(&mut steps);
+            steps
+        };
+        let start = |key| Step::Start(PeerWriteKey(key));
+        assert_eq!(finish(0), [Step::Flush, Step::Acknowledge(FIRST, 1), start(1)]);
+        assert_eq!(finish(1), [Step::Flush, Step::Acknowledge(SECOND, 1), start(2), start(3)]);
     }
 
     #[test]

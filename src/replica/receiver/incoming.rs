@@ -66,6 +66,12 @@ impl IncomingWrite {
         self.range
     }
 
+    /// Drops the flag that lets the write pass earlier epochs, unless the link has negotiated it.
+    #[inline]
+    pub(in crate::replica) fn ordered_unless(self, is_negotiated: bool) -> Self {
+        if is_negotiated { self } else { Self { flags: self.flags.without(DataFlags::UNORDERED), ..self } }
+    }
+
     /// Checks the write against the device's size and the roles. In old protocol versions, it also adds the ack flags that
     /// the connection's replication protocol implies.
     #[inline]

@@ -1,6 +1,6 @@
 //! The receiving side of replication: the peer's writes to the local disk, and its reads of it.
 //!
-//! Invariants: only the oldest epoch of a peer has running writes. No peer write reaches the disk while the write gate
+//! Invariants: ordered writes run only in the peer's oldest epoch. No peer write reaches the disk while the write gate
 //! is closed. Every received write ends exactly once in its epoch, or is withdrawn from it, even after the connection
 //! has ended. A write or a read is not removed while the disk or the ready queue has its key.
 //!

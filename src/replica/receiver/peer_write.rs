@@ -1,7 +1,7 @@
 //! Applies the peer's writes to the local disk.
 //!
 //! ```text
-//! Data ─ (protocol B: acknowledge receipt) ─▶ interval free AND epoch at the front ─▶ (hot extent, if the peer has no disk)
+//! Data ─ (protocol B: acknowledge receipt) ─▶ interval free AND epoch may run ─▶ (hot extent, if the peer has no disk)
 //!      ─▶ disk ─▶ (protocol C: acknowledge) ─▶ epoch complete ─▶ flush ─▶ acknowledge the epoch
 //! ```
 //!
@@ -37,7 +37,7 @@ pub(in crate::replica) struct PeerWrite {
     pub(super) epoch: u64,
     held: Option<Held>,
     has_lock: bool,
-    is_in_front_epoch: bool,
+    has_epoch_started: bool,
     stage: Stage,
     /// The writer had no disk at all, not even one that was being compared.
     from_diskless: bool,
@@ -176,7 +176,8 @@ impl ReceiverState {
         let IncomingWrite { range, content, flags, block_id } = incoming;
         of_peer_volume.last_write = Some(range.start);
         of_peer.received_bytes += content.bytes();
-        let (epoch, is_in_front_epoch) = of_peer.epochs.add(self.writes.vacant_key());
+        let is_ordered = !flags.contains(DataFlags::UNORDERED);
+        let (epoch, has_epoch_started) = of_peer.epochs.add(self.writes.vacant_key(), is_ordered);
         self.writes.insert(PeerWrite {
             header,
             content,
@@ -185,7 +186,7 @@ impl ReceiverState {
             epoch,
             held: None,
             has_lock: false,
-            is_in_front_epoch,
+            has_epoch_started,
             stage: Stage::Queued,
             from_diskless: view.pdsk <= DiskState::Failed,
             conflict: None,
@@ -232,13 +233,13 @@ impl ReceiverState {
         self.try_start(context, key)
     }
 
-    /// Continues a write whose epoch has become the oldest.
+    /// Continues a write that no longer waits for earlier epochs.
     pub(in crate::replica) fn on_epoch_started(
         &mut self,
         context: &mut SubmitContext<'_>,
         key: PeerWriteKey,
     ) -> Outcome {
-        self.writes[key].is_in_front_epoch = true;
+        self.writes[key].has_epoch_started = true;
         self.try_start(context, key)
     }
 
@@ -253,7 +254,7 @@ impl ReceiverState {
     #[inline]
     fn try_start(&mut self, context: &mut SubmitContext<'_>, key: PeerWriteKey) -> Outcome {
         let write = &mut self.writes[key];
-        if write.stage != Stage::Queued || !write.has_lock || !write.is_in_front_epoch {
+        if write.stage != Stage::Queued || !write.has_lock || !write.has_epoch_started {
             return Outcome::Continue;
         }
         if context.of_volume.is_gate_closed(context.disk.usable().as_deref()) || context.is_beyond_durable_end {

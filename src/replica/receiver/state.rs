@@ -49,7 +49,7 @@ pub(in crate::replica) struct PeerReceiver {
     pub(super) read_queue: VecDeque<(VolumeIndex, QueuedRead)>,
     /// Bytes being read for the peer. Resync reads count until they are confirmed, others until the reply is sent.
     pub(super) serving_bytes: u64,
-    /// The number of disks still flushing for the oldest receive epoch.
+    /// The number of disks still flushing for the oldest receive epochs.
     flushes_pending: usize,
 }
 
@@ -93,7 +93,7 @@ impl PeerReceiver {
         self.collect_steps(ReceiveEpochs::end_of_stream)
     }
 
-    /// Records that the oldest epoch waits for a flush of this many disks. Returns the next steps if there are none.
+    /// Records that the oldest epochs wait for a flush of this many disks. Returns the next steps if there are none.
     pub(in crate::replica) fn await_flushes(&mut self, disks: usize) -> Option<Vec<Step>> {
         self.flushes_pending = disks;
         (disks == 0).then(|| self.collect_steps(ReceiveEpochs::flushed))

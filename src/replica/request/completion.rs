@@ -9,6 +9,7 @@ use super::reply::Frozen;
 use super::write::{Local, Net, Stage};
 use crate::model::mutants::Mutant;
 use crate::model::state::DiskState;
+use crate::model::units::BLOCK_BYTES;
 use crate::replica::Resource;
 use crate::replica::action::RequestError;
 use crate::replica::disk::error::Attempt;
@@ -143,14 +144,14 @@ impl Resource {
         }
         let state = &mut self.requests.writes[write];
         let held = state.held.take().expect("a running write holds its interval");
-        let epochs = state.epoch;
+        let (epochs, pages) = (state.epoch, state.content.bytes().div_ceil(BLOCK_BYTES).max(1));
         self.volumes[volume].requests.writes_running -= 1;
         self.release_range_lock(volume, held);
         self.drop_conflicting_writes(write);
         for (peer, epoch) in self.peers.indices().zip(epochs) {
-            if epoch.is_some_and(|epoch| epoch == self.peers[peer].log.open())
-                && !Mutant::ConcurrentPeerWritesToOneBlock.active()
-            {
+            let Some(epoch) = epoch else { continue };
+            self.peers[peer].log.on_completed(epoch, pages);
+            if epoch == self.peers[peer].log.open() && !Mutant::ConcurrentPeerWritesToOneBlock.active() {
                 self.close_epoch_after_write(write, peer);
             }
         }

@@ -26,7 +26,13 @@ impl Resource {
             && self.is_on_current_disk(write)
             && self.is_peer_current(state.volume, peer);
         let due = self.out.now + settings.barrier_delay;
-        if may_wait { self.peers[peer].log.close_by(due) } else { self.close_epoch(peer) }
+        if !may_wait {
+            self.close_epoch(peer);
+        } else if self.allows_unordered_writes(peer) {
+            self.extend_epoch(peer);
+        } else {
+            self.peers[peer].log.close_by(due);
+        }
     }
 
     /// Closes the open write epoch with a barrier, if it has writes. Later writes are ordered after them.
@@ -100,8 +106,9 @@ impl Resource {
             write.lacked_replica |= write.net[peer] == Net::Written;
         }
         self.abort_retries(peer);
+        let are_unordered = self.peers[peer].log.has_unordered_writes();
         let writes = self.peers[peer].log.abandon();
-        let writes = self.keep(peer, start, writes);
+        let writes = self.keep(peer, start, writes, are_unordered);
         self.abandon_writes(peer, writes);
     }
 

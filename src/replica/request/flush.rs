@@ -52,8 +52,9 @@ impl Resource {
     pub(super) fn begin_flush(&mut self, id: RequestId, volume: VolumeIndex) {
         let mut epochs = [0; PEERS_MAX];
         for (peer, epoch) in self.peers.indices().zip(epochs.iter_mut()) {
+            let skips = Mutant::FlushSkipsClosedEpochs.active() && self.peers[peer].log.open_writes() == 0;
             self.close_epoch(peer);
-            if !Mutant::FlushSkipsPeer.active() {
+            if !Mutant::FlushSkipsPeer.active() && !skips {
                 *epoch = self.peers[peer].log.open();
             }
         }
@@ -118,7 +119,10 @@ impl Resource {
         let (local, fails, lacked_replica) = (state.local, state.fails, state.lacked_replica);
         let is_on_local_disk = local == Local::Done && self.volumes[volume].disk_state == DiskState::UpToDate;
         let awaits = |peer: PeerIndex| {
-            let counts = !is_on_local_disk || self.peers[peer].settings.protocol == ReplicationProtocol::C;
+            // `protocol` may have changed since unordered writes were sent, and no barrier orders those.
+            let counts = !is_on_local_disk
+                || self.peers[peer].settings.protocol == ReplicationProtocol::C
+                || self.peers[peer].log.has_unordered_writes();
             counts && self.peers[peer].log.confirmed_before() < state.epochs[peer]
         };
         if self.peers.indices().any(awaits) {

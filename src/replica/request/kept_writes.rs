@@ -11,8 +11,8 @@
 //! then finds two equal replicas.
 //!
 //! Invariants: kept writes are in the order in which they were sent, and stay in their epochs, so their extents stay
-//! hot. No two acknowledged ones overlap, because the peer is in the in-sync set during the retransmission and would
-//! briefly have the older data.
+//! hot. Where two acknowledged ones overlap they carry the same data (`overwritten`), because the peer is in the in-sync
+//! set during the retransmission and would briefly have the older data.
 //!
 //! `retransmit` handles writes that only the peer had.
 
@@ -61,23 +61,22 @@ impl Resource {
     }
 
     /// Keeps the unconfirmed writes of an ended link for retransmission, if possible. Returns the writes that are not
-    /// kept.
-    pub(super) fn keep(&mut self, peer: PeerIndex, start: Option<Incarnation>, writes: Vec<WriteKey>) -> Vec<WriteKey> {
-        let Some(start) = start.filter(|_| self.is_unchanged_since_loss(peer) && !self.overlap(&writes)) else {
+    /// kept. `are_unordered` is true if they were sent as unordered writes.
+    pub(super) fn keep(
+        &mut self,
+        peer: PeerIndex,
+        start: Option<Incarnation>,
+        writes: Vec<WriteKey>,
+        are_unordered: bool,
+    ) -> Vec<WriteKey> {
+        let Some(start) = start.filter(|_| self.is_unchanged_since_loss(peer)) else { return writes };
+        let overlapping = self.overlapping_acknowledged(&writes);
+        let is_safe = overlapping.is_empty() || are_unordered && self.update_overwritten(peer, &overlapping);
+        if !is_safe {
             return writes;
-        };
+        }
         self.peers[peer].kept = Some(KeptWrites { start, writes });
         Vec::new()
-    }
-
-    /// True if any two acknowledged writes in the list overlap.
-    fn overlap(&self, writes: &[WriteKey]) -> bool {
-        let acknowledged =
-            writes.iter().map(|write| &self.requests.writes[*write]).filter(|write| write.is_completed());
-        let mut places: Vec<_> =
-            acknowledged.map(|write| ((write.volume, write.range.start), (write.volume, write.range.end()))).collect();
-        places.sort_unstable();
-        places.windows(2).any(|pair| pair[1].0 < pair[0].1)
     }
 
     /// True if writes await retransmission to any peer. No other write may start before them.

@@ -27,6 +27,7 @@ mod congestion;
 mod flush;
 pub(super) mod kept_writes;
 mod order;
+mod overwritten;
 mod read;
 mod reply;
 mod retransmit;
@@ -34,6 +35,7 @@ mod send_write;
 pub(super) mod state;
 mod submit;
 pub(super) mod transfer_log;
+mod unordered_writes;
 mod write;
 
 pub(super) use write::{Content, Local, Net, Write};

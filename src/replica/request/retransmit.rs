@@ -16,6 +16,7 @@ use crate::model::state::DiskState;
 use crate::replica::Resource;
 use crate::replica::action::LogLevel;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::wire::packet::DataFlags;
 
 impl Resource {
     /// True if an acknowledged write exists only on this peer, and is not known to be durable there.
@@ -91,7 +92,7 @@ impl Resource {
             self.note_lost_write(volume);
             return self.retire(write);
         }
-        self.send_write(write, volume, peer);
+        self.send_write(write, volume, peer, DataFlags::NONE);
     }
 
     /// Drops the writes awaiting retransmission, and records that acknowledged writes may be lost.

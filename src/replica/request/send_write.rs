@@ -37,11 +37,15 @@ impl Resource {
         }
     }
 
-    pub(super) fn send_write(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex) {
+    /// Sends a write in the open epoch. `order` is `DataFlags::UNORDERED` or `DataFlags::NONE`.
+    pub(super) fn send_write(&mut self, write: WriteKey, volume: VolumeIndex, peer: PeerIndex, order: DataFlags) {
         if self.peers[peer].log.open_writes() >= self.epoch_writes_max(peer) {
             self.close_epoch(peer);
         }
         let epoch = self.peers[peer].log.add(write, self.out.now);
+        if order == DataFlags::UNORDERED {
+            self.peers[peer].log.note_unordered();
+        }
         let state = &mut self.requests.writes[write];
         state.epoch[peer] = Some(epoch);
         state.net[peer] = Net::Sent;
@@ -52,7 +56,7 @@ impl Resource {
         at.requests.in_flight_sectors += range.sectors;
         at.counters.sectors_sent += range.sectors;
         at.counters.application_sectors += range.sectors;
-        let flags = self.data_flags(volume, peer, fua);
+        let flags = self.data_flags(volume, peer, fua).with(order);
         let packet = self.write_packet(write, peer, range, content, flags, sequence);
         self.send(peer, Stream::Data, volume, &packet);
         self.track_until_sent(write, peer);

@@ -10,6 +10,7 @@ use crate::replica::Resource;
 use crate::replica::action::{Area, DiskOperation};
 use crate::replica::disk::io::Pending;
 use crate::replica::index::{PeerIndex, VolumeIndex, WriteKey};
+use crate::wire::packet::DataFlags;
 
 impl Resource {
     /// Submits a write to the local disk and the peers, once it has its range and extents.
@@ -52,7 +53,8 @@ impl Resource {
         let view = self.view(volume, peer);
         if view.replicates() {
             self.mark_unallocated(volume, peer, range);
-            self.send_write(write, volume, peer);
+            let order = if self.may_send_unordered(peer) { DataFlags::UNORDERED } else { DataFlags::NONE };
+            self.send_write(write, volume, peer, order);
             return;
         }
         let newly = self.mark_out_of_sync(volume, range);

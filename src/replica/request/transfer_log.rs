@@ -3,13 +3,14 @@
 //! Every write sent to the peer belongs to the epoch that is open at that time. Acknowledging a write of the open epoch
 //! closes it, so that writes issued after the reply fall into a later one. If both disks already have the write, the
 //! close is only scheduled (`barrier-delay`). The peer confirms whole epochs, in order. Only then is a write durable
-//! there, and may its extent leave the activity log.
+//! there, and may its extent leave the activity log. `unordered_writes` keeps the epoch of a busy resource open for
+//! longer, within limits that are counted here.
 //!
 //! Invariants: epochs are confirmed in order and with the exact number of their writes; the last epoch is open.
 
 use std::collections::VecDeque;
 
-use crate::model::time::Instant;
+use crate::model::time::{Instant, earlier};
 use crate::replica::index::WriteKey;
 use crate::wire::packet::BarrierId;
 
@@ -20,6 +21,12 @@ struct Epoch {
     begun: Option<Instant>,
     /// The deadline for closing the epoch, set once one of its writes is acknowledged.
     due: Option<Instant>,
+    /// An earlier deadline for closing the epoch, which the next write cancels.
+    idle_due: Option<Instant>,
+    /// The number of its writes that are not completed.
+    running: usize,
+    /// The memory that its completed writes hold, in pages of 4 KiB.
+    pages: u64,
 }
 
 /// Why a BarrierAck does not match the oldest unconfirmed epoch.
@@ -39,6 +46,10 @@ pub(in crate::replica) struct TransferLog {
     epochs: VecDeque<Epoch>,
     /// Number of the front epoch.
     front: u64,
+    /// The sum of `pages` over all epochs.
+    pages: u64,
+    /// The number of the epoch that follows the last one with an unordered write.
+    unordered_before: u64,
 }
 
 impl TransferLog {
@@ -50,7 +61,42 @@ impl TransferLog {
         let epoch = self.epochs.back_mut().expect("just made");
         epoch.begun.get_or_insert(now);
         epoch.writes.push(write);
+        (epoch.running, epoch.idle_due) = (epoch.running + 1, None);
         self.front + self.epochs.len() as u64 - 1
+    }
+
+    /// Records that the last write was sent as unordered.
+    pub(super) fn note_unordered(&mut self) {
+        self.unordered_before = self.open() + 1;
+    }
+
+    /// True if an unconfirmed epoch has an unordered write.
+    pub(super) fn has_unordered_writes(&self) -> bool {
+        self.unordered_before > self.front
+    }
+
+    /// Records that a write of epoch `number` is completed, and holds this many pages until the epoch is confirmed.
+    pub(super) fn on_completed(&mut self, number: u64, pages: u64) {
+        if let Some(epoch) = number.checked_sub(self.front).and_then(|index| self.epochs.get_mut(index as usize)) {
+            epoch.running = epoch.running.saturating_sub(1);
+            epoch.pages += pages;
+            self.pages += pages;
+        }
+    }
+
+    /// The pages that the completed writes of all epochs hold.
+    pub(super) fn pages(&self) -> u64 {
+        self.pages
+    }
+
+    /// The pages that the completed writes of the open epoch hold.
+    pub(super) fn open_pages(&self) -> u64 {
+        self.epochs.back().map_or(0, |epoch| epoch.pages)
+    }
+
+    /// True if a barrier has been sent and is not acknowledged yet.
+    pub(super) fn awaits_confirmation(&self) -> bool {
+        self.epochs.len() > 1
     }
 
     /// When the oldest unconfirmed write was sent (to within its epoch).
@@ -68,8 +114,14 @@ impl TransferLog {
         self.epochs.back_mut().expect("a write is in it").due.get_or_insert(due);
     }
 
+    /// Schedules the open epoch to be closed at `due`, if all its writes are completed and no other is added before.
+    pub(super) fn close_if_idle_by(&mut self, due: Instant) {
+        let epoch = self.epochs.back_mut().expect("a write is in it");
+        epoch.idle_due = (epoch.running == 0).then_some(due);
+    }
+
     pub(in crate::replica) fn due(&self) -> Option<Instant> {
-        self.epochs.back()?.due
+        self.epochs.back().and_then(|epoch| earlier(epoch.due, epoch.idle_due))
     }
 
     /// Writes in the open epoch.
@@ -112,9 +164,15 @@ impl TransferLog {
 
     fn drop_empty(&mut self) {
         while self.epochs.len() >= 2 && self.epochs[0].writes.is_empty() {
-            self.epochs.pop_front();
-            self.front += 1;
+            self.pop_front();
         }
+    }
+
+    fn pop_front(&mut self) -> Epoch {
+        let epoch = self.epochs.pop_front().expect("a closed epoch is followed by the open one");
+        self.front += 1;
+        self.pages -= epoch.pages;
+        epoch
     }
 
     /// Checks a BarrierAck against the oldest epoch, removes that epoch, and returns its writes.
@@ -135,8 +193,7 @@ impl TransferLog {
         if writes != count {
             return Err(BarrierError::Count { number: received, received: writes, expected: count });
         }
-        self.front += 1;
-        let writes = self.epochs.pop_front().expect("two are there").writes;
+        let writes = self.pop_front().writes;
         self.drop_empty();
         Ok(writes)
     }
@@ -150,6 +207,7 @@ impl TransferLog {
     pub(in crate::replica) fn abandon(&mut self) -> Vec<WriteKey> {
         // Epoch numbers keep increasing, so that a flush waiting for an abandoned epoch sees it as ended.
         self.front += (self.epochs.len() as u64).max(1);
+        self.pages = 0;
         self.epochs.drain(..).flat_map(|epoch| epoch.writes).collect()
     }
 

@@ -25,6 +25,7 @@ mod store;
 mod tenure;
 mod timeouts;
 mod two_primaries;
+mod unordered_writes;
 mod verify;
 mod writes;
 
@@ -189,6 +190,8 @@ struct Fixture {
     operations_left: Option<u64>,
     /// True if a power loss also drops unflushed metadata.
     forgets_metadata: bool,
+    /// The features that the scripted peer offers beyond the default ones.
+    extra_features: Features,
 }
 
 impl Fixture {
@@ -230,6 +233,7 @@ impl Fixture {
             refusals: BTreeMap::new(),
             operations_left: None,
             forgets_metadata: false,
+            extra_features: Features::NONE,
         };
         fixture.attach();
         fixture
@@ -504,8 +508,8 @@ impl Fixture {
     /// The features that the scripted peer offers.
     fn features(&self) -> Features {
         match self.settings.is_managed {
-            true => Features::OURS.with(Features::GRANTS),
-            false => Features::OURS,
+            true => Features::OURS.with(Features::GRANTS).with(self.extra_features),
+            false => Features::OURS.with(self.extra_features),
         }
     }
 

@@ -23,7 +23,12 @@ fn grant(fixture: &mut Fixture, counts_own: bool, counts_peer: bool) {
 
 /// A Primary with a live lease and a connected, in-sync peer.
 fn primary() -> Fixture {
-    let mut fixture = Fixture::with_settings(managed());
+    primary_with(managed(), Features::NONE)
+}
+
+fn primary_with(settings: Settings, extra_features: Features) -> Fixture {
+    let mut fixture = Fixture::with_settings(settings);
+    fixture.extra_features = extra_features;
     fixture.complete_handshake(&EQUAL);
     grant(&mut fixture, true, true);
     fixture.promote();
@@ -249,6 +254,25 @@ fn overlapping_acknowledged_writes_are_marked_instead_of_resent() {
     }
     lose(&mut fixture);
     assert_eq!((fixture.bits(), fixture.lost.len()), (vec![3, 4], 1));
+}
+
+#[test]
+fn overlapping_unordered_writes_are_resent_in_order_with_the_newest_data() {
+    let mut settings = managed();
+    settings.peers[0].barrier_delay = Duration::from_millis(10);
+    let mut fixture = primary_with(settings, Features::UNORDERED_WRITES);
+    let [old, new] = [2, 1].map(|blocks| {
+        let write = fixture.write(3, blocks);
+        fixture.acknowledge();
+        write as u8
+    });
+    fixture.close_from_peer();
+    fixture.complete_handshake(&EQUAL);
+    let resent = fixture.all_sent(data_of);
+    let payloads: Vec<_> = resent.iter().map(|data| data.payload.to_vec()).collect();
+    assert!(payloads == [[[new; 4096], [old; 4096]].concat(), vec![new; 4096]]);
+    assert!(resent.iter().all(|data| !data.flags.contains(DataFlags::UNORDERED)));
+    assert_eq!((fixture.bits(), fixture.lost.len()), (vec![], 0));
 }
 
 #[test]

@@ -211,6 +211,10 @@ impl Profile {
         (pair.peer.version_max, pair.peer.fencing, pair.peer.congestion) =
             (101, Fencing::DontCare, Congestion::DEFAULT);
         pair.peer.barrier_delay = std::time::Duration::from_millis(self.seed % 2 * 10);
+        if self.seed % 10 == 9 {
+            // Like release 0.1.0, which delays barriers but has no unordered writes.
+            pair.features &= !shimai::wire::framing::Features::UNORDERED_WRITES.0;
+        }
         pair.load.hot.iter_mut().for_each(|sector| *sector = *sector % 1500 + 2 * BLOCKS as u64 * BLOCK);
         (pair.load.gap, pair.load.sectors_max) = (pair.load.gap.max(100 * MILLISECOND), pair.load.sectors_max.min(16));
         pair

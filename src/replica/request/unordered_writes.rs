@@ -1,0 +1,85 @@
+//! Protocol C between two shimai nodes: writes that do not wait for the peer to flush earlier epochs.
+//!
+//! DRBD's barriers keep the peer's disk consistent when a client gets replies early. In protocol C it gets none: a
+//! write is acknowledged when the peer has written it, and a flush when the peer has confirmed its epoch. The client's
+//! own order therefore already holds on the peer's disk, as it does on the local one. A barrier is needed only to learn
+//! that writes are durable there, and so to free their memory and unpin their extents.
+//!
+//! Such a write carries `DataFlags::UNORDERED`, and `receiver::epochs` starts it at once. While both disks are
+//! UpToDate, its epoch stays open until one of these happens:
+//!
+//! | Cause | Limit |
+//! |---|---|
+//! | A client flushes | |
+//! | No write is running | For `barrier-delay` |
+//! | The epoch is full | `max-epoch-size` writes, or `max-buffers` pages of acknowledged data |
+//! | A write needs a slot in the activity log | While half of the slots are pinned |
+//! | The epoch is old | [`EPOCH_AGE_MAX`] |
+//!
+//! Invariants: a flush waits for the peer while any unordered write is unconfirmed, also after `protocol` has changed.
+//! A retransmitted write is never unordered, because the client has its reply already.
+
+use std::time::Duration;
+
+use crate::model::mutants::Mutant;
+use crate::model::state::Role;
+use crate::replica::Resource;
+use crate::replica::index::{PeerIndex, VolumeIndex};
+use crate::wire::framing::Features;
+use crate::wire::packet::ReplicationProtocol;
+
+/// The longest time for which a busy resource keeps an epoch open. It bounds the age of the data in the peer's disk
+/// cache, and costs one flush per second.
+const EPOCH_AGE_MAX: Duration = Duration::from_secs(1);
+/// The most pages of acknowledged data in one epoch, whatever `max-buffers` says: 32 MiB.
+const EPOCH_PAGES_MAX: u32 = 8192;
+/// The number of full epochs that may be unconfirmed. Further writes are sent as ordered, so they wait for the peer's
+/// flush and the client slows down.
+const FULL_EPOCHS_MAX: u64 = 4;
+
+impl Resource {
+    /// True if the link and the settings allow unordered writes to this peer. Two Primaries resolve their conflicts
+    /// epoch by epoch, so they send none.
+    pub(super) fn allows_unordered_writes(&self, peer: PeerIndex) -> bool {
+        let state = &self.peers[peer];
+        (state.settings.protocol == ReplicationProtocol::C || Mutant::UnorderedWritesInEveryProtocol.active())
+            && !state.settings.barrier_delay.is_zero()
+            && state.role != Role::Primary
+            && self.has_feature(peer, Features::UNORDERED_WRITES)
+    }
+
+    /// True if the next new write is sent as unordered.
+    pub(super) fn may_send_unordered(&self, peer: PeerIndex) -> bool {
+        self.allows_unordered_writes(peer)
+            && self.peers[peer].log.pages() < FULL_EPOCHS_MAX * self.epoch_pages_max(peer)
+    }
+
+    /// Closes the open epoch if it is full, and otherwise schedules that. One of its writes has just been completed on
+    /// both disks.
+    pub(super) fn extend_epoch(&mut self, peer: PeerIndex) {
+        if self.peers[peer].log.open_pages() >= self.epoch_pages_max(peer) {
+            return self.close_epoch(peer);
+        }
+        let (now, state) = (self.out.now, &mut self.peers[peer]);
+        // The peer must confirm the epoch within `timeout` of its first write, if `ko-count` is 1.
+        let age_max = EPOCH_AGE_MAX.min(state.settings.timeout / 4);
+        state.log.close_by(state.log.open_since().unwrap_or(now) + age_max);
+        state.log.close_if_idle_by(now + state.settings.barrier_delay);
+    }
+
+    /// Closes the open epochs if they pin much of an activity log in which a write waits for a slot. The slots are then
+    /// free again before the rest run out.
+    pub(super) fn close_epochs_for_log_slots(&mut self, volume: VolumeIndex) {
+        if self.volumes[volume].disk.as_ref().is_some_and(|disk| disk.log.is_half_pinned()) {
+            for peer in self.peers.indices() {
+                if self.allows_unordered_writes(peer) && !self.peers[peer].log.awaits_confirmation() {
+                    self.close_epoch(peer);
+                }
+            }
+        }
+    }
+
+    fn epoch_pages_max(&self, peer: PeerIndex) -> u64 {
+        self.peers[peer].settings.buffers_max.min(EPOCH_PAGES_MAX).into()
+    }
+}
